@@ -15,7 +15,7 @@
 //! | [`gossiped`] | adverts and intents as gossip carries them |
 //! | [`estimates`], [`policy`] | measured figures, and the decisions that users may replace |
 //! | [`history`] | what happened, as nodes tell it, and the invariants that judge it |
-//! | [`stage`] | what namespaces share, by deficit round robin |
+//! | [`fair_queue`] | what namespaces share, by deficit round robin |
 //! | [`copies`] | which nodes keep what the mesh must not lose |
 //!
 //! Payloads never enter: the core sees ids, sizes and deadlines.
@@ -24,6 +24,7 @@ pub mod config;
 pub mod container;
 pub mod copies;
 pub mod estimates;
+pub mod fair_queue;
 pub mod gossiped;
 pub mod history;
 pub mod ids;
@@ -32,7 +33,6 @@ pub mod mutations;
 pub mod node;
 pub mod output;
 pub mod policy;
-pub mod stage;
 pub mod time;
 
 pub use config::Config;

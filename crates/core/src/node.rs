@@ -8,7 +8,7 @@
 //! | `acquire` | the ladder: where the next slot comes from, by one cost rule |
 //! | `holder` | leases held at peers, answers to our requests |
 //! | `owner` | Reserve, Run and Release of peers on own containers |
-//! | `answers` | what was answered to which request, so that a late copy changes nothing |
+//! | `request_dedup` | what was answered to which request, so that a late copy changes nothing |
 //! | `engine` | own containers coming up, pausing, ending |
 //! | `intents` | both sides of intents and vetoes |
 //! | `starts` | the shared start stage: permits, memory, eviction |
@@ -20,7 +20,6 @@
 mod acquire;
 mod actions;
 mod adopt;
-mod answers;
 mod drain;
 mod engine;
 mod holder;
@@ -29,6 +28,7 @@ mod intents;
 mod origin;
 mod owner;
 mod peers;
+mod request_dedup;
 mod requests;
 mod starts;
 mod view;
@@ -44,23 +44,23 @@ use std::sync::Arc;
 use crate::config::Config;
 use crate::container::Container;
 use crate::estimates::Estimates;
+use crate::fair_queue::FairQueue;
 use crate::history::{Premises, Record, What};
 use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, RunId};
 use crate::input::Input;
 use crate::mutations::{Mutation, on};
 use crate::output::{Event, Output};
 use crate::policy::{DemandVeto, GreedyDual, KeepAlive, VetoPolicy};
-use crate::stage::Stage;
 use crate::time::Time;
 
 use actions::Action;
-use answers::Answers;
 use drain::Drain;
 use holder::HeldLease;
 use home::{HomeStep, Notices};
 use intents::Heard;
 use origin::{Activation, Kept};
 use peers::{Peer, PeerAdvert, Published};
+use request_dedup::RequestDedup;
 use requests::OutRequest;
 use starts::StartRequest;
 use waiting::Waiting;
@@ -86,7 +86,7 @@ pub struct Node {
     containers: BTreeMap<u64, Container>,
     held: BTreeMap<LeaseKey, HeldLease>,
     requests: BTreeMap<u64, OutRequest>,
-    answers: Answers,
+    answers: RequestDedup,
     waiting: BTreeMap<RequestId, Waiting>,
     peers: BTreeMap<NodeId, Peer>,
     adverts: BTreeMap<ActionHash, BTreeMap<NodeId, PeerAdvert>>,
@@ -95,7 +95,7 @@ pub struct Node {
     unadvertised: BTreeSet<ActionId>,
     heard: BTreeMap<ContainerId, Heard>,
     notices: Notices,
-    starts: Stage<StartRequest>,
+    starts: FairQueue<StartRequest>,
     memory_used_mb: u64,
     /// Runs of containers that failed, until each is reported as ended.
     voided: BTreeMap<RunId, ActivationId>,
@@ -190,7 +190,7 @@ impl Node {
             containers: BTreeMap::new(),
             held: BTreeMap::new(),
             requests: BTreeMap::new(),
-            answers: Answers::default(),
+            answers: RequestDedup::default(),
             waiting: BTreeMap::new(),
             peers: BTreeMap::new(),
             adverts: BTreeMap::new(),
@@ -198,7 +198,7 @@ impl Node {
             unadvertised: BTreeSet::new(),
             heard: BTreeMap::new(),
             notices: Notices::default(),
-            starts: Stage::new(256),
+            starts: FairQueue::new(256),
             memory_used_mb: 0,
             voided: BTreeMap::new(),
             stage_at: None,
@@ -317,7 +317,7 @@ impl Node {
         if self.env.step.is_some()
             && let Some(what) = What::of_input(&input)
         {
-            self.tell(|_| what);
+            self.record(|_| what);
         }
         match input {
             Input::Tick => {}
@@ -474,7 +474,7 @@ impl Node {
         if self.env.step.is_some()
             && let Some(what) = What::of_output(&output)
         {
-            self.tell(|_| what);
+            self.record(|_| what);
         }
         self.env.out.push(output);
     }
@@ -487,7 +487,7 @@ impl Node {
         let Some(step) = &mut self.env.step else { return };
         *step += 1;
         if *step == 1 {
-            self.tell(|node| {
+            self.record(|node| {
                 What::Began(Premises {
                     accepts_us: node.accepts_us(),
                     late_after_us: node.cfg().gossip_interval_us,
@@ -502,7 +502,7 @@ impl Node {
     }
 
     /// Tells what happened, if anybody wants to know.
-    fn tell(&mut self, what: impl FnOnce(&Node) -> What) {
+    fn record(&mut self, what: impl FnOnce(&Node) -> What) {
         let Some(step) = self.env.step else { return };
         let (at, node, epoch) = (self.now, self.id.clone(), self.epoch);
         let record = Record { at, node, epoch, step, what: what(self) };

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use embermesh_node::api_types::Members;
 use embermesh_node::config::DockerSection;
 use embermesh_node::containers::docker::remove_cluster;
 use embermesh_node::data_dir::clear_host;
-use embermesh_node::views::Members;
 use hyper::Method;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};

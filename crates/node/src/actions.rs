@@ -16,8 +16,8 @@ use tokio::time::timeout;
 
 use crate::containers::EngineError;
 use crate::detached::Detached;
+use crate::local_containers::runtime_for;
 use crate::node::Node;
-use crate::owned::runtime_for;
 use crate::peers::Client;
 use crate::registry::action::{self, ActionEntry, Kind};
 use crate::registry::{ActionChange, CodeRef, RegistryError};
@@ -346,7 +346,7 @@ impl Node {
     pub(crate) fn learned(&self, entry: &Arc<ActionEntry>) {
         let revision = Revision { counter: entry.revision.counter, node: NodeId::new(&entry.revision.node_id) };
         let action = ActionId::new(&entry.namespace, &entry.name);
-        self.tell(match entry.deleted {
+        self.step(match entry.deleted {
             true => Input::ActionDeleted { action, revision },
             false => Input::ActionChanged { spec: self.spec(entry) },
         });

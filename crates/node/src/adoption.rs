@@ -63,7 +63,7 @@ impl Node {
             return Settled::Discard(found);
         };
         let spec = self.specs().get(&entry);
-        let adopt = self.tell_and_pick(Input::ContainerFound { found: number, spec }, |output| match output {
+        let adopt = self.step_and_pick(Input::ContainerFound { found: number, spec }, |output| match output {
             Output::AdoptContainer { found, container } if *found == number => Some(*container),
             _ => None,
         });
@@ -123,12 +123,12 @@ impl Node {
 
     fn adopted(&self, container: u64, found: &Found) {
         tracing::info!(was = found.id, container = %self.container_id(container), "a container is taken over");
-        self.tell(Input::ContainerAdopted { container, paused: found.paused });
+        self.step(Input::ContainerAdopted { container, paused: found.paused });
     }
 
     fn not_adopted(&self, container: u64, found: &Found, error: &EngineError) {
         tracing::warn!(was = found.id, %error, "a container can't be taken over and goes");
-        self.tell(Input::ContainerDied { container });
+        self.step(Input::ContainerDied { container });
     }
 
     /// Ends one that is of no use.
@@ -145,7 +145,7 @@ impl Node {
 
     fn tell_of(&self, found: &Found, what: impl FnOnce(ContainerId) -> What) {
         match found.id.parse() {
-            Ok(container) => self.tell_history(what(container)),
+            Ok(container) => self.record_history(what(container)),
             Err(_) => tracing::error!(was = found.id, "the engine found a container that no node has named"),
         }
     }

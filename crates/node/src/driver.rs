@@ -126,7 +126,7 @@ impl Driver {
 
 impl Node {
     /// Takes an input whose outputs are all for others.
-    pub(crate) fn tell(&self, input: Input) {
+    pub(crate) fn step(&self, input: Input) {
         let outputs = {
             let mut core = self.driver().lock();
             self.driver().step(&mut core, input)
@@ -136,19 +136,19 @@ impl Node {
 
     /// A look at the state as it is now: where nothing happens, the last step was a while ago.
     pub(crate) fn look_now<T>(&self, with: impl FnOnce(&embermesh_core::Node) -> T) -> T {
-        self.tell(Input::Tick);
+        self.step(Input::Tick);
         self.driver().look(with)
     }
 
     /// Takes an input of an activation's own task.
-    pub(crate) fn tell_for(&self, input: Input, id: ActivationId) -> Mine<Assignment, mpsc::Receiver<Assignment>> {
+    pub(crate) fn step_for(&self, input: Input, id: ActivationId) -> Mine<Assignment, mpsc::Receiver<Assignment>> {
         let (mine, outputs) = self.driver().step_activation(input, id);
         self.carry_out(outputs);
         mine
     }
 
     /// The same for how a hand-over ended; and whether it has come back, certainly not run.
-    pub(crate) fn tell_end(
+    pub(crate) fn step_run_end(
         &self,
         input: Input,
         id: ActivationId,
@@ -179,7 +179,7 @@ impl Node {
     }
 
     /// Takes a peer's Reserve: the answer, or where it will come. A repeated copy gets the same one.
-    pub(crate) fn tell_reserve(
+    pub(crate) fn step_reserve(
         &self,
         input: Input,
         request: &RequestId,
@@ -207,7 +207,7 @@ impl Node {
     }
 
     /// Takes an input and picks one output that is the caller's.
-    pub(crate) fn tell_and_pick<T>(&self, input: Input, pick: impl Fn(&Output) -> Option<T>) -> Option<T> {
+    pub(crate) fn step_and_pick<T>(&self, input: Input, pick: impl Fn(&Output) -> Option<T>) -> Option<T> {
         let mut outputs = {
             let mut core = self.driver().lock();
             self.driver().step(&mut core, input)
@@ -232,7 +232,7 @@ impl Node {
                 }
             }
             if driver.clock.now() >= at {
-                self.tell(Input::Tick);
+                self.step(Input::Tick);
             }
         }
     }

@@ -3,7 +3,7 @@
 //! The task that serves the call does all of it: it asks the core for an assignment, carries that out (in an own
 //! container, or by gRPC on a lease), tells the core how it went, and takes the next assignment if the
 //! activation has not ended. Two short locks of the node's and no channel on the warm path. What the journal has to do
-//! with those that nobody waits for is in `kept`; of the others it has a note in memory, in the activation itself.
+//! with those that nobody waits for is in `async_invoke`; of the others it has a note in memory, in the activation itself.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
+use crate::async_invoke::{After, Handed, Keeping};
 use crate::detached::Detached;
 use crate::driver::{Assignment, Mine};
 use crate::invocation::{Call, InvokeError, Invoked, Wait};
 use crate::json;
-use crate::kept::{After, Handed, Keeping};
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::record::Ended;
@@ -121,7 +121,7 @@ impl Node {
             attempt: activation.keeping.attempt(),
             journaled,
         };
-        self.tell_for(input, activation.id)
+        self.step_for(input, activation.id)
     }
 
     /// Carries out what the core assigns until the activation has ended, and makes its record.
@@ -210,7 +210,7 @@ impl Node {
         let input = Input::RunFinished { container, run, end };
         // Without one the body never reached the container: back to the queue.
         let Some(outcome) = outcome else { return self.not_run(activation, input) };
-        self.tell(input);
+        self.step(input);
         let init_ms = owned.as_ref().and_then(|owned| owned.init_ms).filter(|_| served == Served::Cold);
         Step::Ended(Ended {
             outcome,
@@ -232,7 +232,7 @@ impl Node {
         let request = send.request.clone();
         match answer {
             Ok(outcome) => {
-                self.tell(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
+                self.step(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
                 Step::Ended(Ended::remote(outcome.outcome, send.served, started_ms, waited, send.to))
             }
             Err(end) => self.not_run(activation, Input::RunAnswered { request, end }),
@@ -247,7 +247,7 @@ impl Node {
         let request = send.request.clone();
         match self.call_reserve_and_run(&send, message).await {
             Ok(outcome) => {
-                self.tell(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
+                self.step(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
                 Step::Ended(Ended::remote(outcome.outcome, Served::NewLease, started_ms, waited, send.to))
             }
             Err(input) => self.not_run(activation, input),
@@ -256,7 +256,7 @@ impl Node {
 
     /// Its hand-over brought no result: asked for once more, here or elsewhere, or ended as the core says.
     fn not_run(&self, activation: &Activation, input: Input) -> Step {
-        let (next, came_back) = self.tell_end(input, activation.id);
+        let (next, came_back) = self.step_run_end(input, activation.id);
         if came_back {
             self.note_back(activation);
         }

@@ -2,14 +2,14 @@
 //!
 //! | room | what lives there |
 //! | --- | --- |
-//! | [`node`], `claim` | what a node is made of, how it starts and ends; its claim to its id |
+//! | [`node`], `duplicate_id` | what a node is made of, how it starts and ends; its claim to its id |
 //! | `driver` | carries the core's outputs out, brings back what came of them |
 //! | `invoke` | the way of one activation at its origin |
 //! | `record`, `records`, `activation_id` | what is kept of an activation; finding it in the whole mesh |
-//! | `owned`, `adoption`, [`containers`] | own containers; those of earlier lives; the engines that run them |
+//! | `local_containers`, `adoption`, [`containers`] | own containers; those of earlier lives; the engines that run them |
 //! | `rpc`, `peers`, [`net`] | gRPC between peers, over a TCP seam |
-//! | `barred` | who is not heard on either seam: the node's own containers |
-//! | [`gossip`], `facts`, `rejoin` | membership and slowly changing facts, over a datagram seam; finding the mesh again |
+//! | `container_filter` | who is not heard on either seam: the node's own containers |
+//! | [`gossip`], `gossip_state`, `known_peers` | membership and slowly changing facts, over a datagram seam; finding the mesh again |
 //! | [`registry`], `actions` | actions known to every node |
 //! | [`store`], [`data_dir`], `logbook` | what survives a restart; log lines on their way there |
 //! | [`json`] | values of users, which pass as they are written |
@@ -17,7 +17,7 @@
 //! | [`blocking`] | where work that waits for the disk is done |
 //! | [`api`] | the HTTP front door |
 //! | [`config`], [`quantity`], [`text`] | what people set, and how they write it |
-//! | `operate`, `shown`, [`views`], `metrics` | what people do by hand and see |
+//! | `operate`, `status`, [`api_types`], `metrics` | what people do by hand and see |
 //! | [`faults`] | faults made on purpose, in agents that were started for it |
 //!
 //! Gossip, containers and rpc don't know each other: they meet in the driver.
@@ -26,45 +26,45 @@ mod actions;
 mod activation_id;
 mod adoption;
 pub mod api;
-mod barred;
+pub mod api_types;
+mod async_invoke;
 pub mod blocking;
-mod claim;
 pub mod clock;
 pub mod config;
+mod container_filter;
 pub mod containers;
 pub mod data_dir;
 mod detached;
 mod driver;
-mod facts;
+mod duplicate_id;
 pub mod faults;
 pub mod gossip;
+mod gossip_state;
 pub mod history;
 pub mod invocation;
 mod invoke;
 pub mod json;
-mod kept;
+mod known_peers;
+mod local_containers;
 mod logbook;
 mod metrics;
 pub mod net;
 pub mod node;
 mod operate;
 mod outcome;
-mod owned;
 mod peers;
 pub mod quantity;
 mod record;
 mod records;
 mod recovery;
 pub mod registry;
-mod rejoin;
 mod rpc;
-mod shown;
 mod specs;
+mod status;
 pub mod store;
 pub mod text;
-pub mod views;
 
 pub use actions::ActionError;
-pub use claim::Taken;
+pub use duplicate_id::Taken;
 pub use node::{Leaving, Node, Parts, StartError};
 pub use operate::OperatorError;

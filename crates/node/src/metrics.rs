@@ -8,7 +8,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, 
 
 use embermesh_core::output::{Event, IntentEnd, Served};
 
-use crate::views;
+use crate::api_types;
 
 const META: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
 
@@ -199,8 +199,8 @@ impl Metrics {
     }
 
     /// For `status`.
-    pub(crate) fn shown(&self) -> views::Served {
-        views::Served {
+    pub(crate) fn shown(&self) -> api_types::Served {
+        api_types::Served {
             local: self.served[0].value(),
             leased: self.served[1].value() + self.served[2].value(),
             resumed: self.served[3].value(),

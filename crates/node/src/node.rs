@@ -19,31 +19,31 @@ use tokio_util::task::TaskTracker;
 
 use crate::actions::copies::Intake;
 use crate::activation_id::Mark;
-use crate::barred::Barred;
+use crate::api_types;
 use crate::blocking::Blocking;
-use crate::claim::{self, Taken};
 use crate::clock::Clock;
 use crate::config::{LimitsSection, NodeConfig};
+use crate::container_filter::ContainerFilter;
 use crate::containers::Engine;
 use crate::data_dir::{DataDir, DataDirError};
 use crate::driver::Driver;
-use crate::facts::Slots;
+use crate::duplicate_id::{self, Taken};
 use crate::faults::Faults;
 use crate::gossip::{Datagrams, Gossip, GossipConfig, GossipError};
+use crate::gossip_state::Slots;
 use crate::history::{HistoryError, HistoryFile, HistorySink};
+use crate::known_peers::{is_alone, kept_peers};
+use crate::local_containers::OwnedTable;
 use crate::logbook::LogBook;
 use crate::metrics::Metrics;
 use crate::net::Net;
-use crate::owned::OwnedTable;
 use crate::peers::{About, Peers};
 use crate::records::RecordTurns;
 use crate::registry::{Registry, RegistryLimits};
-use crate::rejoin::{is_alone, kept_peers};
 use crate::rpc::server::RunsForPeers;
 use crate::specs::Specs;
 use crate::store::journal::JournalOptions;
 use crate::store::{CodeError, CodeStore, Journal, RecordWriter, Store, StoreError, WriterOptions};
-use crate::views;
 
 /// Events that a slow watcher may lag behind.
 const EVENT_BACKLOG: usize = 1024;
@@ -93,7 +93,7 @@ struct Inner {
     /// Held while what peers told of actions is written.
     storing: Arc<tokio::sync::Mutex<()>>,
     metrics: Metrics,
-    events: broadcast::Sender<Arc<views::Event>>,
+    events: broadcast::Sender<Arc<api_types::Event>>,
     core_events: broadcast::Sender<Event>,
     drained: watch::Sender<Option<DrainEnd>>,
     /// Somebody asked the node to go: why.
@@ -181,12 +181,12 @@ impl Node {
         if let Some(faults) = &faults {
             (engine, net, datagrams) = (faults.engine(engine), faults.net(net), faults.datagrams(datagrams));
         }
-        net = Arc::new(Barred::new(net, engine.clone()));
-        datagrams = Arc::new(Barred::new(datagrams, engine.clone()));
+        net = Arc::new(ContainerFilter::new(net, engine.clone()));
+        datagrams = Arc::new(ContainerFilter::new(datagrams, engine.clone()));
         let listen = |what, at| move |source| StartError::Listen { what, at, source };
         let api_listener = net.listen_api(config.listen.api).await.map_err(listen("the API", config.listen.api))?;
         let api = api_listener.as_ref().map_or(Ok(config.listen.api), TcpListener::local_addr)?;
-        let known = claim::ask(&config, &net, datagrams.as_ref()).await?;
+        let known = duplicate_id::ask(&config, &net, datagrams.as_ref()).await?;
         // Not before: nodes that start together and ask each other would wait for answers that none can give yet.
         let mesh_listener =
             net.listen(config.listen.mesh).await.map_err(listen("the mesh port (TCP)", config.listen.mesh))?;
@@ -449,7 +449,7 @@ impl Node {
     }
 
     /// What happens on this node, from now on.
-    pub fn events(&self) -> broadcast::Receiver<Arc<views::Event>> {
+    pub fn events(&self) -> broadcast::Receiver<Arc<api_types::Event>> {
         self.0.events.subscribe()
     }
 
@@ -539,7 +539,7 @@ impl Node {
     }
 
     /// What happens beside the core's steps.
-    pub(crate) fn tell_history(&self, what: What) {
+    pub(crate) fn record_history(&self, what: What) {
         if let Some(history) = &self.0.history {
             let (at, node, epoch) = (self.driver().clock.now(), self.0.id.clone(), self.0.epoch);
             history.write(&Record { at, node, epoch, step: 0, what });

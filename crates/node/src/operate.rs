@@ -12,11 +12,11 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
+use crate::api_types;
 use crate::faults::{Faults, LinkFault};
 use crate::node::{Leaving, Node};
-use crate::shown::{end_words, kind_name, veto_views};
+use crate::status::{end_words, kind_name, veto_views};
 use crate::store::{ActivationFilter, ActivationRecord, ActivationSummary, StoreError};
-use crate::views;
 
 /// How much longer than its window an intent's end is waited for: the engine has to come free first.
 const INTENT_PATIENCE: Duration = Duration::from_secs(30);
@@ -50,7 +50,7 @@ impl Node {
         container: &str,
         kind: IntentKind,
         force: bool,
-    ) -> Result<views::IntentOutcome, OperatorError> {
+    ) -> Result<api_types::IntentOutcome, OperatorError> {
         let id: ContainerId = parse(container)?;
         if id.owner != *self.id() {
             return Err(OperatorError::Conflict(format!(
@@ -67,7 +67,7 @@ impl Node {
         let retires = force && kind == IntentKind::Remove;
         let mut events = self.core_events();
         let input = Input::IntentRequested { container: id.number, kind, force };
-        let answer = self.tell_and_pick(input, |output| match output {
+        let answer = self.step_and_pick(input, |output| match output {
             Output::IntentAnswer { answer, .. } => Some(answer.clone()),
             _ => None,
         });
@@ -93,7 +93,7 @@ impl Node {
             IntentEnd::Vetoed { by } => veto_views(by),
             _ => Vec::new(),
         };
-        Ok(views::IntentOutcome {
+        Ok(api_types::IntentOutcome {
             intent_id: intent.to_string(),
             container_id: id.to_string(),
             kind: kind_name(kind).to_owned(),
@@ -104,14 +104,14 @@ impl Node {
     }
 
     /// What was made to go wrong here.
-    pub fn faults_shown(&self) -> Result<views::FaultsView, OperatorError> {
+    pub fn faults_shown(&self) -> Result<api_types::FaultsView, OperatorError> {
         let faults = self.fault_injection()?;
-        let links = faults.links_shown().into_iter().map(|(peer, fault)| views::LinkFaultView {
+        let links = faults.links_shown().into_iter().map(|(peer, fault)| api_types::LinkFaultView {
             peer: peer.to_string(),
             send: fault.send,
             receive: fault.receive,
         });
-        Ok(views::FaultsView {
+        Ok(api_types::FaultsView {
             links: links.collect(),
             engine_stalled: faults.engine_stalled(),
             clock_drift_ppm: faults.drift_ppm(),
@@ -119,7 +119,7 @@ impl Node {
     }
 
     /// Makes things go wrong: all that is asked for, or nothing if one of it can't be.
-    pub fn change_faults(&self, request: views::FaultsRequest) -> Result<(), OperatorError> {
+    pub fn change_faults(&self, request: api_types::FaultsRequest) -> Result<(), OperatorError> {
         let faults = self.fault_injection()?;
         let mut links = Vec::new();
         for link in request.links {
@@ -186,7 +186,7 @@ impl Node {
         }
         let hold_us = hold.map(|h| u64::try_from(h.as_micros()).unwrap_or(u64::MAX));
         let mut events = self.core_events();
-        self.tell(Input::VetoRequested { container: id.container.clone(), round: id.round, hold_us });
+        self.step(Input::VetoRequested { container: id.container.clone(), round: id.round, hold_us });
         // Of an own container that step has decided it.
         while let Ok(event) = events.try_recv() {
             if matches!(&event, Event::VetoIgnored { container, round, .. } if (container, *round) == (&id.container, id.round))
@@ -220,7 +220,7 @@ impl Node {
                 )));
             }
         }
-        self.tell(Input::ReleaseRequested { owner: id.owner, fence: id.fence });
+        self.step(Input::ReleaseRequested { owner: id.owner, fence: id.fence });
         Ok(())
     }
 
@@ -229,15 +229,19 @@ impl Node {
         &self,
         deadline: Option<Duration>,
         force: bool,
-    ) -> BoxFuture<'_, Result<views::DrainOutcome, OperatorError>> {
+    ) -> BoxFuture<'_, Result<api_types::DrainOutcome, OperatorError>> {
         Box::pin(self.drain_all(deadline, force))
     }
 
-    async fn drain_all(&self, deadline: Option<Duration>, force: bool) -> Result<views::DrainOutcome, OperatorError> {
+    async fn drain_all(
+        &self,
+        deadline: Option<Duration>,
+        force: bool,
+    ) -> Result<api_types::DrainOutcome, OperatorError> {
         let deadline = deadline.unwrap_or(self.config().protocol.drain_deadline);
         let deadline_us = u64::try_from(deadline.as_micros()).unwrap_or(u64::MAX);
         match self.drained_by(Input::DrainRequested { deadline_us, force }, deadline).await {
-            Some(end) => Ok(views::DrainOutcome {
+            Some(end) => Ok(api_types::DrainOutcome {
                 drained: end.is_empty(),
                 left: end.containers.iter().map(|n| self.container_id(*n).to_string()).collect(),
                 at_peers: end.at_peers,
@@ -262,7 +266,7 @@ impl Node {
     pub(crate) async fn drained_by(&self, input: Input, deadline: Duration) -> Option<DrainEnd> {
         let mut drained = self.drained();
         drained.mark_unchanged();
-        self.tell(input);
+        self.step(input);
         self.publish_facts();
         // The core reports at the deadline; a forced end takes the engine's time on top.
         let ended = timeout(deadline + INTENT_PATIENCE, async {

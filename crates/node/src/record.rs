@@ -168,11 +168,11 @@ impl Node {
 
     /// The record takes the place of what was owed; it can be seen once it is on disk.
     async fn end_owed(&self, id: ActivationId, record: ActivationRecord) {
-        self.tell_history(What::Recording { activation: id });
+        self.record_history(What::Recording { activation: id });
         match self.journal().end(id, record).await {
             Ok(()) => {
-                self.tell_history(What::Recorded { activation: id });
-                self.tell(Input::BodyDropped { activation: id });
+                self.record_history(What::Recorded { activation: id });
+                self.step(Input::BodyDropped { activation: id });
             }
             Err(error) => {
                 tracing::warn!(activation = %id, %error, "how this activation ended is not on disk: the next start finds it owed");

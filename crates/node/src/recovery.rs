@@ -9,13 +9,13 @@ use embermesh_core::output::Served;
 use embermesh_core::{ActionId, Input, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::async_invoke::Keeping;
 use crate::invocation::Call;
 use crate::invoke::Activation;
-use crate::kept::Keeping;
+use crate::known_peers::is_alone;
 use crate::node::Node;
 use crate::record::Ended;
-use crate::rejoin::is_alone;
-use crate::rpc::again::Asked;
+use crate::rpc::recover_run::RecoveredRun;
 use crate::store::journal::{Entry, Kept, Started};
 
 /// How many of each action are run at once of those that are owed: its queue has room for new ones meanwhile, three quarters
@@ -36,13 +36,13 @@ impl Node {
     /// Counts what is owed, before anything else is accepted.
     pub(crate) fn take_up(&self, owed: &[Entry]) {
         // A life tells first how it began.
-        self.tell(Input::Tick);
+        self.step(Input::Tick);
         let activations = owed.iter().map(|entry| entry.kept.id).collect();
-        self.tell_history(What::Owes { folder: self.instance().to_owned(), activations });
+        self.record_history(What::Owes { folder: self.instance().to_owned(), activations });
         for entry in owed {
             let kept = &entry.kept;
             let (action, bytes) = (ActionId::new(&kept.namespace, &kept.name), kept.params.len() as u64);
-            self.tell(Input::BodyKept { activation: kept.id, action, bytes });
+            self.step(Input::BodyKept { activation: kept.id, action, bytes });
         }
     }
 
@@ -79,8 +79,8 @@ impl Node {
         }
         let why = match &started.request {
             None => RESTARTED,
-            Some(_) => match self.ask_again(&kept, &started, self.longest_run(&kept)).await {
-                Asked::Answered(outcome) => {
+            Some(_) => match self.recover_run(&kept, &started, self.longest_run(&kept)).await {
+                RecoveredRun::Answered(outcome) => {
                     let Some(activation) = self.activation_of(&kept, started.attempt) else {
                         return self.record_failed(&kept, NOT_TOLD, true).await;
                     };
@@ -89,12 +89,12 @@ impl Node {
                     self.record(&activation, ended);
                     return;
                 }
-                Asked::NotRun => {
+                RecoveredRun::NotRun => {
                     drop(self.journal().came_back(kept.id, started.attempt));
                     return self.run_again(&kept, started.attempt, gate).await;
                 }
-                Asked::Stopped => return,
-                Asked::Unknown => NOT_TOLD,
+                RecoveredRun::Stopped => return,
+                RecoveredRun::Unknown => NOT_TOLD,
             },
         };
         self.end_unknown(&kept, &started, why, gate).await;

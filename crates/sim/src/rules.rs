@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use embermesh_core::fair_queue::FairQueue;
 use embermesh_core::history::{Judge, LeftStage, Premises, Record, Violation, What};
 use embermesh_core::input::RunEnd;
 use embermesh_core::output::IntentKind;
-use embermesh_core::stage::Stage;
 use embermesh_core::{ActionId, ActionSpec, ActivationId, Config, Epoch, Input, Node, NodeId, Output, Revision, Time};
 
 const QUANTUM_MB: u64 = 256;
@@ -21,7 +21,7 @@ pub fn fair_share(seed: u64) -> Result<(), Violation> {
         (random >> 3) % bound
     };
     let names = ["red", "green", "blue"];
-    let mut stage = Stage::new(QUANTUM_MB);
+    let mut stage = FairQueue::new(QUANTUM_MB);
     let (mut judge, mut step) = (Judge::with_story(), 0);
     let mut tell = |what| {
         step += 1;

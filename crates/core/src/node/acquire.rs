@@ -467,7 +467,7 @@ impl Node {
         let request = self.next_request(&to);
         let open_from = self.open_from(&to);
         let number = request.number;
-        self.tell(|_| What::Asked { to: to.clone(), owner_epoch });
+        self.record(|_| What::Asked { to: to.clone(), owner_epoch });
         let reserve = SendReserve {
             request,
             to,

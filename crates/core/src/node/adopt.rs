@@ -22,8 +22,8 @@ impl Node {
         let number = self.counters.container;
         let container =
             Container::found(name.clone(), spec.revision.clone(), spec.concurrency, spec.memory_mb, self.now);
-        self.tell_made(number, &spec);
-        self.tell(|_| What::Moved { container: number, to: Lifecycle::Adopting });
+        self.record_made(number, &spec);
+        self.record(|_| What::Moved { container: number, to: Lifecycle::Adopting });
         self.memory_used_mb += spec.memory_mb;
         self.containers.insert(number, container);
         if let Some(action) = self.actions.get_mut(&name) {

@@ -74,7 +74,7 @@ impl Node {
             self.note(Event::Draining);
         }
         if matches!(way, Way::HandOver) {
-            self.tell(|_| What::HandsOver);
+            self.record(|_| What::HandsOver);
         }
         self.drain = Some(Drain { deadline, way, forced: None, ended: false });
         self.arm(deadline, Timer::Drain);

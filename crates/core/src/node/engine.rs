@@ -326,7 +326,7 @@ impl Node {
         let moved = self.containers.get_mut(&number).is_some_and(|c| c.transition(to, now).is_ok());
         if moved {
             self.env.stage_moved = true;
-            self.tell(|_| What::Moved { container: number, to });
+            self.record(|_| What::Moved { container: number, to });
         }
         moved
     }

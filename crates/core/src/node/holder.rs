@@ -85,7 +85,7 @@ impl Node {
             timeout_us,
             served,
         };
-        self.tell(|_| What::Asked { to: message.to.clone(), owner_epoch: message.owner_epoch });
+        self.record(|_| What::Asked { to: message.to.clone(), owner_epoch: message.owner_epoch });
         self.emit(Output::SendRun(message.clone()));
         let run = OutRun { lease: key, sent_at: self.now, tries: 1, unsure: false, message };
         let number = run.message.request.number;

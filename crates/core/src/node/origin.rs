@@ -205,21 +205,21 @@ impl Node {
         } else if activation.is_queued() {
             self.dequeue(id);
             self.activations.remove(&id);
-            self.tell(|_| What::Ended { activation: id, end: End::Dropped });
+            self.record(|_| What::Ended { activation: id, end: End::Dropped });
         }
     }
 
     /// An own activation has its answer, whatever that says. None if it is a peer's.
     pub(super) fn answered(&mut self, id: ActivationId) -> Option<ActionId> {
         let ended = self.activations.remove(&id)?;
-        self.tell(|_| What::Ended { activation: id, end: End::Answered });
+        self.record(|_| What::Ended { activation: id, end: End::Answered });
         Some(ended.action)
     }
 
     /// Taken back before it was handed on.
     pub(super) fn withdrawn(&mut self, id: ActivationId) {
         if let Some(activation) = self.activations.remove(&id) {
-            self.tell(|_| What::Ended { activation: id, end: End::Withdrawn });
+            self.record(|_| What::Ended { activation: id, end: End::Withdrawn });
             self.touch(&activation.action);
             self.await_kept(id, Some(activation.action));
         }
@@ -251,7 +251,7 @@ impl Node {
         container.start_own(run, id, fresh, now);
         let attempt = self.activations.get(&id).map_or(0, |a| a.attempt);
         let (action, revision) = (container.action.clone(), container.revision.clone());
-        self.tell(|_| {
+        self.record(|_| {
             let attempt = Attempt { activation: id, attempt };
             What::RunBegan { run, container: number, attempt, action, revision, lease: None }
         });

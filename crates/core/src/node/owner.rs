@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::answers::{Admission, Answer};
+use super::request_dedup::{Admission, Answer};
 use super::{Node, Timer};
 use crate::container::{Container, Lease, TakenBack};
 use crate::history::{OnLease, What};
@@ -55,7 +55,7 @@ impl Node {
                 if let ReserveAnswer::Granted { first, run, .. } = &mut answer {
                     *first = false;
                     if let (Some(run), Some(attempt)) = (*run, reserve.run) {
-                        self.tell(|_| What::RunJoined { run, attempt });
+                        self.record(|_| What::RunJoined { run, attempt });
                     }
                 }
                 return self.answer_reserve(&request, answer);
@@ -129,7 +129,7 @@ impl Node {
             Admission::New => {}
             Admission::Again(_) if on(Mutation::RunTwice) => {}
             Admission::Again(Answer::Run { run: joined }) => {
-                self.tell(|_| What::RunJoined { run: joined, attempt: run.attempt });
+                self.record(|_| What::RunJoined { run: joined, attempt: run.attempt });
                 let run = joined;
                 return self.answer_run(&request, RunAnswer::Joined { run });
             }
@@ -184,7 +184,7 @@ impl Node {
         let ttl_us = self.cfg().ttl_us;
         let Some(container) = self.containers.get_mut(&number) else { return Err(RunRefusal::UnknownContainer) };
         let renewed_us = if container.renew(run.fence, now, lasts, max_age, own_waits) { ttl_us } else { 0 };
-        self.tell(|_| What::RunBegan {
+        self.record(|_| What::RunBegan {
             run: id,
             container: number,
             attempt: run.attempt,
@@ -217,7 +217,7 @@ impl Node {
         if container.release(fence, (holder, epoch), keep, now) {
             let slots = container.leases().get(&fence).map_or(0, |lease| lease.slots);
             let over = slots == 0;
-            self.tell(|_| What::Released {
+            self.record(|_| What::Released {
                 container: number,
                 fence,
                 holder: holder.clone(),
@@ -275,7 +275,7 @@ impl Node {
             && container.free() < wanted
             && let Some(TakenBack { fence, holder, slots }) = container.take_back()
         {
-            self.tell(|_| What::TakenBack { container: number, fence, slots });
+            self.record(|_| What::TakenBack { container: number, fence, slots });
             self.emit(Output::SendRecall { to: holder.clone(), fence });
             if slots == 0 {
                 self.note(Event::LeaseTakenBack { holder, container: number, fence });
@@ -316,7 +316,7 @@ impl Node {
             debug_assert_eq!(accepted, Ok(()));
         }
         if self.env.step.is_some() {
-            self.tell_grant(number, request, fence, slots, run.zip(started), (action, revision));
+            self.record_grant(number, request, fence, slots, run.zip(started), (action, revision));
         }
         self.arm(expires_at, Timer::LeaseEnd(number, fence));
         self.note(Event::LeaseGranted { holder: request.holder.clone(), container: number, fence, slots });
@@ -325,7 +325,7 @@ impl Node {
         self.answer_reserve(request, answer);
     }
 
-    fn tell_grant(
+    fn record_grant(
         &mut self,
         container: u64,
         request: &RequestId,
@@ -334,7 +334,7 @@ impl Node {
         run: Option<(Attempt, RunId)>,
         (action, revision): (ActionId, Revision),
     ) {
-        self.tell(|_| What::Granted {
+        self.record(|_| What::Granted {
             request: request.clone(),
             container,
             fence,
@@ -344,7 +344,7 @@ impl Node {
         });
         if let Some((attempt, run)) = run {
             let lease = Some(OnLease { request: request.clone(), fence, keep: slots, renewed: false });
-            self.tell(|_| What::RunBegan { run, container, attempt, action, revision, lease });
+            self.record(|_| What::RunBegan { run, container, attempt, action, revision, lease });
         }
     }
 

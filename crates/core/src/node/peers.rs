@@ -203,7 +203,7 @@ impl Node {
             }
             self.count_gossiped(&name, |count| count + 1);
         }
-        self.tell(|_| What::AdvertTaken { peer: name.clone(), epoch });
+        self.record(|_| What::AdvertTaken { peer: name.clone(), epoch });
         let told = PeerAdvert { epoch, advert, taken: 0, taken_at: Time::default(), gossiped: true };
         let before = self.adverts.entry(hash).or_default().insert(name.clone(), told);
         let Some(state) = self.action_of(hash) else { return };

@@ -32,7 +32,7 @@ impl Node {
         let cost = action.spec.memory_mb;
         let request = StartRequest { action: name.clone(), memory_mb: cost, asked_at: self.now };
         self.starts.push(name.namespace(), cost, request);
-        self.tell(|_| What::StartQueued { action: name.clone(), memory_mb: cost });
+        self.record(|_| What::StartQueued { action: name.clone(), memory_mb: cost });
         self.arm_stage(self.now + self.cfg().max_memory_wait_us);
         self.pump_starts();
         true
@@ -173,7 +173,7 @@ impl Node {
 
     fn start_left_queue(&mut self, request: &StartRequest, how: LeftStage) {
         let StartRequest { action: name, memory_mb, .. } = request;
-        self.tell(|_| What::StartLeft { action: name.clone(), memory_mb: *memory_mb, how });
+        self.record(|_| What::StartLeft { action: name.clone(), memory_mb: *memory_mb, how });
         if let Some(action) = self.actions.get_mut(name) {
             action.starts_queued = action.starts_queued.saturating_sub(1);
             self.touch(name);
@@ -187,15 +187,15 @@ impl Node {
         let spec = action.spec.clone();
         action.containers.insert(number);
         let container = Container::new(name.clone(), spec.revision.clone(), spec.concurrency, spec.memory_mb, self.now);
-        self.tell_made(number, &spec);
+        self.record_made(number, &spec);
         self.memory_used_mb += spec.memory_mb;
         self.containers.insert(number, container);
         self.note(Event::ContainerStarting { container: number, action: name.clone() });
         self.emit(Output::StartContainer { container: number, action: name.clone(), revision: spec.revision.clone() });
     }
 
-    pub(super) fn tell_made(&mut self, container: u64, spec: &ActionSpec) {
-        self.tell(|_| What::Made {
+    pub(super) fn record_made(&mut self, container: u64, spec: &ActionSpec) {
+        self.record(|_| What::Made {
             container,
             action: spec.action.clone(),
             revision: spec.revision.clone(),

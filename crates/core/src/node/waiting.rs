@@ -1,8 +1,8 @@
 //! Peers that wait here for a slot: until one comes free, a container is started or resumed for them, or their wait is
 //! over.
 
-use super::answers::Answer;
 use super::owner::Reserve;
+use super::request_dedup::Answer;
 use super::{Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionId, RequestId, Revision};

@@ -1,6 +1,6 @@
 //! `embermesh chaos run`: a throw-away mesh of real agents, calls, faults, and the judgement of what came of it.
 //!
-//! `scenario` says what is to be done, `seeded` makes one of a seed, `possible` refuses what makes no sense. `run` does
+//! `scenario` says what is to be done, `generate` makes one of a seed, `validate` refuses what makes no sense. `run` does
 //! it, with `nemesis` for the faults (`relay` before Docker's socket, `containers` behind agents' backs) and `traffic` for
 //! the calls; all that it sees goes into a folder as `evidence`. `checks` judges such a folder, now or later, and
 //! `timeline` draws it.
@@ -9,17 +9,17 @@ mod checks;
 mod containers;
 mod dice;
 mod evidence;
+mod generate;
 mod hold;
 mod host;
 mod nemesis;
-mod possible;
 mod progress;
 mod relay;
 mod run;
 pub(crate) mod scenario;
-mod seeded;
 mod timeline;
 mod traffic;
+mod validate;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -139,7 +139,7 @@ fn wanted(args: &ChaosRunArgs) -> Result<Scenario, CommandError> {
     let Some(path) = &args.scenario else {
         let kinds = if args.faults.is_empty() { Kind::value_variants().to_vec() } else { args.faults.clone() };
         let kinds: Vec<Kind> = kinds.into_iter().collect::<std::collections::BTreeSet<_>>().into_iter().collect();
-        let mut wishes = seeded::Wishes {
+        let mut wishes = generate::Wishes {
             nodes: args.nodes.unwrap_or(DEFAULT_NODES),
             duration: args.duration.map_or(DEFAULT_DURATION, Span),
             kinds,
@@ -147,10 +147,10 @@ fn wanted(args: &ChaosRunArgs) -> Result<Scenario, CommandError> {
             engine: engine(args, None),
         };
         // Before so many faults are thought of.
-        refuse(&possible::out_of_bounds(wishes.nodes, wishes.duration))?;
+        refuse(&validate::out_of_bounds(wishes.nodes, wishes.duration))?;
         let calm = wishes.without_faults();
         wishes.kinds.retain(|kind| host::lacks(*kind, &calm).is_none());
-        return Ok(seeded::scenario(&wishes));
+        return Ok(generate::scenario(&wishes));
     };
     let wrong = |why: String| CommandError::Usage(format!("the scenario {}: {why}", path.display()));
     let text = text::read(path).map_err(|e| wrong(format!("it can't be read: {e}")))?;
@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn no_disk_is_filled_in_a_run_whose_records_fit_on_no_small_one() {
         let (kinds, engine) = (Vec::new(), Containers::Process);
-        let day = seeded::Wishes { nodes: 5, duration: Span::ms(24 * 3600 * 1000), kinds, seed: 1, engine };
+        let day = generate::Wishes { nodes: 5, duration: Span::ms(24 * 3600 * 1000), kinds, seed: 1, engine };
         let why = host::lacks(Kind::Disk, &day.without_faults()).unwrap();
         assert!(why.contains("shorten the run"), "{why}");
     }

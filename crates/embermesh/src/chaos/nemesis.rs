@@ -8,9 +8,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use embermesh_node::api_types::{FaultsRequest, LinkFaultView};
 use embermesh_node::config::DockerSection;
 use embermesh_node::faults::Direction;
-use embermesh_node::views::{FaultsRequest, LinkFaultView};
 use hyper::Method;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::Instant;

@@ -7,9 +7,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use embermesh_node::api_types::{Containers as ContainersView, Leases, Members, Status};
 use embermesh_node::clock::wall_ms;
 use embermesh_node::config::DockerSection;
-use embermesh_node::views::{Containers as ContainersView, Leases, Members, Status};
 use futures::future::join_all;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;

@@ -1,5 +1,5 @@
 //! What is to be done to a mesh: its nodes, the calls, the faults over time, and what is expected of it. Written as
-//! TOML, or made of a seed (`seeded`); checked as a whole (`possible`) before anything is started.
+//! TOML, or made of a seed (`generate`); checked as a whole (`validate`) before anything is started.
 
 use std::fmt;
 use std::time::Duration;

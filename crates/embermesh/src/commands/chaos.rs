@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use embermesh_node::api_types::{FaultsRequest, FaultsView, LinkFaultView};
 use embermesh_node::faults::Direction;
-use embermesh_node::views::{FaultsRequest, FaultsView, LinkFaultView};
 use hyper::{Method, StatusCode};
 
 use super::error::HintOn;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use embermesh_node::views::{IntentOutcome, IntentRequest, VetoRequest};
+use embermesh_node::api_types::{IntentOutcome, IntentRequest, VetoRequest};
 use hyper::{Method, StatusCode};
 
 use super::error::HintOn;

@@ -1,6 +1,8 @@
 //! What a node sees and does: `status`, `members`, `containers`, `leases`, `intents`.
 
-use embermesh_node::views::{Container, Containers, Intent, Intents, Lease, Leases, Member, Members, Status, VetoView};
+use embermesh_node::api_types::{
+    Container, Containers, Intent, Intents, Lease, Leases, Member, Members, Status, VetoView,
+};
 
 use super::{CommandError, Exit};
 use crate::cli::ContainersArgs;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use embermesh_node::views::{DrainOutcome, DrainRequest, LeaveRequest};
+use embermesh_node::api_types::{DrainOutcome, DrainRequest, LeaveRequest};
 use hyper::{Method, StatusCode};
 
 use super::intent::confirm;

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-use embermesh_node::views::Event;
+use embermesh_node::api_types::Event;
 use serde::de::IgnoredAny;
 
 use super::{CommandError, Exit};

@@ -62,12 +62,12 @@ pub(crate) fn serve() -> ExitCode {
 }
 
 /// The other process, and a client of it.
-pub(super) struct Yardstick {
+pub(super) struct Baseline {
     child: Child,
     client: EchoClient<Channel>,
 }
 
-impl Yardstick {
+impl Baseline {
     pub(super) async fn start() -> anyhow::Result<Self> {
         let mut child = Command::new("/proc/self/exe")
             .arg("__echo")

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use embermesh_node::views::{Container, Containers, IntentOutcome, Leases};
+use embermesh_node::api_types::{Container, Containers, IntentOutcome, Leases};
 use hyper::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use embermesh_node::config::DockerSection;
-use embermesh_node::containers::docker::Yardstick;
+use embermesh_node::containers::docker::Baseline;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -77,7 +77,7 @@ pub(super) async fn latencies(mesh: &LocalMesh, figures: &mut Figures) -> anyhow
     let mut cold = Samples::default();
     let mut bare = Samples::default();
     let mut yardstick = match mesh.docker {
-        true => Some(Yardstick::new(&DockerSection::default().socket, "/proc/self/exe", &mesh.cluster).await?),
+        true => Some(Baseline::new(&DockerSection::default().socket, "/proc/self/exe", &mesh.cluster).await?),
         false => None,
     };
     for n in 0..COLD_SAMPLES {
@@ -120,7 +120,7 @@ async fn warm_samples(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> {
     let mut held = Samples::default();
     let mut fresh = Samples::default();
     let mut echo = Samples::default();
-    let mut bare_echo = super::echo::Yardstick::start().await?;
+    let mut bare_echo = super::echo::Baseline::start().await?;
     // In turns, so that whatever else the machine does falls on all of them alike.
     for _ in 0..SAMPLES / TURN {
         for _ in 0..TURN {

@@ -4,18 +4,18 @@ use axum::http::StatusCode;
 use serde_json::{Map, Value, json};
 
 use super::Shared;
-use super::asked::{Answer, Asked, GUEST, json};
+use super::request::{Answer, GUEST, Request, json};
 use crate::config::LimitsSection;
 use crate::registry::action::Kind;
 
 const MEGABYTE: u64 = 1 << 20;
 
-pub(super) async fn root(front: Shared, _asked: Asked) -> Answer {
+pub(super) async fn root(front: Shared, _asked: Request) -> Answer {
     json(StatusCode::OK, &description(front.node.limits()))
 }
 
 /// `wsk property get` shows the build.
-pub(super) async fn version(_front: Shared, _asked: Asked) -> Answer {
+pub(super) async fn version(_front: Shared, _asked: Request) -> Answer {
     let version = env!("CARGO_PKG_VERSION");
     json(
         StatusCode::OK,
@@ -26,28 +26,28 @@ pub(super) async fn version(_front: Shared, _asked: Asked) -> Answer {
     )
 }
 
-pub(super) async fn namespaces(_front: Shared, _asked: Asked) -> Answer {
+pub(super) async fn namespaces(_front: Shared, _asked: Request) -> Answer {
     json(StatusCode::OK, &[GUEST])
 }
 
-pub(super) async fn limits(front: Shared, asked: Asked) -> Answer {
+pub(super) async fn limits(front: Shared, asked: Request) -> Answer {
     asked.namespace()?;
     json(StatusCode::OK, &user_limits(front.node.limits()))
 }
 
-pub(super) async fn no_packages(_front: Shared, asked: Asked) -> Answer {
+pub(super) async fn no_packages(_front: Shared, asked: Request) -> Answer {
     nothing(&asked, "packages")
 }
 
-pub(super) async fn no_triggers(_front: Shared, asked: Asked) -> Answer {
+pub(super) async fn no_triggers(_front: Shared, asked: Request) -> Answer {
     nothing(&asked, "triggers")
 }
 
-pub(super) async fn no_rules(_front: Shared, asked: Asked) -> Answer {
+pub(super) async fn no_rules(_front: Shared, asked: Request) -> Answer {
     nothing(&asked, "rules")
 }
 
-fn nothing(asked: &Asked, what: &str) -> Answer {
+fn nothing(asked: &Request, what: &str) -> Answer {
     asked.query().page()?;
     let count = asked.query().flag("count", false)?;
     if count { json(StatusCode::OK, &json!({ what: 0 })) } else { json(StatusCode::OK, &[(); 0]) }

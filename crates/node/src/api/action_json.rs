@@ -19,7 +19,7 @@ const MAX_KIND_CHARS: usize = 100;
 
 /// What the body of a PUT asks for. Blocks for as long as large code takes to decode.
 pub(super) fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiError> {
-    let asked: Asked = if body.is_empty() { Asked::default() } else { body::parse("the action", body)? };
+    let asked: Request = if body.is_empty() { Request::default() } else { body::parse("the action", body)? };
     let exec = asked.exec.unwrap_or_default();
     let limits = asked.limits.unwrap_or_default();
     let mut annotations = asked.annotations.map(compact);
@@ -122,7 +122,7 @@ struct Annotation<'a> {
 /// `version` and `publish`, is not theirs to set.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Asked {
+struct Request {
     exec: Option<AskedExec>,
     limits: Option<AskedLimits>,
     parameters: Option<Vec<KeyValue>>,

@@ -9,9 +9,9 @@ use tokio::time::timeout;
 
 use super::Shared;
 use super::action_json::{self, Action};
-use super::asked::{Answer, Asked, LARGE_BYTES, apart_if, json, json_sized};
 use super::body::Intake;
 use super::error::ApiError;
+use super::request::{Answer, LARGE_BYTES, Request, apart_if, json, json_sized};
 use crate::detached::Detached;
 use crate::registry::MAX_METADATA_BYTES;
 use crate::registry::action::ActionEntry;
@@ -23,7 +23,7 @@ const LARGE_UPLOAD_BYTES: u64 = 4 << 20;
 /// The longest to wait for a turn.
 const UPLOAD_WAIT: Duration = Duration::from_secs(30);
 
-pub(super) async fn list(front: Shared, asked: Asked) -> Answer {
+pub(super) async fn list(front: Shared, asked: Request) -> Answer {
     let (namespace, query) = (asked.namespace()?, asked.query());
     let page = query.page()?;
     if query.flag("count", false)? {
@@ -34,7 +34,7 @@ pub(super) async fn list(front: Shared, asked: Asked) -> Answer {
     json_sized(StatusCode::OK, &actions, 512 * actions.len())
 }
 
-pub(super) async fn get(front: Shared, asked: Asked) -> Answer {
+pub(super) async fn get(front: Shared, asked: Request) -> Answer {
     let with_code = asked.query().flag("code", true)?;
     let entry = find(&front, asked.namespace()?, asked.path("name")?).await?;
     if !with_code || entry.code_hash.is_none() {
@@ -51,7 +51,7 @@ pub(super) async fn get(front: Shared, asked: Asked) -> Answer {
     .await
 }
 
-pub(super) async fn put(front: Shared, mut asked: Asked) -> Answer {
+pub(super) async fn put(front: Shared, mut asked: Request) -> Answer {
     let overwrite = asked.query().flag("overwrite", false)?;
     let (namespace, name) = (asked.namespace()?.to_owned(), asked.path("name")?.to_owned());
     // A body that doesn't tell its length counts as large.
@@ -74,14 +74,14 @@ pub(super) async fn put(front: Shared, mut asked: Asked) -> Answer {
     json(StatusCode::OK, &action_json::whole(&entry, None))
 }
 
-pub(super) async fn delete(front: Shared, asked: Asked) -> Answer {
+pub(super) async fn delete(front: Shared, asked: Request) -> Answer {
     let (namespace, name) = (asked.namespace()?.to_owned(), asked.path("name")?.to_owned());
     let node = front.node.clone();
     let entry = Detached::new(async move { node.delete_action(&namespace, &name).await }).await?;
     json(StatusCode::OK, &action_json::whole(&entry, None))
 }
 
-pub(super) async fn in_package(_front: Shared, asked: Asked) -> Answer {
+pub(super) async fn in_package(_front: Shared, asked: Request) -> Answer {
     Err(ApiError::InPackage { package: asked.path("package")?.to_owned(), name: asked.path("name")?.to_owned() })
 }
 

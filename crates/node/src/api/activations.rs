@@ -6,16 +6,16 @@ use axum::http::StatusCode;
 use embermesh_core::ActivationId;
 use serde_json::json;
 
-use super::asked::{Answer, Asked, json, json_large};
 use super::error::ApiError;
 use super::query::Query;
+use super::request::{Answer, Request, json, json_large};
 use super::{Shared, unanswered};
 use crate::records::{Gathered, Scope, Sought};
 use crate::store::{ActivationFilter, ActivationLogs, ActivationRecord};
 
 const ID_DIGITS: usize = 32;
 
-pub(super) async fn list(front: Shared, asked: Asked) -> Answer {
+pub(super) async fn list(front: Shared, asked: Request) -> Answer {
     let (scope, query) = (scope(&asked)?, asked.query());
     let filter = filter(query)?;
     let (answer, silent) = match what(query)? {
@@ -39,23 +39,23 @@ pub(super) async fn list(front: Shared, asked: Asked) -> Answer {
     Ok(answer)
 }
 
-pub(super) async fn get(front: Shared, asked: Asked) -> Answer {
+pub(super) async fn get(front: Shared, asked: Request) -> Answer {
     let record = find(&front, asked).await?;
     let about_bytes = record.approximate_bytes() + 512;
     json_large(StatusCode::OK, record, about_bytes).await
 }
 
-pub(super) async fn logs(front: Shared, asked: Asked) -> Answer {
+pub(super) async fn logs(front: Shared, asked: Request) -> Answer {
     let record = find(&front, asked).await?;
     json(StatusCode::OK, &ActivationLogs { logs: &record.logs })
 }
 
-pub(super) async fn result(front: Shared, asked: Asked) -> Answer {
+pub(super) async fn result(front: Shared, asked: Request) -> Answer {
     let record = find(&front, asked).await?;
     json(StatusCode::OK, &record.response)
 }
 
-async fn find(front: &Shared, asked: Asked) -> Result<Arc<ActivationRecord>, ApiError> {
+async fn find(front: &Shared, asked: Request) -> Result<Arc<ActivationRecord>, ApiError> {
     let (scope, id) = (scope(&asked)?, activation_id(asked.path("id")?)?);
     let Gathered { found, unanswered } = front.node.find_record(scope, id).await?;
     match found {
@@ -72,7 +72,7 @@ fn activation_id(text: &str) -> Result<ActivationId, ApiError> {
 }
 
 /// With `all_nodes=false` this node tells of its own only.
-fn scope(asked: &Asked) -> Result<Scope<'_>, ApiError> {
+fn scope(asked: &Request) -> Result<Scope<'_>, ApiError> {
     Ok(Scope { namespace: asked.namespace()?, all_nodes: asked.query().flag("all_nodes", true)? })
 }
 

@@ -8,7 +8,7 @@ use axum::response::Response;
 use embermesh_core::NodeId;
 use serde::Serialize;
 
-use super::asked::{empty, json};
+use super::request::{empty, json};
 use super::unanswered;
 use crate::invocation::InvokeError;
 use crate::records::RecordsError;

@@ -9,14 +9,14 @@ use futures::{Stream, StreamExt, stream};
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 
 use super::Shared;
-use super::asked::{Answer, Asked};
+use super::request::{Answer, Request};
+use crate::api_types::Event;
 use crate::clock::wall_ms;
-use crate::views::Event;
 
 /// A comment so often shows both ends, and what is between them, that the other one is there.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-pub(super) async fn events(front: Shared, _asked: Asked) -> Answer {
+pub(super) async fn events(front: Shared, _asked: Request) -> Answer {
     let events = follow(front.node.events(), front.node.id().to_string());
     // It would keep the server from ending.
     let events = events.take_until(front.desk.closing().clone().cancelled_owned());

@@ -4,18 +4,18 @@ use axum::http::{HeaderValue, StatusCode};
 use serde_json::json;
 
 use super::Shared;
-use super::asked::{Answer, Asked, json, with_body};
 use super::error::ApiError;
+use super::request::{Answer, Request, json, with_body};
 
 const PROMETHEUS: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 
 /// It answers, so it lives.
-pub(super) async fn livez(_front: Shared, _asked: Asked) -> Answer {
+pub(super) async fn livez(_front: Shared, _asked: Request) -> Answer {
     json(StatusCode::OK, &json!({ "live": true }))
 }
 
 /// Whether calls should be sent here.
-pub(super) async fn readyz(front: Shared, _asked: Asked) -> Answer {
+pub(super) async fn readyz(front: Shared, _asked: Request) -> Answer {
     let not_ready = front.node.not_ready();
     if !not_ready.is_empty() {
         return Err(ApiError::NotReady(not_ready));
@@ -27,6 +27,6 @@ pub(super) async fn readyz(front: Shared, _asked: Asked) -> Answer {
     json(StatusCode::OK, &told)
 }
 
-pub(super) async fn metrics(front: Shared, _asked: Asked) -> Answer {
+pub(super) async fn metrics(front: Shared, _asked: Request) -> Answer {
     Ok(with_body(StatusCode::OK, PROMETHEUS, front.node.render_metrics()))
 }

@@ -10,8 +10,8 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::Shared;
-use super::asked::{Answer, Asked, GUEST, json, json_sized};
 use super::body::{self, Intake};
+use super::request::{Answer, GUEST, Request, json, json_sized};
 use crate::invocation::{Call, Invoked, Wait};
 use crate::store::{ActivationRecord, ActivationStatus};
 
@@ -20,7 +20,7 @@ const ACTIVATION_ID: HeaderName = HeaderName::from_static("x-openwhisk-activatio
 const MAX_WAIT_MS: u64 = 60_000;
 const PARAMETERS: &str = "the parameters";
 
-pub(super) async fn invoke(front: Shared, mut asked: Asked) -> Answer {
+pub(super) async fn invoke(front: Shared, mut asked: Request) -> Answer {
     let query = asked.query();
     let blocking = query.flag("blocking", false)?;
     let only_result = query.flag("result", false)?;

@@ -7,56 +7,56 @@ use embermesh_core::output::IntentKind;
 use serde::de::DeserializeOwned;
 
 use super::Shared;
-use super::asked::{Answer, Asked, empty, json};
 use super::body::{self, Intake};
 use super::error::ApiError;
+use super::request::{Answer, Request, empty, json};
+use crate::api_types::{DrainRequest, IntentOutcome, IntentRequest, LeaveRequest, VetoRequest};
 use crate::detached::Detached;
-use crate::views::{DrainRequest, IntentOutcome, IntentRequest, LeaveRequest, VetoRequest};
 
 const MAX_BODY_BYTES: u64 = 64 << 10;
 
-pub(super) async fn members(front: Shared, _asked: Asked) -> Answer {
+pub(super) async fn members(front: Shared, _asked: Request) -> Answer {
     json(StatusCode::OK, &front.node.members())
 }
 
-pub(super) async fn containers(front: Shared, asked: Asked) -> Answer {
+pub(super) async fn containers(front: Shared, asked: Request) -> Answer {
     let all_nodes = asked.query().flag("all_nodes", false)?;
     json(StatusCode::OK, &front.node.containers(all_nodes).await)
 }
 
-pub(super) async fn leases(front: Shared, _asked: Asked) -> Answer {
+pub(super) async fn leases(front: Shared, _asked: Request) -> Answer {
     json(StatusCode::OK, &front.node.leases())
 }
 
-pub(super) async fn intents(front: Shared, _asked: Asked) -> Answer {
+pub(super) async fn intents(front: Shared, _asked: Request) -> Answer {
     json(StatusCode::OK, &front.node.intents())
 }
 
-pub(super) async fn status(front: Shared, _asked: Asked) -> Answer {
+pub(super) async fn status(front: Shared, _asked: Request) -> Answer {
     json(StatusCode::OK, &front.node.status())
 }
 
-pub(super) async fn pause(front: Shared, asked: Asked) -> Answer {
+pub(super) async fn pause(front: Shared, asked: Request) -> Answer {
     open_intent(front, asked, IntentKind::Pause).await
 }
 
-pub(super) async fn remove(front: Shared, asked: Asked) -> Answer {
+pub(super) async fn remove(front: Shared, asked: Request) -> Answer {
     open_intent(front, asked, IntentKind::Remove).await
 }
 
-pub(super) async fn veto(front: Shared, mut asked: Asked) -> Answer {
+pub(super) async fn veto(front: Shared, mut asked: Request) -> Answer {
     let request: VetoRequest = body(&mut asked).await?;
     front.node.veto(asked.path("id")?, request.hold_ms.map(Duration::from_millis)).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn release(front: Shared, mut asked: Asked) -> Answer {
+pub(super) async fn release(front: Shared, mut asked: Request) -> Answer {
     nothing(&mut asked).await?;
     front.node.release(asked.path("id")?).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn drain(front: Shared, mut asked: Asked) -> Answer {
+pub(super) async fn drain(front: Shared, mut asked: Request) -> Answer {
     let request: DrainRequest = body(&mut asked).await?;
     let deadline = request.deadline_ms.map(Duration::from_millis);
     let node = front.node.clone();
@@ -65,13 +65,13 @@ pub(super) async fn drain(front: Shared, mut asked: Asked) -> Answer {
     json(if outcome.drained { StatusCode::OK } else { StatusCode::CONFLICT }, &outcome)
 }
 
-pub(super) async fn leave(front: Shared, mut asked: Asked) -> Answer {
+pub(super) async fn leave(front: Shared, mut asked: Request) -> Answer {
     let request: LeaveRequest = body(&mut asked).await?;
     front.node.leave(request.force);
     Ok(empty(StatusCode::ACCEPTED))
 }
 
-async fn open_intent(front: Shared, mut asked: Asked, kind: IntentKind) -> Answer {
+async fn open_intent(front: Shared, mut asked: Request, kind: IntentKind) -> Answer {
     let request: IntentRequest = body(&mut asked).await?;
     let (node, id) = (front.node.clone(), asked.path("id")?.to_owned());
     let outcome = Detached::new(async move { node.open_intent(&id, kind, request.force).await }).await?;
@@ -86,7 +86,7 @@ fn intent_status(outcome: &IntentOutcome) -> StatusCode {
 }
 
 /// What needs no fields may still come with a body: left unread, it would cost the client its connection.
-async fn nothing(asked: &mut Asked) -> Result<(), ApiError> {
+async fn nothing(asked: &mut Request) -> Result<(), ApiError> {
     #[derive(Default, serde::Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Nothing {}
@@ -94,7 +94,7 @@ async fn nothing(asked: &mut Asked) -> Result<(), ApiError> {
 }
 
 /// None means that nothing special is asked for.
-async fn body<T: DeserializeOwned + Default>(asked: &mut Asked) -> Result<T, ApiError> {
+async fn body<T: DeserializeOwned + Default>(asked: &mut Request) -> Result<T, ApiError> {
     let bytes =
         asked.read(&Intake::new("the request", MAX_BODY_BYTES, "send the fields that are asked for only")).await?;
     if bytes.is_empty() { Ok(T::default()) } else { body::parse("the request", &bytes) }

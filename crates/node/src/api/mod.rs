@@ -3,7 +3,7 @@
 //!
 //! | module | what it has |
 //! | --- | --- |
-//! | `asked` | a call's beginning and end: transaction id, headers, the shape of errors |
+//! | `request` | a call's beginning and end: transaction id, headers, the shape of errors |
 //! | `body`, `query`, `error` | what comes in, checked; why it is refused |
 //! | `invoke` | the way of an invocation, kept short |
 //! | `actions`, `action_json` | actions, and their shape both ways |
@@ -16,7 +16,7 @@
 //!
 //! Nobody authenticates yet: any `Authorization` header is accepted and not looked at, every caller is
 //! `guest`, and the namespace `_` means `guest`. That is why agents bind to loopback only, and why there a
-//! call that a web page of another site makes is refused (see `asked::Desk`): such a page runs in the
+//! call that a web page of another site makes is refused (see `request::ApiState`): such a page runs in the
 //! browser of somebody who may reach this port.
 
 use std::future::Future;
@@ -34,7 +34,6 @@ mod about;
 pub mod action_json;
 mod actions;
 mod activations;
-mod asked;
 mod body;
 mod error;
 mod events;
@@ -44,17 +43,18 @@ mod health;
 mod invoke;
 mod mesh;
 mod query;
+mod request;
 mod server;
 mod unanswered;
 
-use asked::{Desk, HasDesk, no_such_method, no_such_path, on};
+use request::{ApiState, HasDesk, no_such_method, no_such_path, on};
 
 /// Actions with large code that are taken in at a time: each is in memory several times over.
 const LARGE_UPLOADS: usize = 2;
 
 /// All paths, for a node. Calls from web pages are not told apart: that needs a listener's address.
 pub fn router(node: Node) -> Router {
-    routes(node, Desk::new(false))
+    routes(node, ApiState::new(false))
 }
 
 /// Serves the API until `shutdown`, then lets what runs end for some seconds.
@@ -63,29 +63,30 @@ pub async fn serve(
     node: Node,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    let desk = Desk::new(listener.local_addr()?.ip().is_loopback());
+    let desk = ApiState::new(listener.local_addr()?.ip().is_loopback());
     let closing = desk.closing().clone();
     let asked = node.clone();
-    server::run(listener, routes(node, desk), move |from| asked.engine().bars(from), closing, shutdown).await;
+    server::run(listener, routes(node, desk), move |from| asked.engine().is_own_container(from), closing, shutdown)
+        .await;
     Ok(())
 }
 
 /// What every handler has.
 struct Front {
     node: Node,
-    desk: Desk,
+    desk: ApiState,
     uploads: Arc<Semaphore>,
 }
 
 type Shared = Arc<Front>;
 
 impl HasDesk for Shared {
-    fn desk(&self) -> &Desk {
+    fn desk(&self) -> &ApiState {
         &self.desk
     }
 }
 
-fn routes(node: Node, desk: Desk) -> Router {
+fn routes(node: Node, desk: ApiState) -> Router {
     const GET: MethodFilter = MethodFilter::GET;
     const PUT: MethodFilter = MethodFilter::PUT;
     const POST: MethodFilter = MethodFilter::POST;

@@ -378,8 +378,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_sends_too_much_still_reads_why_that_is_refused() {
-        use crate::api::asked::{Desk, tests::router};
-        let server = start(router(Desk::new(true))).await;
+        use crate::api::request::{ApiState, tests::router};
+        let server = start(router(ApiState::new(true))).await;
         let head = "POST /_/x HTTP/1.1\r\nHost: localhost\r\nContent-Length: 8388608\r\n";
         let whole = say(server.address, &format!("{head}\r\n{}", "x".repeat(8 << 20))).await;
         let asking = say(server.address, &format!("{head}Expect: 100-continue\r\n\r\n")).await;
@@ -394,8 +394,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_is_refused_before_it_has_sent_all_still_reads_why() {
-        use crate::api::asked::{Desk, tests::router};
-        let server = start(router(Desk::new(true))).await;
+        use crate::api::request::{ApiState, tests::router};
+        let server = start(router(ApiState::new(true))).await;
         let foreign = "POST /_/x HTTP/1.1\r\nOrigin: https://example.org";
         for (call, status) in [
             ("POST /nowhere/at/all HTTP/1.1", "404"),

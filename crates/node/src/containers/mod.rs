@@ -118,7 +118,7 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Whether somebody who calls this node from there is one of its containers. None is answered: their code may not
     /// do what the node's peers and users may.
-    fn bars(&self, _from: IpAddr) -> bool {
+    fn is_own_container(&self, _from: IpAddr) -> bool {
         false
     }
 

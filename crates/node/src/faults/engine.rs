@@ -66,8 +66,8 @@ impl Engine for FaultyEngine {
         self.inner.remove(id).await
     }
 
-    fn bars(&self, from: IpAddr) -> bool {
-        self.inner.bars(from)
+    fn is_own_container(&self, from: IpAddr) -> bool {
+        self.inner.is_own_container(from)
     }
 
     fn trouble(&self) -> Option<String> {

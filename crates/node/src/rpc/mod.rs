@@ -1,10 +1,10 @@
 //! gRPC between peers: `server` takes their calls, this file makes ours, `convert` is between the wire and the
 //! core. Every call has a deadline; what a lost answer means is the core's business.
 
-pub(crate) mod again;
 pub(crate) mod channel;
 pub(crate) mod cluster;
 pub(crate) mod convert;
+pub(crate) mod recover_run;
 pub(crate) mod server;
 
 use std::time::Duration;
@@ -90,7 +90,7 @@ impl Node {
                     Ok(Some(reply)) => match reserve_input(&request, reply) {
                         Some(grant @ Input::ReserveGranted { .. }) => {
                             granted = true;
-                            self.tell(grant);
+                            self.step(grant);
                         }
                         Some(denied) => {
                             if stale(&denied) {
@@ -122,7 +122,7 @@ impl Node {
                 // The peer knows a newer revision: fetched, so that it is resolved again.
                 node.spawn_exchange(send.to.clone());
             }
-            node.tell(input.unwrap_or_else(|never_sent| Input::ReserveFailed { request, never_sent }));
+            node.step(input.unwrap_or_else(|never_sent| Input::ReserveFailed { request, never_sent }));
         });
     }
 
@@ -193,7 +193,7 @@ impl Node {
         let node = self.clone();
         self.spawn_call(to, SHORT, "notice", move |mut c| async move {
             let reply = c.notice(message).await?.into_inner();
-            node.tell(Input::NoticeAnswered { hash, advice: convert::advice(&reply) });
+            node.step(Input::NoticeAnswered { hash, advice: convert::advice(&reply) });
             Ok(())
         });
     }

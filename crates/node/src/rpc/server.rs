@@ -186,7 +186,7 @@ impl Mesh for Service {
         };
         // A grant that nobody is there to hear still starts its run: the holder may ask again.
         let answered = Detached::new(async move {
-            let answer = match node.tell_reserve(input, &id) {
+            let answer = match node.step_reserve(input, &id) {
                 Mine::Now(answer) => answer,
                 Mine::Later(later) => later.await.map_err(|_| Status::unavailable("this node goes down"))?,
             };
@@ -218,7 +218,7 @@ impl Mesh for Service {
             _ => None,
         };
         let run = Detached::new(async move {
-            match node.tell_and_pick(input, pick) {
+            match node.step_and_pick(input, pick) {
                 Some(RunAnswer::Accepted { run, container, renewed_us }) => {
                     node.run_for_peer(run, container, attempt, activation, renewed_us).await
                 }
@@ -232,7 +232,7 @@ impl Mesh for Service {
 
     async fn release(&self, request: Request<v1::ReleaseRequest>) -> Reply<v1::Ack> {
         let message = request.into_inner();
-        self.node.tell(Input::ReleaseReceived {
+        self.node.step(Input::ReleaseReceived {
             holder: convert::node_id(&message.holder, "holder")?,
             holder_epoch: Epoch(message.holder_epoch),
             container: convert::container(message.container)?,
@@ -244,7 +244,7 @@ impl Mesh for Service {
 
     async fn recall(&self, request: Request<v1::RecallRequest>) -> Reply<v1::Ack> {
         let message = request.into_inner();
-        self.node.tell(Input::RecallReceived {
+        self.node.step(Input::RecallReceived {
             owner: convert::node_id(&message.owner, "owner")?,
             owner_epoch: Epoch(message.owner_epoch),
             fence: convert::fence(message.fence)?,
@@ -254,14 +254,14 @@ impl Mesh for Service {
 
     async fn intent(&self, request: Request<v1::IntentRequest>) -> Reply<v1::Ack> {
         if let Some(notice) = convert::intent(request.into_inner())? {
-            self.node.tell(Input::IntentReceived { notice });
+            self.node.step(Input::IntentReceived { notice });
         }
         Ok(Response::new(v1::Ack {}))
     }
 
     async fn veto(&self, request: Request<v1::VetoRequest>) -> Reply<v1::Ack> {
         let message = request.into_inner();
-        self.node.tell(Input::VetoReceived {
+        self.node.step(Input::VetoReceived {
             from: convert::node_id(&message.from, "from")?,
             container: convert::container(message.container)?,
             round: message.round,
@@ -281,7 +281,7 @@ impl Mesh for Service {
             start_us: message.start_us,
             service_us: message.service_us,
         };
-        let advice = self.node.tell_and_pick(input, |output| match output {
+        let advice = self.node.step_and_pick(input, |output| match output {
             Output::AnswerNotice { advice, .. } => Some(advice.clone()),
             _ => None,
         });
@@ -422,7 +422,7 @@ impl Node {
         if let (Some(outcome), Some(owned)) = (&mut outcome, owned) {
             self.leave_lines(&attempt.activation.to_string(), &owned.log, outcome);
         }
-        self.tell(Input::RunFinished { container, run, end: run_end });
+        self.step(Input::RunFinished { container, run, end: run_end });
         let reply = match &outcome {
             Some(outcome) => result_message(outcome, renewed_us),
             None => convert::refusal_message(embermesh_core::output::RunRefusal::NotStarted),

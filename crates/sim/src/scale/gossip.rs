@@ -291,7 +291,7 @@ impl Domain {
     }
 
     /// The action whose advert stood under that key at version `from`, if another one has it now and the first has no
-    /// other key by `to`: what `facts.rs` works out from its table.
+    /// other key by `to`: what `gossip_state.rs` works out from its table.
     fn replaced_action(&self, subject: usize, key: Key, news: &News, from: u32, to: u32) -> Option<ActionHash> {
         let News::Advert(hash, _) = news else { return None };
         let log = &self.logs[subject];

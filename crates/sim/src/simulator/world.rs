@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use embermesh_core::{Node as Core, Time};
 use embermesh_node::Node;
-use embermesh_node::views::Member;
+use embermesh_node::api_types::Member;
 use tempfile::TempDir;
 use turmoil::Sim;
 

@@ -522,9 +522,9 @@ fn one_that_is_taken_back_frees_its_slot_and_leaves_its_container_warm() {
 #[test]
 fn a_history_that_nobody_wants_costs_one_look_at_a_flag() {
     let mut rig = Rig::new();
-    rig.node.tell(|_| unreachable!("a record is made for nobody"));
+    rig.node.record(|_| unreachable!("a record is made for nobody"));
     rig.node = rig.node.with_history();
-    rig.node.tell(|_| What::HandsOver);
+    rig.node.record(|_| What::HandsOver);
     assert!(matches!(rig.node.env.out[..], [Output::History(_)]));
 }
 

@@ -1,6 +1,6 @@
 //! What the commands ask of a node, and what they make of its answers.
 
-use embermesh_node::views::{IntentOutcome, VetoView};
+use embermesh_node::api_types::{IntentOutcome, VetoView};
 use serde_json::{Value, json};
 
 use super::*;

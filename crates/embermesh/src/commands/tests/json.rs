@@ -1,9 +1,9 @@
 //! What scripts read of actions, activations and drains: the node's own types, as `-o json` prints them.
 
 use embermesh_node::api::action_json;
+use embermesh_node::api_types::DrainOutcome;
 use embermesh_node::registry::action::{ActionEntry, Further, KeyValue, Kind, Limits, Revision};
 use embermesh_node::store::{ActivationLogs, ActivationRecord, ActivationResponse, ActivationStatus};
-use embermesh_node::views::DrainOutcome;
 use serde_json::value::to_raw_value;
 
 use super::views::shown;

@@ -20,8 +20,8 @@ use futures::Stream;
 use hyper::Uri;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::engine_health::EngineHealth;
 use super::flavour::Flavour;
-use super::pace::Pace;
 use crate::containers::EngineError;
 
 /// For what the engine answers from memory.
@@ -39,7 +39,7 @@ const BOLLARD_SECS: u64 = 600;
 #[derive(Debug, Clone)]
 pub(super) struct Api {
     pub(super) docker: Docker,
-    pub(super) pace: Arc<Pace>,
+    pub(super) health: Arc<EngineHealth>,
     socket: String,
     version: Version,
 }
@@ -92,7 +92,7 @@ impl Api {
         let docker = connected
             .map_err(|error| failure_of(&error, &shown))?
             .with_request_modifier(move |request| versioned(request, &before));
-        let api = Self { docker, pace: Arc::default(), socket: shown, version };
+        let api = Self { docker, health: Arc::default(), socket: shown, version };
         api.agree().await?;
         Ok(api)
     }
@@ -134,7 +134,7 @@ impl Api {
         let began = Instant::now();
         match timeout(limit, call).await {
             Ok(outcome) => {
-                self.pace.answered(began.elapsed(), limit);
+                self.health.answered(began.elapsed(), limit);
                 outcome.map_err(|error| self.failure(&error))
             }
             Err(_) => Err(hung(&self.socket, limit)),
@@ -153,13 +153,13 @@ impl Api {
     pub(super) async fn create(&self, name: &str, body: ContainerCreateBody) -> Result<String, Failure> {
         let options = CreateContainerOptionsBuilder::new().name(name).build();
         let created = self.within(CHANGE, self.docker.create_container(Some(options), body)).await;
-        self.pace.started(&created);
+        self.health.started(&created);
         Ok(created?.id)
     }
 
     pub(super) async fn start(&self, id: &str) -> Result<(), Failure> {
         let started = self.within(CHANGE, self.docker.start_container(id, None::<StartContainerOptions>)).await;
-        self.pace.started(&started);
+        self.health.started(&started);
         started
     }
 

@@ -227,7 +227,7 @@ impl Engine for DockerEngine {
         self.shared.discard(found).await
     }
 
-    fn bars(&self, from: IpAddr) -> bool {
+    fn is_own_container(&self, from: IpAddr) -> bool {
         let barred = self.shared.barred.read().unwrap_or_else(PoisonError::into_inner);
         barred.iter().any(|subnet| subnet.contains(from))
     }
@@ -237,7 +237,7 @@ impl Engine for DockerEngine {
     }
 
     fn slow(&self) -> Option<String> {
-        self.shared.api.pace.told()
+        self.shared.api.health.told()
     }
 
     fn events(&self) -> Option<mpsc::Receiver<EngineEvent>> {

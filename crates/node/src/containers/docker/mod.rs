@@ -14,34 +14,34 @@
 //! - `images`, `bundle`: where images come from; the one made of the running executable.
 //! - `network`, `subnet`: the bridge, and whose addresses are on it; `isolation`: whether it keeps containers apart.
 //! - `monitor`: events, pings and listings: what happened without us having asked for it.
-//! - `yardstick`: what a bare start costs.
+//! - `baseline`: what a bare start costs.
 //! - `api`: the calls, each with its deadline, and what their failures mean; `flavour`: what differs between engines.
 //!
 //! Runs never go through the engine: they go on while it hangs or is restarted.
 
 mod adoption;
 mod api;
+mod baseline;
 mod bundle;
 mod container;
 mod engine;
+mod engine_health;
 mod flavour;
 mod images;
 mod isolation;
 mod labels;
 mod monitor;
 mod network;
-mod pace;
 mod spec;
 mod subnet;
-mod yardstick;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use baseline::Baseline;
 pub use bundle::{executable_archive, executable_digest};
 pub use engine::{DockerEngine, remove_cluster};
 pub use isolation::{NEIGHBOUR, neighbour};
-pub use yardstick::Yardstick;
 
 /// How an engine is set up.
 #[derive(Debug, Clone)]

@@ -53,19 +53,19 @@ async fn an_image_of_the_users_serves_on_a_bridge_and_reaches_no_neighbour(bench
 async fn who_calls_from_a_bridge_of_this_host_is_barred_by_every_agent(bench: &Bench) {
     start(&bench.engine, bench.stock("serves")).await.unwrap();
     let own = IpAddr::V4(bench.address(&bench.docker_name(), &bench.config.network).await);
-    assert!(bench.engine.bars(own) && !bench.engine.bars(Ipv4Addr::LOCALHOST.into()));
+    assert!(bench.engine.is_own_container(own) && !bench.engine.is_own_container(Ipv4Addr::LOCALHOST.into()));
     let network = format!("{}-2", bench.config.network);
     let other = bench.other(|config| {
         config.network.clone_from(&network);
     });
     let other = other.await.unwrap();
-    assert!(other.bars(own), "from its start on");
+    assert!(other.is_own_container(own), "from its start on");
     let id = format!("{}-other", bench.id);
     start(&other, ContainerSpec { id: id.as_str().into(), ..bench.stock("serves") }).await.unwrap();
     let name = format!("embermesh-{}-{id}", bench.config.cluster);
     let others = IpAddr::V4(bench.address(&name, &network).await);
-    assert!(other.bars(others));
-    until("the first one knows of it", LONG, || async { bench.engine.bars(others) }).await;
+    assert!(other.is_own_container(others));
+    until("the first one knows of it", LONG, || async { bench.engine.is_own_container(others) }).await;
     other.shutdown().await;
 }
 

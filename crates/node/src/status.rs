@@ -7,13 +7,13 @@ use embermesh_core::output::{Event, IntentEnd, IntentKind};
 use embermesh_core::{ActionId, ContainerId, Fence, NodeId};
 use futures::future::join_all;
 
+use crate::api_types;
 use crate::clock::wall_ms;
 use crate::node::Node;
-use crate::views;
 
 impl Node {
-    pub fn members(&self) -> views::Members {
-        let mut members = vec![views::Member {
+    pub fn members(&self) -> api_types::Members {
+        let mut members = vec![api_types::Member {
             node_id: self.id().to_string(),
             instance: self.instance().to_owned(),
             epoch: self.epoch().0,
@@ -33,7 +33,7 @@ impl Node {
                 (_, _, true) => "draining",
                 _ => "live",
             };
-            members.push(views::Member {
+            members.push(api_types::Member {
                 instance: peer.about.instance,
                 epoch: peer.epoch.0,
                 mesh_addr: peer.mesh.to_string(),
@@ -48,16 +48,16 @@ impl Node {
             });
         }
         members.sort_by(|a, b| a.node_id.cmp(&b.node_id));
-        views::Members { members }
+        api_types::Members { members }
     }
 
     /// Own containers, and with `all_nodes` those of all live peers.
-    pub async fn containers(&self, all_nodes: bool) -> views::Containers {
-        let mut shown = views::Containers { containers: self.own_containers(), unreachable: Vec::new() };
+    pub async fn containers(&self, all_nodes: bool) -> api_types::Containers {
+        let mut shown = api_types::Containers { containers: self.own_containers(), unreachable: Vec::new() };
         if all_nodes {
             let ask = |(id, client)| async move { (id, self.call_inspect(client, "containers").await) };
             for (id, json) in join_all(self.peers().live().into_iter().map(ask)).await {
-                match json.and_then(|j| serde_json::from_slice::<Vec<views::Container>>(&j).ok()) {
+                match json.and_then(|j| serde_json::from_slice::<Vec<api_types::Container>>(&j).ok()) {
                     Some(theirs) => shown.containers.extend(theirs),
                     None => shown.unreachable.push(NodeId::to_string(&id)),
                 }
@@ -66,9 +66,9 @@ impl Node {
         shown
     }
 
-    pub(crate) fn own_containers(&self) -> Vec<views::Container> {
+    pub(crate) fn own_containers(&self) -> Vec<api_types::Container> {
         self.look_now(|core| {
-            let view = |c: embermesh_core::node::ContainerView<'_>| views::Container {
+            let view = |c: embermesh_core::node::ContainerView<'_>| api_types::Container {
                 intent: c
                     .container
                     .intent
@@ -91,8 +91,8 @@ impl Node {
         })
     }
 
-    pub fn leases(&self) -> views::Leases {
-        let view = |lease: embermesh_core::node::LeaseView| views::Lease {
+    pub fn leases(&self) -> api_types::Leases {
+        let view = |lease: embermesh_core::node::LeaseView| api_types::Lease {
             lease_id: LeaseId { owner: lease.owner.clone(), fence: lease.fence }.to_string(),
             owner: lease.owner.to_string(),
             holder: lease.holder.to_string(),
@@ -103,14 +103,14 @@ impl Node {
             busy: lease.running,
             expires_in_ms: lease.expires_in_us / 1000,
         };
-        self.look_now(|core| views::Leases {
+        self.look_now(|core| api_types::Leases {
             held: core.held_leases().map(view).collect(),
             granted: core.granted_leases().map(view).collect(),
         })
     }
 
-    pub fn intents(&self) -> views::Intents {
-        let view = |i: embermesh_core::node::IntentView| views::Intent {
+    pub fn intents(&self) -> api_types::Intents {
+        let view = |i: embermesh_core::node::IntentView| api_types::Intent {
             intent_id: IntentId { container: i.notice.container.clone(), round: i.notice.round }.to_string(),
             owner: i.notice.container.owner.to_string(),
             container_id: i.notice.container.to_string(),
@@ -122,10 +122,10 @@ impl Node {
             closes_in_ms: i.closes_in_us / 1000,
             vetoes: veto_views(&i.vetoes),
         };
-        views::Intents { intents: self.look_now(|core| core.intents()).into_iter().map(view).collect() }
+        api_types::Intents { intents: self.look_now(|core| core.intents()).into_iter().map(view).collect() }
     }
 
-    pub fn status(&self) -> views::Status {
+    pub fn status(&self) -> api_types::Status {
         let (draining, peers_live, containers, memory_used_mb, queued, running) = self.driver().look(|core| {
             (
                 core.draining(),
@@ -139,7 +139,7 @@ impl Node {
         let gossip = self.gossip_handle().map(|g| (g.counters().snapshot(), g.joining(), g.restarts()));
         let (stats, joining, gossip_restarts) = gossip.unwrap_or_default();
         let not_ready = self.not_ready();
-        views::Status {
+        api_types::Status {
             node_id: self.id().to_string(),
             instance: self.instance().to_owned(),
             epoch: self.epoch().0,
@@ -220,8 +220,8 @@ impl Node {
     }
 
     /// An event as watchers see it.
-    pub(crate) fn event_view(&self, event: Event) -> views::Event {
-        let mut view = views::Event {
+    pub(crate) fn event_view(&self, event: Event) -> api_types::Event {
+        let mut view = api_types::Event {
             at_ms: wall_ms(),
             node_id: self.id().to_string(),
             kind: String::new(),
@@ -254,19 +254,19 @@ impl Node {
         view
     }
 
-    fn other_event(&self, event: &Event, view: &mut views::Event) {
+    fn other_event(&self, event: &Event, view: &mut api_types::Event) {
         let own = |number: &u64| Some(self.container_id(*number).to_string());
-        let intent = |id: &IntentId, view: &mut views::Event, kind: &str| {
+        let intent = |id: &IntentId, view: &mut api_types::Event, kind: &str| {
             view.kind = kind.to_owned();
             view.container_id = Some(ContainerId::to_string(&id.container));
         };
-        let lease = |view: &mut views::Event, kind: &str, holder: &NodeId, number: &u64, fence: &Fence| {
+        let lease = |view: &mut api_types::Event, kind: &str, holder: &NodeId, number: &u64, fence: &Fence| {
             view.kind = kind.to_owned();
             view.peer = Some(holder.to_string());
             view.container_id = own(number);
             view.detail = Some(LeaseId { owner: self.id().clone(), fence: *fence }.to_string());
         };
-        let peer = |view: &mut views::Event, kind: &str, peer: &NodeId, detail: String| {
+        let peer = |view: &mut api_types::Event, kind: &str, peer: &NodeId, detail: String| {
             view.kind = kind.to_owned();
             view.peer = Some(peer.to_string());
             view.detail = Some(detail).filter(|d| !d.is_empty());
@@ -368,8 +368,8 @@ pub(crate) fn kind_name(kind: IntentKind) -> &'static str {
     }
 }
 
-pub(crate) fn veto_views(vetoes: &[(NodeId, u64)]) -> Vec<views::VetoView> {
-    vetoes.iter().map(|(peer, hold)| views::VetoView { peer: peer.to_string(), hold_ms: hold / 1000 }).collect()
+pub(crate) fn veto_views(vetoes: &[(NodeId, u64)]) -> Vec<api_types::VetoView> {
+    vetoes.iter().map(|(peer, hold)| api_types::VetoView { peer: peer.to_string(), hold_ms: hold / 1000 }).collect()
 }
 
 /// How a round ended: one word, and in words.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::mutations::{Mutation, on};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Stage<T> {
+pub struct FairQueue<T> {
     quantum: u64,
     namespaces: BTreeMap<Arc<str>, Line<T>>,
     /// Namespaces with work, the one whose turn it is in front.
@@ -27,7 +27,7 @@ struct Line<T> {
     passed_at: u64,
 }
 
-impl<T> Stage<T> {
+impl<T> FairQueue<T> {
     /// `quantum`: what a namespace may spend each turn; at least the usual cost of one item.
     pub fn new(quantum: u64) -> Self {
         Self { quantum: quantum.max(1), namespaces: BTreeMap::new(), ring: VecDeque::new(), passes: 0 }
@@ -46,7 +46,7 @@ impl<T> Stage<T> {
         }
     }
 
-    /// The item whose turn it is; it stays until [`Stage::pop`].
+    /// The item whose turn it is; it stays until [`FairQueue::pop`].
     pub fn peek(&mut self) -> Option<(u64, &T)> {
         self.settle()?;
         let line = self.namespaces.get(self.ring.front()?)?;
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn one_namespace_with_many_items_does_not_hold_up_another_with_few() {
-        let mut stage = Stage::new(256);
+        let mut stage = FairQueue::new(256);
         for n in 0..100 {
             stage.push("greedy", 256, ("greedy", n));
         }
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn shares_are_equal_in_cost_and_not_in_number() {
-        let mut stage = Stage::new(256);
+        let mut stage = FairQueue::new(256);
         for n in 0..40 {
             stage.push("large", 512, ("large", n));
             stage.push("small", 128, ("small", n));
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn namespaces_take_turns_at_passing_one_that_waits() {
-        let mut stage = Stage::new(10);
+        let mut stage = FairQueue::new(10);
         stage.push("blocked", 100, "large");
         stage.push("blocked", 1, "behind it");
         for name in ["many 1", "many 2", "many 3"] {
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn a_namespace_with_one_item_at_a_time_passes_as_often_as_one_with_many() {
-        let mut stage = Stage::new(10);
+        let mut stage = FairQueue::new(10);
         stage.push("many", 100, "large");
         (0..100).for_each(|_| stage.push("many", 1, "many"));
         let mut passed = BTreeMap::new();
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn an_item_that_costs_more_than_a_quantum_gets_its_turn() {
-        let mut stage = Stage::new(1);
+        let mut stage = FairQueue::new(1);
         stage.push("a", 100, 1);
         stage.push("b", 1, 2);
         let all: Vec<_> = std::iter::from_fn(|| stage.pop()).collect();
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn dropping_items_leaves_the_ring_consistent() {
-        let mut stage = Stage::new(10);
+        let mut stage = FairQueue::new(10);
         stage.push("a", 1, 1);
         stage.push("b", 1, 2);
         stage.push("b", 1, 3);

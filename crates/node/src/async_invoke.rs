@@ -156,7 +156,7 @@ impl Node {
             && let Err(error) = self.refused(&activation, *refusal)
         {
             self.metrics().refused();
-            self.tell(Input::BodyDropped { activation: activation.id });
+            self.step(Input::BodyDropped { activation: activation.id });
             tell.send(Err(error)).ok();
             return;
         }
@@ -175,7 +175,7 @@ impl Node {
         };
         if let Err(error) = on_disk {
             self.take_back(activation.id, first).await;
-            self.tell(Input::BodyDropped { activation: activation.id });
+            self.step(Input::BodyDropped { activation: activation.id });
             tell.send(Err(not_kept(error))).ok();
             return;
         }
@@ -200,10 +200,10 @@ impl Node {
                 Ok(()) => {
                     // Before it is on disk: a drain that begins meanwhile finishes it.
                     let (action, bytes) = (node.spec(&activation.entry).action.clone(), activation.call.params.len());
-                    node.tell(Input::BodyKept { activation: activation.id, action, bytes: bytes as u64 });
+                    node.step(Input::BodyKept { activation: activation.id, action, bytes: bytes as u64 });
                     let on_disk = node.journal().accept(activation.kept(), started).await;
                     if on_disk.is_err() {
-                        node.tell(Input::BodyDropped { activation: activation.id });
+                        node.step(Input::BodyDropped { activation: activation.id });
                     }
                     on_disk.map_err(not_kept)
                 }
@@ -228,7 +228,7 @@ impl Node {
 
     /// It is on disk, and its caller hears of it next.
     fn promised(&self, activation: &Activation) {
-        self.tell_history(What::Promised { activation: activation.id });
+        self.record_history(What::Promised { activation: activation.id });
         activation.keeping.promise();
     }
 
@@ -274,12 +274,12 @@ impl Node {
     pub(crate) fn withdraw(&self, assignment: Assignment) {
         match assignment {
             Assignment::Local { run, container, .. } => {
-                self.tell(Input::RunFinished { container, run, end: RunEnd::Withdrawn });
+                self.step(Input::RunFinished { container, run, end: RunEnd::Withdrawn });
             }
             Assignment::Leased(send) => {
-                self.tell(Input::RunAnswered { request: send.request, end: RemoteEnd::Withdrawn });
+                self.step(Input::RunAnswered { request: send.request, end: RemoteEnd::Withdrawn });
             }
-            Assignment::Reserve(send) => self.tell(Input::ReserveWithdrawn { request: send.request }),
+            Assignment::Reserve(send) => self.step(Input::ReserveWithdrawn { request: send.request }),
             Assignment::Refused(_) | Assignment::Indeterminate => {}
         }
     }

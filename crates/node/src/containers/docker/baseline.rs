@@ -14,14 +14,14 @@ use crate::containers::EngineError;
 
 /// Makes bare containers of the image that agents of this program use. They are labelled as the cluster's.
 #[derive(Debug)]
-pub struct Yardstick {
+pub struct Baseline {
     api: Api,
     cluster: String,
     image: String,
     made: u32,
 }
 
-impl Yardstick {
+impl Baseline {
     /// `binary` as the agents have it.
     pub async fn new(socket: &Path, binary: impl Into<PathBuf>, cluster: &str) -> Result<Self, EngineError> {
         let api = Api::connect(socket).await?;

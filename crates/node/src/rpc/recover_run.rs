@@ -29,7 +29,7 @@ const LINK_PATIENCE: Duration = Duration::from_secs(30);
 const REACH_EVERY: Duration = Duration::from_millis(500);
 
 /// What the owner says.
-pub(crate) enum Asked {
+pub(crate) enum RecoveredRun {
     Answered(Outcome),
     /// It certainly did not run, and will not by this request.
     NotRun,
@@ -39,13 +39,13 @@ pub(crate) enum Asked {
 }
 
 impl Node {
-    pub(crate) async fn ask_again(&self, kept: &Kept, started: &Started, longest: Duration) -> Asked {
+    pub(crate) async fn recover_run(&self, kept: &Kept, started: &Started, longest: Duration) -> RecoveredRun {
         let (owner, epoch) = (NodeId::new(&started.owner), Epoch(started.epoch));
         let client = tokio::select! {
             client = self.owner_at(&owner, epoch) => client,
-            () = self.stopped() => return Asked::Stopped,
+            () = self.stopped() => return RecoveredRun::Stopped,
         };
-        let Some(client) = client else { return Asked::Unknown };
+        let Some(client) = client else { return RecoveredRun::Unknown };
         let longest = self.run_patience(longest);
         let asking = async {
             let body = v1::Activation {
@@ -59,29 +59,29 @@ impl Node {
                 let answer = match &started.request {
                     Some(Request::Run(message)) => run(client.clone(), message, body.clone(), longest).await,
                     Some(Request::Reserve(message)) => reserve(client.clone(), message, body.clone(), longest).await,
-                    None => return Asked::Unknown,
+                    None => return RecoveredRun::Unknown,
                 };
                 match answer {
-                    Ok(answered) => return Asked::Answered(answered.outcome),
+                    Ok(answered) => return RecoveredRun::Answered(answered.outcome),
                     Err(RemoteEnd::Refused(RunRefusal::WrongEpoch | RunRefusal::StaleRequest)) => {
-                        return Asked::Unknown;
+                        return RecoveredRun::Unknown;
                     }
-                    Err(RemoteEnd::Refused(_)) => return Asked::NotRun,
+                    Err(RemoteEnd::Refused(_)) => return RecoveredRun::NotRun,
                     Err(RemoteEnd::NeverSent) => {
                         let unreached = unreached_since.get_or_insert_with(Instant::now).elapsed();
                         if unreached >= LINK_PATIENCE || !self.sees(&owner, epoch) {
-                            return Asked::Unknown;
+                            return RecoveredRun::Unknown;
                         }
                         tokio::time::sleep(REACH_EVERY).await;
                     }
                     Err(_) => (tries, unreached_since) = (tries + 1, None),
                 }
             }
-            Asked::Unknown
+            RecoveredRun::Unknown
         };
         tokio::select! {
             asked = asking => asked,
-            () = self.stopped() => Asked::Stopped,
+            () = self.stopped() => RecoveredRun::Stopped,
         }
     }
 

@@ -14,18 +14,18 @@ use crate::gossip::{DatagramSocket, Datagrams, KernelBuffer};
 use crate::net::{Listener, Net, Stream};
 
 /// A seam whose visitors the engine is asked about.
-pub(crate) struct Barred<T> {
+pub(crate) struct ContainerFilter<T> {
     inner: T,
     engine: Arc<dyn Engine>,
 }
 
-impl<T> Barred<T> {
+impl<T> ContainerFilter<T> {
     pub(crate) fn new(inner: T, engine: Arc<dyn Engine>) -> Self {
         Self { inner, engine }
     }
 
     fn admits(&self, from: SocketAddr) -> bool {
-        let barred = self.engine.bars(from.ip());
+        let barred = self.engine.is_own_container(from.ip());
         if barred {
             tracing::debug!(%from, "a container spoke to the mesh port: it gets no answer");
         }
@@ -33,16 +33,16 @@ impl<T> Barred<T> {
     }
 }
 
-impl<T: fmt::Debug> fmt::Debug for Barred<T> {
+impl<T: fmt::Debug> fmt::Debug for ContainerFilter<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Barred").field(&self.inner).finish()
+        f.debug_tuple("ContainerFilter").field(&self.inner).finish()
     }
 }
 
 #[async_trait]
-impl Net for Barred<Arc<dyn Net>> {
+impl Net for ContainerFilter<Arc<dyn Net>> {
     async fn listen(&self, at: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        Ok(Box::new(Barred::new(self.inner.listen(at).await?, self.engine.clone())))
+        Ok(Box::new(ContainerFilter::new(self.inner.listen(at).await?, self.engine.clone())))
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Stream>> {
@@ -55,7 +55,7 @@ impl Net for Barred<Arc<dyn Net>> {
 }
 
 #[async_trait]
-impl Listener for Barred<Box<dyn Listener>> {
+impl Listener for ContainerFilter<Box<dyn Listener>> {
     async fn accept(&mut self) -> io::Result<(Box<dyn Stream>, SocketAddr)> {
         loop {
             let (stream, from) = self.inner.accept().await?;
@@ -67,9 +67,9 @@ impl Listener for Barred<Box<dyn Listener>> {
 }
 
 #[async_trait]
-impl Datagrams for Barred<Arc<dyn Datagrams>> {
+impl Datagrams for ContainerFilter<Arc<dyn Datagrams>> {
     async fn open(&self, listen: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
-        Ok(Box::new(Barred::new(self.inner.open(listen).await?, self.engine.clone())))
+        Ok(Box::new(ContainerFilter::new(self.inner.open(listen).await?, self.engine.clone())))
     }
 
     async fn resolve(&self, host_port: &str) -> io::Result<Vec<SocketAddr>> {
@@ -78,7 +78,7 @@ impl Datagrams for Barred<Arc<dyn Datagrams>> {
 }
 
 #[async_trait]
-impl DatagramSocket for Barred<Box<dyn DatagramSocket>> {
+impl DatagramSocket for ContainerFilter<Box<dyn DatagramSocket>> {
     async fn send_to(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
         self.inner.send_to(to, datagram).await
     }

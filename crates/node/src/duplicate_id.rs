@@ -16,9 +16,9 @@ use tokio::time::timeout;
 
 use crate::config::NodeConfig;
 use crate::gossip::Datagrams;
+use crate::known_peers::kept_peers;
 use crate::net::Net;
 use crate::peers::client_on;
-use crate::rejoin::kept_peers;
 use crate::rpc::channel::Channel;
 use crate::rpc::cluster;
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::body::Body;
 use axum::extract::rejection::RawPathParamsRejection;
-use axum::extract::{FromRequest, FromRequestParts, RawPathParams, Request, State};
+use axum::extract::{FromRequest, FromRequestParts, RawPathParams, State};
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_ENCODING,
     CONTENT_TYPE, HOST, ORIGIN,
@@ -43,7 +43,7 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// What all calls share.
 #[derive(Debug)]
-pub(super) struct Desk {
+pub(super) struct ApiState {
     /// This run's part of the transaction ids it makes.
     run: u64,
     calls: AtomicU64,
@@ -53,21 +53,21 @@ pub(super) struct Desk {
     closing: CancellationToken,
 }
 
-/// A router's state that has a [`Desk`].
+/// A router's state that has a [`ApiState`].
 pub(super) trait HasDesk: Clone + Send + Sync + 'static {
-    fn desk(&self) -> &Desk;
+    fn desk(&self) -> &ApiState;
 }
 
 /// One call, with its path's parameters decoded and its body not read yet.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct Request {
     transaction: HeaderValue,
     path: Result<RawPathParams, RawPathParamsRejection>,
     parts: Parts,
     body: Body,
 }
 
-impl Desk {
+impl ApiState {
     pub(super) fn new(local_pages_only: bool) -> Self {
         let (_, run) = uuid::Uuid::new_v4().as_u64_pair();
         Self { run, calls: AtomicU64::new(0), local_pages_only, closing: CancellationToken::new() }
@@ -108,10 +108,10 @@ impl Desk {
     }
 }
 
-impl<S: HasDesk> FromRequest<S> for Asked {
+impl<S: HasDesk> FromRequest<S> for Request {
     type Rejection = Infallible;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Infallible> {
+    async fn from_request(request: axum::extract::Request, state: &S) -> Result<Self, Infallible> {
         let (mut parts, body) = request.into_parts();
         let transaction = state.desk().transaction(&parts.headers);
         let path = RawPathParams::from_request_parts(&mut parts, state).await;
@@ -119,7 +119,7 @@ impl<S: HasDesk> FromRequest<S> for Asked {
     }
 }
 
-impl Asked {
+impl Request {
     pub(super) fn transaction(&self) -> &str {
         text(&self.transaction)
     }
@@ -160,10 +160,10 @@ impl Asked {
 pub(super) fn on<S, F, Fut>(methods: MethodFilter, handle: F) -> MethodRouter<S>
 where
     S: HasDesk,
-    F: Fn(S, Asked) -> Fut + Clone + Send + Sync + 'static,
+    F: Fn(S, Request) -> Fut + Clone + Send + Sync + 'static,
     Fut: Future<Output = Answer> + Send + 'static,
 {
-    axum::routing::on(methods, async move |State(state): State<S>, asked: Asked| {
+    axum::routing::on(methods, async move |State(state): State<S>, asked: Request| {
         let transaction = asked.transaction.clone();
         let answer = match state.desk().check_page(&asked.parts) {
             Ok(()) => handle(state, asked).await,

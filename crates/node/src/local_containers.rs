@@ -76,7 +76,7 @@ impl Node {
                     Input::ContainerFailed { container, failure }
                 }
             };
-            node.tell(input);
+            node.step(input);
         });
     }
 
@@ -113,7 +113,7 @@ impl Node {
             self.engine().remove(&id).await.ok();
             return Err((StartFailure::Engine, "the container was given up while it started".to_owned()));
         }
-        self.tell(Input::ContainerCreated { container });
+        self.step(Input::ContainerCreated { container });
         let began = Instant::now();
         let longest = Duration::from_millis(entry.limits.timeout).max(INIT_AT_LEAST);
         let deadline_ms = self.wall_ms() + u64::try_from(longest.as_millis()).unwrap_or(u64::MAX / 2);
@@ -178,7 +178,7 @@ impl Node {
         let node = self.clone();
         tokio::spawn(async move {
             let ok = node.engine_call(container, EngineCall::Pause).await;
-            node.tell(Input::PauseEnded { container, ok });
+            node.step(Input::PauseEnded { container, ok });
         });
     }
 
@@ -186,7 +186,7 @@ impl Node {
         let node = self.clone();
         tokio::spawn(async move {
             let ok = node.engine_call(container, EngineCall::Resume).await;
-            node.tell(Input::ResumeEnded { container, ok });
+            node.step(Input::ResumeEnded { container, ok });
         });
     }
 
@@ -203,7 +203,7 @@ impl Node {
             // What goes with it may be long: not under the lock.
             let gone = node.owned().write().remove(&container);
             drop(gone);
-            node.tell(Input::RemoveEnded { container });
+            node.step(Input::RemoveEnded { container });
         });
     }
 
@@ -241,7 +241,7 @@ impl Node {
         let deadline_ms = self.wall_ms() + u64::try_from(limit.as_millis()).unwrap_or(u64::MAX / 2);
         let body = run_body(&owned.entry, params, &hex, transaction_id, deadline_ms);
         let began = Instant::now();
-        self.tell_history(What::Entered { container, run });
+        self.record_history(What::Entered { container, run });
         let answer = self.engine().run(&owned.id, body, limit).await;
         let took = began.elapsed();
         let (outcome, end) = match answer {
@@ -271,7 +271,7 @@ impl Node {
         }
         // One that timed out or was lost may still be inside.
         if !matches!(end, RunEnd::TimedOut | RunEnd::Lost) {
-            self.tell_history(What::Left { container, run });
+            self.record_history(What::Left { container, run });
         }
         (outcome, end)
     }
@@ -301,7 +301,7 @@ impl Node {
         while let Some(EngineEvent::Died { id, reason }) = events.recv().await {
             tracing::warn!(container = %id, %reason, "a container ended by itself");
             if let Ok(id) = id.parse::<ContainerId>() {
-                self.tell(Input::ContainerDied { container: id.number });
+                self.step(Input::ContainerDied { container: id.number });
             }
         }
     }

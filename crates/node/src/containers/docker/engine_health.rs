@@ -15,12 +15,12 @@ const SLOW_FOR: Duration = Duration::from_secs(10);
 const HUNG_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct EngineHealth {
     slow: Mutex<Option<(Instant, Duration)>>,
     hung: Mutex<Option<(Instant, String)>>,
 }
 
-impl Pace {
+impl EngineHealth {
     /// It answered a call, after so long.
     pub(super) fn answered(&self, took: Duration, limit: Duration) {
         if took * SLOW_PART > limit {
@@ -64,25 +64,25 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn that_a_start_had_no_answer_is_told_until_one_succeeds_or_for_a_minute() {
-        let (pace, hangs) = (Pace::default(), Err::<(), _>(Failure::Unknown("no answer".to_owned())));
-        pace.started(&hangs);
-        pace.started(&Err::<(), _>(Failure::Refused("no such image".to_owned())));
-        assert!(pace.told().is_some_and(|told| told.contains("no answer")));
-        pace.started(&Ok(()));
-        assert_eq!(pace.told(), None);
-        pace.started(&hangs);
+        let (health, hangs) = (EngineHealth::default(), Err::<(), _>(Failure::Unknown("no answer".to_owned())));
+        health.started(&hangs);
+        health.started(&Err::<(), _>(Failure::Refused("no such image".to_owned())));
+        assert!(health.told().is_some_and(|told| told.contains("no answer")));
+        health.started(&Ok(()));
+        assert_eq!(health.told(), None);
+        health.started(&hangs);
         advance(HUNG_FOR).await;
-        assert_eq!(pace.told(), None);
+        assert_eq!(health.told(), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_engine_is_slow_for_some_seconds_after_it_took_a_tenth_of_the_time_it_has() {
-        let pace = Pace::default();
-        pace.answered(Duration::from_millis(200), Duration::from_secs(2));
-        assert_eq!(pace.told(), None);
-        pace.answered(Duration::from_millis(300), Duration::from_secs(2));
-        assert!(pace.told().is_some_and(|told| told.contains("0.3 s")));
+        let health = EngineHealth::default();
+        health.answered(Duration::from_millis(200), Duration::from_secs(2));
+        assert_eq!(health.told(), None);
+        health.answered(Duration::from_millis(300), Duration::from_secs(2));
+        assert!(health.told().is_some_and(|told| told.contains("0.3 s")));
         advance(SLOW_FOR).await;
-        assert_eq!(pace.told(), None);
+        assert_eq!(health.told(), None);
     }
 }

@@ -11,23 +11,23 @@ use tower::ServiceExt;
 use super::*;
 use crate::invocation::InvokeError;
 
-impl HasDesk for Arc<Desk> {
-    fn desk(&self) -> &Desk {
+impl HasDesk for Arc<ApiState> {
+    fn desk(&self) -> &ApiState {
         self
     }
 }
 
 /// The API's frame around two paths, without a node.
-pub(in crate::api) fn router(desk: Desk) -> Router {
-    async fn named(_: Arc<Desk>, asked: Asked) -> Answer {
+pub(in crate::api) fn router(desk: ApiState) -> Router {
+    async fn named(_: Arc<ApiState>, asked: Request) -> Answer {
         let named = object!({"namespace": asked.namespace()?, "name": asked.path("name")?, "id": asked.transaction()});
         json(StatusCode::OK, &named)
     }
-    async fn busy(_: Arc<Desk>, _: Asked) -> Answer {
+    async fn busy(_: Arc<ApiState>, _: Request) -> Answer {
         let retry_after = Duration::from_millis(1_200);
         Err(InvokeError::QueueFull { name: "hello".to_owned(), retry_after }.into())
     }
-    async fn echo(_: Arc<Desk>, mut asked: Asked) -> Answer {
+    async fn echo(_: Arc<ApiState>, mut asked: Request) -> Answer {
         let body = asked.read(&Intake::new("the parameters", 7, "send less")).await?;
         body::check_object("the parameters", &body)?;
         Ok(with_body(StatusCode::OK, JSON, body))
@@ -35,8 +35,8 @@ pub(in crate::api) fn router(desk: Desk) -> Router {
     Router::new()
         .route("/{namespace}/{name}", on(MethodFilter::GET, named).merge(on(MethodFilter::POST, echo)))
         .route("/busy", on(MethodFilter::POST, busy))
-        .fallback(no_such_path::<Arc<Desk>>)
-        .method_not_allowed_fallback(no_such_method::<Arc<Desk>>)
+        .fallback(no_such_path::<Arc<ApiState>>)
+        .method_not_allowed_fallback(no_such_method::<Arc<ApiState>>)
         .with_state(Arc::new(desk))
 }
 
@@ -50,7 +50,7 @@ async fn call(
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    let response = router(Desk::new(true)).oneshot(request.body(Body::from(body)).unwrap()).await.unwrap();
+    let response = router(ApiState::new(true)).oneshot(request.body(Body::from(body)).unwrap()).await.unwrap();
     let (status, headers) = (response.status(), response.headers().clone());
     let body = response.into_body().collect().await.unwrap().to_bytes();
     (status, headers, String::from_utf8(body.to_vec()).unwrap())
@@ -132,7 +132,7 @@ async fn a_callers_transaction_id_is_kept_if_it_is_one_and_replaced_if_not() {
         let id = headers["x-request-id"].to_str().unwrap();
         assert!(id.len() == 32 && id.bytes().all(|b| b.is_ascii_hexdigit()), "{bad}: {id}");
     }
-    let desk = Desk::new(false);
+    let desk = ApiState::new(false);
     assert_ne!(desk.transaction(&HeaderMap::new()), desk.transaction(&HeaderMap::new()));
 }
 
@@ -172,6 +172,6 @@ async fn a_page_of_another_site_is_refused_and_one_of_this_host_is_not() {
         assert_eq!(answered.as_u16(), status, "{host}: {text}");
     }
     let request = axum::http::Request::get("/_/x").header("origin", "https://example.org").body(Body::empty()).unwrap();
-    let response = router(Desk::new(false)).oneshot(request).await.unwrap();
+    let response = router(ApiState::new(false)).oneshot(request).await.unwrap();
     assert_eq!(response.status(), StatusCode::OK);
 }

@@ -21,7 +21,7 @@ const KNOWN_FOR_KEPT: usize = 4;
 const MOST_FORMER: usize = 4;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(super) struct Answers {
+pub(super) struct RequestDedup {
     holders: BTreeMap<NodeId, Holder>,
     /// The newest epoch of all holders that were forgotten.
     forgotten: Epoch,
@@ -70,7 +70,7 @@ pub(super) enum Admission {
     Full,
 }
 
-impl Answers {
+impl RequestDedup {
     /// `most`: answers kept for one holder, and holders whose answers are kept.
     pub(super) fn admit(&mut self, request: &RequestId, open_from: u64, most: (usize, usize)) -> Admission {
         let (most_answers, most_holders) = most;
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn a_repeated_request_gets_the_answer_it_had() {
-        let mut answers = Answers::default();
+        let mut answers = RequestDedup::default();
         assert_eq!(answers.admit(&request(1, 5), 5, MOST), Admission::New);
         answers.keep(&request(1, 5), denied());
         assert_eq!(answers.admit(&request(1, 5), 3, MOST), Admission::Again(denied()));
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn whoever_asks_with_numbers_that_it_has_closed_leaves_nothing_behind() {
-        let mut answers = Answers::default();
+        let mut answers = RequestDedup::default();
         for n in 0..100 {
             assert_eq!(answers.admit(&of(&format!("x{n}"), 1, 1), 2, MOST), Admission::Stale);
         }
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_closed_number_and_an_older_epoch_of_the_holder_are_refused() {
-        let mut answers = Answers::default();
+        let mut answers = RequestDedup::default();
         answers.admit(&request(2, 5), 5, MOST);
         assert_eq!(answers.admit(&request(2, 4), 1, MOST), Admission::Stale);
         assert_eq!(answers.admit(&request(1, 9), 9, MOST), Admission::NotTaken);
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn what_was_run_for_an_earlier_life_of_a_holder_is_known_and_nothing_more_is_begun_for_it() {
-        let mut answers = Answers::default();
+        let mut answers = RequestDedup::default();
         let run = Answer::Run { run: RunId(7) };
         for number in 4..=6 {
             assert_eq!(answers.admit(&request(1, number), 4, MOST), Admission::New);
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn of_the_lives_of_a_holder_only_the_last_few_are_remembered() {
-        let mut answers = Answers::default();
+        let mut answers = RequestDedup::default();
         let last = MOST_FORMER as u64 + 2;
         for epoch in 1..=last {
             answers.admit(&request(epoch, 1), 1, MOST);
@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_request_refused_for_fullness_stays_refused_when_there_is_room_again() {
-        let mut answers = Answers::default();
+        let mut answers = RequestDedup::default();
         for number in 1..=2 {
             assert_eq!(answers.admit(&request(1, number), 1, (2, 10)), Admission::New);
             answers.keep(&request(1, number), denied());
@@ -321,12 +321,12 @@ mod tests {
     }
 
     /// Asks in the name of a holder that is in use by nobody, where two are kept; what is admitted runs as `number`.
-    fn ask(answers: &mut Answers, request: &RequestId) -> Admission {
+    fn ask(answers: &mut RequestDedup, request: &RequestId) -> Admission {
         ask_beside(answers, request, &[], |_| false)
     }
 
     fn ask_beside(
-        answers: &mut Answers,
+        answers: &mut RequestDedup,
         request: &RequestId,
         under_way: &[u64],
         in_use: impl Fn(&NodeId) -> bool,
@@ -344,7 +344,7 @@ mod tests {
 
     #[test]
     fn a_holder_too_many_is_taken_and_the_oldest_of_those_that_are_gone_is_closed_for_it() {
-        let mut answers = Answers::default();
+        let mut answers = RequestDedup::default();
         for n in 1..=7 {
             assert_eq!(ask(&mut answers, &of(&format!("n{n}"), n, 5)), Admission::New, "n{n}");
         }
@@ -357,7 +357,7 @@ mod tests {
 
     #[test]
     fn a_closed_holder_that_asks_again_is_not_forgotten_to_make_room_for_itself() {
-        let mut answers = Answers::default();
+        let mut answers = RequestDedup::default();
         for n in 1..=8 {
             assert_eq!(ask(&mut answers, &of(&format!("n{n}"), n, 5)), Admission::New, "n{n}");
         }
@@ -367,7 +367,7 @@ mod tests {
 
     #[test]
     fn runs_of_all_earlier_epochs_of_a_closed_holder_are_unknown() {
-        let mut answers = Answers::default();
+        let mut answers = RequestDedup::default();
         for request in [of("n1", 3, 5), of("n1", 4, 1), of("n2", 6, 1), of("n3", 7, 1)] {
             assert_eq!(ask(&mut answers, &request), Admission::New);
         }
@@ -379,7 +379,7 @@ mod tests {
 
     #[test]
     fn a_holder_in_use_or_with_something_under_way_is_not_closed_and_one_too_many_is_refused_for_good() {
-        let mut answers = Answers::default();
+        let mut answers = RequestDedup::default();
         ask(&mut answers, &of("n1", 1, 1));
         assert_eq!(answers.admit(&of("n2", 2, 1), 1, (10, 2)), Admission::New);
         answers.keep(&of("n2", 2, 1), Answer::Waiting);
@@ -392,7 +392,7 @@ mod tests {
 
     #[test]
     fn what_is_known_of_holders_is_bounded_and_whoever_is_forgotten_begins_nothing_in_that_epoch() {
-        let mut answers = Answers::default();
+        let mut answers = RequestDedup::default();
         for n in 1..=100 {
             assert_eq!(ask(&mut answers, &of(&format!("n{n}"), n, 1)), Admission::New, "n{n}");
             assert!(answers.holders.len() <= 2 * KNOWN_FOR_KEPT);

@@ -169,14 +169,14 @@ impl Node {
                 if self.peers().up(&peer, epoch, advertise) {
                     tracing::info!(peer = %peer, %advertise, "a peer is up");
                     self.slots().lock().forget_older(&peer, epoch);
-                    self.tell(Input::PeerUp { peer, epoch });
+                    self.step(Input::PeerUp { peer, epoch });
                 }
             }
             GossipEvent::PeerDown { node_id, epoch } => {
                 let (peer, epoch) = (NodeId::new(&node_id), Epoch(epoch));
                 tracing::warn!(peer = %peer, "a peer is silent");
                 self.peers().down(&peer, epoch);
-                self.tell(Input::PeerDown { peer, epoch });
+                self.step(Input::PeerDown { peer, epoch });
             }
             GossipEvent::Entry { node_id, epoch, key, value } => {
                 let (peer, epoch) = (NodeId::new(&node_id), Epoch(epoch));
@@ -200,28 +200,28 @@ impl Node {
                 (slots.replace(&peer, key, epoch, hash, is_gone), is_gone && slots.has(&peer, epoch, hash))
             };
             if let Some(hash) = replaced {
-                self.tell(Input::AdvertReceived { peer: peer.clone(), epoch, hash, advert: Advert::default() });
+                self.step(Input::AdvertReceived { peer: peer.clone(), epoch, hash, advert: Advert::default() });
             }
             // A text that was left behind under a key says nothing of what has another one by now.
             if !moved {
-                self.tell(Input::AdvertReceived { peer, epoch, hash, advert });
+                self.step(Input::AdvertReceived { peer, epoch, hash, advert });
             }
         } else if key.starts_with("i/") {
             let notice = gossiped::intent(peer, epoch, value)?;
-            self.tell(Input::IntentReceived { notice });
+            self.step(Input::IntentReceived { notice });
         } else if key == "n" {
             let about: About = serde_json::from_str(value).ok()?;
             self.peers().change(&peer, epoch, |p| p.about = about);
         } else if key == "f" {
             let (draining, room_mb) = facts(value)?;
             self.peers().change(&peer, epoch, |p| p.draining = draining);
-            self.tell(Input::PeerFacts { peer, epoch, draining, room_mb });
+            self.step(Input::PeerFacts { peer, epoch, draining, room_mb });
         } else if key == "r" {
             let digest = u64::from_str_radix(value, 16).ok()?;
             self.on_actions_told(peer, epoch, digest);
         } else if key == STATE_KEY && value == STATE_LEFT {
             self.peers().change(&peer, epoch, |p| p.goes(true));
-            self.tell(Input::PeerDown { peer, epoch });
+            self.step(Input::PeerDown { peer, epoch });
         }
         // A key of a newer version is none of our business.
         Some(())
