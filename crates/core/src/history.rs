@@ -18,6 +18,7 @@ mod table;
 use crate::container::{Cause, Lifecycle};
 use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision, RunId};
 use crate::input::{Input, RemoteEnd, RunEnd};
+use crate::message::Denied;
 use crate::output::{Attempt, Denial, Event, IntentEnd, IntentKind, Output, ReserveAnswer, RunRefusal};
 use crate::time::{Micros, Time};
 
@@ -324,9 +325,10 @@ impl What {
             Input::RunFinished { container, run, end } => {
                 Some(What::RunEnded { container: *container, run: *run, end: *end })
             }
-            Input::ReserveDenied { request, denial: Denial::WrongEpoch | Denial::StaleRequest, .. } => {
-                heard(request, Heard::Refused)
-            }
+            Input::ReserveDenied {
+                request,
+                denied: Denied { denial: Denial::WrongEpoch | Denial::StaleRequest, .. },
+            } => heard(request, Heard::Refused),
             Input::ReserveDenied { request, .. } => heard(request, Heard::Settled),
             Input::ReserveFailed { request, never_sent: true } | Input::ReserveWithdrawn { request } => {
                 heard(request, Heard::NeverLeft)
@@ -344,11 +346,9 @@ impl What {
     /// What an output tells by itself; where more is to be told than it carries, the step does so.
     pub(crate) fn of_output(output: &Output) -> Option<What> {
         match output {
-            Output::SendRun(send) => Some(What::BodySent {
-                attempt: Attempt { activation: send.activation, attempt: send.attempt },
-                request: send.request.clone(),
-                lease: Some(send.fence),
-            }),
+            Output::SendRun(send) => {
+                Some(What::BodySent { attempt: send.attempt, request: send.request.clone(), lease: Some(send.fence) })
+            }
             Output::SendReserve(send) => {
                 let attempt = send.run?;
                 Some(What::BodySent { attempt, request: send.request.clone(), lease: None })
@@ -360,8 +360,8 @@ impl What {
             Output::Indeterminate { activation } => {
                 Some(What::Ended { activation: *activation, end: End::Indeterminate })
             }
-            Output::AnswerReserve { request, answer: ReserveAnswer::Granted { fence, first: false, .. } } => {
-                Some(What::GrantRepeated { request: request.clone(), fence: *fence })
+            Output::AnswerReserve { request, answer: ReserveAnswer::Granted { granted, first: false, .. } } => {
+                Some(What::GrantRepeated { request: request.clone(), fence: granted.fence })
             }
             Output::Event(event) => What::of_event(event),
             _ => None,

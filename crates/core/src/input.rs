@@ -5,7 +5,8 @@ use std::sync::Arc;
 use crate::ids::{
     ActionHash, ActionId, ActionSpec, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision, RunId,
 };
-use crate::output::{Advert, Attempt, Denial, IntentKind, IntentNotice, RunRefusal, SendReserve, SendRun};
+use crate::message::{Denied, Granted, Notice, Recall, Release, Reserve, Run};
+use crate::output::{Advert, IntentKind, IntentNotice, RunRefusal};
 use crate::time::Micros;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -98,9 +99,11 @@ pub enum Input {
         draining: bool,
         room_mb: u64,
     },
+    /// The new content of one of a peer's advert slots.
     AdvertReceived {
         peer: NodeId,
         epoch: Epoch,
+        slot: usize,
         hash: ActionHash,
         advert: Advert,
     },
@@ -111,41 +114,12 @@ pub enum Input {
 
     // From peers, as owner.
     ReserveReceived {
-        request: RequestId,
-        /// The epoch of this node that is meant.
-        owner_epoch: Epoch,
-        /// The lowest number that the holder may still retry here.
-        open_from: u64,
-        action: ActionId,
-        revision: Revision,
+        reserve: Reserve,
         /// What this node's registry knows of the action.
         spec: Option<Arc<ActionSpec>>,
-        slots: u32,
-        wait_us: Micros,
-        /// Start a container when there is none (the asking node is short of memory).
-        start: bool,
-        /// An activation whose body came along.
-        run: Option<Attempt>,
     },
-    RunReceived {
-        request: RequestId,
-        owner_epoch: Epoch,
-        open_from: u64,
-        container: ContainerId,
-        fence: Fence,
-        action: ActionId,
-        revision: Revision,
-        /// Slots that the holder wants to keep.
-        keep: u32,
-        attempt: Attempt,
-    },
-    ReleaseReceived {
-        holder: NodeId,
-        holder_epoch: Epoch,
-        container: ContainerId,
-        fence: Fence,
-        keep: u32,
-    },
+    RunReceived(Run),
+    ReleaseReceived(Release),
     VetoReceived {
         from: NodeId,
         container: ContainerId,
@@ -153,28 +127,16 @@ pub enum Input {
         hold_us: Micros,
     },
     /// A peer is about to start a container of an action whose home this node may be.
-    NoticeReceived {
-        from: NodeId,
-        from_epoch: Epoch,
-        hash: ActionHash,
-        queued: u32,
-        slots: u32,
-        start_us: Micros,
-        service_us: Micros,
-    },
+    NoticeReceived(Notice),
 
     // From peers, as holder.
     ReserveGranted {
         request: RequestId,
-        container: ContainerId,
-        fence: Fence,
-        slots: u32,
-        ttl_us: Micros,
+        granted: Granted,
     },
     ReserveDenied {
         request: RequestId,
-        denial: Denial,
-        hint: Option<NodeId>,
+        denied: Denied,
     },
     /// No answer: `never_sent` only if the request provably never left this node.
     ReserveFailed {
@@ -189,11 +151,7 @@ pub enum Input {
         request: RequestId,
         end: RemoteEnd,
     },
-    RecallReceived {
-        owner: NodeId,
-        owner_epoch: Epoch,
-        fence: Fence,
-    },
+    RecallReceived(Recall),
     NoticeAnswered {
         hash: ActionHash,
         advice: Advice,
@@ -301,39 +259,4 @@ pub enum Advice {
         peer: NodeId,
         epoch: Epoch,
     },
-}
-
-/// What the owner receives of it, where no wire lies between.
-impl From<SendRun> for Input {
-    fn from(sent: SendRun) -> Self {
-        Self::RunReceived {
-            request: sent.request,
-            owner_epoch: sent.owner_epoch,
-            open_from: sent.open_from,
-            container: sent.container,
-            fence: sent.fence,
-            action: sent.action,
-            revision: sent.revision,
-            keep: sent.keep,
-            attempt: Attempt { activation: sent.activation, attempt: sent.attempt },
-        }
-    }
-}
-
-impl SendReserve {
-    /// What the owner receives of it, where no wire lies between; `spec` is what it knows of the action.
-    pub fn received(self, spec: Option<Arc<ActionSpec>>) -> Input {
-        Input::ReserveReceived {
-            request: self.request,
-            owner_epoch: self.owner_epoch,
-            open_from: self.open_from,
-            action: self.action,
-            revision: self.revision,
-            spec,
-            slots: self.slots,
-            wait_us: self.wait_us,
-            start: self.start,
-            run: self.run,
-        }
-    }
 }

@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | [`ids`], [`time`] | names, fences, request identity; microseconds |
 //! | [`input`], [`output`] | the two halves of the interface |
+//! | [`message`] | what peers say to each other about leases |
 //! | [`container`] | life cycle, slots, leases and intent of one own container |
 //! | [`node`] | the state of one node and its steps |
 //! | [`gossiped`] | adverts and intents as gossip carries them |
@@ -29,6 +30,7 @@ pub mod gossiped;
 pub mod history;
 pub mod ids;
 pub mod input;
+pub mod message;
 pub mod mutations;
 pub mod node;
 pub mod output;

@@ -13,13 +13,15 @@
 //! | `intents` | both sides of intents and vetoes |
 //! | `starts` | the shared start stage: permits, memory, eviction |
 //! | `home` | notices against herds of cold starts |
-//! | `peers` | membership and adverts |
+//! | `peers` | membership, and what peers advertise |
+//! | `adverts` | what this node advertises, and in which gossip slot |
 //! | `drain` | ending work on this node |
 //! | `view` | what the node shows of itself |
 
 mod acquire;
 mod actions;
 mod adopt;
+mod adverts;
 mod drain;
 mod engine;
 mod holder;
@@ -49,17 +51,18 @@ use crate::history::{Premises, Record, What};
 use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, RunId};
 use crate::input::Input;
 use crate::mutations::{Mutation, on};
-use crate::output::{Event, Output};
+use crate::output::{Advert, Event, Output};
 use crate::policy::{DemandVeto, GreedyDual, KeepAlive, VetoPolicy};
 use crate::time::Time;
 
 use actions::Action;
+use adverts::Published;
 use drain::Drain;
 use holder::HeldLease;
 use home::{HomeStep, Notices};
 use intents::Heard;
 use origin::{Activation, Kept};
-use peers::{Peer, PeerAdvert, Published};
+use peers::{Peer, PeerAdvert};
 use request_dedup::RequestDedup;
 use requests::OutRequest;
 use starts::StartRequest;
@@ -90,8 +93,9 @@ pub struct Node {
     waiting: BTreeMap<RequestId, Waiting>,
     peers: BTreeMap<NodeId, Peer>,
     adverts: BTreeMap<ActionHash, BTreeMap<NodeId, PeerAdvert>>,
-    /// How many own actions have a place in gossip, and those that have something to tell and found none.
-    advertised: usize,
+    /// What this node gossips, by slot. A slot with an advert of zeros is free.
+    advert_slots: Vec<(ActionHash, Advert)>,
+    /// Actions that have containers here and found no free advert slot.
     unadvertised: BTreeSet<ActionId>,
     heard: BTreeMap<ContainerId, Heard>,
     notices: Notices,
@@ -194,7 +198,7 @@ impl Node {
             waiting: BTreeMap::new(),
             peers: BTreeMap::new(),
             adverts: BTreeMap::new(),
-            advertised: 0,
+            advert_slots: Vec::new(),
             unadvertised: BTreeSet::new(),
             heard: BTreeMap::new(),
             notices: Notices::default(),
@@ -292,8 +296,9 @@ impl Node {
             return Err(format!("M1_memory_within_limit: {memory} MB of {} MB", self.cfg().memory_mb));
         }
         let advertised = self.actions.values().filter(|a| a.published.is_some()).count();
-        if advertised != self.advertised {
-            return Err(format!("{advertised} actions are advertised, counted {}", self.advertised));
+        let used = self.published().count();
+        if advertised != used {
+            return Err(format!("{advertised} actions are advertised in {used} slots"));
         }
         let hashed = self.hashes.values().map(BTreeSet::len).sum::<usize>();
         if hashed != self.actions.len() {
@@ -329,7 +334,7 @@ impl Node {
             Input::InvokeCancelled { activation } => self.handle_cancel(activation),
             Input::IntentRequested { container, kind, force } => self.handle_intent_request(container, kind, force),
             Input::VetoRequested { container, round, hold_us } => self.handle_veto_request(container, round, hold_us),
-            Input::ReleaseRequested { owner, fence } => self.handle_release_request(&owner, fence),
+            Input::ReleaseRequested { owner, fence } => self.release_held(&owner, fence),
             Input::DrainRequested { deadline_us, force } => self.handle_drain(deadline_us, force),
             Input::StopRequested { deadline_us } => self.handle_stop(deadline_us),
             Input::HandOverRequested { deadline_us } => self.handle_hand_over(deadline_us),
@@ -343,52 +348,21 @@ impl Node {
             Input::PeerUp { peer, epoch } => self.on_peer_up(peer, epoch),
             Input::PeerDown { peer, epoch } => self.on_peer_down(&peer, epoch),
             Input::PeerFacts { peer, epoch, draining, room_mb } => self.on_peer_facts(&peer, epoch, draining, room_mb),
-            Input::AdvertReceived { peer, epoch, hash, advert } => self.on_advert(peer, epoch, hash, advert),
+            Input::AdvertReceived { peer, epoch, slot, hash, advert } => {
+                self.on_advert(peer, epoch, slot, hash, advert)
+            }
             Input::IntentReceived { notice } => self.on_intent(notice),
-            Input::ReserveReceived {
-                request,
-                owner_epoch,
-                open_from,
-                action,
-                revision,
-                spec,
-                slots,
-                wait_us,
-                start,
-                run,
-            } => {
-                let reserve = owner::Reserve { request, action, revision, slots, wait_us, start, run };
-                self.on_reserve(reserve, owner_epoch, open_from, spec);
-            }
-            Input::RunReceived {
-                request,
-                owner_epoch,
-                open_from,
-                container,
-                fence,
-                action,
-                revision,
-                keep,
-                attempt,
-            } => {
-                let run = owner::LeasedRun { request, container, fence, action, revision, keep, attempt };
-                self.on_run(run, owner_epoch, open_from);
-            }
-            Input::ReleaseReceived { holder, holder_epoch, container, fence, keep } => {
-                self.on_release(&holder, holder_epoch, &container, fence, keep);
-            }
+            Input::ReserveReceived { reserve, spec } => self.on_reserve(reserve, spec),
+            Input::RunReceived(run) => self.on_run(run),
+            Input::ReleaseReceived(release) => self.on_release(release),
             Input::VetoReceived { from, container, round, hold_us } => self.on_veto(from, container, round, hold_us),
-            Input::NoticeReceived { from, from_epoch, hash, queued, slots, start_us, service_us } => {
-                self.on_notice(from, from_epoch, hash, home::Plan { queued, slots, start_us, service_us });
-            }
-            Input::ReserveGranted { request, container, fence, slots, ttl_us } => {
-                self.on_granted(&request, container, fence, slots, ttl_us);
-            }
-            Input::ReserveDenied { request, denial, hint } => self.on_denied(&request, denial, hint),
+            Input::NoticeReceived(notice) => self.on_notice(notice),
+            Input::ReserveGranted { request, granted } => self.on_granted(&request, granted),
+            Input::ReserveDenied { request, denied } => self.on_denied(&request, denied),
             Input::ReserveFailed { request, never_sent } => self.on_reserve_failed(&request, never_sent),
             Input::ReserveWithdrawn { request } => self.on_reserve_withdrawn(&request),
             Input::RunAnswered { request, end } => self.on_run_answered(&request, end),
-            Input::RecallReceived { owner, owner_epoch, fence } => self.on_recall(owner, owner_epoch, fence),
+            Input::RecallReceived(recall) => self.on_recall(recall),
             Input::NoticeAnswered { hash, advice } => self.on_advice(hash, advice),
             Input::ContainerCreated { container } => self.handle_created(container),
             Input::ContainerReady { container } => self.handle_ready(container),

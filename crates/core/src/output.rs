@@ -1,9 +1,12 @@
 //! What a node wants done. The driver carries each out and reports how it ended as an [`Input`](crate::Input).
 
+use std::ops::Deref;
+
 use crate::history::Record;
 use crate::ids::{
     ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision, RunId,
 };
+use crate::message::{Denied, Granted, Notice, Recall, Release, Reserve, Run};
 use crate::time::Micros;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -39,13 +42,11 @@ pub enum Output {
     SendReserve(SendReserve),
     SendRelease {
         to: NodeId,
-        container: ContainerId,
-        fence: Fence,
-        keep: u32,
+        release: Release,
     },
     SendRecall {
         to: NodeId,
-        fence: Fence,
+        recall: Recall,
     },
     /// To those named, and into the gossip ring if `gossip`.
     SendIntent {
@@ -61,11 +62,7 @@ pub enum Output {
     },
     SendNotice {
         to: NodeId,
-        hash: ActionHash,
-        queued: u32,
-        slots: u32,
-        start_us: Micros,
-        service_us: Micros,
+        notice: Notice,
     },
 
     // Answers to peers; each belongs to the input that carried the same request.
@@ -109,7 +106,9 @@ pub enum Output {
     },
 
     // For gossip, operators and watchers.
+    /// The new content of one of this node's advert slots. An advert of zeros frees the slot.
     PublishAdvert {
+        slot: usize,
         hash: ActionHash,
         advert: Advert,
     },
@@ -149,37 +148,37 @@ impl DrainEnd {
     }
 }
 
+/// A [`Run`] with what only its sender needs to know.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SendRun {
-    pub activation: ActivationId,
-    pub request: RequestId,
     pub to: NodeId,
-    pub owner_epoch: Epoch,
-    pub open_from: u64,
-    pub container: ContainerId,
-    pub fence: Fence,
-    pub action: ActionId,
-    pub revision: Revision,
-    pub keep: u32,
-    pub attempt: u32,
+    pub message: Run,
     pub timeout_us: Micros,
     pub served: Served,
 }
 
+/// A [`Reserve`] with what only its sender needs to know.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SendReserve {
-    pub request: RequestId,
     pub to: NodeId,
-    pub owner_epoch: Epoch,
-    pub open_from: u64,
-    pub action: ActionId,
-    pub revision: Revision,
-    pub slots: u32,
-    pub wait_us: Micros,
-    pub start: bool,
-    /// The activation whose body goes along.
-    pub run: Option<Attempt>,
+    pub message: Reserve,
     pub timeout_us: Micros,
+}
+
+impl Deref for SendRun {
+    type Target = Run;
+
+    fn deref(&self) -> &Run {
+        &self.message
+    }
+}
+
+impl Deref for SendReserve {
+    type Target = Reserve;
+
+    fn deref(&self) -> &Reserve {
+        &self.message
+    }
 }
 
 /// One hand-over of an activation's body to one owner epoch.
@@ -231,19 +230,13 @@ pub enum Refusal {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum ReserveAnswer {
     Granted {
-        container: ContainerId,
-        fence: Fence,
-        slots: u32,
-        ttl_us: Micros,
+        granted: Granted,
         /// The run of the activation that came along, accepted in the same step.
         run: Option<RunId>,
         /// Whether this answers the first copy of the request: any other joins its run.
         first: bool,
     },
-    Denied {
-        denial: Denial,
-        hint: Option<NodeId>,
-    },
+    Denied(Denied),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -357,6 +350,11 @@ impl Advert {
             2 | 3 => 2,
             _ => Self::MANY,
         }
+    }
+
+    /// Whether its node has no container of the action.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
     }
 
     /// Whether its node has a copy, warm or paused.

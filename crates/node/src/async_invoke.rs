@@ -108,7 +108,7 @@ impl Handed {
     fn attempt(&self) -> u32 {
         match self {
             Self::Local { attempt, .. } => *attempt,
-            Self::Run(send) => send.attempt,
+            Self::Run(send) => send.attempt.attempt,
             Self::Reserve(send) => send.run.map_or(0, |run| run.attempt),
         }
     }
@@ -277,9 +277,9 @@ impl Node {
                 self.step(Input::RunFinished { container, run, end: RunEnd::Withdrawn });
             }
             Assignment::Leased(send) => {
-                self.step(Input::RunAnswered { request: send.request, end: RemoteEnd::Withdrawn });
+                self.step(Input::RunAnswered { request: send.message.request, end: RemoteEnd::Withdrawn });
             }
-            Assignment::Reserve(send) => self.step(Input::ReserveWithdrawn { request: send.request }),
+            Assignment::Reserve(send) => self.step(Input::ReserveWithdrawn { request: send.message.request }),
             Assignment::Refused(_) | Assignment::Indeterminate => {}
         }
     }

@@ -246,13 +246,11 @@ impl Node {
                 | Output::SendReserve(_)
                 | Output::Refuse { .. }
                 | Output::Indeterminate { .. }) => self.assign(output),
-                Output::SendRelease { to, container, fence, keep } => self.spawn_release(to, container, fence, keep),
-                Output::SendRecall { to, fence } => self.spawn_recall(to, fence),
+                Output::SendRelease { to, release } => self.spawn_release(to, &release),
+                Output::SendRecall { to, recall } => self.spawn_recall(to, &recall),
                 Output::SendIntent { to, gossip, notice } => self.spread_intent(to, gossip, notice),
                 Output::SendVeto { to, container, round, hold_us } => self.spawn_veto(to, container, round, hold_us),
-                Output::SendNotice { to, hash, queued, slots, start_us, service_us } => {
-                    self.spawn_notice(to, hash, queued, slots, start_us, service_us);
-                }
+                Output::SendNotice { to, notice } => self.spawn_notice(to, &notice),
                 Output::AnswerReserve { request, answer } => self.answer_waiting(&request, &answer),
                 // Taken by the step that asked.
                 Output::AnswerRun { .. } | Output::AnswerNotice { .. } | Output::IntentAnswer { .. } => {}
@@ -266,7 +264,7 @@ impl Node {
                 Output::PauseContainer { container } => self.spawn_pause(container),
                 Output::ResumeContainer { container } => self.spawn_resume(container),
                 Output::RemoveContainer { container } => self.spawn_remove(container),
-                Output::PublishAdvert { hash, .. } => self.publish_advert(hash),
+                Output::PublishAdvert { slot, .. } => self.publish_advert(slot),
                 Output::Event(event) => self.publish_event(event),
                 Output::Drained(end) => self.drain_ended(end),
                 Output::History(record) => self.write_history(&record),
@@ -314,7 +312,7 @@ fn assigned_to(output: &Output) -> Option<ActivationId> {
         Output::RunLocal { activation, .. }
         | Output::Refuse { activation, .. }
         | Output::Indeterminate { activation } => Some(*activation),
-        Output::SendRun(send) => Some(send.activation),
+        Output::SendRun(send) => Some(send.attempt.activation),
         Output::SendReserve(send) => send.run.map(|run| run.activation),
         _ => None,
     }

@@ -227,7 +227,7 @@ impl Node {
     async fn run_leased(&self, activation: &Activation, send: SendRun) -> Step {
         let started_ms = self.wall_ms();
         let waited = activation.arrived.elapsed();
-        let message = self.activation_message(activation, send.attempt);
+        let message = self.activation_message(activation, send.attempt.attempt);
         let answer = self.call_run(&send, message).await;
         let request = send.request.clone();
         match answer {

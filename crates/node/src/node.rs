@@ -30,7 +30,7 @@ use crate::driver::Driver;
 use crate::duplicate_id::{self, Taken};
 use crate::faults::Faults;
 use crate::gossip::{Datagrams, Gossip, GossipConfig, GossipError};
-use crate::gossip_state::Slots;
+use crate::gossip_state::Publisher;
 use crate::history::{HistoryError, HistoryFile, HistorySink};
 use crate::known_peers::{is_alone, kept_peers};
 use crate::local_containers::OwnedTable;
@@ -89,7 +89,7 @@ struct Inner {
     owned: OwnedTable,
     runs_for_peers: RunsForPeers,
     specs: Specs,
-    slots: Slots,
+    publisher: Publisher,
     /// Held while what peers told of actions is written.
     storing: Arc<tokio::sync::Mutex<()>>,
     metrics: Metrics,
@@ -240,7 +240,7 @@ impl Node {
             owned: OwnedTable::default(),
             runs_for_peers: RunsForPeers::default(),
             specs: Specs::default(),
-            slots: Slots::default(),
+            publisher: Publisher::default(),
             storing: Arc::default(),
             metrics: Metrics::new(),
             events: broadcast::channel(EVENT_BACKLOG).0,
@@ -610,8 +610,8 @@ impl Node {
         &self.0.specs
     }
 
-    pub(crate) fn slots(&self) -> &Slots {
-        &self.0.slots
+    pub(crate) fn publisher(&self) -> &Publisher {
+        &self.0.publisher
     }
 
     pub(crate) fn faults(&self) -> Option<&Arc<Faults>> {

@@ -84,7 +84,7 @@ pub fn one_keeper(nodes: usize) -> Result<(), String> {
         for peer in (0..nodes).filter(|p| *p != n).map(|p| NodeId::new(&format!("n{p}"))) {
             let (at, epoch) = (Time(2_000_000), Epoch(1));
             node.handle(at, Input::PeerUp { peer: peer.clone(), epoch }, &mut out);
-            node.handle(at, Input::AdvertReceived { peer, epoch, hash: spec.action_hash(), advert }, &mut out);
+            node.handle(at, Input::AdvertReceived { peer, epoch, slot: 0, hash: spec.action_hash(), advert }, &mut out);
         }
         let intent = Input::IntentRequested { container: 1, kind: IntentKind::Remove, force: false };
         node.handle(Time(2_000_001), intent, &mut out);

@@ -17,6 +17,7 @@ use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::history::What;
 use crate::ids::{ActionId, ActivationId, Epoch, NodeId};
+use crate::message::Reserve;
 use crate::output::{Advert, Attempt, Output, Refusal, SendReserve};
 use crate::time::{Micros, SECOND, Time};
 
@@ -468,19 +469,10 @@ impl Node {
         let open_from = self.open_from(&to);
         let number = request.number;
         self.record(|_| What::Asked { to: to.clone(), owner_epoch });
-        let reserve = SendReserve {
-            request,
-            to,
-            owner_epoch,
-            open_from,
-            action: name.clone(),
-            revision,
-            slots,
-            wait_us,
-            start,
-            run,
-            timeout_us: wait_us + if run.is_some() { timeout_us } else { SECOND },
-        };
+        let message =
+            Reserve { request, owner_epoch, open_from, action: name.clone(), revision, slots, wait_us, start, run };
+        let reserve =
+            SendReserve { to, message, timeout_us: wait_us + if run.is_some() { timeout_us } else { SECOND } };
         self.emit(Output::SendReserve(reserve.clone()));
         self.requests.insert(number, OutRequest::reserve(reserve, waits_since, self.now));
         if let Some(action) = self.actions.get_mut(name) {

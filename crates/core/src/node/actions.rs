@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{HomeStep, LeaseKey, Node, Published, Timer};
+use crate::container::Container;
 use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, NodeId, RequestId, Revision};
 use crate::output::{Denial, Refusal};
 use crate::time::Time;
@@ -75,6 +76,12 @@ impl Node {
     /// The action whose newest revision goes by that hash.
     pub(super) fn action_of(&self, hash: ActionHash) -> Option<&Action> {
         self.actions.get(self.hashes.get(&hash)?.first()?)
+    }
+
+    /// Own containers of the action's newest revision, oldest first, with their numbers.
+    pub(super) fn current<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
+        let own = action.containers.iter().filter_map(|number| Some((*number, self.containers.get(number)?)));
+        own.filter(|(_, container)| container.revision == action.spec.revision)
     }
 
     /// The state for an action, made or brought to the newer revision.

@@ -111,7 +111,7 @@ impl Node {
             self.retire_or_keep(number);
         }
         for key in held {
-            self.on_recall(key.0, key.1.epoch, key.1);
+            self.release_held(&key.0, key.1);
         }
     }
 

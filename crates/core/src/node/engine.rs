@@ -313,11 +313,10 @@ impl Node {
 
     pub(super) fn recall_all(&mut self, number: u64) {
         let Some(container) = self.containers.get_mut(&number) else { return };
-        let fences: Vec<_> = container.leases().iter().map(|(f, l)| (*f, l.holder.clone())).collect();
-        for (fence, to) in fences {
-            if container.recall(fence) {
-                self.env.out.push(Output::SendRecall { to, fence });
-            }
+        let mut leases: Vec<_> = container.leases().iter().map(|(f, l)| (*f, l.holder.clone())).collect();
+        leases.retain(|(fence, _)| container.recall(*fence));
+        for (fence, holder) in leases {
+            self.send_recall(holder, fence);
         }
     }
 

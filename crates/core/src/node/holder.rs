@@ -9,9 +9,10 @@ use super::{LeaseKey, Node, Timer};
 use crate::history::What;
 use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision};
 use crate::input::RemoteEnd;
+use crate::message::{Denied, Granted, Recall, Release, Reserve, Run};
 use crate::mutations::{Mutation, on};
-use crate::output::{Denial, Event, Output, Refusal, RunRefusal, SendReserve, SendRun, Served};
-use crate::time::{Micros, Time};
+use crate::output::{Attempt, Denial, Event, Output, Refusal, RunRefusal, SendReserve, SendRun, Served};
+use crate::time::Time;
 
 /// Recalls kept for a grant that may still be on its way.
 const MOST_EARLY_RECALLS: usize = 16;
@@ -70,10 +71,8 @@ impl Node {
         lease.slots = lease.peak.max(needed).min(lease.slots);
         lease.peak = lease.running;
         let served = if std::mem::take(&mut lease.fresh) { Served::NewLease } else { Served::HeldLease };
-        let message = SendRun {
-            activation: id,
+        let message = Run {
             request,
-            to: key.0.clone(),
             owner_epoch: key.1.epoch,
             open_from,
             container: lease.container.clone(),
@@ -81,28 +80,21 @@ impl Node {
             action: name,
             revision: lease.revision.clone(),
             keep: lease.slots,
-            attempt,
-            timeout_us,
-            served,
+            attempt: Attempt { activation: id, attempt },
         };
-        self.record(|_| What::Asked { to: message.to.clone(), owner_epoch: message.owner_epoch });
-        self.emit(Output::SendRun(message.clone()));
-        let run = OutRun { lease: key, sent_at: self.now, tries: 1, unsure: false, message };
-        let number = run.message.request.number;
-        if let Some(action) = self.actions.get_mut(&run.message.action) {
+        let send = SendRun { to: key.0.clone(), message, timeout_us, served };
+        self.record(|_| What::Asked { to: send.to.clone(), owner_epoch: send.owner_epoch });
+        self.emit(Output::SendRun(send.clone()));
+        let run = OutRun { lease: key, sent_at: self.now, tries: 1, unsure: false, send };
+        let number = run.send.request.number;
+        if let Some(action) = self.actions.get_mut(&run.send.action) {
             action.out.insert(number);
         }
         self.requests.insert(number, OutRequest::Run(run));
     }
 
-    pub(super) fn on_granted(
-        &mut self,
-        request: &RequestId,
-        container: ContainerId,
-        fence: Fence,
-        slots: u32,
-        ttl_us: Micros,
-    ) {
+    pub(super) fn on_granted(&mut self, request: &RequestId, granted: Granted) {
+        let Granted { container, fence, slots, ttl_us } = granted;
         if request.epoch != self.epoch {
             return;
         }
@@ -110,18 +102,18 @@ impl Node {
         if reserve.granted {
             return;
         }
-        if fence.epoch != reserve.message.owner_epoch || container.owner != reserve.message.to {
+        if fence.epoch != reserve.send.owner_epoch || container.owner != reserve.send.to {
             // No grant of what was asked for: what that owner did is anybody's guess.
             reserve.tries = MOST_TRIES;
             return self.on_reserve_failed(request, false);
         }
-        let key = (reserve.message.to.clone(), fence);
+        let key = (reserve.send.to.clone(), fence);
         reserve.granted = true;
         reserve.lease = Some(key.clone());
-        let (name, revision) = (reserve.message.action.clone(), reserve.message.revision.clone());
+        let (name, revision) = (reserve.send.action.clone(), reserve.send.revision.clone());
         let asked = reserve.slots;
         let slots = slots.min(asked);
-        let (with_run, waited) = (reserve.run.is_some(), reserve.message.wait_us > 0);
+        let (with_run, waited) = (reserve.run.is_some(), reserve.send.wait_us > 0);
         let (sent_at, first) = (reserve.sent_at, reserve.tries == 1);
         let recalled = reserve.early_recalls.contains(&fence);
         let expires_at = (sent_at + ttl_us.min(self.cfg().ttl_us)) - self.cfg().margin_us;
@@ -165,7 +157,7 @@ impl Node {
         self.held.insert(key.clone(), lease);
         self.serve_queue(&name);
         if recalled {
-            self.on_recall(key.0.clone(), fence.epoch, fence);
+            self.release_held(&key.0, fence);
         }
         // What the queue no longer needs goes back at once.
         self.give_back(&key);
@@ -187,13 +179,13 @@ impl Node {
 
     /// Slots that an owner was asked for are free there, as far as this node knows.
     fn count_untaken(&mut self, reserve: &OutReserve) {
-        let SendReserve { to, owner_epoch, action, revision, .. } = &reserve.message;
+        let SendReserve { to, message: Reserve { owner_epoch, action, revision, .. }, .. } = &reserve.send;
         if self.tells_of_now(to, *owner_epoch, action, revision) {
             self.count_returned(action, to, reserve.slots);
         }
     }
 
-    pub(super) fn on_denied(&mut self, request: &RequestId, denial: Denial, hint: Option<NodeId>) {
+    pub(super) fn on_denied(&mut self, request: &RequestId, Denied { denial, hint }: Denied) {
         if request.epoch != self.epoch {
             return;
         }
@@ -206,9 +198,9 @@ impl Node {
         }
         let reserve = reserve.clone();
         self.close_request(request.number);
-        let to = reserve.message.to.clone();
-        let name = reserve.message.action.clone();
-        if reserve.message.wait_us == 0 && reserve.tries == 1 && left_at_once {
+        let to = reserve.send.to.clone();
+        let name = reserve.send.action.clone();
+        if reserve.send.wait_us == 0 && reserve.tries == 1 && left_at_once {
             self.env.estimates.round_trip(&to, self.now.since(reserve.sent_at));
         }
         self.forget_reserving(&name, request.number);
@@ -225,16 +217,16 @@ impl Node {
         if denial == Denial::StillComing && self.wait_again(&reserve) {
             return self.touch(&name);
         }
-        let SendReserve { owner_epoch, revision, .. } = &reserve.message;
+        let Reserve { owner_epoch, revision, .. } = &reserve.send.message;
         if denial != Denial::NoRoom {
-            self.count_refused(&reserve.message);
+            self.count_refused(&reserve.send);
         } else if self.tells_of_now(&to, *owner_epoch, &name, revision) {
             self.has_no_room(&name, &to);
         }
         let next = self.actions.get(&name).and_then(|a| a.queue.values().next().copied());
         if let Some(activation) = next.and_then(|id| self.activations.get_mut(&id)) {
             // Where nobody is said to have more, who has no slot at this moment is asked to wait for one.
-            let waits = reserve.message.wait_us == 0 && matches!(denial, Denial::NoCapacity | Denial::Busy);
+            let waits = reserve.send.wait_us == 0 && matches!(denial, Denial::NoCapacity | Denial::Busy);
             activation.hint = hint.filter(|peer| !activation.asked.contains(peer)).or(waits.then_some(to));
         }
         self.touch(&name);
@@ -243,7 +235,8 @@ impl Node {
     /// What was waited for is still on its way: asked for once more, for as long as a home would send others there,
     /// rather than started here as well.
     fn wait_again(&mut self, before: &OutReserve) -> bool {
-        let SendReserve { to, owner_epoch, action: name, wait_us, start, slots, .. } = before.message.clone();
+        let SendReserve { to, message: Reserve { owner_epoch, action: name, wait_us, start, slots, .. }, .. } =
+            before.send.clone();
         let Some(action) = self.actions.get(&name) else { return false };
         let waits_for = action.queue.len() as u32;
         let patience = super::home::lasts_us(self.env.estimates.start(&action.spec.image));
@@ -271,14 +264,14 @@ impl Node {
             if on(Mutation::CountsFromLastSend) {
                 reserve.sent_at = self.now;
             }
-            let message = SendReserve { timeout_us: left(self.now, reserve), ..reserve.message.clone() };
+            let message = SendReserve { timeout_us: left(self.now, reserve), ..reserve.send.clone() };
             return self.emit(Output::SendReserve(message));
         }
         let reserve = reserve.clone();
         self.close_request(request.number);
-        let name = reserve.message.action.clone();
-        self.count_refused(&reserve.message);
-        let SendReserve { to, owner_epoch, revision, start, .. } = &reserve.message;
+        let name = reserve.send.action.clone();
+        self.count_refused(&reserve.send);
+        let SendReserve { to, message: Reserve { owner_epoch, revision, start, .. }, .. } = &reserve.send;
         if *start && self.tells_of_now(to, *owner_epoch, &name, revision) {
             // It may never have heard of it.
             self.has_no_room(&name, to);
@@ -299,7 +292,7 @@ impl Node {
         }
         let Some(OutRequest::Reserve(reserve)) = self.requests.get(&request.number) else { return };
         let reserve = reserve.clone();
-        let name = reserve.message.action.clone();
+        let name = reserve.send.action.clone();
         self.drop_request(request.number);
         self.count_untaken(&reserve);
         self.forget_reserving(&name, request.number);
@@ -316,11 +309,11 @@ impl Node {
         match self.requests.get_mut(&request.number) {
             Some(OutRequest::Reserve(reserve)) if reserve.granted => {
                 let (Some(key), Some(id)) = (reserve.lease.clone(), reserve.run) else { return };
-                let (sent_at, action, unsure) = (reserve.sent_at, reserve.message.action.clone(), reserve.unsure);
+                let (sent_at, action, unsure) = (reserve.sent_at, reserve.send.action.clone(), reserve.unsure);
                 if end == RemoteEnd::Unknown && reserve.tries < MOST_TRIES {
                     reserve.tries += 1;
                     reserve.unsure = true;
-                    let message = SendReserve { timeout_us: left(self.now, reserve), ..reserve.message.clone() };
+                    let message = SendReserve { timeout_us: left(self.now, reserve), ..reserve.send.clone() };
                     return self.emit(Output::SendReserve(message));
                 }
                 self.close_request(request.number);
@@ -332,20 +325,20 @@ impl Node {
                     run.tries += 1;
                     run.unsure = true;
                     let spent = self.now.since(run.sent_at);
-                    let timeout_us = run.message.timeout_us.saturating_sub(spent).max(RETRY_AT_LEAST);
-                    let message = SendRun { timeout_us, ..run.message.clone() };
+                    let timeout_us = run.send.timeout_us.saturating_sub(spent).max(RETRY_AT_LEAST);
+                    let message = SendRun { timeout_us, ..run.send.clone() };
                     return self.emit(Output::SendRun(message));
                 }
                 let run = run.clone();
                 if end == RemoteEnd::Withdrawn {
                     self.drop_request(request.number);
                     if let Some(lease) = self.held.get_mut(&run.lease) {
-                        lease.fresh = run.message.served == Served::NewLease;
+                        lease.fresh = run.send.served == Served::NewLease;
                     }
                 } else {
                     self.close_request(request.number);
                 }
-                self.run_ended(run.message.activation, &run.lease, &run.message.action, run.sent_at, end, run.unsure);
+                self.run_ended(run.send.attempt.activation, &run.lease, &run.send.action, run.sent_at, end, run.unsure);
             }
             // An end without a grant before it: the grant is not known, so neither is the run.
             Some(OutRequest::Reserve(_)) => self.on_reserve_failed(request, false),
@@ -432,22 +425,19 @@ impl Node {
         }
     }
 
-    pub(super) fn on_recall(&mut self, owner: NodeId, owner_epoch: Epoch, fence: Fence) {
+    pub(super) fn on_recall(&mut self, Recall { owner, owner_epoch, fence }: Recall) {
         if fence.epoch != owner_epoch {
             return;
         }
         let key = (owner, fence);
-        if let Some(lease) = self.held.get_mut(&key) {
-            lease.recalled = true;
-            let name = lease.action.clone();
-            self.give_back(&key);
-            return self.touch(&name);
+        if self.held.contains_key(&key) {
+            return self.release_held(&key.0, fence);
         }
         // It may be faster than the grant that it is for.
         for request in self.requests.values_mut() {
             if let OutRequest::Reserve(reserve) = request
                 && !reserve.granted
-                && reserve.message.to == key.0
+                && reserve.send.to == key.0
             {
                 reserve.early_recalls.insert(fence);
                 if reserve.early_recalls.len() > MOST_EARLY_RECALLS {
@@ -457,7 +447,8 @@ impl Node {
         }
     }
 
-    pub(super) fn handle_release_request(&mut self, owner: &NodeId, fence: Fence) {
+    /// Sends no more runs on a held lease, and gives its slots back as their runs end.
+    pub(super) fn release_held(&mut self, owner: &NodeId, fence: Fence) {
         let key = (owner.clone(), fence);
         if let Some(lease) = self.held.get_mut(&key) {
             lease.recalled = true;
@@ -476,7 +467,8 @@ impl Node {
             let (container, keep) = (lease.container.clone(), lease.running);
             let name = lease.action.clone();
             self.count_returned(&name, &key.0, returned);
-            self.emit(Output::SendRelease { to: key.0.clone(), container, fence: key.1, keep });
+            let release = Release { holder: self.id.clone(), holder_epoch: self.epoch, container, fence: key.1, keep };
+            self.emit(Output::SendRelease { to: key.0.clone(), release });
         }
         if self.held.get(key).is_some_and(|l| l.running == 0) {
             self.drop_held(key);

@@ -9,6 +9,7 @@ use super::{Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionHash, ActionId, Epoch, NodeId};
 use crate::input::Advice;
+use crate::message::Notice;
 use crate::output::{Event, Output};
 use crate::time::{MS, Micros, SECOND, Time};
 
@@ -37,15 +38,6 @@ pub(super) enum HomeStep {
     },
 }
 
-/// What a node is about to do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Plan {
-    pub(super) queued: u32,
-    pub(super) slots: u32,
-    pub(super) start_us: Micros,
-    pub(super) service_us: Micros,
-}
-
 /// Starts under way elsewhere, as this node was told as home.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Notices {
@@ -65,21 +57,28 @@ struct Coming {
 
 impl Notices {
     /// Start, or go to whoever starts already, if that one's slots do for both.
-    fn advise(&mut self, now: Time, from: (NodeId, Epoch), hash: ActionHash, plan: Plan) -> Advice {
+    fn advise(&mut self, now: Time, notice: &Notice) -> Advice {
+        let hash = notice.hash;
         self.coming.retain(|_, c| c.until > now);
         if let Some(coming) = self.coming.get_mut(&hash)
-            && coming.node != from.0
+            && coming.node != notice.from
         {
-            let queued = coming.queued.saturating_add(plan.queued);
-            let work = u64::from(queued).saturating_mul(plan.service_us) / u64::from(coming.slots.max(1));
-            if work <= plan.start_us {
+            let queued = coming.queued.saturating_add(notice.queued);
+            let work = u64::from(queued).saturating_mul(notice.service_us) / u64::from(coming.slots.max(1));
+            if work <= notice.start_us {
                 coming.queued = queued;
                 return Advice::ReserveAt { peer: coming.node.clone(), epoch: coming.epoch };
             }
         }
         if self.coming.len() < MOST_ACTIONS || self.coming.contains_key(&hash) {
-            let until = now + lasts_us(plan.start_us);
-            let coming = Coming { node: from.0, epoch: from.1, slots: plan.slots, queued: plan.queued, until };
+            let until = now + lasts_us(notice.start_us);
+            let coming = Coming {
+                node: notice.from.clone(),
+                epoch: notice.from_epoch,
+                slots: notice.slots,
+                queued: notice.queued,
+                until,
+            };
             self.coming.insert(hash, coming);
         }
         Advice::Start
@@ -111,7 +110,10 @@ impl Node {
 
     fn ask_home(&mut self, name: &ActionId, hash: ActionHash) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
-        let plan = Plan {
+        let notice = Notice {
+            from: self.id.clone(),
+            from_epoch: self.epoch,
+            hash,
             queued: action.queue.len() as u32,
             slots: action.spec.concurrency,
             start_us: self.env.estimates.start(&action.spec.image),
@@ -119,23 +121,22 @@ impl Node {
         };
         let home = self.home_of(hash);
         if home == self.id {
-            let from = (self.id.clone(), self.epoch);
-            let advice = self.notices.advise(self.now, from, hash, plan);
+            let advice = self.notices.advise(self.now, &notice);
             self.follow(name, advice);
             return true;
         }
-        let patience = (plan.start_us / 2).clamp(SHORTEST_SILENCE, LONGEST_SILENCE);
+        let patience = (notice.start_us / 2).clamp(SHORTEST_SILENCE, LONGEST_SILENCE);
         let silence = (2 * self.env.estimates.rtt(&home)).max(patience);
         let until = self.now + silence;
         self.set_home(name, HomeStep::Asked { until });
         self.arm(until, Timer::HomeSilent(name.clone()));
         self.note(Event::HomeAsked { home: home.clone(), action: name.clone() });
-        let Plan { queued, slots, start_us, service_us } = plan;
-        self.emit(Output::SendNotice { to: home, hash, queued, slots, start_us, service_us });
+        self.emit(Output::SendNotice { to: home, notice });
         true
     }
 
-    pub(super) fn on_notice(&mut self, from: NodeId, from_epoch: Epoch, hash: ActionHash, plan: Plan) {
+    pub(super) fn on_notice(&mut self, notice: Notice) {
+        let hash = notice.hash;
         // This node's own start counts as well: it need not ask itself when it already has one.
         let own = self.action_of(hash).is_some_and(|a| {
             let own = a.containers.iter().filter_map(|n| self.containers.get(n));
@@ -147,9 +148,9 @@ impl Node {
         let advice = if own && self.drain.is_none() {
             Advice::ReserveAt { peer: self.id.clone(), epoch: self.epoch }
         } else {
-            self.notices.advise(self.now, (from.clone(), from_epoch), hash, plan)
+            self.notices.advise(self.now, &notice)
         };
-        self.emit(Output::AnswerNotice { to: from, hash, advice });
+        self.emit(Output::AnswerNotice { to: notice.from, hash, advice });
     }
 
     pub(super) fn on_advice(&mut self, hash: ActionHash, advice: Advice) {
@@ -226,33 +227,32 @@ impl Node {
 mod tests {
     use super::*;
 
-    const PLAN: Plan = Plan { queued: 1, slots: 1, start_us: 300 * MS, service_us: 0 };
-
-    fn node(name: &str) -> (NodeId, Epoch) {
-        (NodeId::new(name), Epoch(1))
+    fn notice(from: &str, hash: u64) -> Notice {
+        let (from, hash) = (NodeId::new(from), ActionHash(hash));
+        Notice { from, from_epoch: Epoch(1), hash, queued: 1, slots: 1, start_us: 300 * MS, service_us: 0 }
     }
 
     #[test]
     fn the_first_to_tell_starts_and_the_others_go_there() {
         let mut notices = Notices::default();
-        assert_eq!(notices.advise(Time(0), node("a"), ActionHash(1), PLAN), Advice::Start);
+        assert_eq!(notices.advise(Time(0), &notice("a", 1)), Advice::Start);
         let there = Advice::ReserveAt { peer: NodeId::new("a"), epoch: Epoch(1) };
-        assert_eq!(notices.advise(Time(1), node("b"), ActionHash(1), PLAN), there);
-        assert_eq!(notices.advise(Time(2), node("c"), ActionHash(2), PLAN), Advice::Start);
+        assert_eq!(notices.advise(Time(1), &notice("b", 1)), there);
+        assert_eq!(notices.advise(Time(2), &notice("c", 2)), Advice::Start);
     }
 
     #[test]
     fn one_that_is_not_enough_for_both_does_not_hold_up_a_second() {
         let mut notices = Notices::default();
-        let busy = Plan { queued: 10, service_us: 100 * MS, ..PLAN };
-        assert_eq!(notices.advise(Time(0), node("a"), ActionHash(1), busy), Advice::Start);
-        assert_eq!(notices.advise(Time(1), node("b"), ActionHash(1), busy), Advice::Start);
+        let busy = |from| Notice { queued: 10, service_us: 100 * MS, ..notice(from, 1) };
+        assert_eq!(notices.advise(Time(0), &busy("a")), Advice::Start);
+        assert_eq!(notices.advise(Time(1), &busy("b")), Advice::Start);
     }
 
     #[test]
     fn a_notice_is_forgotten_after_its_start_should_have_come_true() {
         let mut notices = Notices::default();
-        notices.advise(Time(0), node("a"), ActionHash(1), PLAN);
-        assert_eq!(notices.advise(Time(lasts_us(PLAN.start_us)), node("b"), ActionHash(1), PLAN), Advice::Start);
+        notices.advise(Time(0), &notice("a", 1));
+        assert_eq!(notices.advise(Time(lasts_us(300 * MS)), &notice("b", 1)), Advice::Start);
     }
 }

@@ -8,7 +8,8 @@ use super::request_dedup::{Admission, Answer};
 use super::{Node, Timer};
 use crate::container::{Container, Lease, TakenBack};
 use crate::history::{OnLease, What};
-use crate::ids::{ActionId, ActionSpec, ContainerId, Epoch, Fence, NodeId, RequestId, Revision, RunId};
+use crate::ids::{ActionId, ActionSpec, Fence, NodeId, RequestId, Revision, RunId};
+use crate::message::{Denied, Granted, Recall, Release, Reserve, Run};
 use crate::mutations::{Mutation, on};
 use crate::output::{Attempt, Denial, Event, Output, ReserveAnswer, RunAnswer, RunRefusal};
 use crate::time::Micros;
@@ -16,39 +17,13 @@ use crate::time::Micros;
 /// Askers remembered for one action.
 const MOST_ASKERS: usize = 16;
 
-pub(super) struct Reserve {
-    pub(super) request: RequestId,
-    pub(super) action: ActionId,
-    pub(super) revision: Revision,
-    pub(super) slots: u32,
-    pub(super) wait_us: Micros,
-    pub(super) start: bool,
-    pub(super) run: Option<Attempt>,
-}
-
-pub(super) struct LeasedRun {
-    pub(super) request: RequestId,
-    pub(super) container: ContainerId,
-    pub(super) fence: Fence,
-    pub(super) action: ActionId,
-    pub(super) revision: Revision,
-    pub(super) keep: u32,
-    pub(super) attempt: Attempt,
-}
-
 impl Node {
-    pub(super) fn on_reserve(
-        &mut self,
-        reserve: Reserve,
-        owner_epoch: Epoch,
-        open_from: u64,
-        spec: Option<Arc<ActionSpec>>,
-    ) {
+    pub(super) fn on_reserve(&mut self, reserve: Reserve, spec: Option<Arc<ActionSpec>>) {
         let request = reserve.request.clone();
-        if owner_epoch != self.epoch && !on(Mutation::OldEpochServed) {
+        if reserve.owner_epoch != self.epoch && !on(Mutation::OldEpochServed) {
             return self.answer_reserve(&request, denied(Denial::WrongEpoch));
         }
-        match self.admit(&request, open_from) {
+        match self.admit(&request, reserve.open_from) {
             Admission::New => {}
             Admission::Again(_) if on(Mutation::DuplicateTakesTwoSlots) => {}
             Admission::Again(Answer::Reserve(mut answer)) => {
@@ -72,12 +47,12 @@ impl Node {
         let known = match spec {
             Some(spec) if spec.revision == reserve.revision => spec,
             Some(spec) if spec.revision > reserve.revision => {
-                return self.deny(&reserve.request, &reserve.action, Denial::StaleRevision);
+                return self.deny(&reserve, Denial::StaleRevision);
             }
-            _ => return self.deny(&reserve.request, &reserve.action, Denial::UnknownAction),
+            _ => return self.deny(&reserve, Denial::UnknownAction),
         };
         if self.drain.is_some() {
-            return self.deny(&reserve.request, &reserve.action, Denial::Draining);
+            return self.deny(&reserve, Denial::Draining);
         }
         let memory_mb = known.memory_mb;
         self.learn_spec(known);
@@ -90,7 +65,7 @@ impl Node {
             && !others_wait
             && let Some(number) = self.grantable(&name)
         {
-            return self.grant(number, &request, reserve.slots, reserve.run);
+            return self.grant(number, &reserve);
         }
         // Nobody here has to go for a peer: without room it does better to ask another at once.
         let (starts, has_room) = (reserve.start && self.may_start(&name), self.has_room(memory_mb));
@@ -102,7 +77,7 @@ impl Node {
             false if own_waits => Denial::Busy,
             false => Denial::NoCapacity,
         };
-        self.deny(&reserve.request, &reserve.action, denial);
+        self.deny(&reserve, denial);
     }
 
     /// What to do with a request that is meant for this epoch.
@@ -120,12 +95,12 @@ impl Node {
         self.answers.admit(request, open_from, (most_answers, most_holders))
     }
 
-    pub(super) fn on_run(&mut self, run: LeasedRun, owner_epoch: Epoch, open_from: u64) {
+    pub(super) fn on_run(&mut self, run: Run) {
         let request = run.request.clone();
-        if owner_epoch != self.epoch || run.fence.epoch != self.epoch {
+        if run.owner_epoch != self.epoch || run.fence.epoch != self.epoch {
             return self.answer_run(&request, RunAnswer::Refused(RunRefusal::WrongEpoch));
         }
-        match self.admit(&request, open_from) {
+        match self.admit(&request, run.open_from) {
             Admission::New => {}
             Admission::Again(_) if on(Mutation::RunTwice) => {}
             Admission::Again(Answer::Run { run: joined }) => {
@@ -159,7 +134,7 @@ impl Node {
     }
 
     /// The owner's one step: checks revision, container, fence, time and slot, and marks the slot busy.
-    fn accept_run(&mut self, run: &LeasedRun) -> Result<RunAnswer, RunRefusal> {
+    fn accept_run(&mut self, run: &Run) -> Result<RunAnswer, RunRefusal> {
         if run.container.owner != self.id || run.container.epoch != self.epoch {
             return Err(RunRefusal::UnknownContainer);
         }
@@ -200,30 +175,18 @@ impl Node {
         Ok(RunAnswer::Accepted { run: id, container: number, renewed_us })
     }
 
-    pub(super) fn on_release(
-        &mut self,
-        holder: &NodeId,
-        epoch: Epoch,
-        container: &ContainerId,
-        fence: Fence,
-        keep: u32,
-    ) {
+    pub(super) fn on_release(&mut self, release: Release) {
+        let Release { holder, holder_epoch, container, fence, keep } = release;
         if container.owner != self.id || container.epoch != self.epoch {
             return;
         }
         let now = self.now;
         let number = container.number;
         let Some(container) = self.containers.get_mut(&number) else { return };
-        if container.release(fence, (holder, epoch), keep, now) {
+        if container.release(fence, (&holder, holder_epoch), keep, now) {
             let slots = container.leases().get(&fence).map_or(0, |lease| lease.slots);
             let over = slots == 0;
-            self.record(|_| What::Released {
-                container: number,
-                fence,
-                holder: holder.clone(),
-                holder_epoch: epoch,
-                slots,
-            });
+            self.record(|_| What::Released { container: number, fence, holder: holder.clone(), holder_epoch, slots });
             if over {
                 self.note(Event::LeaseReleased { holder: holder.clone(), container: number, fence });
             }
@@ -276,14 +239,20 @@ impl Node {
             && let Some(TakenBack { fence, holder, slots }) = container.take_back()
         {
             self.record(|_| What::TakenBack { container: number, fence, slots });
-            self.emit(Output::SendRecall { to: holder.clone(), fence });
+            self.send_recall(holder.clone(), fence);
             if slots == 0 {
                 self.note(Event::LeaseTakenBack { holder, container: number, fence });
             }
         }
     }
 
-    pub(super) fn grant(&mut self, number: u64, request: &RequestId, slots: u32, run: Option<Attempt>) {
+    pub(super) fn send_recall(&mut self, to: NodeId, fence: Fence) {
+        let recall = Recall { owner: self.id.clone(), owner_epoch: self.epoch, fence };
+        self.emit(Output::SendRecall { to, recall });
+    }
+
+    pub(super) fn grant(&mut self, number: u64, reserve: &Reserve) {
+        let (request, slots, run) = (&reserve.request, reserve.slots, reserve.run);
         self.note_use(number);
         let (now, ttl_us) = (self.now, self.cfg().ttl_us);
         let expires_at = now + self.accepts_us();
@@ -320,7 +289,8 @@ impl Node {
         }
         self.arm(expires_at, Timer::LeaseEnd(number, fence));
         self.note(Event::LeaseGranted { holder: request.holder.clone(), container: number, fence, slots });
-        let answer = ReserveAnswer::Granted { container: id, fence, slots, ttl_us, run: started, first: true };
+        let granted = Granted { container: id, fence, slots, ttl_us };
+        let answer = ReserveAnswer::Granted { granted, run: started, first: true };
         self.answers.keep(request, Answer::Reserve(answer.clone()));
         self.answer_reserve(request, answer);
     }
@@ -348,9 +318,10 @@ impl Node {
         }
     }
 
-    pub(super) fn deny(&mut self, request: &RequestId, action: &ActionId, denial: Denial) {
+    pub(super) fn deny(&mut self, reserve: &Reserve, denial: Denial) {
+        let Reserve { request, action, .. } = reserve;
         let hint = self.better_peer(action, &request.holder);
-        let answer = ReserveAnswer::Denied { denial, hint };
+        let answer = ReserveAnswer::Denied(Denied { denial, hint });
         self.answers.keep(request, Answer::Reserve(answer.clone()));
         self.note(Event::LeaseDenied { holder: request.holder.clone(), action: action.clone(), denial });
         self.answer_reserve(request, answer);
@@ -376,5 +347,5 @@ impl Node {
 }
 
 fn denied(denial: Denial) -> ReserveAnswer {
-    ReserveAnswer::Denied { denial, hint: None }
+    ReserveAnswer::Denied(Denied { denial, hint: None })
 }

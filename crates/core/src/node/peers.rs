@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{Action, Node, Timer};
+use super::{Action, Node};
 use crate::config::{Config, MOST_PEERS};
 use crate::container::Lifecycle;
 use crate::history::What;
 use crate::ids::{ActionHash, ActionId, Epoch, NodeId};
 use crate::mutations::{Mutation, on};
-use crate::output::{Advert, Event, Output};
+use crate::output::{Advert, Event};
 use crate::time::Time;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -20,8 +20,8 @@ pub(super) struct Peer {
     pub(super) room_mb: u64,
     /// It had less than that when it was asked for some.
     pub(super) no_room_until: Option<Time>,
-    /// Its adverts that gossip showed, so that none of many thousands has to be looked at to count them.
-    gossiped: usize,
+    /// The action in each of its advert slots.
+    slots: BTreeMap<usize, ActionHash>,
     /// Requests sent to it, and the numbers of those that it may still get again, each with how many were sent
     /// before it.
     pub(super) sent: u64,
@@ -36,7 +36,7 @@ impl Peer {
             draining: false,
             room_mb: 0,
             no_room_until: None,
-            gossiped: 0,
+            slots: BTreeMap::new(),
             sent: 0,
             open: BTreeMap::new(),
         }
@@ -87,13 +87,6 @@ impl PeerAdvert {
     }
 }
 
-/// The last advert of an own action.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Published {
-    advert: Advert,
-    at: Time,
-}
-
 impl Node {
     pub(super) fn on_peer_up(&mut self, name: NodeId, epoch: Epoch) {
         if name == self.id {
@@ -113,7 +106,7 @@ impl Node {
                 (peer.room_mb, peer.no_room_until) = (0, None);
                 self.env.estimates.forget_peer(&name);
                 self.void_held_of(&name, epoch);
-                self.drop_adverts_of(&name, Some(epoch));
+                self.drop_adverts_of(&name);
                 self.notices.forget_node(&name);
             }
             None => {
@@ -139,7 +132,7 @@ impl Node {
         if peer.epoch != epoch || !std::mem::replace(&mut peer.live, false) {
             return;
         }
-        self.drop_adverts_of(name, None);
+        self.drop_adverts_of(name);
         self.notices.forget_node(name);
         self.note(Event::PeerDown { peer: name.clone(), epoch });
         let backlog: Vec<ActionId> =
@@ -176,32 +169,25 @@ impl Node {
         self.may_ask_again(action, name);
     }
 
-    pub(super) fn on_advert(&mut self, name: NodeId, epoch: Epoch, hash: ActionHash, advert: Advert) {
+    pub(super) fn on_advert(&mut self, name: NodeId, epoch: Epoch, slot: usize, hash: ActionHash, advert: Advert) {
         if on(Mutation::RevivedByGossip) {
             self.revive(hash);
         }
-        if self.peers.get(&name).is_none_or(|p| p.epoch != epoch) && !on(Mutation::OldEpochBelieved) {
-            return;
-        }
-        let known = self.adverts.get(&hash).is_some_and(|a| a.get(&name).is_some_and(|a| a.gossiped));
-        if advert == Advert::default() {
+        let current = self.peers.get_mut(&name).filter(|p| p.epoch == epoch || on(Mutation::OldEpochBelieved));
+        let Some(peer) = current.filter(|_| slot < self.env.cfg.adverts_per_peer) else { return };
+        let replaced = if advert.is_empty() { peer.slots.remove(&slot) } else { peer.slots.insert(slot, hash) };
+        // Gossip skips values, and an action may have moved: it is gone only when no slot has it.
+        let gone = [replaced, Some(hash)].map(|hash| hash.filter(|hash| !peer.slots.values().any(|h| h == hash)));
+        for hash in gone.into_iter().flatten() {
             if let Some(adverts) = self.adverts.get_mut(&hash) {
                 adverts.remove(&name);
                 if adverts.is_empty() {
                     self.adverts.remove(&hash);
                 }
             }
-            if known {
-                self.count_gossiped(&name, |count| count.saturating_sub(1));
-            }
-            return;
         }
-        if !known {
-            let most = self.cfg().adverts_per_peer;
-            if self.peers.get(&name).is_some_and(|p| p.gossiped >= most) {
-                return;
-            }
-            self.count_gossiped(&name, |count| count + 1);
+        if advert.is_empty() {
+            return;
         }
         self.record(|_| What::AdvertTaken { peer: name.clone(), epoch });
         let told = PeerAdvert { epoch, advert, taken: 0, taken_at: Time::default(), gossiped: true };
@@ -219,12 +205,6 @@ impl Node {
                 self.may_ask_again(&action, &name);
             }
             self.touch(&action);
-        }
-    }
-
-    fn count_gossiped(&mut self, name: &NodeId, change: impl FnOnce(usize) -> usize) {
-        if let Some(peer) = self.peers.get_mut(name) {
-            peer.gossiped = change(peer.gossiped);
         }
     }
 
@@ -364,93 +344,6 @@ impl Node {
             .all(|(n, _)| (hash.weight(n), n) < own && !on(Mutation::AllAreSpare))
     }
 
-    /// Publishes what changed since the last advert, at most every `advert_interval`, but the first free slots at once.
-    pub(super) fn refresh_advert(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name) else { return };
-        let mut advert = Advert::default();
-        let mut free = 0;
-        for container in action.containers.iter().filter_map(|n| self.containers.get(n)) {
-            if container.revision != action.spec.revision {
-                continue;
-            }
-            match container.state() {
-                Lifecycle::Warm => advert.warm += 1,
-                Lifecycle::Paused | Lifecycle::Pausing => advert.paused += 1,
-                Lifecycle::Starting | Lifecycle::Initializing | Lifecycle::Resuming => advert.starting += 1,
-                _ => {}
-            }
-            free += container.idle();
-        }
-        if action.queue.is_empty() && action.waiting.is_empty() {
-            advert.free_bucket = Advert::bucket(free);
-        }
-        let (now, interval, hash) = (self.now, self.cfg().advert_interval_us, action.hash);
-        match &action.published {
-            Some(last) if last.advert == advert => return,
-            // The first free slots are what peers wait to hear of.
-            Some(last) if now.since(last.at) < interval && (last.advert.warm > 0 || advert.free_bucket == 0) => {
-                let at = last.at + interval;
-                return self.arm(at, Timer::Advert(hash));
-            }
-            None if advert == Advert::default() => {
-                if self.unadvertised.remove(name) {
-                    self.offer_advert_place();
-                }
-                return;
-            }
-            None if self.advertised >= self.cfg().adverts_per_peer => {
-                self.unadvertised.insert(name.clone());
-                return;
-            }
-            _ => {}
-        }
-        let Some(action) = self.actions.get_mut(name) else { return };
-        let before = std::mem::replace(
-            &mut action.published,
-            (advert != Advert::default()).then_some(Published { advert, at: now }),
-        );
-        if before.is_none() {
-            self.advertised += 1;
-            if self.unadvertised.remove(name) {
-                self.offer_advert_place();
-            }
-        }
-        self.emit(Output::PublishAdvert { hash, advert });
-        if advert == Advert::default() {
-            self.advert_place_is_free();
-        }
-    }
-
-    fn advert_place_is_free(&mut self) {
-        self.advertised -= 1;
-        self.offer_advert_place();
-    }
-
-    /// If there is a place, it is for the action used last of those that found none: calls come where calls came.
-    fn offer_advert_place(&mut self) {
-        if self.advertised >= self.cfg().adverts_per_peer {
-            return;
-        }
-        let used = |name: &&ActionId| {
-            let containers = self.actions.get(*name).into_iter().flat_map(|a| &a.containers);
-            let of = containers.filter_map(|n| self.containers.get(n));
-            of.map(|c| if c.unused() { c.idle_since } else { self.now }).max()
-        };
-        if let Some(next) = self.unadvertised.iter().max_by_key(used).cloned() {
-            self.touch(&next);
-        }
-    }
-
-    /// What peers are to believe of an action now; `Advert::default()` when there is nothing to tell.
-    pub fn published_advert(&self, hash: ActionHash) -> Advert {
-        self.action_of(hash).and_then(|a| a.published.as_ref()).map_or_else(Advert::default, |p| p.advert)
-    }
-
-    /// All that peers are to believe of this node's containers now.
-    pub fn published(&self) -> impl Iterator<Item = (ActionHash, Advert)> {
-        self.actions.values().filter_map(|a| Some((a.spec.action_hash(), a.published.as_ref()?.advert)))
-    }
-
     /// What gossip has shown this node of that peer's containers of each action, if it takes it for live; None if it
     /// does not. What only a grant told is a hint until the next refusal, and nothing to agree on.
     pub fn view_of(&self, peer: &NodeId, epoch: Epoch) -> Option<impl Iterator<Item = (ActionHash, Advert)>> {
@@ -463,31 +356,16 @@ impl Node {
 
     /// How many adverts of peers it goes by that gossip has shown.
     pub fn gossiped_adverts(&self) -> usize {
-        self.peers.values().map(|peer| peer.gossiped).sum()
+        self.peers.values().map(|peer| peer.slots.len()).sum()
     }
 
-    pub(super) fn advert_due(&mut self, hash: ActionHash) {
-        if let Some(name) = self.action_of(hash).map(|a| a.spec.action.clone()) {
-            self.touch(&name);
+    fn drop_adverts_of(&mut self, name: &NodeId) {
+        self.adverts.retain(|_, adverts| {
+            adverts.remove(name);
+            !adverts.is_empty()
+        });
+        if let Some(peer) = self.peers.get_mut(name) {
+            peer.slots.clear();
         }
-    }
-
-    /// The revision that was advertised is no longer the newest.
-    pub(super) fn withdraw_advert(&mut self, hash: ActionHash, published: Option<Published>) {
-        if published.is_some() {
-            self.emit(Output::PublishAdvert { hash, advert: Advert::default() });
-            self.advert_place_is_free();
-        }
-    }
-
-    fn drop_adverts_of(&mut self, name: &NodeId, older_than: Option<Epoch>) {
-        let mut dropped = 0;
-        for adverts in self.adverts.values_mut() {
-            if adverts.get(name).is_some_and(|a| older_than.is_none_or(|epoch| a.epoch < epoch)) {
-                dropped += usize::from(adverts.remove(name).is_some_and(|a| a.gossiped));
-            }
-        }
-        self.adverts.retain(|_, a| !a.is_empty());
-        self.count_gossiped(name, |count| count.saturating_sub(dropped));
     }
 }

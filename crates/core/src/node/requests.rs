@@ -25,7 +25,7 @@ pub(super) enum OutRequest {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct OutReserve {
-    pub(super) message: SendReserve,
+    pub(super) send: SendReserve,
     pub(super) slots: u32,
     pub(super) run: Option<ActivationId>,
     /// The grant came; the run that went along is still out.
@@ -44,7 +44,7 @@ pub(super) struct OutReserve {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct OutRun {
-    pub(super) message: SendRun,
+    pub(super) send: SendRun,
     pub(super) lease: LeaseKey,
     pub(super) sent_at: Time,
     pub(super) tries: u32,
@@ -52,11 +52,11 @@ pub(super) struct OutRun {
 }
 
 impl OutRequest {
-    pub(super) fn reserve(message: SendReserve, waits_since: Time, now: Time) -> Self {
+    pub(super) fn reserve(send: SendReserve, waits_since: Time, now: Time) -> Self {
         Self::Reserve(OutReserve {
-            slots: message.slots,
-            run: message.run.map(|r| r.activation),
-            message,
+            slots: send.slots,
+            run: send.run.map(|r| r.activation),
+            send,
             granted: false,
             lease: None,
             waits_since,
@@ -69,8 +69,8 @@ impl OutRequest {
 
     pub(super) fn to(&self) -> &NodeId {
         match self {
-            OutRequest::Reserve(r) => &r.message.to,
-            OutRequest::Run(r) => &r.message.to,
+            OutRequest::Reserve(r) => &r.send.to,
+            OutRequest::Run(r) => &r.send.to,
         }
     }
 
@@ -83,8 +83,8 @@ impl OutRequest {
 
     pub(super) fn action(&self) -> &ActionId {
         match self {
-            OutRequest::Reserve(r) => &r.message.action,
-            OutRequest::Run(r) => &r.message.action,
+            OutRequest::Reserve(r) => &r.send.action,
+            OutRequest::Run(r) => &r.send.action,
         }
     }
 
@@ -99,7 +99,7 @@ impl OutRequest {
     /// Whether a peer that is well would have answered by now.
     pub(super) fn is_overdue(&self, now: Time) -> bool {
         match self {
-            OutRequest::Reserve(r) => !r.granted && now.since(r.sent_at) > r.message.wait_us + ANSWERS_WITHIN,
+            OutRequest::Reserve(r) => !r.granted && now.since(r.sent_at) > r.send.wait_us + ANSWERS_WITHIN,
             OutRequest::Run(_) => false,
         }
     }
@@ -107,7 +107,7 @@ impl OutRequest {
     /// Since when it is out, if its peer was to answer at once and has not.
     pub(super) fn unanswered_since(&self) -> Option<Time> {
         match self {
-            OutRequest::Reserve(r) => (!r.granted && r.message.wait_us == 0).then_some(r.sent_at),
+            OutRequest::Reserve(r) => (!r.granted && r.send.wait_us == 0).then_some(r.sent_at),
             OutRequest::Run(_) => None,
         }
     }
@@ -128,14 +128,14 @@ impl OutRequest {
     pub(super) fn activation(&self) -> Option<ActivationId> {
         match self {
             OutRequest::Reserve(r) => r.run,
-            OutRequest::Run(r) => Some(r.message.activation),
+            OutRequest::Run(r) => Some(r.send.attempt.activation),
         }
     }
 }
 
 /// How long a retry may take: what the first send left, and enough to fetch an outcome that is there.
 pub(super) fn left(now: Time, reserve: &OutReserve) -> Micros {
-    reserve.message.timeout_us.saturating_sub(now.since(reserve.sent_at)).max(RETRY_AT_LEAST)
+    reserve.send.timeout_us.saturating_sub(now.since(reserve.sent_at)).max(RETRY_AT_LEAST)
 }
 
 impl Node {

@@ -21,6 +21,7 @@ use super::*;
 use crate::container::Lifecycle;
 use crate::ids::{ActionSpec, ContainerId, Revision, RunId};
 use crate::input::RunEnd;
+use crate::message::{Denied, Granted, Notice, Recall, Release, Reserve, Run};
 use crate::output::{Advert, Attempt, ReserveAnswer, RunAnswer, SendReserve, SendRun};
 use crate::time::{MS, Micros, SECOND};
 
@@ -138,9 +139,18 @@ impl Rig {
         self.tell(Input::PeerUp { peer: NodeId::new(name), epoch: Epoch(1) });
     }
 
+    /// Fills the first advert slot of a peer.
     fn advert(&mut self, name: &str, spec: &ActionSpec, advert: Advert) -> Vec<Output> {
         let (peer, hash) = (NodeId::new(name), spec.action_hash());
-        self.tell(Input::AdvertReceived { peer, epoch: Epoch(1), hash, advert })
+        self.tell(Input::AdvertReceived { peer, epoch: Epoch(1), slot: 0, hash, advert })
+    }
+
+    fn published(&self, spec: &ActionSpec) -> Advert {
+        self.node
+            .published()
+            .find(|(hash, _)| *hash == spec.action_hash())
+            .map(|(_, advert)| advert)
+            .unwrap_or_default()
     }
 
     /// A node that can start nothing itself: what it runs, it runs at peers.
@@ -155,16 +165,18 @@ impl Rig {
 
     fn reserve_out(&mut self, holder: &str, spec: &Arc<ActionSpec>, ask: Ask) -> Vec<Output> {
         self.tell(Input::ReserveReceived {
-            request: RequestId { holder: NodeId::new(holder), epoch: Epoch(ask.epoch), number: ask.number },
-            owner_epoch: Epoch(ask.owner_epoch),
-            open_from: ask.open_from,
-            action: spec.action.clone(),
-            revision: revision(ask.revision),
+            reserve: Reserve {
+                request: RequestId { holder: NodeId::new(holder), epoch: Epoch(ask.epoch), number: ask.number },
+                owner_epoch: Epoch(ask.owner_epoch),
+                open_from: ask.open_from,
+                action: spec.action.clone(),
+                revision: revision(ask.revision),
+                slots: ask.slots,
+                wait_us: ask.wait_us,
+                start: ask.start,
+                run: ask.run.map(attempt),
+            },
             spec: Some(spec.clone()),
-            slots: ask.slots,
-            wait_us: ask.wait_us,
-            start: ask.start,
-            run: ask.run.map(attempt),
         })
     }
 
@@ -175,7 +187,7 @@ impl Rig {
     }
 
     fn run_input(&self, spec: &ActionSpec, number: u64, container: u64, fence: Fence, keep: u32) -> Input {
-        Input::RunReceived {
+        Input::RunReceived(Run {
             request: request("n2", number),
             owner_epoch: Epoch(1),
             open_from: 0,
@@ -185,20 +197,20 @@ impl Rig {
             revision: spec.revision.clone(),
             keep,
             attempt: attempt(u128::from(number)),
-        }
+        })
     }
 
     /// A lease of `n2` on a container of the action.
     fn granted(&mut self, spec: &Arc<ActionSpec>, ask: Ask) -> Fence {
         match self.reserve(spec, ask) {
-            Some(ReserveAnswer::Granted { fence, .. }) => fence,
+            Some(ReserveAnswer::Granted { granted: Granted { fence, .. }, .. }) => fence,
             other => panic!("{other:?}"),
         }
     }
 
     fn release(&mut self, container: u64, fence: Fence, keep: u32) -> Vec<Output> {
         let (holder, holder_epoch) = (NodeId::new("n2"), Epoch(1));
-        self.tell(Input::ReleaseReceived { holder, holder_epoch, container: own(container), fence, keep })
+        self.tell(Input::ReleaseReceived(Release { holder, holder_epoch, container: own(container), fence, keep }))
     }
 
     /// A lease of `slots` at `n2`, held here and without a run on it: made for `id`, whose run has ended.
@@ -273,7 +285,10 @@ fn own(number: u64) -> ContainerId {
 
 fn granted_by(owner: &str, reserve: &SendReserve, fence: Fence, slots: u32) -> Input {
     let container = ContainerId { owner: NodeId::new(owner), epoch: Epoch(1), number: 5 };
-    Input::ReserveGranted { request: reserve.request.clone(), container, fence, slots, ttl_us: 5 * SECOND }
+    Input::ReserveGranted {
+        request: reserve.request.clone(),
+        granted: Granted { container, fence, slots, ttl_us: 5 * SECOND },
+    }
 }
 
 fn started(out: &[Output]) -> Option<u64> {
@@ -338,7 +353,7 @@ fn noted(out: &[Output], found: impl Fn(&Event) -> bool) -> bool {
 /// The runs' own names for what a denial says.
 fn denial(answer: Option<ReserveAnswer>) -> Option<crate::output::Denial> {
     match answer {
-        Some(ReserveAnswer::Denied { denial, .. }) => Some(denial),
+        Some(ReserveAnswer::Denied(Denied { denial, .. })) => Some(denial),
         _ => None,
     }
 }

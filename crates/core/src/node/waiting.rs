@@ -1,22 +1,19 @@
 //! Peers that wait here for a slot: until one comes free, a container is started or resumed for them, or their wait is
 //! over.
 
-use super::owner::Reserve;
 use super::request_dedup::Answer;
 use super::{Node, Timer};
 use crate::container::{Container, Lifecycle};
-use crate::ids::{ActionId, RequestId, Revision};
-use crate::output::{Attempt, Denial};
+use crate::ids::{ActionId, RequestId};
+use crate::message::Reserve;
+use crate::output::Denial;
 
 /// A Reserve held until a slot comes free or its wait is over.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Waiting {
-    pub(super) action: ActionId,
-    pub(super) revision: Revision,
-    pub(super) seq: u64,
-    pub(super) slots: u32,
-    pub(super) start: bool,
-    pub(super) run: Option<Attempt>,
+    pub(super) reserve: Reserve,
+    /// Its place in the line.
+    seq: u64,
 }
 
 impl Node {
@@ -25,23 +22,15 @@ impl Node {
         let most = self.cfg().waiting_per_action;
         let Some(action) = self.actions.get_mut(&name) else { return };
         if action.waiting.len() >= most {
-            return self.deny(&reserve.request, &reserve.action, Denial::NoCapacity);
+            return self.deny(&reserve, Denial::NoCapacity);
         }
         self.counters.arrival += 1;
         let seq = self.counters.arrival;
         action.waiting.insert(seq, reserve.request.clone());
-        let waiting = Waiting {
-            action: name.clone(),
-            revision: reserve.revision,
-            seq,
-            slots: reserve.slots,
-            start: reserve.start,
-            run: reserve.run,
-        };
         self.answers.keep(&reserve.request, Answer::Waiting);
         let until = self.now + reserve.wait_us.min(self.cfg().max_wait_us);
         self.arm(until, Timer::WaitEnd(reserve.request.clone()));
-        self.waiting.insert(reserve.request, waiting);
+        self.waiting.insert(reserve.request.clone(), Waiting { reserve, seq });
         self.resume_for_waiting(&name);
     }
 
@@ -54,15 +43,14 @@ impl Node {
             }
             let Some(request) = action.waiting.values().next().cloned() else { return };
             let Some(waiting) = self.waiting.get(&request) else { return };
-            if waiting.revision != action.spec.revision {
+            if waiting.reserve.revision != action.spec.revision {
                 self.deny_waiting(&request, Denial::StaleRevision);
             } else if !self.answers.is_open(&request) {
                 // Its holder has closed it, or is another life of it now: nobody waits for the answer.
                 self.deny_waiting(&request, Denial::StaleRequest);
             } else if let Some(number) = self.grantable(name) {
-                let (slots, run) = (waiting.slots, waiting.run);
-                self.forget_waiting(&request);
-                self.grant(number, &request, slots, run);
+                let Some(waiting) = self.forget_waiting(&request) else { return };
+                self.grant(number, &waiting.reserve);
             } else {
                 return;
             }
@@ -72,7 +60,7 @@ impl Node {
     /// Makes a start for peers that asked for one and find nothing here.
     pub(super) fn start_for_waiting(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
-        let asked = action.waiting.values().filter_map(|r| self.waiting.get(r)).any(|w| w.start);
+        let asked = action.waiting.values().filter_map(|r| self.waiting.get(r)).any(|w| w.reserve.start);
         // What was room when it asked may be none now.
         if asked && self.has_room(action.spec.memory_mb) && !self.slot_comes(name) && self.still_needed(name) {
             self.request_start(name);
@@ -101,7 +89,7 @@ impl Node {
     }
 
     pub(super) fn wait_end(&mut self, request: &RequestId) {
-        let Some(name) = self.waiting.get(request).map(|waiting| waiting.action.clone()) else { return };
+        let Some(name) = self.waiting.get(request).map(|waiting| waiting.reserve.action.clone()) else { return };
         self.deny_waiting(request, if self.still_comes(&name) { Denial::StillComing } else { Denial::NoCapacity });
         // That may have been the last that this node had to do with the action.
         self.touch(&name);
@@ -137,7 +125,7 @@ impl Node {
     pub(super) fn deny_in_vain(&mut self, name: &ActionId) {
         while let Some(last) = self.actions.get(name).and_then(|a| a.waiting.values().next_back().cloned()) {
             // One that asks for a start can't make one itself.
-            if self.waiting.get(&last).is_some_and(|waiting| waiting.start) || self.serves_soon(name, 0) {
+            if self.waiting.get(&last).is_some_and(|waiting| waiting.reserve.start) || self.serves_soon(name, 0) {
                 return self.arm_decide(name);
             }
             self.deny_waiting(&last, Denial::NoCapacity);
@@ -189,12 +177,12 @@ impl Node {
 
     pub(super) fn deny_waiting(&mut self, request: &RequestId, denial: Denial) {
         let Some(waiting) = self.forget_waiting(request) else { return };
-        self.deny(request, &waiting.action, denial);
+        self.deny(&waiting.reserve, denial);
     }
 
     pub(super) fn forget_waiting(&mut self, request: &RequestId) -> Option<Waiting> {
         let waiting = self.waiting.remove(request)?;
-        if let Some(action) = self.actions.get_mut(&waiting.action) {
+        if let Some(action) = self.actions.get_mut(&waiting.reserve.action) {
             action.waiting.remove(&waiting.seq);
         }
         Some(waiting)

@@ -2,7 +2,8 @@
 //! names the field; unknown enum values are read the careful way.
 
 use embermesh_core::input::{Advice, RemoteEnd};
-use embermesh_core::output::{Attempt, Denial, IntentKind, IntentNotice, RunRefusal, SendReserve, SendRun};
+use embermesh_core::message::{Denied, Granted, Notice, Recall, Release, Reserve, Run};
+use embermesh_core::output::{Attempt, Denial, IntentKind, IntentNotice, RunRefusal};
 use embermesh_core::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision};
 use embermesh_proto::v1;
 use tonic::Status;
@@ -117,7 +118,25 @@ pub(crate) fn intent_message(notice: &IntentNotice) -> v1::IntentRequest {
     }
 }
 
-pub(crate) fn reserve_message(send: &SendReserve, run: Option<v1::Activation>) -> v1::ReserveRequest {
+/// The request, and the body that came with it.
+pub(crate) fn reserve(message: v1::ReserveRequest) -> Result<(Reserve, Option<v1::Activation>), Status> {
+    let request = request_id(message.request)?;
+    let (action, revision) = action(message.action)?;
+    let reserve = Reserve {
+        request,
+        owner_epoch: Epoch(message.owner_epoch),
+        open_from: message.open_from,
+        action,
+        revision,
+        slots: message.slots.max(1),
+        wait_us: message.wait_us,
+        start: message.start,
+        run: message.run.as_ref().map(attempt).transpose()?,
+    };
+    Ok((reserve, message.run))
+}
+
+pub(crate) fn reserve_message(send: &Reserve, run: Option<v1::Activation>) -> v1::ReserveRequest {
     v1::ReserveRequest {
         request: Some(request_message(&send.request)),
         owner_epoch: send.owner_epoch.0,
@@ -130,7 +149,54 @@ pub(crate) fn reserve_message(send: &SendReserve, run: Option<v1::Activation>) -
     }
 }
 
-pub(crate) fn run_message(send: &SendRun, run: v1::Activation) -> v1::RunRequest {
+pub(crate) fn granted(message: v1::Granted) -> Result<Granted, Status> {
+    Ok(Granted {
+        container: container(message.container)?,
+        fence: fence(message.fence)?,
+        slots: message.slots,
+        ttl_us: message.ttl_us,
+    })
+}
+
+pub(crate) fn granted_message(granted: &Granted, started: bool) -> v1::Granted {
+    v1::Granted {
+        container: Some(container_message(&granted.container)),
+        fence: Some(fence_message(granted.fence)),
+        slots: granted.slots,
+        ttl_us: granted.ttl_us,
+        started,
+    }
+}
+
+pub(crate) fn denied(message: &v1::Denied) -> Denied {
+    Denied { denial: denial(message.denial()), hint: node_id(&message.hint, "hint").ok() }
+}
+
+pub(crate) fn denied_message(denied: &Denied) -> v1::Denied {
+    let hint = denied.hint.as_ref().map_or_else(String::new, NodeId::to_string);
+    v1::Denied { denial: denial_message(denied.denial).into(), hint }
+}
+
+/// The request, and the body that came with it.
+pub(crate) fn run(message: v1::RunRequest) -> Result<(Run, v1::Activation), Status> {
+    let request = request_id(message.request)?;
+    let (action, revision) = action(message.action)?;
+    let body = message.run.ok_or_else(|| missing("run"))?;
+    let run = Run {
+        request,
+        owner_epoch: Epoch(message.owner_epoch),
+        open_from: message.open_from,
+        attempt: attempt(&body)?,
+        container: container(message.container)?,
+        fence: fence(message.fence)?,
+        action,
+        revision,
+        keep: message.keep,
+    };
+    Ok((run, body))
+}
+
+pub(crate) fn run_message(send: &Run, run: v1::Activation) -> v1::RunRequest {
     v1::RunRequest {
         request: Some(request_message(&send.request)),
         owner_epoch: send.owner_epoch.0,
@@ -140,6 +206,66 @@ pub(crate) fn run_message(send: &SendRun, run: v1::Activation) -> v1::RunRequest
         action: Some(action_message(&send.action, &send.revision)),
         keep: send.keep,
         run: Some(run),
+    }
+}
+
+pub(crate) fn release(message: v1::ReleaseRequest) -> Result<Release, Status> {
+    Ok(Release {
+        holder: node_id(&message.holder, "holder")?,
+        holder_epoch: Epoch(message.holder_epoch),
+        container: container(message.container)?,
+        fence: fence(message.fence)?,
+        keep: message.keep,
+    })
+}
+
+pub(crate) fn release_message(release: &Release) -> v1::ReleaseRequest {
+    v1::ReleaseRequest {
+        holder: release.holder.to_string(),
+        holder_epoch: release.holder_epoch.0,
+        container: Some(container_message(&release.container)),
+        fence: Some(fence_message(release.fence)),
+        keep: release.keep,
+    }
+}
+
+pub(crate) fn recall(message: &v1::RecallRequest) -> Result<Recall, Status> {
+    Ok(Recall {
+        owner: node_id(&message.owner, "owner")?,
+        owner_epoch: Epoch(message.owner_epoch),
+        fence: fence(message.fence)?,
+    })
+}
+
+pub(crate) fn recall_message(recall: &Recall) -> v1::RecallRequest {
+    v1::RecallRequest {
+        owner: recall.owner.to_string(),
+        owner_epoch: recall.owner_epoch.0,
+        fence: Some(fence_message(recall.fence)),
+    }
+}
+
+pub(crate) fn notice(message: &v1::NoticeRequest) -> Result<Notice, Status> {
+    Ok(Notice {
+        from: node_id(&message.from, "from")?,
+        from_epoch: Epoch(message.from_epoch),
+        hash: ActionHash(message.action_hash),
+        queued: message.queued,
+        slots: message.slots,
+        start_us: message.start_us,
+        service_us: message.service_us,
+    })
+}
+
+pub(crate) fn notice_message(notice: &Notice) -> v1::NoticeRequest {
+    v1::NoticeRequest {
+        from: notice.from.to_string(),
+        from_epoch: notice.from_epoch.0,
+        action_hash: notice.hash.0,
+        queued: notice.queued,
+        slots: notice.slots,
+        start_us: notice.start_us,
+        service_us: notice.service_us,
     }
 }
 

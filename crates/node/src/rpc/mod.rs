@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::input::RemoteEnd;
+use embermesh_core::message::{Denied, Notice, Recall, Release};
 use embermesh_core::output::{Denial, IntentNotice, RunRefusal, SendReserve, SendRun};
-use embermesh_core::{ActionHash, ContainerId, Fence, Input, NodeId, RequestId};
+use embermesh_core::{ContainerId, Input, NodeId, RequestId};
 use embermesh_proto::v1;
 use tokio::time::timeout;
 use tonic::{Request, Status};
@@ -74,7 +75,9 @@ impl Node {
         let longest = self.run_patience(Duration::from_micros(send.timeout_us));
         let message = convert::reserve_message(send, Some(run));
         let mut granted = false;
-        let stale = |input: &Input| matches!(input, Input::ReserveDenied { denial: Denial::StaleRevision, .. });
+        let stale = |input: &Input| {
+            matches!(input, Input::ReserveDenied { denied: Denied { denial: Denial::StaleRevision, .. }, .. })
+        };
         let conversation = async {
             let mut replies = match client.reserve(Request::new(message)).await {
                 Ok(replies) => replies.into_inner(),
@@ -118,7 +121,7 @@ impl Node {
         tokio::spawn(async move {
             let request = send.request.clone();
             let input = node.call_reserve(&send).await;
-            if matches!(input, Ok(Input::ReserveDenied { denial: Denial::StaleRevision, .. })) {
+            if matches!(input, Ok(Input::ReserveDenied { denied: Denied { denial: Denial::StaleRevision, .. }, .. })) {
                 // The peer knows a newer revision: fetched, so that it is resolved again.
                 node.spawn_exchange(send.to.clone());
             }
@@ -137,23 +140,13 @@ impl Node {
         timeout(Duration::from_micros(send.timeout_us), answer).await.unwrap_or(Err(false))
     }
 
-    pub(crate) fn spawn_release(&self, to: NodeId, container: ContainerId, fence: Fence, keep: u32) {
-        let message = v1::ReleaseRequest {
-            holder: self.id().to_string(),
-            holder_epoch: self.epoch().0,
-            container: Some(convert::container_message(&container)),
-            fence: Some(convert::fence_message(fence)),
-            keep,
-        };
+    pub(crate) fn spawn_release(&self, to: NodeId, release: &Release) {
+        let message = convert::release_message(release);
         self.spawn_call(to, SHORT, "release", |mut c| async move { c.release(message).await.map(drop) });
     }
 
-    pub(crate) fn spawn_recall(&self, to: NodeId, fence: Fence) {
-        let message = v1::RecallRequest {
-            owner: self.id().to_string(),
-            owner_epoch: self.epoch().0,
-            fence: Some(convert::fence_message(fence)),
-        };
+    pub(crate) fn spawn_recall(&self, to: NodeId, recall: &Recall) {
+        let message = convert::recall_message(recall);
         self.spawn_call(to, SHORT, "recall", |mut c| async move { c.recall(message).await.map(drop) });
     }
 
@@ -172,24 +165,8 @@ impl Node {
         self.spawn_call(to, PROMPT, "veto", |mut c| async move { c.veto(message).await.map(drop) });
     }
 
-    pub(crate) fn spawn_notice(
-        &self,
-        to: NodeId,
-        hash: ActionHash,
-        queued: u32,
-        slots: u32,
-        start_us: u64,
-        service_us: u64,
-    ) {
-        let message = v1::NoticeRequest {
-            from: self.id().to_string(),
-            from_epoch: self.epoch().0,
-            action_hash: hash.0,
-            queued,
-            slots,
-            start_us,
-            service_us,
-        };
+    pub(crate) fn spawn_notice(&self, to: NodeId, notice: &Notice) {
+        let (message, hash) = (convert::notice_message(notice), notice.hash);
         let node = self.clone();
         self.spawn_call(to, SHORT, "notice", move |mut c| async move {
             let reply = c.notice(message).await?.into_inner();
@@ -262,18 +239,12 @@ fn run_end(reply: v1::RunReply) -> Result<Answered, RemoteEnd> {
 
 fn reserve_input(request: &RequestId, reply: v1::ReserveReply) -> Option<Input> {
     match reply.reply? {
-        v1::reserve_reply::Reply::Granted(granted) => Some(Input::ReserveGranted {
-            request: request.clone(),
-            container: convert::container(granted.container).ok()?,
-            fence: convert::fence(granted.fence).ok()?,
-            slots: granted.slots,
-            ttl_us: granted.ttl_us,
-        }),
-        v1::reserve_reply::Reply::Denied(denied) => Some(Input::ReserveDenied {
-            request: request.clone(),
-            denial: convert::denial(v1::Denial::try_from(denied.denial).unwrap_or_default()),
-            hint: convert::node_id(&denied.hint, "hint").ok(),
-        }),
+        v1::reserve_reply::Reply::Granted(granted) => {
+            Some(Input::ReserveGranted { request: request.clone(), granted: convert::granted(granted).ok()? })
+        }
+        v1::reserve_reply::Reply::Denied(denied) => {
+            Some(Input::ReserveDenied { request: request.clone(), denied: convert::denied(&denied) })
+        }
         v1::reserve_reply::Reply::Run(_) => None,
     }
 }
@@ -327,7 +298,8 @@ mod tests {
         let read = |reply| reserve_input(&request(), v1::ReserveReply { reply });
         assert_eq!(read(None), None, "a newer version's way of answering");
         assert_eq!(read(Some(Reply::Granted(v1::Granted { slots: 1, ..Default::default() }))), None, "of what?");
-        let denied = Input::ReserveDenied { request: request(), denial: Denial::NoCapacity, hint: None };
+        let denied =
+            Input::ReserveDenied { request: request(), denied: Denied { denial: Denial::NoCapacity, hint: None } };
         assert_eq!(read(Some(Reply::Denied(v1::Denied { denial: 99, hint: String::new() }))), Some(denied));
     }
 }

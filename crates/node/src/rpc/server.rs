@@ -164,26 +164,12 @@ impl Mesh for Service {
     type RecordsStream = Pieces;
 
     async fn reserve(&self, request: Request<v1::ReserveRequest>) -> Reply<Self::ReserveStream> {
-        let message = request.into_inner();
-        let id = convert::request_id(message.request)?;
-        let (action, revision) = convert::action(message.action)?;
-        let body = message.run;
-        let run = body.as_ref().map(convert::attempt).transpose()?;
+        let (reserve, body) = convert::reserve(request.into_inner())?;
+        let (id, run) = (reserve.request.clone(), reserve.run);
         let node = self.node.clone();
-        let entry = node.known_at_least(&action, &revision, &id.holder).await;
+        let entry = node.known_at_least(&reserve.action, &reserve.revision, &id.holder).await;
         let spec = entry.as_ref().map(|e| node.spec(e));
-        let input = Input::ReserveReceived {
-            request: id.clone(),
-            owner_epoch: Epoch(message.owner_epoch),
-            open_from: message.open_from,
-            action,
-            revision,
-            spec,
-            slots: message.slots.max(1),
-            wait_us: message.wait_us,
-            start: message.start,
-            run,
-        };
+        let input = Input::ReserveReceived { reserve, spec };
         // A grant that nobody is there to hear still starts its run: the holder may ask again.
         let answered = Detached::new(async move {
             let answer = match node.step_reserve(input, &id) {
@@ -196,22 +182,9 @@ impl Mesh for Service {
     }
 
     async fn run(&self, request: Request<v1::RunRequest>) -> Reply<v1::RunReply> {
-        let message = request.into_inner();
-        let id = convert::request_id(message.request)?;
-        let (action, revision) = convert::action(message.action)?;
-        let activation = message.run.ok_or_else(|| convert::missing("run"))?;
-        let attempt = convert::attempt(&activation)?;
-        let input = Input::RunReceived {
-            request: id,
-            owner_epoch: Epoch(message.owner_epoch),
-            open_from: message.open_from,
-            container: convert::container(message.container)?,
-            fence: convert::fence(message.fence)?,
-            action,
-            revision,
-            keep: message.keep,
-            attempt,
-        };
+        let (run, activation) = convert::run(request.into_inner())?;
+        let attempt = run.attempt;
+        let input = Input::RunReceived(run);
         let node = self.node.clone();
         let pick = |output: &Output| match output {
             Output::AnswerRun { answer, .. } => Some(answer.clone()),
@@ -231,24 +204,12 @@ impl Mesh for Service {
     }
 
     async fn release(&self, request: Request<v1::ReleaseRequest>) -> Reply<v1::Ack> {
-        let message = request.into_inner();
-        self.node.step(Input::ReleaseReceived {
-            holder: convert::node_id(&message.holder, "holder")?,
-            holder_epoch: Epoch(message.holder_epoch),
-            container: convert::container(message.container)?,
-            fence: convert::fence(message.fence)?,
-            keep: message.keep,
-        });
+        self.node.step(Input::ReleaseReceived(convert::release(request.into_inner())?));
         Ok(Response::new(v1::Ack {}))
     }
 
     async fn recall(&self, request: Request<v1::RecallRequest>) -> Reply<v1::Ack> {
-        let message = request.into_inner();
-        self.node.step(Input::RecallReceived {
-            owner: convert::node_id(&message.owner, "owner")?,
-            owner_epoch: Epoch(message.owner_epoch),
-            fence: convert::fence(message.fence)?,
-        });
+        self.node.step(Input::RecallReceived(convert::recall(request.get_ref())?));
         Ok(Response::new(v1::Ack {}))
     }
 
@@ -271,16 +232,7 @@ impl Mesh for Service {
     }
 
     async fn notice(&self, request: Request<v1::NoticeRequest>) -> Reply<v1::NoticeReply> {
-        let message = request.into_inner();
-        let input = Input::NoticeReceived {
-            from: convert::node_id(&message.from, "from")?,
-            from_epoch: Epoch(message.from_epoch),
-            hash: embermesh_core::ActionHash(message.action_hash),
-            queued: message.queued,
-            slots: message.slots,
-            start_us: message.start_us,
-            service_us: message.service_us,
-        };
+        let input = Input::NoticeReceived(convert::notice(request.get_ref())?);
         let advice = self.node.step_and_pick(input, |output| match output {
             Output::AnswerNotice { advice, .. } => Some(advice.clone()),
             _ => None,
@@ -372,26 +324,15 @@ impl Node {
         attempt: Option<Attempt>,
         body: Option<v1::Activation>,
     ) -> <Service as Mesh>::ReserveStream {
-        let (container, fence, slots, ttl_us, run, is_first) = match answer {
-            ReserveAnswer::Granted { container, fence, slots, ttl_us, run, first } => {
-                (container, fence, slots, ttl_us, run, first)
-            }
-            ReserveAnswer::Denied { denial, hint } => {
-                let denied = v1::Denied {
-                    denial: convert::denial_message(denial).into(),
-                    hint: hint.map_or_else(String::new, |h| h.to_string()),
-                };
+        let (granted, run, is_first) = match answer {
+            ReserveAnswer::Granted { granted, run, first } => (granted, run, first),
+            ReserveAnswer::Denied(denied) => {
+                let denied = convert::denied_message(&denied);
                 return Box::pin(stream::iter([Ok(reply(v1::reserve_reply::Reply::Denied(denied)))]));
             }
         };
-        let number = container.number;
-        let granted = v1::Granted {
-            container: Some(convert::container_message(&container)),
-            fence: Some(convert::fence_message(fence)),
-            slots,
-            ttl_us,
-            started: run.is_some(),
-        };
+        let number = granted.container.number;
+        let granted = convert::granted_message(&granted, run.is_some());
         let first = stream::iter([Ok(reply(v1::reserve_reply::Reply::Granted(granted)))]);
         let (Some(run), Some(attempt), Some(body)) = (run, attempt, body) else { return Box::pin(first) };
         let node = self.clone();

@@ -31,9 +31,9 @@ impl World {
         self.deliver(to, Input::PeerUp { peer: peer.clone(), epoch });
         let (draining, room_mb) = facts;
         self.deliver(to, Input::PeerFacts { peer: peer.clone(), epoch, draining, room_mb });
-        for (hash, advert) in &adverts {
-            if before.get(hash) != Some(advert) {
-                let input = Input::AdvertReceived { peer: peer.clone(), epoch, hash: *hash, advert: *advert };
+        for (&slot, &(hash, advert)) in &adverts {
+            if before.get(&slot) != Some(&(hash, advert)) {
+                let input = Input::AdvertReceived { peer: peer.clone(), epoch, slot, hash, advert };
                 self.deliver(to, input);
             }
         }
@@ -60,7 +60,7 @@ impl World {
         let peer = self.hosts[peer].id.clone();
         let advert = Advert { warm: 1, paused: 0, starting: 0, free_bucket: 3 };
         self.deliver(observer, Input::PeerUp { peer: peer.clone(), epoch });
-        self.deliver(observer, Input::AdvertReceived { peer: peer.clone(), epoch, hash, advert });
+        self.deliver(observer, Input::AdvertReceived { peer: peer.clone(), epoch, slot: 0, hash, advert });
         self.deliver(observer, Input::PeerDown { peer, epoch });
     }
 }

@@ -6,11 +6,12 @@
 //! given up.
 
 use embermesh_core::input::{RemoteEnd, RunEnd};
+use embermesh_core::message::{Denied, Granted};
 use embermesh_core::output::{
     Attempt, Denial, Event as Noted, Output, ReserveAnswer, RunAnswer, RunRefusal, SendReserve, SendRun,
 };
 use embermesh_core::time::MS;
-use embermesh_core::{ActivationId, ContainerId, Epoch, Fence, Input, NodeId, RequestId, RunId};
+use embermesh_core::{ActivationId, Epoch, Input, NodeId, RequestId, RunId};
 
 use super::world::{Event, World};
 
@@ -40,8 +41,8 @@ enum Message {
 
 #[derive(Debug, Clone)]
 pub(crate) enum Reply {
-    Granted { container: ContainerId, fence: Fence, slots: u32, ttl_us: u64 },
-    Denied { denial: Denial, hint: Option<NodeId> },
+    Granted(Granted),
+    Denied(Denied),
     Run(RemoteEnd),
 }
 
@@ -64,7 +65,7 @@ impl Message {
     fn attempt(&self) -> Option<Attempt> {
         match self {
             Message::Reserve(m) => m.run,
-            Message::Run(m) => Some(Attempt { activation: m.activation, attempt: m.attempt }),
+            Message::Run(m) => Some(m.attempt),
         }
     }
 
@@ -99,7 +100,7 @@ impl World {
     }
 
     fn carry_out_one(&mut self, host: usize, output: Output) {
-        let (me, epoch) = (self.hosts[host].id.clone(), self.hosts[host].epoch);
+        let me = self.hosts[host].id.clone();
         match output {
             Output::RunLocal { activation, run, container, attempt, .. } if self.withdraws(activation, 0) => {
                 self.deliver(host, Input::RunFinished { container, run, end: RunEnd::Withdrawn });
@@ -108,24 +109,18 @@ impl World {
             Output::RunLocal { activation, run, container, .. } => {
                 self.start_run(host, container, run, Attempt { activation, attempt: u32::MAX });
             }
-            Output::SendRun(send) if self.withdraws(send.activation, 1) => {
-                self.deliver(host, Input::RunAnswered { request: send.request, end: RemoteEnd::Withdrawn });
-                self.ask_again(host, send.activation, send.attempt);
+            Output::SendRun(send) if self.withdraws(send.attempt.activation, 1) => {
+                self.deliver(host, Input::RunAnswered { request: send.message.request, end: RemoteEnd::Withdrawn });
+                self.ask_again(host, send.message.attempt.activation, send.message.attempt.attempt);
             }
             Output::SendRun(send) => self.call(host, Message::Run(send)),
             Output::SendReserve(send) => self.call(host, Message::Reserve(send)),
             Output::Refuse { .. } => self.note("refused"),
             Output::Indeterminate { .. } => self.note("indeterminate"),
-            Output::SendRelease { to, container, fence, keep } => {
-                self.send(
-                    host,
-                    &to,
-                    Input::ReleaseReceived { holder: me, holder_epoch: epoch, container, fence, keep },
-                );
-            }
-            Output::SendRecall { to, fence } => {
+            Output::SendRelease { to, release } => self.send(host, &to, Input::ReleaseReceived(release)),
+            Output::SendRecall { to, recall } => {
                 self.note("recall");
-                self.send(host, &to, Input::RecallReceived { owner: me, owner_epoch: epoch, fence });
+                self.send(host, &to, Input::RecallReceived(recall));
             }
             Output::SendIntent { to, gossip, notice } => {
                 for peer in to {
@@ -142,14 +137,7 @@ impl World {
             Output::SendVeto { to, container, round, hold_us } => {
                 self.send(host, &to, Input::VetoReceived { from: me, container, round, hold_us });
             }
-            Output::SendNotice { to, hash, queued, slots, start_us, service_us } => {
-                let from_epoch = epoch;
-                self.send(
-                    host,
-                    &to,
-                    Input::NoticeReceived { from: me, from_epoch, hash, queued, slots, start_us, service_us },
-                );
-            }
+            Output::SendNotice { to, notice } => self.send(host, &to, Input::NoticeReceived(notice)),
             Output::AnswerNotice { to, hash, advice } => self.send(host, &to, Input::NoticeAnswered { hash, advice }),
             Output::AnswerReserve { request, answer } => self.answer_reserve(host, &request, answer),
             Output::AnswerRun { request, answer } => self.answer_run(host, &request, answer),
@@ -157,8 +145,8 @@ impl World {
             Output::PauseContainer { container } => self.engine_pause(host, container),
             Output::ResumeContainer { container } => self.engine_resume(host, container),
             Output::RemoveContainer { container } => self.engine_remove(host, container),
-            Output::PublishAdvert { hash, advert } => {
-                self.hosts[host].adverts.insert(hash, advert);
+            Output::PublishAdvert { slot, hash, advert } => {
+                self.hosts[host].adverts.insert(slot, (hash, advert));
             }
             Output::Event(Noted::HomeAsked { .. }) => self.note("home asked"),
             // The process engine's containers end with their node.
@@ -250,9 +238,9 @@ impl World {
         let input = match message {
             Message::Reserve(m) => {
                 let spec = self.hosts[to].registry.iter().find(|s| s.action == m.action).cloned();
-                m.received(spec)
+                Input::ReserveReceived { reserve: m.message, spec }
             }
-            Message::Run(m) => m.into(),
+            Message::Run(m) => Input::RunReceived(m.message),
         };
         self.deliver(to, input);
     }
@@ -260,21 +248,21 @@ impl World {
     fn answer_reserve(&mut self, host: usize, request: &RequestId, answer: ReserveAnswer) {
         let calls = self.hosts[host].parked.remove(request).unwrap_or_default();
         match answer {
-            ReserveAnswer::Denied { denial, hint } => {
+            ReserveAnswer::Denied(denied) => {
                 for call in calls {
-                    self.reply(call, Reply::Denied { denial, hint: hint.clone() });
+                    self.reply(call, Reply::Denied(denied.clone()));
                 }
             }
-            ReserveAnswer::Granted { container, fence, slots, ttl_us, run, first } => {
+            ReserveAnswer::Granted { granted, run, first } => {
                 for call in &calls {
-                    let reply = Reply::Granted { container: container.clone(), fence, slots, ttl_us };
+                    let reply = Reply::Granted(granted.clone());
                     self.reply(*call, reply);
                 }
                 let Some(run) = run else { return };
                 let attempt = calls.first().and_then(|c| self.calls.get(c)).and_then(|c| c.message.attempt());
                 let Some(attempt) = attempt else { return };
                 if first {
-                    self.carry_out_run(host, container.number, run, attempt, 0, calls);
+                    self.carry_out_run(host, granted.container.number, run, attempt, 0, calls);
                 } else {
                     self.join_run(host, run, attempt, calls);
                 }
@@ -382,9 +370,9 @@ impl World {
         }
         // A connection delivers once: what a repeated copy is told is not for the caller.
         let told_a_copy = match reply {
-            Reply::Denied { denial: Denial::WrongEpoch, .. }
+            Reply::Denied(Denied { denial: Denial::WrongEpoch, .. })
             | Reply::Run(RemoteEnd::Refused(RunRefusal::WrongEpoch)) => call.reached > 0,
-            Reply::Denied { denial: Denial::StaleRequest, .. }
+            Reply::Denied(Denied { denial: Denial::StaleRequest, .. })
             | Reply::Run(RemoteEnd::Refused(RunRefusal::StaleRequest)) => call.reached > 1,
             _ => false,
         };
@@ -392,16 +380,16 @@ impl World {
             return;
         }
         call.done |= match reply {
-            Reply::Granted { .. } => message.attempt().is_none(),
-            Reply::Denied { .. } | Reply::Run(_) => true,
+            Reply::Granted(_) => message.attempt().is_none(),
+            Reply::Denied(_) | Reply::Run(_) => true,
         };
         let request = message.request().clone();
         match reply {
-            Reply::Granted { container, fence, slots, ttl_us } => {
-                self.deliver(from, Input::ReserveGranted { request, container, fence, slots, ttl_us });
+            Reply::Granted(granted) => {
+                self.deliver(from, Input::ReserveGranted { request, granted });
             }
-            Reply::Denied { denial, hint } => {
-                self.deliver(from, Input::ReserveDenied { request, denial, hint });
+            Reply::Denied(denied) => {
+                self.deliver(from, Input::ReserveDenied { request, denied });
             }
             Reply::Run(end) => {
                 let Some(attempt) = message.attempt() else { return };
@@ -421,12 +409,11 @@ impl World {
         }
         match message {
             Message::Reserve(m) => {
-                self.deliver(from, Input::ReserveFailed { request: m.request, never_sent });
+                self.deliver(from, Input::ReserveFailed { request: m.message.request, never_sent });
             }
             Message::Run(m) => {
                 let end = if never_sent { RemoteEnd::NeverSent } else { RemoteEnd::Unknown };
-                let attempt = Attempt { activation: m.activation, attempt: m.attempt };
-                self.run_answered(from, m.request, attempt, end);
+                self.run_answered(from, m.message.request, m.message.attempt, end);
             }
         }
     }
@@ -436,6 +423,8 @@ impl World {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use embermesh_core::message::Reserve;
+
     use super::super::plan::Setting;
     use super::*;
 
@@ -443,9 +432,8 @@ mod tests {
     fn a_caller_hears_nothing_of_a_call_that_it_has_given_up() {
         let mut world = World::new(&Setting::calm(1));
         let spec = world.hosts[0].registry[0].clone();
-        let send = SendReserve {
+        let message = Reserve {
             request: RequestId { holder: world.hosts[0].id.clone(), epoch: world.hosts[0].epoch, number: 1 },
-            to: world.hosts[1].id.clone(),
             owner_epoch: world.hosts[1].epoch,
             open_from: 1,
             action: spec.action.clone(),
@@ -454,8 +442,8 @@ mod tests {
             wait_us: 0,
             start: false,
             run: None,
-            timeout_us: MS,
         };
+        let send = SendReserve { to: world.hosts[1].id.clone(), message, timeout_us: MS };
         world.call(0, Message::Reserve(send));
         let call = *world.calls.keys().next().unwrap();
         let last_step = |world: &World| world.hosts[0].node.as_ref().unwrap().now();
@@ -465,7 +453,7 @@ mod tests {
         let given_up = last_step(&world);
         assert!(given_up > before, "that it failed is told");
         world.now += MS;
-        world.reply_arrives(call, Reply::Denied { denial: Denial::StaleRequest, hint: None });
+        world.reply_arrives(call, Reply::Denied(Denied { denial: Denial::StaleRequest, hint: None }));
         assert!(world.violation.is_none());
         assert_eq!(last_step(&world), given_up, "what came of it afterwards is told");
     }

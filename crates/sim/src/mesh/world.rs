@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use embermesh_core::history::{Glance, Judge, Record, Violation, What};
 use embermesh_core::input::RemoteEnd;
+use embermesh_core::message::{Release, Reserve, Run};
 use embermesh_core::output::{Advert, Attempt, Event as Noted, IntentEnd, IntentKind, ReserveAnswer, RunAnswer};
 use embermesh_core::policy::GreedyDual;
 use embermesh_core::time::{MS, SECOND};
@@ -42,6 +43,8 @@ pub(crate) struct World {
     strange: u64,
 }
 
+type AdvertSlots = BTreeMap<usize, (ActionHash, Advert)>;
+
 /// A machine with one node on it, through all its lives.
 pub(crate) struct Host {
     pub(crate) id: NodeId,
@@ -53,8 +56,8 @@ pub(crate) struct Host {
     pub(crate) stalled_until: u64,
     pub(crate) engine: Engine,
     pub(crate) registry: Vec<Arc<ActionSpec>>,
-    pub(crate) adverts: BTreeMap<ActionHash, Advert>,
-    pub(crate) gossip_seen: BTreeMap<usize, (Epoch, BTreeMap<ActionHash, Advert>)>,
+    pub(crate) adverts: AdvertSlots,
+    pub(crate) gossip_seen: BTreeMap<usize, (Epoch, AdvertSlots)>,
     /// Calls whose answer is to come, by request.
     pub(crate) parked: BTreeMap<RequestId, Vec<CallId>>,
     pub(crate) runs_for_peers: BTreeMap<RunId, PeerRun>,
@@ -220,7 +223,10 @@ impl World {
                 if let Some(lease) = lease {
                     let (holder, holder_epoch) = (self.hosts[from].id.clone(), Epoch(self.hosts[from].epoch.0 + 1));
                     let (container, fence) = (lease.container, lease.fence);
-                    self.deliver(node, Input::ReleaseReceived { holder, holder_epoch, container, fence, keep: 0 });
+                    self.deliver(
+                        node,
+                        Input::ReleaseReceived(Release { holder, holder_epoch, container, fence, keep: 0 }),
+                    );
                 }
             }
             Op::Stranger { node, action } => self.stranger(node % nodes, action),
@@ -325,7 +331,7 @@ impl World {
         if self.violation.is_some() || self.hosts[host].stalled_until > self.now {
             return;
         }
-        let compared = matches!(input, Input::VetoReceived { .. } | Input::ReleaseReceived { .. });
+        let compared = matches!(input, Input::VetoReceived { .. } | Input::ReleaseReceived(_));
         if compared {
             // What is due fires first, so that the step itself can be compared.
             self.step(host, now, Input::Tick, false);
@@ -470,16 +476,18 @@ impl World {
         let spec = self.hosts[host].registry[action].clone();
         let owner_epoch = self.hosts[host].epoch;
         let reserve = Input::ReserveReceived {
-            request: request(number),
-            owner_epoch,
-            open_from: number,
-            action: spec.action.clone(),
-            revision: spec.revision.clone(),
+            reserve: Reserve {
+                request: request(number),
+                owner_epoch,
+                open_from: number,
+                action: spec.action.clone(),
+                revision: spec.revision.clone(),
+                slots: 1,
+                wait_us: 0,
+                start: false,
+                run: None,
+            },
             spec: Some(spec.clone()),
-            slots: 1,
-            wait_us: 0,
-            start: false,
-            run: None,
         };
         self.deliver(host, reserve);
         let mut granted = self.hosts[host].node.iter().flat_map(Node::granted_leases);
@@ -487,7 +495,7 @@ impl World {
         drop(granted);
         let fence = Fence { counter: lease.fence.counter + 1_000, ..lease.fence };
         let activation = ActivationId(u128::MAX - u128::from(number));
-        let run = Input::RunReceived {
+        let run = Input::RunReceived(Run {
             request: request(number + 1),
             owner_epoch,
             open_from: number + 1,
@@ -497,10 +505,10 @@ impl World {
             revision: spec.revision.clone(),
             keep: 1,
             attempt: Attempt { activation, attempt: 0 },
-        };
+        });
         self.deliver(host, run);
         let (container, holder_epoch) = (lease.container, Epoch(1));
-        self.deliver(host, Input::ReleaseReceived { holder, holder_epoch, container, fence, keep: 0 });
+        self.deliver(host, Input::ReleaseReceived(Release { holder, holder_epoch, container, fence, keep: 0 }));
     }
 
     fn update(&mut self, host: usize, action: usize) {

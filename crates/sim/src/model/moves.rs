@@ -173,7 +173,7 @@ impl State {
                 let hash = self.specs[0].action_hash();
                 let advert = embermesh_core::output::Advert { warm: 1, paused: 0, starting: 0, free_bucket: 1 };
                 self.step(to, Input::PeerUp { peer: peer.clone(), epoch });
-                self.step(to, Input::AdvertReceived { peer, epoch, hash, advert });
+                self.step(to, Input::AdvertReceived { peer, epoch, slot: 0, hash, advert });
             }
             Move::Invoke { host, action } => self.invoke(host, action),
             Move::Intent { container, kind } => {
@@ -300,9 +300,9 @@ impl State {
         self.step(to, Input::PeerUp { peer: peer.clone(), epoch });
         let room_mb = new.room_mb;
         self.step(to, Input::PeerFacts { peer: peer.clone(), epoch, draining: false, room_mb });
-        for (hash, advert) in new.adverts {
-            if before.get(&hash) != Some(&advert) {
-                self.step(to, Input::AdvertReceived { peer: peer.clone(), epoch, hash, advert });
+        for (slot, (hash, advert)) in new.adverts {
+            if before.get(&slot) != Some(&(hash, advert)) {
+                self.step(to, Input::AdvertReceived { peer: peer.clone(), epoch, slot, hash, advert });
             }
         }
     }

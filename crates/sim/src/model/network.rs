@@ -59,23 +59,21 @@ impl State {
     }
 
     fn carry_out_one(&mut self, host: usize, output: Output) {
-        let (me, epoch) = (self.hosts[host].id.clone(), self.hosts[host].epoch);
+        let me = self.hosts[host].id.clone();
         match output {
             Output::RunLocal { run, container, .. } => self.begin_run(host, container, run),
             Output::SendRun(m) => {
                 let (to, request) = (m.to.clone(), m.request.clone());
-                self.call(host, &to, request, m.into());
+                self.call(host, &to, request, Input::RunReceived(m.message));
             }
             Output::SendReserve(m) => {
                 let (to, request) = (m.to.clone(), m.request.clone());
                 let spec = self.specs.iter().find(|s| s.action == m.action).cloned();
-                self.call(host, &to, request, m.received(spec));
+                self.call(host, &to, request, Input::ReserveReceived { reserve: m.message, spec });
             }
-            Output::SendRelease { to, container, fence, keep } => {
-                self.send(&to, Input::ReleaseReceived { holder: me, holder_epoch: epoch, container, fence, keep });
-            }
-            Output::SendRecall { to, fence } => {
-                self.send(&to, Input::RecallReceived { owner: me, owner_epoch: epoch, fence });
+            Output::SendRelease { to, release } => self.send(&to, Input::ReleaseReceived(release)),
+            Output::SendRecall { to, recall } => {
+                self.send(&to, Input::RecallReceived(recall));
             }
             Output::SendIntent { to, gossip, notice } => {
                 let ids: Vec<NodeId> = self.hosts.iter().map(|h| h.id.clone()).collect();
@@ -86,13 +84,7 @@ impl State {
             Output::SendVeto { to, container, round, hold_us } => {
                 self.send(&to, Input::VetoReceived { from: me, container, round, hold_us });
             }
-            Output::SendNotice { to, hash, queued, slots, start_us, service_us } => {
-                let from_epoch = epoch;
-                self.send(
-                    &to,
-                    Input::NoticeReceived { from: me, from_epoch, hash, queued, slots, start_us, service_us },
-                );
-            }
+            Output::SendNotice { to, notice } => self.send(&to, Input::NoticeReceived(notice)),
             Output::AnswerNotice { to, hash, advice } => self.send(&to, Input::NoticeAnswered { hash, advice }),
             Output::AnswerReserve { request, answer } => self.answer_reserve(host, request, answer),
             Output::AnswerRun { request, answer } => self.answer_run(host, request, answer),
@@ -100,8 +92,8 @@ impl State {
             Output::PauseContainer { container } => self.engine_has(host, container, Op::Pause),
             Output::ResumeContainer { container } => self.engine_has(host, container, Op::Resume),
             Output::RemoveContainer { container } => self.engine_has(host, container, Op::Remove),
-            Output::PublishAdvert { hash, advert } => {
-                self.hosts[host].shows.insert(hash, advert);
+            Output::PublishAdvert { slot, hash, advert } => {
+                self.hosts[host].shows.insert(slot, (hash, advert));
             }
             // Containers end with their node.
             Output::AdoptContainer { .. }
@@ -148,16 +140,16 @@ impl State {
     fn answer_reserve(&mut self, host: usize, request: RequestId, answer: ReserveAnswer) {
         let listens = self.hosts[host].parked.remove(&request);
         match answer {
-            ReserveAnswer::Denied { denial, hint } => {
+            ReserveAnswer::Denied(denied) => {
                 if listens {
-                    let input = Input::ReserveDenied { request: request.clone(), denial, hint };
+                    let input = Input::ReserveDenied { request: request.clone(), denied };
                     self.reply(request, input);
                 }
             }
-            ReserveAnswer::Granted { container, fence, slots, ttl_us, run, first } => {
-                let number = container.number;
+            ReserveAnswer::Granted { granted, run, first } => {
+                let number = granted.container.number;
                 if listens {
-                    let input = Input::ReserveGranted { request: request.clone(), container, fence, slots, ttl_us };
+                    let input = Input::ReserveGranted { request: request.clone(), granted };
                     self.reply(request.clone(), input);
                 }
                 match run {

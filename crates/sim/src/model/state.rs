@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use embermesh_core::estimates::Estimates;
 use embermesh_core::history::{Glance, Judge, Record, Violation, What};
+use embermesh_core::message::{Denied, Run};
 use embermesh_core::output::{Advert, IntentEnd, Output, RunAnswer, RunRefusal};
 use embermesh_core::policy::{GreedyDual, VetoPolicy, VetoView};
 use embermesh_core::{ActionHash, ActionSpec, Epoch, Input, Node, NodeId, RequestId, RunId, Time};
@@ -55,7 +56,7 @@ pub(super) struct Host {
     /// Calls of peers whose answer is to come.
     pub(super) parked: BTreeSet<RequestId>,
     pub(super) runs: BTreeMap<RunId, PeerRun>,
-    pub(super) shows: BTreeMap<ActionHash, Advert>,
+    pub(super) shows: BTreeMap<usize, (ActionHash, Advert)>,
     /// What gossip has shown it of each other host.
     pub(super) sees: BTreeMap<usize, Facts>,
 }
@@ -76,7 +77,7 @@ pub(super) struct Facts {
     pub(super) epoch: Epoch,
     pub(super) up: bool,
     pub(super) room_mb: u64,
-    pub(super) adverts: BTreeMap<ActionHash, Advert>,
+    pub(super) adverts: BTreeMap<usize, (ActionHash, Advert)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -184,7 +185,7 @@ impl State {
 
     /// One step of a node, looked at from all sides.
     pub(super) fn step(&mut self, host: usize, input: Input) {
-        let compared = matches!(input, Input::VetoReceived { .. } | Input::ReleaseReceived { .. });
+        let compared = matches!(input, Input::VetoReceived { .. } | Input::ReleaseReceived(_));
         if compared {
             // What is due fires first, so that the step itself can be compared.
             self.step(host, Input::Tick);
@@ -341,7 +342,7 @@ impl State {
 
     /// Whether this is a run on a lease that its holder would not use any more: it races against the expiry.
     fn races_expiry(&self, host: usize, input: &Input) -> bool {
-        let Input::RunReceived { fence, .. } = input else { return false };
+        let Input::RunReceived(Run { fence, .. }) = input else { return false };
         let config = &self.hosts[host].blank.config;
         let mut granted = self.hosts[host].node.iter().flat_map(Node::granted_leases);
         granted.any(|l| l.fence == *fence && l.expires_in_us <= config.margin_us + config.grace_us)
@@ -349,7 +350,10 @@ impl State {
 
     fn note_output(&mut self, output: &Output) {
         let reached = match output {
-            Output::AnswerReserve { answer: embermesh_core::output::ReserveAnswer::Denied { denial, .. }, .. } => {
+            Output::AnswerReserve {
+                answer: embermesh_core::output::ReserveAnswer::Denied(Denied { denial, .. }),
+                ..
+            } => {
                 if *denial == embermesh_core::output::Denial::WrongEpoch {
                     self.reached(Seen::OldEpochRefused);
                 }

@@ -8,7 +8,7 @@
 //! The datagrams themselves take no time: a hundredth of what passes between two rounds.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BinaryHeap;
 
 use embermesh_core::ActionHash;
 use embermesh_core::output::{Advert, IntentNotice};
@@ -29,7 +29,7 @@ const CLUSTER: &str = "embermesh";
 /// What a value means to whoever reads it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum News {
-    Advert(ActionHash, Advert),
+    Advert(usize, ActionHash, Advert),
     Facts {
         draining: bool,
         room_mb: u64,
@@ -45,8 +45,6 @@ pub struct Told {
     pub to: usize,
     pub of: usize,
     pub news: News,
-    /// An action that had the key before, and has none by now.
-    pub gone: Option<ActionHash>,
 }
 
 /// A key, by the place it has in every member's table.
@@ -277,8 +275,7 @@ impl Domain {
             self.told[place] = to;
             for version in self.values(subject, from, to) {
                 let value = &self.logs[subject][version as usize - 1];
-                let gone = self.replaced_action(subject, value.key, &value.news, from, to);
-                heard.push(Told { to: member, of: subject, news: value.news.clone(), gone });
+                heard.push(Told { to: member, of: subject, news: value.news.clone() });
             }
             for value in &mut self.logs[subject][from as usize..to as usize] {
                 value.unheard -= 1;
@@ -288,29 +285,6 @@ impl Domain {
             }
         }
         heard
-    }
-
-    /// The action whose advert stood under that key at version `from`, if another one has it now and the first has no
-    /// other key by `to`: what `gossip_state.rs` works out from its table.
-    fn replaced_action(&self, subject: usize, key: Key, news: &News, from: u32, to: u32) -> Option<ActionHash> {
-        let News::Advert(hash, _) = news else { return None };
-        let log = &self.logs[subject];
-        let before = log[..from as usize].iter().rev().find(|value| value.key == key)?;
-        let had = shown(&before.news).filter(|had| had != hash)?;
-        let mut latest = BTreeMap::new();
-        for value in log[..to as usize].iter().rev() {
-            latest.entry(value.key).or_insert(&value.news);
-        }
-        let elsewhere = latest.values().any(|news| shown(news) == Some(had));
-        (!elsewhere).then_some(had)
-    }
-}
-
-/// The action that an advert shows something of.
-fn shown(news: &News) -> Option<ActionHash> {
-    match news {
-        News::Advert(hash, advert) if *advert != Advert::default() => Some(*hash),
-        _ => None,
     }
 }
 
@@ -379,28 +353,16 @@ mod tests {
         let mut domain = Domain::new((0..20).map(|n| format!("n{n}")).collect(), 7);
         domain.count(true);
         for warm in 1..=3 {
-            domain.set(0, 4, Key::advert(0), "same".to_owned(), News::Advert(ActionHash(1), advert(warm)));
+            domain.set(0, 4, Key::advert(0), "same".to_owned(), News::Advert(0, ActionHash(1), advert(warm)));
         }
         domain.set(0, 4, Key::FACTS, "0,128".to_owned(), News::Facts { draining: false, room_mb: 128 });
         let told = run_until(&mut domain, 5_000 * MS);
         for member in (0..20).filter(|m| *m != 4) {
             let heard: Vec<_> = told.iter().filter(|t| t.to == member).map(|t| &t.news).collect();
             let facts = News::Facts { draining: false, room_mb: 128 };
-            assert_eq!(heard, [&News::Advert(ActionHash(1), advert(3)), &facts], "member {member}");
+            assert_eq!(heard, [&News::Advert(0, ActionHash(1), advert(3)), &facts], "member {member}");
         }
         assert_eq!(domain.spread.took_us.len(), 4);
-    }
-
-    #[test]
-    fn an_action_whose_key_another_one_took_is_gone() {
-        let mut domain = Domain::new(vec!["a".to_owned(), "b".to_owned()], 7);
-        domain.set(0, 0, Key::advert(0), "one".to_owned(), News::Advert(ActionHash(1), advert(1)));
-        run_until(&mut domain, 1_000 * MS);
-        domain.set(1_000 * MS, 0, Key::advert(0), "none".to_owned(), News::Advert(ActionHash(1), advert(0)));
-        domain.set(1_000 * MS, 0, Key::advert(0), "two".to_owned(), News::Advert(ActionHash(2), advert(1)));
-        let told = run_until(&mut domain, 2_000 * MS);
-        assert_eq!(told.len(), 1, "{told:?}");
-        assert_eq!(told[0].gone, Some(ActionHash(1)));
     }
 
     #[test]

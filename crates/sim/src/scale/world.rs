@@ -48,8 +48,6 @@ struct Host {
     node: Node,
     /// The earliest moment at which it is woken.
     wakes_at: u64,
-    /// Own adverts by key number.
-    slots: BTreeMap<usize, ActionHash>,
     intents: u64,
     facts: String,
     memory_mb: u64,
@@ -116,7 +114,6 @@ impl<'a> World<'a> {
         let hosts = (0..hosts).map(|n| Host {
             node: Node::new(name(n), EPOCH, config.clone(), setting.seed ^ ((n as u64 + 1) << 20)),
             wakes_at: u64::MAX,
-            slots: BTreeMap::new(),
             intents: 0,
             facts: String::new(),
             memory_mb,
@@ -328,12 +325,8 @@ impl<'a> World<'a> {
     /// What gossip tells a node.
     fn told(&mut self, cell: usize, told: Told) {
         let (to, peer) = (cell * self.members + told.to, name(cell * self.members + told.of));
-        if let Some(hash) = told.gone {
-            let advert = Advert::default();
-            self.step(to, Input::AdvertReceived { peer: peer.clone(), epoch: EPOCH, hash, advert });
-        }
         let input = match told.news {
-            News::Advert(hash, advert) => Input::AdvertReceived { peer, epoch: EPOCH, hash, advert },
+            News::Advert(slot, hash, advert) => Input::AdvertReceived { peer, epoch: EPOCH, slot, hash, advert },
             News::Facts { draining, room_mb } => Input::PeerFacts { peer, epoch: EPOCH, draining, room_mb },
             News::Intent(notice) => Input::IntentReceived { notice },
             News::Other => return,
@@ -400,11 +393,11 @@ impl<'a> World<'a> {
                 self.begin(host, container, run, activation, None);
             }
             Output::SendRun(m) => {
-                let attempt = Attempt { activation: m.activation, attempt: m.attempt };
+                let attempt = m.attempt;
                 let served = if m.served == Served::NewLease { "new lease" } else { "held lease" };
                 let asked = Asked { attempt: Some(attempt), shown: false, served };
                 self.asked.insert((host, m.request.number), asked);
-                self.send(index(&m.to), m.into());
+                self.send(index(&m.to), Input::RunReceived(m.message));
             }
             Output::SendReserve(m) => {
                 let shown = m.wait_us == 0 && !m.start;
@@ -412,7 +405,7 @@ impl<'a> World<'a> {
                 let asked = Asked { attempt: m.run, shown, served: "new lease" };
                 self.asked.insert((host, m.request.number), asked);
                 let spec = self.workload.spec(&m.action);
-                self.send(index(&m.to), m.received(spec));
+                self.send(index(&m.to), Input::ReserveReceived { reserve: m.message, spec });
             }
             Output::AnswerReserve { request, answer } => self.answer_reserve(host, request, answer),
             Output::AnswerRun { request, answer } => self.answer_run(host, request, answer),
@@ -428,7 +421,7 @@ impl<'a> World<'a> {
                     self.report.indeterminate += 1;
                 }
             }
-            Output::PublishAdvert { hash, advert } => self.publish_advert(host, hash, advert),
+            Output::PublishAdvert { slot, hash, advert } => self.publish_advert(host, slot, hash, advert),
             Output::Event(Noted::Evicting { .. }) => self.report.evicted += u64::from(self.counting),
             Output::StartContainer { container, .. } => {
                 self.report.started += u64::from(self.counting);
@@ -455,12 +448,9 @@ impl<'a> World<'a> {
     fn tell_peers(&mut self, host: usize, output: Output) {
         let me = name(host);
         match output {
-            Output::SendRelease { to, container, fence, keep } => {
-                let input = Input::ReleaseReceived { holder: me, holder_epoch: EPOCH, container, fence, keep };
-                self.send_acknowledged(&to, input);
-            }
-            Output::SendRecall { to, fence } => {
-                self.send_acknowledged(&to, Input::RecallReceived { owner: me, owner_epoch: EPOCH, fence });
+            Output::SendRelease { to, release } => self.send_acknowledged(&to, Input::ReleaseReceived(release)),
+            Output::SendRecall { to, recall } => {
+                self.send_acknowledged(&to, Input::RecallReceived(recall));
             }
             Output::SendIntent { to, gossip, notice } => {
                 if gossip {
@@ -475,11 +465,7 @@ impl<'a> World<'a> {
             Output::SendVeto { to, container, round, hold_us } => {
                 self.send_acknowledged(&to, Input::VetoReceived { from: me, container, round, hold_us });
             }
-            Output::SendNotice { to, hash, queued, slots, start_us, service_us } => {
-                let from_epoch = EPOCH;
-                let input = Input::NoticeReceived { from: me, from_epoch, hash, queued, slots, start_us, service_us };
-                self.send(index(&to), input);
-            }
+            Output::SendNotice { to, notice } => self.send(index(&to), Input::NoticeReceived(notice)),
             Output::AnswerNotice { to, hash, advice } => self.send(index(&to), Input::NoticeAnswered { hash, advice }),
             _ => {}
         }
@@ -488,13 +474,13 @@ impl<'a> World<'a> {
     fn answer_reserve(&mut self, host: usize, request: RequestId, answer: ReserveAnswer) {
         let to = index(&request.holder);
         match answer {
-            ReserveAnswer::Denied { denial, hint } => {
-                self.send(to, Input::ReserveDenied { request, denial, hint });
+            ReserveAnswer::Denied(denied) => {
+                self.send(to, Input::ReserveDenied { request, denied });
             }
-            ReserveAnswer::Granted { container, fence, slots, ttl_us, run, .. } => {
+            ReserveAnswer::Granted { granted, run, .. } => {
                 let attempt = self.asked.get(&(to, request.number)).and_then(|asked| asked.attempt);
-                let number = container.number;
-                let granted = Input::ReserveGranted { request: request.clone(), container, fence, slots, ttl_us };
+                let number = granted.container.number;
+                let granted = Input::ReserveGranted { request: request.clone(), granted };
                 self.send(to, granted);
                 if let (Some(run), Some(attempt)) = (run, attempt) {
                     let caller = Caller { request, renewed_us: 0 };
@@ -542,19 +528,9 @@ impl<'a> World<'a> {
         }
     }
 
-    fn publish_advert(&mut self, host: usize, hash: ActionHash, advert: Advert) {
-        let slots = &mut self.hosts[host].slots;
-        let had = slots.iter().find(|(_, h)| **h == hash).map(|(slot, _)| *slot);
-        let Some(slot) = had.or_else(|| (0..self.setting.adverts).find(|slot| !slots.contains_key(slot))) else {
-            return;
-        };
-        if advert == Advert::default() {
-            slots.remove(&slot);
-        } else {
-            slots.insert(slot, hash);
-        }
+    fn publish_advert(&mut self, host: usize, slot: usize, hash: ActionHash, advert: Advert) {
         self.report.published += u64::from(self.counting);
-        self.publish(host, Key::advert(slot), format!("{hash},{advert}"), News::Advert(hash, advert));
+        self.publish(host, Key::advert(slot), format!("{hash},{advert}"), News::Advert(slot, hash, advert));
     }
 
     fn publish_facts(&mut self, host: usize) {

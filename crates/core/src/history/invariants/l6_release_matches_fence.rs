@@ -3,6 +3,7 @@
 use super::{Checked, Invariant};
 use crate::history::{Glance, Ledger, Record, What};
 use crate::input::Input;
+use crate::message::Release;
 
 pub(super) const INVARIANT: Invariant = Invariant {
     about: |what| matches!(what, What::Released { .. }),
@@ -30,7 +31,8 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
 
 /// The step itself: all other leases are what they were.
 fn look(_: &Ledger, glance: &Glance<'_>) -> Checked {
-    let Some((before, Input::ReleaseReceived { fence, holder, holder_epoch, .. }, after)) = &glance.step else {
+    let Some((before, Input::ReleaseReceived(Release { fence, holder, holder_epoch, .. }), after)) = &glance.step
+    else {
         return Ok(());
     };
     for view in before.containers() {

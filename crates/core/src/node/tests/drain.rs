@@ -73,7 +73,7 @@ fn a_draining_node_gives_its_leases_back() {
     let mut rig = Rig::new();
     rig.held(1, &spec(1), 1);
     let out = rig.tell(drain(10 * SECOND, false));
-    assert!(out.iter().any(|o| matches!(o, Output::SendRelease { keep: 0, .. })));
+    assert!(out.iter().any(|o| matches!(o, Output::SendRelease { release: Release { keep: 0, .. }, .. })));
     assert_eq!(rig.node.held_leases().count(), 0);
 }
 

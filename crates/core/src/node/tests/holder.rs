@@ -6,7 +6,7 @@ use crate::output::{Denial, Refusal, RunRefusal, Served};
 
 fn released(out: &[Output]) -> Option<(Fence, u32)> {
     out.iter().find_map(|o| match o {
-        Output::SendRelease { fence, keep, .. } => Some((*fence, *keep)),
+        Output::SendRelease { release: Release { fence, keep, .. }, .. } => Some((*fence, *keep)),
         _ => None,
     })
 }
@@ -35,7 +35,7 @@ fn failed(request: &RequestId, never_sent: bool) -> Input {
 }
 
 fn denied(request: &RequestId, denial: Denial) -> Input {
-    Input::ReserveDenied { request: request.clone(), denial, hint: None }
+    Input::ReserveDenied { request: request.clone(), denied: Denied { denial, hint: None } }
 }
 
 /// When the lease that is held ends, from now.
@@ -140,7 +140,7 @@ fn a_refusal_of_an_owners_life_before_says_nothing_of_what_gossip_shows_of_it_no
     let reserve = carried(&mut rig, &spec);
     rig.tell(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
     let (peer, hash) = (NodeId::new("n2"), spec.action_hash());
-    rig.tell(Input::AdvertReceived { peer, epoch: Epoch(2), hash, advert: FREE });
+    rig.tell(Input::AdvertReceived { peer, epoch: Epoch(2), slot: 0, hash, advert: FREE });
     let again = reserved(&rig.tell(failed(&reserve.request, true))).unwrap();
     assert_eq!((again.owner_epoch, again.run), (Epoch(2), Some(attempt(1))));
 }
@@ -151,7 +151,7 @@ fn a_recalled_lease_goes_back_when_its_run_has_ended_and_takes_no_other() {
     let spec = spec(1);
     let reserve = carried(&mut rig, &spec);
     let fence = rig.grant_held(&reserve, 1);
-    let out = rig.tell(Input::RecallReceived { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence });
+    let out = rig.tell(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence }));
     assert_eq!(released(&out), None, "the run keeps its slot");
     assert_eq!(sent_run(&rig.invoke(2, &spec)), None);
     let out = rig.run_ended(&reserve.request, 5 * SECOND);
@@ -167,10 +167,10 @@ fn a_recall_that_overtakes_its_grant_is_kept_for_it() {
     rig.advert("n2", &spec, FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
     let fence = Fence { epoch: Epoch(1), counter: 9 };
-    rig.tell(Input::RecallReceived { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence });
+    rig.tell(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence }));
     let out = rig.tell(granted_by("n2", &reserve, fence, 2));
     let run = sent_run(&out).unwrap();
-    assert_eq!(run.activation, ActivationId(1), "what waits runs on it");
+    assert_eq!(run.attempt.activation, ActivationId(1), "what waits runs on it");
     let out = rig.run_ended(&run.request, 0);
     assert_eq!(released(&out), Some((fence, 0)));
 }
@@ -181,8 +181,8 @@ fn a_recall_of_another_lease_changes_nothing() {
     let spec = spec(1);
     let fence = rig.held(1, &spec, 1);
     let other = Fence { counter: fence.counter + 1, ..fence };
-    rig.tell(Input::RecallReceived { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence: other });
-    rig.tell(Input::RecallReceived { owner: NodeId::new("n2"), owner_epoch: Epoch(2), fence });
+    rig.tell(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence: other }));
+    rig.tell(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(2), fence }));
     assert!(left(&rig).is_some());
 }
 
@@ -236,7 +236,7 @@ fn a_recall_gives_the_slots_back_that_no_run_uses() {
     let spec = spec(4);
     let (fence, runs) = three_runs(&mut rig, &spec);
     rig.run_ended(&runs[0].request, 5 * SECOND);
-    let out = rig.tell(Input::RecallReceived { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence });
+    let out = rig.tell(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence }));
     assert_eq!(released(&out), Some((fence, 2)));
     let out = rig.run_ended(&runs[1].request, 5 * SECOND);
     assert_eq!(released(&out), Some((fence, 1)));
@@ -251,7 +251,7 @@ fn a_run_of_unknown_outcome_is_asked_for_once_more_and_then_indeterminate() {
     rig.held(1, &spec, 1);
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
     let out = rig.tell(ended(&run.request, RemoteEnd::Unknown));
-    assert_eq!(sent_run(&out).map(|r| (r.request, r.attempt)), Some((run.request.clone(), 0)));
+    assert_eq!(sent_run(&out).map(|r| (r.request.clone(), r.attempt.attempt)), Some((run.request.clone(), 0)));
     assert!(!indeterminate(&out));
     assert!(indeterminate(&rig.tell(ended(&run.request, RemoteEnd::Unknown))));
     assert!(!rig.node.knows_activation(ActivationId(2)));
@@ -289,7 +289,7 @@ fn one_that_is_taken_back_leaves_its_lease_as_it_was() {
     rig.invoke(3, &spec);
     let out = rig.tell(ended(&run.request, RemoteEnd::Withdrawn));
     assert!(!rig.node.knows_activation(ActivationId(2)));
-    assert_eq!(sent_run(&out).map(|r| (r.activation, r.fence)), Some((ActivationId(3), run.fence)), "{out:?}");
+    assert_eq!(sent_run(&out).map(|r| (r.attempt.activation, r.fence)), Some((ActivationId(3), run.fence)), "{out:?}");
 }
 
 #[test]
@@ -408,7 +408,7 @@ fn a_granted_run_whose_answer_is_lost_and_whose_owner_began_anew_is_indeterminat
     let reserve = carried(&mut rig, &spec);
     rig.grant_held(&reserve, 1);
     let out = rig.tell(failed(&reserve.request, false));
-    assert_eq!(reserved(&out).map(|r| r.request), Some(reserve.request.clone()));
+    assert_eq!(reserved(&out).map(|r| r.request.clone()), Some(reserve.request.clone()));
     assert!(indeterminate(&rig.tell(denied(&reserve.request, Denial::WrongEpoch))));
 }
 
@@ -458,7 +458,7 @@ fn an_answer_to_a_request_of_a_life_before_changes_nothing() {
     let spec = spec(1);
     let reserve = carried(&mut rig, &spec);
     let before = rig.node.clone();
-    let older = RequestId { epoch: Epoch(0), ..reserve.request };
+    let older = RequestId { epoch: Epoch(0), ..reserve.message.request };
     rig.tell(denied(&older, Denial::Busy));
     rig.tell(failed(&older, false));
     rig.tell(ended(&older, RemoteEnd::Unknown));
@@ -504,8 +504,8 @@ fn many_requests_to_one_peer_do_not_cost_a_run_at_another_its_retry() {
         rig.advert("n3", &spec, Advert { free_bucket: 2, ..FREE });
         rig.pass(SECOND);
         let Some(reserve) = reserved(&rig.invoke(id, &spec)) else { continue };
-        let (request, denial) = (reserve.request, crate::output::Denial::NoCapacity);
-        rig.tell(Input::ReserveDenied { request, denial, hint: None });
+        let (request, denial) = (reserve.request.clone(), crate::output::Denial::NoCapacity);
+        rig.tell(Input::ReserveDenied { request, denied: Denied { denial, hint: None } });
     }
     // The next request to the first peer is where the oldest may be given up.
     rig.tell(Input::PeerDown { peer: NodeId::new("n3"), epoch: Epoch(1) });
@@ -516,7 +516,7 @@ fn many_requests_to_one_peer_do_not_cost_a_run_at_another_its_retry() {
     assert_eq!((next.to.as_str(), next.open_from), ("n2", long.request.number));
     let end = crate::input::RemoteEnd::Unknown;
     let out = rig.tell(Input::RunAnswered { request: long.request.clone(), end });
-    assert_eq!(reserved(&out).map(|r| r.request), Some(long.request), "it is tried again: {out:?}");
+    assert_eq!(reserved(&out).map(|r| r.request.clone()), Some(long.request.clone()), "it is tried again: {out:?}");
 }
 
 #[test]
@@ -559,7 +559,7 @@ fn a_reserve_that_is_withdrawn_says_nothing_against_its_peer() {
     rig.tell(Input::ReserveWithdrawn { request: before.request.clone() });
     assert!(!rig.node.knows_activation(ActivationId(1)));
     let again = reserved(&rig.invoke(1, &spec)).unwrap();
-    assert_eq!((again.to, again.open_from), (before.to, again.request.number), "it is asked at once, and first");
+    assert_eq!((&again.to, again.open_from), (&before.to, again.request.number), "it is asked at once, and first");
 }
 
 #[test]

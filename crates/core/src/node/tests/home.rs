@@ -24,7 +24,7 @@ fn advice(out: &[Output]) -> Option<Advice> {
 }
 
 fn notice(from: &str, spec: &ActionSpec) -> Input {
-    Input::NoticeReceived {
+    Input::NoticeReceived(Notice {
         from: NodeId::new(from),
         from_epoch: Epoch(1),
         hash: spec.action_hash(),
@@ -32,7 +32,7 @@ fn notice(from: &str, spec: &ActionSpec) -> Input {
         slots: 1,
         start_us: 300 * MS,
         service_us: 0,
-    }
+    })
 }
 
 #[test]
@@ -159,9 +159,12 @@ fn a_node_that_knows_of_a_warm_copy_asks_its_owner_for_a_slot_before_it_starts_a
     rig.advert("n2", &spec, Advert { free_bucket: 0, ..FREE });
     let out = rig.invoke(1, &spec);
     assert_eq!((asked(&out), starts(&out)), (None, 0), "the home has nothing to say to that");
-    let SendReserve { request, wait_us, .. } = reserved(&out).unwrap();
+    let Reserve { request, wait_us, .. } = reserved(&out).unwrap().message;
     assert_eq!(wait_us, rig.node.estimates().start(&spec.image), "a run may end sooner");
-    let out = rig.tell(Input::ReserveDenied { request, denial: crate::output::Denial::NoCapacity, hint: None });
+    let out = rig.tell(Input::ReserveDenied {
+        request,
+        denied: Denied { denial: crate::output::Denial::NoCapacity, hint: None },
+    });
     assert_eq!((asked(&out), starts(&out)), (None, 1));
 }
 
@@ -174,7 +177,7 @@ fn sent_there(rig: &mut Rig, spec: &Arc<ActionSpec>) -> SendReserve {
 }
 
 fn denied(reserve: &SendReserve, denial: crate::output::Denial) -> Input {
-    Input::ReserveDenied { request: reserve.request.clone(), denial, hint: None }
+    Input::ReserveDenied { request: reserve.request.clone(), denied: Denied { denial, hint: None } }
 }
 
 #[test]

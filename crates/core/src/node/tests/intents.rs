@@ -361,7 +361,10 @@ fn a_pause_that_an_operator_insists_on_takes_leases_back_and_ends_no_run() {
     let container = rig.warm(&spec);
     rig.peer("n2");
     let fence = rig.granted(&spec, Ask::default());
-    let recall = Output::SendRecall { to: NodeId::new("n2"), fence };
+    let recall = Output::SendRecall {
+        to: NodeId::new("n2"),
+        recall: Recall { owner: NodeId::new("n1"), owner_epoch: Epoch(1), fence },
+    };
     assert!(rig.tell(INSIST_ON_PAUSE(container)).contains(&recall));
     // Its holder does not give it back: a run on it may be on the way.
     assert_eq!(closed(&rig.pass(SECOND)), [IntentEnd::Used]);
@@ -449,7 +452,9 @@ fn a_copy_that_only_a_grant_told_of_makes_none_here_spare() {
     let container = started(&rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, start: true, ..Ask::default() }));
     let container = container.unwrap();
     rig.created(container);
-    let Some(ReserveAnswer::Granted { fence, .. }) = answered(&rig.ready(container)) else { panic!() };
+    let Some(ReserveAnswer::Granted { granted: Granted { fence, .. }, .. }) = answered(&rig.ready(container)) else {
+        panic!()
+    };
     rig.release(container, fence, 0);
     assert!(notice(&rig.tell(ask(container, IntentKind::Remove))).unwrap().2.last_copy);
 }

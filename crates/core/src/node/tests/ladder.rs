@@ -5,7 +5,10 @@ use crate::input::Advice;
 use crate::output::Denial;
 
 fn denied(reserve: &SendReserve, hint: Option<&str>) -> Input {
-    Input::ReserveDenied { request: reserve.request.clone(), denial: Denial::NoCapacity, hint: hint.map(NodeId::new) }
+    Input::ReserveDenied {
+        request: reserve.request.clone(),
+        denied: Denied { denial: Denial::NoCapacity, hint: hint.map(NodeId::new) },
+    }
 }
 
 /// The peer has no slot now, and none that is worth waiting for.
@@ -62,7 +65,7 @@ fn a_large_body_follows_its_grant() {
     let fence = Fence { epoch: Epoch(1), counter: 1 };
     let out = rig.tell(granted_by("n2", &reserve, fence, 1));
     let run = sent_run(&out).unwrap();
-    assert_eq!((run.activation, run.fence), (ActivationId(1), fence));
+    assert_eq!((run.attempt.activation, run.fence), (ActivationId(1), fence));
 }
 
 #[test]

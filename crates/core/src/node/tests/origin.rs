@@ -268,9 +268,9 @@ fn a_promise_that_all_peers_refused_asks_them_again_after_a_minute() {
     let mut rig = beside_a_roomy_peer();
     let mut out = rig.invoke_journaled(1, &spec(1), 100, 0);
     out.extend(rig.pass(SECOND));
-    let request = reserved(&out).unwrap().request;
+    let request = reserved(&out).unwrap().request.clone();
     let denial = crate::output::Denial::NoCapacity;
-    let mut out = rig.tell(Input::ReserveDenied { request, denial, hint: None });
+    let mut out = rig.tell(Input::ReserveDenied { request, denied: Denied { denial, hint: None } });
     out.extend(rig.pass(30 * SECOND));
     assert!(reserved(&out).is_none() && refused(&out).is_empty(), "{out:?}");
     assert!(reserved(&rig.pass(40 * SECOND)).is_some());
@@ -289,9 +289,9 @@ fn a_call_asks_the_peer_that_an_earlier_one_asked_in_vain() {
     let mut rig = beside_a_roomy_peer();
     let mut out = rig.invoke_journaled(1, &spec(1), 100, 0);
     out.extend(rig.pass(SECOND));
-    let request = reserved(&out).unwrap().request;
+    let request = reserved(&out).unwrap().request.clone();
     let denial = crate::output::Denial::NoCapacity;
-    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denial, hint: None })).is_none());
+    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denied: Denied { denial, hint: None } })).is_none());
     assert!(reserved(&rig.invoke(2, &spec(1))).unwrap().start);
 }
 
@@ -300,10 +300,10 @@ fn calls_that_wait_do_not_all_ask_one_peer_for_a_start_at_once() {
     let mut rig = beside_a_roomy_peer();
     let mut out = rig.invoke(1, &spec(1));
     out.extend(rig.pass(SECOND));
-    let request = reserved(&out).unwrap().request;
+    let request = reserved(&out).unwrap().request.clone();
     assert!(reserved(&rig.invoke(2, &spec(1))).is_none());
     let denial = crate::output::Denial::NoCapacity;
-    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denial, hint: None })).is_some());
+    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denied: Denied { denial, hint: None } })).is_some());
 }
 
 #[test]
@@ -311,7 +311,7 @@ fn a_start_at_a_peer_that_may_never_have_heard_of_it_is_asked_for_again() {
     let mut rig = beside_a_roomy_peer();
     let mut out = rig.invoke(1, &spec(1));
     out.extend(rig.pass(SECOND));
-    let request = reserved(&out).unwrap().request;
+    let request = reserved(&out).unwrap().request.clone();
     let out = rig.tell(Input::ReserveFailed { request, never_sent: false });
     assert!(reserved(&out).is_none() && refused(&out).is_empty(), "{out:?}");
     assert!(reserved(&rig.pass(2 * SECOND)).unwrap().start);
@@ -325,7 +325,7 @@ fn a_peer_that_has_not_the_slot_that_gossip_showed_is_asked_to_start_a_container
     assert!(!reserve.start);
     let denied = |reserve: SendReserve| {
         let denial = crate::output::Denial::NoCapacity;
-        Input::ReserveDenied { request: reserve.request, denial, hint: None }
+        Input::ReserveDenied { request: reserve.request.clone(), denied: Denied { denial, hint: None } }
     };
     let waits = reserved(&rig.tell(denied(reserve))).unwrap();
     assert!(waits.wait_us > 0 && !waits.start, "a slot that comes free is sooner there: {waits:?}");
@@ -340,9 +340,9 @@ fn a_new_revision_is_asked_for_where_the_old_one_was_refused() {
     let mut rig = beside_a_roomy_peer();
     let mut out = rig.invoke(1, &spec(1));
     out.extend(rig.pass(SECOND));
-    let request = reserved(&out).unwrap().request;
+    let request = reserved(&out).unwrap().request.clone();
     let denial = crate::output::Denial::StaleRevision;
-    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denial, hint: None })).is_none());
+    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denied: Denied { denial, hint: None } })).is_none());
     let newer = ActionSpec { revision: revision(2), ..(*spec(1)).clone() };
     assert!(reserved(&rig.tell(Input::ActionChanged { spec: Arc::new(newer) })).is_some());
 }
@@ -404,8 +404,10 @@ fn a_node_that_lacks_what_an_action_needs_asks_a_peer_to_start_it() {
     let reserve = reserved(&out).unwrap();
     assert!(reserve.start, "{reserve:?}");
     assert_eq!((starts(&out), refused(&out)), (0, Vec::new()));
-    let denied =
-        Input::ReserveDenied { request: reserve.request, denial: crate::output::Denial::NoCapacity, hint: None };
+    let denied = Input::ReserveDenied {
+        request: reserve.request.clone(),
+        denied: Denied { denial: crate::output::Denial::NoCapacity, hint: None },
+    };
     assert_eq!(refused(&rig.tell(denied)), [(1, Refusal::StartFailed)], "nobody is left to ask");
 }
 
@@ -423,9 +425,10 @@ fn a_node_that_lacks_what_an_action_needs_waits_for_a_peer_that_has_no_room_at_t
     let mut later = Rig { node: rig.node.clone(), now: rig.now };
     assert!(matches!(refused(&later.pass(10 * SECOND))[..], [(1, Refusal::NoCapacity { .. })]));
     let room = Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 4096 };
-    let request = reserved(&rig.tell(room)).unwrap().request;
+    let request = reserved(&rig.tell(room)).unwrap().request.clone();
     // Somebody else was faster.
-    let out = rig.tell(Input::ReserveDenied { request, denial: crate::output::Denial::NoRoom, hint: None });
+    let out = rig
+        .tell(Input::ReserveDenied { request, denied: Denied { denial: crate::output::Denial::NoRoom, hint: None } });
     assert!(refused(&out).is_empty() && reserved(&out).is_none(), "{out:?}");
     // Gossip says nothing again that has not changed.
     assert_eq!(reserved(&rig.pass(SECOND)), None);
@@ -498,7 +501,7 @@ fn an_activation_that_may_have_run_ends_as_that_even_when_its_caller_leaves_whil
     let spec = Arc::new(ActionSpec { idempotent: true, ..(*spec(1)).clone() });
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
-    let request = reserved(&rig.invoke(1, &spec)).unwrap().request;
+    let request = reserved(&rig.invoke(1, &spec)).unwrap().request.clone();
     for _ in 0..2 {
         rig.tell(Input::ReserveFailed { request: request.clone(), never_sent: false });
     }

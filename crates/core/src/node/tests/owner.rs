@@ -32,7 +32,8 @@ fn a_holder_in_its_next_life_learns_what_became_of_the_last_ones_requests_whatev
     let spec = spec(4);
     let container = rig.warm(&spec);
     let with_body = || Ask { number: 5, run: Some(1), ..Ask::default() };
-    let Some(ReserveAnswer::Granted { fence, run: Some(run), first: true, .. }) = rig.reserve(&spec, with_body())
+    let Some(ReserveAnswer::Granted { granted: Granted { fence, .. }, run: Some(run), first: true, .. }) =
+        rig.reserve(&spec, with_body())
     else {
         panic!("not granted");
     };
@@ -73,16 +74,18 @@ fn a_container_on_its_way_that_can_not_serve_all_who_wait_is_no_reason_to_wait_o
 fn an_action_that_the_owner_does_not_know_is_denied() {
     let mut rig = Rig::new();
     let unknown = Input::ReserveReceived {
-        request: request("n2", 1),
-        owner_epoch: Epoch(1),
-        open_from: 1,
-        action: ActionId::new("ns", "a"),
-        revision: revision(1),
+        reserve: Reserve {
+            request: request("n2", 1),
+            owner_epoch: Epoch(1),
+            open_from: 1,
+            action: ActionId::new("ns", "a"),
+            revision: revision(1),
+            slots: 1,
+            wait_us: 0,
+            start: false,
+            run: None,
+        },
         spec: None,
-        slots: 1,
-        wait_us: 0,
-        start: false,
-        run: None,
     };
     assert_eq!(denial(answered(&rig.tell(unknown))), Some(Denial::UnknownAction));
     let newer_than_known = rig.reserve(&spec(1), Ask { number: 2, revision: 2, ..Ask::default() });
@@ -111,7 +114,11 @@ fn a_denial_names_a_peer_that_shows_free_slots() {
     rig.advert("n3", &spec, FREE);
     let answer = rig.reserve(&spec, Ask { number: 2, ..Ask::default() });
     let hint = Some(NodeId::new("n3"));
-    assert_eq!(answer, Some(ReserveAnswer::Denied { denial: Denial::NoCapacity, hint }), "never the asker itself");
+    assert_eq!(
+        answer,
+        Some(ReserveAnswer::Denied(Denied { denial: Denial::NoCapacity, hint })),
+        "never the asker itself"
+    );
 }
 
 #[test]
@@ -160,9 +167,12 @@ fn the_same_reserve_twice_is_one_grant() {
     let spec = spec(4);
     let container = rig.warm(&spec);
     let first = rig.reserve(&spec, Ask { run: Some(7), ..Ask::default() });
-    let Some(ReserveAnswer::Granted { fence, run, first: true, .. }) = first else { panic!("{first:?}") };
+    let Some(ReserveAnswer::Granted { granted: Granted { fence, .. }, run, first: true, .. }) = first else {
+        panic!("{first:?}")
+    };
     let again = rig.reserve(&spec, Ask { run: Some(7), ..Ask::default() });
-    let Some(ReserveAnswer::Granted { fence: same, run: joined, first: false, .. }) = again else {
+    let Some(ReserveAnswer::Granted { granted: Granted { fence: same, .. }, run: joined, first: false, .. }) = again
+    else {
         panic!("{again:?}")
     };
     assert_eq!((fence, run), (same, joined));
@@ -178,7 +188,7 @@ fn no_more_slots_are_granted_than_are_free_or_asked_for() {
     rig.granted(&spec, Ask { slots: 3, ..Ask::default() });
     assert_eq!(rig.free(container), 1);
     let rest = rig.reserve(&spec, Ask { number: 2, slots: 3, ..Ask::default() });
-    assert!(matches!(rest, Some(ReserveAnswer::Granted { slots: 1, .. })), "{rest:?}");
+    assert!(matches!(rest, Some(ReserveAnswer::Granted { granted: Granted { slots: 1, .. }, .. })), "{rest:?}");
 }
 
 #[test]
@@ -532,9 +542,11 @@ fn an_owner_takes_new_holders_however_many_have_come_and_gone() {
     for n in 1..=100 {
         let holder = format!("h{n}");
         let granted = asks(&mut rig, &spec, &holder, n, 1);
-        let Some(ReserveAnswer::Granted { fence, .. }) = granted else { panic!("{holder}: {granted:?}") };
+        let Some(ReserveAnswer::Granted { granted: Granted { fence, .. }, .. }) = granted else {
+            panic!("{holder}: {granted:?}")
+        };
         let (holder, holder_epoch) = (NodeId::new(&holder), Epoch(n));
-        rig.tell(Input::ReleaseReceived { holder, holder_epoch, container: own(container), fence, keep: 0 });
+        rig.tell(Input::ReleaseReceived(Release { holder, holder_epoch, container: own(container), fence, keep: 0 }));
     }
     for n in [1, 90] {
         let late = asks(&mut rig, &spec, &format!("h{n}"), n, 1);

@@ -8,7 +8,11 @@ fn up(epoch: u64) -> Input {
 }
 
 fn advert(spec: &ActionSpec, epoch: u64, advert: Advert) -> Input {
-    Input::AdvertReceived { peer: NodeId::new("n2"), epoch: Epoch(epoch), hash: spec.action_hash(), advert }
+    Input::AdvertReceived { peer: NodeId::new("n2"), epoch: Epoch(epoch), slot: 0, hash: spec.action_hash(), advert }
+}
+
+fn in_slot(slot: usize, spec: &ActionSpec, advert: Advert) -> Input {
+    Input::AdvertReceived { peer: NodeId::new("n2"), epoch: Epoch(1), slot, hash: spec.action_hash(), advert }
 }
 
 fn published(out: &[Output]) -> Vec<Advert> {
@@ -101,30 +105,28 @@ fn a_peer_shows_no_more_actions_than_the_bound() {
     let mut rig = Rig::with(Config { adverts_per_peer: 2, ..Config::default() });
     rig.tell(up(1));
     let actions: Vec<_> = (0..3).map(|n| named("ns", &format!("a{n}"), 1)).collect();
-    for spec in &actions {
-        rig.tell(advert(spec, 1, FREE));
+    for (slot, spec) in actions.iter().enumerate() {
+        rig.tell(in_slot(slot, spec, FREE));
     }
     assert!(reserved(&rig.invoke(1, &actions[1])).is_some());
     assert_eq!(reserved(&rig.invoke(2, &actions[2])), None);
 }
 
 #[test]
-fn an_advert_that_is_gone_makes_room_for_another() {
-    let mut rig = Rig::with(Config { adverts_per_peer: 1, ..Config::default() });
-    let actions: Vec<_> = (0..3).map(|n| named("ns", &format!("a{n}"), 1)).collect();
+fn an_advert_is_gone_when_no_slot_of_its_peer_has_it() {
+    let mut rig = Rig::new();
+    let [a, b] = ["a", "b"].map(|name| named("ns", name, 1));
     rig.tell(up(1));
-    rig.tell(advert(&actions[0], 1, FREE));
-    rig.tell(advert(&actions[0], 1, Advert::default()));
-    rig.tell(advert(&actions[0], 1, Advert::default()));
-    rig.tell(advert(&actions[1], 1, FREE));
-    assert!(reserved(&rig.invoke(1, &actions[1])).is_some(), "the first is gone");
-    rig.tell(up(2));
-    rig.tell(advert(&actions[2], 2, FREE));
-    assert!(reserved(&rig.invoke(2, &actions[2])).is_some(), "the life before is over");
-    rig.tell(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(2) });
-    rig.tell(up(2));
-    rig.tell(advert(&actions[0], 2, FREE));
-    assert!(reserved(&rig.invoke(3, &actions[0])).is_some(), "what it showed before its death is forgotten");
+    let mut shown_after = |input| {
+        rig.tell(input);
+        let view: BTreeMap<_, _> = rig.node.view_of(&NodeId::new("n2"), Epoch(1)).unwrap().collect();
+        [&a, &b].map(|spec| view.contains_key(&spec.action_hash()))
+    };
+    assert_eq!(shown_after(in_slot(3, &a, FREE)), [true, false]);
+    assert_eq!(shown_after(in_slot(1, &a, FREE)), [true, false]);
+    assert_eq!(shown_after(in_slot(3, &a, Advert::default())), [true, false], "it has moved");
+    assert_eq!(shown_after(in_slot(1, &b, FREE)), [false, true], "another action took its slot");
+    assert_eq!(shown_after(in_slot(1, &a, Advert::default())), [false, false], "gossip skipped two values");
 }
 
 #[test]
@@ -181,11 +183,11 @@ fn an_action_that_found_no_place_for_its_advert_gets_the_next_that_is_free() {
     let container = rig.warm(&first);
     rig.warm(&second);
     rig.pass(SECOND);
-    assert_eq!(rig.node.published_advert(second.action_hash()), Advert::default());
+    assert_eq!(rig.published(&second), Advert::default());
     rig.tell(Input::ContainerDied { container });
     rig.tell(Input::RemoveEnded { container });
     rig.pass(SECOND);
-    assert_eq!(rig.node.published_advert(second.action_hash()).warm, 1);
+    assert_eq!(rig.published(&second).warm, 1);
 }
 
 #[test]
@@ -200,7 +202,7 @@ fn a_place_for_an_advert_that_comes_free_is_for_the_action_used_last() {
     rig.tell(Input::ContainerDied { container });
     rig.tell(Input::RemoveEnded { container });
     rig.pass(SECOND);
-    let warm = [&elder, &younger].map(|spec| rig.node.published_advert(spec.action_hash()).warm);
+    let warm = [&elder, &younger].map(|spec| rig.published(spec).warm);
     assert_eq!(warm, [0, 1]);
 }
 

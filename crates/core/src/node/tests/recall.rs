@@ -5,7 +5,7 @@ use crate::output::IntentKind;
 
 fn recalled(out: &[Output]) -> Vec<Fence> {
     let recalls = out.iter().filter_map(|o| match o {
-        Output::SendRecall { fence, .. } => Some(*fence),
+        Output::SendRecall { recall, .. } => Some(recall.fence),
         _ => None,
     });
     recalls.collect()
@@ -31,11 +31,11 @@ fn a_release_by_another_holder_or_another_life_of_it_changes_nothing() {
     let fence = rig.granted(&spec, Ask { slots: 4, ..Ask::default() });
     for (holder, holder_epoch) in [("n3", Epoch(1)), ("n2", Epoch(2))] {
         let holder = NodeId::new(holder);
-        rig.tell(Input::ReleaseReceived { holder, holder_epoch, container: own(container), fence, keep: 0 });
+        rig.tell(Input::ReleaseReceived(Release { holder, holder_epoch, container: own(container), fence, keep: 0 }));
     }
     let other_life = ContainerId { epoch: Epoch(7), ..own(container) };
     let (holder, holder_epoch) = (NodeId::new("n2"), Epoch(1));
-    rig.tell(Input::ReleaseReceived { holder, holder_epoch, container: other_life, fence, keep: 0 });
+    rig.tell(Input::ReleaseReceived(Release { holder, holder_epoch, container: other_life, fence, keep: 0 }));
     assert_eq!(rig.free(container), 0);
 }
 
@@ -97,7 +97,9 @@ fn what_is_left_of_a_recalled_lease_still_runs_and_is_not_renewed() {
     let spec = spec(2);
     let container = rig.warm(&spec);
     let answer = rig.reserve(&spec, Ask { slots: 2, run: Some(1), ..Ask::default() });
-    let Some(ReserveAnswer::Granted { fence, run: Some(run), .. }) = answer else { panic!("{answer:?}") };
+    let Some(ReserveAnswer::Granted { granted: Granted { fence, .. }, run: Some(run), .. }) = answer else {
+        panic!("{answer:?}")
+    };
     rig.finish(container, run, RunEnd::Answered);
     assert_eq!(recalled(&rig.reserve_out("n3", &spec, Ask::default())), [fence]);
     let answer = rig.run(&spec, 2, container, fence, 2);

@@ -123,7 +123,7 @@ fn the_advert_of_the_older_revision_is_withdrawn() {
     let spec = spec(1);
     rig.warm(&spec);
     let out = rig.tell(Input::ActionChanged { spec: newer(&spec) });
-    let gone = Output::PublishAdvert { hash: spec.action_hash(), advert: Advert::default() };
+    let gone = Output::PublishAdvert { slot: 0, hash: spec.action_hash(), advert: Advert::default() };
     assert!(out.contains(&gone), "{out:?}");
 }
 
@@ -177,7 +177,7 @@ fn one_that_a_peer_refuses_after_its_action_was_deleted_is_refused() {
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
     rig.tell(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
     let end = crate::input::RemoteEnd::Refused(crate::output::RunRefusal::Retiring);
-    let out = rig.tell(Input::RunAnswered { request: run.request, end });
+    let out = rig.tell(Input::RunAnswered { request: run.request.clone(), end });
     assert_eq!(refused(&out), [(2, Refusal::Deleted)]);
     assert_eq!(starts(&out), 0);
 }

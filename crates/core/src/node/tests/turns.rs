@@ -17,7 +17,7 @@ const N3: Ask = Ask {
 
 fn recalled(out: &[Output]) -> Vec<Fence> {
     let recalls = out.iter().filter_map(|o| match o {
-        Output::SendRecall { fence, .. } => Some(*fence),
+        Output::SendRecall { recall, .. } => Some(recall.fence),
         _ => None,
     });
     recalls.collect()
@@ -27,7 +27,9 @@ fn recalled(out: &[Output]) -> Vec<Fence> {
 fn leased_and_idle(rig: &mut Rig, spec: &Arc<ActionSpec>) -> (u64, Fence) {
     let container = rig.warm(spec);
     let answer = rig.reserve(spec, Ask { run: Some(2), ..Ask::default() });
-    let Some(ReserveAnswer::Granted { fence, run: Some(run), .. }) = answer else { panic!("{answer:?}") };
+    let Some(ReserveAnswer::Granted { granted: Granted { fence, .. }, run: Some(run), .. }) = answer else {
+        panic!("{answer:?}")
+    };
     rig.finish(container, run, RunEnd::Answered);
     (container, fence)
 }
@@ -75,7 +77,9 @@ fn of_several_leases_the_one_used_longest_ago_loses_a_slot_and_only_if_none_is_f
     let mut fences = Vec::new();
     for number in 1..=2 {
         let answer = rig.reserve(&spec, Ask { number, run: Some(number.into()), ..Ask::default() });
-        let Some(ReserveAnswer::Granted { fence, run: Some(run), .. }) = answer else { panic!("{answer:?}") };
+        let Some(ReserveAnswer::Granted { granted: Granted { fence, .. }, run: Some(run), .. }) = answer else {
+            panic!("{answer:?}")
+        };
         rig.pass(MS);
         rig.finish(container, run, RunEnd::Answered);
         fences.push(fence);
@@ -90,7 +94,7 @@ fn gossip_shows_a_slot_on_which_nothing_runs_as_free() {
     let spec = spec(1);
     leased_and_idle(&mut rig, &spec);
     rig.pass(SECOND);
-    assert_eq!(rig.node.published_advert(spec.action_hash()).free_bucket, 1);
+    assert_eq!(rig.published(&spec).free_bucket, 1);
 }
 
 #[test]
@@ -122,8 +126,7 @@ fn a_peer_that_has_no_slot_at_the_moment_is_asked_to_wait_for_one_before_a_conta
     rig.advert("n2", &spec, Advert { free_bucket: 1, ..FREE });
     let denied = |reserve: &SendReserve| Input::ReserveDenied {
         request: reserve.request.clone(),
-        denial: Denial::NoCapacity,
-        hint: None,
+        denied: Denied { denial: Denial::NoCapacity, hint: None },
     };
     let first = reserved(&rig.invoke(1, &spec)).unwrap();
     let out = rig.tell(denied(&first));
@@ -154,7 +157,7 @@ fn a_call_that_waited_at_a_peer_whose_container_is_still_coming_is_back_in_its_q
     assert_eq!(carried.run, Some(attempt(1)));
     rig.invoke_sized(2, &spec, 100_000);
     assert_eq!(rig.node.queued(), 1);
-    let request = carried.request;
-    rig.tell(Input::ReserveDenied { request, denial: Denial::StillComing, hint: None });
+    let request = carried.request.clone();
+    rig.tell(Input::ReserveDenied { request, denied: Denied { denial: Denial::StillComing, hint: None } });
     assert_eq!(rig.node.queued(), 2);
 }

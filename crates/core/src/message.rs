@@ -1,0 +1,98 @@
+//! The messages of the lease protocol, one struct each. The sender's [`Output`](crate::Output), the receiver's
+//! [`Input`](crate::Input) and the state that either keeps all carry these structs whole. A new field goes here, into
+//! `mesh.proto` and the node's `rpc/convert.rs`, and to the places that set and read it.
+
+use crate::ids::{ActionHash, ActionId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision};
+use crate::output::{Attempt, Denial};
+use crate::time::Micros;
+
+/// Asks an owner for a lease. The answer is [`Granted`] or [`Denied`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Reserve {
+    pub request: RequestId,
+    /// Any other epoch of the owner denies the request.
+    pub owner_epoch: Epoch,
+    /// The lowest request number that the holder may still retry at this owner.
+    pub open_from: u64,
+    pub action: ActionId,
+    pub revision: Revision,
+    /// The most slots wanted.
+    pub slots: u32,
+    /// How long the owner may hold the request until a slot comes free.
+    pub wait_us: Micros,
+    /// Asks the owner to start a container if it has no slot.
+    pub start: bool,
+    /// The activation whose body travels with the request, to run as soon as the lease is granted.
+    pub run: Option<Attempt>,
+}
+
+/// A new lease.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Granted {
+    pub container: ContainerId,
+    pub fence: Fence,
+    pub slots: u32,
+    /// The holder counts it from its first send of the request.
+    pub ttl_us: Micros,
+}
+
+/// Nothing was granted for the request, and nothing will be.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Denied {
+    pub denial: Denial,
+    /// Another peer that advertises free slots.
+    pub hint: Option<NodeId>,
+}
+
+/// Runs an activation on a held lease.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Run {
+    pub request: RequestId,
+    /// As in [`Reserve`].
+    pub owner_epoch: Epoch,
+    /// As in [`Reserve`].
+    pub open_from: u64,
+    pub container: ContainerId,
+    pub fence: Fence,
+    pub action: ActionId,
+    pub revision: Revision,
+    /// The slots of the lease that the holder wants to keep.
+    pub keep: u32,
+    pub attempt: Attempt,
+}
+
+/// Gives slots of a lease back.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Release {
+    pub holder: NodeId,
+    pub holder_epoch: Epoch,
+    pub container: ContainerId,
+    pub fence: Fence,
+    /// The slots that the holder keeps; 0 ends the lease.
+    pub keep: u32,
+}
+
+/// Tells a holder to send no more runs on a lease and to give its idle slots back.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Recall {
+    pub owner: NodeId,
+    pub owner_epoch: Epoch,
+    pub fence: Fence,
+}
+
+/// Tells an action's home that the sender is about to start a container. The answer is an
+/// [`Advice`](crate::input::Advice).
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Notice {
+    pub from: NodeId,
+    pub from_epoch: Epoch,
+    pub hash: ActionHash,
+    /// Activations that wait at the sender.
+    pub queued: u32,
+    /// Slots of one container.
+    pub slots: u32,
+    /// The sender's estimate of a start.
+    pub start_us: Micros,
+    /// The sender's estimate of a run; 0 if it has none.
+    pub service_us: Micros,
+}
