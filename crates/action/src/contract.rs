@@ -9,10 +9,11 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-/// Largest body of `/init`: 48 MB of code in base64 are 64 MB, plus what stands around it.
-pub const MAX_INIT_BODY_BYTES: usize = 65 * 1024 * 1024;
-/// Largest body of `/run`: 1 MB of parameters, plus what stands around them.
-pub const MAX_RUN_BODY_BYTES: usize = 1024 * 1024 + 64 * 1024;
+/// Largest body of `/init`: 48 MB of code in base64 are 64 MB, plus the init parameters of action and package.
+pub const MAX_INIT_BODY_BYTES: usize = 68 * 1024 * 1024;
+/// Largest body of `/run`: 1 MB of parameters each of package, binding and action, and a web request of 1 MB, which grows
+/// up to sixfold as a JSON string.
+pub const MAX_RUN_BODY_BYTES: usize = 10 * 1024 * 1024;
 /// Largest result that is passed on. The agent cuts at 1 MB; beyond this the run is answered [`RESULT_TOO_LARGE`].
 pub const MAX_RESULT_BYTES: usize = 4 * 1024 * 1024;
 /// The status of a run whose result is not passed on: to the agent the same as a result over its own limit.

@@ -1,4 +1,4 @@
-//! Actions across the mesh: whoever changes one tells all live peers at once, and an `exchange` brings what that missed.
+//! Actions and packages across the mesh: whoever changes one tells all live peers at once, and an `exchange` brings what that missed.
 //! Code travels by its hash, from any peer that has it.
 
 use std::sync::Arc;
@@ -11,7 +11,6 @@ use embermesh_proto::v1;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
-use serde::Deserialize;
 use tokio::time::timeout;
 
 use crate::containers::EngineError;
@@ -19,9 +18,9 @@ use crate::detached::Detached;
 use crate::local_containers::runtime_for;
 use crate::node::Node;
 use crate::peers::Client;
-use crate::registry::action::{self, ActionEntry, Kind};
-use crate::registry::{ActionChange, CodeRef, RegistryError};
-use crate::rpc::server::entry_json;
+use crate::registry::action::{self, ActionEntry, Collection, Kind};
+use crate::registry::wire::{self, DecodeError};
+use crate::registry::{ActionChange, CodeRef, Deleted, MAX_SEQUENCE_ACTIONS, Registry, RegistryError};
 use crate::store::{CodeError, code};
 
 pub(crate) mod copies;
@@ -37,7 +36,8 @@ const FETCH_CODE: Duration = Duration::from_secs(30);
 const SILENT: Duration = Duration::from_secs(2);
 const MOST_ASKED: usize = 3;
 
-const ZIP_MAGIC: &[u8] = b"PK\x03\x04";
+/// How zip and gzip files begin.
+const ARCHIVE_MAGICS: [&[u8]; 2] = [b"PK\x03\x04", b"\x1f\x8b"];
 
 /// Why an action can't be changed.
 #[derive(Debug, thiserror::Error)]
@@ -48,14 +48,12 @@ pub enum ActionError {
     Code(#[from] CodeError),
     #[error("this node can't run that: {0}")]
     Unsupported(#[from] EngineError),
-    #[error("the code is a zip archive, which is not supported: give a single source file")]
-    Zip,
     #[error("the change was given up: this node is going down")]
     GoingDown,
 }
 
 impl Node {
-    /// Makes or changes an action, and tells all live peers.
+    /// Makes or changes an action or a package, and tells all live peers.
     pub fn put_action<'a>(
         &'a self,
         namespace: &'a str,
@@ -75,8 +73,11 @@ impl Node {
         code: Option<Bytes>,
         overwrite: bool,
     ) -> Result<Arc<ActionEntry>, ActionError> {
-        // What another node knows decides whether it exists.
+        // What other nodes know decides whether the entry exists, and those that it refers to.
         self.find_action(namespace, name).await;
+        let references = change.components.iter().flatten().take(MAX_SEQUENCE_ACTIONS).chain(&change.binding);
+        let lookups: Vec<_> = references.map(|other| self.find_action(&other.namespace, &other.name)).collect();
+        join_all(lookups).await;
         let has_new_code = code.is_some();
         let (node, namespace, name) = (self.clone(), namespace.to_owned(), name.to_owned());
         let entry = self
@@ -84,11 +85,9 @@ impl Node {
                 let known = node.registry().get(&namespace, &name);
                 let kind = change.kind.or(known.as_ref().map(|k| k.kind)).unwrap_or(Kind::Builtin);
                 if let Some(code) = code {
-                    if matches!(kind, Kind::Python | Kind::NodeJs) && code.starts_with(ZIP_MAGIC) {
-                        return Err(ActionError::Zip);
-                    }
+                    let archive = ARCHIVE_MAGICS.iter().any(|magic| code.starts_with(magic));
                     let hash = node.codes().put(&code)?;
-                    change.code = Some(CodeRef { hash, bytes: code.len() as u64 });
+                    change.code = Some(CodeRef { hash, bytes: code.len() as u64, archive });
                 }
                 let concurrency = change.limits.concurrency.unwrap_or(1);
                 // Where there are peers, one of them may have what this host lacks.
@@ -108,32 +107,70 @@ impl Node {
                 self.spread_new_code(hash).await;
             }
         };
-        tokio::join!(self.tell_peers(&entry), spread);
+        tokio::join!(self.tell_peers(std::slice::from_ref(&entry)), spread);
         Ok(entry)
     }
 
     /// Deletes an action; its entry stays as a tombstone.
     pub async fn delete_action(&self, namespace: &str, name: &str) -> Result<Arc<ActionEntry>, ActionError> {
+        self.delete_with(namespace, name, Registry::delete).await
+    }
+
+    /// Deletes a package or a binding; with `force` the package's actions as well.
+    pub async fn delete_package(
+        &self,
+        namespace: &str,
+        name: &str,
+        force: bool,
+    ) -> Result<Arc<ActionEntry>, ActionError> {
+        self.delete_with(namespace, name, move |registry, namespace, name, now_ms| {
+            registry.delete_package(namespace, name, force, now_ms)
+        })
+        .await
+    }
+
+    async fn delete_with(
+        &self,
+        namespace: &str,
+        name: &str,
+        delete: impl FnOnce(&Registry, &str, &str, u64) -> Result<Deleted, RegistryError> + Send + 'static,
+    ) -> Result<Arc<ActionEntry>, ActionError> {
         self.find_action(namespace, name).await;
         let (node, namespace, name) = (self.clone(), namespace.to_owned(), name.to_owned());
-        let deleted = self.blocking(move || Ok(node.registry().delete(&namespace, &name, node.wall_ms())?)).await?;
-        self.learned(&deleted.tombstone);
-        self.tell_peers(&deleted.tombstone).await;
+        let deleted = self.blocking(move || Ok(delete(node.registry(), &namespace, &name, node.wall_ms())?)).await?;
+        deleted.tombstones.iter().for_each(|tombstone| self.learned(tombstone));
+        self.tell_peers(&deleted.tombstones).await;
         Ok(deleted.last)
     }
 
-    /// The action as this node knows it, or, when it knows none, as a peer does.
+    /// The action that a caller means by this name, which may lead through a package or a binding.
     pub async fn find_action(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
-        if let Some(known) = self.registry().get_any(namespace, name) {
-            return (!known.deleted).then_some(known);
+        self.resolve(namespace, name).await.ok().map(|target| target.action)
+    }
+
+    /// The entry as this node knows it, or, when it knows none, as a peer does.
+    pub(crate) async fn find_entry(
+        &self,
+        collection: Collection,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Arc<ActionEntry>, RegistryError> {
+        let known = self.registry().get_in(collection, namespace, name);
+        if known.is_ok() || self.registry().get_any(namespace, name).is_some() {
+            return known;
         }
+        // Boxed, so that the future of a warm call stays small.
+        Box::pin(self.look_up_at_peers(namespace, name)).await;
+        self.registry().get_in(collection, namespace, name)
+    }
+
+    async fn look_up_at_peers(&self, namespace: &str, name: &str) {
         let ask = |(_, mut client): (NodeId, Client)| {
             let message = v1::LookupActionRequest { namespace: namespace.to_owned(), name: name.to_owned() };
             async move { timeout(LOOK_UP, client.lookup_action(message)).await.ok()?.ok().map(|r| r.into_inner().entry) }
         };
         let answers = join_all(self.peers().live().into_iter().map(ask)).await;
         self.take_entries(answers.into_iter().flatten().collect()).await;
-        self.registry().get(namespace, name)
     }
 
     /// The action at that revision or a newer one, fetched from the peer that speaks of it if need be.
@@ -154,7 +191,7 @@ impl Node {
                 self.take_entries(vec![reply.into_inner().entry]).await;
             }
         }
-        known().filter(|k| !k.deleted)
+        known().filter(|k| !k.deleted && k.kind.has_containers())
     }
 
     pub fn actions(&self, namespace: &str, skip: usize, limit: usize) -> Vec<Arc<ActionEntry>> {
@@ -255,11 +292,12 @@ impl Node {
         self.specs().get(entry)
     }
 
-    async fn tell_peers(&self, entry: &Arc<ActionEntry>) {
+    /// Sends as many entries as one message takes; the next exchange brings the rest.
+    async fn tell_peers(&self, entries: &[Arc<ActionEntry>]) {
         self.publish_facts();
-        let json = entry_json(entry);
+        let entries = exchange::fill_message(entries.iter().cloned());
         let tell = |(peer, mut client): (NodeId, Client)| {
-            let message = v1::SyncActionsRequest { known: Vec::new(), entries: vec![json.clone()] };
+            let message = v1::SyncActionsRequest { known: Vec::new(), entries: entries.clone() };
             async move {
                 if !matches!(timeout(TELL_PEERS, client.sync_actions(message)).await, Ok(Ok(_))) {
                     tracing::debug!(peer = %peer, "a peer will hear of a changed action by gossip only");
@@ -329,11 +367,11 @@ impl Node {
 
     /// A kind of a newer version is left to those who can read it; rubbish is counted.
     fn readable(&self, json: &[u8]) -> Option<ActionEntry> {
-        match serde_json::from_slice(json) {
+        match wire::decode(json) {
             Ok(entry) => Some(entry),
             Err(_) if json.is_empty() => None,
             Err(error) => {
-                if !is_newer(json) {
+                if matches!(error, DecodeError::Malformed(_)) {
                     self.metrics().malformed_calls.add();
                 }
                 tracing::warn!(%error, "an action of a peer can't be read here");
@@ -346,19 +384,11 @@ impl Node {
     pub(crate) fn learned(&self, entry: &Arc<ActionEntry>) {
         let revision = Revision { counter: entry.revision.counter, node: NodeId::new(&entry.revision.node_id) };
         let action = ActionId::new(&entry.namespace, &entry.name);
-        self.step(match entry.deleted {
+        // To the core, a name that has become a sequence or a package is an action that is gone.
+        self.step(match entry.deleted || !entry.kind.has_containers() {
             true => Input::ActionDeleted { action, revision },
             false => Input::ActionChanged { spec: self.spec(entry) },
         });
         tracing::debug!(action = %entry.name, revision = %entry.revision, "an action changed");
     }
-}
-
-/// Whether an entry that can't be read here is of a kind that a newer version knows.
-fn is_newer(json: &[u8]) -> bool {
-    #[derive(Deserialize)]
-    struct Probe {
-        kind: String,
-    }
-    serde_json::from_slice::<Probe>(json).is_ok_and(|probe| Kind::ALL.iter().all(|kind| kind.as_str() != probe.kind))
 }

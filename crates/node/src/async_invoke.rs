@@ -52,6 +52,7 @@ pub(crate) enum Handed {
     Local { run: RunId, attempt: u32 },
     Run(Box<SendRun>),
     Reserve(Box<SendReserve>),
+    Sequence { attempt: u32 },
 }
 
 /// What becomes of an activation that was not run.
@@ -101,13 +102,13 @@ impl Handed {
             Assignment::Local { run, attempt, .. } => Some(Self::Local { run: *run, attempt: *attempt }),
             Assignment::Leased(send) => Some(Self::Run(Box::new(send.clone()))),
             Assignment::Reserve(send) => Some(Self::Reserve(Box::new(send.clone()))),
-            Assignment::Refused(_) | Assignment::Indeterminate => None,
+            Assignment::Sequence(_) | Assignment::Refused(_) | Assignment::Indeterminate => None,
         }
     }
 
     fn attempt(&self) -> u32 {
         match self {
-            Self::Local { attempt, .. } => *attempt,
+            Self::Local { attempt, .. } | Self::Sequence { attempt } => *attempt,
             Self::Run(send) => send.attempt.attempt,
             Self::Reserve(send) => send.run.map_or(0, |run| run.attempt),
         }
@@ -119,6 +120,7 @@ impl Handed {
             (Self::Local { run, .. }, Self::Local { run: other, .. }) => run == other,
             (Self::Run(send), Self::Run(other)) => send.request == other.request,
             (Self::Reserve(send), Self::Reserve(other)) => send.request == other.request,
+            (Self::Sequence { .. }, Self::Sequence { .. }) => true,
             _ => false,
         }
     }
@@ -126,7 +128,7 @@ impl Handed {
     /// As the journal notes it.
     fn started(&self, node: &Node) -> Started {
         let (owner, epoch, request) = match self {
-            Self::Local { .. } => (node.id(), node.epoch(), None),
+            Self::Local { .. } | Self::Sequence { .. } => (node.id(), node.epoch(), None),
             Self::Run(send) => {
                 let message = v1::RunRequest { run: None, ..convert::run_message(send, v1::Activation::default()) };
                 (&send.to, send.owner_epoch, Some(Request::Run(Bytes::from(message.encode_to_vec()))))
@@ -280,7 +282,7 @@ impl Node {
                 self.step(Input::RunAnswered { request: send.message.request, end: RemoteEnd::Withdrawn });
             }
             Assignment::Reserve(send) => self.step(Input::ReserveWithdrawn { request: send.message.request }),
-            Assignment::Refused(_) | Assignment::Indeterminate => {}
+            Assignment::Sequence(_) | Assignment::Refused(_) | Assignment::Indeterminate => {}
         }
     }
 

@@ -39,9 +39,16 @@ struct Waiting {
 /// What an own activation's task is to do next.
 #[derive(Debug)]
 pub(crate) enum Assignment {
-    Local { run: RunId, container: u64, attempt: u32, served: Served },
+    Local {
+        run: RunId,
+        container: u64,
+        attempt: u32,
+        served: Served,
+    },
     Leased(SendRun),
     Reserve(SendReserve),
+    /// Run the components of a sequence. The core never assigns this.
+    Sequence(crate::sequence::Permit),
     Refused(Refusal),
     Indeterminate,
 }

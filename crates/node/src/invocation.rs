@@ -10,6 +10,7 @@ use crate::store::ActivationRecord;
 #[derive(Debug, Clone)]
 pub struct Call {
     pub namespace: String,
+    /// `action`, `package/action` or `binding/action`.
     pub name: String,
     /// The caller's parameters: one JSON object, as the front door has checked. The action's own are added by
     /// the node.
@@ -42,6 +43,8 @@ pub enum Invoked {
 pub enum InvokeError {
     #[error("action `{namespace}/{name}` does not exist: check the name; one just made at another node takes a moment")]
     NotFound { namespace: String, name: String },
+    #[error("Request defines parameters that are not allowed (e.g., reserved properties).")]
+    ProtectedParameter { key: String },
     #[error("too many activations of `{name}` are waiting; try again in {} ms", retry_after.as_millis())]
     QueueFull { name: String, retry_after: Duration },
     #[error("no capacity for `{name}` on this node or its peers; try again in {} ms", retry_after.as_millis())]

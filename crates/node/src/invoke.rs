@@ -5,11 +5,9 @@
 //! activation has not ended. Two short locks of the node's and no channel on the warm path. What the journal has to do
 //! with those that nobody waits for is in `async_invoke`; of the others it has a note in memory, in the activation itself.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use embermesh_core::input::RemoteEnd;
 use embermesh_core::output::{Refusal, SendReserve, SendRun, Served};
 use embermesh_core::{ActivationId, Input};
@@ -22,12 +20,13 @@ use crate::async_invoke::{After, Handed, Keeping};
 use crate::detached::Detached;
 use crate::driver::{Assignment, Mine};
 use crate::invocation::{Call, InvokeError, Invoked, Wait};
-use crate::json;
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::record::Ended;
-use crate::registry::action::{ActionEntry, KeyValue};
+use crate::registry::action::{ActionEntry, Kind};
+use crate::registry::name;
 use crate::store::{ActivationRecord, ActivationStatus};
+use crate::target::Target;
 
 pub(crate) const LOST: &str = "The node that ran this activation was lost: whether it ran is not known.";
 const GIVEN_UP: &str = "The node that had accepted this activation was drained by force: it did not run.";
@@ -41,6 +40,8 @@ pub(crate) struct Activation {
     pub(crate) arrived: Instant,
     pub(crate) arrived_ms: u64,
     pub(crate) keeping: Keeping,
+    /// The sequence that this activation is a component of.
+    pub(crate) cause: Option<Arc<Activation>>,
 }
 
 /// An assignment, or where it will come.
@@ -69,24 +70,48 @@ impl Activation {
         arrived_ms: u64,
         keeping: Keeping,
     ) -> Arc<Self> {
-        Arc::new(Self { id, hex: id.to_string(), entry, call, arrived: Instant::now(), arrived_ms, keeping })
+        Arc::new(Self {
+            id,
+            hex: id.to_string(),
+            entry,
+            call,
+            arrived: Instant::now(),
+            arrived_ms,
+            keeping,
+            cause: None,
+        })
+    }
+
+    /// `namespace/binding`, if the action was called through one.
+    pub(crate) fn binding(&self) -> Option<String> {
+        let (call, entry) = (&self.call, &self.entry);
+        let package = name::split(&call.name).0?;
+        (call.namespace != entry.namespace || call.name != entry.name).then(|| format!("{}/{package}", call.namespace))
+    }
+
+    /// The activation that a user asked for: this one, or the outermost sequence around it.
+    pub(crate) fn topmost(&self) -> &Self {
+        self.cause.as_deref().map_or(self, Self::topmost)
     }
 }
 
 impl Node {
     /// Runs an action. Dropping the future is the caller hanging up: what waits is cancelled, what runs goes on.
     pub fn invoke(&self, call: Call, wait: Wait) -> BoxFuture<'_, Result<Invoked, InvokeError>> {
-        Box::pin(self.run_call(call, wait))
+        Box::pin(async move {
+            match self.resolve(&call.namespace, &call.name).await {
+                Ok(target) => self.run_call(target, call, wait).await,
+                Err(_) => Err(InvokeError::NotFound { namespace: call.namespace, name: call.name }),
+            }
+        })
     }
 
-    /// The same within this crate, where it needs no box.
-    pub(crate) async fn run_call(&self, call: Call, wait: Wait) -> Result<Invoked, InvokeError> {
-        let entry = self
-            .find_action(&call.namespace, &call.name)
-            .await
-            .ok_or_else(|| InvokeError::NotFound { namespace: call.namespace.clone(), name: call.name.clone() })?;
+    /// The same for a call whose name is resolved.
+    pub(crate) async fn run_call(&self, target: Target, mut call: Call, wait: Wait) -> Result<Invoked, InvokeError> {
+        target.check_overrides(&call.params)?;
+        call.params = target.with_inherited(call.params);
         let id = self.mark().new_id();
-        let activation = Activation::new(id, entry, call, self.wall_ms(), Keeping::default());
+        let activation = Activation::new(id, target.action, call, self.wall_ms(), Keeping::default());
         let accepted = Invoked::Accepted { activation_id: activation.hex.clone() };
         let Wait::For(longest) = wait else {
             self.accept(activation).await?;
@@ -114,6 +139,9 @@ impl Node {
 
     /// Asks the core for the first assignment.
     pub(crate) fn ask(&self, activation: &Activation, journaled: bool) -> Next {
+        if activation.entry.kind == Kind::Sequence {
+            return Mine::Now(self.admit_sequence(activation));
+        }
         let input = Input::InvokeRequested {
             activation: activation.id,
             spec: self.spec(&activation.entry),
@@ -149,7 +177,7 @@ impl Node {
         Ok(self.record(&activation, ended))
     }
 
-    async fn carry_out_all(&self, activation: &Activation, first: Next) -> Result<Ended, InvokeError> {
+    async fn carry_out_all(&self, activation: &Arc<Activation>, first: Next) -> Result<Ended, InvokeError> {
         let mut next = first;
         loop {
             let assignment = match next {
@@ -161,7 +189,7 @@ impl Node {
                 },
             };
             if let Some(handed) = Handed::by(&assignment)
-                && let Err(error) = self.note_handed(activation, handed).await
+                && let Err(error) = self.note_start(activation, handed).await
             {
                 self.withdraw(assignment);
                 return Err(error);
@@ -172,6 +200,7 @@ impl Node {
                 }
                 Assignment::Leased(send) => self.run_leased(activation, send).await,
                 Assignment::Reserve(send) => self.reserve_and_run(activation, send).await,
+                Assignment::Sequence(permit) => return self.run_sequence(activation, permit).await,
                 Assignment::Refused(refusal) => match self.refused(activation, refusal) {
                     Ok(ended) => Step::Ended(ended),
                     Err(error) => {
@@ -192,6 +221,15 @@ impl Node {
                 Step::Again(again) => next = again,
             }
         }
+    }
+
+    /// The journal knows a sequence as a whole, which starts when its first component is handed to a container.
+    async fn note_start(&self, activation: &Activation, handed: Handed) -> Result<(), InvokeError> {
+        if activation.cause.is_none() {
+            return self.note_handed(activation, handed).await;
+        }
+        let sequence = activation.topmost();
+        self.note_handed(sequence, Handed::Sequence { attempt: sequence.keeping.attempt() }).await
     }
 
     async fn run_local(
@@ -221,6 +259,7 @@ impl Node {
             ran_at: None,
             log: owned.map(|owned| owned.log),
             indeterminate: false,
+            components: None,
         })
     }
 
@@ -286,12 +325,8 @@ impl Node {
             Refusal::Cancelled => return Err(InvokeError::Cancelled),
             Refusal::Deleted => return Err(InvokeError::Deleted { namespace, name }),
             Refusal::GivenUp => Outcome::failed(ActivationStatus::InternalError, GIVEN_UP),
-            Refusal::InitFailed => {
-                Outcome::failed(ActivationStatus::DeveloperError, &self.start_error(&namespace, &name))
-            }
-            Refusal::StartFailed => {
-                Outcome::failed(ActivationStatus::InternalError, &self.start_error(&namespace, &name))
-            }
+            Refusal::InitFailed => self.start_failure(&activation.entry, ActivationStatus::DeveloperError),
+            Refusal::StartFailed => self.start_failure(&activation.entry, ActivationStatus::InternalError),
             Refusal::TooLarge { needs_mb } => {
                 let has_mb = self.memory_mb();
                 let cause = format!(
@@ -313,61 +348,6 @@ impl Drop for HangUp {
             } else {
                 drop(rest);
             }
-        }
-    }
-}
-
-/// The action's own parameters before the caller's, which stay as they came.
-pub(crate) fn merged_params(defaults: &[KeyValue], params: &Bytes) -> Option<Bytes> {
-    if defaults.is_empty() {
-        return Some(params.clone());
-    }
-    let mut own: BTreeMap<&[u8], &KeyValue> = defaults.iter().map(|own| (own.key.as_bytes(), own)).collect();
-    let mut brings_any = false;
-    let caller_has = |name: &[u8]| {
-        brings_any = true;
-        own.remove(name);
-    };
-    json::each_name(params, caller_has).ok()?;
-    if own.is_empty() {
-        return Some(params.clone());
-    }
-    let mut merged =
-        Vec::with_capacity(params.len() + own.values().map(|own| own.value.get().len() + 32).sum::<usize>());
-    for own in own.values() {
-        merged.push(if merged.is_empty() { b'{' } else { b',' });
-        serde_json::to_writer(&mut merged, &own.key).ok()?;
-        merged.push(b':');
-        merged.extend_from_slice(own.value.get().as_bytes());
-    }
-    if brings_any {
-        merged.push(b',');
-    }
-    merged.extend_from_slice(params.trim_ascii_start().strip_prefix(b"{")?);
-    Some(merged.into())
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use serde_json::json;
-
-    use super::*;
-    use crate::json::Json;
-
-    #[test]
-    fn an_actions_parameters_are_added_to_the_callers_which_stay_as_they_came() {
-        let own =
-            [KeyValue::new("id", Json::parse("116823409876543210987").unwrap()), KeyValue::new("b", json!("own"))];
-        for (given, merged) in [
-            ("{}", r#"{"b":"own","id":116823409876543210987}"#),
-            (" { }\n", "{\"b\":\"own\",\"id\":116823409876543210987 }\n"),
-            (r#"{"b" : -0, "\ud83d":[1.0]}"#, r#"{"id":116823409876543210987,"b" : -0, "\ud83d":[1.0]}"#),
-            (r#"{"\u0062":1,"id":2}"#, r#"{"\u0062":1,"id":2}"#),
-        ] {
-            assert_eq!(merged_params(&own, &Bytes::from(given)).unwrap(), merged);
-            assert_eq!(merged_params(&[], &Bytes::from(given)).unwrap(), given);
         }
     }
 }

@@ -50,6 +50,11 @@ impl Json {
         text
     }
 
+    /// The text of a string, and the JSON of any other value.
+    pub fn to_text(&self) -> String {
+        self.text().unwrap_or_else(|| self.to_string())
+    }
+
     /// The same on one line, without the spaces between its parts.
     #[must_use]
     pub fn compact(self) -> Self {
@@ -139,6 +144,48 @@ pub fn members(json: &str) -> Result<Vec<(Json, Json)>, serde_json::Error> {
     let members = deserializer.deserialize_map(Members)?;
     deserializer.end()?;
     Ok(members)
+}
+
+/// Writes a JSON object member by member.
+#[derive(Debug)]
+pub(crate) struct ObjectWriter(Vec<u8>);
+
+impl ObjectWriter {
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
+        let mut json = Vec::with_capacity(bytes);
+        json.push(b'{');
+        Self(json)
+    }
+
+    /// Adds a member. `name` has to serialize as a string.
+    pub(crate) fn member(&mut self, name: &(impl Serialize + ?Sized), value: &(impl Serialize + ?Sized)) {
+        self.separate();
+        // Writing to memory does not fail.
+        serde_json::to_writer(&mut self.0, name).ok();
+        self.0.push(b':');
+        serde_json::to_writer(&mut self.0, value).ok();
+    }
+
+    pub(crate) fn finish(mut self) -> Bytes {
+        self.0.push(b'}');
+        self.0.into()
+    }
+
+    /// Ends the object with the members of `object`, a valid JSON object, as they are written.
+    pub(crate) fn finish_with(mut self, object: &[u8]) -> Bytes {
+        let Some(rest) = object.trim_ascii_start().strip_prefix(b"{") else { return self.finish() };
+        if !rest.trim_ascii_start().starts_with(b"}") {
+            self.separate();
+        }
+        self.0.extend_from_slice(rest);
+        self.0.into()
+    }
+
+    fn separate(&mut self) {
+        if self.0.len() > 1 {
+            self.0.push(b',');
+        }
+    }
 }
 
 struct Names<'a, F>(&'a mut F);

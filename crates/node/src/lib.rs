@@ -5,6 +5,8 @@
 //! | [`node`], `duplicate_id` | what a node is made of, how it starts and ends; its claim to its id |
 //! | `driver` | carries the core's outputs out, brings back what came of them |
 //! | `invoke` | the way of one activation at its origin |
+//! | `target`, `parameters`, `sequence` | which action a name means; its parameters; actions that run other actions |
+//! | `runtime_request`, `guest` | the bodies of `/init` and `/run`; the one user and its API key |
 //! | `record`, `records`, `activation_id` | what is kept of an activation; finding it in the whole mesh |
 //! | `local_containers`, `adoption`, [`containers`] | own containers; those of earlier lives; the engines that run them |
 //! | `rpc`, `peers`, [`net`] | gRPC between peers, over a TCP seam |
@@ -40,6 +42,7 @@ mod duplicate_id;
 pub mod faults;
 pub mod gossip;
 mod gossip_state;
+mod guest;
 pub mod history;
 pub mod invocation;
 mod invoke;
@@ -52,6 +55,7 @@ pub mod net;
 pub mod node;
 mod operate;
 mod outcome;
+mod parameters;
 mod peers;
 pub mod quantity;
 mod record;
@@ -59,9 +63,12 @@ mod records;
 mod recovery;
 pub mod registry;
 mod rpc;
+mod runtime_request;
+mod sequence;
 mod specs;
 mod status;
 pub mod store;
+mod target;
 pub mod text;
 
 pub use actions::ActionError;

@@ -11,11 +11,12 @@ use embermesh_core::{ActionId, ActivationId, ContainerId, Input, Revision, RunId
 use tokio::time::{Instant, timeout};
 
 use crate::containers::{ContainerSpec, EngineError, EngineEvent, Reply, Runtime};
-use crate::invoke::merged_params;
 use crate::logbook::{ContainerLog, Unmarked};
 use crate::node::Node;
 use crate::outcome::{Outcome, init_error};
-use crate::registry::action::{ActionEntry, Kind};
+use crate::registry::action::{ActionEntry, Collection, Kind};
+use crate::registry::name;
+use crate::runtime_request::{init_body, run_body};
 use crate::store::ActivationStatus;
 
 /// How long a container may take for `/init` at least, whatever its action's time-out.
@@ -24,6 +25,9 @@ const INIT_AT_LEAST: Duration = Duration::from_secs(10);
 const FETCH_CODE: Duration = Duration::from_secs(20);
 /// Actions whose last failure to start is remembered.
 const MOST_START_ERRORS: usize = 1000;
+/// How long the lines that a container printed may arrive after its `/init` failed, and how many bytes of them are kept.
+const START_LOGS_DELAY: Duration = Duration::from_millis(100);
+const MOST_START_LOG_BYTES: usize = 64 << 10;
 const SHUTTING_DOWN: &str =
     "The action's runtime answered 503: it is shutting down, and so was each that was tried after it.";
 
@@ -34,6 +38,13 @@ pub(crate) struct Owned {
     entry: Arc<ActionEntry>,
     pub(crate) log: Arc<ContainerLog>,
     pub(crate) init_ms: Option<u64>,
+}
+
+/// Why the last container of an action did not start.
+#[derive(Debug, Clone)]
+struct StartError {
+    message: String,
+    logs: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +58,7 @@ enum EngineCall {
 pub(crate) struct OwnedTable {
     /// Calls only read it, several at a time.
     containers: RwLock<HashMap<u64, Owned>>,
-    start_errors: Mutex<HashMap<(String, String), String>>,
+    start_errors: Mutex<HashMap<(String, String), StartError>>,
 }
 
 impl OwnedTable {
@@ -59,7 +70,7 @@ impl OwnedTable {
         self.containers.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn errors(&self) -> MutexGuard<'_, HashMap<(String, String), String>> {
+    fn errors(&self) -> MutexGuard<'_, HashMap<(String, String), StartError>> {
         self.start_errors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -72,7 +83,11 @@ impl Node {
                 Ok(()) => Input::ContainerReady { container },
                 Err((failure, error)) => {
                     tracing::warn!(container, action = %action, %error, "a container did not start");
-                    node.note_start_error(action.namespace(), action.name(), error);
+                    let logs = match failure {
+                        StartFailure::Init => node.start_logs(container).await,
+                        _ => Vec::new(),
+                    };
+                    node.note_start_error(action.namespace(), action.name(), error, logs);
                     Input::ContainerFailed { container, failure }
                 }
             };
@@ -117,7 +132,7 @@ impl Node {
         let began = Instant::now();
         let longest = Duration::from_millis(entry.limits.timeout).max(INIT_AT_LEAST);
         let deadline_ms = self.wall_ms() + u64::try_from(longest.as_millis()).unwrap_or(u64::MAX / 2);
-        let body = init_body(&entry, code, deadline_ms);
+        let body = self.prepare_init(entry.clone(), code, deadline_ms).await?;
         let reply = self.engine().init(&id, body, longest).await.map_err(|e| match e {
             EngineError::Timeout(limit) => {
                 (StartFailure::Init, format!("Initialization did not answer within {} ms", limit.as_millis()))
@@ -134,6 +149,21 @@ impl Node {
             owned.init_ms = Some(u64::try_from(began.elapsed().as_millis()).unwrap_or(0));
         }
         Ok(())
+    }
+
+    /// Makes the body of `/init` on a blocking thread: encoding large code would hold up other calls.
+    async fn prepare_init(
+        &self,
+        action: Arc<ActionEntry>,
+        code: Option<Bytes>,
+        deadline_ms: u64,
+    ) -> Result<Bytes, (StartFailure, String)> {
+        let package = match name::split(&action.name).0 {
+            Some(package) => self.find_entry(Collection::Packages, &action.namespace, package).await.ok(),
+            None => None,
+        };
+        let encode = move || init_body(&action, package.as_deref(), code.as_deref(), deadline_ms);
+        self.blocking_work().run(encode).await.map_err(|_| (StartFailure::Engine, "this node is going down".to_owned()))
     }
 
     async fn why_not_started(&self, entry: &ActionEntry, error: &EngineError) -> StartFailure {
@@ -246,7 +276,7 @@ impl Node {
         let took = began.elapsed();
         let (outcome, end) = match answer {
             Ok(reply) if is_shutting_down(owned.entry.kind, &reply) => {
-                self.note_start_error(&owned.entry.namespace, &owned.entry.name, SHUTTING_DOWN.to_owned());
+                self.note_start_error(&owned.entry.namespace, &owned.entry.name, SHUTTING_DOWN.to_owned(), Vec::new());
                 (None, RunEnd::NeverStarted)
             }
             Ok(reply) => {
@@ -281,18 +311,33 @@ impl Node {
         self.owned().read().get(&container).cloned()
     }
 
-    fn note_start_error(&self, namespace: &str, name: &str, error: String) {
+    /// The last lines that a container printed while it loaded.
+    async fn start_logs(&self, container: u64) -> Vec<String> {
+        let Some(owned) = self.own_container(container) else { return Vec::new() };
+        tokio::time::sleep(START_LOGS_DELAY).await;
+        let mut lines = owned.log.take_own();
+        let mut bytes = 0;
+        let last_cut = lines.iter().rposition(|line| {
+            bytes += line.len();
+            bytes > MOST_START_LOG_BYTES
+        });
+        lines.split_off(last_cut.map_or(0, |at| at + 1))
+    }
+
+    fn note_start_error(&self, namespace: &str, name: &str, message: String, logs: Vec<String>) {
         let mut errors = self.owned().errors();
         if errors.len() >= MOST_START_ERRORS {
             errors.clear();
         }
-        errors.insert((namespace.to_owned(), name.to_owned()), error);
+        errors.insert((namespace.to_owned(), name.to_owned()), StartError { message, logs });
     }
 
-    /// Why the action's containers do not start.
-    pub(crate) fn start_error(&self, namespace: &str, name: &str) -> String {
-        let known = self.owned().errors().get(&(namespace.to_owned(), name.to_owned())).cloned();
-        known.unwrap_or_else(|| "The action's container could not be started.".to_owned())
+    /// The outcome of an activation whose action's containers do not start.
+    pub(crate) fn start_failure(&self, action: &ActionEntry, status: ActivationStatus) -> Outcome {
+        match self.owned().errors().get(&(action.namespace.clone(), action.name.clone())) {
+            Some(error) => Outcome { start_logs: error.logs.clone(), ..Outcome::failed(status, &error.message) },
+            None => Outcome::failed(status, "The action's container could not be started."),
+        }
     }
 
     /// Containers that end by themselves.
@@ -325,85 +370,12 @@ fn end_of_answered(kind: Kind, status: ActivationStatus) -> RunEnd {
 /// What serves a kind's code.
 pub(crate) fn runtime_for(kind: Kind) -> Runtime {
     match kind {
-        Kind::Builtin => Runtime::Builtin,
+        // Sequences and packages start no container; like built-in actions they need nothing of the host.
+        Kind::Builtin | Kind::Sequence | Kind::Package => Runtime::Builtin,
         Kind::Native => Runtime::Native,
         Kind::ActionLoop => Runtime::ActionLoop,
         Kind::Python => Runtime::Python,
         Kind::NodeJs => Runtime::NodeJs,
         Kind::Blackbox => Runtime::Image,
-    }
-}
-
-/// The body of `/init`. Text is sent as it is, anything else as base64.
-fn init_body(entry: &ActionEntry, code: Option<Bytes>, deadline_ms: u64) -> Bytes {
-    let (code, binary) = match code {
-        None => (String::new(), false),
-        Some(code) => match entry.kind {
-            Kind::Python | Kind::NodeJs | Kind::Blackbox if std::str::from_utf8(&code).is_ok() => {
-                (String::from_utf8_lossy(&code).into_owned(), false)
-            }
-            _ => {
-                use base64::Engine as _;
-                (base64::engine::general_purpose::STANDARD.encode(&code), true)
-            }
-        },
-    };
-    // OpenWhisk's images insist on a name.
-    let main = if entry.main.is_empty() && entry.kind == Kind::Blackbox { "main" } else { &entry.main };
-    let value = serde_json::json!({"value": {
-        "name": entry.name,
-        "main": main,
-        "code": code,
-        "binary": binary,
-        "env": {
-            "__OW_NAMESPACE": entry.namespace,
-            "__OW_ACTION_NAME": format!("/{}/{}", entry.namespace, entry.name),
-            "__OW_ACTION_VERSION": entry.version,
-            "__OW_DEADLINE": deadline_ms.to_string(),
-        },
-    }});
-    Bytes::from(value.to_string())
-}
-
-/// The body of `/run`, written by hand: the parameters go in as the bytes they are.
-fn run_body(entry: &ActionEntry, params: &Bytes, activation: &str, transaction_id: &str, deadline_ms: u64) -> Bytes {
-    let params = merged_params(&entry.parameters, params).unwrap_or_else(|| params.clone());
-    let mut body = Vec::with_capacity(params.len() + 256);
-    let mut text = |key: &str, value: &str| {
-        body.extend_from_slice(key.as_bytes());
-        // Names may hold anything that JSON has to escape.
-        serde_json::to_writer(&mut body, value).ok();
-    };
-    text("{\"namespace\":", &entry.namespace);
-    text(",\"action_name\":", &format!("/{}/{}", entry.namespace, entry.name));
-    text(",\"action_version\":", &entry.version);
-    text(",\"activation_id\":", activation);
-    text(",\"transaction_id\":", transaction_id);
-    text(",\"deadline\":", &deadline_ms.to_string());
-    body.extend_from_slice(b",\"value\":");
-    body.extend_from_slice(&params);
-    body.push(b'}');
-    Bytes::from(body)
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use serde_json::{Value, json};
-
-    use super::*;
-
-    #[test]
-    fn an_image_is_told_the_name_of_the_usual_function() {
-        for (kind, told) in [("blackbox", "main"), ("python:3", "")] {
-            let entry = json!({
-                "namespace": "guest", "name": "a", "revision": {"counter": 1, "node_id": "n1"}, "version": "0.0.1",
-                "kind": kind, "limits": {"memory": 256, "timeout": 1, "concurrency": 1, "logs": 1}, "updated_ms": 1,
-            });
-            let body: Value =
-                serde_json::from_slice(&init_body(&serde_json::from_value(entry).unwrap(), None, 1)).unwrap();
-            assert_eq!(body["value"]["main"], told, "{kind}");
-        }
     }
 }

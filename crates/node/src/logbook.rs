@@ -308,6 +308,11 @@ impl ContainerLog {
         lines
     }
 
+    /// What the container wrote by itself since that was last taken.
+    pub(crate) fn take_own(&self) -> Vec<String> {
+        self.lock().own.take().collect()
+    }
+
     fn lock(&self) -> MutexGuard<'_, ContainerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

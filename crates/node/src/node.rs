@@ -41,6 +41,7 @@ use crate::peers::{About, Peers};
 use crate::records::RecordTurns;
 use crate::registry::{Registry, RegistryLimits};
 use crate::rpc::server::RunsForPeers;
+use crate::sequence::Sequences;
 use crate::specs::Specs;
 use crate::store::journal::JournalOptions;
 use crate::store::{CodeError, CodeStore, Journal, RecordWriter, Store, StoreError, WriterOptions};
@@ -88,6 +89,7 @@ struct Inner {
     logbook: Arc<LogBook>,
     owned: OwnedTable,
     runs_for_peers: RunsForPeers,
+    sequences: Sequences,
     specs: Specs,
     publisher: Publisher,
     /// Held while what peers told of actions is written.
@@ -239,6 +241,7 @@ impl Node {
             logbook: Arc::new(LogBook::new(config.limits.timeout_max)),
             owned: OwnedTable::default(),
             runs_for_peers: RunsForPeers::default(),
+            sequences: Sequences::new(&config),
             specs: Specs::default(),
             publisher: Publisher::default(),
             storing: Arc::default(),
@@ -604,6 +607,10 @@ impl Node {
 
     pub(crate) fn runs_for_peers(&self) -> &RunsForPeers {
         &self.0.runs_for_peers
+    }
+
+    pub(crate) fn sequences(&self) -> &Sequences {
+        &self.0.sequences
     }
 
     pub(crate) fn specs(&self) -> &Specs {

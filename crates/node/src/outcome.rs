@@ -25,6 +25,8 @@ pub(crate) struct Outcome {
     /// Lines that it wrote, if the runtime counts them.
     pub(crate) log_lines: Option<u32>,
     pub(crate) timed_out: bool,
+    /// What a container printed before its start failed.
+    pub(crate) start_logs: Vec<String>,
 }
 
 impl Outcome {
@@ -36,6 +38,7 @@ impl Outcome {
             took: Duration::ZERO,
             log_lines: None,
             timed_out: false,
+            start_logs: Vec::new(),
         }
     }
 
@@ -81,7 +84,7 @@ impl Outcome {
             2 => ActivationStatus::DeveloperError,
             _ => ActivationStatus::InternalError,
         };
-        Self { status, result: raw(body).ok(), took, log_lines, timed_out: false }
+        Self { status, result: raw(body).ok(), took, log_lines, timed_out: false, start_logs: Vec::new() }
     }
 
     fn too_large(limit_bytes: usize) -> Self {
@@ -105,9 +108,14 @@ impl Outcome {
             _ => Err(None),
         };
         match valid.and_then(|()| raw(body).map_err(Some)) {
-            Ok(result) => {
-                Self { status, result: Some(result), took: Duration::ZERO, log_lines: None, timed_out: false }
-            }
+            Ok(result) => Self {
+                status,
+                result: Some(result),
+                took: Duration::ZERO,
+                log_lines: None,
+                timed_out: false,
+                start_logs: Vec::new(),
+            },
             Err(why) => {
                 let why = why.map(|why| format!(" ({why})")).unwrap_or_default();
                 let text = format!("The action did not produce a JSON object or array but: {}{why}", excerpt(body));
@@ -122,7 +130,7 @@ impl Outcome {
             error: Json,
         }
         let told = serde_json::from_slice::<Told>(body).ok();
-        let told = told.map(|told| told.error.text().unwrap_or_else(|| told.error.to_string()));
+        let told = told.map(|told| told.error.to_text());
         let text = told.unwrap_or_else(|| format!("The action's runtime answered {status}: {}", excerpt(body)));
         Self::failed(ActivationStatus::DeveloperError, &text)
     }

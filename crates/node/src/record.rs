@@ -14,6 +14,7 @@ use crate::logbook::ContainerLog;
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::registry::action::KeyValue;
+use crate::sequence::{self, Components};
 use crate::store::journal::Kept;
 use crate::store::{ActivationRecord, ActivationResponse, ActivationStatus};
 
@@ -28,6 +29,8 @@ pub(crate) struct Ended {
     pub(crate) ran_at: Option<NodeId>,
     pub(crate) log: Option<Arc<ContainerLog>>,
     pub(crate) indeterminate: bool,
+    /// What a sequence ran.
+    pub(crate) components: Option<Box<Components>>,
 }
 
 impl Ended {
@@ -42,6 +45,7 @@ impl Ended {
             ran_at: None,
             log: None,
             indeterminate: false,
+            components: None,
         }
     }
 
@@ -56,6 +60,7 @@ impl Ended {
             ran_at: Some(peer),
             log: None,
             indeterminate: false,
+            components: None,
         }
     }
 
@@ -100,20 +105,23 @@ impl Node {
         if ended.indeterminate {
             annotations.push(annotation("indeterminate", json!(true)));
         }
-        let record = ActivationRecord {
+        annotations.extend(activation.binding().map(|binding| annotation("binding", json!(binding))));
+        let mut record = ActivationRecord {
             activation_id: activation.hex.clone(),
-            namespace: entry.namespace.clone(),
-            name: entry.name.clone(),
+            namespace: activation.topmost().call.namespace.clone(),
+            name: activation.call.name.clone(),
+            cause: activation.cause.as_ref().map(|sequence| sequence.hex.clone()),
             version: entry.version.clone(),
             subject: activation.call.subject.clone(),
             start_ms,
             end_ms,
             duration_ms: end_ms - start_ms,
             publish: false,
-            logs: Vec::new(),
+            logs: ended.outcome.start_logs.clone(),
             annotations,
             response: ActivationResponse::new(ended.outcome.status, ended.outcome.result.clone()),
         };
+        sequence::complete_record(&mut record, activation, ended.components.as_deref());
         let own_lines = ended.outcome.log_lines;
         let no_lines = match (&ended.ran_at, &ended.log) {
             (Some(_), _) => own_lines == Some(0),
@@ -153,6 +161,7 @@ impl Node {
             activation_id: kept.id.to_string(),
             namespace: kept.namespace.clone(),
             name: kept.name.clone(),
+            cause: None,
             version: kept.version.clone(),
             subject: kept.subject.clone(),
             start_ms: kept.accepted_ms,

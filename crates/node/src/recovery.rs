@@ -135,7 +135,7 @@ impl Node {
 
     /// With the action as it is known now, deleted or not.
     fn activation_of(&self, kept: &Kept, attempt: u32) -> Option<Arc<Activation>> {
-        let entry = self.registry().get_any(&kept.namespace, &kept.name)?;
+        let entry = self.registry().get_called(&kept.namespace, &kept.name)?;
         let call = Call {
             namespace: kept.namespace.clone(),
             name: kept.name.clone(),
@@ -148,7 +148,7 @@ impl Node {
 
     /// How long its run may take: as long as any, if the action is not known.
     fn longest_run(&self, kept: &Kept) -> Duration {
-        let entry = self.registry().get_any(&kept.namespace, &kept.name);
+        let entry = self.registry().get_called(&kept.namespace, &kept.name);
         entry.map_or(self.limits().timeout_max, |entry| Duration::from_millis(entry.limits.timeout))
     }
 

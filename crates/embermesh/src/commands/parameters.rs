@@ -41,7 +41,7 @@ impl Parameters {
             let key = name
                 .read()
                 .ok_or_else(|| CommandError::Input(format!("{name} can't be a parameter's name: it is no text")))?;
-            Ok(KeyValue { key, value: value.clone() })
+            Ok(KeyValue { key, value: value.clone(), init: false })
         };
         self.all.iter().map(pair).collect()
     }

@@ -12,9 +12,8 @@ use tokio::time::{Instant, timeout};
 use super::LOOK_UP;
 use crate::node::Node;
 use crate::peers::MAX_MESSAGE_BYTES;
-use crate::registry::SummaryItem;
 use crate::registry::action::{ActionEntry, Revision};
-use crate::rpc::server::entry_json;
+use crate::registry::{SummaryItem, wire};
 
 const ANSWER: Duration = LOOK_UP.saturating_mul(5);
 /// Entries in one message, in number and in bytes; what is left follows in the next.
@@ -174,11 +173,11 @@ impl Node {
 }
 
 /// As many entries as one message takes, from the first on; always one, if there is one.
-fn fill_message(entries: impl Iterator<Item = Arc<ActionEntry>>) -> Vec<Vec<u8>> {
+pub(super) fn fill_message(entries: impl Iterator<Item = Arc<ActionEntry>>) -> Vec<Vec<u8>> {
     let mut filled: Vec<Vec<u8>> = Vec::new();
     let mut bytes = 0;
     for entry in entries.take(ENTRIES_PER_MESSAGE) {
-        let json = entry_json(&entry);
+        let json = wire::encode(&entry);
         bytes += json.len();
         if bytes > ENTRY_BYTES_PER_MESSAGE && !filled.is_empty() {
             break;

@@ -1,14 +1,18 @@
-//! What the API says of itself, namespaces and their limits; and the collections that are always empty.
+//! What the API says of itself, namespaces and their limits.
 
 use axum::http::StatusCode;
 use serde_json::{Map, Value, json};
 
 use super::Shared;
-use super::request::{Answer, GUEST, Request, json};
+use super::request::{Answer, Request, json};
 use crate::config::LimitsSection;
+use crate::guest::GUEST;
+use crate::registry::MAX_SEQUENCE_ACTIONS;
 use crate::registry::action::Kind;
 
 const MEGABYTE: u64 = 1 << 20;
+/// Users are not throttled. OpenWhisk's clients expect a number all the same.
+const NO_THROTTLE: i32 = i32::MAX;
 
 pub(super) async fn root(front: Shared, _asked: Request) -> Answer {
     json(StatusCode::OK, &description(front.node.limits()))
@@ -35,24 +39,6 @@ pub(super) async fn limits(front: Shared, asked: Request) -> Answer {
     json(StatusCode::OK, &user_limits(front.node.limits()))
 }
 
-pub(super) async fn no_packages(_front: Shared, asked: Request) -> Answer {
-    nothing(&asked, "packages")
-}
-
-pub(super) async fn no_triggers(_front: Shared, asked: Request) -> Answer {
-    nothing(&asked, "triggers")
-}
-
-pub(super) async fn no_rules(_front: Shared, asked: Request) -> Answer {
-    nothing(&asked, "rules")
-}
-
-fn nothing(asked: &Request, what: &str) -> Answer {
-    asked.query().page()?;
-    let count = asked.query().flag("count", false)?;
-    if count { json(StatusCode::OK, &json!({ what: 0 })) } else { json(StatusCode::OK, &[(); 0]) }
-}
-
 /// Durations in milliseconds, sizes in bytes, as OpenWhisk has them here.
 fn description(limits: &LimitsSection) -> Value {
     json!({
@@ -67,6 +53,16 @@ fn description(limits: &LimitsSection) -> Value {
             "max_action_memory": limits.memory_max_mb * MEGABYTE,
             "min_action_logs": 0,
             "max_action_logs": 10 * MEGABYTE,
+            "default_min_action_duration": 100,
+            "default_max_action_duration": timeout_max_ms(limits),
+            "default_min_action_memory": limits.memory_min_mb * MEGABYTE,
+            "default_max_action_memory": limits.memory_max_mb * MEGABYTE,
+            "default_min_action_logs": 0,
+            "default_max_action_logs": 10 * MEGABYTE,
+            "actions_per_minute": NO_THROTTLE,
+            "concurrent_actions": NO_THROTTLE,
+            "triggers_per_minute": 0,
+            "sequence_length": MAX_SEQUENCE_ACTIONS,
             "max_action_concurrency": limits.concurrency_max,
             "max_action_code": limits.code_max.bytes(),
             "max_payload": limits.payload_max.bytes(),
@@ -79,11 +75,13 @@ fn runtimes() -> Value {
     // An image of the user's is no runtime of ours.
     for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::Blackbox) {
         let family = kind.as_str().split(':').next().unwrap_or_default();
-        let runtime = json!({
-            "kind": kind, "default": true, "deprecated": false, "requireMain": false, "image": "",
-            "attached": kind != Kind::Builtin,
-        });
-        families.insert(family.to_owned(), json!([runtime]));
+        let runtime = |name: &&str| {
+            json!({
+                "kind": name, "default": *name == kind.as_str(), "deprecated": false, "requireMain": false, "image": "",
+                "attached": kind != Kind::Builtin,
+            })
+        };
+        families.insert(family.to_owned(), [kind.as_str()].iter().chain(kind.aliases()).map(runtime).collect());
     }
     families.into()
 }
@@ -92,6 +90,9 @@ fn runtimes() -> Value {
 fn user_limits(limits: &LimitsSection) -> Value {
     json!({
         "allowedKinds": Kind::ALL,
+        "invocationsPerMinute": NO_THROTTLE,
+        "concurrentInvocations": NO_THROTTLE,
+        "firesPerMinute": 0,
         "storeActivations": true,
         "minActionMemory": limits.memory_min_mb,
         "maxActionMemory": limits.memory_max_mb,

@@ -1,19 +1,27 @@
 //! An action as OpenWhisk's clients write and read it.
 
+use std::borrow::Cow;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::body;
 use super::error::ApiError;
+use super::request::real_namespace;
+use super::{body, entities};
+use crate::guest::GUEST;
 use crate::json::Json;
 use crate::registry::action::{ActionEntry, KeyValue, Kind, Limits, UnknownKind};
+use crate::registry::annotations::PROVIDE_API_KEY;
+use crate::registry::name::{self, EntityName};
 use crate::registry::{ActionChange, LimitsChange};
+use crate::runtime_request::Code;
 
 /// The annotation that names the kind: ours to say, whatever a client sends back.
 const EXEC: &str = "exec";
-const PROVIDE_API_KEY: &str = "provide-api-key";
+/// The parameter in which OpenWhisk shows the components of a sequence.
+const COMPONENTS: &str = "_actions";
 /// Longest part of an unknown kind to show.
 const MAX_KIND_CHARS: usize = 100;
 
@@ -22,10 +30,6 @@ pub(super) fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiErr
     let asked: Request = if body.is_empty() { Request::default() } else { body::parse("the action", body)? };
     let exec = asked.exec.unwrap_or_default();
     let limits = asked.limits.unwrap_or_default();
-    let mut annotations = asked.annotations.map(compact);
-    if let Some(annotations) = &mut annotations {
-        annotations.retain(|annotation| annotation.key != EXEC);
-    }
     let kind = exec.kind.as_deref().map(kind).transpose()?;
     let change = ActionChange {
         kind,
@@ -39,42 +43,61 @@ pub(super) fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiErr
             concurrency: limits.concurrency,
             logs: limits.logs,
         },
-        parameters: asked.parameters.map(compact),
-        annotations,
+        parameters: asked.parameters.map(entities::compact),
+        annotations: asked.annotations.map(|sent| entities::user_annotations(sent, EXEC)),
+        components: exec.components.map(|names| names.iter().map(|name| component(name)).collect()),
+        binding: None,
+        publish: asked.publish,
+        version: asked.version.filter(|version| !version.is_empty()),
         drop_annotations: asked.del_annotations.unwrap_or_default(),
     };
-    // Built-in actions ship with the node.
-    let code = exec.code.filter(|_| kind != Some(Kind::Builtin));
+    // Built-in actions ship with the node, and sequences have no code.
+    let code = exec.code.filter(|_| !matches!(kind, Some(Kind::Builtin | Kind::Sequence)));
     let code = code.map(|code| decoded(code, exec.binary)).transpose()?;
     Ok((change, code))
 }
 
-/// Line breaks and spaces of a body are not to count against what an action may have.
-fn compact(pairs: Vec<KeyValue>) -> Vec<KeyValue> {
-    pairs.into_iter().map(|pair| KeyValue { value: pair.value.compact(), ..pair }).collect()
+/// Reads `/namespace/[package/]action`, or `[package/]action` of the caller's namespace. The registry checks the parts.
+fn component(text: &str) -> EntityName {
+    // As in OpenWhisk, a namespace needs no slash before it where it can't be taken for a package.
+    let has_namespace =
+        |first: &str, rest: &str| text.starts_with('/') || real_namespace(first) == GUEST || rest.contains('/');
+    let path = text.strip_prefix('/').unwrap_or(text);
+    match path.split_once('/') {
+        Some((first, rest)) if has_namespace(first, rest) => EntityName::new(real_namespace(first), rest),
+        _ => EntityName::new(GUEST, path),
+    }
 }
 
 /// The action, with its code if there is some to show.
 pub fn whole<'a>(entry: &'a ActionEntry, code: Option<&'a [u8]>) -> Action<'a> {
-    let (code, binary) = match code {
-        Some(code) => match std::str::from_utf8(code) {
-            Ok(text) if !text.contains('\0') => (Some(text.into()), false),
-            _ => (Some(BASE64_STANDARD.encode(code).into()), true),
-        },
-        // Not worth reading it: source travels as text, executables don't.
-        None => (None, matches!(entry.kind, Kind::Native | Kind::ActionLoop)),
+    let code = code.map(|code| match std::str::from_utf8(code) {
+        Ok(text) if !text.contains('\0') => Code::Text(text),
+        _ => Code::Base64(code),
+    });
+    let binary = match code {
+        Some(code) => matches!(code, Code::Base64(_)),
+        // Not worth reading it: source travels as text, archives and executables don't.
+        None => entry.archive || matches!(entry.kind, Kind::Native | Kind::ActionLoop),
     };
-    let exec = Exec { kind: entry.kind, image: entry.image.as_deref(), code, binary, main: &entry.main };
-    Action { exec: Some(exec), parameters: Some(&entry.parameters), ..summary(entry) }
+    let components: Vec<String> = entry.components.iter().map(ToString::to_string).collect();
+    let parameters = match entry.kind {
+        Kind::Sequence => vec![KeyValue::new(COMPONENTS, Json::of(&components))].into(),
+        _ => Cow::from(&entry.parameters),
+    };
+    let exec = Exec { kind: entry.kind, image: entry.image.as_deref(), code, binary, main: &entry.main, components };
+    Action { exec: Some(exec), parameters: Some(parameters), ..summary(entry) }
 }
 
-/// The action as lists have it.
+/// The action as lists have it. To OpenWhisk's clients its package is a part of its namespace.
 pub fn summary(entry: &ActionEntry) -> Action<'_> {
+    let (package, name) = name::split(&entry.name);
     Action {
-        namespace: &entry.namespace,
-        name: &entry.name,
+        namespace: package
+            .map_or(Cow::from(&entry.namespace), |package| format!("{}/{package}", entry.namespace).into()),
+        name,
         version: &entry.version,
-        publish: false,
+        publish: entry.publish,
         exec: None,
         limits: &entry.limits,
         parameters: None,
@@ -85,7 +108,7 @@ pub fn summary(entry: &ActionEntry) -> Action<'_> {
 
 #[derive(Debug, Serialize)]
 pub struct Action<'a> {
-    namespace: &'a str,
+    namespace: Cow<'a, str>,
     name: &'a str,
     version: &'a str,
     publish: bool,
@@ -93,7 +116,7 @@ pub struct Action<'a> {
     exec: Option<Exec<'a>>,
     limits: &'a Limits,
     #[serde(skip_serializing_if = "Option::is_none")]
-    parameters: Option<&'a [KeyValue]>,
+    parameters: Option<Cow<'a, [KeyValue]>>,
     annotations: Vec<Annotation<'a>>,
     /// Unix time, milliseconds.
     updated: u64,
@@ -105,21 +128,23 @@ struct Exec<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     image: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    code: Option<std::borrow::Cow<'a, str>>,
+    code: Option<Code<'a>>,
     /// Whether the code is base64.
     binary: bool,
     #[serde(skip_serializing_if = "str::is_empty")]
     main: &'a str,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    components: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
 struct Annotation<'a> {
     key: &'a str,
-    value: std::borrow::Cow<'a, Json>,
+    value: Cow<'a, Json>,
 }
 
 /// What a client sends. Clients send back what they got, and newer ones more: what isn't named here, such as
-/// `version` and `publish`, is not theirs to set.
+/// `name` and `updated`, is not theirs to set.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Request {
@@ -129,6 +154,8 @@ struct Request {
     annotations: Option<Vec<KeyValue>>,
     #[serde(rename = "delAnnotations")]
     del_annotations: Option<Vec<String>>,
+    publish: Option<bool>,
+    version: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -139,6 +166,7 @@ struct AskedExec {
     code: Option<String>,
     binary: Option<bool>,
     main: Option<String>,
+    components: Option<Vec<String>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -169,7 +197,7 @@ fn annotations(entry: &ActionEntry) -> Vec<Annotation<'_>> {
     use std::borrow::Cow::{Borrowed, Owned};
     let set = entry.annotations.iter().filter(|annotation| annotation.key != EXEC);
     let mut all: Vec<_> = set.map(|a| Annotation { key: &a.key, value: Borrowed(&a.value) }).collect();
-    if !all.iter().any(|annotation| annotation.key == PROVIDE_API_KEY) {
+    if entry.kind.has_containers() && !all.iter().any(|annotation| annotation.key == PROVIDE_API_KEY) {
         all.push(Annotation { key: PROVIDE_API_KEY, value: Owned(Json::of(&false)) });
     }
     all.push(Annotation { key: EXEC, value: Owned(Json::of(entry.kind.as_str())) });
@@ -197,6 +225,10 @@ mod tests {
             main: String::new(),
             code_hash: Some("a".repeat(64)),
             code_bytes: 3,
+            archive: false,
+            components: Vec::new(),
+            binding: None,
+            publish: false,
             image: None,
             limits: Limits { concurrency: 4, ..Limits::default() },
             parameters: vec![KeyValue::new("greeting", json!("hi"))],
@@ -271,8 +303,7 @@ mod tests {
     fn what_a_body_leaves_out_stays_as_it_was() {
         assert_eq!(parse(b"").unwrap(), (ActionChange::default(), None));
         assert_eq!(parsed(&json!({})), (ActionChange::default(), None));
-        let (change, code) =
-            parsed(&json!({"limits": {"memory": 512, "timeout": null}, "exec": null, "version": "9.9.9"}));
+        let (change, code) = parsed(&json!({"limits": {"memory": 512, "timeout": null}, "exec": null, "updated": 9}));
         let limits = LimitsChange { memory: Some(512), ..LimitsChange::default() };
         assert_eq!((change, code), (ActionChange { limits, ..ActionChange::default() }, None));
         let (change, code) = parsed(&json!({"exec": {"kind": "python:3", "binary": false, "main": "other"}}));
@@ -292,7 +323,6 @@ mod tests {
     fn a_body_that_makes_no_action_is_an_error_that_says_where() {
         for (body, words) in [
             ("{\"exec\": {\"kind\": \"cobol:1\"}}", "`cobol:1`"),
-            ("{\"exec\": {\"kind\": \"sequence\", \"components\": [\"/_/a\"]}}", "`sequence`"),
             ("{\"exec\": {\"kind\": \"python:3\", \"code\": \"a b\", \"binary\": true}}", "base64"),
             ("{\"limits\": {\"memory\": \"much\"}}", "line 1 column 28"),
             ("{\"limits\": {\"concurrency\": -1}}", "u32"),

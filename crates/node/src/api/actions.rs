@@ -4,56 +4,56 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use serde_json::json;
+use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::Shared;
-use super::action_json::{self, Action};
 use super::body::Intake;
+use super::entities::{self, METADATA_BODY_BYTES};
 use super::error::ApiError;
-use super::request::{Answer, LARGE_BYTES, Request, apart_if, json, json_sized};
+use super::request::{Answer, LARGE_BYTES, Request, apart_if, json_sized};
+use super::{Shared, action_json, unsupported};
 use crate::detached::Detached;
-use crate::registry::MAX_METADATA_BYTES;
-use crate::registry::action::ActionEntry;
+use crate::registry::action::{ActionEntry, Collection};
+use crate::target::Target;
 
-/// Beside the code: parameters, annotations and what is around them.
-const SLACK_BYTES: u64 = MAX_METADATA_BYTES as u64 + (1 << 20);
 /// From here on only few are taken in at a time.
 const LARGE_UPLOAD_BYTES: u64 = 4 << 20;
 /// The longest to wait for a turn.
 const UPLOAD_WAIT: Duration = Duration::from_secs(30);
+/// How long the answer to a change waits for code that is at other nodes.
+const CODE_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) async fn list(front: Shared, asked: Request) -> Answer {
-    let (namespace, query) = (asked.namespace()?, asked.query());
-    let page = query.page()?;
-    if query.flag("count", false)? {
-        return json(StatusCode::OK, &json!({ "actions": front.node.action_count(namespace) }));
-    }
-    let entries = front.node.actions(namespace, page.skip, page.limit);
-    let actions: Vec<Action<'_>> = entries.iter().map(|entry| action_json::summary(entry)).collect();
-    json_sized(StatusCode::OK, &actions, 512 * actions.len())
+    let actions = front.node.registry().collection(Collection::Actions, asked.namespace()?);
+    entities::list(&asked, "actions", &actions, action_json::summary)
 }
 
+/// An action with the parameters that it inherits, unless `inherit=false`. `…/actions/{package}/` lists a package.
 pub(super) async fn get(front: Shared, asked: Request) -> Answer {
-    let with_code = asked.query().flag("code", true)?;
-    let entry = find(&front, asked.namespace()?, asked.path("name")?).await?;
-    if !with_code || entry.code_hash.is_none() {
-        return json(StatusCode::OK, &action_json::whole(&entry, None));
+    let (with_code, inherit) = (asked.query().flag("code", true)?, asked.query().flag("inherit", true)?);
+    let (namespace, name) = (asked.namespace()?, asked.entity_name()?);
+    if asked.sent_path().ends_with('/')
+        && let Ok(package) = front.node.resolve_package(namespace, &name).await
+    {
+        let actions = front.node.registry().contents(&package.provider.namespace, &package.provider.name);
+        return entities::list(&asked, "actions", &actions, action_json::summary);
     }
-    let Some(code) = front.node.code(&entry).await else {
-        return Err(ApiError::CodeUnavailable { namespace: entry.namespace.clone(), name: entry.name.clone() });
-    };
-    let large = code.len() >= LARGE_BYTES;
-    apart_if(large, move || {
-        let about_bytes = code.len() / 3 * 4 + 1024;
-        json_sized(StatusCode::OK, &action_json::whole(&entry, Some(&code)), about_bytes)
-    })
-    .await
+    let target = resolve(&front, namespace, &name).await?;
+    let mut entry = target.action.clone();
+    if inherit {
+        Arc::make_mut(&mut entry).parameters = target.parameters().into_iter().cloned().collect();
+    }
+    if !with_code || entry.code_hash.is_none() {
+        return show(entry, None).await;
+    }
+    match front.node.code(&entry).await {
+        Some(code) => show(entry, Some(code)).await,
+        None => Err(ApiError::CodeUnavailable { namespace: entry.namespace.clone(), name: entry.name.clone() }),
+    }
 }
 
 pub(super) async fn put(front: Shared, mut asked: Request) -> Answer {
-    let overwrite = asked.query().flag("overwrite", false)?;
-    let (namespace, name) = (asked.namespace()?.to_owned(), asked.path("name")?.to_owned());
+    let with_code = asked.query().flag("code", true)?;
     // A body that doesn't tell its length counts as large.
     let large = asked.announced_bytes().is_none_or(|bytes| bytes >= LARGE_UPLOAD_BYTES);
     let turn = match large {
@@ -64,34 +64,42 @@ pub(super) async fn put(front: Shared, mut asked: Request) -> Answer {
     };
     let body = asked.read(&intake(&front)).await?;
     let (change, code) = apart_if(body.len() >= LARGE_BYTES, move || action_json::parse(&body)).await?;
-    let node = front.node.clone();
-    // A client that hangs up must not leave half a change, nor make room for another as long as this one goes on.
-    let put = async move {
+    // A client that hangs up does not make room for another upload as long as this one goes on.
+    Detached::new(async move {
         let _turn = turn;
-        node.put_action(&namespace, &name, change, code, overwrite).await
-    };
-    let entry = Detached::new(put).await?;
-    json(StatusCode::OK, &action_json::whole(&entry, None))
+        let entry = entities::put(front.clone(), asked, change, code).await?;
+        show_changed(&front, entry, with_code).await
+    })
+    .await
 }
 
 pub(super) async fn delete(front: Shared, asked: Request) -> Answer {
-    let (namespace, name) = (asked.namespace()?.to_owned(), asked.path("name")?.to_owned());
+    let with_code = asked.query().flag("code", true)?;
+    let (namespace, name) = (asked.namespace()?.to_owned(), asked.entity_name()?);
     let node = front.node.clone();
     let entry = Detached::new(async move { node.delete_action(&namespace, &name).await }).await?;
-    json(StatusCode::OK, &action_json::whole(&entry, None))
+    show_changed(&front, entry, with_code).await
 }
 
-pub(super) async fn in_package(_front: Shared, asked: Request) -> Answer {
-    Err(ApiError::InPackage { package: asked.path("package")?.to_owned(), name: asked.path("name")?.to_owned() })
+pub(super) async fn resolve(front: &Shared, namespace: &str, name: &str) -> Result<Target, ApiError> {
+    let target = front.node.resolve(namespace, name).await;
+    target.map_err(|error| unsupported::system_action(namespace, name).unwrap_or_else(|| error.into()))
 }
 
-async fn find(front: &Shared, namespace: &str, name: &str) -> Result<Arc<ActionEntry>, ApiError> {
-    let missing = || ApiError::NoAction { namespace: namespace.to_owned(), name: name.to_owned() };
-    front.node.find_action(namespace, name).await.ok_or_else(missing)
+/// The change is made, so code that can't be had is left out of the answer instead of failing it.
+async fn show_changed(front: &Shared, entry: Arc<ActionEntry>, with_code: bool) -> Answer {
+    let code = if with_code { timeout(CODE_WAIT, front.node.code(&entry)).await.ok().flatten() } else { None };
+    show(entry, code).await
+}
+
+async fn show(entry: Arc<ActionEntry>, code: Option<Bytes>) -> Answer {
+    let about_bytes = code.as_ref().map_or(0, Bytes::len) / 3 * 4 + 1024;
+    let write = move || json_sized(StatusCode::OK, &action_json::whole(&entry, code.as_deref()), about_bytes);
+    apart_if(about_bytes >= LARGE_BYTES, write).await
 }
 
 fn intake(front: &Shared) -> Intake {
     let code_max_bytes = front.node.limits().code_max.bytes();
-    let max_bytes = code_max_bytes.saturating_mul(4) / 3 + SLACK_BYTES;
+    let max_bytes = code_max_bytes.saturating_mul(4) / 3 + METADATA_BODY_BYTES;
     Intake::new("the action", max_bytes, "leave out of its code what it doesn't need at run time")
 }

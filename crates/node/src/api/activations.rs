@@ -24,12 +24,14 @@ pub(super) async fn list(front: Shared, asked: Request) -> Answer {
             (json(StatusCode::OK, &json!({ "activations": count.found })), count.unanswered)
         }
         What::Records => {
-            let records = front.node.list_whole_records(scope, &filter).await?;
+            let mut records = front.node.list_whole_records(scope, &filter).await?;
+            records.found = records.found.into_iter().map(shown).collect();
             let about_bytes = records.found.iter().map(|record| record.approximate_bytes()).sum();
             (json_large(StatusCode::OK, records.found, about_bytes).await, records.unanswered)
         }
         What::Summaries { unfinished } => {
-            let summaries = front.node.list_records(scope, &filter, unfinished).await?;
+            let mut summaries = front.node.list_records(scope, &filter, unfinished).await?;
+            summaries.found.iter_mut().for_each(|summary| strip_package(&mut summary.name));
             let about_bytes = 512 * summaries.found.len();
             (json_large(StatusCode::OK, summaries.found, about_bytes).await, summaries.unanswered)
         }
@@ -40,7 +42,7 @@ pub(super) async fn list(front: Shared, asked: Request) -> Answer {
 }
 
 pub(super) async fn get(front: Shared, asked: Request) -> Answer {
-    let record = find(&front, asked).await?;
+    let record = shown(find(&front, asked).await?);
     let about_bytes = record.approximate_bytes() + 512;
     json_large(StatusCode::OK, record, about_bytes).await
 }
@@ -53,6 +55,20 @@ pub(super) async fn logs(front: Shared, asked: Request) -> Answer {
 pub(super) async fn result(front: Shared, asked: Request) -> Answer {
     let record = find(&front, asked).await?;
     json(StatusCode::OK, &record.response)
+}
+
+/// Records are kept and filtered by `package/action`. OpenWhisk shows the action alone, and its package in `path`.
+pub(super) fn strip_package(name: &mut String) {
+    if let Some(slash) = name.find('/') {
+        name.drain(..=slash);
+    }
+}
+
+fn shown(mut record: Arc<ActivationRecord>) -> Arc<ActivationRecord> {
+    if record.name.contains('/') {
+        strip_package(&mut Arc::make_mut(&mut record).name);
+    }
+    record
 }
 
 async fn find(front: &Shared, asked: Request) -> Result<Arc<ActivationRecord>, ApiError> {

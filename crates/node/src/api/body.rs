@@ -48,7 +48,7 @@ pub(super) async fn read_json(body: Body, intake: &Intake) -> Result<Bytes, ApiE
 }
 
 /// The whole body.
-async fn read(body: Body, intake: &Intake) -> Result<Bytes, ApiError> {
+pub(super) async fn read(body: Body, intake: &Intake) -> Result<Bytes, ApiError> {
     let announced = body.size_hint().lower();
     let mut incoming = Incoming { body, intake, received: 0, until: Instant::now() + intake.total };
     if announced > intake.max_bytes {
@@ -89,7 +89,7 @@ pub(super) fn check_object(what: &'static str, body: &[u8]) -> Result<(), ApiErr
     json::each_name(body, |_| {}).map_err(|e| bad_json(what, body, &e))
 }
 
-fn bad_json(what: &'static str, body: &[u8], error: &serde_json::Error) -> ApiError {
+pub(super) fn bad_json(what: &'static str, body: &[u8], error: &serde_json::Error) -> ApiError {
     ApiError::BadJson { what, why: json::fault(body, error) }
 }
 
@@ -166,7 +166,7 @@ mod tests {
         for (body, told) in [announced, not] {
             let error = read(body, &intake(7)).await.unwrap_err();
             assert_eq!(error.status(), StatusCode::PAYLOAD_TOO_LARGE);
-            assert_eq!(error.to_string(), told);
+            assert_eq!(error.to_string(), format!("Request larger than allowed: 8 > 7 bytes. ({told})"));
         }
     }
 

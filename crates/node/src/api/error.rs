@@ -1,4 +1,6 @@
 //! Why a call is refused: one enum, its statuses in one place, one shape on the wire.
+//!
+//! Where OpenWhisk has a message for the same refusal, ours begins with it, since scripts look for it.
 
 use std::time::Duration;
 
@@ -10,10 +12,11 @@ use serde::Serialize;
 
 use super::request::{empty, json};
 use super::unanswered;
+use super::web::WebError;
 use crate::invocation::InvokeError;
 use crate::records::RecordsError;
-use crate::registry::RegistryError;
 use crate::registry::action::UnknownKind;
+use crate::registry::{ReferenceError, RegistryError};
 use crate::store::{CodeError, StoreError};
 use crate::text::shortened;
 use crate::{ActionError, OperatorError};
@@ -40,14 +43,16 @@ pub(super) enum ApiError {
         "the API was called as `{host}`, and only names of this host are answered while users don't authenticate: call it as 127.0.0.1 or localhost (a proxy has to send that as `Host`)"
     )]
     ForeignHost { host: String },
-    #[error("`{package}/{name}` is in a package, and packages don't exist here: use the action's name alone")]
-    InPackage { package: String, name: String },
-    #[error("query parameter `{name}` is `{value}`: give {expected}")]
+    #[error("{feature} are not supported by Embermesh: invoke the action directly, or make it a web action")]
+    Unsupported { feature: &'static str, status: StatusCode },
+    #[error("The query parameter '{name}' was malformed:\n`{name}` is `{value}`: give {expected}")]
     BadQuery { name: &'static str, value: String, expected: String },
     #[error("query parameters `{0}` and `{1}` exclude each other: leave one out")]
     Excluding(&'static str, &'static str),
-    #[error("{what} can't be understood: {why}")]
+    #[error("The request content was malformed:\n{what} can't be understood: {why}")]
     BadJson { what: &'static str, why: String },
+    #[error("{what} came as `{content_type}`: send a JSON object, as application/json")]
+    NotJson { what: &'static str, content_type: String },
     #[error("{what} must be UTF-8, and byte {at} is not: send JSON in UTF-8")]
     NotUtf8 { what: &'static str, at: usize },
     #[error("exec.code is not base64 ({source}), as exec.binary says: encode it, or send text with exec.binary false")]
@@ -56,7 +61,7 @@ pub(super) enum ApiError {
     Encoded { what: &'static str, encoding: String },
     #[error(transparent)]
     UnknownKind(#[from] UnknownKind),
-    #[error("{what} has {}{bytes} bytes, and {limit} are allowed: {advice}", if *.more { "at least " } else { "" })]
+    #[error("Request larger than allowed: {bytes} > {limit} bytes. ({what} has {}{bytes} bytes, and {limit} are allowed: {advice})", if *.more { "at least " } else { "" })]
     TooLarge { what: &'static str, bytes: u64, more: bool, limit: u64, advice: &'static str },
     #[error("{what} did not arrive: {received} bytes came, then nothing for {} ms; send it again", after.as_millis())]
     BodyLate { what: &'static str, received: u64, after: Duration },
@@ -64,14 +69,16 @@ pub(super) enum ApiError {
     BodyBroken { what: &'static str, received: u64, cause: String },
     #[error("other actions with large code are being taken in: try again in a moment")]
     UploadsBusy,
-    #[error("activation `{id}` is not known here{}", unsaid(unanswered))]
+    #[error("The requested resource does not exist. The activation `{id}` is not known here{}", unsaid(unanswered))]
     NoActivation { id: String, unanswered: Vec<NodeId> },
-    #[error("activation `{id}` has not ended: node {at} has taken it, and its record comes with its end")]
+    #[error(
+        "The requested resource does not exist. The activation `{id}` has not ended: node {at} has taken it, and its record comes with its end"
+    )]
     NotEnded { id: String, at: NodeId },
     #[error("`{id}` is no activation id: it has 32 digits of 0-9 and a-f")]
     BadActivationId { id: String },
-    #[error("action `{namespace}/{name}` does not exist: check the name; one just made at another node takes a moment")]
-    NoAction { namespace: String, name: String },
+    #[error("The requested resource '{namespace}/{name}' does not exist.")]
+    NoPackage { namespace: String, name: String },
     #[error(
         "the code of `{namespace}/{name}` is at no node that can be reached: try again later, or create the action again"
     )]
@@ -82,6 +89,8 @@ pub(super) enum ApiError {
     Invoke(#[from] InvokeError),
     #[error(transparent)]
     Action(#[from] ActionError),
+    #[error(transparent)]
+    Web(#[from] WebError),
     #[error(transparent)]
     Operator(#[from] OperatorError),
     #[error(transparent)]
@@ -99,26 +108,37 @@ pub(super) enum ApiError {
 struct Body<'a> {
     error: &'a str,
     code: &'a str,
+    /// The offending value and what to try, where `error` is OpenWhisk's message alone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    detail: Option<String>,
     /// Why it isn't ready, for `/readyz` only.
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     not_ready: &'a [String],
+}
+
+impl From<RegistryError> for ApiError {
+    fn from(error: RegistryError) -> Self {
+        Self::Action(error.into())
+    }
 }
 
 impl ApiError {
     pub(super) fn status(&self) -> StatusCode {
         match self {
             Self::UnknownPath { .. }
-            | Self::InPackage { .. }
             | Self::NoActivation { .. }
             | Self::NotEnded { .. }
-            | Self::NoAction { .. }
+            | Self::NoPackage { .. }
             | Self::Invoke(InvokeError::NotFound { .. } | InvokeError::Deleted { .. }) => StatusCode::NOT_FOUND,
+            Self::Unsupported { status, .. } => *status,
+            Self::Web(error) => error.status(),
             Self::WrongMethod { .. } => StatusCode::METHOD_NOT_ALLOWED,
             Self::ForeignPage { .. } | Self::ForeignHost { .. } => StatusCode::FORBIDDEN,
             Self::BadPath { .. }
             | Self::BadQuery { .. }
             | Self::Excluding(..)
             | Self::Records(RecordsError::TooFar)
+            | Self::Invoke(InvokeError::ProtectedParameter { .. })
             | Self::BadJson { .. }
             | Self::NotUtf8 { .. }
             | Self::NotBase64 { .. }
@@ -126,7 +146,7 @@ impl ApiError {
             | Self::BodyBroken { .. }
             | Self::BadActivationId { .. } => StatusCode::BAD_REQUEST,
             Self::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::Encoded { .. } => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            Self::Encoded { .. } | Self::NotJson { .. } => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             Self::BodyLate { .. } => StatusCode::REQUEST_TIMEOUT,
             Self::Invoke(InvokeError::QueueFull { .. }) => StatusCode::TOO_MANY_REQUESTS,
             Self::Invoke(
@@ -153,7 +173,8 @@ impl ApiError {
         let message = self.to_string();
         let message = shortened(&message, MAX_MESSAGE_CHARS);
         let not_ready: &[String] = if let Self::NotReady(reasons) = self { reasons } else { &[] };
-        let body = Body { error: &message, code: transaction, not_ready };
+        let detail = self.detail().map(|detail| shortened(&detail, MAX_MESSAGE_CHARS).into_owned());
+        let body = Body { error: &message, code: transaction, detail, not_ready };
         let mut response = json(self.status(), &body).unwrap_or_else(|_| empty(self.status()));
         let headers = response.headers_mut();
         if let Some(after) = self.retry_after() {
@@ -169,12 +190,24 @@ impl ApiError {
                 | Self::Encoded { .. }
                 | Self::BodyLate { .. }
                 | Self::UploadsBusy
+                | Self::Web(WebError::TooLarge { .. })
                 | Self::ForeignPage { .. }
                 | Self::ForeignHost { .. }
         ) {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response
+    }
+
+    fn detail(&self) -> Option<String> {
+        match self {
+            Self::Action(ActionError::Registry(RegistryError::Reference(error))) => error.detail(),
+            Self::Invoke(InvokeError::ProtectedParameter { key }) => {
+                Some(format!("`{key}` can't be set by a caller: leave it out."))
+            }
+            Self::Web(error) => Some(error.detail()),
+            _ => None,
+        }
     }
 
     fn retry_after(&self) -> Option<Duration> {
@@ -204,7 +237,7 @@ fn action_status(error: &ActionError) -> StatusCode {
         ActionError::Registry(error) => registry_status(error),
         ActionError::Code(CodeError::TooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
         ActionError::Code(_) => StatusCode::INTERNAL_SERVER_ERROR,
-        ActionError::Unsupported(_) | ActionError::Zip => StatusCode::BAD_REQUEST,
+        ActionError::Unsupported(_) => StatusCode::BAD_REQUEST,
         ActionError::GoingDown => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
@@ -213,7 +246,17 @@ fn registry_status(error: &RegistryError) -> StatusCode {
     match error {
         RegistryError::Conflict { .. } | RegistryError::RevisionsExhausted { .. } => StatusCode::CONFLICT,
         RegistryError::NotFound { .. } => StatusCode::NOT_FOUND,
-        RegistryError::BadName { .. }
+        RegistryError::Reference(
+            ReferenceError::OtherCollection(_)
+            | ReferenceError::PackageNotEmpty(_)
+            | ReferenceError::BindsAction(_)
+            | ReferenceError::PackageToBinding,
+        ) => StatusCode::CONFLICT,
+        RegistryError::Reference(_)
+        | RegistryError::BadName { .. }
+        | RegistryError::BadVersion { .. }
+        | RegistryError::BadInitParameter { .. }
+        | RegistryError::UnsupportedAnnotation { .. }
         | RegistryError::OutOfRange { .. }
         | RegistryError::NotConcurrent { .. }
         | RegistryError::KindMissing

@@ -9,15 +9,16 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::Shared;
 use super::body::{self, Intake};
-use super::request::{Answer, GUEST, Request, json, json_sized};
+use super::request::{Answer, Request, json, json_sized};
+use super::{Shared, actions, activations};
+use crate::guest::GUEST;
 use crate::invocation::{Call, Invoked, Wait};
 use crate::store::{ActivationRecord, ActivationStatus};
 
 const ACTIVATION_ID: HeaderName = HeaderName::from_static("x-openwhisk-activation-id");
 /// The longest, and the default, that a blocking call waits.
-const MAX_WAIT_MS: u64 = 60_000;
+pub(super) const MAX_WAIT_MS: u64 = 60_000;
 const PARAMETERS: &str = "the parameters";
 
 pub(super) async fn invoke(front: Shared, mut asked: Request) -> Answer {
@@ -30,14 +31,18 @@ pub(super) async fn invoke(front: Shared, mut asked: Request) -> Answer {
     let params = asked.read(&Intake::new(PARAMETERS, max_bytes, "pass large data by reference")).await?;
     let call = Call {
         namespace: asked.namespace()?.to_owned(),
-        name: asked.path("name")?.to_owned(),
+        name: asked.entity_name()?,
         params: parameters(params)?,
         transaction_id: asked.transaction().to_owned(),
         subject: GUEST.to_owned(),
     };
     let wait = if blocking { Wait::For(Duration::from_millis(wait_ms)) } else { Wait::No };
-    match front.node.run_call(call, wait).await? {
-        Invoked::Ended(record) => ended(&record, only_result),
+    let target = actions::resolve(&front, &call.namespace, &call.name).await?;
+    match front.node.run_call(target, call, wait).await? {
+        Invoked::Ended(mut record) => {
+            activations::strip_package(&mut record.name);
+            ended(&record, only_result)
+        }
         Invoked::Accepted { activation_id } => accepted(&activation_id),
     }
 }
@@ -74,7 +79,7 @@ fn accepted(activation_id: &str) -> Answer {
     Ok(of_activation(json(StatusCode::ACCEPTED, &Accepted { activation_id })?, activation_id))
 }
 
-fn of_activation(mut response: Response, id: &str) -> Response {
+pub(super) fn of_activation(mut response: Response, id: &str) -> Response {
     if let Ok(id) = HeaderValue::from_str(id) {
         response.headers_mut().insert(ACTIVATION_ID, id);
     }

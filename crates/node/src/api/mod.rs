@@ -7,6 +7,10 @@
 //! | `body`, `query`, `error` | what comes in, checked; why it is refused |
 //! | `invoke` | the way of an invocation, kept short |
 //! | `actions`, `action_json` | actions, and their shape both ways |
+//! | `packages` | packages and bindings |
+//! | `entities` | what actions and packages share: common fields, changes, lists |
+//! | `web` | web actions: an HTTP request as the argument, the result as the response |
+//! | `unsupported` | triggers, rules and the API gateway, refused by name |
 //! | `activations`, `unanswered` | records of the whole mesh; which nodes did not answer |
 //! | `about` | namespaces, limits and what the API is |
 //! | `mesh`, `events` | what a node sees and does, and its events as they happen |
@@ -17,7 +21,7 @@
 //! Nobody authenticates yet: any `Authorization` header is accepted and not looked at, every caller is
 //! `guest`, and the namespace `_` means `guest`. That is why agents bind to loopback only, and why there a
 //! call that a web page of another site makes is refused (see `request::ApiState`): such a page runs in the
-//! browser of somebody who may reach this port.
+//! browser of somebody who may reach this port. Only web actions are open to such pages.
 
 use std::future::Future;
 use std::io;
@@ -35,6 +39,7 @@ pub mod action_json;
 mod actions;
 mod activations;
 mod body;
+mod entities;
 mod error;
 mod events;
 mod faults;
@@ -42,10 +47,13 @@ mod hang_up;
 mod health;
 mod invoke;
 mod mesh;
+mod packages;
 mod query;
 mod request;
 mod server;
 mod unanswered;
+mod unsupported;
+mod web;
 
 use request::{ApiState, HasDesk, no_such_method, no_such_path, on};
 
@@ -96,19 +104,25 @@ fn routes(node: Node, desk: ApiState) -> Router {
         .merge(on(PUT, actions::put))
         .merge(on(DELETE, actions::delete))
         .merge(on(POST, invoke::invoke));
-    let packaged = GET.or(PUT).or(DELETE).or(POST);
+    let package = on(GET, packages::get).merge(on(PUT, packages::put)).merge(on(DELETE, packages::delete));
+    let any = GET.or(PUT).or(DELETE).or(POST);
+    let web = any.or(MethodFilter::PATCH).or(MethodFilter::HEAD).or(MethodFilter::OPTIONS);
     let openwhisk = Router::new()
         .route("/", on(GET, about::root))
         .route("/api/v1", on(GET, about::version))
         .route("/api/v1/", on(GET, about::version))
         .route("/api/v1/namespaces", on(GET, about::namespaces))
         .route("/api/v1/namespaces/{namespace}/limits", on(GET, about::limits))
-        .route("/api/v1/namespaces/{namespace}/packages", on(GET, about::no_packages))
-        .route("/api/v1/namespaces/{namespace}/triggers", on(GET, about::no_triggers))
-        .route("/api/v1/namespaces/{namespace}/rules", on(GET, about::no_rules))
+        .route("/api/v1/web/{*path}", axum::routing::on(web, web::serve))
+        .route("/api/v1/namespaces/{namespace}/packages", on(GET, packages::list))
+        .route("/api/v1/namespaces/{namespace}/packages/{name}", package)
+        .route("/api/v1/namespaces/{namespace}/triggers", on(GET, unsupported::list_triggers))
+        .route("/api/v1/namespaces/{namespace}/triggers/{*name}", on(any, unsupported::trigger))
+        .route("/api/v1/namespaces/{namespace}/rules", on(GET, unsupported::list_rules))
+        .route("/api/v1/namespaces/{namespace}/rules/{*name}", on(any, unsupported::rule))
         .route("/api/v1/namespaces/{namespace}/actions", on(GET, actions::list))
-        .route("/api/v1/namespaces/{namespace}/actions/{name}", action)
-        .route("/api/v1/namespaces/{namespace}/actions/{package}/{name}", on(packaged, actions::in_package))
+        .route("/api/v1/namespaces/{namespace}/actions/{name}", action.clone())
+        .route("/api/v1/namespaces/{namespace}/actions/{package}/{name}", action)
         .route("/api/v1/namespaces/{namespace}/activations", on(GET, activations::list))
         .route("/api/v1/namespaces/{namespace}/activations/{id}", on(GET, activations::get))
         .route("/api/v1/namespaces/{namespace}/activations/{id}/logs", on(GET, activations::logs))

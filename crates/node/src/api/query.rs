@@ -26,6 +26,11 @@ impl<'a> Query<'a> {
         Self(text)
     }
 
+    /// The whole query, as it was sent.
+    pub(super) fn as_str(&self) -> &'a str {
+        self.0
+    }
+
     /// The parameter's value, the last if it comes several times; empty if it has none.
     pub(super) fn text(&self, name: &'static str) -> Result<Option<Cow<'a, str>>, ApiError> {
         let mut pairs = self.0.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));

@@ -24,22 +24,20 @@ use tokio_util::sync::CancellationToken;
 use super::body::{self, Intake};
 use super::error::ApiError;
 use super::query::Query;
+use crate::guest::GUEST;
 
 /// What a handler comes back with.
 pub(super) type Answer = Result<Response, ApiError>;
-
-/// Whose namespace `_` is, and who calls, while nobody authenticates.
-pub(super) const GUEST: &str = "guest";
 
 /// From here on encoding and decoding take long enough to keep other calls waiting.
 pub(super) const LARGE_BYTES: usize = 256 << 10;
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const MAX_REQUEST_ID_BYTES: usize = 128;
-const ANY_ORIGIN: HeaderValue = HeaderValue::from_static("*");
+pub(super) const ANY_ORIGIN: HeaderValue = HeaderValue::from_static("*");
 const METHODS: HeaderValue = HeaderValue::from_static("GET, DELETE, POST, PUT, HEAD");
 const HEADERS: HeaderValue =
     HeaderValue::from_static("Authorization, Origin, X-Requested-With, Content-Type, Accept, User-Agent, X-Request-ID");
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
+pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// What all calls share.
 #[derive(Debug)]
@@ -67,6 +65,10 @@ pub(super) struct Request {
     body: Body,
 }
 
+/// The URI as the client sent it, where the server has taken slashes out of it for routing.
+#[derive(Debug, Clone)]
+pub(super) struct SentUri(pub(super) Uri);
+
 impl ApiState {
     pub(super) fn new(local_pages_only: bool) -> Self {
         let (_, run) = uuid::Uuid::new_v4().as_u64_pair();
@@ -90,6 +92,16 @@ impl ApiState {
         let call = self.calls.fetch_add(1, Ordering::Relaxed);
         HeaderValue::from_maybe_shared(Bytes::from(format!("{:016x}{call:016x}", self.run)))
             .unwrap_or(const { HeaderValue::from_static("unknown") })
+    }
+
+    /// Whether the REST API would answer this caller.
+    pub(super) fn admits(&self, asked: &Request) -> bool {
+        self.check_page(&asked.parts).is_ok()
+    }
+
+    /// Whether a page that answers this call would pass as a page of this host, where others are refused.
+    pub(super) fn trusts_page_of(&self, asked: &Request) -> bool {
+        self.local_pages_only && asked.headers().get(HOST).is_none_or(is_local)
     }
 
     fn check_page(&self, asked: &Parts) -> Result<(), ApiError> {
@@ -132,8 +144,27 @@ impl Request {
     }
 
     pub(super) fn namespace(&self) -> Result<&str, ApiError> {
-        let namespace = self.path("namespace")?;
-        Ok(if namespace == "_" { GUEST } else { namespace })
+        Ok(real_namespace(self.path("namespace")?))
+    }
+
+    /// The name of the entity in the path, as the registry has it: `name` or `package/name`.
+    pub(super) fn entity_name(&self) -> Result<String, ApiError> {
+        let name = self.path("name")?;
+        let package = self.path.iter().flatten().find(|(part, _)| *part == "package");
+        Ok(package.map_or_else(|| name.to_owned(), |(_, package)| [package, name].join("/")))
+    }
+
+    /// The path with all its slashes, not decoded.
+    pub(super) fn sent_path(&self) -> &str {
+        self.parts.extensions.get().map_or(&self.parts.uri, |SentUri(uri)| uri).path()
+    }
+
+    pub(super) fn method(&self) -> &Method {
+        &self.parts.method
+    }
+
+    pub(super) fn headers(&self) -> &HeaderMap {
+        &self.parts.headers
     }
 
     pub(super) fn query(&self) -> Query<'_> {
@@ -152,8 +183,31 @@ impl Request {
             let encoding = String::from_utf8_lossy(encoding).into_owned();
             return Err(ApiError::Encoded { what: intake.what, encoding });
         }
-        body::read_json(std::mem::take(&mut self.body), intake).await
+        let body = body::read_json(std::mem::take(&mut self.body), intake).await?;
+        // A JSON object is taken whatever its declared type: `curl -d` declares a form.
+        if body.trim_ascii_start().first().is_some_and(|first| *first != b'{')
+            && let Some(declared) = self.headers().get(CONTENT_TYPE).and_then(|declared| declared.to_str().ok())
+            && !["json", "x-www-form-urlencoded"].iter().any(|taken| declared.contains(taken))
+        {
+            return Err(ApiError::NotJson { what: intake.what, content_type: declared.to_owned() });
+        }
+        Ok(body)
     }
+
+    /// The whole body as it was sent. Once.
+    pub(super) async fn read_bytes(&mut self, intake: &Intake) -> Result<Bytes, ApiError> {
+        body::read(std::mem::take(&mut self.body), intake).await
+    }
+
+    /// The response for a route that sets its own CORS headers.
+    pub(super) fn respond(&self, answer: Answer) -> Response {
+        respond(&self.transaction, answer)
+    }
+}
+
+/// The namespace that a client means: `_` is its own.
+pub(super) fn real_namespace(namespace: &str) -> &str {
+    if namespace == "_" { GUEST } else { namespace }
 }
 
 /// Routes those methods to a function, between the beginning and the end that all calls have.
@@ -244,7 +298,7 @@ pub(super) fn empty(status: StatusCode) -> Response {
     response
 }
 
-fn finish(transaction: &HeaderValue, answer: Answer) -> Response {
+fn respond(transaction: &HeaderValue, answer: Answer) -> Response {
     let mut response = answer.unwrap_or_else(|error| {
         // Being busy or on the way out is told to the caller, and no fault here.
         if error.status().is_server_error() && error.status() != StatusCode::SERVICE_UNAVAILABLE {
@@ -255,6 +309,12 @@ fn finish(transaction: &HeaderValue, answer: Answer) -> Response {
     let headers = response.headers_mut();
     headers.reserve(4);
     headers.insert(REQUEST_ID, transaction.clone());
+    response
+}
+
+fn finish(transaction: &HeaderValue, answer: Answer) -> Response {
+    let mut response = respond(transaction, answer);
+    let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, ANY_ORIGIN);
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, METHODS);
     headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HEADERS);

@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tower::Service;
 
 use super::hang_up::Watched;
+use super::request::SentUri;
 
 /// At a time; more wait in the listener's backlog.
 const MAX_CONNECTIONS: usize = 4096;
@@ -160,7 +161,8 @@ async fn closed(closing: &CancellationToken) {
 async fn answer_calls(stream: &Watched, router: Router, closing: &CancellationToken, last_calls: &AtomicBool) -> bool {
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         if let Some(plain) = without_empty_parts(request.uri()) {
-            *request.uri_mut() = plain;
+            let sent = std::mem::replace(request.uri_mut(), plain);
+            request.extensions_mut().insert(SentUri(sent));
         }
         let answer = router.clone().call(request);
         async move {

@@ -85,6 +85,7 @@ impl Node {
                 version: self.registry().get_any(&namespace, &name).map_or_else(String::new, |a| a.version.clone()),
                 namespace,
                 name,
+                cause: None,
                 subject: String::new(),
                 start_ms,
                 end_ms: None,

@@ -1,11 +1,13 @@
-//! An action as its user registered it: the unit that nodes exchange and store.
+//! The registry's entry: an action, a sequence or a package as its user registered it. Nodes exchange and store entries.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Not;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::name::EntityName;
 use crate::json::Json;
 
 /// Orders all states an action ever had across the mesh: (counter, node that wrote it). Never reused.
@@ -21,10 +23,12 @@ impl fmt::Display for Revision {
     }
 }
 
-/// One revision of an action. A deleted action keeps its entry, so that an older one can't come back.
+/// One revision of an action, a sequence or a package. A deleted one keeps its entry, so that an older revision can't
+/// come back.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ActionEntry {
     pub namespace: String,
+    /// `package/action` for an action in a package.
     pub name: String,
     pub revision: Revision,
     #[serde(default)]
@@ -43,6 +47,17 @@ pub struct ActionEntry {
     pub code_hash: Option<String>,
     #[serde(default)]
     pub code_bytes: u64,
+    /// Whether the code is a zip or tar.gz archive.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub archive: bool,
+    /// The actions that a sequence runs, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub components: Vec<EntityName>,
+    /// The package that a binding refers to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub binding: Option<EntityName>,
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub publish: bool,
     pub limits: Limits,
     #[serde(default)]
     pub parameters: Vec<KeyValue>,
@@ -59,23 +74,19 @@ pub struct ActionEntry {
 /// Fields that this version does not know.
 pub type Further = BTreeMap<String, serde_json::Value>;
 
-impl ActionEntry {
-    /// Whether its user allows a run of unknown outcome to be made again.
-    pub fn idempotent(&self) -> bool {
-        self.annotations.iter().any(|a| a.key == "idempotent" && a.value.read() == Some(true))
-    }
-}
-
 /// A parameter or an annotation. The value is its user's: it stays as it was written.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct KeyValue {
     pub key: String,
     pub value: Json,
+    /// Whether a parameter goes to the container's environment instead of the function's argument.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub init: bool,
 }
 
 impl KeyValue {
     pub fn new(key: &str, value: impl Into<Json>) -> Self {
-        Self { key: key.to_owned(), value: value.into() }
+        Self { key: key.to_owned(), value: value.into(), init: false }
     }
 }
 
@@ -101,7 +112,7 @@ impl Default for Limits {
     }
 }
 
-/// What runs the code. Written with OpenWhisk's names where it has one.
+/// What an entry is and, for an action, what runs its code. Written with OpenWhisk's names where it has one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Kind {
     #[serde(rename = "builtin:1")]
@@ -117,9 +128,33 @@ pub enum Kind {
     /// Whatever the action's image does with what it gets on port 8080.
     #[serde(rename = "blackbox")]
     Blackbox,
+    /// An action that runs other actions, one after the other.
+    #[serde(rename = "sequence")]
+    Sequence,
+    /// A package or a binding.
+    #[serde(rename = "package")]
+    Package,
+}
+
+/// The collections of the API. Their entries share the names of a namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Collection {
+    Actions,
+    Packages,
+}
+
+impl Collection {
+    /// What one of its entries is called in messages.
+    pub fn noun(self) -> &'static str {
+        match self {
+            Self::Actions => "action",
+            Self::Packages => "package",
+        }
+    }
 }
 
 impl Kind {
+    /// The kinds that run in containers.
     pub const ALL: [Kind; 6] =
         [Kind::Builtin, Kind::Native, Kind::ActionLoop, Kind::Python, Kind::NodeJs, Kind::Blackbox];
 
@@ -131,6 +166,26 @@ impl Kind {
             Kind::Python => "python:3",
             Kind::NodeJs => "nodejs:20",
             Kind::Blackbox => "blackbox",
+            Kind::Sequence => "sequence",
+            Kind::Package => "package",
+        }
+    }
+
+    /// Whether entries of this kind run in containers. The core is told of no others.
+    pub fn has_containers(self) -> bool {
+        !matches!(self, Kind::Sequence | Kind::Package)
+    }
+
+    pub fn collection(self) -> Collection {
+        if self == Kind::Package { Collection::Packages } else { Collection::Actions }
+    }
+
+    /// Other versions that clients name, which the same interpreter serves.
+    pub fn aliases(self) -> &'static [&'static str] {
+        match self {
+            Kind::Python => &["python:3.9", "python:3.10", "python:3.11", "python:3.12", "python:3.13"],
+            Kind::NodeJs => &["nodejs:14", "nodejs:16", "nodejs:18", "nodejs:22", "nodejs:24"],
+            _ => &[],
         }
     }
 }
@@ -144,7 +199,7 @@ impl fmt::Display for Kind {
 /// The kind is none that this node knows.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "unknown kind `{0}`: use builtin:1, native:1, actionloop:1, python:3, nodejs:20 (`NAME:default` means the newest), or blackbox with an image"
+    "The specified runtime '{0}' is not supported by this platform. Valid values are: builtin:1, native:1, actionloop:1, python:3, nodejs:20, blackbox, sequence. Use one of them instead of `{0}`; `NAME:default` means the newest."
 )]
 pub struct UnknownKind(pub String);
 
@@ -161,6 +216,7 @@ impl FromStr for Kind {
             "python" | "python3" => Kind::Python,
             "nodejs" | "node" => Kind::NodeJs,
             "blackbox" => Kind::Blackbox,
+            "sequence" => Kind::Sequence,
             _ => return Err(UnknownKind(text.to_owned())),
         };
         let known = version == "default" || kind.as_str().split_once(':').is_some_and(|(_, v)| v == version);
@@ -193,7 +249,7 @@ mod tests {
         ] {
             assert_eq!(text.parse(), Ok(kind), "{text}");
         }
-        for unknown in ["python:2", "nodejs:6", "cobol:85", ""] {
+        for unknown in ["python:2", "nodejs:6", "cobol:85", "package", ""] {
             assert_eq!(unknown.parse::<Kind>(), Err(UnknownKind(unknown.to_owned())));
         }
     }

@@ -1,14 +1,12 @@
 //! What a user asks for, checked and made into the next revision's content.
 
-use crate::config::as_truth;
-use crate::json::Json;
-use crate::registry::action::{ActionEntry, KeyValue, Kind, Limits, Revision};
+use crate::registry::action::{ActionEntry, Collection, KeyValue, Kind, Limits, Revision};
 use crate::store::code::is_hash;
-use crate::text::shortened;
 
-use super::{RegistryError, RegistryLimits};
+use super::name::{self, EntityName};
+use super::references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
+use super::{RegistryError, RegistryLimits, annotations};
 
-const NAME_MAX: usize = 256;
 const TIMEOUT_MIN_MS: u64 = 100;
 const LOGS_MAX_MB: u64 = 10;
 /// Parameters and annotations together, as JSON.
@@ -16,11 +14,6 @@ pub const MAX_METADATA_BYTES: usize = 1 << 20;
 /// `main` is a name, not a place to keep data.
 const MAIN_MAX_BYTES: usize = 1024;
 const IMAGE_MAX_BYTES: usize = 512;
-const ANNOTATION_SHOWN_CHARS: usize = 100;
-/// Sets the concurrency like `limits.concurrency`, for clients that only know annotations.
-const MAX_CONCURRENT: &str = "max-concurrent";
-/// Lets a run of unknown outcome be made again.
-const IDEMPOTENT: &str = "idempotent";
 
 /// The built-in actions that `main` of kind `builtin:1` can name.
 pub const BUILTINS: [&str; 7] = ["echo", "sleep", "cpu", "note", "fail", "fail-init", "hang-init"];
@@ -36,9 +29,16 @@ pub struct ActionChange {
     pub limits: LimitsChange,
     /// Replaces all of them.
     pub parameters: Option<Vec<KeyValue>>,
-    /// Sets these; other annotations stay, as OpenWhisk has it, but for those of the keys that follow.
+    /// Replaces those of a package. An action keeps its others, except for `drop_annotations`.
     pub annotations: Option<Vec<KeyValue>>,
     pub drop_annotations: Vec<String>,
+    /// Of kind `sequence`.
+    pub components: Option<Vec<EntityName>>,
+    /// Of kind `package`: makes it a binding.
+    pub binding: Option<EntityName>,
+    pub publish: Option<bool>,
+    /// Without one, the last number of the version is raised.
+    pub version: Option<String>,
 }
 
 /// Code that lies in the `CodeStore`.
@@ -47,6 +47,7 @@ pub struct CodeRef {
     /// blake3, hex.
     pub hash: String,
     pub bytes: u64,
+    pub archive: bool,
 }
 
 /// As `Limits`, each of them optional.
@@ -59,6 +60,10 @@ pub struct LimitsChange {
 }
 
 impl ActionChange {
+    pub fn collection(&self) -> Collection {
+        self.kind.map_or(Collection::Actions, Kind::collection)
+    }
+
     /// The entry after this change. `before` is the live entry, if there is one; `revision` the new one's.
     pub(super) fn apply(
         self,
@@ -70,8 +75,8 @@ impl ActionChange {
         let kind = self.kind.or(before.map(|b| b.kind)).ok_or(RegistryError::KindMissing)?;
         let concurrency = match (self.limits.concurrency, &self.annotations) {
             (Some(given), _) => Some(given),
-            (None, Some(annotations)) => concurrency_of(annotations)?,
-            (None, None) => None,
+            (None, Some(set)) if kind.has_containers() => annotations::concurrency_of(set)?,
+            (None, _) => None,
         };
         let old = before.map(|b| b.limits.clone()).unwrap_or_default();
         let limits = Limits {
@@ -81,31 +86,52 @@ impl ActionChange {
             logs: self.limits.logs.unwrap_or(old.logs),
             further: old.further,
         };
-        let old_code = before.and_then(|b| Some(CodeRef { hash: b.code_hash.clone()?, bytes: b.code_bytes }));
+        let old_code =
+            before.and_then(|b| Some(CodeRef { hash: b.code_hash.clone()?, bytes: b.code_bytes, archive: b.archive }));
         // Built-in actions ship with the node: code of an earlier kind would only be kept for nothing.
         let brings_code = self.code.is_some();
-        let code = self.code.or(old_code).filter(|_| kind != Kind::Builtin);
+        let code = self.code.or(old_code).filter(|_| kind != Kind::Builtin && kind.has_containers());
         let kind_changed = before.is_some_and(|b| b.kind != kind);
         let old_image = before.filter(|_| kind == Kind::Blackbox).and_then(|b| b.image.clone());
         // New code begins anew: what does not name its function has the usual one.
         let old_main = before.filter(|_| !kind_changed && !brings_code).map(|b| b.main.clone());
-        let mut annotations = before.map(|b| b.annotations.clone()).unwrap_or_default();
-        annotations.retain(|annotation| !self.drop_annotations.contains(&annotation.key));
-        let set = self.annotations.unwrap_or_default().into_iter().map(understood).collect::<Result<_, _>>()?;
+        let old_annotations = before.map(|b| b.annotations.clone()).unwrap_or_default();
+        let annotations = match kind {
+            Kind::Package => self.annotations.unwrap_or(old_annotations),
+            _ => annotations::updated(
+                kind,
+                old_annotations,
+                self.annotations.unwrap_or_default(),
+                &self.drop_annotations,
+            )?,
+        };
+        // As in OpenWhisk, a sequence has components in the place of parameters.
+        let (components, parameters) = match kind {
+            Kind::Sequence => (self.components.or_else(|| before.map(|b| b.components.clone())), None),
+            _ => (None, self.parameters.or_else(|| before.map(|b| b.parameters.clone()))),
+        };
+        let version = match self.version {
+            Some(version) => checked_version(version)?,
+            None => before.map_or_else(|| "0.0.1".to_owned(), |b| next_version(&b.version)),
+        };
         Ok(ActionEntry {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
             revision,
             deleted: false,
-            version: before.map_or_else(|| "0.0.1".to_owned(), |b| next_version(&b.version)),
+            version,
             kind,
             main: self.main.or(old_main).unwrap_or_default(),
             code_bytes: code.as_ref().map_or(0, |code| code.bytes),
+            archive: code.as_ref().is_some_and(|code| code.archive),
             code_hash: code.map(|code| code.hash),
             image: self.image.or(old_image),
             limits,
-            parameters: self.parameters.or(before.map(|b| b.parameters.clone())).unwrap_or_default(),
-            annotations: merged(annotations, set),
+            components: components.unwrap_or_default(),
+            binding: self.binding.or_else(|| before?.binding.clone()),
+            publish: self.publish.unwrap_or(before.is_some_and(|b| b.publish)),
+            parameters: parameters.unwrap_or_default(),
+            annotations,
             updated_ms: now_ms,
             further: before.map(|b| b.further.clone()).unwrap_or_default(),
         })
@@ -115,6 +141,10 @@ impl ActionChange {
 /// What a node accepts from its own users.
 pub(super) fn check_entry(entry: &ActionEntry, limits: &RegistryLimits) -> Result<(), RegistryError> {
     check_shape(entry)?;
+    check_init_parameters(entry)?;
+    if !entry.kind.has_containers() {
+        return Ok(());
+    }
     let range = |limit, value, min, max, unit| {
         if (min..=max).contains(&value) {
             Ok(())
@@ -146,11 +176,35 @@ pub(super) fn check_entry(entry: &ActionEntry, limits: &RegistryLimits) -> Resul
     Ok(())
 }
 
+/// Init parameters have to fit into the environment of a container.
+fn check_init_parameters(entry: &ActionEntry) -> Result<(), RegistryError> {
+    for KeyValue { key, value, .. } in entry.parameters.iter().filter(|parameter| parameter.init) {
+        let reason = if entry.binding.is_some() {
+            "a binding shares the containers of its package; set it on the package or the action"
+        } else if key.is_empty() || key.contains(['=', '\0']) {
+            "the name of an environment variable is not empty and has no `=` or NUL; rename it"
+        } else if value.to_text().contains('\0') {
+            "an environment variable can't hold NUL; encode the value"
+        } else {
+            continue;
+        };
+        return Err(RegistryError::BadInitParameter { key: key.chars().take(80).collect(), reason });
+    }
+    Ok(())
+}
+
 /// What a node accepts from its peers too, whose limits may be configured otherwise: nothing that breaks
 /// its own bounds or paths.
 pub(super) fn check_shape(entry: &ActionEntry) -> Result<(), RegistryError> {
-    check_name("namespace", &entry.namespace)?;
-    check_name("action name", &entry.name)?;
+    match entry.kind.collection() {
+        Collection::Actions => name::check_action(&entry.namespace, &entry.name)?,
+        Collection::Packages => name::check_package(&entry.namespace, &entry.name)?,
+    }
+    if entry.components.len() > MAX_SEQUENCE_ACTIONS {
+        return Err(ReferenceError::SequenceTooLong.into());
+    }
+    entry.components.iter().try_for_each(|component| name::check_action(&component.namespace, &component.name))?;
+    entry.binding.iter().try_for_each(|package| name::check_package(&package.namespace, &package.name))?;
     if entry.main.len() > MAIN_MAX_BYTES {
         return Err(RegistryError::MainTooLong { bytes: entry.main.len(), limit: MAIN_MAX_BYTES });
     }
@@ -175,49 +229,12 @@ fn is_image(image: &str) -> bool {
     fits && !image.contains("..") && image.chars().all(plain)
 }
 
-/// OpenWhisk's entity names.
-pub fn check_name(what: &'static str, name: &str) -> Result<(), RegistryError> {
-    let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let fits = name.len() <= NAME_MAX
-        && name.starts_with(word)
-        && !name.ends_with(' ')
-        && name.chars().all(|c| word(c) || matches!(c, '@' | ' ' | '.' | '-'));
-    if fits { Ok(()) } else { Err(RegistryError::BadName { what, name: name.chars().take(NAME_MAX + 1).collect() }) }
-}
-
-fn concurrency_of(annotations: &[KeyValue]) -> Result<Option<u32>, RegistryError> {
-    // Of several with one key the last counts, as it does in OpenWhisk.
-    let Some(annotation) = annotations.iter().rev().find(|annotation| annotation.key == MAX_CONCURRENT) else {
-        return Ok(None);
-    };
-    let text = annotation.value.text().unwrap_or_else(|| annotation.value.to_string());
-    let number = text.trim().parse().ok();
-    number.map(Some).ok_or_else(|| bad_annotation(MAX_CONCURRENT, &annotation.value, "a whole number, 1 or more"))
-}
-
-/// What nodes go by is written as all of them read it, however its user wrote it.
-fn understood(annotation: KeyValue) -> Result<KeyValue, RegistryError> {
-    if annotation.key != IDEMPOTENT {
-        return Ok(annotation);
+fn checked_version(version: String) -> Result<String, RegistryError> {
+    let is_number = |part: &str| part.len() <= 10 && part.bytes().all(|b| b.is_ascii_digit()) && !part.is_empty();
+    if version.split('.').count() == 3 && version.split('.').all(is_number) {
+        return Ok(version);
     }
-    let word = annotation.value.text().unwrap_or_else(|| annotation.value.to_string());
-    let said = as_truth(&word).ok_or_else(|| bad_annotation(IDEMPOTENT, &annotation.value, "true or false"))?;
-    Ok(KeyValue { value: Json::of(&said), ..annotation })
-}
-
-fn bad_annotation(key: &'static str, value: &Json, expected: &'static str) -> RegistryError {
-    RegistryError::BadAnnotation { key, value: shortened(value.get(), ANNOTATION_SHOWN_CHARS).into_owned(), expected }
-}
-
-fn merged(old: Vec<KeyValue>, new: Vec<KeyValue>) -> Vec<KeyValue> {
-    let mut all: Vec<KeyValue> = Vec::with_capacity(old.len());
-    for annotation in old.into_iter().chain(new) {
-        match all.iter_mut().find(|known| known.key == annotation.key) {
-            Some(known) => known.value = annotation.value,
-            None => all.push(annotation),
-        }
-    }
-    all
+    Err(RegistryError::BadVersion { version: version.chars().take(80).collect() })
 }
 
 /// `0.0.1` to `0.0.2`. A version that isn't three numbers came from a peer; it starts again.

@@ -1,4 +1,4 @@
-//! All actions that this node knows, its own users' and its peers'.
+//! All actions, sequences and packages that this node knows, its own users' and its peers'.
 //!
 //! Every node knows every action: a change is made at one node, made durable there, and then carried to
 //! the others by gossip and anti-entropy. Of two entries of an action the larger revision wins everywhere,
@@ -12,11 +12,20 @@ use crate::config::LimitsSection;
 use crate::store::{Store, StoreError};
 
 pub mod action;
+pub mod annotations;
 mod change;
+mod error;
+pub mod name;
+mod references;
+pub(crate) mod wire;
 
-use action::{ActionEntry, Kind, Revision};
+use action::{ActionEntry, Collection, Revision};
+use name::EntityName;
 
-pub use change::{ActionChange, BUILTINS, CodeRef, LimitsChange, MAX_METADATA_BYTES, check_name};
+pub use change::{ActionChange, BUILTINS, CodeRef, LimitsChange, MAX_METADATA_BYTES};
+pub use error::RegistryError;
+pub use name::check_name;
+pub use references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
 
 /// The registry. One for the node, shared.
 #[derive(Debug)]
@@ -60,59 +69,12 @@ impl From<&LimitsSection> for RegistryLimits {
 pub struct Deleted {
     /// As it was.
     pub last: Arc<ActionEntry>,
-    pub tombstone: Arc<ActionEntry>,
+    /// Its own, then those of the actions in a package.
+    pub tombstones: Vec<Arc<ActionEntry>>,
 }
 
 /// (namespace, name, revision) of an action, tombstones included.
 pub type SummaryItem = (String, String, Revision);
-
-#[derive(Debug, thiserror::Error)]
-pub enum RegistryError {
-    #[error("action `{namespace}/{name}` exists: update it, or choose another name")]
-    Conflict { namespace: String, name: String },
-    #[error(
-        "action `{namespace}/{name}` is not known here: check the name with `action list`; one just made at another node takes a moment"
-    )]
-    NotFound { namespace: String, name: String },
-    #[error("`{}` is no {what}: use 1 to 256 of A-Z, a-z, 0-9, _, @, ., - and space, beginning with a letter, digit or _, and not ending with a space", .name.escape_debug())]
-    BadName { what: &'static str, name: String },
-    #[error("{limit} {value} {unit} is out of range: use {min} to {max} {unit}")]
-    OutOfRange { limit: &'static str, value: u64, min: u64, max: u64, unit: &'static str },
-    #[error(
-        "kind {kind} runs one activation at a time, and concurrency {concurrency} was asked for: use 1, or a kind that allows more (native:1, python:3, nodejs:20)"
-    )]
-    NotConcurrent { kind: Kind, concurrency: u32 },
-    #[error("no kind was given: use one of builtin:1, native:1, actionloop:1, python:3, nodejs:20, blackbox")]
-    KindMissing,
-    #[error("kind {kind} needs code, and there is none: give a file with the action's code")]
-    CodeMissing { kind: Kind },
-    #[error("kind {kind} and image don't go together: give an image with kind blackbox, and with no other")]
-    ImageAndKind { kind: Kind },
-    #[error("`{}` is no name of an image: write it as `host/path/name:tag`", .image.escape_debug())]
-    BadImage { image: String },
-    #[error("the code has {bytes} bytes, and {limit} are allowed: leave out what the action doesn't need at run time")]
-    CodeTooLarge { bytes: u64, limit: u64 },
-    #[error("`{}` is no code hash: it has 64 digits of 0-9 and a-f", .hash.escape_debug())]
-    BadCodeHash { hash: String },
-    #[error("there is no built-in action `{}`: use one of {}", .main.escape_debug(), BUILTINS.join(", "))]
-    UnknownBuiltin { main: String },
-    #[error("main has {bytes} bytes, and {limit} are allowed: give the function's name")]
-    MainTooLong { bytes: usize, limit: usize },
-    #[error(
-        "parameters and annotations have {bytes} bytes together, and {limit} are allowed: pass large values with each invocation"
-    )]
-    MetadataTooLarge { bytes: usize, limit: usize },
-    #[error("annotation {key} is {value}: give {expected}")]
-    BadAnnotation { key: &'static str, value: String, expected: &'static str },
-    #[error(
-        "the registry is full: it holds {entries} actions, deleted ones counted; raise limits.actions_max on every node"
-    )]
-    Full { entries: usize },
-    #[error("action `{namespace}/{name}` has used up its revisions: choose another name")]
-    RevisionsExhausted { namespace: String, name: String },
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
 
 impl Registry {
     /// Loads what the store knows. `node_id` signs the revisions made here, and none is below `epoch`, the node's: a node
@@ -130,7 +92,7 @@ impl Registry {
         Ok(Self { store, node_id: node_id.into(), epoch, limits, change: Mutex::new(()), known: RwLock::new(known) })
     }
 
-    /// The action, unless it is deleted.
+    /// The entry of any collection, unless it is deleted.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
         self.read().get(namespace, name).filter(|entry| !entry.deleted).cloned()
     }
@@ -140,15 +102,35 @@ impl Registry {
         self.read().get(namespace, name).cloned()
     }
 
-    /// A namespace's actions, those changed last first. Deleted ones don't count.
+    /// The live entry, which has to be of that collection.
+    pub fn get_in(
+        &self,
+        collection: Collection,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Arc<ActionEntry>, RegistryError> {
+        let entry = self.get(namespace, name).ok_or_else(|| RegistryError::not_found(collection, namespace, name))?;
+        check_collection(&entry, collection)?;
+        Ok(entry)
+    }
+
+    /// A namespace's live entries of one collection, those changed last first.
+    pub fn collection(&self, collection: Collection, namespace: &str) -> Vec<Arc<ActionEntry>> {
+        self.select(namespace, |entry| entry.kind.collection() == collection)
+    }
+
+    /// The actions in a package, in the same order.
+    pub fn contents(&self, namespace: &str, package: &str) -> Vec<Arc<ActionEntry>> {
+        self.select(namespace, |entry| name::split(&entry.name).0 == Some(package))
+    }
+
+    /// One page of a namespace's actions.
     pub fn list(&self, namespace: &str, skip: usize, limit: usize) -> Vec<Arc<ActionEntry>> {
-        let mut entries: Vec<_> = self.read().live(namespace).cloned().collect();
-        entries.sort_unstable_by(|a, b| b.updated_ms.cmp(&a.updated_ms).then_with(|| a.name.cmp(&b.name)));
-        entries.into_iter().skip(skip).take(limit).collect()
+        self.collection(Collection::Actions, namespace).into_iter().skip(skip).take(limit).collect()
     }
 
     pub fn count(&self, namespace: &str) -> usize {
-        self.read().live(namespace).count()
+        self.read().live(namespace).filter(|entry| is_live_action(entry)).count()
     }
 
     /// Actions in all namespaces, deleted ones not counted.
@@ -166,7 +148,8 @@ impl Registry {
     ) -> Result<Arc<ActionEntry>, RegistryError> {
         let serial = self.serialise();
         let before = self.get_any(namespace, name);
-        if before.as_ref().is_some_and(|before| !before.deleted) {
+        if let Some(live) = before.as_deref().filter(|before| !before.deleted) {
+            check_collection(live, change.collection())?;
             return Err(RegistryError::Conflict { namespace: namespace.to_owned(), name: name.to_owned() });
         }
         self.write_change(&serial, (namespace, name), before, change, now_ms)
@@ -184,29 +167,42 @@ impl Registry {
         let serial = self.serialise();
         let before = self.get_any(namespace, name);
         if !upsert && before.as_ref().is_none_or(|before| before.deleted) {
-            return Err(not_found(namespace, name));
+            return Err(RegistryError::not_found(change.collection(), namespace, name));
         }
         self.write_change(&serial, (namespace, name), before, change, now_ms)
     }
 
-    /// Leaves a tombstone. Blocks.
+    /// Deletes an action, which leaves a tombstone. Blocks.
     pub fn delete(&self, namespace: &str, name: &str, now_ms: u64) -> Result<Deleted, RegistryError> {
         let serial = self.serialise();
-        let last = self.get(namespace, name).ok_or_else(|| not_found(namespace, name))?;
-        let tombstone = ActionEntry {
-            revision: self.revision_after(Some(&last))?,
-            deleted: true,
-            main: String::new(),
-            code_hash: None,
-            image: None,
-            code_bytes: 0,
-            parameters: Vec::new(),
-            annotations: Vec::new(),
-            updated_ms: now_ms,
-            ..(*last).clone()
-        };
-        let tombstone = self.write(&serial, tombstone)?;
-        Ok(Deleted { last, tombstone })
+        // An action whose package was deleted at another node can still be deleted.
+        if self.get(namespace, name).is_none() {
+            self.check_package_of(namespace, name)?;
+        }
+        let last = self.get_in(Collection::Actions, namespace, name)?;
+        let tombstones = vec![self.tombstone(&last, now_ms)?];
+        self.write(&serial, &tombstones)?;
+        Ok(Deleted { last, tombstones })
+    }
+
+    /// Deletes a package or a binding; with `force` also the package's actions, in the same transaction. Blocks.
+    pub fn delete_package(
+        &self,
+        namespace: &str,
+        name: &str,
+        force: bool,
+        now_ms: u64,
+    ) -> Result<Deleted, RegistryError> {
+        let serial = self.serialise();
+        let last = self.get_in(Collection::Packages, namespace, name)?;
+        let contents = self.contents(namespace, name);
+        if !contents.is_empty() && !force {
+            return Err(ReferenceError::PackageNotEmpty(contents.len()).into());
+        }
+        let tombstones = [&last].into_iter().chain(&contents).map(|entry| self.tombstone(entry, now_ms));
+        let tombstones = tombstones.collect::<Result<Vec<_>, _>>()?;
+        self.write(&serial, &tombstones)?;
+        Ok(Deleted { last, tombstones })
     }
 
     /// Takes entries of a peer: those that are newer are known from now on, and answered. Those that don't fit here are
@@ -309,9 +305,42 @@ impl Registry {
     ) -> Result<Arc<ActionEntry>, RegistryError> {
         let revision = self.revision_after(before.as_deref())?;
         let live = before.as_deref().filter(|before| !before.deleted);
-        let entry = change.apply((namespace, name), live, revision, now_ms)?;
+        if let Some(live) = live {
+            check_collection(live, change.collection())?;
+        }
+        let entry = Arc::new(change.apply((namespace, name), live, revision, now_ms)?);
         change::check_entry(&entry, &self.limits)?;
-        self.write(serial, entry)
+        self.check_references(&entry, live)?;
+        let entries = self.read().size;
+        if before.is_none() && entries >= self.limits.actions_max {
+            return Err(RegistryError::Full { entries });
+        }
+        self.write(serial, std::slice::from_ref(&entry))?;
+        Ok(entry)
+    }
+
+    fn tombstone(&self, last: &ActionEntry, now_ms: u64) -> Result<Arc<ActionEntry>, RegistryError> {
+        Ok(Arc::new(ActionEntry {
+            revision: self.revision_after(Some(last))?,
+            deleted: true,
+            main: String::new(),
+            code_hash: None,
+            image: None,
+            code_bytes: 0,
+            archive: false,
+            components: Vec::new(),
+            binding: None,
+            parameters: Vec::new(),
+            annotations: Vec::new(),
+            updated_ms: now_ms,
+            ..last.clone()
+        }))
+    }
+
+    fn select(&self, namespace: &str, wanted: impl Fn(&ActionEntry) -> bool) -> Vec<Arc<ActionEntry>> {
+        let mut entries: Vec<_> = self.read().live(namespace).filter(|entry| wanted(entry)).cloned().collect();
+        entries.sort_unstable_by(|a, b| b.updated_ms.cmp(&a.updated_ms).then_with(|| a.name.cmp(&b.name)));
+        entries
     }
 
     fn revision_after(&self, before: Option<&ActionEntry>) -> Result<Revision, RegistryError> {
@@ -325,21 +354,17 @@ impl Registry {
     }
 
     /// An own change: durable first, visible then.
-    fn write(&self, _serial: &Serial<'_>, entry: ActionEntry) -> Result<Arc<ActionEntry>, RegistryError> {
-        let known = self.read();
-        if known.size >= self.limits.actions_max && known.get(&entry.namespace, &entry.name).is_none() {
-            return Err(RegistryError::Full { entries: known.size });
-        }
-        drop(known);
-        let entry = Arc::new(entry);
-        self.store.put_actions(std::slice::from_ref(&entry))?;
+    fn write(&self, _serial: &Serial<'_>, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
+        self.store.put_actions(entries)?;
         let mut known = self.write_known();
-        // Unless a peer has told of a newer one meanwhile.
-        if known.get(&entry.namespace, &entry.name).is_none_or(|now| now.revision < entry.revision) {
-            known.put(Arc::clone(&entry));
-            known.is_stored(&entry);
+        for entry in entries {
+            // Unless a peer has told of a newer one meanwhile.
+            if known.get(&entry.namespace, &entry.name).is_none_or(|now| now.revision < entry.revision) {
+                known.put(Arc::clone(entry));
+                known.is_stored(entry);
+            }
         }
-        Ok(entry)
+        Ok(())
     }
 
     fn serialise(&self) -> Serial<'_> {
@@ -371,7 +396,7 @@ struct Known {
     entries: HashMap<String, HashMap<String, Arc<ActionEntry>>>,
     /// All entries.
     size: usize,
-    /// Those that are not tombstones.
+    /// The actions that are not deleted.
     live: usize,
     digest: u64,
     /// What peers told and is not on disk yet, by namespace and name.
@@ -389,12 +414,12 @@ impl Known {
 
     fn put(&mut self, entry: Arc<ActionEntry>) {
         self.digest ^= fingerprint(&entry);
-        self.live += usize::from(!entry.deleted);
+        self.live += usize::from(is_live_action(&entry));
         let namespace = self.entries.entry(entry.namespace.clone()).or_default();
         match namespace.insert(entry.name.clone(), entry) {
             Some(old) => {
                 self.digest ^= fingerprint(&old);
-                self.live -= usize::from(!old.deleted);
+                self.live -= usize::from(is_live_action(&old));
             }
             None => self.size += 1,
         }
@@ -420,8 +445,15 @@ fn fingerprint(entry: &ActionEntry) -> u64 {
     u64::from_le_bytes(first)
 }
 
-fn not_found(namespace: &str, name: &str) -> RegistryError {
-    RegistryError::NotFound { namespace: namespace.to_owned(), name: name.to_owned() }
+fn is_live_action(entry: &ActionEntry) -> bool {
+    !entry.deleted && entry.kind.collection() == Collection::Actions
+}
+
+fn check_collection(entry: &ActionEntry, collection: Collection) -> Result<(), ReferenceError> {
+    match entry.kind.collection() == collection {
+        true => Ok(()),
+        false => Err(ReferenceError::OtherCollection(EntityName::new(&entry.namespace, &entry.name))),
+    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::action::KeyValue;
 use super::*;
+use crate::registry::action::Kind;
 use crate::store::RedbStore;
 use crate::store::journal::{Entry, Step};
 
@@ -23,7 +24,7 @@ fn echo() -> ActionChange {
 }
 
 fn python() -> ActionChange {
-    let code = CodeRef { hash: crate::store::code::hash(b"def main(): pass"), bytes: 16 };
+    let code = CodeRef { hash: crate::store::code::hash(b"def main(): pass"), bytes: 16, archive: false };
     ActionChange { kind: Some(Kind::Python), code: Some(code), ..ActionChange::default() }
 }
 
@@ -126,10 +127,10 @@ fn a_deleted_action_is_gone_but_its_tombstone_stays() {
     let entry = registry.create("guest", "a", change, 1).unwrap();
     let deleted = registry.delete("guest", "a", 2).unwrap();
     assert_eq!(deleted.last, entry);
-    assert!(deleted.tombstone.deleted && deleted.tombstone.revision > entry.revision);
-    assert!(deleted.tombstone.parameters.is_empty() && deleted.tombstone.code_hash.is_none());
+    assert!(deleted.tombstones[0].deleted && deleted.tombstones[0].revision > entry.revision);
+    assert!(deleted.tombstones[0].parameters.is_empty() && deleted.tombstones[0].code_hash.is_none());
     assert!(registry.get("guest", "a").is_none());
-    assert_eq!(registry.get_any("guest", "a").unwrap(), deleted.tombstone);
+    assert_eq!(registry.get_any("guest", "a").unwrap(), deleted.tombstones[0]);
     assert_eq!((registry.count("guest"), registry.total()), (0, 0));
     assert!(registry.list("guest", 0, 10).is_empty());
     assert!(matches!(registry.delete("guest", "a", 3).unwrap_err(), RegistryError::NotFound { .. }));
@@ -205,7 +206,7 @@ fn a_deletion_reaches_a_peer_and_an_older_entry_does_not_come_back() {
     let entry = a.create("guest", "x", echo(), 1).unwrap();
     take(&b, &entry);
     let deleted = a.delete("guest", "x", 2).unwrap();
-    take(&b, &deleted.tombstone);
+    take(&b, &deleted.tombstones[0]);
     assert!(b.get("guest", "x").is_none());
     assert!(take(&b, &entry).is_empty());
     assert!(b.get("guest", "x").is_none());
@@ -282,7 +283,7 @@ fn a_full_registry_says_so_and_still_takes_changes() {
 #[test]
 fn names_that_openwhisk_does_not_allow_are_refused() {
     let registry = registry_of("n1");
-    for bad in ["", " a", "a ", "-a", ".a", "a/b", "a\nb", "ä", "a\0", &"a".repeat(257)] {
+    for bad in ["", " a", "a ", "-a", ".a", "a/b/c", "a\nb", "ä", "a\0", &"a".repeat(257)] {
         let error = registry.create("guest", bad, echo(), 1).unwrap_err();
         assert!(matches!(error, RegistryError::BadName { what: "action name", .. }), "{bad:?}: {error}");
         let error = registry.create(bad, "a", echo(), 1).unwrap_err();
@@ -349,8 +350,9 @@ fn code_is_needed_by_all_kinds_but_builtin_and_images_and_bounded() {
         assert!(matches!(error, RegistryError::CodeMissing { .. }), "{kind}: {error}");
     }
     assert!(matches!(create(ActionChange::default()).unwrap_err(), RegistryError::KindMissing));
-    let with_code =
-        |hash: &str, bytes| create(ActionChange { code: Some(CodeRef { hash: hash.to_owned(), bytes }), ..python() });
+    let with_code = |hash: &str, bytes| {
+        create(ActionChange { code: Some(CodeRef { hash: hash.to_owned(), bytes, archive: false }), ..python() })
+    };
     let limit = 48 * 1024 * 1024;
     let hash = crate::store::code::hash(b"");
     with_code(&hash, limit).unwrap();

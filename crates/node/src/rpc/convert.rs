@@ -11,7 +11,7 @@ use tonic::Status;
 /// Longest node id taken from the wire, in bytes.
 const MAX_NODE_ID: usize = 64;
 /// Longest namespace or action name.
-const MAX_NAME: usize = 256;
+const MAX_NAME: usize = crate::registry::name::PATH_MAX_BYTES;
 
 pub(crate) fn node_id(text: &str, field: &'static str) -> Result<NodeId, Status> {
     let sound = !text.is_empty() && text.len() <= MAX_NODE_ID && text.is_ascii();
@@ -35,7 +35,7 @@ pub(crate) fn action(message: Option<v1::ActionRef>) -> Result<(ActionId, Revisi
     let message = message.ok_or_else(|| missing("action"))?;
     for name in [&message.namespace, &message.name] {
         if name.is_empty() || name.len() > MAX_NAME {
-            return Err(bad("action", "a namespace and a name of 1 to 256 bytes"));
+            return Err(bad("action", "a namespace and a name of 1 to 513 bytes"));
         }
     }
     let node = node_id(&message.revision_node, "action.revision_node")?;

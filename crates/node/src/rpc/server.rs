@@ -28,7 +28,7 @@ use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::peers::MAX_MESSAGE_BYTES;
 use crate::records::Pieces;
-use crate::registry::action::ActionEntry;
+use crate::registry::wire;
 use crate::store::code;
 
 /// Outcomes kept for copies of a request that come late, in number and in bytes.
@@ -244,7 +244,7 @@ impl Mesh for Service {
     async fn lookup_action(&self, request: Request<v1::LookupActionRequest>) -> Reply<v1::LookupActionReply> {
         let message = request.into_inner();
         let entry = self.node.registry().get_any(&message.namespace, &message.name);
-        Ok(Response::new(v1::LookupActionReply { entry: entry.map_or_else(Vec::new, |e| entry_json(&e)) }))
+        Ok(Response::new(v1::LookupActionReply { entry: entry.map_or_else(Vec::new, |e| wire::encode(&e)) }))
     }
 
     async fn sync_actions(&self, request: Request<v1::SyncActionsRequest>) -> Reply<v1::SyncActionsReply> {
@@ -403,8 +403,4 @@ fn not_answered(what: &str) -> Status {
 
 fn reply(reply: v1::reserve_reply::Reply) -> v1::ReserveReply {
     v1::ReserveReply { reply: Some(reply) }
-}
-
-pub(crate) fn entry_json(entry: &Arc<ActionEntry>) -> Vec<u8> {
-    serde_json::to_vec(entry.as_ref()).unwrap_or_default()
 }

@@ -12,8 +12,11 @@ pub struct ActivationRecord {
     /// 32 hex digits.
     pub activation_id: String,
     pub namespace: String,
-    /// The action's.
+    /// The action's as it was called, with its package or binding: lists are filtered by that. The API shows the last part.
     pub name: String,
+    /// The activation of the sequence that this one is a component of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
     /// The action's version, as users see it.
     pub version: String,
     /// Who invoked it.
@@ -66,6 +69,8 @@ pub struct ActivationSummary {
     pub activation_id: String,
     pub namespace: String,
     pub name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
     pub version: String,
     /// Not told of one that has not ended.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -115,6 +120,7 @@ impl ActivationRecord {
             activation_id: self.activation_id.clone(),
             namespace: self.namespace.clone(),
             name: self.name.clone(),
+            cause: self.cause.clone(),
             version: self.version.clone(),
             subject: self.subject.clone(),
             start_ms: self.start_ms,
@@ -167,6 +173,7 @@ pub(crate) mod tests {
             activation_id: format!("{id:032x}"),
             namespace: namespace.to_owned(),
             name: name.to_owned(),
+            cause: None,
             version: "0.0.1".to_owned(),
             subject: "guest".to_owned(),
             start_ms,

@@ -344,6 +344,7 @@ fn told(what: &What) -> Option<&'static str> {
 fn name_of(error: &InvokeError) -> &'static str {
     match error {
         InvokeError::NotFound { .. } => "not found",
+        InvokeError::ProtectedParameter { .. } => "protected parameter",
         InvokeError::QueueFull { .. } => "queue full",
         InvokeError::NoCapacity { .. } => "no capacity",
         InvokeError::Draining => "draining",

@@ -24,6 +24,10 @@ fn action() -> ActionEntry {
         version: "0.0.2".to_owned(),
         kind: Kind::Python,
         main: "greet".to_owned(),
+        archive: false,
+        components: Vec::new(),
+        binding: None,
+        publish: false,
         image: None,
         code_hash: Some("a".repeat(64)),
         code_bytes: 3,
@@ -38,6 +42,7 @@ fn action() -> ActionEntry {
 fn record() -> ActivationRecord {
     let result = to_raw_value(&serde_json::json!({"greeting": "hi"})).unwrap();
     ActivationRecord {
+        cause: None,
         activation_id: ID.to_owned(),
         namespace: "guest".to_owned(),
         name: "hello".to_owned(),

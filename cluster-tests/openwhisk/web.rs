@@ -1,0 +1,247 @@
+//! Web actions.
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde_json::{Value, json};
+
+use crate::fixtures::*;
+use crate::support::{Api, Mesh};
+use crate::web_client::{Response, request};
+
+const JSON: &str = "Content-Type: application/json";
+const FORM: &str = "Content-Type: application/x-www-form-urlencoded";
+const OTHER_SITE: &str = "Origin: https://shop.example";
+const HTML: &str = "text/html; charset=UTF-8";
+/// The public key of OpenWhisk's tutorials.
+const GUEST_KEY: &str =
+    "23bc46b1-71f6-4ed5-8c54-816aa4f8c502:123zO3xZCLrMN6v2BKK1dXYFpXlPkccOFqm12CdAsMgRU4VrNZ9lyGVCGuMDGIwP";
+
+/// Makes `action` the web action `w`, as `--web true` does, with further annotations.
+fn export(api: &Api, action: Value, mut annotations: Value) {
+    (annotations["web-export"], annotations["final"]) = (json!(true), json!(true));
+    put(api, "actions/w", &with(action, "annotations", annotations));
+}
+
+/// Calls `w`; `suffix` follows its name.
+fn call(api: &Api, method: &str, suffix: &str, headers: &[&str], body: &[u8]) -> Response {
+    request(api, method, &format!("/api/v1/web/guest/default/w{suffix}"), headers, body)
+}
+
+/// The argument that the echo action gets for a POST, without the members that every argument has.
+fn argument(api: &Api, query: &str, content_type: &str, body: &[u8]) -> Value {
+    let mut argument = call(api, "POST", &format!(".json?{query}"), &[content_type], body).json()["echo"].take();
+    argument
+        .as_object_mut()
+        .unwrap()
+        .retain(|name, _| !["__ow_method", "__ow_headers", "__ow_path"].contains(&&**name));
+    argument
+}
+
+/// A node whose web action returns what it is sent as `result`.
+fn mirror() -> Option<Mesh> {
+    let mesh = node_with_interpreters()?;
+    export(&mesh[1], source("nodejs", "const main = ({ result }) => result;"), json!({}));
+    Some(mesh)
+}
+
+fn response_to(api: &Api, extension: &str, result: &Value) -> Response {
+    call(api, "POST", extension, &[JSON], json!({ "result": result }).to_string().as_bytes())
+}
+
+fn typed(content_type: &str, body: Value) -> Value {
+    json!({"headers": {"Content-Type": content_type}, "body": body})
+}
+
+#[test]
+fn only_an_action_whose_web_export_is_true_has_a_url() {
+    let mesh = Mesh::of(1);
+    let api = &mesh[1];
+    export(api, echo(), json!({}));
+    put(api, "actions/private", &with(echo(), "annotations", json!({"web-export": "true"})));
+    put(api, "packages/p", &json!({}));
+    put(api, "packages/b", &binding("p"));
+    put(api, "actions/p/s", &with(sequence(&["private"]), "annotations", json!({"web-export": true})));
+    for url in ["guest/default/private", "guest/default/none", "_/default/w", "guest/w", "guest/p/w", "guest/default/p"]
+    {
+        assert_eq!(api.get(&format!("/api/v1/web/{url}")).refusal(404), "The requested resource does not exist.");
+    }
+    assert_eq!(api.get("/api/v1/web/guest/b/s.json?a=1").expect(200)["echo"]["a"], "1");
+}
+
+#[test]
+fn the_argument_has_the_method_the_headers_and_the_rest_of_the_path() {
+    let mesh = Mesh::of(1);
+    export(&mesh[1], echo(), json!({}));
+    for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
+        let response = call(&mesh[1], method, ".json/a//b/", &["X-Tag: One", "X-Tag: Two"], b"");
+        let got = &response.json()["echo"];
+        let described = json!([got["__ow_method"], got["__ow_headers"]["x-tag"], got["__ow_path"]]);
+        assert_eq!(described, json!([method.to_lowercase(), "One, Two", "/a//b/"]));
+        assert_eq!(mesh[1].record(&response.header("x-openwhisk-activation-id"))["name"], "w");
+    }
+    let head = call(&mesh[1], "HEAD", ".json", &[], b"");
+    assert_eq!((head.status, head.body.len()), (200, 0));
+}
+
+#[test]
+fn fields_of_a_json_object_or_a_form_override_the_query_and_any_other_body_is_ow_body() {
+    let mesh = Mesh::of(1);
+    export(&mesh[1], echo(), json!({}));
+    for (query, content_type, body, expected) in [
+        ("a=1&b=x+%C3%BC", JSON, &br#"{"a": 2}"#[..], json!({"a": 2, "b": "x ü"})),
+        ("a=1", FORM, b"a=2&c", json!({"a": "2", "c": ""})),
+        ("", JSON, b"", json!({})),
+        ("", JSON, b"[1]", json!({"__ow_body": [1]})),
+        ("", "Content-Type: text/plain", b"{hi", json!({"__ow_body": "{hi"})),
+        ("", "Content-Type: image/png", b"\xff\0", json!({"__ow_body": "/wA="})),
+    ] {
+        assert_eq!(argument(&mesh[1], query, content_type, body), expected);
+    }
+    assert_eq!(call(&mesh[1], "POST", "", &[JSON], b"{hi").status, 400);
+}
+
+#[test]
+fn a_raw_action_gets_query_and_body_as_strings_and_json_in_base64() {
+    let mesh = Mesh::of(1);
+    export(&mesh[1], with(echo(), "parameters", json!({"a": 0})), json!({"raw-http": true}));
+    for (query, content_type, body, got) in
+        [("a=%20", JSON, "{}", "e30="), ("", FORM, "a=1", "a=1"), ("", JSON, "", "")]
+    {
+        let expected = json!({"a": 0, "__ow_query": query, "__ow_body": got});
+        assert_eq!(argument(&mesh[1], query, content_type, body.as_bytes()), expected);
+    }
+}
+
+#[test]
+fn reserved_and_final_parameters_can_not_be_sent() {
+    let mesh = Mesh::of(1);
+    export(&mesh[1], with(echo(), "parameters", json!({"a": 0})), json!({}));
+    for (query, content_type, body) in
+        [("?a=1", JSON, ""), ("?__ow_user=x", JSON, ""), ("", FORM, "a=1"), ("", JSON, r#"{"\u005f_ow_path": 1}"#)]
+    {
+        let response = call(&mesh[1], "POST", query, &[content_type], body.as_bytes());
+        let error = json!("Request defines parameters that are not allowed (e.g., reserved properties).");
+        assert_eq!((response.status, &response.json()["error"]), (400, &error), "{query}{body}");
+    }
+}
+
+#[test]
+fn a_body_of_1_mb_is_taken_whatever_it_holds_and_a_larger_one_is_refused() {
+    let Some(mesh) = mirror() else { return };
+    for content_type in ["Content-Type: image/png", "Content-Type: text/plain"] {
+        assert_eq!(call(&mesh[1], "POST", "", &[content_type], &vec![1; 1 << 20]).status, 204);
+    }
+    let refused = call(&mesh[1], "POST", "", &[], &vec![1; (1 << 20) + 1]);
+    assert_eq!(
+        (refused.status, &refused.json()["error"]),
+        (413, &json!("Request larger than allowed: 1048577 > 1048576 bytes."))
+    );
+}
+
+#[test]
+fn the_extension_says_how_a_result_or_an_application_error_becomes_the_response() {
+    let Some(mesh) = mirror() else { return };
+    let text = "text/plain; charset=UTF-8";
+    for (extension, result, status, content_type, body) in [
+        ("", json!({}), 204, "", &b""[..]),
+        ("", json!({"body": ""}), 204, "", b""),
+        ("", json!({"statusCode": "302"}), 302, "", b""),
+        (".http", json!({"statusCode": 201, "body": "<p>"}), 201, HTML, b"<p>"),
+        ("", json!({"body": {"a": 1}}), 200, "application/json", br#"{"a":1}"#),
+        ("", typed("text/plain", json!("e30=")), 200, text, b"e30="),
+        ("", typed("image/png", json!("/wA=")), 200, "image/png", b"\xff\0"),
+        ("", typed("application/json", json!("e30=")), 200, "application/json", b"{}"),
+        ("", typed("application/ld+json", json!("[1]")), 200, "application/ld+json", b"[1]"),
+        ("", json!({"error": {"statusCode": 418, "body": "tea"}}), 418, HTML, b"tea"),
+        (".json", json!({"body": 1}), 200, "application/json", br#"{"body":1}"#),
+        (".html", json!({"body": "a", "html": "b"}), 200, HTML, b"a"),
+        (".html", json!({"error": "oops"}), 200, HTML, b"oops"),
+        (".svg", json!({"svg": "<svg/>"}), 200, "image/svg+xml", b"<svg/>"),
+        (".text", json!({"text": 1.5}), 200, text, b"1.5"),
+        (".text", json!({"text": null}), 200, text, b"null"),
+    ] {
+        let response = response_to(&mesh[1], extension, &result);
+        assert_eq!(
+            (response.status, &*response.header("content-type"), &*response.body),
+            (status, content_type, body),
+            "{result}"
+        );
+    }
+}
+
+#[test]
+fn a_result_that_makes_no_response_is_an_error() {
+    let Some(mesh) = mirror() else { return };
+    let (no_http, mismatch) =
+        ("Response is not valid 'message/http'.", "Response type in header did not match generated content type.");
+    for (extension, result, status, error) in [
+        ("", json!({"statusCode": "ok"}), 400, no_http),
+        ("", json!({"statusCode": 101}), 400, no_http),
+        ("", json!({"headers": {"a": {}}}), 400, no_http),
+        ("", json!({"headers": {"a": "b\r\nc: d"}}), 400, no_http),
+        ("", json!({"error": "oops"}), 400, no_http),
+        ("", typed("text/plain", json!({})), 400, mismatch),
+        ("", typed("image/png", json!("no base64")), 400, mismatch),
+        ("", json!("no object"), 400, "There was an error processing your request."),
+        (".json", json!({"error": "oops"}), 400, "Response is not valid 'application/json'."),
+        (".html", json!({"html": 1}), 400, "Response is not valid 'text/html'."),
+        (".svg", json!({}), 400, "Response is not valid 'image/svg+xml'."),
+        (".text", json!({}), 404, "Response does not include requested property."),
+    ] {
+        let response = response_to(&mesh[1], extension, &result);
+        assert_eq!((response.status, &response.json()["error"]), (status, &json!(error)), "{result}");
+    }
+    assert_eq!(call(&mesh[1], "GET", ".json", &["Accept: text/html"], b"").status, 406);
+}
+
+#[test]
+fn an_array_repeats_a_header_and_the_node_frames_and_sandboxes_a_page() {
+    let Some(mesh) = mirror() else { return };
+    let headers = json!({"Set-Cookie": ["a=1", "b=2"], "X-Count": 3, "Content-Length": 1});
+    let page = response_to(&mesh[1], "", &json!({"headers": headers, "body": "four"}));
+    assert_eq!(["set-cookie", "x-count", "content-length"].map(|name| page.header(name)), ["a=1|b=2", "3", "4"]);
+    assert!(page.header("content-security-policy").starts_with("sandbox "));
+}
+
+#[test]
+fn require_whisk_auth_wants_its_secret_or_a_valid_key() {
+    let mesh = Mesh::of(1);
+    let [key, other_key] =
+        [GUEST_KEY, "a:b"].map(|key| format!("Authorization: Basic {}", BASE64_STANDARD.encode(key)));
+    let get = |headers: &[&str]| call(&mesh[1], "GET", ".json", headers, b"");
+    for (required, right, wrong) in [
+        (json!("s3cret"), "X-Require-Whisk-Auth: s3cret", &*key),
+        (json!(7_819_991_076_995_522_123_u64), "X-Require-Whisk-Auth: 7819991076995522123", "X-Require-Whisk-Auth: 7"),
+        (json!(true), &key, &other_key),
+    ] {
+        export(&mesh[1], echo(), json!({ "require-whisk-auth": required }));
+        assert_eq!([get(&[]).status, get(&[wrong]).status, get(&[right]).status], [401, 401, 200], "{required}");
+    }
+    assert_eq!(get(&[&key]).json()["echo"]["__ow_user"], "guest");
+    assert_eq!(get(&[&key, OTHER_SITE]).status, 401);
+}
+
+#[test]
+fn a_page_of_another_site_may_call_web_actions_and_nothing_else() {
+    let mesh = Mesh::of(1);
+    export(&mesh[1], echo(), json!({}));
+    let preflight = call(&mesh[1], "OPTIONS", "", &[OTHER_SITE, "Access-Control-Request-Headers: x-tag"], b"");
+    let allowed =
+        ["origin", "methods", "headers"].map(|name| preflight.header(&format!("access-control-allow-{name}")));
+    assert_eq!(allowed, ["*", "OPTIONS, GET, DELETE, POST, PUT, HEAD, PATCH", "x-tag"]);
+    assert_eq!((preflight.status, mesh[1].containers().len()), (200, 0));
+    let called = call(&mesh[1], "POST", ".json", &[OTHER_SITE], b"");
+    assert_eq!((called.status, &*called.header("access-control-allow-origin")), (200, "*"));
+    for (method, rest) in [("POST", "actions/w"), ("GET", "activations"), ("PUT", "packages/p")] {
+        assert_eq!(request(&mesh[1], method, &path(rest), &[OTHER_SITE], b"").status, 403);
+    }
+}
+
+#[test]
+fn with_custom_options_the_action_answers_options_without_a_key_and_gets_no_cors_headers() {
+    let mesh = Mesh::of(1);
+    export(&mesh[1], echo(), json!({"web-custom-options": true, "require-whisk-auth": true}));
+    let response = call(&mesh[1], "OPTIONS", ".json", &[OTHER_SITE], b"");
+    assert_eq!(response.json()["echo"]["__ow_method"], "options");
+    assert_eq!(response.header("access-control-allow-origin"), "");
+}

@@ -1,0 +1,57 @@
+//! What the routes of actions and packages share.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use bytes::Bytes;
+use serde::Serialize;
+use serde_json::json;
+
+use super::Shared;
+use super::error::ApiError;
+use super::request::{Answer, Request, json, json_sized};
+use crate::registry::ActionChange;
+use crate::registry::MAX_METADATA_BYTES;
+use crate::registry::action::{ActionEntry, KeyValue};
+
+/// The largest body of a PUT without its code: parameters, annotations and what is around them.
+pub(super) const METADATA_BODY_BYTES: u64 = MAX_METADATA_BYTES as u64 + (1 << 20);
+
+/// One page of `entries`, or with `count=true` their number under the name of the collection.
+pub(super) fn list<'a, T: Serialize>(
+    asked: &Request,
+    collection: &str,
+    entries: &'a [Arc<ActionEntry>],
+    summary: impl Fn(&'a ActionEntry) -> T,
+) -> Answer {
+    let page = asked.query().page()?;
+    if asked.query().flag("count", false)? {
+        return json(StatusCode::OK, &json!({ collection: entries.len() }));
+    }
+    let summaries: Vec<T> = entries.iter().skip(page.skip).take(page.limit).map(|entry| summary(entry)).collect();
+    json_sized(StatusCode::OK, &summaries, 512 * summaries.len())
+}
+
+/// Creates or updates the entity that the path names. Callers detach it: a client that hangs up must not leave half a
+/// change.
+pub(super) async fn put(
+    front: Shared,
+    asked: Request,
+    change: ActionChange,
+    code: Option<Bytes>,
+) -> Result<Arc<ActionEntry>, ApiError> {
+    let overwrite = asked.query().flag("overwrite", false)?;
+    let (namespace, name) = (asked.namespace()?, asked.entity_name()?);
+    Ok(front.node.put_action(namespace, &name, change, code, overwrite).await?)
+}
+
+/// Line breaks and spaces of a body are not to count against the size of parameters and annotations.
+pub(super) fn compact(pairs: Vec<KeyValue>) -> Vec<KeyValue> {
+    pairs.into_iter().map(|pair| KeyValue { value: pair.value.compact(), ..pair }).collect()
+}
+
+/// The annotations that a client sent, without the one that the server derives from the entity.
+pub(super) fn user_annotations(mut sent: Vec<KeyValue>, derived: &str) -> Vec<KeyValue> {
+    sent.retain(|annotation| annotation.key != derived);
+    compact(sent)
+}

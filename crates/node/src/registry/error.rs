@@ -1,0 +1,65 @@
+//! Why the registry refuses a change. A message begins with OpenWhisk's, where scripts look for that.
+
+use super::action::{Collection, Kind};
+use super::{BUILTINS, ReferenceError};
+use crate::store::StoreError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RegistryError {
+    #[error("resource already exists: update `{namespace}/{name}`, or choose another name")]
+    Conflict { namespace: String, name: String },
+    #[error("The requested resource does not exist. There is no {} `{namespace}/{name}`: check the name.", collection.noun())]
+    NotFound { collection: Collection, namespace: String, name: String },
+    #[error("`{}` is no {what}: use 1 to 256 of A-Z, a-z, 0-9, _, @, ., &, - and space, beginning with a letter, digit or _, and not ending with a space", .name.escape_debug())]
+    BadName { what: &'static str, name: String },
+    #[error("{limit} {value} {unit} is out of range: use {min} to {max} {unit}")]
+    OutOfRange { limit: &'static str, value: u64, min: u64, max: u64, unit: &'static str },
+    #[error(
+        "kind {kind} runs one activation at a time, and concurrency {concurrency} was asked for: use 1, or a kind that allows more (native:1, python:3, nodejs:20)"
+    )]
+    NotConcurrent { kind: Kind, concurrency: u32 },
+    #[error("no kind was given: use one of builtin:1, native:1, actionloop:1, python:3, nodejs:20, blackbox")]
+    KindMissing,
+    #[error("kind {kind} needs code, and there is none: give a file with the action's code")]
+    CodeMissing { kind: Kind },
+    #[error("kind {kind} and image don't go together: give an image with kind blackbox, and with no other")]
+    ImageAndKind { kind: Kind },
+    #[error("`{}` is no name of an image: write it as `host/path/name:tag`", .image.escape_debug())]
+    BadImage { image: String },
+    #[error("the code has {bytes} bytes, and {limit} are allowed: leave out what the action doesn't need at run time")]
+    CodeTooLarge { bytes: u64, limit: u64 },
+    #[error("`{}` is no code hash: it has 64 digits of 0-9 and a-f", .hash.escape_debug())]
+    BadCodeHash { hash: String },
+    #[error("there is no built-in action `{}`: use one of {}", .main.escape_debug(), BUILTINS.join(", "))]
+    UnknownBuiltin { main: String },
+    #[error("main has {bytes} bytes, and {limit} are allowed: give the function's name")]
+    MainTooLong { bytes: usize, limit: usize },
+    #[error(
+        "parameters larger than allowed: {bytes} > {limit} bytes. Annotations count as well: pass large values with each invocation."
+    )]
+    MetadataTooLarge { bytes: usize, limit: usize },
+    #[error("annotation {key} is {value}: give {expected}")]
+    BadAnnotation { key: &'static str, value: String, expected: &'static str },
+    #[error(
+        "the registry is full: it holds {entries} actions, deleted ones counted; raise limits.actions_max on every node"
+    )]
+    Full { entries: usize },
+    #[error("action `{namespace}/{name}` has used up its revisions: choose another name")]
+    RevisionsExhausted { namespace: String, name: String },
+    #[error("{key} actions are not supported: leave the annotation `{key}` out, and {advice}")]
+    UnsupportedAnnotation { key: &'static str, advice: &'static str },
+    #[error("`{}` can't be an init parameter: {reason}", .key.escape_debug())]
+    BadInitParameter { key: String, reason: &'static str },
+    #[error("`{}` is no version: write three numbers, as in 1.0.2", .version.escape_debug())]
+    BadVersion { version: String },
+    #[error(transparent)]
+    Reference(#[from] ReferenceError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl RegistryError {
+    pub(crate) fn not_found(collection: Collection, namespace: &str, name: &str) -> Self {
+        Self::NotFound { collection, namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+}

@@ -1,0 +1,143 @@
+//! The rules between entries: an action's package, a binding's package, a sequence's components.
+//!
+//! They are checked when a user makes a change. Entries of peers arrive in any order, and what an entry refers to may be
+//! deleted later, so an invocation checks again.
+
+use std::sync::Arc;
+
+use super::action::{ActionEntry, Kind};
+use super::name::{self, DEFAULT_PACKAGE, EntityName};
+use super::{Collection, Registry, RegistryError};
+
+/// The most actions that a sequence runs, those of nested sequences included. Also the deepest nesting.
+pub const MAX_SEQUENCE_ACTIONS: usize = 50;
+
+/// A broken rule between entries. The messages are OpenWhisk's, which scripts look for.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReferenceError {
+    #[error("Resource by this name exists but is not in this collection.")]
+    OtherCollection(EntityName),
+    #[error("Package name '{DEFAULT_PACKAGE}' is reserved.")]
+    ReservedPackageName,
+    #[error("Package not empty (contains {0} {noun}). Set force param or delete package contents.", noun = if *.0 == 1 { "entity" } else { "entities" })]
+    PackageNotEmpty(usize),
+    #[error("Binding references a package that does not exist.")]
+    BindsNothing(EntityName),
+    #[error("Cannot bind to another package binding.")]
+    BindsBinding(EntityName),
+    #[error("Cannot bind to a resource that is not a package.")]
+    BindsAction(EntityName),
+    #[error("Resource is a package and cannot be converted into a binding.")]
+    PackageToBinding,
+    #[error("Operation not permitted on package binding.")]
+    ChangeThroughBinding(EntityName),
+    #[error("No component specified for the sequence.")]
+    SequenceEmpty,
+    #[error("Too many actions in the sequence.")]
+    SequenceTooLong,
+    #[error("Sequence may not refer to itself.")]
+    SequenceCyclic(EntityName),
+    #[error("Sequence component does not exist.")]
+    ComponentMissing(EntityName),
+}
+
+impl ReferenceError {
+    /// The offending value and what to try, where OpenWhisk's message has neither.
+    pub fn detail(&self) -> Option<String> {
+        Some(match self {
+            Self::OtherCollection(name) => format!("`{name}` is taken: actions and packages share their names."),
+            Self::BindsNothing(name) => format!("There is no package `{name}`: create it first."),
+            Self::BindsBinding(package) => format!("Bind to its package `{package}` instead."),
+            Self::BindsAction(name) => format!("`{name}` is an action: name a package."),
+            Self::ChangeThroughBinding(package) => format!("Change the action in its package `{package}`."),
+            Self::SequenceTooLong => format!("A sequence runs at most {MAX_SEQUENCE_ACTIONS}, nested ones included."),
+            Self::SequenceCyclic(name) => format!("`{name}` would be among its own components: take it out."),
+            Self::ComponentMissing(name) => format!("There is no action `{name}`: create it first."),
+            Self::ReservedPackageName | Self::PackageNotEmpty(_) | Self::PackageToBinding | Self::SequenceEmpty => {
+                return None;
+            }
+        })
+    }
+}
+
+impl Registry {
+    /// The action, or its tombstone, that a caller means by this name, which may lead through a binding.
+    pub fn get_called(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
+        let (package, action) = name::split(name);
+        let entry = match package.and_then(|package| self.get_any(namespace, package)?.binding.clone()) {
+            Some(bound) => self.get_any(&bound.namespace, &format!("{}/{action}", bound.name)),
+            None => self.get_any(namespace, name),
+        };
+        entry.filter(|entry| entry.kind.collection() == Collection::Actions)
+    }
+
+    /// Checks what `entry` refers to. `before` is the live entry that it replaces.
+    pub(super) fn check_references(
+        &self,
+        entry: &ActionEntry,
+        before: Option<&ActionEntry>,
+    ) -> Result<(), RegistryError> {
+        self.check_package_of(&entry.namespace, &entry.name)?;
+        match entry.kind {
+            Kind::Package => self.check_package(entry, before)?,
+            Kind::Sequence if entry.components.is_empty() => return Err(ReferenceError::SequenceEmpty.into()),
+            // Settings of a sequence can be changed although one of its components is gone.
+            Kind::Sequence if before.is_none_or(|before| before.components != entry.components) => {
+                self.check_components(entry, &entry.components, 1, &mut 0)?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// An action is changed in a package that exists, and not through a binding.
+    pub(super) fn check_package_of(&self, namespace: &str, name: &str) -> Result<(), RegistryError> {
+        let (Some(package), _) = name::split(name) else { return Ok(()) };
+        match &self.get_in(Collection::Packages, namespace, package)?.binding {
+            Some(bound) => Err(ReferenceError::ChangeThroughBinding(bound.clone()).into()),
+            None => Ok(()),
+        }
+    }
+
+    fn check_package(&self, package: &ActionEntry, before: Option<&ActionEntry>) -> Result<(), ReferenceError> {
+        if package.name == DEFAULT_PACKAGE {
+            return Err(ReferenceError::ReservedPackageName);
+        }
+        let Some(bound) = &package.binding else { return Ok(()) };
+        if before.is_some_and(|before| before.binding.is_none()) {
+            return Err(ReferenceError::PackageToBinding);
+        }
+        match self.get(&bound.namespace, &bound.name).as_deref() {
+            None => Err(ReferenceError::BindsNothing(bound.clone())),
+            Some(ActionEntry { binding: Some(further), .. }) => Err(ReferenceError::BindsBinding(further.clone())),
+            Some(ActionEntry { kind: Kind::Package, .. }) => Ok(()),
+            Some(_) => Err(ReferenceError::BindsAction(bound.clone())),
+        }
+    }
+
+    /// Walks through nested sequences, and counts the `actions` that a run of `sequence` would invoke.
+    fn check_components(
+        &self,
+        sequence: &ActionEntry,
+        components: &[EntityName],
+        depth: usize,
+        actions: &mut usize,
+    ) -> Result<(), ReferenceError> {
+        for component in components {
+            let found = self.get_called(&component.namespace, &component.name).filter(|entry| !entry.deleted);
+            let real = found
+                .as_ref()
+                .map_or_else(|| component.clone(), |entry| EntityName::new(&entry.namespace, &entry.name));
+            if real.is(&sequence.namespace, &sequence.name) {
+                return Err(ReferenceError::SequenceCyclic(real));
+            }
+            let found = found.ok_or(ReferenceError::ComponentMissing(real))?;
+            *actions += usize::from(found.components.is_empty());
+            if depth.max(*actions) > MAX_SEQUENCE_ACTIONS {
+                return Err(ReferenceError::SequenceTooLong);
+            }
+            self.check_components(sequence, &found.components, depth + 1, actions)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,80 @@
+//! Entries as peers exchange them.
+//!
+//! A node skips an entry whose `kind` it does not know, which keeps packages and sequences from older nodes. An action
+//! with an archive or with init parameters has a kind that older nodes know: they would fail to start it, or pass it on
+//! without `init`. Such an entry travels in an envelope with a kind of its own.
+
+use serde::{Deserialize, Serialize};
+
+use super::action::{ActionEntry, Kind};
+use crate::json::Json;
+
+const ENVELOPE_KIND: &str = "entry:2";
+
+#[derive(Serialize, Deserialize)]
+struct Envelope<T> {
+    kind: Json,
+    entry: T,
+}
+
+/// Why an entry of a peer can't be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DecodeError {
+    #[error("its kind is one of a newer version")]
+    Newer,
+    #[error(transparent)]
+    Malformed(#[from] serde_json::Error),
+}
+
+pub(crate) fn encode(entry: &ActionEntry) -> Vec<u8> {
+    // An image unpacks its archive itself, under nodes of any version.
+    let is_unpacked_by_proxy = entry.archive && entry.kind != Kind::Blackbox;
+    let json = match is_unpacked_by_proxy || entry.parameters.iter().any(|parameter| parameter.init) {
+        true => serde_json::to_vec(&Envelope { kind: Json::of(ENVELOPE_KIND), entry }),
+        false => serde_json::to_vec(entry),
+    };
+    json.unwrap_or_default()
+}
+
+pub(crate) fn decode(json: &[u8]) -> Result<ActionEntry, DecodeError> {
+    let Envelope::<Option<Json>> { kind, entry } = serde_json::from_slice(json)?;
+    match (kind.as_str(), entry) {
+        (Some(ENVELOPE_KIND), Some(entry)) => Ok(serde_json::from_str(entry.get())?),
+        (Some(_), _) if kind.read::<Kind>().is_none() => Err(DecodeError::Newer),
+        _ => Ok(serde_json::from_slice(json)?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_entries_that_an_older_node_would_misread_travel_under_a_kind_that_it_skips() {
+        for (field, value, kind) in [
+            ("publish", json!(true), "python:3"),
+            ("archive", json!(true), ENVELOPE_KIND),
+            ("parameters", json!([{"key": "A", "value": 1, "init": true}]), ENVELOPE_KIND),
+        ] {
+            let entry = json!({
+                "namespace": "guest", "name": "a", "revision": {"counter": 1, "node_id": "n1"}, "version": "0.0.1",
+                "kind": "python:3", "limits": {"memory": 256, "timeout": 1, "concurrency": 1, "logs": 1},
+                "updated_ms": 1, field: value,
+            });
+            let entry: ActionEntry = serde_json::from_str(&entry.to_string()).unwrap();
+            let sent = encode(&entry);
+            assert_eq!(serde_json::from_slice::<Value>(&sent).unwrap()["kind"], kind);
+            assert_eq!(decode(&sent).unwrap(), entry);
+        }
+    }
+
+    #[test]
+    fn an_entry_of_a_newer_version_is_told_from_a_malformed_one() {
+        assert!(matches!(decode(br#"{"kind": "trigger"}"#), Err(DecodeError::Newer)));
+        assert!(matches!(decode(br#"{"kind": "package"}"#), Err(DecodeError::Malformed(_))));
+    }
+}
