@@ -50,7 +50,7 @@ fn runs_everywhere(mesh: &Mesh, names: &[&str], nodes: &[usize]) {
 }
 
 /// How many nodes have each piece of code that any has.
-fn copies(mesh: &Mesh) -> Vec<usize> {
+pub(crate) fn copies(mesh: &Mesh) -> Vec<usize> {
     let all: Vec<String> = (1..=mesh.agents.len()).flat_map(|number| code_files(mesh, number)).collect();
     all.iter().map(|code| all.iter().filter(|other| *other == code).count()).collect()
 }

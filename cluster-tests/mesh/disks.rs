@@ -1,14 +1,17 @@
 //! Agents whose data folder is on a disk that fills up, can only be read, or stops taking writes.
 
 use std::fs;
+use std::os::unix::fs::symlink;
+use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::journal::accept;
 use crate::support::api::{action_path, blocking};
 use crate::support::disk::Disk;
-use crate::support::{Answer, Place, Settings, healed, soon, state, until, within};
+use crate::support::{Answer, Place, SOON, Settings, healed, soon, state, until, within};
 
 #[test]
 fn a_full_disk_refuses_new_promises_and_nothing_else_until_there_is_room_again() {
@@ -151,4 +154,38 @@ fn a_disk_that_stops_taking_writes_stops_new_promises_and_nothing_else_and_loses
     assert_eq!(agent.record(&id)["response"]["result"]["echo"], json!({"kept": 1}));
     agent.record(&accept(&agent, "echo", &json!({})));
     agent.stop();
+}
+
+#[test]
+fn an_agent_whose_store_is_slow_to_open_reports_it_and_hears_sigterm() {
+    let place = Place::new();
+    let Some(disk) = Disk::in_a_file(&place, 64 << 20) else { return };
+    let socket = place.file("notify");
+    let settings = Settings::new(&place, "n1").set("NOTIFY_SOCKET", socket.to_str().unwrap());
+    let mut agent = settings.start();
+    agent.create_builtin("kept", "echo", 1);
+    agent.kill();
+    let (store, moved) = (agent.data_dir().join("store.redb"), disk.path().join("store.redb"));
+    fs::copy(&store, &moved).unwrap();
+    fs::remove_file(&store).unwrap();
+    symlink(&moved, &store).unwrap();
+    let manager = UnixDatagram::bind(&socket).unwrap();
+    manager.set_read_timeout(Some(SOON)).unwrap();
+
+    // Declared first: the disk has to thaw before the agent can be reaped.
+    let mut slow;
+    {
+        let _frozen = disk.freeze();
+        slow = agent.settings.spawn();
+        let mut message = [0; 1024];
+        let bytes = manager.recv(&mut message).unwrap();
+        let message = String::from_utf8_lossy(&message[..bytes]);
+        assert!(message.contains("EXTEND_TIMEOUT_USEC=") && message.contains("ing the store"), "{message}");
+        until("the log says the same", || slow.log().contains("ing the store"));
+        slow.signal(Signal::SIGTERM);
+        until("only the thread that waits for the disk is left", || state(slow.pid()) == Some('Z'));
+    }
+    assert!(slow.wait(SOON).success());
+    agent.restart();
+    agent.run("kept", &json!({}));
 }

@@ -16,6 +16,7 @@ mod forming;
 mod idle;
 mod intents;
 mod journal;
+mod node_loss;
 mod options;
 mod records;
 #[allow(dead_code, unused_imports, reason = "each target uses its own part of it")]

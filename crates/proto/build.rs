@@ -4,7 +4,7 @@ use std::{env, error::Error, fs, path::PathBuf};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let root = PathBuf::from("../../proto");
-    let files = ["embermesh/v1/mesh.proto", "embermesh/v1/bench.proto"];
+    let files = ["embermesh/v1/mesh.proto", "embermesh/v1/replication.proto", "embermesh/v1/bench.proto"];
     for file in files {
         println!("cargo:rerun-if-changed={}", root.join(file).display());
     }
@@ -16,6 +16,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".embermesh.v1.RunResult.body")
         .bytes(".embermesh.v1.CodeChunk.data")
         .bytes(".embermesh.v1.RecordsPiece.json")
+        .bytes(".embermesh.v1.JournalCall.params")
         .bytes(".embermesh.v1.EchoMessage.body")
         .compile_fds(descriptors)?;
     Ok(())

@@ -80,6 +80,8 @@ spec:
           ports:
             - { name: mesh, containerPort: 7411 }
             - { name: api, containerPort: 3233 }
+          # Up to an hour: the first start after a crash of an older version walks its whole store.
+          startupProbe: { httpGet: { path: /livez, port: 3233 }, periodSeconds: 2, failureThreshold: 1800 }
           readinessProbe: { httpGet: { path: /readyz, port: 3233 }, periodSeconds: 2 }
           livenessProbe: { httpGet: { path: /livez, port: 3233 }, periodSeconds: 10, failureThreshold: 6 }
           resources: { requests: { cpu: 100m, memory: 128Mi } }

@@ -2,6 +2,7 @@
 //! the same.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use crate::ids::{Fnv, NodeId};
 
@@ -20,6 +21,40 @@ pub fn in_order<'n>(key: &str, nodes: impl IntoIterator<Item = &'n NodeId>) -> V
 pub fn keeps<'n>(node: &NodeId, key: &str, others: impl IntoIterator<Item = &'n NodeId>) -> bool {
     let own = (weight(key, node), node);
     others.into_iter().filter(|other| (weight(key, other), *other) > own).take(COPIES).count() < COPIES
+}
+
+/// Names a data folder. Copies and votes belong to a folder, not to the node id that it is started with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct FolderId(pub u64);
+
+impl FolderId {
+    /// From the folder's instance id.
+    pub fn of(instance: &str) -> Self {
+        let mut hash = Fnv::default();
+        hash.add(instance.as_bytes());
+        Self(hash.mixed())
+    }
+}
+
+/// Adds to the folders that have a record. They stay in the order in which they got it, the earliest ones dropped if need be.
+pub fn add_folders(folders: &mut Vec<FolderId>, more: &[FolderId]) {
+    const MOST: usize = 32;
+    for folder in more {
+        if !folders.contains(folder) {
+            folders.drain(..folders.len().saturating_sub(MOST - 1));
+            folders.push(*folder);
+        }
+    }
+}
+
+/// Whether fewer than `copies` of the folders that have a record are present.
+pub fn lacks_copy(folders: &[FolderId], present: &BTreeSet<FolderId>, copies: usize) -> bool {
+    folders.iter().filter(|folder| present.contains(folder)).count() < copies
+}
+
+/// Of the live folders that have a record, the one that got it first counts it for the mesh.
+pub fn counts_record(own: FolderId, folders: &[FolderId], live: &BTreeSet<FolderId>) -> bool {
+    !folders.iter().take_while(|folder| **folder != own).any(|folder| live.contains(folder))
 }
 
 fn weight(key: &str, node: &NodeId) -> u64 {

@@ -112,6 +112,10 @@ pub enum What {
     Recorded {
         activation: ActivationId,
     },
+    /// A backup goes on with the activation, or may have. Both sides record this; for a while both may be its origin.
+    TakenOver {
+        activation: ActivationId,
+    },
     /// What a life of the node finds promised when it begins. `folder` is that of its data, by a name that no other has.
     Owes {
         folder: String,

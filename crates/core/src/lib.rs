@@ -18,6 +18,7 @@
 //! | [`history`] | what happened, as nodes tell it, and the invariants that judge it |
 //! | [`fair_queue`] | what namespaces share, by deficit round robin |
 //! | [`copies`] | which nodes keep what the mesh must not lose |
+//! | [`replication`] | which of two nodes goes on with an accepted activation |
 //!
 //! Payloads never enter: the core sees ids, sizes and deadlines.
 
@@ -35,6 +36,7 @@ pub mod mutations;
 pub mod node;
 pub mod output;
 pub mod policy;
+pub mod replication;
 pub mod time;
 
 pub use config::Config;

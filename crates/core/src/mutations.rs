@@ -48,6 +48,14 @@ pub enum Mutation {
     JoinedRunsAgain,
     /// A new life of a node does not end what the one before had begun to remove.
     RemovalForgotten,
+    /// A witness votes for each claimant.
+    WitnessVotesTwice,
+    /// A backup acknowledges changes after it has taken their entries over.
+    CopyAfterVote,
+    /// A primary acts on changes that its backup does not have.
+    DispatchBeforeCopy,
+    /// A primary that lost the vote also drops entries that never reached the backup.
+    LoserDropsUncopied,
 }
 
 impl Mutation {
@@ -71,6 +79,14 @@ impl Mutation {
         Mutation::BusyTakenBack,
         Mutation::StageStarves,
         Mutation::AllAreSpare,
+    ];
+
+    /// Those in [`crate::replication`], which its model sees.
+    pub const REPLICATION: [Mutation; 4] = [
+        Mutation::WitnessVotesTwice,
+        Mutation::CopyAfterVote,
+        Mutation::DispatchBeforeCopy,
+        Mutation::LoserDropsUncopied,
     ];
 
     /// Those in the driver, which real nodes have to show (`crates/node/tests/gate`).

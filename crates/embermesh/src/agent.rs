@@ -17,13 +17,13 @@ use embermesh_node::data_dir::DataDir;
 use embermesh_node::faults::Faults;
 use embermesh_node::gossip::UdpDatagrams;
 use embermesh_node::net::HostNet;
-use embermesh_node::store::RedbStore;
 use embermesh_node::{Leaving, Node, Parts, StartError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{self, AgentArgs, LogFormat};
 use crate::log;
+use crate::open_store::open_store;
 use crate::output::with_causes;
 use crate::service;
 
@@ -142,7 +142,7 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<Node>
         );
     }
     let data_dir = DataDir::open(&config.node.data_dir, &config.node.id, &config.node.cluster)?;
-    let store = RedbStore::open(data_dir.store_file())?;
+    let store = open_store(data_dir.store_file()).await?;
     let engine: Arc<dyn Engine> = match config.engine.kind {
         EngineKind::Process => Arc::new(process_engine(&config, &data_dir)?),
         EngineKind::Docker => Arc::new(docker_engine(&config, &data_dir).await?),

@@ -8,6 +8,7 @@ mod commands;
 mod demo;
 mod local_mesh;
 mod log;
+mod open_store;
 mod output;
 mod service;
 

@@ -4,6 +4,11 @@
 use embermesh_node::Node;
 use sd_notify::NotifyState;
 
+/// Asks for another minute to start in.
+pub(crate) fn still_starting(status: &str) {
+    notify(&[NotifyState::ExtendTimeoutUsec(60_000_000), NotifyState::Status(status)]);
+}
+
 /// The agent serves.
 pub(crate) fn ready(node: &Node) {
     notify(&[NotifyState::Ready, NotifyState::Status(&format!("node {} serves on {}", node.id(), node.api_addr()))]);

@@ -15,6 +15,7 @@ use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::{SendReserve, SendRun};
 use embermesh_core::{ActivationId, Input, RunId};
 use embermesh_proto::v1;
+use futures::future::BoxFuture;
 use prost::Message as _;
 use tokio::sync::oneshot;
 
@@ -24,6 +25,7 @@ use crate::invoke::{Activation, HangUp, LOST, Next, Rest};
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::record::Ended;
+use crate::replication::Progress;
 use crate::rpc::convert;
 use crate::store::ActivationStatus;
 use crate::store::journal::{JournalError, Kept, Request, Started};
@@ -168,7 +170,7 @@ impl Node {
             Mine::Later(_) => None,
         };
         let started = handed.as_ref().map(|handed| handed.started(&self));
-        let promise = self.journal().accept(activation.kept(), started);
+        let promise = self.journal_accept(activation.kept(), started);
         let on_disk = if on(Mutation::PromisedBeforeDisk) {
             drop(tokio::spawn(promise));
             Ok(())
@@ -178,7 +180,7 @@ impl Node {
         if let Err(error) = on_disk {
             self.take_back(activation.id, first).await;
             self.step(Input::BodyDropped { activation: activation.id });
-            tell.send(Err(not_kept(error))).ok();
+            tell.send(Err(not_kept(&activation, error))).ok();
             return;
         }
         if let Some(handed) = handed {
@@ -203,17 +205,19 @@ impl Node {
                     // Before it is on disk: a drain that begins meanwhile finishes it.
                     let (action, bytes) = (node.spec(&activation.entry).action.clone(), activation.call.params.len());
                     node.step(Input::BodyKept { activation: activation.id, action, bytes: bytes as u64 });
-                    let on_disk = node.journal().accept(activation.kept(), started).await;
+                    let on_disk = node.journal_accept(activation.kept(), started).await;
                     if on_disk.is_err() {
                         node.step(Input::BodyDropped { activation: activation.id });
                     }
-                    on_disk.map_err(not_kept)
+                    on_disk.map_err(|error| not_kept(&activation, error))
                 }
                 Err(error) => Err(error),
             };
             let activation_id = activation.hex.clone();
-            let promised =
-                promised.map_err(|error| InvokeError::NotPromised { activation_id, reason: error.to_string() });
+            let promised = promised.map_err(|error| match error {
+                InvokeError::Unconfirmed { .. } => error,
+                _ => InvokeError::NotPromised { activation_id, reason: error.to_string() },
+            });
             if promised.is_ok() {
                 node.promised(&activation);
                 tell.send(promised).ok();
@@ -249,11 +253,11 @@ impl Node {
             _ => {
                 if !keeping.handed().is_some_and(|before| before.is(&handed)) {
                     keeping.attempt.store(handed.attempt(), Ordering::Relaxed);
-                    let noted = self.journal().started(activation.id, handed.started(self)).await;
+                    let noted = self.journal_dispatch(activation.id, handed.started(self)).await;
                     if let Err(error) = noted {
                         // It may be on disk, or get there yet.
                         self.note_back(activation);
-                        return Err(not_kept(error));
+                        return Err(not_kept(activation, error));
                     }
                 }
             }
@@ -268,7 +272,7 @@ impl Node {
         let keeping = &activation.keeping;
         keeping.came_back();
         if keeping.is_promised() {
-            drop(self.journal().came_back(activation.id, keeping.attempt()));
+            self.journal_came_back(activation.id, keeping.attempt());
         }
     }
 
@@ -310,8 +314,10 @@ impl Node {
                 error => After::Gone(error),
             };
         }
+        if error == InvokeError::Draining && self.is_stopping() || !self.is_still_owed(activation.id).await {
+            return After::Gone(error);
+        }
         match &error {
-            InvokeError::Draining if self.is_stopping() => return After::Gone(error),
             // It was not promised yet when the drain began. Now it is, and is finished like all that are.
             InvokeError::Draining if !activation.keeping.asked_again.swap(true, Ordering::Relaxed) => {}
             InvokeError::NotKept { .. } => tokio::select! {
@@ -340,6 +346,48 @@ impl Node {
         After::Ended(Box::new(Ended::indeterminate(activation, why)))
     }
 
+    /// Makes the activation durable on as many nodes as `journal.copies` says.
+    fn journal_accept(
+        &self,
+        kept: Arc<Kept>,
+        started: Option<Started>,
+    ) -> BoxFuture<'static, Result<(), JournalError>> {
+        if self.config().journal.copies == 1 {
+            return Box::pin(self.journal().accept(kept, started));
+        }
+        let node = self.clone();
+        Box::pin(async move { node.accept_replicated(kept, started).await })
+    }
+
+    async fn journal_dispatch(&self, id: ActivationId, started: Started) -> Result<(), JournalError> {
+        match self.replication().owed(id) {
+            Some(owed) => owed.dispatch(started).await,
+            None => self.journal().started(id, started).await,
+        }
+    }
+
+    pub(crate) fn journal_came_back(&self, id: ActivationId, attempt: u32) {
+        match self.replication().owed(id) {
+            Some(owed) => owed.set(Progress::Pending(Started::nowhere(attempt))),
+            None => drop(self.journal().came_back(id, attempt)),
+        }
+    }
+
+    /// Waits for the verdict on a replicated entry, if one is due. On `false` the caller must let go of the activation:
+    /// another node or the next start goes on with it.
+    pub(crate) async fn is_still_owed(&self, id: ActivationId) -> bool {
+        let Some(owed) = self.replication().owed(id) else { return true };
+        tokio::select! {
+            () = owed.settled() => {}
+            () = self.stopped() => return false,
+        }
+        let is_released = owed.is_released();
+        if is_released {
+            owed.set(Progress::Withdrawn);
+        }
+        !is_released
+    }
+
     fn may_promise(&self) -> Result<(), InvokeError> {
         if self.journal().promises_no_more() {
             return Err(InvokeError::Draining);
@@ -366,9 +414,10 @@ impl Activation {
     }
 }
 
-fn not_kept(error: JournalError) -> InvokeError {
+fn not_kept(activation: &Activation, error: JournalError) -> InvokeError {
     match error {
         JournalError::Closed => InvokeError::Draining,
+        JournalError::Unconfirmed => InvokeError::Unconfirmed { activation_id: activation.hex.clone() },
         other => InvokeError::NotKept { reason: other.to_string() },
     }
 }

@@ -56,11 +56,15 @@ pub enum InvokeError {
     #[error("the caller left before it could run")]
     Cancelled,
     #[error(
-        "this node can't promise to run what nobody waits for ({reason}): wait for the answer with blocking=true, or use another node; it goes on by itself once its data folder can be written"
+        "this node can't promise to run what nobody waits for ({reason}): wait for the answer with blocking=true, or use another node; it goes on by itself once the cause is gone"
     )]
     NotKept { reason: String },
     #[error(
         "activation `{activation_id}` has not ended, and this node can't promise that it will ({reason}): if it has begun it goes on, else it was cancelled"
     )]
     NotPromised { activation_id: String, reason: String },
+    #[error(
+        "activation `{activation_id}` was not accepted, since no second node confirmed its copy; a node that got the copy may still run it: look the activation up before you call again"
+    )]
+    Unconfirmed { activation_id: String },
 }

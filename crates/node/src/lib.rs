@@ -14,6 +14,7 @@
 //! | [`gossip`], `gossip_state`, `known_peers` | membership and slowly changing facts, over a datagram seam; finding the mesh again |
 //! | [`registry`], `actions` | actions known to every node |
 //! | [`store`], [`data_dir`], `logbook` | what survives a restart; log lines on their way there |
+//! | `async_invoke`, `recovery`, `replication` | activations accepted with a 202: in the journal, after a restart, at a second node |
 //! | [`json`] | values of users, which pass as they are written |
 //! | [`history`] | what the core tells of itself, in a file |
 //! | [`blocking`] | where work that waits for the disk is done |
@@ -62,6 +63,7 @@ mod record;
 mod records;
 mod recovery;
 pub mod registry;
+mod replication;
 mod rpc;
 mod runtime_request;
 mod sequence;

@@ -42,6 +42,9 @@ pub(crate) struct Gauges {
     pub(crate) queued: Gauge,
     pub(crate) running: Gauge,
     pub(crate) owed: Gauge,
+    pub(crate) journal_copies: Gauge,
+    pub(crate) disputed: Gauge,
+    pub(crate) taken_over: Counter,
     pub(crate) containers: Gauge,
     pub(crate) memory_bytes: Gauge,
     pub(crate) peers: Gauge,
@@ -139,6 +142,9 @@ impl Metrics {
             gauges: Gauges {
                 queued: r.register_gauge(&key("embermesh_queued_activations", "", ""), &META),
                 owed: r.register_gauge(&key("embermesh_owed_activations", "", ""), &META),
+                journal_copies: r.register_gauge(&key("embermesh_journal_copies", "", ""), &META),
+                disputed: r.register_gauge(&key("embermesh_disputed_activations", "", ""), &META),
+                taken_over: r.register_counter(&key("embermesh_taken_over_total", "", ""), &META),
                 running: r.register_gauge(&key("embermesh_running_activations", "", ""), &META),
                 containers: r.register_gauge(&key("embermesh_containers", "", ""), &META),
                 memory_bytes: r.register_gauge(&key("embermesh_container_memory_bytes", "", ""), &META),
@@ -231,7 +237,7 @@ fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static st
     Both { shown: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
 }
 
-const COUNTERS: [(&str, &str); 14] = [
+const COUNTERS: [(&str, &str); 15] = [
     ("embermesh_activations_total", "Activations accepted here, by how each was served."),
     ("embermesh_cold_starts_total", "Containers started that became warm."),
     ("embermesh_leases_total", "Leases asked of this node, by outcome."),
@@ -247,6 +253,7 @@ const COUNTERS: [(&str, &str); 14] = [
         "embermesh_gossip_dropped_total",
         "Gossip datagrams dropped as malformed, foreign or harmful, and values that make no sense.",
     ),
+    ("embermesh_taken_over_total", "Accepted activations that this node took over from silent peers."),
     ("embermesh_gossip_overflowed_total", "Gossip datagrams that the kernel had no room for until they were read."),
     ("embermesh_journal_commits_total", "Transactions of the journal."),
     ("embermesh_journal_steps_total", "What the journal noted in them: promises, starts, ends."),

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use embermesh_core::copies::FolderId;
 use embermesh_core::history::{Record, What};
 use embermesh_core::output::{DrainEnd, Event};
 use embermesh_core::{ContainerId, Epoch, NodeId, Time};
@@ -40,6 +41,7 @@ use crate::net::Net;
 use crate::peers::{About, Peers};
 use crate::records::RecordTurns;
 use crate::registry::{Registry, RegistryLimits};
+use crate::replication::{self, Replication};
 use crate::rpc::server::RunsForPeers;
 use crate::sequence::Sequences;
 use crate::specs::Specs;
@@ -84,6 +86,7 @@ struct Inner {
     /// What its activations' ids end with.
     mark: Mark,
     journal: Journal,
+    replication: Replication,
     peers: Peers,
     gossip: OnceLock<Gossip>,
     logbook: Arc<LogBook>,
@@ -208,7 +211,8 @@ impl Node {
         };
         let writing = WriterOptions { blocking, ..WriterOptions::new(retention) };
         let records = RecordWriter::start(store.clone(), writing)?;
-        let (journal, owed) = Journal::start(store, JournalOptions { blocking, ..JournalOptions::default() })?;
+        let (votes, replicated) = replication::load(store.copies())?;
+        let (journal, mut owed) = Journal::start(store, JournalOptions { blocking, ..JournalOptions::default() })?;
         let mut core = embermesh_core::Node::new(id.clone(), epoch, protocol.clone(), epoch.0);
         let history = match (history, &config.node.history) {
             (Some(told), _) => Some(told),
@@ -236,6 +240,7 @@ impl Node {
             record_turns: RecordTurns::default(),
             mark: Mark::of(&id),
             journal,
+            replication: Replication::new(votes),
             peers: Peers::new(net, &config.node.cluster),
             gossip: OnceLock::new(),
             logbook: Arc::new(LogBook::new(config.limits.timeout_max)),
@@ -261,7 +266,7 @@ impl Node {
         };
         let node = Self(Arc::new(inner));
         // Before anybody can call: what is owed counts against the bounds.
-        node.take_up(&owed);
+        node.take_up(&mut owed, replicated);
         node.until_stopped(node.clone().run_timer());
         node.until_stopped(node.clone().watch_engine());
         node.adopt_found().await;
@@ -306,6 +311,9 @@ impl Node {
         });
         self.track(self.clone().keep_peers());
         self.until_stopped(self.clone().keep_copies());
+        if self.config().journal.copies > 1 {
+            self.until_stopped(self.clone().keep_record_copies());
+        }
     }
 
     async fn join_mesh(&self, datagrams: Arc<dyn Datagrams>) -> Result<(), StartError> {
@@ -349,7 +357,8 @@ impl Node {
         self.0.stop.cancelled().await;
     }
 
-    fn until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
+    /// A task that is dropped when the node stops.
+    pub(crate) fn until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
         let stop = self.0.stop.clone();
         self.0.tasks.spawn(async move {
             tokio::select! {
@@ -388,6 +397,10 @@ impl Node {
             self.hand_over(deadline).await;
         } else {
             self.stop_work(deadline).await;
+        }
+        self.flush_replication().await;
+        if matches!(*self.0.leaving.borrow(), Some(Leaving::Asked)) {
+            self.hand_last_records_over().await;
         }
         if let Some(gossip) = self.0.gossip.get() {
             gossip.leave().await;
@@ -587,6 +600,14 @@ impl Node {
 
     pub(crate) fn journal(&self) -> &Journal {
         &self.0.journal
+    }
+
+    pub(crate) fn replication(&self) -> &Replication {
+        &self.0.replication
+    }
+
+    pub(crate) fn folder(&self) -> FolderId {
+        FolderId::of(&self.0.instance)
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

@@ -281,7 +281,7 @@ impl Node {
         ended.await.ok().flatten()
     }
 
-    /// Has the process drain, leave the mesh and end, once nothing is owed any more and the code of its actions is at other
+    /// Has the process drain, leave the mesh and end, once nothing is owed any more and its code and records are at other
     /// nodes; with `force`, whatever is. Returns at once.
     pub fn leave(&self, force: bool) {
         self.journal().promise_no_more();
@@ -291,8 +291,10 @@ impl Node {
         let node = self.clone();
         self.track(async move {
             let ready = async {
+                node.leave_pairs().await;
                 node.journal().emptied().await;
                 node.hand_code_over().await;
+                node.hand_records_over().await;
             };
             tokio::select! {
                 () = ready => node.go(Leaving::Asked),
@@ -340,7 +342,7 @@ impl Node {
         self.reading(move || node.records().count(&namespace, &filter)).await
     }
 
-    async fn reading<T: Send + 'static>(
+    pub(crate) async fn reading<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use embermesh_core::config::MOST_PEERS;
+use embermesh_core::copies::FolderId;
 use embermesh_core::{Epoch, NodeId};
 use embermesh_proto::v1::mesh_client::MeshClient;
 use serde::{Deserialize, Serialize};
@@ -58,6 +59,11 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
+    /// The peer lives and is not about to go.
+    pub(crate) fn stays(&self) -> bool {
+        self.live && !self.left && !self.draining
+    }
+
     /// It is silent, or has said that it leaves.
     pub(crate) fn goes(&mut self, left: bool) {
         (self.live, self.left) = (false, self.left || left);
@@ -78,11 +84,12 @@ pub(crate) struct Peers {
     net: Arc<dyn Net>,
     cluster: HeaderValue,
     table: Mutex<BTreeMap<NodeId, Peer>>,
+    own: OnceLock<Client>,
 }
 
 impl Peers {
     pub(crate) fn new(net: Arc<dyn Net>, cluster: &str) -> Self {
-        Self { net, cluster: cluster::header_value(cluster), table: Mutex::default() }
+        Self { net, cluster: cluster::header_value(cluster), table: Mutex::default(), own: OnceLock::new() }
     }
 
     /// Makes a place for a peer that is not known yet: the one that has to be forgotten for it, a dead one.
@@ -180,8 +187,20 @@ impl Peers {
     /// Those that live and are not about to go.
     pub(crate) fn staying(&self) -> BTreeMap<NodeId, Client> {
         let table = self.lock();
-        let staying = table.iter().filter(|(_, p)| p.live && !p.left && !p.draining);
+        let staying = table.iter().filter(|(_, p)| p.stays());
         staying.map(|(id, p)| (id.clone(), p.client.clone())).collect()
+    }
+
+    /// The data folders of the chosen peers, as far as gossip has named them.
+    pub(crate) fn folders(&self, choose: impl Fn(&Peer) -> bool) -> BTreeMap<NodeId, FolderId> {
+        let table = self.lock();
+        let chosen = table.iter().filter(|(_, p)| choose(p) && !p.about.instance.is_empty());
+        chosen.map(|(id, p)| (id.clone(), FolderId::of(&p.about.instance))).collect()
+    }
+
+    /// A client of this node itself: a backup may take over an activation that runs in one of its own containers.
+    pub(crate) fn own_client(&self, mesh: SocketAddr) -> Client {
+        self.own.get_or_init(|| connect(self.net.clone(), mesh, self.cluster.clone())).clone()
     }
 
     pub(crate) fn live_addresses(&self) -> Vec<SocketAddr> {

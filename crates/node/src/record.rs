@@ -14,6 +14,7 @@ use crate::logbook::ContainerLog;
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::registry::action::KeyValue;
+use crate::replication::Progress;
 use crate::sequence::{self, Components};
 use crate::store::journal::Kept;
 use crate::store::{ActivationRecord, ActivationResponse, ActivationStatus};
@@ -151,13 +152,17 @@ impl Node {
 
     /// The one record of an activation that was owed, of which no action is known any more.
     pub(crate) async fn record_failed(&self, kept: &Kept, why: &str, indeterminate: bool) {
+        self.end_owed(kept.id, self.failure_record(kept, why, indeterminate)).await;
+    }
+
+    pub(crate) fn failure_record(&self, kept: &Kept, why: &str, indeterminate: bool) -> ActivationRecord {
         let outcome = Outcome::failed(ActivationStatus::InternalError, why);
         let mut annotations = vec![annotation("path", json!(format!("{}/{}", kept.namespace, kept.name)))];
         if indeterminate {
             annotations.push(annotation("indeterminate", json!(true)));
         }
         let end_ms = self.wall_ms().max(kept.accepted_ms);
-        let record = ActivationRecord {
+        ActivationRecord {
             activation_id: kept.id.to_string(),
             namespace: kept.namespace.clone(),
             name: kept.name.clone(),
@@ -171,12 +176,14 @@ impl Node {
             logs: Vec::new(),
             annotations,
             response: ActivationResponse::new(outcome.status, outcome.result),
-        };
-        self.end_owed(kept.id, record).await;
+        }
     }
 
     /// The record takes the place of what was owed; it can be seen once it is on disk.
     async fn end_owed(&self, id: ActivationId, record: ActivationRecord) {
+        if let Some(owed) = self.replication().owed(id) {
+            return owed.set(Progress::Ended(Arc::new(record)));
+        }
         self.record_history(What::Recording { activation: id });
         match self.journal().end(id, record).await {
             Ok(()) => {
@@ -192,6 +199,7 @@ impl Node {
     async fn add_lines(&self, record: &mut ActivationRecord, ended: &Ended) {
         let id = &record.activation_id;
         record.logs = match (&ended.ran_at, &ended.log) {
+            (Some(peer), _) if peer == self.id() => self.logbook().fetch(id).await,
             (Some(peer), _) => self.call_logs(peer, id).await.unwrap_or_else(|| {
                 let at = log_stamp(self.wall_ms());
                 vec![format!("{at} stderr: [the log lines could not be fetched from node {peer}, where it ran]")]

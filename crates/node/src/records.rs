@@ -4,6 +4,7 @@
 //! Nodes that don't answer in time are named beside what was found: what they have is missing. `merging` makes one list of all.
 
 mod asking;
+mod copies;
 mod here;
 mod merging;
 
@@ -44,12 +45,18 @@ const WHOLE_AT_ONCE: usize = 8;
 #[derive(Debug)]
 pub(crate) struct RecordTurns {
     callers: Semaphore,
+    /// Searches for abandoned activations.
+    abandoned: Semaphore,
     answers: Arc<Semaphore>,
 }
 
 impl Default for RecordTurns {
     fn default() -> Self {
-        Self { callers: Semaphore::new(CALLERS), answers: Arc::new(Semaphore::new(ANSWERS)) }
+        Self {
+            callers: Semaphore::new(CALLERS),
+            abandoned: Semaphore::new(CALLERS),
+            answers: Arc::new(Semaphore::new(ANSWERS)),
+        }
     }
 }
 
@@ -166,6 +173,15 @@ impl Node {
         Ok(Gathered { found: Sought::Unknown, unanswered })
     }
 
+    /// Whether a live peer has the activation's record, or goes on with it.
+    pub(crate) async fn is_known_to_peers(&self, namespace: &str, id: ActivationId) -> bool {
+        let _turn = self.record_turns().abandoned.acquire().await;
+        let peers = stream::iter(self.record_keepers().await.to_ask);
+        let answers = peers.map(|peer| self.ask_for_records(peer, namespace, Wanted::Record(id), ANSWER));
+        let is_known = |found| std::future::ready(matches!(found, Some(Found::Record(_) | Found::Unfinished)));
+        answers.buffer_unordered(AT_ONCE).any(is_known).await
+    }
+
     /// Lines of a list, the newest first.
     pub(crate) async fn list_records(
         &self,
@@ -228,6 +244,10 @@ impl Node {
         scope: Scope<'_>,
         filter: &ActivationFilter,
     ) -> Result<Gathered<u64>, RecordsError> {
+        if !scope.all_nodes {
+            let found = self.activation_count(scope.namespace, filter.clone()).await?;
+            return Ok(Gathered { found, unanswered: Vec::new() });
+        }
         let (_turn, places, mut unanswered) = self.places(scope).await?;
         let counted = ActivationFilter { skip: 0, ..filter.clone() };
         let counts = stream::iter(places).map(|place| {

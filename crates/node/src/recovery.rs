@@ -1,4 +1,4 @@
-//! After a restart: what is owed is run, asked for where it was handed on, or ended as indeterminate.
+//! After a restart or a takeover: what is owed is run, asked for where it was handed on, or ended as indeterminate.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use crate::invoke::Activation;
 use crate::known_peers::is_alone;
 use crate::node::Node;
 use crate::record::Ended;
+use crate::replication::Stored;
 use crate::rpc::recover_run::RecoveredRun;
 use crate::store::journal::{Entry, Kept, Started};
 
@@ -27,18 +28,23 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Runs of one activation that is idempotent; as in the core.
 const MOST_ATTEMPTS: u32 = 3;
 
-const RESTARTED: &str =
-    "This node ended while the activation ran in a container of its own: whether it ran to its end is not known.";
-const NOT_TOLD: &str = "This node was restarted, and the node that was handed the activation can't tell how it ended: whether it ran is not known.";
+const RESTARTED: &str = "The node that accepted the activation ended while it ran in a container of its own: whether it ran to its end is not known.";
+const NOT_TOLD: &str = "The node that accepted the activation was restarted or lost, and the node that was handed the activation can't tell how it ended: whether it ran is not known.";
 const UNKNOWN_ACTION: &str = "The action is gone: it did not run.";
 
 impl Node {
     /// Counts what is owed, before anything else is accepted.
-    pub(crate) fn take_up(&self, owed: &[Entry]) {
+    pub(crate) fn take_up(&self, owed: &mut Vec<Entry>, replicated: Vec<Stored>) {
         // A life tells first how it began.
         self.step(Input::Tick);
-        let activations = owed.iter().map(|entry| entry.kept.id).collect();
+        let with_copies = replicated.iter().flat_map(|stored| stored.owed_by(self.folder()));
+        let activations = owed.iter().map(|entry| entry.kept.id).chain(with_copies).collect();
         self.record_history(What::Owes { folder: self.instance().to_owned(), activations });
+        owed.extend(self.resume_replication(replicated));
+        self.count_bodies(owed);
+    }
+
+    pub(crate) fn count_bodies(&self, owed: &[Entry]) {
         for entry in owed {
             let kept = &entry.kept;
             let (action, bytes) = (ActionId::new(&kept.namespace, &kept.name), kept.params.len() as u64);
@@ -71,6 +77,9 @@ impl Node {
 
     async fn recover_one(self, entry: Entry, gate: Arc<Semaphore>) {
         let kept = entry.kept;
+        if !self.is_still_owed(kept.id).await {
+            return;
+        }
         let Some(started) = entry.started else {
             return self.run_again(&kept, 0, gate).await;
         };
@@ -90,7 +99,7 @@ impl Node {
                     return;
                 }
                 RecoveredRun::NotRun => {
-                    drop(self.journal().came_back(kept.id, started.attempt));
+                    self.journal_came_back(kept.id, started.attempt);
                     return self.run_again(&kept, started.attempt, gate).await;
                 }
                 RecoveredRun::Stopped => return,

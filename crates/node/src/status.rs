@@ -180,7 +180,7 @@ impl Node {
             reasons.push("draining".to_owned());
         } else if self.journal().promises_no_more() {
             reasons.push(match self.journal().owed() {
-                0 => "leaving, once other nodes have the code of its actions".to_owned(),
+                0 => "leaving, once other nodes have the code of its actions, its records and its copies of their journals".to_owned(),
                 owed => format!("leaving, once {owed} accepted activations have ended"),
             });
         }
@@ -204,6 +204,10 @@ impl Node {
         gauges.queued.set(status.queued as f64);
         gauges.running.set(status.running as f64);
         gauges.owed.set(status.owed as f64);
+        let replication = self.replication().figures();
+        gauges.journal_copies.set(replication.copies as f64);
+        gauges.disputed.set(replication.disputed as f64);
+        gauges.taken_over.absolute(replication.taken_over);
         let (commits, steps) = self.journal().written();
         gauges.journal_commits.absolute(commits);
         gauges.journal_steps.absolute(steps);

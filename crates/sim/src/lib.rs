@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | [`mesh`] | nodes over a network that loses, repeats, delays and reorders: seeded cases |
 //! | [`model`] | a few nodes, and all that can become of them: a checked model |
+//! | [`takeover_model`] | an accepted activation whose nodes fail: a checked model |
 //! | [`rules`] | fair shares and keepers, each by itself |
 //! | [`scale`] | hundreds of nodes under load, with a model of their gossip |
 //! | [`simulator`] | whole nodes on simulated hosts, from one seed |
@@ -16,3 +17,4 @@ pub mod model;
 pub mod rules;
 pub mod scale;
 pub mod simulator;
+pub mod takeover_model;

@@ -236,7 +236,7 @@ fn parse_numbers(text: &str) -> Result<Numbers, String> {
 fn plant(name: Option<&str>) -> Result<(), String> {
     use embermesh_core::mutations::{Mutation, set};
     let Some(name) = name else { return Ok(()) };
-    let all: Vec<Mutation> = Mutation::CORE.into_iter().chain(Mutation::DRIVER).collect();
+    let all: Vec<Mutation> = Mutation::CORE.into_iter().chain(Mutation::REPLICATION).chain(Mutation::DRIVER).collect();
     let known = all.iter().find(|mutation| format!("{mutation:?}") == name);
     let mutation = *known.ok_or_else(|| format!("no bug is called `{name}`: there are {all:?}"))?;
     set(Some(mutation));

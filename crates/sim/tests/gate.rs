@@ -12,6 +12,7 @@ use embermesh_core::mutations::{Mutation, set};
 use embermesh_sim::mesh::{self, plan};
 use embermesh_sim::model::{Mesh, Setting};
 use embermesh_sim::rules;
+use embermesh_sim::takeover_model::Bounds;
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
@@ -56,6 +57,10 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         Mutation::BusyTakenBack => &["L8_only_idle_slots_are_taken_back"],
         Mutation::StageStarves => &["Q1_fair_share"],
         Mutation::AllAreSpare => &["one keeper"],
+        Mutation::WitnessVotesTwice | Mutation::CopyAfterVote | Mutation::DispatchBeforeCopy => {
+            &["A1_started_at_most_once", "A5_accepted_has_one_outcome"]
+        }
+        Mutation::LoserDropsUncopied => &["A5_accepted_has_one_outcome"],
         Mutation::PromisedBeforeDisk | Mutation::JoinedRunsAgain | Mutation::RemovalForgotten => &[],
     }
 }
@@ -76,6 +81,15 @@ fn each_planted_bug_is_caught_by_name() {
         println!("| {mutation:?} | {} |", cells.join(" | "));
         if caught.iter().all(Option::is_none) {
             blind.push(mutation);
+        }
+    }
+    for mutation in Mutation::REPLICATION {
+        set(Some(mutation));
+        let report = Bounds { pairs: 2, restarts: 0, losses: 0, has_witness: true }.check();
+        set(None);
+        match report.violation.filter(|(promise, _)| broken_by(mutation).contains(promise)) {
+            Some((promise, _)) => println!("| {mutation:?} | {promise} ({} states, takeover) | - | - |", report.states),
+            None => blind.push(mutation),
         }
     }
     let _ = std::panic::take_hook();

@@ -24,6 +24,8 @@ pub struct Ledger {
     /// What 202s have promised, and the data folder of each node that keeps them.
     pub(super) promises: BTreeMap<ActivationId, Promise>,
     pub(super) folders: BTreeMap<NodeId, String>,
+    /// Activations with more than one origin: only what enters containers and their records are judged.
+    pub(super) taken_over: BTreeSet<ActivationId>,
     /// Containers of earlier lives of which nothing has become yet.
     pub(super) found: BTreeSet<ContainerId>,
     /// Whether it is told what enters containers.
@@ -107,6 +109,12 @@ impl Ledger {
     /// Sends of an activation's body that neither answer nor refusal has settled.
     pub fn unsettled_sends(&self, id: ActivationId) -> i32 {
         self.activations.get(&id).map_or(0, |a| a.unsettled.values().sum())
+    }
+
+    /// Runs of that attempt that have begun and not entered their container.
+    pub(super) fn runs_outside(&self, attempt: Attempt) -> usize {
+        let outside = self.lives.values().flat_map(|life| life.outside.iter().filter_map(|run| life.attempts.get(run)));
+        outside.filter(|outside| **outside == attempt).count()
     }
 
     /// The life that a record belongs to.
@@ -223,12 +231,20 @@ impl Ledger {
     fn apply_to_promises(&mut self, record: &Record) {
         let promises = &mut self.promises;
         let mut keep = |id: &ActivationId, kept| {
-            promises.insert(*id, Promise { node: record.node.clone(), kept });
+            if kept == Kept::Recorded || !self.taken_over.contains(id) {
+                promises.insert(*id, Promise { node: record.node.clone(), kept });
+            }
         };
         match &record.what {
             What::Promised { activation } => keep(activation, Kept::Owed),
             What::Recording { activation } => keep(activation, Kept::Recording),
             What::Recorded { activation } => keep(activation, Kept::Recorded),
+            What::TakenOver { activation } => {
+                self.taken_over.insert(*activation);
+                if self.promises.get(activation).is_some_and(|promise| promise.kept != Kept::Recorded) {
+                    self.promises.remove(activation);
+                }
+            }
             What::Owes { folder, activations } => {
                 for activation in activations {
                     keep(activation, Kept::Owed);
@@ -295,8 +311,6 @@ fn never_ran(activations: &mut BTreeMap<ActivationId, Activation>, attempt: &Att
         *begun = begun.saturating_sub(1);
     }
 }
-
-impl Life {}
 
 #[cfg(test)]
 mod tests {

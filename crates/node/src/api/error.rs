@@ -153,6 +153,7 @@ impl ApiError {
                 InvokeError::NoCapacity { .. }
                 | InvokeError::Draining
                 | InvokeError::NotKept { .. }
+                | InvokeError::Unconfirmed { .. }
                 | InvokeError::NotPromised { .. },
             )
             | Self::UploadsBusy

@@ -5,7 +5,7 @@ use serde::de::{self, Deserialize, Deserializer, Visitor};
 use serde::forward_to_deserialize_any;
 
 use super::{
-    DockerSection, EngineSection, GossipSection, LimitsSection, ListenSection, NodeConfig, NodeSection,
+    DockerSection, EngineSection, GossipSection, JournalSection, LimitsSection, ListenSection, NodeConfig, NodeSection,
     ProtocolSection, StoreSection,
 };
 
@@ -25,6 +25,7 @@ pub(super) fn of_section(name: &str) -> Option<&'static [&'static str]> {
         "gossip" => fields::<GossipSection>(),
         "limits" => fields::<LimitsSection>(),
         "store" => fields::<StoreSection>(),
+        "journal" => fields::<JournalSection>(),
         _ => return None,
     })
 }

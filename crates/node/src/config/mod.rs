@@ -41,6 +41,7 @@ pub struct NodeConfig {
     pub gossip: GossipSection,
     pub limits: LimitsSection,
     pub store: StoreSection,
+    pub journal: JournalSection,
 }
 
 /// Who this node is.
@@ -244,6 +245,31 @@ pub struct StoreSection {
     pub retention_bytes: ByteSize,
 }
 
+/// How activations that were accepted with a 202 are kept.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct JournalSection {
+    /// Nodes that have an activation on disk before its 202: 1 or 2. Default 1.
+    pub copies: u32,
+    /// A backup claims the activations of a primary that has been silent for this long. Default `5s`.
+    #[serde(with = "values::duration")]
+    pub takeover_after: Duration,
+    /// Activations end as indeterminate when no vote on them could be had for this long. Default `1h`.
+    #[serde(with = "values::duration")]
+    pub abandon_after: Duration,
+}
+
+impl JournalSection {
+    pub(crate) fn heartbeat(&self) -> Duration {
+        self.takeover_after / 5
+    }
+
+    /// Short enough for a live primary to claim before its backup does.
+    pub(crate) fn peer_timeout(&self) -> Duration {
+        3 * self.heartbeat()
+    }
+}
+
 impl NodeConfig {
     /// Puts in what `~` and variables stand for, whoever set the paths. Call it after flags have been applied.
     pub fn expand_paths(&mut self) -> Result<(), ConfigError> {
@@ -375,6 +401,12 @@ impl Default for LimitsSection {
             payload_max: ByteSize::mib(1),
             actions_max: 100_000,
         }
+    }
+}
+
+impl Default for JournalSection {
+    fn default() -> Self {
+        Self { copies: 1, takeover_after: Duration::from_secs(5), abandon_after: Duration::from_secs(3600) }
     }
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::address::{self, MESH_PORT};
 use super::{
-    ByteSize, ConfigError, DockerSection, EngineKind, LimitsSection, ListenSection, NodeConfig, NodeSection,
-    ProtocolSection,
+    ByteSize, ConfigError, DockerSection, EngineKind, JournalSection, LimitsSection, ListenSection, NodeConfig,
+    NodeSection, ProtocolSection,
 };
 use crate::gossip::{INTERVALS, MAX_SEEDS};
 use crate::store::MAX_CODE_BYTES;
@@ -60,6 +60,7 @@ impl NodeConfig {
             )
         });
         problems.at_least("store.retention_bytes (in bytes)", self.store.retention_bytes.bytes(), 1);
+        problems.of_journal(&self.journal);
         match problems.0 {
             none if none.is_empty() => Ok(()),
             problems => Err(ConfigError::Invalid(problems)),
@@ -82,6 +83,18 @@ impl Problems {
 
     fn positive(&mut self, key: &str, value: Duration) {
         self.unless(!value.is_zero(), || format!("{key} is 0: give a time such as \"1s\""));
+    }
+
+    fn of_journal(&mut self, &JournalSection { copies, takeover_after, abandon_after }: &JournalSection) {
+        self.unless((1..=2).contains(&copies), || {
+            format!("journal.copies is {copies}: give 1 (this node's disk) or 2 (a second node's as well)")
+        });
+        self.unless((Duration::from_secs(1)..=Duration::from_secs(3600)).contains(&takeover_after), || {
+            format!("journal.takeover_after is {takeover_after:?}: it must be from 1s to 1h")
+        });
+        self.unless(abandon_after >= takeover_after, || {
+            format!("journal.abandon_after is {abandon_after:?}: it must be at least journal.takeover_after ({takeover_after:?})")
+        });
     }
 
     fn of_node(&mut self, node: &NodeSection) {

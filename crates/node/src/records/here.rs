@@ -4,11 +4,13 @@ use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use embermesh_core::copies::counts_record;
 use embermesh_core::{ActionId, ActivationId};
 use serde::{Deserialize, Serialize};
 
 use crate::activation_id::{made_between, made_ms};
 use crate::node::Node;
+use crate::operate::RECORD_PATIENCE;
 use crate::store::{ActivationFilter, ActivationRecord, ActivationSummary, StoreError, Unfinished, UnfinishedState};
 
 /// What is asked of records.
@@ -63,8 +65,19 @@ impl Node {
                 lines.sort_by_key(|line| Reverse(line.start_ms));
                 Found::Page(lines.into_iter().skip(skip).take(limit).collect())
             }
-            Wanted::Count(filter) => Found::Count(self.activation_count(namespace, filter).await?),
+            Wanted::Count(filter) => Found::Count(self.share_of_count(namespace, filter).await?),
         })
+    }
+
+    /// Counts the records that no live peer counts.
+    async fn share_of_count(&self, namespace: &str, filter: ActivationFilter) -> Result<u64, StoreError> {
+        self.records().coming().all_settled(RECORD_PATIENCE).await;
+        let live = self.peers().folders(|peer| peer.live).into_values().collect();
+        let (node, namespace, own) = (self.clone(), namespace.to_owned(), self.folder());
+        self.reading(move || {
+            node.records().count_chosen(&namespace, &filter, &|folders| counts_record(own, folders, &live))
+        })
+        .await
     }
 
     /// Own activations that have not ended, the newest first.

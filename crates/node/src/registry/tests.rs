@@ -503,6 +503,10 @@ struct Refusing {
 }
 
 impl Store for Refusing {
+    fn copies(&self) -> &dyn crate::store::CopyStore {
+        &self.inner
+    }
+
     fn load_actions(&self) -> Result<Vec<ActionEntry>, StoreError> {
         self.inner.load_actions()
     }

@@ -92,6 +92,9 @@ impl Node {
 
     /// The owner, once it is seen; none if another epoch of it is, or it does not come.
     async fn owner_at(&self, owner: &NodeId, epoch: Epoch) -> Option<Client> {
+        if owner == self.id() {
+            return (epoch == self.epoch()).then(|| self.peers().own_client(self.mesh_addr()));
+        }
         let until = Instant::now() + OWNER_PATIENCE;
         loop {
             match self.peers().epoch(owner) {

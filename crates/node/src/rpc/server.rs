@@ -287,6 +287,22 @@ impl Mesh for Service {
         Ok(Response::new(self.node.records_for_peer(request.into_inner()).await?))
     }
 
+    async fn keep_records(&self, request: Request<v1::KeepRecordsRequest>) -> Reply<v1::KeepRecordsReply> {
+        self.node.on_keep_records(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn standby(&self, request: Request<v1::StandbyRequest>) -> Reply<v1::StandbyReply> {
+        self.node.on_standby(request.into_inner()).map(Response::new)
+    }
+
+    async fn copy_journal(&self, request: Request<v1::CopyJournalRequest>) -> Reply<v1::Ack> {
+        self.node.on_copy_journal(request.into_inner()).await.map(|()| Response::new(v1::Ack {}))
+    }
+
+    async fn claim(&self, request: Request<v1::ClaimRequest>) -> Reply<v1::Vote> {
+        self.node.on_claim(request.into_inner()).await.map(Response::new)
+    }
+
     async fn inspect(&self, request: Request<v1::InspectRequest>) -> Reply<v1::InspectReply> {
         let what = request.into_inner().what;
         let json = match what.as_str() {

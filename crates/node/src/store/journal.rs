@@ -18,8 +18,13 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::blocking::Blocking;
+use crate::detached::Detached;
 
+use super::copies::Writes;
 use super::{ActivationRecord, Store, StoreError, join};
+
+/// The default of [`JournalOptions::patience`].
+pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
 /// All that is needed to run an activation again after a restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,6 +87,8 @@ pub enum Step {
     Ended(ActivationId, Arc<ActivationRecord>),
     /// It was not accepted after all.
     Forgotten(ActivationId),
+    /// Replicated entries, votes and copies of records.
+    Copies(Arc<Writes>),
 }
 
 /// Why a step is not on disk.
@@ -95,6 +102,10 @@ pub enum JournalError {
     Busy { waiting: usize },
     #[error("this node is going down")]
     Closed,
+    #[error("journal.copies is 2, and no peer can keep the second copy")]
+    NoBackup,
+    #[error("the second copy was not confirmed")]
+    Unconfirmed,
 }
 
 /// Bounds and times of a `Journal`.
@@ -120,7 +131,7 @@ impl Default for JournalOptions {
             group_steps: 1_024,
             group_bytes: 8 << 20,
             most_waiting: 8_192,
-            patience: Duration::from_secs(5),
+            patience: PATIENCE,
             first_pause: Duration::from_millis(200),
             longest_pause: Duration::from_secs(5),
             blocking: Blocking::Threads,
@@ -185,6 +196,7 @@ impl Ask {
         match &self.step {
             Step::Accepted(kept, _) => kept.params.len(),
             Step::Ended(_, record) => record.approximate_bytes(),
+            Step::Copies(writes) => writes.bytes(),
             Step::Started(..) | Step::CameBack(..) | Step::Forgotten(_) => 0,
         }
     }
@@ -247,6 +259,34 @@ impl Journal {
         record: ActivationRecord,
     ) -> impl Future<Output = Result<(), JournalError>> + Send + use<> {
         self.step(Step::Ended(id, Arc::new(record)))
+    }
+
+    /// Queues the writes at once. Like [`Journal::end`] it outwaits a failing disk; a silent one counts as trouble, which
+    /// stops new work and so bounds the queue.
+    pub(crate) fn write(&self, writes: Writes) -> Detached<Result<(), JournalError>> {
+        let (on_disk, shared) = (self.step(Step::Copies(Arc::new(writes))), Arc::clone(&self.shared));
+        Detached::new(async move {
+            tokio::pin!(on_disk);
+            if let Ok(written) = timeout(shared.options.patience, &mut on_disk).await {
+                return written;
+            }
+            shared.late();
+            on_disk.await
+        })
+    }
+
+    /// Counts a new replicated entry as owed, if the journal takes promises.
+    pub(crate) fn admit(&self, id: ActivationId) -> Result<(), JournalError> {
+        self.shared.admit(&mut self.shared.lock(), id)
+    }
+
+    /// Counts a replicated entry as owed, or no longer.
+    pub(crate) fn set_owed(&self, id: ActivationId, is_owed: bool) {
+        let mut state = self.shared.lock();
+        let has_changed = if is_owed { state.owed.insert(id) } else { state.owed.remove(&id) };
+        if has_changed {
+            self.shared.owed.send_replace(state.owed.len());
+        }
     }
 
     /// From now on nothing more is promised; what is owed goes on.
@@ -329,15 +369,7 @@ impl Journal {
             return Err(JournalError::Closed);
         }
         if let Step::Accepted(kept, _) = &ask.step {
-            if state.no_more {
-                return Err(JournalError::Closed);
-            }
-            let waiting = state.queue.len();
-            if waiting >= self.shared.options.most_waiting {
-                return Err(JournalError::Busy { waiting });
-            }
-            state.owed.insert(kept.id);
-            self.shared.owed.send_replace(state.owed.len());
+            self.shared.admit(&mut state, kept.id)?;
         }
         state.queue.push_back(ask);
         drop(state);
@@ -357,6 +389,19 @@ impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
         // The state is consistent at every step that could panic.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn admit(&self, state: &mut State, id: ActivationId) -> Result<(), JournalError> {
+        if state.no_more {
+            return Err(JournalError::Closed);
+        }
+        let waiting = state.queue.len();
+        if waiting >= self.options.most_waiting {
+            return Err(JournalError::Busy { waiting });
+        }
+        state.owed.insert(id);
+        self.owed.send_replace(state.owed.len());
+        Ok(())
     }
 
     /// Somebody has waited too long: until the disk answers, nobody else is to.

@@ -15,6 +15,7 @@ use crate::registry::action::ActionEntry;
 pub mod activation;
 pub mod code;
 pub mod coming;
+pub mod copies;
 pub mod journal;
 mod redb_store;
 pub mod writer;
@@ -24,6 +25,7 @@ pub use activation::{
     UnfinishedState,
 };
 pub use code::{CodeError, CodeStore, MAX_CODE_BYTES};
+pub use copies::CopyStore;
 pub use journal::Journal;
 pub use redb_store::RedbStore;
 pub use writer::{RecordWriter, WriterOptions, WriterStats};
@@ -71,6 +73,8 @@ pub trait Store: Send + Sync + Debug + 'static {
     /// Carries the steps out in order, in one transaction; on disk when it returns. After an error nobody knows which
     /// of them are.
     fn commit_journal(&self, steps: &[journal::Step]) -> Result<(), StoreError>;
+
+    fn copies(&self) -> &dyn CopyStore;
 }
 
 /// A list of whole records ends early rather than hold more than this, at least one record apart.

@@ -13,6 +13,8 @@
 //! journal     activation id                   -> what is needed to run it (`journal::Kept`)
 //! started     activation id                   -> where its body was handed on to (`journal::Started`)
 //! ages        how long agents had run         -> the next record's number then (`retention`)
+//! replicated  (pair, activation id, kind)     -> entries with two copies, and votes (`replication::rows`)
+//! record_folders  number                      -> the data folders that have a copy of the record
 //! ```
 
 use std::ops::RangeInclusive;
@@ -29,9 +31,10 @@ use serde::de::DeserializeOwned;
 
 use super::activation::{ActivationRecord, ActivationStatus, ActivationSummary};
 use super::journal::{Entry, Step};
-use super::{ActivationFilter, MAX_LIST_BYTES, Pruned, Retention, Store, StoreError};
+use super::{ActivationFilter, CopyStore, MAX_LIST_BYTES, Pruned, Retention, Store, StoreError};
 use crate::registry::action::ActionEntry;
 
+mod copies;
 mod journal;
 mod opened;
 mod retention;
@@ -63,8 +66,12 @@ pub struct RedbStore {
 impl RedbStore {
     /// Opens the file, creating it when missing. A damaged file is an error and stays as it is.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
-        let path = path.as_ref();
-        let store = Self { opened: Opened::file(path)? };
+        Self::open_with_progress(path.as_ref(), |_| ())
+    }
+
+    /// The same. If a crash has left the file in need of a full repair, `progress` hears how far that is, from 0 to 1.
+    pub fn open_with_progress(path: &Path, progress: impl Fn(f64) + 'static) -> Result<Self, StoreError> {
+        let store = Self { opened: Opened::file(path, progress)? };
         // redb meets some kinds of damage with a panic.
         match catch_unwind(AssertUnwindSafe(|| store.prepare(path))) {
             Ok(prepared) => prepared.map(|()| store),
@@ -189,6 +196,10 @@ impl RedbStore {
 }
 
 impl Store for RedbStore {
+    fn copies(&self) -> &dyn CopyStore {
+        self
+    }
+
     fn load_actions(&self) -> Result<Vec<ActionEntry>, StoreError> {
         const WHAT: &str = "load actions";
         let transaction = self.begin_read(WHAT)?;
@@ -298,6 +309,7 @@ struct RecordTables<'t> {
     by_id: Table<'t, (&'static str, &'static str), u64>,
     by_time: Table<'t, (&'static str, u64, u64), ()>,
     by_name: Table<'t, (&'static str, &'static str, u64, u64), ()>,
+    folders: Table<'t, u64, Vec<u64>>,
 }
 
 impl<'t> RecordTables<'t> {
@@ -309,14 +321,16 @@ impl<'t> RecordTables<'t> {
             by_id: transaction.open_table(BY_ID).map_err(failed(WHAT))?,
             by_time: transaction.open_table(BY_TIME).map_err(failed(WHAT))?,
             by_name: transaction.open_table(BY_NAME).map_err(failed(WHAT))?,
+            folders: transaction.open_table(copies::RECORD_FOLDERS).map_err(failed(WHAT))?,
         })
     }
 
-    fn append(&mut self, record: &ActivationRecord, content: &[u8]) -> Result<(), StorageError> {
+    /// Returns the record's number.
+    fn append(&mut self, record: &ActivationRecord, content: &[u8]) -> Result<u64, StorageError> {
         let (namespace, name) = (record.namespace.as_str(), record.name.as_str());
         let id = (namespace, record.activation_id.as_str());
-        if self.by_id.get(id)?.is_some() {
-            return Ok(());
+        if let Some(number) = self.by_id.get(id)? {
+            return Ok(number.value());
         }
         let number = self.figure(META_NEXT)?;
         self.meta.insert(META_NEXT, number + 1)?;
@@ -326,7 +340,7 @@ impl<'t> RecordTables<'t> {
         self.by_id.insert(id, number)?;
         self.by_time.insert((namespace, record.start_ms, number), ())?;
         self.by_name.insert((namespace, name, record.start_ms, number), ())?;
-        Ok(())
+        Ok(number)
     }
 
     fn figure(&self, key: &str) -> Result<u64, StorageError> {

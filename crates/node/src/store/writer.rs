@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 use crate::blocking::Blocking;
 
 use super::coming::Coming;
-use super::{ActivationFilter, ActivationRecord, ActivationSummary, Retention, Store, StoreError, join};
+use super::copies::Choose;
+use super::{ActivationFilter, ActivationRecord, ActivationSummary, CopyStore, Retention, Store, StoreError, join};
 
 /// Before a group that the store refused is given up.
 const MAX_TRIES: u32 = 3;
@@ -208,6 +209,21 @@ impl RecordWriter {
     pub fn count(&self, namespace: &str, filter: &ActivationFilter) -> Result<u64, StoreError> {
         self.flush_queue(LIST_FLUSH);
         self.shared.store.count_activations(namespace, filter)
+    }
+
+    /// Counts only the chosen records. Blocks.
+    pub fn count_chosen(
+        &self,
+        namespace: &str,
+        filter: &ActivationFilter,
+        choose: Choose<'_>,
+    ) -> Result<u64, StoreError> {
+        self.flush_queue(LIST_FLUSH);
+        self.copies().count(namespace, filter, choose)
+    }
+
+    pub fn copies(&self) -> &dyn CopyStore {
+        self.shared.store.copies()
     }
 
     /// Blocks until what was recorded before is on disk (or given up); false when the deadline came first.

@@ -65,6 +65,10 @@ impl FailingStore {
 }
 
 impl Store for FailingStore {
+    fn copies(&self) -> &dyn embermesh_node::store::CopyStore {
+        self.inner.copies()
+    }
+
     fn commit_journal(&self, steps: &[Step]) -> Result<(), StoreError> {
         self.used();
         while *self.fails.lock().unwrap() == Fails::Hangs {

@@ -92,6 +92,7 @@ impl Host {
             engine: EngineSection { memory: Some(ByteSize::mib(own.memory_mb)), ..EngineSection::default() },
             gossip: GossipSection { interval: setting.gossip },
             protocol: setting.protocol.clone(),
+            journal: setting.journal.clone(),
             ..NodeConfig::default()
         };
         let air = SimulatedDatagrams::new(Random::new(random.next(), "air"), witness.clone());

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use embermesh_node::config::ProtocolSection;
+use embermesh_node::config::{JournalSection, ProtocolSection};
 
 use super::engine::{Fate, Mood};
 use super::host::{Loses, name_of};
@@ -53,6 +53,7 @@ pub struct Plan {
 #[derive(Debug, Clone)]
 pub struct Setting {
     pub protocol: ProtocolSection,
+    pub journal: JournalSection,
     /// Between two rounds of gossip.
     pub gossip: Duration,
     pub nodes: Vec<NodeSetting>,
@@ -190,7 +191,7 @@ impl Plan {
         let mut random = Random::new(options.seed, "plan");
         let drawn = random.within(3, 5) as usize;
         let nodes = options.nodes.unwrap_or(drawn);
-        let mut setting = Setting::draw(&mut random, nodes, options.mode);
+        let mut setting = Setting::draw(&mut random, nodes, options);
         let length_ms = u64::try_from(options.length.as_millis()).unwrap_or(u64::MAX);
         let mut events = calls(&mut random, &mut setting, length_ms);
         events.extend(faults(&mut random, &setting, length_ms));
@@ -208,10 +209,15 @@ impl NodeSetting {
 }
 
 impl Setting {
-    fn draw(random: &mut Random, nodes: usize, mode: Mode) -> Self {
-        let frozen = (mode == Mode::Liveness && nodes > 2 && random.chance(50)).then(|| two(random, nodes));
+    fn draw(random: &mut Random, nodes: usize, options: &Options) -> Self {
+        let frozen = (options.mode == Mode::Liveness && nodes > 2 && random.chance(50)).then(|| two(random, nodes));
         Self {
             protocol: protocol(),
+            journal: JournalSection {
+                copies: 1 + u32::from(options.seed % 2 == 1),
+                takeover_after: Duration::from_secs(1),
+                abandon_after: Duration::from_secs(40),
+            },
             gossip: Duration::from_millis(100),
             nodes: (0..nodes).map(|_| NodeSetting::draw(random)).collect(),
             actions: actions(random),
@@ -438,6 +444,7 @@ impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} nodes, messages up to {} ms", self.nodes.len(), self.latency_ms)?;
         write!(f, ", containers {} their agents", if self.adopts { "outlive" } else { "end with" })?;
+        write!(f, ", journal.copies = {}", self.journal.copies)?;
         if let Some((from, to)) = self.frozen {
             write!(f, ", {} to {} stays cut", name_of(from), name_of(to))?;
         }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use embermesh_node::invocation::{Call, Wait};
 use embermesh_node::registry::action::{KeyValue, Kind};
 use embermesh_node::registry::{ActionChange, LimitsChange};
+use embermesh_node::store::ActivationRecord;
 use serde_json::json;
 
 use super::adverts::Adverts;
@@ -423,7 +424,14 @@ impl Play {
     fn check_promises(&self) {
         let witness = self.world.witness();
         for (id, call, at) in witness.promised() {
-            if !self.world.host(at).store().answers_for(id) {
+            let records = self.world.records_of(&id.to_string());
+            let outcome = |record: &ActivationRecord| (record.end_ms, record.response.status);
+            // An abandoned activation may have another record behind a cut.
+            let may_differ = self.world.elapsed() >= self.plan.setting.journal.abandon_after;
+            if !may_differ && records.iter().any(|record| outcome(record) != outcome(&records[0])) {
+                witness.wrong(format!("A5_accepted_has_one_outcome: call {call} ({id}) has records that differ"));
+            }
+            if !(0..self.world.nodes()).any(|node| self.world.host(node).store().answers_for(id)) {
                 let lost = format!(
                     "A5_accepted_has_one_outcome: call {call} ({id}) was promised by {} and is neither owed nor ended",
                     name_of(at)
@@ -524,7 +532,7 @@ impl Play {
     }
 }
 
-/// After the last fault, one after the other: what failed is tried again, a full queue is run down, the last lease is over,
+/// After the last fault, one after the other: votes are given up, what failed is tried again, a full queue is run down, the last lease is over,
 /// and its container goes after all the pauses and vetoes that there can be.
 fn settles_within(setting: &Setting) -> Duration {
     let protocol = &setting.protocol;
@@ -533,7 +541,8 @@ fn settles_within(setting: &Setting) -> Duration {
     let waits = protocol.max_memory_wait + protocol.drain_deadline;
     let leases = protocol.max_lease_age + protocol.ttl + protocol.grace;
     let idle = protocol.concurrent_grace + protocol.idle_timeout + (protocol.window + protocol.max_hold) * 2;
-    NEXT_TRY + waits + queue + leases + idle
+    let votes = setting.journal.abandon_after * (setting.journal.copies - 1);
+    votes + NEXT_TRY + waits + queue + leases + idle
 }
 
 fn change_of(action: &ActionSetting) -> ActionChange {

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use embermesh_core::ActivationId;
+use embermesh_core::copies::{FolderId, add_folders};
 use embermesh_node::registry::action::ActionEntry;
+use embermesh_node::store::copies::{Among, Choose, CopyStore, RecordCopy, RowKey, Scanned};
 use embermesh_node::store::journal::{Entry, Started, Step};
 use embermesh_node::store::{
     ActivationFilter, ActivationRecord, ActivationSummary, Pruned, Retention, Store, StoreError,
@@ -26,6 +29,10 @@ struct Disk {
     /// Records that a crash may take along.
     unsynced: Vec<Key>,
     journal: Vec<Entry>,
+    replicated: BTreeMap<RowKey, Bytes>,
+    /// Records by their numbers.
+    arrived: Vec<Key>,
+    folders: BTreeMap<Key, Vec<FolderId>>,
 }
 
 impl SimulatedStore {
@@ -37,6 +44,9 @@ impl SimulatedStore {
             records: BTreeMap::new(),
             unsynced: Vec::new(),
             journal: Vec::new(),
+            replicated: BTreeMap::new(),
+            arrived: Vec::new(),
+            folders: BTreeMap::new(),
         })))
     }
 
@@ -57,12 +67,15 @@ impl SimulatedStore {
     pub(super) fn answers_for(&self, id: ActivationId) -> bool {
         let hex = id.to_string();
         let disk = self.disk();
-        disk.journal.iter().any(|entry| entry.kept.id == id) || disk.records.keys().any(|(_, known)| *known == hex)
+        disk.journal.iter().any(|entry| entry.kept.id == id)
+            || disk.replicated.keys().any(|(_, known, _)| *known == id.0)
+            || disk.records.keys().any(|(_, known)| *known == hex)
     }
 
     /// Whether anything is owed.
     pub(super) fn owes(&self) -> bool {
-        !self.disk().journal.is_empty()
+        let disk = self.disk();
+        !disk.journal.is_empty() || disk.replicated.keys().any(|(_, activation, _)| *activation != 0)
     }
 
     fn disk(&self) -> MutexGuard<'_, Disk> {
@@ -82,7 +95,10 @@ impl Disk {
     /// An outcome is final.
     fn add(&mut self, record: &Arc<ActivationRecord>) -> Key {
         let key = (record.namespace.clone(), record.activation_id.clone());
-        self.records.entry(key.clone()).or_insert_with(|| record.clone());
+        self.records.entry(key.clone()).or_insert_with(|| {
+            self.arrived.push(key.clone());
+            record.clone()
+        });
         key
     }
 
@@ -107,8 +123,25 @@ impl Disk {
                 self.journal.retain(|entry| entry.kept.id != *id);
                 self.add(record);
             }
+            Step::Copies(writes) => {
+                for (key, value) in &writes.rows {
+                    match value {
+                        Some(value) => self.replicated.insert(*key, value.clone()),
+                        None => self.replicated.remove(key),
+                    };
+                }
+                for copy in &writes.records {
+                    let key = self.add(&copy.record);
+                    add_folders(self.folders.entry(key).or_default(), &copy.folders);
+                }
+            }
             Step::Forgotten(id) => self.journal.retain(|entry| entry.kept.id != *id),
         }
+    }
+
+    fn copy_of(&self, record: &Arc<ActivationRecord>) -> RecordCopy {
+        let folders = self.folders.get(&(record.namespace.clone(), record.activation_id.clone()));
+        RecordCopy { record: record.clone(), folders: folders.cloned().unwrap_or_default() }
     }
 
     fn listed(&self, namespace: &str, filter: &ActivationFilter) -> Vec<Arc<ActivationRecord>> {
@@ -128,6 +161,10 @@ impl Disk {
 }
 
 impl Store for SimulatedStore {
+    fn copies(&self) -> &dyn CopyStore {
+        self
+    }
+
     fn load_actions(&self) -> Result<Vec<ActionEntry>, StoreError> {
         Ok(self.disk().actions.values().cloned().collect())
     }
@@ -195,5 +232,24 @@ impl Store for SimulatedStore {
             disk.unsynced.clear();
         }
         refused
+    }
+}
+
+impl CopyStore for SimulatedStore {
+    fn rows(&self) -> Result<Vec<(RowKey, Bytes)>, StoreError> {
+        Ok(self.disk().replicated.clone().into_iter().collect())
+    }
+
+    fn scan(&self, from: u64, among: Among, choose: Choose<'_>) -> Result<Scanned, StoreError> {
+        let disk = self.disk();
+        let all = disk.arrived.iter().skip(from as usize).filter_map(|key| Some(disk.copy_of(disk.records.get(key)?)));
+        let chosen =
+            all.filter(|copy| (among != Among::CopiedRecords || !copy.folders.is_empty()) && choose(&copy.folders));
+        Ok(Scanned { records: chosen.collect(), next: disk.arrived.len() as u64, has_more: false })
+    }
+
+    fn count(&self, namespace: &str, filter: &ActivationFilter, choose: Choose<'_>) -> Result<u64, StoreError> {
+        let disk = self.disk();
+        Ok(disk.listed(namespace, filter).iter().filter(|record| choose(&disk.copy_of(record).folders)).count() as u64)
     }
 }

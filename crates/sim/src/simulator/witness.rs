@@ -172,7 +172,9 @@ impl Witness {
                 seen.count(&format!("refused: {}", name_of(error)));
                 // A promise that can't be kept may be on disk all the same.
                 let certain = match error {
-                    InvokeError::NotKept { .. } | InvokeError::NotPromised { .. } => false,
+                    InvokeError::NotKept { .. } | InvokeError::Unconfirmed { .. } | InvokeError::NotPromised { .. } => {
+                        false
+                    }
                     InvokeError::Draining => waited,
                     _ => true,
                 };
@@ -208,9 +210,9 @@ impl Witness {
         }
     }
 
-    /// The node has lost all it knew: nobody answers for what it promised.
-    pub(super) fn forget_promises_of(&self, node: usize) {
-        self.seen().promised.retain(|_, (_, at)| *at != node);
+    /// A disk is lost: nobody answers any more for the promises that went with it.
+    pub(super) fn forget_promises(&self, is_gone: impl Fn(ActivationId) -> bool) {
+        self.seen().promised.retain(|id, _| !is_gone(*id));
     }
 
     /// Looks at the nodes themselves, each with what its clock shows.
@@ -334,6 +336,7 @@ fn told(what: &What) -> Option<&'static str> {
         What::Closed { end: IntentEnd::Vetoed { .. }, .. } => "round vetoed",
         What::Closed { end: IntentEnd::Used, .. } => "round cancelled by use",
         What::Closed { end: IntentEnd::Late, .. } => "round late",
+        What::TakenOver { .. } => "activation taken over",
         What::Began(_) => "life of a node",
         What::RunBegan { lease: Some(_), .. } => "run on a lease",
         What::RunBegan { lease: None, .. } => "run without a lease",
@@ -352,6 +355,7 @@ fn name_of(error: &InvokeError) -> &'static str {
         InvokeError::Cancelled => "cancelled",
         InvokeError::NotKept { .. } => "not kept",
         InvokeError::NotPromised { .. } => "not promised",
+        InvokeError::Unconfirmed { .. } => "copy unconfirmed",
     }
 }
 

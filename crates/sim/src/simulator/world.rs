@@ -13,6 +13,7 @@ use std::time::Duration;
 use embermesh_core::{Node as Core, Time};
 use embermesh_node::Node;
 use embermesh_node::api_types::Member;
+use embermesh_node::store::{ActivationRecord, Store as _};
 use tempfile::TempDir;
 use turmoil::Sim;
 
@@ -21,6 +22,7 @@ use super::host::{self, Host, Job, Loses, name_of};
 use super::host_calls;
 use super::net::Weather;
 use super::plan::Setting;
+use super::play::NAMESPACE;
 use super::witness::Witness;
 
 /// Real time that one step of the simulation may take at most.
@@ -172,6 +174,11 @@ impl World {
         &self.hosts[node]
     }
 
+    /// The activation's record on each disk that has one.
+    pub fn records_of(&self, activation: &str) -> Vec<ActivationRecord> {
+        self.hosts.iter().filter_map(|host| host.store().activation(NAMESPACE, activation).ok()?).collect()
+    }
+
     pub fn nodes(&self) -> usize {
         self.hosts.len()
     }
@@ -262,7 +269,9 @@ impl World {
     pub fn crash(&mut self, node: usize, loses: Loses) {
         self.pause(node, false);
         if loses == Loses::Everything {
-            self.witness.forget_promises_of(node);
+            // Random faults overlap, so the other copy may be stale. The scenarios lose disks one at a time.
+            let store = self.hosts[node].store();
+            self.witness.forget_promises(|id| store.answers_for(id));
         }
         self.witness.give_up(|_, at| at == node);
         self.hosts[node].forget_node();

@@ -2,10 +2,12 @@
 //! Waits are on conditions with simulated deadlines; the judge looks at all that the nodes tell.
 #![allow(clippy::unwrap_used)]
 
+mod takeover;
+
 use std::time::Duration;
 
 use bytes::Bytes;
-use embermesh_node::config::ProtocolSection;
+use embermesh_node::config::{JournalSection, ProtocolSection};
 use embermesh_node::invocation::{Call, InvokeError, Invoked, Wait};
 use embermesh_node::registry::action::{KeyValue, Kind};
 use embermesh_node::registry::{ActionChange, LimitsChange};
@@ -278,12 +280,22 @@ fn with_mesh(seed: u64, scenario: impl FnOnce(World) + Send + 'static) {
 }
 
 fn with_memory<const N: usize>(seed: u64, memory_mb: [u64; N], scenario: impl FnOnce(World) + Send + 'static) {
+    with_journal(seed, memory_mb, JournalSection::default(), scenario);
+}
+
+fn with_journal<const N: usize>(
+    seed: u64,
+    memory_mb: [u64; N],
+    journal: JournalSection,
+    scenario: impl FnOnce(World) + Send + 'static,
+) {
     on_a_thread_of_the_seed(seed, move || {
         let drifts = [4_000, -4_000, 0].into_iter().cycle();
         let all: Vec<usize> = (0..N).collect();
         let node = |(drift_ppm, memory_mb)| NodeSetting { drift_ppm, wall_off_s: 0, memory_mb };
         let setting = Setting {
             protocol: ProtocolSection::default(),
+            journal,
             gossip: Duration::from_millis(250),
             nodes: drifts.zip(memory_mb).map(node).collect(),
             actions: Vec::new(),
@@ -344,6 +356,10 @@ fn begin(mesh: &World, at: usize, action: &'static str, hold_ms: u64) -> Option<
 }
 
 fn begin_for(mesh: &World, at: usize, action: &'static str, hold_ms: u64, wait: Duration) -> Option<Pending<Ending>> {
+    begin_with(mesh, at, action, hold_ms, Wait::For(wait))
+}
+
+fn begin_with(mesh: &World, at: usize, action: &'static str, hold_ms: u64, wait: Wait) -> Option<Pending<Ending>> {
     mesh.begin(at, move |node| async move {
         let parameters = Parameters { work_ms: 5 + hold_ms, ..Parameters::default() };
         let call = Call {
@@ -353,7 +369,7 @@ fn begin_for(mesh: &World, at: usize, action: &'static str, hold_ms: u64, wait: 
             transaction_id: "simulated".to_owned(),
             subject: "guest".to_owned(),
         };
-        node.invoke(call, Wait::For(wait)).await
+        node.invoke(call, wait).await
     })
 }
 

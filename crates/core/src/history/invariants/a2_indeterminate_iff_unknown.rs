@@ -14,6 +14,9 @@ pub(super) const INVARIANT: Invariant = Invariant {
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
     let What::Ended { activation, end } = &record.what else { return Ok(()) };
+    if before.taken_over.contains(activation) {
+        return Ok(());
+    }
     let Some(known) = before.activations.get(activation) else { return Ok(()) };
     let unsettled = known.unsettled.values().any(|sends| *sends > 0);
     let begun: u32 = known.begun.values().sum();

@@ -18,6 +18,9 @@ const MOST_RUNS: u64 = 3;
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
     let What::Ended { activation, end } = &record.what else { return Ok(()) };
+    if before.taken_over.contains(activation) {
+        return Ok(());
+    }
     match before.activations.get(activation).and_then(|a| a.end) {
         Some(first) => Err(format!("{activation} ended as {first:?} and ends as {end:?}")),
         None => in_time(before, record, *activation),
@@ -41,7 +44,8 @@ fn in_time(before: &Ledger, record: &Record, id: ActivationId) -> Checked {
 
 fn at_rest(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
     let open = |a: &&ActivationId| {
-        ledger.activations.get(a).is_some_and(|a| a.origin.is_some() && a.end.is_none() && !a.orphaned)
+        !ledger.taken_over.contains(a)
+            && ledger.activations.get(a).is_some_and(|a| a.origin.is_some() && a.end.is_none() && !a.orphaned)
     };
     if let Some(id) = ledger.activations.keys().find(open) {
         return Err(format!("{id} has no end"));

@@ -34,6 +34,10 @@ impl Flaky {
 }
 
 impl Store for Flaky {
+    fn copies(&self) -> &dyn crate::store::CopyStore {
+        &self.inner
+    }
+
     fn load_actions(&self) -> Result<Vec<ActionEntry>, StoreError> {
         self.inner.load_actions()
     }

@@ -1,4 +1,4 @@
-//! The journal's two tables. An entry leaves them in the transaction that adds its record, so that an activation is
+//! The journal's tables. An entry leaves them in the transaction that adds its record, so that an activation is
 //! either owed or has ended, never both.
 
 use std::collections::HashMap;
@@ -8,8 +8,9 @@ use bytes::Bytes;
 use embermesh_core::ActivationId;
 use redb::{ReadableTable, StorageError, Table, TableDefinition, WriteTransaction};
 
-use super::{META, RecordTables, RedbStore, failed};
+use super::{META, RecordTables, RedbStore, copies, failed};
 use crate::store::StoreError;
+use crate::store::copies::RowKey;
 use crate::store::journal::{Entry, Kept, Request, Started, Step};
 
 /// Namespace, name, version, subject, transaction id, when it was accepted, parameters.
@@ -32,6 +33,7 @@ const READ: &str = "read the journal";
 pub(super) struct Tables<'t> {
     journal: Table<'t, u128, KeptRow>,
     started: Table<'t, u128, StartedRow>,
+    replicated: Table<'t, RowKey, &'static [u8]>,
 }
 
 impl<'t> Tables<'t> {
@@ -39,6 +41,7 @@ impl<'t> Tables<'t> {
         Ok(Self {
             journal: transaction.open_table(JOURNAL).map_err(failed(WRITE))?,
             started: transaction.open_table(STARTED).map_err(failed(WRITE))?,
+            replicated: transaction.open_table(copies::REPLICATED).map_err(failed(WRITE))?,
         })
     }
 
@@ -97,12 +100,14 @@ pub(super) fn commit(store: &RedbStore, steps: &[Step]) -> Result<(), StoreError
                 Step::CameBack(id, attempt) => tables.came_back(*id, *attempt).map_err(failed(WRITE))?,
                 Step::Ended(id, record) => {
                     let content = serde_json::to_vec(&**record).map_err(failed(WRITE))?;
-                    let records = match &mut records {
-                        Some(open) => open,
-                        None => records.insert(RecordTables::open(&transaction)?),
-                    };
-                    records.append(record, &content).map_err(failed(WRITE))?;
+                    open_once(&mut records, &transaction)?.append(record, &content).map_err(failed(WRITE))?;
                     tables.forget(*id).map_err(failed(WRITE))?;
+                }
+                Step::Copies(writes) => {
+                    copies::write_rows(&mut tables.replicated, writes)?;
+                    for copy in &writes.records {
+                        copies::write_record(open_once(&mut records, &transaction)?, copy)?;
+                    }
                 }
                 Step::Forgotten(id) => tables.forget(*id).map_err(failed(WRITE))?,
             }
@@ -114,6 +119,17 @@ pub(super) fn commit(store: &RedbStore, steps: &[Step]) -> Result<(), StoreError
         meta.insert(META_PROBES, probes.wrapping_add(1)).map_err(failed(WRITE))?;
     }
     transaction.commit(WRITE)
+}
+
+/// Transactions without a record don't pay for opening its tables.
+fn open_once<'r, 't>(
+    records: &'r mut Option<RecordTables<'t>>,
+    transaction: &'t WriteTransaction,
+) -> Result<&'r mut RecordTables<'t>, StoreError> {
+    Ok(match records {
+        Some(open) => open,
+        None => records.insert(RecordTables::open(transaction)?),
+    })
 }
 
 pub(super) fn load(store: &RedbStore) -> Result<Vec<Entry>, StoreError> {

@@ -18,6 +18,10 @@ use redb::{Database, ReadTransaction, ReadableDatabase, WriteTransaction};
 use super::{CACHE_BYTES, failed, open_error};
 use crate::store::StoreError;
 
+/// From this size on each durable commit saves redb's allocator state, at the price of a second fsync. After a crash such a
+/// file opens at once; a smaller one is walked.
+const QUICK_REPAIR_FROM: u64 = 64 << 20;
+
 const CLOSED: &str = "an earlier I/O error has closed it; it is opened again by itself";
 
 #[derive(Debug)]
@@ -48,8 +52,8 @@ pub(super) struct Writing<'o> {
 }
 
 impl Opened {
-    pub(super) fn file(path: &Path) -> Result<Self, StoreError> {
-        let database = open(path)?;
+    pub(super) fn file(path: &Path, progress: impl Fn(f64) + 'static) -> Result<Self, StoreError> {
+        let database = open(path, progress)?;
         Ok(Self::new(database, Some(path.to_owned())))
     }
 
@@ -95,10 +99,11 @@ impl Opened {
     fn try_write(&self, what: &'static str) -> Result<(WriteTransaction, Open<'_>), StoreError> {
         let open = self.database.read().unwrap_or_else(PoisonError::into_inner);
         let database = open.as_ref().ok_or_else(|| failed(what)(CLOSED))?;
-        let transaction = database.begin_write().map_err(|error| {
+        let mut transaction = database.begin_write().map_err(|error| {
             self.broken.store(true, Ordering::Relaxed);
             failed(what)(error)
         })?;
+        transaction.set_quick_repair(self.path.as_deref().is_some_and(|path| size_of_file(path) >= QUICK_REPAIR_FROM));
         Ok((transaction, open))
     }
 
@@ -122,7 +127,7 @@ impl Opened {
         if let Ok(file) = File::open(path) {
             posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok();
         }
-        *database = Some(open(path)?);
+        *database = Some(open(path, |_| ())?);
         self.reopened.store(true, Ordering::Relaxed);
         self.broken.store(false, Ordering::Relaxed);
         tracing::info!(path = %path.display(), "the store was opened again after an I/O error");
@@ -176,15 +181,28 @@ impl DerefMut for Writing<'_> {
 }
 
 /// Opens the file, creating it when missing.
-fn open(path: &Path) -> Result<Database, StoreError> {
+fn open(path: &Path, progress: impl Fn(f64) + 'static) -> Result<Database, StoreError> {
+    let (mut builder, bytes) = (Database::builder(), size_of_file(path));
+    builder.set_cache_size(CACHE_BYTES).set_repair_callback(move |repair| {
+        // redb calls a new file's first opening a repair, too.
+        if bytes > 0 {
+            let percent = (repair.progress() * 100.0).round();
+            tracing::info!(bytes, percent, "repairing the store, which was not closed");
+            progress(repair.progress());
+        }
+    });
     // redb meets some kinds of damage with a panic.
-    let opened = catch_unwind(AssertUnwindSafe(|| Database::builder().set_cache_size(CACHE_BYTES).create(path)));
+    let opened = catch_unwind(AssertUnwindSafe(|| builder.create(path)));
     match opened {
         Ok(opened) => opened.map_err(|error| open_error(path, error)),
         Err(_) => {
             Err(StoreError::Corrupt { path: path.to_owned(), reason: "its pages contradict each other".to_owned() })
         }
     }
+}
+
+fn size_of_file(path: &Path) -> u64 {
+    path.metadata().map_or(0, |file| file.len())
 }
 
 #[cfg(test)]
@@ -194,9 +212,34 @@ mod tests {
     use super::*;
 
     #[test]
+    fn after_a_crash_a_small_file_is_walked_with_progress_and_a_large_one_opens_at_once() {
+        const TABLE: redb::TableDefinition<'_, u64, &[u8]> = redb::TableDefinition::new("table");
+        let dir = tempfile::tempdir().unwrap();
+        let (path, crashed) = (dir.path().join("store.redb"), dir.path().join("crashed.redb"));
+        let opened = Opened::file(&path, |_| panic!("a new file needs no repair")).unwrap();
+        let write = |key, bytes| {
+            let transaction = opened.begin_write("write").unwrap();
+            transaction.open_table(TABLE).unwrap().insert(key, &vec![7; bytes][..]).unwrap();
+            transaction.commit("write").unwrap();
+        };
+        let reports_after_crash = |last_key| {
+            std::fs::copy(&path, &crashed).unwrap();
+            let (report, reports) = std::sync::mpsc::channel();
+            let again = Opened::file(&crashed, move |part| report.send(part).unwrap()).unwrap();
+            assert!(again.begin_read("read").unwrap().open_table(TABLE).unwrap().get(last_key).unwrap().is_some());
+            reports.try_iter().count()
+        };
+        write(1, 1);
+        assert!(reports_after_crash(1) > 0);
+        write(2, QUICK_REPAIR_FROM as usize / 2);
+        write(3, 1);
+        assert_eq!(reports_after_crash(3), 0);
+    }
+
+    #[test]
     fn a_transaction_that_was_begun_before_another_failed_is_not_committed() {
         let dir = tempfile::tempdir().unwrap();
-        let opened = Opened::file(&dir.path().join("store.redb")).unwrap();
+        let opened = Opened::file(&dir.path().join("store.redb"), |_| ()).unwrap();
         let begun = opened.begin_write("write").unwrap();
         opened.note_io_error();
         let refused = begun.commit("write").unwrap_err();
@@ -207,7 +250,7 @@ mod tests {
     #[test]
     fn a_write_that_waits_for_one_that_fails_opens_the_file_again() {
         let dir = tempfile::tempdir().unwrap();
-        let opened = Opened::file(&dir.path().join("store.redb")).unwrap();
+        let opened = Opened::file(&dir.path().join("store.redb"), |_| ()).unwrap();
         let opened = &opened;
         let first = opened.begin_write("write").unwrap();
         std::thread::scope(|scope| {

@@ -124,6 +124,7 @@ fn oldest(tables: &RecordTables<'_>) -> Result<Option<(u64, Keys, u64)>, StoreEr
 fn remove(tables: &mut RecordTables<'_>, number: u64, keys: &Keys) -> Result<(), StorageError> {
     let (namespace, name) = (keys.namespace.as_str(), keys.name.as_str());
     tables.records.remove(number)?;
+    tables.folders.remove(number)?;
     tables.by_id.remove((namespace, keys.activation_id.as_str()))?;
     tables.by_time.remove((namespace, keys.start, number))?;
     tables.by_name.remove((namespace, name, keys.start, number))?;

@@ -44,6 +44,10 @@ impl Flaky {
 }
 
 impl Store for Flaky {
+    fn copies(&self) -> &dyn crate::store::CopyStore {
+        unreachable!()
+    }
+
     fn load_actions(&self) -> Result<Vec<ActionEntry>, StoreError> {
         self.inner().load_actions()
     }

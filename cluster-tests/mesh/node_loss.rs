@@ -1,0 +1,137 @@
+//! Nodes go for good, with their data folders: accepted activations and records stay in the mesh.
+
+use std::fs;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::copies::copies;
+use crate::support::api::{action_path, annotation};
+use crate::support::clients::StopWhenDropped;
+use crate::support::{Api, Mesh, Plan, distinct, until, within};
+
+const LIST: &str = "/api/v1/namespaces/_/activations";
+const REPAIR: Duration = Duration::from_secs(60);
+/// Between two calls of the load.
+const PACE: Duration = Duration::from_millis(50);
+/// Calls that a node accepts just before it goes: more than the mesh runs at once.
+const BURST: usize = 30;
+
+#[derive(Clone, Copy)]
+enum End {
+    Leave,
+    Kill,
+}
+
+#[test]
+fn five_agents_under_load_lose_two_by_sigkill_and_no_accepted_call() {
+    lose_two([(1, End::Kill), (2, End::Kill)]);
+}
+
+#[test]
+fn five_agents_under_load_lose_one_by_leave_and_one_by_sigkill_and_no_accepted_call() {
+    lose_two([(4, End::Leave), (3, End::Kill)]);
+}
+
+#[test]
+fn a_node_that_leaves_hands_its_records_over_and_they_count_once_when_it_comes_back() {
+    let mut mesh = Mesh::of(3);
+    mesh[1].create_builtin("echo", "echo", 1);
+    (0..5).for_each(|_| drop(mesh[3].run("echo", &json!({}))));
+    let records = |api: &Api| {
+        let mut records = api.get(&format!("{LIST}?docs=true")).expect(200).as_array().unwrap().clone();
+        records.sort_by_key(|record| record["activationId"].to_string());
+        records
+    };
+    let before = records(&mesh[3]);
+    mesh[3].cli(&["leave"]);
+    mesh.agent(3).expect_clean_end();
+    for number in [1, 2] {
+        assert_eq!(records(&mesh[number]), before);
+        until("the records are counted", || count(&mesh[number]) == 5);
+    }
+    mesh.agent(3).restart();
+    mesh.await_all_live();
+    assert_eq!(records(&mesh[1]), before);
+    until("each record counts once", || count(&mesh[1]) == 5);
+}
+
+#[test]
+fn a_node_without_a_peer_for_the_second_copy_serves_only_callers_who_wait() {
+    let mesh = Plan::nodes(1).set("EMBERMESH_JOURNAL_COPIES", "2").start();
+    mesh[1].create_builtin("echo", "echo", 1);
+    let refusal = mesh[1].post(&action_path("echo"), &json!({})).refusal(503);
+    assert!(refusal.contains("journal.copies is 2") && refusal.contains("blocking=true"), "{refusal}");
+    mesh[1].run("echo", &json!({}));
+    assert_eq!((count(&mesh[1]), &mesh[1].status()["owed"]), (json!(1), &json!(0)));
+}
+
+fn lose_two(ends: [(usize, End); 2]) {
+    let mut mesh = Plan::nodes(5).set("EMBERMESH_JOURNAL_COPIES", "2").memory("512MiB").start();
+    let runs = mesh.place.file("runs");
+    let script =
+        format!("#!/bin/sh\nwhile read -r l; do echo \"$l\" >> {}; sleep 0.1; echo {{}} >&3; done\n", runs.display());
+    mesh[ends[0].0].create("noted", &json!({"exec": {"kind": "actionloop:1", "code": script, "binary": false}}));
+    let mut live: Vec<usize> = (1..=5).collect();
+    let apis = Mutex::new(live.iter().map(|number| Api(mesh[*number].settings.api)).collect::<Vec<_>>());
+    let (accepted, stop) = (Mutex::new(Vec::new()), AtomicBool::new(false));
+    let call = |api: &Api| {
+        let answer = api.try_call("POST", &action_path("noted"), b"{}").ok().filter(|answer| answer.status == 202);
+        let id = answer.map(|answer| answer.json()["activationId"].as_str().unwrap().to_owned());
+        accepted.lock().unwrap().extend(id);
+    };
+    thread::scope(|scope| {
+        let _stop = StopWhenDropped(&stop);
+        scope.spawn(|| {
+            for turn in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+                let apis = apis.lock().unwrap().clone();
+                call(&apis[turn % apis.len()]);
+                thread::sleep(PACE);
+            }
+        });
+        until("the load has begun", || accepted.lock().unwrap().len() >= 20);
+        for (number, end) in ends {
+            (0..BURST).for_each(|_| call(&mesh[number]));
+            match end {
+                End::Kill => mesh.agent(number).kill(),
+                End::Leave => {
+                    mesh[number].cli(&["leave"]);
+                    assert!(mesh.agent(number).wait(REPAIR).success());
+                }
+            }
+            apis.lock().unwrap().retain(|api| api.0 != mesh[number].settings.api);
+            fs::remove_dir_all(mesh[number].data_dir()).unwrap();
+            live.retain(|other| *other != number);
+            let mut lacking = accepted.lock().unwrap().clone();
+            within(REPAIR, "each record is at two nodes again, and the code at three", || {
+                let has = |node: usize, id: &str| mesh[node].get(&format!("{LIST}/{id}?all_nodes=false")).status == 200;
+                while lacking.pop_if(|id| live.iter().filter(|node| has(**node, id)).count() >= 2).is_some() {}
+                (lacking.is_empty() && copies(&mesh).iter().all(|copies| *copies >= 3)).then_some(())
+            });
+        }
+    });
+    until("nothing is owed", || live.iter().all(|number| mesh[*number].status()["owed"] == 0));
+    let (accepted, runs) = (accepted.into_inner().unwrap(), fs::read_to_string(runs).unwrap());
+    let mut indeterminate = 0;
+    for id in &accepted {
+        let records: Vec<Value> = live.iter().map(|number| mesh[*number].record(id)).collect();
+        assert_eq!(distinct(records.iter().map(Value::to_string)), 1, "{records:?}");
+        let ran = runs.lines().filter(|line| line.contains(id)).count();
+        if annotation(&records[0], "indeterminate") == true {
+            assert!(ran <= 1, "{id} ran {ran} times");
+            indeterminate += 1;
+        } else {
+            assert_eq!((ran, &records[0]["response"]["success"]), (1, &json!(true)), "{}", records[0]);
+        }
+    }
+    println!("{} accepted, {indeterminate} indeterminate", accepted.len());
+    assert!(indeterminate < BURST, "only what was dispatched to a killed node may be indeterminate: {indeterminate}");
+    live.iter().for_each(|number| drop(mesh[*number].run("noted", &json!({}))));
+}
+
+fn count(api: &Api) -> Value {
+    api.get(&format!("{LIST}?count=true")).expect(200)["activations"].clone()
+}

@@ -1,0 +1,184 @@
+//! Copies of activation records. With `journal.copies = 2` a node restores the second copy of a record whose other holder
+//! has gone. A node that leaves hands all its records over. The rules are the core's ([`embermesh_core::copies`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use embermesh_core::NodeId;
+use embermesh_core::copies::{FolderId, add_folders, in_order, lacks_copy};
+use embermesh_proto::v1;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Status};
+
+use crate::node::Node;
+use crate::operate::RECORD_PATIENCE;
+use crate::replication::wire;
+use crate::store::copies::{Among, RecordCopy, Writes};
+
+/// How long a peer may take to store one batch.
+const BATCH_PATIENCE: Duration = Duration::from_secs(10);
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+/// Records that began in the same span go to the same peer, so that a batch needs few calls.
+const SPAN_MS: u64 = 60_000;
+
+const STAY_BEHIND: &str = "activation records that no peer has stay in this node's data folder only";
+
+/// One pass over the records.
+struct Pass {
+    among: Among,
+    /// The copies that each record is to have.
+    copies: usize,
+    /// The folders whose copies count.
+    present: BTreeSet<FolderId>,
+    /// The number of the next record.
+    next: u64,
+    /// Peers that refused in this pass, and why.
+    refused: BTreeMap<NodeId, Status>,
+    /// Records that no peer took.
+    unplaced: usize,
+}
+
+impl Pass {
+    fn new(among: Among, copies: u32, present: BTreeSet<FolderId>, next: u64) -> Self {
+        Self { among, copies: copies as usize, present, next, refused: BTreeMap::new(), unplaced: 0 }
+    }
+}
+
+impl Node {
+    /// Restores second copies as nodes come and go. A peer counts as gone after `journal.takeover_after`.
+    pub(crate) async fn keep_record_copies(self) {
+        let settings = &self.config().journal;
+        let (mut seen, mut before, mut next) = (BTreeMap::new(), BTreeSet::new(), 0);
+        let (mut not_before, mut pause) = (Instant::now() + settings.takeover_after, FIRST_PAUSE);
+        loop {
+            sleep(settings.heartbeat()).await;
+            let now = Instant::now();
+            seen.extend(self.peers().folders(|peer| peer.live).into_values().map(|folder| (folder, now)));
+            seen.retain(|_, at| now - *at < settings.takeover_after);
+            if now < not_before || seen.is_empty() {
+                continue;
+            }
+            let present: BTreeSet<_> = seen.keys().copied().chain([self.folder()]).collect();
+            if !present.is_superset(&before) {
+                next = 0;
+            }
+            before.clone_from(&present);
+            let mut pass = Pass::new(Among::CopiedRecords, settings.copies, present, next);
+            if self.copy_records(&mut pass).await.is_ok() && pass.unplaced == 0 {
+                (next, pause) = (pass.next, FIRST_PAUSE);
+            } else {
+                (not_before, pause) = (Instant::now() + pause, (pause * 2).min(LONGEST_PAUSE));
+            }
+        }
+    }
+
+    /// Before a leave: brings this node's records to peers. Tries again while a peer that might take them fails.
+    pub(crate) async fn hand_records_over(&self) {
+        let mut pause = FIRST_PAUSE;
+        while let Err(reason) = self.try_to_hand_records_over(self.config().journal.copies).await {
+            tracing::warn!(reason, "this node can't leave before peers have its activation records; it tries again");
+            sleep(pause).await;
+            pause = (pause * 2).min(LONGEST_PAUSE);
+        }
+    }
+
+    /// After the drain of a leave: hands over the records that no peer has yet, those of the last calls.
+    pub(crate) async fn hand_last_records_over(&self) {
+        let handed = timeout(BATCH_PATIENCE, self.try_to_hand_records_over(1)).await;
+        if let Err(reason) = handed.unwrap_or_else(|_| Err("the time is up".to_owned())) {
+            tracing::warn!(reason, "{STAY_BEHIND}");
+        }
+    }
+
+    async fn try_to_hand_records_over(&self, copies: u32) -> Result<(), String> {
+        let staying: BTreeSet<_> = self.peers().folders(|peer| peer.stays()).into_values().collect();
+        if staying.is_empty() {
+            tracing::warn!(reason = "no peer is live", "{STAY_BEHIND}");
+            return Ok(());
+        }
+        self.records().coming().all_settled(RECORD_PATIENCE).await;
+        let node = self.clone();
+        self.blocking_work().run(move || node.records().flush(RECORD_PATIENCE)).await.ok();
+        // Peers remove their oldest records to make room. Where all stores are full, each node gives up the same share.
+        let (peers, bound) = (staying.len() as u64, self.config().store.retention_bytes.bytes());
+        let mut pass = Pass::new(Among::Newest { bytes: bound / (peers + 1) * peers }, copies, staying, 0);
+        self.copy_records(&mut pass).await?;
+        // Peers of an older version, and those that leave as well, will never take them.
+        let may_pass = |status: &Status| !matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition);
+        if let Some((peer, status)) = pass.refused.iter().find(|(_, status)| pass.unplaced > 0 && may_pass(status)) {
+            return Err(format!("{peer}: {}", status.message()));
+        }
+        if pass.unplaced > 0 && copies == 1 {
+            tracing::warn!(records = pass.unplaced, reason = "no peer takes them", "{STAY_BEHIND}");
+        }
+        Ok(())
+    }
+
+    /// Gives one more copy to each record that lacks one.
+    async fn copy_records(&self, pass: &mut Pass) -> Result<(), String> {
+        let copies = pass.copies;
+        loop {
+            let (node, present, among, from) = (self.clone(), pass.present.clone(), pass.among, pass.next);
+            let scanned = self.reading(move || {
+                node.records().copies().scan(from, among, &|folders| lacks_copy(folders, &present, copies))
+            });
+            let scanned = scanned.await.map_err(|error| error.to_string())?;
+            let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+            for mut copy in scanned.records {
+                add_folders(&mut copy.folders, &[self.folder()]);
+                groups.entry((copy.record.start_ms / SPAN_MS, copy.folders.clone())).or_default().push(copy);
+            }
+            for ((span, folders), mut records) in groups {
+                let Some(folder) = self.place(&span.to_string(), &folders, &records, pass).await else {
+                    pass.unplaced += records.len();
+                    continue;
+                };
+                records.iter_mut().for_each(|copy| copy.folders.push(folder));
+                // Without this note the records are sent once more, which does no harm: a failing disk must not hold them.
+                if self.journal().trouble().is_none() {
+                    timeout(BATCH_PATIENCE, self.journal().write(Writes { records, ..Writes::default() })).await.ok();
+                }
+            }
+            pass.next = scanned.next;
+            if !scanned.has_more {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Sends the records to the first peer in order that takes them.
+    async fn place(&self, key: &str, have: &[FolderId], records: &[RecordCopy], pass: &mut Pass) -> Option<FolderId> {
+        let mut peers = self.peers().folders(|peer| peer.stays());
+        peers.retain(|peer, folder| !have.contains(folder) && !pass.refused.contains_key(peer));
+        for peer in in_order(key, peers.keys()) {
+            let folders: Vec<u64> = have.iter().map(|folder| folder.0).collect();
+            let message =
+                |copy: &RecordCopy| v1::RecordCopy { json: wire::record_json(&copy.record), folders: folders.clone() };
+            let request = v1::KeepRecordsRequest { records: records.iter().map(message).collect() };
+            let reply = timeout(BATCH_PATIENCE, self.peers().client(peer)?.keep_records(request)).await;
+            match reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
+                Ok(reply) => return Some(FolderId(reply.get_ref().folder)),
+                Err(status) => drop(pass.refused.insert(peer.clone(), status)),
+            }
+        }
+        None
+    }
+
+    /// Answers once the records are on disk.
+    pub(crate) async fn on_keep_records(
+        &self,
+        request: v1::KeepRecordsRequest,
+    ) -> Result<v1::KeepRecordsReply, Status> {
+        self.check_takes_copies()?;
+        let mut writes = Writes::default();
+        for copy in request.records {
+            let folders = copy.folders.into_iter().map(FolderId).chain([self.folder()]).collect();
+            writes.records.push(RecordCopy { record: wire::record(&copy.json)?, folders });
+        }
+        self.journal().write(writes).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        // A leave that began meanwhile may have missed them.
+        self.check_takes_copies()?;
+        Ok(v1::KeepRecordsReply { folder: self.folder().0 })
+    }
+}

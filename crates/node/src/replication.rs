@@ -1,0 +1,197 @@
+//! Journal entries at two nodes (`journal.copies = 2`). The rules are the core's ([`embermesh_core::replication`]).
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `primary` | one task for each activation that this node owes: stores, copies and confirms its changes |
+//! | `pair` | forms pairs, sends their batches and heartbeats |
+//! | `backup` | holds other nodes' entries, and takes them over |
+//! | `votes` | claims the entries of a pair that has ended, and answers claims |
+//! | `wire`, `rows` | the encoding for peers, and for the disk |
+
+mod backup;
+mod pair;
+mod primary;
+mod rows;
+mod votes;
+pub(crate) mod wire;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use embermesh_core::copies::FolderId;
+use embermesh_core::replication::{PairId, PairState, Role, Votes};
+use embermesh_core::{ActivationId, NodeId};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+
+use crate::node::Node;
+use crate::store::ActivationRecord;
+use crate::store::journal::{Entry, Kept, Started};
+use backup::Copies;
+use pair::{Link, Pairing};
+pub(crate) use primary::Owed;
+pub(crate) use rows::{Stored, load};
+
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+pub(crate) struct Replication {
+    /// Changes under this lock enter the journal's queue under it, too: the disk sees them in the same order.
+    state: Mutex<State>,
+    pairing: tokio::sync::Mutex<Pairing>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    owed: BTreeMap<ActivationId, Arc<Owed>>,
+    copies: BTreeMap<PairId, Copies>,
+    votes: Votes,
+    /// Backups that failed a batch, and when.
+    failed_backups: BTreeMap<NodeId, Instant>,
+    /// When this node last agreed to be a backup or a witness.
+    stood_by: Option<Instant>,
+    /// Activations taken over since the start.
+    taken_over: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Member {
+    node: NodeId,
+    folder: FolderId,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Pair {
+    id: PairId,
+    primary: Member,
+    backup: Member,
+    witness: Option<Member>,
+}
+
+/// How far an accepted activation has got.
+#[derive(Debug, Clone)]
+pub(crate) enum Progress {
+    Pending(Option<Started>),
+    Ended(Arc<ActivationRecord>),
+    /// The caller got no 202, or another node has taken the activation over.
+    Withdrawn,
+}
+
+/// The figures of `/metrics`.
+pub(crate) struct Figures {
+    pub(crate) copies: usize,
+    pub(crate) disputed: usize,
+    pub(crate) taken_over: u64,
+}
+
+impl Pair {
+    fn members(&self) -> impl Iterator<Item = (Role, &Member)> {
+        let witness = self.witness.iter().map(|witness| (Role::Witness, witness));
+        [(Role::Primary, &self.primary), (Role::Backup, &self.backup)].into_iter().chain(witness)
+    }
+
+    fn role_of(&self, folder: FolderId) -> Result<Role, Status> {
+        let member = self.members().find(|(_, member)| member.folder == folder);
+        member.map(|(role, _)| role).ok_or_else(|| Status::not_found("the data folder is no member of the pair"))
+    }
+}
+
+impl Progress {
+    /// What recovery goes on with.
+    fn entry(&self, kept: &Arc<Kept>) -> Option<Entry> {
+        let Self::Pending(started) = self else { return None };
+        Some(Entry { kept: kept.clone(), started: started.clone() })
+    }
+
+    fn is_final(&self) -> bool {
+        !matches!(self, Self::Pending(_))
+    }
+}
+
+impl Replication {
+    pub(crate) fn new(votes: Votes) -> Self {
+        Self { state: Mutex::new(State { votes, ..State::default() }), pairing: tokio::sync::Mutex::default() }
+    }
+
+    /// The activation's entry, unless it was accepted with one copy.
+    pub(crate) fn owed(&self, id: ActivationId) -> Option<Arc<Owed>> {
+        self.lock().owed.get(&id).cloned()
+    }
+
+    pub(crate) fn figures(&self) -> Figures {
+        let state = self.lock();
+        Figures {
+            copies: state.copies.values().map(Copies::len).sum(),
+            disputed: state.owed.values().filter(|owed| owed.is_disputed()).count(),
+            taken_over: state.taken_over,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Stored {
+    /// The activations that the folder owes as the pair's primary.
+    pub(crate) fn owed_by(&self, folder: FolderId) -> impl Iterator<Item = ActivationId> {
+        let own = self.entries.iter().filter(move |_| self.pair.primary.folder == folder);
+        own.filter(|(_, progress)| !matches!(progress, Progress::Withdrawn)).map(|(kept, _)| kept.id)
+    }
+}
+
+impl Node {
+    /// Goes on with the entries that the data folder holds. A restart of the primary ends a pair. Returns
+    /// the entries to recover.
+    pub(crate) fn resume_replication(&self, stored: Vec<Stored>) -> Vec<Entry> {
+        let mut pending = Vec::new();
+        for Stored { pair, entries } in stored {
+            if pair.primary.folder == self.folder() {
+                let link = Link::new(pair, PairState::Disputed);
+                for (kept, progress) in entries {
+                    pending.extend(progress.entry(&kept));
+                    self.resume_entry(kept, progress, link.clone(), Role::Primary);
+                }
+                self.until_stopped(self.clone().dispute(link));
+            } else {
+                self.resume_copies(pair, entries);
+            }
+        }
+        pending
+    }
+
+    /// Before a stop: gives the last changes a moment to reach their backups.
+    pub(crate) async fn flush_replication(&self) {
+        let flushed = self.until_replication(|state| state.owed.values().all(|owed| owed.is_at_rest()));
+        timeout(self.config().journal.peer_timeout(), flushed).await.ok();
+    }
+
+    /// Before a leave: waits until primaries have replaced this node, whose refusal their next heartbeat meets. The
+    /// backup of a primary that has just died gets this node's vote meanwhile.
+    pub(crate) async fn leave_pairs(&self) {
+        let linger = self.config().journal.takeover_after + 2 * self.config().journal.heartbeat();
+        self.until_replication(|state| {
+            state.copies.is_empty() && state.stood_by.is_none_or(|at| at.elapsed() >= linger)
+        })
+        .await;
+    }
+
+    async fn until_replication(&self, holds: impl Fn(&State) -> bool) {
+        while !holds(&self.replication().lock()) {
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Refuses unless this node can keep something for others. `FAILED_PRECONDITION` says that it is on its way out.
+    pub(crate) fn check_takes_copies(&self) -> Result<(), Status> {
+        if self.journal().promises_no_more() || self.driver().look(|core| core.draining()) {
+            return Err(Status::failed_precondition("the node drains or leaves"));
+        }
+        self.check_journal()
+    }
+
+    fn check_journal(&self) -> Result<(), Status> {
+        self.journal().trouble().map_or(Ok(()), |trouble| Err(Status::unavailable(trouble)))
+    }
+}

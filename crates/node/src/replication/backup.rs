@@ -1,0 +1,204 @@
+//! The backup's side of a pair: it holds the primary's entries, and takes them over when the primary falls silent.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use embermesh_core::ActivationId;
+use embermesh_core::history::What;
+use embermesh_core::replication::{PairId, PairState, Role};
+use embermesh_proto::v1;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use super::{Link, Pair, Progress, State, wire};
+use crate::node::Node;
+use crate::rpc::convert::{activation_id, bad, missing};
+use crate::store::copies::{RecordCopy, Writes};
+use crate::store::journal::Kept;
+
+/// Entries that a node holds for all primaries together.
+const MOST_COPIES: usize = 1 << 18;
+/// Their parameters, in multiples of `protocol.queue_bytes`.
+const MOST_QUEUES: u64 = 4;
+
+/// The entries that this node holds for one pair.
+#[derive(Debug)]
+pub(super) struct Copies {
+    entries: BTreeMap<ActivationId, (Arc<Kept>, Progress)>,
+    bytes: u64,
+    heard: Instant,
+    is_claimed: bool,
+}
+
+struct Change {
+    id: ActivationId,
+    call: Option<Arc<Kept>>,
+    progress: Progress,
+}
+
+impl Copies {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = ActivationId> {
+        self.entries.keys().copied()
+    }
+
+    fn insert(&mut self, kept: Arc<Kept>, progress: Progress) {
+        self.bytes += kept.params.len() as u64;
+        self.entries.insert(kept.id, (kept, progress));
+    }
+
+    fn apply(&mut self, pair: &Pair, Change { id, call, progress }: Change, writes: &mut Writes) {
+        let known = self.entries.remove(&id).map(|(kept, _)| kept);
+        self.bytes -= known.as_ref().map_or(0, |kept| kept.params.len() as u64);
+        if progress.is_final() {
+            writes.remove_entry(pair.id, id);
+            if let Progress::Ended(record) = progress {
+                writes.records.push(RecordCopy { record, folders: vec![pair.primary.folder, pair.backup.folder] });
+            }
+        } else if let Some(kept) = known.or_else(|| call.inspect(|kept| writes.put_call(pair, kept))) {
+            writes.put_progress(pair.id, id, &progress);
+            self.insert(kept, progress);
+        }
+    }
+}
+
+impl State {
+    /// Notes a sign of life of the pair's primary, and refuses it if the pair has ended.
+    fn hear(&mut self, pair: PairId) -> Result<(), Status> {
+        let copies = self.copies.get_mut(&pair);
+        if !self.votes.takes_copies(pair) || copies.as_ref().is_some_and(|copies| copies.is_claimed) {
+            return Err(Status::aborted("the pair has ended"));
+        }
+        if let Some(copies) = copies {
+            copies.heard = Instant::now();
+        }
+        Ok(())
+    }
+
+    fn check_batch(&self, pair: PairId, changes: &[Change], most_bytes: u64) -> Result<(), Status> {
+        let is_full = self.copies.values().map(Copies::len).sum::<usize>() >= MOST_COPIES
+            || self.copies.values().map(|copies| copies.bytes).sum::<u64>() >= most_bytes;
+        for Change { id, call, .. } in changes {
+            if call.is_none() {
+                self.copies.get(&pair).and_then(|copies| copies.entries.get(id)).ok_or_else(|| missing("call"))?;
+            } else if is_full {
+                return Err(Status::resource_exhausted("the backup holds as many copies as it may"));
+            } else if self.owed.get(id).is_some_and(|owed| !owed.is_released()) {
+                return Err(Status::aborted("the backup has yet to learn that it lost one of the activations"));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Node {
+    /// A primary looks for a backup and a witness, or checks that they still are.
+    pub(crate) fn on_standby(&self, request: v1::StandbyRequest) -> Result<v1::StandbyReply, Status> {
+        self.check_takes_copies()?;
+        let mut state = self.replication().lock();
+        if request.pair.is_some() {
+            let pair = wire::pair(request.pair)?;
+            pair.role_of(self.folder())?;
+            state.hear(pair.id)?;
+        }
+        state.stood_by = Some(Instant::now());
+        Ok(v1::StandbyReply { folder: self.folder().0 })
+    }
+
+    /// Answers once the batch is on disk.
+    pub(crate) async fn on_copy_journal(&self, request: v1::CopyJournalRequest) -> Result<(), Status> {
+        let pair = wire::pair(request.pair)?;
+        if pair.role_of(self.folder())? != Role::Backup {
+            return Err(bad("pair.backup", "the node that is called"));
+        }
+        let changes = request.changes.into_iter().map(|change| {
+            let id = activation_id(&change.activation_id)?;
+            let progress = wire::progress(change.progress.unwrap_or_default())?;
+            Ok(Change { id, call: change.call.map(|call| wire::call(id, call)), progress })
+        });
+        let changes = changes.collect::<Result<Vec<_>, Status>>()?;
+        self.check_takes_copies()?;
+        let durable = {
+            let mut state = self.replication().lock();
+            state.hear(pair.id)?;
+            state.check_batch(
+                pair.id,
+                &changes,
+                self.config().protocol.queue_bytes.bytes().saturating_mul(MOST_QUEUES),
+            )?;
+            let (copies, mut writes) = (self.copies_of(&mut state, &pair), Writes::default());
+            changes.into_iter().for_each(|change| copies.apply(&pair, change, &mut writes));
+            self.journal().write(writes)
+        };
+        durable.await.map_err(|error| Status::unavailable(error.to_string()))
+    }
+
+    pub(super) fn resume_copies(&self, pair: Pair, entries: Vec<(Arc<Kept>, Progress)>) {
+        let mut state = self.replication().lock();
+        let copies = self.copies_of(&mut state, &pair);
+        entries.into_iter().for_each(|(kept, progress)| copies.insert(kept, progress));
+    }
+
+    fn copies_of<'s>(&self, state: &'s mut State, pair: &Pair) -> &'s mut Copies {
+        state.copies.entry(pair.id).or_insert_with(|| {
+            self.until_stopped(self.clone().watch_primary(pair.clone()));
+            Copies { entries: BTreeMap::new(), bytes: 0, heard: Instant::now(), is_claimed: false }
+        })
+    }
+
+    /// Lives as long as this node holds entries of the pair.
+    async fn watch_primary(self, pair: Pair) {
+        let settings = &self.config().journal;
+        let entries = loop {
+            sleep(settings.heartbeat() / 2).await;
+            let State { copies: all, votes, .. } = &mut *self.replication().lock();
+            let Some(copies) = all.get_mut(&pair.id).filter(|copies| copies.len() > 0) else {
+                all.remove(&pair.id);
+                return;
+            };
+            let is_silent = copies.heard.elapsed() >= settings.takeover_after;
+            if is_silent && !self.is_stopping() || votes.get(pair.id).is_some() {
+                copies.is_claimed = true;
+                break copies.entries.values().cloned().collect();
+            }
+        };
+        let verdict = self.claim(&pair, Role::Backup).await;
+        self.take_over(&pair, verdict, entries).await;
+        self.replication().lock().copies.remove(&pair.id);
+    }
+
+    /// Goes on with the entries that the verdict leaves to this node, and removes the others.
+    async fn take_over(&self, pair: &Pair, verdict: PairState, mut entries: Vec<(Arc<Kept>, Progress)>) {
+        if let PairState::Decided(vote) = &verdict {
+            let mut writes = Writes::default();
+            for (kept, _) in entries.extract_if(.., |(kept, _)| !vote.leaves_to(Role::Backup, kept.id)) {
+                writes.remove_entry(pair.id, kept.id);
+            }
+            drop(self.journal().write(writes));
+            if !entries.is_empty() {
+                self.replication().lock().taken_over += entries.len() as u64;
+                let (primary, activations) = (&pair.primary.node, entries.len());
+                tracing::warn!(%primary, activations, "this node takes over the accepted activations of a silent peer");
+            }
+        }
+        let link = Link::new(pair.clone(), verdict);
+        while !entries.is_empty() {
+            // This node may have lost an activation earlier, and still be running it: that one has to wait.
+            let mut pending = Vec::new();
+            entries.retain(|(kept, progress)| {
+                let is_resumed = self.resume_entry(kept.clone(), progress.clone(), link.clone(), Role::Backup);
+                if is_resumed {
+                    self.record_history(What::TakenOver { activation: kept.id });
+                    pending.extend(progress.entry(kept));
+                }
+                !is_resumed
+            });
+            self.count_bodies(&pending);
+            self.recover(pending);
+            sleep(self.config().journal.heartbeat() / 2).await;
+        }
+    }
+}

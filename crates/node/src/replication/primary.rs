@@ -1,0 +1,273 @@
+//! The entries that this node owes. The activation's task sets an entry's progress and waits for the confirmation. A task of
+//! the entry's own makes the latest progress durable at both nodes, through as many pairs as that takes.
+
+use std::collections::btree_map;
+use std::sync::Arc;
+
+use embermesh_core::Input;
+use embermesh_core::copies::FolderId;
+use embermesh_core::history::What;
+use embermesh_core::replication::{Next, Replica, Role};
+use embermesh_proto::v1;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::{Link, Progress, wire};
+use crate::node::Node;
+use crate::store::ActivationRecord;
+use crate::store::copies::{RecordCopy, Writes};
+use crate::store::journal::{JournalError, Kept, PATIENCE, Started};
+
+const ABANDONED: &str =
+    "The other nodes that knew of this activation stayed out of reach: whether it ran is not known.";
+
+/// A replicated entry, as the activation's task sees it.
+#[derive(Debug)]
+pub(crate) struct Owed {
+    /// With its version.
+    latest: watch::Sender<(u64, Progress)>,
+    status: watch::Sender<Status>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Status {
+    /// The version that may take effect.
+    confirmed: u64,
+    /// A backup has had the entry.
+    was_copied: bool,
+    is_disputed: bool,
+    /// The activation is no longer this node's: it was taken over or abandoned.
+    is_released: bool,
+}
+
+/// The entry's own task.
+struct Replicator {
+    node: Node,
+    kept: Arc<Kept>,
+    owed: Arc<Owed>,
+    link: Arc<Link>,
+    replica: Replica,
+}
+
+impl Owed {
+    /// Changes the entry. A final progress stays.
+    pub(crate) fn set(&self, progress: Progress) {
+        self.latest.send_modify(|latest| {
+            if !latest.1.is_final() {
+                *latest = (latest.0 + 1, progress);
+            }
+        });
+    }
+
+    /// Notes a dispatch, which may happen once this succeeds. The caller holds a slot, so it waits for no verdict.
+    pub(crate) async fn dispatch(&self, started: Started) -> Result<(), JournalError> {
+        let is_held_up = |status: &Status| status.is_disputed || status.is_released;
+        if is_held_up(&self.status.borrow()) {
+            return Err(JournalError::NoBackup);
+        }
+        self.set(Progress::Pending(Some(started)));
+        let version = self.latest.borrow().0;
+        match timeout(PATIENCE, self.status_once(|status| status.confirmed >= version || is_held_up(status))).await {
+            Ok(status) if status.confirmed >= version => Ok(()),
+            _ => Err(JournalError::NoBackup),
+        }
+    }
+
+    /// Waits until the latest progress is confirmed, or the activation is released.
+    pub(crate) async fn settled(&self) {
+        let version = self.latest.borrow().0;
+        self.status_once(|status| status.is_released || status.confirmed >= version && !status.is_disputed).await;
+    }
+
+    pub(crate) fn is_released(&self) -> bool {
+        self.status.borrow().is_released
+    }
+
+    pub(super) fn is_disputed(&self) -> bool {
+        self.status.borrow().is_disputed
+    }
+
+    /// The activation waits for a slot, and both nodes know it.
+    pub(super) fn is_at_rest(&self) -> bool {
+        let (version, progress) = &*self.latest.borrow();
+        let waits = matches!(progress, Progress::Pending(started) if started.as_ref().is_none_or(Started::is_nowhere));
+        waits && self.status.borrow().confirmed >= *version
+    }
+
+    async fn status_once(&self, holds: impl FnMut(&Status) -> bool) -> Status {
+        self.status.subscribe().wait_for(holds).await.map(|status| *status).unwrap_or_default()
+    }
+}
+
+impl Node {
+    /// Succeeds once the activation is on the disks of this node and of a backup.
+    pub(crate) async fn accept_replicated(
+        &self,
+        kept: Arc<Kept>,
+        started: Option<Started>,
+    ) -> Result<(), JournalError> {
+        let link = match self.open_pair().await {
+            Some(link) => link,
+            None => {
+                // A node that has just started may know no peer yet.
+                self.await_mesh().await;
+                sleep(self.config().journal.heartbeat() / 4).await;
+                self.open_pair().await.ok_or(JournalError::NoBackup)?
+            }
+        };
+        let replica = Replica { activation: kept.id, side: Role::Primary, stored: 0, copied: 0 };
+        self.journal().admit(kept.id)?;
+        let owed = self.replicate(kept, Progress::Pending(started), link, replica).ok_or(JournalError::Closed)?;
+        // Long enough to replace a silent backup.
+        let patience = PATIENCE + 2 * self.config().journal.peer_timeout();
+        let answered = timeout(patience, owed.status_once(|status| status.confirmed > 0 || status.is_released)).await;
+        if answered.is_ok_and(|status| status.was_copied) {
+            return Ok(());
+        }
+        owed.set(Progress::Withdrawn);
+        Err(JournalError::Unconfirmed)
+    }
+
+    /// Goes on with an entry that is on this node's disk. False while the node has another entry of that activation.
+    pub(super) fn resume_entry(&self, kept: Arc<Kept>, progress: Progress, link: Arc<Link>, side: Role) -> bool {
+        let replica = Replica { activation: kept.id, side, stored: 1, copied: 0 };
+        self.replicate(kept, progress, link, replica).is_some()
+    }
+
+    fn replicate(&self, kept: Arc<Kept>, progress: Progress, link: Arc<Link>, replica: Replica) -> Option<Arc<Owed>> {
+        let owed = Arc::new(Owed { latest: watch::Sender::new((1, progress)), status: watch::Sender::default() });
+        match self.replication().lock().owed.entry(kept.id) {
+            btree_map::Entry::Vacant(place) => place.insert(owed.clone()),
+            btree_map::Entry::Occupied(_) => return None,
+        };
+        self.journal().set_owed(kept.id, true);
+        self.until_stopped(Box::pin(Replicator { node: self.clone(), kept, owed: owed.clone(), link, replica }.run()));
+        Some(owed)
+    }
+}
+
+impl Replicator {
+    async fn run(mut self) {
+        // A write fails only when the journal has closed: the next start goes on.
+        if self.replicate().await.is_ok() {
+            let activation = self.kept.id;
+            self.node.step(Input::BodyDropped { activation });
+            self.node.journal().set_owed(activation, false);
+            self.node.replication().lock().owed.remove(&activation);
+        }
+    }
+
+    /// Ends when the entry has left this node's disk.
+    async fn replicate(&mut self) -> Result<(), JournalError> {
+        let own = self.node.folder();
+        loop {
+            let (mut latest, mut pair) = (self.owed.latest.subscribe(), self.link.state.subscribe());
+            let (version, progress) = latest.borrow().clone();
+            let next = self.replica.next(version, &pair.borrow());
+            match next {
+                Next::Store => {
+                    self.store(&progress, self.replica.stored == 0, Writes::default()).await?;
+                    self.replica.stored = version;
+                    continue;
+                }
+                Next::Copy => {
+                    if self.link.copy(self.change(&progress)).await {
+                        self.replica.copied = version;
+                    }
+                    continue;
+                }
+                Next::Confirm if progress.is_final() => {
+                    return self.finish(progress, vec![own, self.link.pair.backup.folder]).await;
+                }
+                Next::Confirm => self.confirm(version, true),
+                Next::AwaitVerdict => self.owed.status.send_modify(|status| status.is_disputed = true),
+                Next::Move => match Box::pin(self.node.open_pair()).await {
+                    Some(link) => {
+                        self.move_to(link, &progress).await?;
+                        continue;
+                    }
+                    None if progress.is_final() => return self.finish(progress, vec![own]).await,
+                    None => self.confirm(version, false),
+                },
+                Next::Drop => return self.release(None).await,
+                Next::Abandon => return Box::pin(self.abandon(progress)).await,
+            }
+            tokio::select! {
+                _ = latest.changed() => {}
+                _ = pair.changed() => {}
+                () = sleep(self.node.config().journal.heartbeat()), if next == Next::Move => {}
+            }
+        }
+    }
+
+    async fn store(&self, progress: &Progress, is_first: bool, mut writes: Writes) -> Result<(), JournalError> {
+        if is_first {
+            writes.put_call(&self.link.pair, &self.kept);
+        }
+        writes.put_progress(self.link.pair.id, self.kept.id, progress);
+        self.node.journal().write(writes).await
+    }
+
+    fn change(&self, progress: &Progress) -> v1::JournalChange {
+        v1::JournalChange {
+            activation_id: self.kept.id.0.to_be_bytes().to_vec(),
+            call: (self.replica.copied == 0).then(|| wire::call_message(&self.kept)),
+            progress: Some(wire::progress_message(progress)),
+        }
+    }
+
+    fn confirm(&self, version: u64, is_copied: bool) {
+        self.owed.status.send_modify(|status| {
+            (status.confirmed, status.is_disputed) = (version, false);
+            status.was_copied |= is_copied;
+        });
+    }
+
+    async fn move_to(&mut self, link: Arc<Link>, progress: &Progress) -> Result<(), JournalError> {
+        let removal = self.removal(None);
+        self.link = link;
+        self.replica.moved();
+        self.store(progress, true, removal).await
+    }
+
+    /// The record, if there is one, takes the entry's place.
+    async fn finish(&self, progress: Progress, folders: Vec<FolderId>) -> Result<(), JournalError> {
+        let Progress::Ended(record) = progress else { return self.node.journal().write(self.removal(None)).await };
+        let activation = self.kept.id;
+        self.node.record_history(What::Recording { activation });
+        self.node.journal().write(self.removal(Some(RecordCopy { record, folders }))).await?;
+        self.node.record_history(What::Recorded { activation });
+        Ok(())
+    }
+
+    /// Gives the activation a record, unless a peer answers for it.
+    async fn abandon(&self, progress: Progress) -> Result<(), JournalError> {
+        let record = match progress {
+            Progress::Withdrawn => None,
+            _ if self.node.is_known_to_peers(&self.kept.namespace, self.kept.id).await => None,
+            Progress::Ended(record) => Some(record),
+            Progress::Pending(_) => {
+                self.node.metrics().indeterminate();
+                Some(Arc::new(self.node.failure_record(&self.kept, ABANDONED, true)))
+            }
+        };
+        self.release(record).await
+    }
+
+    /// Removes the entry, and waits until the activation's task has let go of it.
+    async fn release(&self, record: Option<Arc<ActivationRecord>>) -> Result<(), JournalError> {
+        self.node.record_history(What::TakenOver { activation: self.kept.id });
+        let record = record.map(|record| RecordCopy { record, folders: vec![self.node.folder()] });
+        self.node.journal().write(self.removal(record)).await?;
+        self.owed.status.send_modify(|status| (status.is_released, status.is_disputed) = (true, false));
+        self.node.cancel(self.kept.id);
+        self.owed.latest.subscribe().wait_for(|(_, progress)| progress.is_final()).await.ok();
+        Ok(())
+    }
+
+    fn removal(&self, record: Option<RecordCopy>) -> Writes {
+        let mut writes = Writes { records: Vec::from_iter(record), ..Writes::default() };
+        writes.remove_entry(self.link.pair.id, self.kept.id);
+        writes
+    }
+}

@@ -1,0 +1,85 @@
+//! Replicated entries and votes on disk. An entry is two rows under its pair, so that a change does not rewrite the
+//! parameters. Primary and backup store an entry alike.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use embermesh_core::ActivationId;
+use embermesh_core::replication::{PairId, Vote, Votes};
+use embermesh_proto::v1;
+use prost::Message;
+
+use super::{Pair, Progress, wire};
+use crate::store::StoreError;
+use crate::store::copies::{CopyStore, RowKey, Writes};
+use crate::store::journal::Kept;
+
+const CALL: u8 = 0;
+const PROGRESS: u8 = 1;
+const VOTE: u8 = 2;
+const HORIZON: u8 = 3;
+
+/// The entries of one pair, as a start finds them.
+#[derive(Debug)]
+pub(crate) struct Stored {
+    pub(super) pair: Pair,
+    pub(super) entries: Vec<(Arc<Kept>, Progress)>,
+}
+
+impl Writes {
+    pub(super) fn put_call(&mut self, pair: &Pair, kept: &Kept) {
+        let call = v1::JournalCall { pair: Some(wire::pair_message(pair)), ..wire::call_message(kept) };
+        self.put((pair.id.0, kept.id.0, CALL), &call);
+    }
+
+    pub(super) fn put_progress(&mut self, pair: PairId, id: ActivationId, progress: &Progress) {
+        self.put((pair.0, id.0, PROGRESS), &wire::progress_message(progress));
+    }
+
+    pub(super) fn remove_entry(&mut self, pair: PairId, id: ActivationId) {
+        self.rows.extend([CALL, PROGRESS].map(|kind| ((pair.0, id.0, kind), None)));
+    }
+
+    pub(super) fn put_vote(&mut self, pair: PairId, vote: &Vote) {
+        self.put((pair.0, 0, VOTE), &wire::vote_message(vote));
+    }
+
+    pub(super) fn forget_votes(&mut self, pairs: &[PairId]) {
+        self.rows.extend(pairs.iter().map(|pair| ((pair.0, 0, VOTE), None)));
+        if let Some(horizon) = pairs.last() {
+            self.rows.push(((0, 0, HORIZON), Some(Bytes::copy_from_slice(&horizon.0.to_be_bytes()))));
+        }
+    }
+
+    fn put(&mut self, key: RowKey, value: &impl Message) {
+        self.rows.push((key, Some(value.encode_to_vec().into())));
+    }
+}
+
+pub(crate) fn load(store: &dyn CopyStore) -> Result<(Votes, Vec<Stored>), StoreError> {
+    decode(store.rows()?)
+        .map_err(|error| StoreError::Entry { what: "the replicated journal".to_owned(), reason: error.to_string() })
+}
+
+fn decode(rows: Vec<(RowKey, Bytes)>) -> Result<(Votes, Vec<Stored>), Box<dyn Error>> {
+    let (mut votes, mut horizon, mut pairs) = (BTreeMap::new(), PairId::default(), BTreeMap::new());
+    let mut rows = rows.into_iter();
+    while let Some(((pair_id, id, kind), value)) = rows.next() {
+        match kind {
+            CALL => {
+                let mut call = v1::JournalCall::decode(value)?;
+                let pair = wire::pair(call.pair.take())?;
+                let progress = rows.next().filter(|(key, _)| *key == (pair_id, id, PROGRESS));
+                let progress = v1::JournalProgress::decode(progress.ok_or("an entry lacks its progress")?.1)?;
+                let stored = pairs.entry(pair_id).or_insert(Stored { pair, entries: Vec::new() });
+                stored.entries.push((wire::call(ActivationId(id), call), wire::progress(progress)?));
+            }
+            VOTE => drop(votes.insert(PairId(pair_id), wire::vote(&v1::Vote::decode(value)?)?)),
+            HORIZON => horizon = PairId(u128::from_be_bytes(value[..].try_into()?)),
+            _ => return Err(format!("a row of kind {kind} is unexpected").into()),
+        }
+    }
+    Ok((Votes::restore(votes, horizon), pairs.into_values().collect()))
+}

@@ -1,0 +1,150 @@
+//! Pairs, entries and votes as messages of proto/embermesh/v1/replication.proto.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use embermesh_core::ActivationId;
+use embermesh_core::copies::FolderId;
+use embermesh_core::replication::{PairId, Vote};
+use embermesh_proto::v1;
+use embermesh_proto::v1::journal_dispatch::Request as RequestMessage;
+use embermesh_proto::v1::journal_progress::State;
+use embermesh_proto::v1::vote::Winner;
+use tonic::Status;
+
+use super::{Member, Pair, Progress};
+use crate::clock::log_stamp;
+use crate::peers::MAX_MESSAGE_BYTES;
+use crate::rpc::convert::{activation_id, bad, missing, node_id};
+use crate::store::ActivationRecord;
+use crate::store::journal::{Kept, Request, Started};
+
+/// Leaves room in a message for the rest of a batch.
+const MOST_RECORD_BYTES: usize = MAX_MESSAGE_BYTES / 4 * 3;
+
+pub(super) fn pair_message(pair: &Pair) -> v1::Pair {
+    let member = |member: &Member| v1::PairMember { node: member.node.to_string(), folder: member.folder.0 };
+    v1::Pair {
+        id: pair.id.0.to_be_bytes().to_vec(),
+        primary: Some(member(&pair.primary)),
+        backup: Some(member(&pair.backup)),
+        witness: pair.witness.as_ref().map(member),
+    }
+}
+
+pub(super) fn pair(message: Option<v1::Pair>) -> Result<Pair, Status> {
+    let member = |member: v1::PairMember| {
+        node_id(&member.node, "pair member").map(|node| Member { node, folder: FolderId(member.folder) })
+    };
+    let message = message.ok_or_else(|| missing("pair"))?;
+    Ok(Pair {
+        id: PairId(u128::from_be_bytes(message.id.try_into().map_err(|_| bad("pair.id", "16 bytes"))?)),
+        primary: member(message.primary.ok_or_else(|| missing("pair.primary"))?)?,
+        backup: member(message.backup.ok_or_else(|| missing("pair.backup"))?)?,
+        witness: message.witness.map(member).transpose()?,
+    })
+}
+
+pub(super) fn call_message(kept: &Kept) -> v1::JournalCall {
+    let Kept { id: _, namespace, name, version, subject, transaction_id, accepted_ms, params } = kept.clone();
+    v1::JournalCall { namespace, name, version, subject, transaction_id, accepted_ms, params, pair: None }
+}
+
+pub(super) fn call(id: ActivationId, message: v1::JournalCall) -> Arc<Kept> {
+    let v1::JournalCall { namespace, name, version, subject, transaction_id, accepted_ms, params, pair: _ } = message;
+    // A slice would keep its whole batch in memory.
+    let params = Bytes::copy_from_slice(&params);
+    Arc::new(Kept { id, namespace, name, version, subject, transaction_id, accepted_ms, params })
+}
+
+pub(super) fn progress_message(progress: &Progress) -> v1::JournalProgress {
+    let state = match progress {
+        Progress::Pending(None) => State::Waiting(true),
+        Progress::Pending(Some(started)) => State::Dispatched(v1::JournalDispatch {
+            owner: started.owner.clone(),
+            owner_epoch: started.epoch,
+            attempt: started.attempt,
+            request: started.request.as_ref().map(|request| match request {
+                Request::Run(message) => RequestMessage::Run(message.to_vec()),
+                Request::Reserve(message) => RequestMessage::Reserve(message.to_vec()),
+            }),
+        }),
+        Progress::Ended(record) => State::Ended(record_json(record)),
+        Progress::Withdrawn => State::Withdrawn(true),
+    };
+    v1::JournalProgress { state: Some(state) }
+}
+
+pub(super) fn progress(message: v1::JournalProgress) -> Result<Progress, Status> {
+    Ok(match message.state.ok_or_else(|| missing("progress.state"))? {
+        State::Waiting(_) => Progress::Pending(None),
+        State::Dispatched(dispatch) => Progress::Pending(Some(Started {
+            owner: dispatch.owner,
+            epoch: dispatch.owner_epoch,
+            attempt: dispatch.attempt,
+            request: dispatch.request.map(|request| match request {
+                RequestMessage::Run(message) => Request::Run(message.into()),
+                RequestMessage::Reserve(message) => Request::Reserve(message.into()),
+            }),
+        })),
+        State::Ended(json) => Progress::Ended(record(&json)?),
+        State::Withdrawn(_) => Progress::Withdrawn,
+    })
+}
+
+pub(super) fn vote_message(vote: &Vote) -> v1::Vote {
+    match vote {
+        Vote::Primary => v1::Vote { winner: Winner::Primary.into(), taken: Vec::new() },
+        Vote::Backup(taken) => v1::Vote {
+            winner: Winner::Backup.into(),
+            taken: taken.iter().map(|id| id.0.to_be_bytes().to_vec()).collect(),
+        },
+    }
+}
+
+pub(super) fn vote(message: &v1::Vote) -> Result<Vote, Status> {
+    match message.winner() {
+        Winner::Unspecified => Err(missing("winner")),
+        Winner::Primary => Ok(Vote::Primary),
+        Winner::Backup => {
+            let taken = message.taken.iter().map(|id| activation_id(id));
+            Ok(Vote::Backup(Arc::new(taken.collect::<Result<_, _>>()?)))
+        }
+    }
+}
+
+/// A record that no message could carry travels without its last log lines, and says so.
+pub(crate) fn record_json(record: &ActivationRecord) -> Vec<u8> {
+    let mut json = serde_json::to_vec(record).unwrap_or_default();
+    let mut lines = record.logs.len();
+    while json.len() > MOST_RECORD_BYTES && lines > 0 {
+        lines /= 2;
+        let mut shorter = record.clone();
+        shorter.logs.truncate(lines);
+        shorter
+            .logs
+            .push(format!("{} stderr: [this copy of the record lacks further lines]", log_stamp(record.end_ms)));
+        json = serde_json::to_vec(&shorter).unwrap_or_default();
+    }
+    json
+}
+
+pub(crate) fn record(json: &[u8]) -> Result<Arc<ActivationRecord>, Status> {
+    serde_json::from_slice(json).map_err(|_| bad("record", "an activation record as JSON"))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn a_record_that_no_message_holds_is_copied_with_fewer_log_lines_and_says_so() {
+        let mut large = crate::store::activation::tests::record("guest", "loud", 1, 1);
+        large.logs = vec!["\u{1}".repeat(1 << 20); 3];
+        let copy = record(&record_json(&large)).unwrap();
+        assert!(copy.logs.len() == 2 && copy.logs[0] == large.logs[0]);
+        assert!(copy.logs[1].contains("lacks further lines"));
+    }
+}

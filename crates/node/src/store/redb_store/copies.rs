@@ -1,0 +1,131 @@
+//! The tables of replication: `replicated` and `record_folders`.
+
+use bytes::Bytes;
+use embermesh_core::copies::{FolderId, add_folders};
+use redb::{ReadTransaction, ReadableTable, ReadableTableMetadata, StorageError, Table, TableDefinition};
+
+use super::{META, META_BYTES, META_NEXT, RECORDS, RecordTables, RedbStore, decode, failed};
+use crate::store::copies::{Among, Choose, CopyStore, RecordCopy, RowKey, Scanned, Writes};
+use crate::store::{ActivationFilter, StoreError};
+
+pub(super) const REPLICATED: TableDefinition<'_, RowKey, &[u8]> = TableDefinition::new("replicated");
+pub(super) const RECORD_FOLDERS: TableDefinition<'_, u64, Vec<u64>> = TableDefinition::new("record_folders");
+
+/// Records that one scan looks at.
+const SCAN_RECORDS: usize = 16_384;
+/// Bytes of the records that one scan returns; a larger record comes alone.
+const SCAN_BYTES: usize = 2 << 20;
+
+const WRITE: &str = "write copies";
+const READ: &str = "read copies";
+
+pub(super) fn write_rows(table: &mut Table<'_, RowKey, &'static [u8]>, writes: &Writes) -> Result<(), StoreError> {
+    for (key, value) in &writes.rows {
+        match value {
+            Some(value) => table.insert(key, &value[..]),
+            None => table.remove(key),
+        }
+        .map_err(failed(WRITE))?;
+    }
+    Ok(())
+}
+
+pub(super) fn write_record(tables: &mut RecordTables<'_>, copy: &RecordCopy) -> Result<(), StoreError> {
+    let content = serde_json::to_vec(&*copy.record).map_err(failed(WRITE))?;
+    let number = tables.append(&copy.record, &content).map_err(failed(WRITE))?;
+    let mut folders = folders_of(&tables.folders, number)?;
+    add_folders(&mut folders, &copy.folders);
+    let folders: Vec<u64> = folders.iter().map(|folder| folder.0).collect();
+    tables.folders.insert(number, folders).map(drop).map_err(failed(WRITE))
+}
+
+impl CopyStore for RedbStore {
+    fn rows(&self) -> Result<Vec<(RowKey, Bytes)>, StoreError> {
+        let transaction = self.begin_read(READ)?;
+        let table = transaction.open_table(REPLICATED).map_err(failed(READ))?;
+        let rows = table.iter().map_err(failed(READ))?;
+        let rows = rows.map(|row| row.map(|(key, value)| (key.value(), Bytes::copy_from_slice(value.value()))));
+        rows.collect::<Result<_, _>>().map_err(failed(READ))
+    }
+
+    fn scan(&self, from: u64, among: Among, choose: Choose<'_>) -> Result<Scanned, StoreError> {
+        let transaction = self.begin_read(READ)?;
+        let records = transaction.open_table(RECORDS).map_err(failed(READ))?;
+        let table = transaction.open_table(RECORD_FOLDERS).map_err(failed(READ))?;
+        let numbers: &mut dyn Iterator<Item = Result<u64, StorageError>> = match among {
+            Among::Newest { bytes } => &mut records
+                .range(from.max(first_of_newest(&transaction, bytes).map_err(failed(READ))?)..)
+                .map_err(failed(READ))?
+                .map(|row| Ok(row?.0.value())),
+            Among::CopiedRecords => &mut table.range(from..).map_err(failed(READ))?.map(|row| Ok(row?.0.value())),
+        };
+        let (mut scanned, mut bytes) = (Scanned { next: from, ..Scanned::default() }, 0);
+        for (seen, number) in numbers.enumerate() {
+            let number = number.map_err(failed(READ))?;
+            let folders = folders_of(&table, number)?;
+            let content = if choose(&folders) { records.get(number).map_err(failed(READ))? } else { None };
+            bytes += content.as_ref().map_or(0, |content| content.value().len());
+            if seen == SCAN_RECORDS || bytes > SCAN_BYTES && !scanned.records.is_empty() {
+                scanned.has_more = true;
+                break;
+            }
+            if let Some(content) = content {
+                let record = decode(content.value(), || format!("activation record {number}"))?;
+                scanned.records.push(RecordCopy { record, folders });
+            }
+            scanned.next = number + 1;
+        }
+        Ok(scanned)
+    }
+
+    fn count(&self, namespace: &str, filter: &ActivationFilter, choose: Choose<'_>) -> Result<u64, StoreError> {
+        let transaction = self.begin_read(READ)?;
+        let table = transaction.open_table(RECORD_FOLDERS).map_err(failed(READ))?;
+        let mut count = 0;
+        self.for_each_match(&transaction, namespace, filter, |number| {
+            count += u64::from(choose(&folders_of(&table, number)?));
+            Ok(true)
+        })?;
+        Ok(count)
+    }
+}
+
+/// The number from which on the records have `bytes` together, going by their mean size.
+fn first_of_newest(transaction: &ReadTransaction, bytes: u64) -> Result<u64, redb::Error> {
+    let meta = transaction.open_table(META)?;
+    let figure = |key| meta.get(key).map(|figure| figure.map_or(0, |figure| figure.value()));
+    let mean = figure(META_BYTES)? / transaction.open_table(RECORDS)?.len()?.max(1);
+    Ok(figure(META_NEXT)?.saturating_sub(bytes / mean.max(1)))
+}
+
+fn folders_of(table: &impl ReadableTable<u64, Vec<u64>>, number: u64) -> Result<Vec<FolderId>, StoreError> {
+    let folders = table.get(number).map_err(failed(READ))?.map(|folders| folders.value());
+    Ok(folders.unwrap_or_default().into_iter().map(FolderId).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::store::Store as _;
+    use crate::store::activation::tests::record;
+
+    #[test]
+    fn a_scan_returns_the_newest_records_that_fit_in_batches_of_bounded_size() {
+        let store = RedbStore::in_memory().unwrap();
+        for id in 0..10 {
+            let mut record = record("guest", "loud", id, id);
+            record.logs = vec!["x".repeat(SCAN_BYTES * 2 / 5)];
+            store.append_activations(&[Arc::new(record)]).unwrap();
+        }
+        let scan = |from| {
+            let scanned = store.scan(from, Among::Newest { bytes: SCAN_BYTES as u64 * 7 / 5 }, &|_| true).unwrap();
+            (Vec::from_iter(scanned.records.iter().map(|copy| copy.record.start_ms)), scanned.next, scanned.has_more)
+        };
+        assert_eq!(scan(0), (vec![7, 8], 9, true));
+        assert_eq!(scan(9), (vec![9], 10, false));
+    }
+}
