@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use redb::{Database, ReadTransaction, ReadableDatabase, WriteTransaction};
+use redb::{Builder, Database, DatabaseError, ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use super::{CACHE_BYTES, failed, open_error};
 use crate::store::StoreError;
@@ -192,13 +192,25 @@ fn open(path: &Path, progress: impl Fn(f64) + 'static) -> Result<Database, Store
         }
     });
     // redb meets some kinds of damage with a panic.
-    let opened = catch_unwind(AssertUnwindSafe(|| builder.create(path)));
+    let opened = catch_unwind(AssertUnwindSafe(|| {
+        if path.symlink_metadata().is_ok() { builder.create(path) } else { create(&builder, path) }
+    }));
     match opened {
         Ok(opened) => opened.map_err(|error| open_error(path, error)),
         Err(_) => {
             Err(StoreError::Corrupt { path: path.to_owned(), reason: "its pages contradict each other".to_owned() })
         }
     }
+}
+
+/// A new file gets its name once it is a database: one that a signal cut short would pass for a damaged store.
+fn create(builder: &Builder, path: &Path) -> Result<Database, DatabaseError> {
+    let unfinished = path.with_extension("new");
+    File::create(&unfinished)?;
+    let database = builder.create(&unfinished)?;
+    std::fs::rename(&unfinished, path)?;
+    File::open(path.with_file_name("."))?.sync_all()?;
+    Ok(database)
 }
 
 fn size_of_file(path: &Path) -> u64 {
