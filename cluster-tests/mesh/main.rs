@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod anywhere;
+mod backup;
 mod changes;
 mod children;
 mod commands;

@@ -3,7 +3,8 @@
 
 pub(crate) mod action;
 pub(crate) mod agent;
-pub(crate) mod chaos;
+pub(crate) mod backup;
+mod chaos;
 mod pairs;
 pub(crate) mod values;
 
@@ -17,6 +18,7 @@ use embermesh_core::ids::{IntentId, LeaseId};
 
 pub(crate) use action::{ActionCommand, ActivationCommand, InvokeArgs};
 pub(crate) use agent::{AgentArgs, DemoArgs, Engine, LogFormat};
+pub(crate) use backup::{ExportArgs, ImportArgs};
 pub(crate) use chaos::{ChaosCommand, ChaosRunArgs, CheckArgs, Fault, InjectArgs, Way};
 
 const EXAMPLES: &str = "\
@@ -166,6 +168,12 @@ pub(crate) enum OperatorCommand {
 
     /// Give a lease back before it runs out
     Release(ReleaseArgs),
+
+    /// Write a backup of all actions and packages, with their parameters and code
+    Export(ExportArgs),
+
+    /// Create the actions and packages of a backup
+    Import(ImportArgs),
 
     /// Empty the node: no new work, what was accepted is finished, then all containers end
     Drain(DrainArgs),

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::faults::Direction;
+use crate::registry::action::Collection;
 
 /// `GET /mesh/v1/members`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +137,25 @@ pub struct IntentOutcome {
     /// In words, e.g. `n2 vetoed for 12000 ms`.
     pub reason: String,
     pub vetoes: Vec<VetoView>,
+}
+
+/// `GET /mesh/v1/entities`: the packages and actions of all namespaces, in an order in which they can be created.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Entities {
+    pub entities: Vec<EntityRef>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct EntityRef {
+    pub collection: Collection,
+    pub namespace: String,
+    pub name: String,
+}
+
+impl std::fmt::Display for EntityRef {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}/{}", self.collection.noun(), self.namespace, self.name)
+    }
 }
 
 /// `GET /mesh/v1/status`.

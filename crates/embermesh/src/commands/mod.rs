@@ -3,6 +3,7 @@
 
 mod action;
 mod activation;
+mod backup;
 mod chaos;
 mod check;
 mod code;
@@ -72,6 +73,8 @@ async fn dispatch(client: &Client, command: OperatorCommand, output: &mut Output
         OperatorCommand::Remove(args) => intent::open(client, "remove", &args, output).await,
         OperatorCommand::Veto(args) => intent::veto(client, &args, output).await,
         OperatorCommand::Release(args) => intent::release(client, &args, output).await,
+        OperatorCommand::Export(args) => backup::export(client, &args, output).await,
+        OperatorCommand::Import(args) => backup::import(client, &args, output).await,
         OperatorCommand::Drain(args) => node::drain(client, &args, output).await,
         OperatorCommand::Leave { force } => node::leave(client, force, output).await,
         OperatorCommand::Chaos(command) => chaos::run(client, command, output).await,

@@ -9,8 +9,8 @@ use serde::de::DeserializeOwned;
 use super::Shared;
 use super::body::{self, Intake};
 use super::error::ApiError;
-use super::request::{Answer, Request, empty, json};
-use crate::api_types::{DrainRequest, IntentOutcome, IntentRequest, LeaveRequest, VetoRequest};
+use super::request::{Answer, Request, apart_if, empty, json};
+use crate::api_types::{DrainRequest, Entities, EntityRef, IntentOutcome, IntentRequest, LeaveRequest, VetoRequest};
 use crate::detached::Detached;
 
 const MAX_BODY_BYTES: u64 = 64 << 10;
@@ -30,6 +30,18 @@ pub(super) async fn leases(front: Shared, _asked: Request) -> Answer {
 
 pub(super) async fn intents(front: Shared, _asked: Request) -> Answer {
     json(StatusCode::OK, &front.node.intents())
+}
+
+pub(super) async fn entities(front: Shared, _asked: Request) -> Answer {
+    let list = move || {
+        let entities = front.node.registry().in_creation_order().into_iter().map(|entry| EntityRef {
+            collection: entry.kind.collection(),
+            namespace: entry.namespace.clone(),
+            name: entry.name.clone(),
+        });
+        json(StatusCode::OK, &Entities { entities: entities.collect() })
+    };
+    apart_if(true, list).await
 }
 
 pub(super) async fn status(front: Shared, _asked: Request) -> Answer {

@@ -136,6 +136,7 @@ fn routes(node: Node, desk: ApiState) -> Router {
         .route("/mesh/v1/leases/{id}/release", on(POST, mesh::release))
         .route("/mesh/v1/intents", on(GET, mesh::intents))
         .route("/mesh/v1/intents/{id}/veto", on(POST, mesh::veto))
+        .route("/mesh/v1/entities", on(GET, mesh::entities))
         .route("/mesh/v1/status", on(GET, mesh::status))
         .route("/mesh/v1/drain", on(POST, mesh::drain))
         .route("/mesh/v1/leave", on(POST, mesh::leave))

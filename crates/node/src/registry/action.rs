@@ -137,7 +137,8 @@ pub enum Kind {
 }
 
 /// The collections of the API. Their entries share the names of a namespace.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Collection {
     Actions,
     Packages,

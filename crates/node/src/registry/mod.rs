@@ -15,6 +15,7 @@ pub mod action;
 pub mod annotations;
 mod change;
 mod error;
+mod inventory;
 pub mod name;
 mod references;
 pub(crate) mod wire;

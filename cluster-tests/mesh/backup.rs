@@ -1,0 +1,100 @@
+//! `export` of one mesh and `import` into another.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::copies::tells_its_node;
+use crate::support::api::action_path;
+use crate::support::{Agent, Mesh};
+
+const SPACES: &str = "/api/v1/namespaces";
+
+#[test]
+fn a_backup_brings_packages_actions_parameters_and_code_of_all_namespaces_to_a_new_mesh() {
+    let (old, new) = (Mesh::of(1), Mesh::of(1));
+    let sequence = |component| json!({"exec": {"kind": "sequence", "components": [component]}}).to_string();
+    let entities = [
+        ("guest/packages/tools", r#"{"parameters":[{"key":"id","value":116823409876543210987}]}"#.to_owned()),
+        ("guest/packages/bound", json!({"binding": {"namespace": "guest", "name": "tools"}}).to_string()),
+        ("guest/actions/tools/where", tells_its_node(1).to_string()),
+        ("guest/actions/inner", sequence("/guest/bound/where")),
+        ("guest/actions/first", sequence("/guest/inner")),
+        (
+            "team/actions/a%20b",
+            json!({"exec": {"kind": "native:1", "code": "AP8A", "binary": true}, "version": "1.2.3"}).to_string(),
+        ),
+    ];
+    for (path, body) in &entities {
+        old[1].call("PUT", &format!("{SPACES}/{path}"), body.as_bytes()).expect(200);
+    }
+    let file = old.place.file("backup.jsonl").display().to_string();
+    says(&old[1], &["export", &file], 0, "exported 6");
+    says(&old[1], &["export", &file], 4, "--overwrite");
+    says(&new[1], &["import", &file], 0, "imported 6,");
+    for (path, _) in &entities {
+        assert_eq!(shown(&new[1], path), shown(&old[1], path));
+    }
+    says(&new[1], &["export"], 0, "116823409876543210987");
+    assert_eq!(new[1].run("first", &json!({})).result["node"], "n1");
+    says(&new[1], &["import", &file], 0, "imported 0, unchanged 6");
+
+    let change = json!({"annotations": [{"key": "later", "value": true}], "limits": {"memory": 128}});
+    new[1].put(&format!("{}?overwrite=true", action_path("tools/where")), &change).expect(200);
+    says(&new[1], &["import", &file], 4, "guest/tools/where exists");
+    says(&new[1], &["import", &file, "--overwrite"], 0, "imported 1, unchanged 5");
+    assert_eq!(shown(&new[1], entities[2].0), shown(&old[1], entities[2].0));
+}
+
+#[test]
+fn a_backup_is_read_however_it_was_saved_and_a_damaged_one_changes_nothing() {
+    let mesh = Mesh::of(1);
+    mesh[1].create("kept", &tells_its_node(1));
+    let text = String::from_utf8(mesh[1].cli(&["export"]).stdout).unwrap();
+    mesh[1].delete(&action_path("kept")).expect(200);
+    let file = mesh.place.file("backup").display().to_string();
+    for (damaged, why) in [
+        (&text[..text.len() - 5], "cut short"),
+        (&text.replace("\"format\":1", "\"format\":2"), "format 2"),
+        (&text.repeat(2), "more than one"),
+        ("", "does not begin like a backup"),
+    ] {
+        fs::write(&file, damaged).unwrap();
+        says(&mesh[1], &["import", &file], 1, why);
+        assert_eq!(mesh[1].get(&action_path("kept")).status, 404);
+    }
+    let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    for saved in [windows.encode_utf16().flat_map(u16::to_le_bytes).collect(), windows.into_bytes()] {
+        fs::write(&file, saved).unwrap();
+        says(&mesh[1], &["import", &file], 0, "imported 1,");
+        mesh[1].delete(&action_path("kept")).expect(200);
+    }
+}
+
+#[test]
+fn lost_code_fails_an_export_and_comes_back_from_the_last_backup() {
+    let mesh = Mesh::of(1);
+    mesh[1].create("kept", &tells_its_node(1));
+    let file = mesh.place.file("backup").display().to_string();
+    says(&mesh[1], &["export", &file], 0, "exported 1");
+    for code in fs::read_dir(mesh[1].data_dir().join("code")).unwrap() {
+        fs::remove_file(code.unwrap().path()).unwrap();
+    }
+    says(&mesh[1], &["export", &file, "--overwrite"], 5, "--skip-unavailable");
+    says(&mesh[1], &["export", "--skip-unavailable"], 0, "guest/kept is left out");
+    says(&mesh[1], &["import", &file, "--overwrite"], 0, "imported 1,");
+    mesh[1].run("kept", &json!({}));
+}
+
+#[track_caller]
+fn says(agent: &Agent, args: &[&str], code: i32, words: &str) {
+    let output = agent.cli(args);
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(output.status.code() == Some(code) && said.contains(words), "{}: {said}", output.status);
+}
+
+fn shown(agent: &Agent, path: &str) -> Value {
+    let mut entity = agent.get(&format!("{SPACES}/{path}?inherit=false")).expect(200);
+    entity["updated"].take();
+    entity
+}

@@ -1,0 +1,31 @@
+//! Options of `export` and `import`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ExportArgs {
+    /// The backup to write; standard output if `-` or left out
+    #[arg(value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+
+    /// Replace FILE if it exists, once the new backup is complete
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+
+    /// Leave out what the node can't deliver, such as an action whose code no live node has
+    #[arg(long)]
+    pub(crate) skip_unavailable: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ImportArgs {
+    /// A backup that `export` wrote; standard input if `-` or left out
+    #[arg(value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+
+    /// Replace actions and packages that exist with other content
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+}

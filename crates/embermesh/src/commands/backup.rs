@@ -1,0 +1,171 @@
+//! `export` and `import`: the packages and actions of all namespaces, through the API of a node that serves.
+
+mod file;
+
+use std::fs::File;
+use std::io::{self, BufWriter, IsTerminal as _, Write};
+use std::path::{Path, PathBuf};
+
+use embermesh_node::api_types::{Entities, EntityRef};
+use embermesh_node::config::path;
+use embermesh_node::json::Json;
+use embermesh_node::registry::action::KeyValue;
+use hyper::{Method, StatusCode};
+use serde::Serialize;
+use serde_json::json;
+use tempfile::NamedTempFile;
+
+use super::error::HintOn as _;
+use super::{CommandError, Exit};
+use crate::cli::{ExportArgs, ImportArgs};
+use crate::client::{Client, ClientError, encoded};
+use crate::output::Output;
+use file::{Backup, Body, FORMAT, Line};
+
+#[derive(Debug, Default, Serialize)]
+struct Imported {
+    written: usize,
+    unchanged: usize,
+    conflicts: usize,
+    refused: usize,
+}
+
+pub(super) async fn export(client: &Client, args: &ExportArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let Some(path) = named_file(args.file.as_deref())? else {
+        write_backup(client, args, io::stdout(), output).await?;
+        return Ok(Exit::Ok);
+    };
+    let name = path.display();
+    if path.exists() && !path.is_file() {
+        return Err(CommandError::Usage(format!("{name} is no regular file: name a file, or `-` for standard output")));
+    }
+    if path.exists() && !args.overwrite {
+        return Err(CommandError::Conflict(format!(
+            "{name} exists: name another file, or replace it with --overwrite"
+        )));
+    }
+    let unwritable = |error: io::Error| {
+        CommandError::Input(format!("{name} can't be written ({}): check its folder and the free space", error.kind()))
+    };
+    // Readable by its owner only: parameters often hold secrets.
+    let unfinished = NamedTempFile::new_in(path.with_file_name(".")).map_err(unwritable)?;
+    let entities = write_backup(client, args, unfinished.as_file(), output).await.map_err(|error| match error {
+        CommandError::Output(error) => unwritable(error),
+        other => other,
+    })?;
+    unfinished.as_file().sync_all().map_err(unwritable)?;
+    unfinished.persist(&path).map_err(|failed| unwritable(failed.error))?;
+    let text = || format!("exported {entities} actions and packages to {name}");
+    output.answer(json!({"entities": entities}).to_string().as_bytes(), text)?;
+    Ok(Exit::Ok)
+}
+
+pub(super) async fn import(client: &Client, args: &ImportArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let (name, backup) = match named_file(args.file.as_deref())? {
+        Some(path) => (path.display().to_string(), File::open(path).and_then(Backup::check)),
+        None if io::stdin().is_terminal() => return Err(CommandError::Usage("name the FILE to import".to_owned())),
+        None => ("standard input".to_owned(), Backup::check(io::stdin())),
+    };
+    let unreadable = |error: io::Error| {
+        CommandError::Input(format!("{name} can't be imported: {error}; give a file as `embermesh export` wrote it"))
+    };
+    let (backup, mut imported) = (backup.map_err(unreadable)?, Imported::default());
+    for line in backup.lines().map_err(unreadable)? {
+        let Line::Entity { id, body } = line.map_err(|error| unreadable(error.into()))? else { continue };
+        match restore(client, &id, body, args.overwrite).await {
+            Ok(true) => imported.written += 1,
+            Ok(false) => imported.unchanged += 1,
+            Err(error) if error.status() == Some(StatusCode::CONFLICT) && !args.overwrite => {
+                imported.conflicts += 1;
+                output.remark(&format!("{id} exists with other content and stays; --overwrite replaces it"));
+            }
+            Err(error) if error.status().is_some() => {
+                imported.refused += 1;
+                output.remark(&format!("{id} was refused: {error}"));
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let Imported { written, unchanged, conflicts, refused } = imported;
+    let text = || format!("imported {written}, unchanged {unchanged}, in conflict {conflicts}, refused {refused}");
+    output.answer(json!(imported).to_string().as_bytes(), text)?;
+    Ok(match (refused, conflicts) {
+        (0, 0) => Exit::Ok,
+        (0, _) => Exit::Conflict,
+        _ => Exit::Failure,
+    })
+}
+
+/// Returns the number of entities.
+async fn write_backup(
+    client: &Client,
+    args: &ExportArgs,
+    to: impl Write,
+    output: &mut Output<'_>,
+) -> Result<usize, CommandError> {
+    let listed = client.get("/mesh/v1/entities").await;
+    let listed: Entities =
+        listed.hint_on(StatusCode::NOT_FOUND, || "ask a node of this version".to_owned())?.parse()?;
+    let (mut to, mut entities) = (BufWriter::new(to), 0);
+    Line::EmbermeshBackup { format: FORMAT }.write(&mut to)?;
+    for id in listed.entities {
+        match fetch(client, &id, true).await {
+            Ok(body) => {
+                Line::Entity { id, body }.write(&mut to)?;
+                entities += 1;
+            }
+            // One that is not found was deleted meanwhile.
+            Err(error)
+                if error.status().is_some_and(|status| status == StatusCode::NOT_FOUND || args.skip_unavailable) =>
+            {
+                output.remark(&format!("{id} is left out: {error}"));
+            }
+            Err(error) => {
+                return Err(CommandError::Hinted(
+                    error,
+                    format!("try again, or leave {id} out with --skip-unavailable"),
+                ));
+            }
+        }
+    }
+    Line::End { entities }.write(&mut to)?;
+    to.flush()?;
+    Ok(entities)
+}
+
+/// Returns whether the entity had to be written. So an import that was cut off can be repeated.
+async fn restore(client: &Client, id: &EntityRef, mut body: Body, overwrite: bool) -> Result<bool, ClientError> {
+    let present = match fetch(client, id, true).await {
+        Ok(present) if content(&present).eq(content(&body)) => return Ok(false),
+        Ok(present) => Some(present),
+        // The mesh may have lost the code, which is what the backup is for.
+        Err(error) if error.status().is_some() => fetch(client, id, false).await.ok(),
+        Err(error) => return Err(error),
+    };
+    // An update keeps the annotations that it does not name.
+    if let Some(annotations) = present.and_then(|present| present.get("annotations")?.read::<Vec<KeyValue>>()) {
+        let keys: Vec<_> = annotations.into_iter().map(|annotation| annotation.key).collect();
+        body.insert("delAnnotations".to_owned(), Json::of(&keys));
+    }
+    let path = format!("{}?overwrite={overwrite}&code=false", path_of(id));
+    client.send(Method::PUT, &path, Some(&body), 2 * client.deadline()).await?.ok()?;
+    Ok(true)
+}
+
+async fn fetch(client: &Client, id: &EntityRef, with_code: bool) -> Result<Body, ClientError> {
+    client.get(&format!("{}?inherit=false&code={with_code}", path_of(id))).await?.parse()
+}
+
+fn content(body: &Body) -> impl Iterator<Item = (&String, Json)> {
+    body.iter().filter(|(field, _)| *field != "updated").map(|(field, value)| (field, value.clone().compact()))
+}
+
+fn path_of(id: &EntityRef) -> String {
+    let name: Vec<_> = id.name.split('/').map(encoded).collect();
+    format!("/api/v1/namespaces/{}/{}s/{}", encoded(&id.namespace), id.collection.noun(), name.join("/"))
+}
+
+fn named_file(file: Option<&Path>) -> Result<Option<PathBuf>, CommandError> {
+    let file = file.filter(|file| *file != Path::new("-"));
+    file.map(|file| path::expand(file).map_err(|why| CommandError::Usage(format!("FILE {why}")))).transpose()
+}

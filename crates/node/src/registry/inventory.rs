@@ -1,0 +1,41 @@
+//! The entries of all namespaces in an order in which they can be created, for a backup.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::action::{ActionEntry, Kind};
+use super::{MAX_SEQUENCE_ACTIONS, Registry};
+
+impl Registry {
+    /// Packages, bindings, then actions, each sequence after its components.
+    pub fn in_creation_order(&self) -> Vec<Arc<ActionEntry>> {
+        let mut all: Vec<_> =
+            self.summary().iter().filter_map(|(namespace, name, _)| self.get(namespace, name)).collect();
+        all.sort_by_cached_key(|entry| (entry.kind != Kind::Package, entry.binding.is_some(), key(entry)));
+        let (mut seen, mut ordered) = (BTreeSet::new(), Vec::new());
+        for entry in all {
+            self.add_after_components(entry, 0, &mut seen, &mut ordered);
+        }
+        ordered
+    }
+
+    fn add_after_components(
+        &self,
+        entry: Arc<ActionEntry>,
+        depth: usize,
+        seen: &mut BTreeSet<(String, String)>,
+        ordered: &mut Vec<Arc<ActionEntry>>,
+    ) {
+        if entry.deleted || depth > MAX_SEQUENCE_ACTIONS || !seen.insert(key(&entry)) {
+            return;
+        }
+        for component in entry.components.iter().filter_map(|name| self.get_called(&name.namespace, &name.name)) {
+            self.add_after_components(component, depth + 1, seen, ordered);
+        }
+        ordered.push(entry);
+    }
+}
+
+fn key(entry: &ActionEntry) -> (String, String) {
+    (entry.namespace.clone(), entry.name.clone())
+}
