@@ -1,4 +1,4 @@
-//! What gossip counts: traffic in both directions, what was dropped and why, and how large the mesh is.
+//! Gossip's counters: traffic in both directions, drops by reason, and the size of the mesh.
 //!
 //! Written by the transport and the gossip task, read by `status` and `/metrics`; all relaxed atomics.
 
@@ -9,21 +9,21 @@ use super::udp::BUFFER_BYTES;
 /// Why a datagram was dropped before chitchat saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DropReason {
-    /// It ends before what it announces.
+    /// The datagram is shorter than its contents announce.
     Truncated,
-    /// It is not Embermesh gossip.
+    /// The datagram is not Embermesh gossip.
     Foreign,
     /// Embermesh gossip in a format that this version does not know.
     Format,
-    /// Another cluster's.
+    /// The datagram belongs to another cluster.
     Cluster,
-    /// Its structure breaks the format.
+    /// The message violates the format.
     Malformed,
     /// A count or length over its bound, or a compression bomb.
     Oversize,
-    /// Well formed, but no node says such things: tombstones, versions near overflow, unusable addresses.
+    /// The message has contents that no node sends: tombstones, versions near overflow or unusable addresses.
     Implausible,
-    /// It tells a node's own state to that node, which only a forger or a clash of identities does.
+    /// The message carries the receiver's own state. Only a forgery or a duplicate id causes this.
     AboutSelf,
 }
 
@@ -54,7 +54,7 @@ impl DropReason {
     }
 }
 
-/// Shared by the transport, the gossip task and whoever shows them.
+/// Shared by the transport, the gossip task, `status` and the metrics.
 #[derive(Debug, Default)]
 pub struct GossipCounters {
     sent_messages: AtomicU64,
@@ -79,7 +79,7 @@ const HELD_MESSAGES: u64 = 32;
 /// What the kernel counts for a byte of a message that comes in fragments, with their headers and unused room.
 const KERNEL_FACTOR: u64 = 2;
 
-/// [`GossipCounters`] at one moment (each figure by itself: they are not read in one step).
+/// A snapshot of [`GossipCounters`]. The counters are not read atomically as a group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GossipStats {
     pub sent_messages: u64,
@@ -93,7 +93,7 @@ pub struct GossipStats {
     pub receive_errors: u64,
     /// By [`DropReason::ALL`]'s order.
     pub dropped: [u64; DropReason::ALL.len()],
-    /// Times that a node in a peer's digest was not taken in because this gossip domain is full.
+    /// How often a node in a peer's digest was ignored because this gossip domain is full.
     pub refused_nodes: u64,
     /// Nodes known, dead ones not yet forgotten and this one included.
     pub nodes: u64,
@@ -101,9 +101,9 @@ pub struct GossipStats {
     pub digest_bytes: u64,
     /// The digest is over [`super::DIGEST_ALARM_BYTES`]: split the mesh into cells before it is full.
     pub digest_alarm: bool,
-    /// What the kernel keeps until it is read, as it counts it; 0 where that is not known.
+    /// The size of the kernel's receive buffer, or 0 if it is unknown.
     pub buffer_bytes: u64,
-    /// Datagrams that found no room there.
+    /// Datagrams that the kernel dropped because the receive buffer was full.
     pub overflowed: u64,
 }
 

@@ -1,14 +1,13 @@
-//! The gossip task: runs chitchat, starts it again when it dies, publishes own keys, tells what changed.
+//! The gossip task. It runs and restarts chitchat, publishes this node's keys and emits events.
 //!
 //! ```text
 //!            chitchat's task ended, panicked            back-off is over
 //!   Running ------------------------------------> Down -----------------> Running, next incarnation
 //! ```
 //!
-//! A restart under the same generation would regress: peers hold this node's keys with versions above those of
-//! a fresh start, would not take the new ones, and send the old ones back. So each start of chitchat inside one
-//! agent is a new generation, made of the agent's epoch and a count (see [`super::generation`]); the peers'
-//! views recognise the epoch and notice nothing but the keys being told again.
+//! Each start of chitchat is a new generation, made of the agent's epoch and a count (see [`super::generation`]). Under
+//! the old generation, peers would hold higher versions of this node's keys, ignore the new values and send the old
+//! ones back. Peers recognise the unchanged epoch, so they only see the keys again.
 
 use std::collections::HashSet;
 use std::future::Future;
@@ -28,7 +27,7 @@ use super::{DIGEST_ALARM_BYTES, GossipConfig, GossipEvent, MAX_INCARNATION, Shar
 
 const PHI: f64 = 16.0;
 const WINDOW: usize = 100;
-/// Pauses between heartbeats longer than this many intervals are no measure of the usual pause.
+/// The failure detector does not sample heartbeat gaps longer than this many intervals.
 const MAX_PAUSE_INTERVALS: u32 = 40;
 const FIRST_BACK_OFF: Duration = Duration::from_millis(100);
 const MAX_BACK_OFF: Duration = Duration::from_secs(30);
@@ -40,7 +39,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Peers that are told directly of a departure, or greeted after a restart.
 const DIRECT_PEERS: usize = 5;
 
-/// Asks the task to pass the last keys on; it answers with the number of Acks that will have done so.
+/// Asks the task to send the last keys. The reply is the Ack count at which they will have been sent.
 pub(super) struct Farewell(pub(super) oneshot::Sender<u64>);
 
 pub(super) struct Driver {
@@ -108,11 +107,11 @@ impl Driver {
         })
     }
 
-    /// Until the node is told to stop. Never waits for the consumer of events.
+    /// Runs until the node stops. Never waits for the consumer of events.
     pub(super) async fn run(mut self) {
         let shared = self.shared.clone();
         let events = self.events.clone();
-        // Also when this task itself should panic.
+        // The guard also runs if this task panics.
         let _unhealthy_at_the_end = Unhealthy(shared.clone());
         let mut look = interval((self.config.interval / 5).clamp(MIN_LOOK, MAX_LOOK));
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -178,7 +177,7 @@ impl Driver {
         }
     }
 
-    /// One look at what chitchat knows, and what is due with it.
+    /// Reads chitchat's state and does the periodic work that is due.
     async fn look(&mut self) {
         let Engine::Running(running) = &self.engine else {
             return;
@@ -203,7 +202,7 @@ impl Driver {
         }
     }
 
-    /// Greets seeds that are not among the live, and after a restart the peers of before.
+    /// Greets seeds that are not live. After a restart, also greets the former peers.
     fn greet(&mut self, now: Instant) {
         let Engine::Running(running) = &self.engine else {
             return;
@@ -258,7 +257,7 @@ impl Driver {
         }
     }
 
-    /// Asks the kernel for what it dropped: nobody else tells.
+    /// Reads the kernel's drop count, since the socket reports no overflow.
     fn count_overflow(&self) {
         let wiring = &self.shared.wiring;
         let Some(buffer) = *wiring.kernel_buffer.lock().unwrap_or_else(PoisonError::into_inner) else {
@@ -274,9 +273,9 @@ impl Driver {
         }
     }
 
-    /// Hands chitchat the own keys that changed.
+    /// Passes this node's changed keys to chitchat.
     async fn publish(&mut self) {
-        // While it is down they stay in the map: the next start takes all of them.
+        // While chitchat is down the keys stay in the map. Its next start takes all of them.
         let Engine::Running(running) = &self.engine else {
             return;
         };

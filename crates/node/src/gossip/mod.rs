@@ -1,8 +1,8 @@
-//! Gossip: who is in the mesh, and slowly changing facts about each node, on chitchat 0.11.
+//! Gossip on chitchat 0.11: the mesh's membership, and slowly changing state of each node.
 //!
-//! A node publishes strings under a few fixed keys with [`Gossip::set`] and hears [`GossipEvent`]s of the
-//! others. It promises convergence, not delivery: of values that follow each other quickly a peer may see only
-//! the last. Keys are overwritten, never deleted ('gone' is a value). What arrives is a hint, nothing more.
+//! A node publishes strings under a few fixed keys with [`Gossip::set`] and receives [`GossipEvent`]s about its peers.
+//! Gossip guarantees convergence, not delivery: a peer may see only the last of several quick changes. Keys are
+//! overwritten and never deleted ('gone' is a value). Received values are only hints.
 //!
 //! Who owns what: [`Gossip`] is the caller's handle; `driver` is the one task that runs chitchat and its
 //! restarts; `transport` stands between chitchat and [`Datagrams`] and drops what would harm (`wire`, `roster`);
@@ -54,7 +54,7 @@ use roster::Roster;
 use seeds::SeedTable;
 use transport::Wiring;
 
-/// The key under which a node tells its state; [`Gossip::leave`] sets it to [`STATE_LEFT`].
+/// The key of a node's state. [`Gossip::leave`] sets it to [`STATE_LEFT`].
 pub const STATE_KEY: &str = "st";
 pub const STATE_LEFT: &str = "left";
 
@@ -66,10 +66,10 @@ pub const MAX_NODE_ID_BYTES: usize = 64;
 /// Nodes in one gossip domain, dead ones that are not forgotten yet included.
 pub const MAX_NODES: usize = 600;
 pub const DIGEST_ALARM_BYTES: usize = 45_000;
-/// Leaves room for news beside the digest in one datagram.
+/// Leaves room for a delta beside the digest in one datagram.
 const DIGEST_MAX_BYTES: usize = 56_000;
 pub(crate) const MAX_SEEDS: usize = 64;
-/// What may be between two rounds.
+/// The allowed interval between two rounds.
 pub(crate) const INTERVALS: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(60);
 
 const INCARNATION_BITS: u32 = 12;
@@ -79,9 +79,9 @@ const MAX_EPOCH: u64 = (1 << (64 - INCARNATION_BITS)) - 1;
 
 #[derive(Debug, Clone)]
 pub struct GossipConfig {
-    /// Nodes of another cluster are not heard.
+    /// Nodes of another cluster are ignored.
     pub cluster: String,
-    /// Short and stable: it stands in every digest.
+    /// The id should be short and stable, because every digest contains it.
     pub node_id: String,
     /// Rises at every start of the agent; below 2^52.
     pub epoch: u64,
@@ -90,9 +90,9 @@ pub struct GossipConfig {
     pub advertise: SocketAddr,
     /// `host:port` of nodes to join by; names are resolved again and again.
     pub seeds: Vec<String>,
-    /// Where peers were in an earlier life of this node.
+    /// The addresses of the peers that this node knew before its restart.
     pub earlier_peers: Vec<SocketAddr>,
-    /// Between two rounds. A death is seen after about twelve of them.
+    /// The time between two rounds. A dead node is detected after about twelve rounds.
     pub interval: Duration,
     /// After this long a dead node is forgotten.
     pub dead_node_grace: Duration,
@@ -123,9 +123,9 @@ pub enum GossipEvent {
     PeerUp { node_id: String, epoch: u64, advertise: SocketAddr },
     /// A peer has been silent for too long.
     PeerDown { node_id: String, epoch: u64 },
-    /// The latest value of a key. May be told again unchanged.
+    /// The latest value of a key. An unchanged value may be reported again.
     Entry { node_id: String, epoch: u64, key: String, value: String },
-    /// Another live agent uses this node's id. Told once for each such agent.
+    /// Another live agent uses this node's id. Reported once for each such agent.
     Twin { node_id: String, epoch: u64, advertise: SocketAddr },
 }
 
@@ -157,8 +157,7 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    /// Opens the socket and starts gossiping. `events` may be full at any time: what is not told yet is kept,
-    /// the latest value of each key.
+    /// Opens the socket and starts gossiping. While `events` is full, the latest value of each key is kept.
     pub async fn start(
         config: GossipConfig,
         datagrams: Arc<dyn Datagrams>,
@@ -177,7 +176,7 @@ impl Gossip {
         Ok(Self { shared, interval, farewells, task })
     }
 
-    /// Publishes `value` under `key`. Only notes it down: the gossip task passes on the latest value.
+    /// Stores `value` under `key`. The gossip task publishes the latest value later.
     pub fn set(&self, key: &str, value: &str) -> Result<(), GossipError> {
         self.shared.own.set(key, value)
     }
@@ -191,7 +190,7 @@ impl Gossip {
         self.shared.wiring.with_seeds(|seeds| seeds.joining())
     }
 
-    /// Whether gossip runs at this moment; alone in the mesh is healthy too.
+    /// Whether gossip is running. A node without peers is healthy too.
     pub fn healthy(&self) -> bool {
         self.shared.healthy.load(Ordering::Relaxed)
     }
@@ -201,13 +200,13 @@ impl Gossip {
         self.shared.restarts.load(Ordering::Relaxed)
     }
 
-    /// Tells the mesh that this node leaves, directly to a few peers. Returns when they have it, at the latest
-    /// after two intervals. No more keys are taken; gossip runs on until [`Gossip::shutdown`].
+    /// Announces this node's departure directly to a few peers. Returns when they have received it, or after two
+    /// intervals. Further keys are refused. Gossip runs on until [`Gossip::shutdown`].
     pub async fn leave(&self) {
         self.shared.own.close(STATE_KEY, STATE_LEFT);
         let (answer, answered) = oneshot::channel();
         let farewell = async {
-            // An error means that the task is gone: nobody can be told.
+            // An error means that the task has ended, so no peer can be notified.
             self.farewells.send(Farewell(answer)).await.ok()?;
             let enough = answered.await.ok()?;
             loop {

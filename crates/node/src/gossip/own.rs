@@ -1,4 +1,4 @@
-//! This node's own keys: the latest value of each, and which of them chitchat has not been told yet.
+//! This node's keys: the latest value of each, and which ones chitchat has not received yet.
 //!
 //! Writers only touch this map under a short lock; the gossip task takes what changed and, after a restart of
 //! chitchat, everything.
@@ -38,7 +38,7 @@ impl OwnKeys {
         if inner.values.get(key).is_some_and(|old| old == value) {
             return Ok(());
         }
-        // One place is kept for the state that `close` sets.
+        // One slot is reserved for the state that `close` sets.
         let room = if key == STATE_KEY || inner.values.contains_key(STATE_KEY) { MAX_KEYS } else { MAX_KEYS - 1 };
         if inner.values.len() >= room && !inner.values.contains_key(key) {
             return Err(GossipError::TooManyKeys { key: key.to_owned() });
@@ -49,14 +49,14 @@ impl OwnKeys {
         Ok(())
     }
 
-    /// Sets a last value, for which there is always room, and takes no more.
+    /// Sets a last value in the reserved slot, and refuses further changes.
     pub(super) fn close(&self, key: &str, value: &str) {
         let mut inner = self.lock();
         inner.put(key, value);
         inner.closed = true;
     }
 
-    /// Everything, for a fresh chitchat.
+    /// Returns all keys, for a restarted chitchat.
     pub(super) fn take_all(&self) -> Vec<(String, String)> {
         let mut inner = self.lock();
         inner.unpublished.clear();

@@ -1,4 +1,4 @@
-//! Which nodes this gossip domain has taken in, so that it can refuse to outgrow a datagram.
+//! Tracks the nodes admitted to this gossip domain, so that the digest never outgrows a datagram.
 //!
 //! chitchat sends its whole digest in one datagram and panics when that gets near 64 KB, and it takes in every
 //! node that a digest names. The transport asks here first.
@@ -13,7 +13,7 @@ use super::{DIGEST_MAX_BYTES, MAX_NODES};
 
 /// Heartbeat, last collected version and version of a digest entry.
 const ENTRY_BYTES: usize = 24;
-/// How long a node counts that was let in but is not among chitchat's nodes: its message is on the way there.
+/// How long an admitted node counts before chitchat lists it. Its message may still be queued.
 const SETTLE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ impl Roster {
         true
     }
 
-    /// Takes over the nodes that chitchat has; true figures again after it forgot some.
+    /// Syncs the roster with chitchat's nodes, which frees the room of forgotten nodes.
     pub(super) fn refresh<'a>(&mut self, ids: impl Iterator<Item = &'a ChitchatId>, now: Instant) {
         let old = std::mem::take(&mut self.known);
         self.known = ids.map(|id| (id.serialize_to_vec().into_boxed_slice(), now)).collect();

@@ -1,8 +1,8 @@
-//! Seeds: the addresses a node was told to join by, tried for as long as it runs; and for a while, the peers of its
-//! earlier life.
+//! Seeds are the configured join addresses. A node retries them for as long as it runs. For a while it also tries the
+//! peers that it knew before its restart.
 //!
-//! chitchat gets none of them: its own resolution is part of starting, only once a minute after that, and
-//! tells nobody which seed never answered. The gossip task asks here each round whom to greet.
+//! chitchat gets no seeds. It resolves names only at its start and once a minute, and it does not report silent seeds.
+//! Instead, the gossip task asks this module each round which addresses to greet.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ const WARN_EVERY: Duration = Duration::from_secs(10);
 const MAX_ADDRESSES: usize = 16;
 /// Greetings sent in one round.
 const MAX_GREETINGS: usize = 16;
-/// How many rounds peers of an earlier life are greeted for: ten minutes at the usual interval.
+/// Former peers are greeted for this many rounds: ten minutes at the default interval.
 const EARLIER_ROUNDS: u64 = 2400;
 /// Seeds that answered once but are not among the live nodes are greeted every so many rounds, so that two
 /// halves of a mesh that forgot each other meet again.
@@ -31,12 +31,12 @@ const REMEMBERED_EVERY: u64 = 8;
 #[derive(Debug)]
 pub(super) struct SeedTable {
     seeds: Vec<Seed>,
-    /// Peers of an earlier life that were not heard since.
+    /// Former peers that have not answered since the restart.
     earlier: Vec<SocketAddr>,
     advertise: SocketAddr,
     listen: SocketAddr,
     round: u64,
-    /// Greetings so far: where the next round goes on.
+    /// The number of greetings so far. The next round continues from here.
     greeted: usize,
     next_warning: Option<Instant>,
 }
@@ -45,7 +45,7 @@ pub(super) struct SeedTable {
 struct Seed {
     name: String,
     addresses: Vec<SocketAddr>,
-    /// It answered at least once, or it is this very node.
+    /// The seed has answered at least once, or is this node.
     answered: bool,
     error: Option<String>,
 }
@@ -76,7 +76,7 @@ impl SeedTable {
         self.seeds.iter().filter(|seed| !seed.answered).map(|seed| seed.name.clone()).collect()
     }
 
-    /// A valid datagram came from there, or a live node advertises it.
+    /// Records that a valid datagram came from this address, or that a live node advertises it.
     pub(super) fn heard(&mut self, from: SocketAddr) {
         self.earlier.retain(|address| *address != from);
         for seed in &mut self.seeds {
@@ -105,7 +105,7 @@ impl SeedTable {
         due.iter().cycle().skip(offset).take(now).copied().collect()
     }
 
-    /// What to warn of now: the seeds that never answered, with the reason where one is known.
+    /// The seeds that are due for a warning because they never answered, with the reason if known.
     pub(super) fn warning(&mut self, now: Instant) -> Option<String> {
         let silent: Vec<String> = self
             .seeds
@@ -116,7 +116,7 @@ impl SeedTable {
                 None => format!("{} (no answer)", seed.name),
             })
             .collect();
-        // The first warning waits its time too: a seed that answers at once needs none.
+        // The first warning is delayed too, so that a seed has time to answer.
         let due = *self.next_warning.get_or_insert(now + WARN_EVERY);
         if silent.is_empty() || now < due {
             return None;
@@ -156,7 +156,7 @@ impl SeedTable {
     }
 }
 
-/// Resolves the seeds' names again and again. Ends at once when there are none; else runs until dropped.
+/// Resolves the seeds' names periodically until dropped. Returns at once if there are no names.
 pub(super) async fn resolve_names(datagrams: Arc<dyn Datagrams>, wiring: Arc<Wiring>) {
     let mut last_all: Option<Instant> = None;
     loop {

@@ -1,8 +1,7 @@
 //! The seam below chitchat: our datagrams, our header, our counters; encryption will come in here.
 //!
-//! Each datagram is `EMBR`, a format version, eight bytes of the hash of the cluster's name, then a chitchat
-//! message. What is foreign, newer, broken or harmful is counted by reason and dropped; nothing that arrives
-//! from outside ends the gossip task.
+//! Each datagram is `EMBR`, a format version, eight bytes of the hash of the cluster's name, then a chitchat message.
+//! Foreign, newer, malformed and harmful datagrams are counted by reason and dropped. No input ends the gossip task.
 
 use std::io;
 use std::net::SocketAddr;
@@ -42,7 +41,7 @@ pub trait DatagramSocket: Send + Sync + 'static {
     /// taken for broken and opened anew.
     async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
 
-    /// Where what arrives waits to be read, if that is in the kernel.
+    /// The socket's receive buffer in the kernel, if it has one.
     fn kernel_buffer(&self) -> Option<KernelBuffer> {
         None
     }
@@ -64,9 +63,9 @@ pub(super) struct Wiring {
     pub(super) counters: GossipCounters,
     pub(super) roster: Mutex<Roster>,
     pub(super) seeds: Mutex<SeedTable>,
-    /// Rung at every Ack sent: the last step of passing our own news on.
+    /// Notified for every Ack sent. An Ack is the last step of sending this node's changes.
     pub(super) ack_sent: Notify,
-    /// The open socket's.
+    /// The receive buffer of the open socket.
     pub(super) kernel_buffer: Mutex<Option<KernelBuffer>>,
 }
 
@@ -124,11 +123,11 @@ struct SeamSocket {
     pace: Pace,
 }
 
-/// After a pause of this process chitchat makes up for each round that it missed, all at once. Two are sent: the others
-/// would tell the same, and fill the peers' buffers.
+/// After a pause of this process, chitchat runs all missed rounds at once. Only two are sent. The others would repeat
+/// them and fill the peers' buffers.
 struct Pace {
     interval: Duration,
-    /// When the rounds that were sent would all have had their time.
+    /// The time at which the rounds sent so far would have ended at the normal pace.
     free_at: Instant,
     round: u64,
     is_sent: bool,
@@ -176,7 +175,7 @@ impl Socket for SeamSocket {
                     self.wiring.ack_sent.notify_waiters();
                 }
             }
-            // Not passed on: chitchat would do nothing but warn, for each peer in each round.
+            // The error is not returned, because chitchat would log a warning for each peer in each round.
             Some(error) => {
                 self.wiring.counters.send_failed();
                 tracing::debug!(%to, %error, "gossip not sent");
@@ -185,7 +184,7 @@ impl Socket for SeamSocket {
         Ok(())
     }
 
-    /// May be dropped at its only await, which loses nothing.
+    /// Cancel-safe: dropping the future at its only await loses no datagram.
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         loop {
             let (length, from) = match self.socket.recv_from(&mut self.incoming).await {

@@ -1,4 +1,4 @@
-//! Datagrams in production: plain UDP, and what the kernel does with what arrives until it is read.
+//! The production transport: plain UDP, and the statistics of the kernel's receive buffer.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,17 +12,17 @@ use tokio::net::UdpSocket;
 
 use super::transport::{DatagramSocket, Datagrams};
 
-/// Asked of the kernel, which grants no more than `net.core.rmem_max` and then counts twice as much, for its own
-/// bookkeeping. Enough for the largest mesh.
+/// The requested buffer size, enough for the largest mesh. The kernel caps it at `net.core.rmem_max`, then doubles it
+/// for its bookkeeping.
 pub(super) const BUFFER_BYTES: usize = 2 << 20;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct UdpDatagrams;
 
-/// Where the kernel keeps what has arrived on a socket.
+/// A socket's receive buffer in the kernel.
 #[derive(Debug, Clone, Copy)]
 pub struct KernelBuffer {
-    /// As the kernel counts them.
+    /// The size, including the kernel's bookkeeping.
     pub bytes: usize,
     inode: u64,
 }
@@ -34,7 +34,7 @@ impl KernelBuffer {
         Ok(Self { bytes, inode })
     }
 
-    /// Datagrams that found it full and were dropped, since the socket was opened.
+    /// The datagrams dropped on a full buffer since the socket was opened.
     pub(super) fn dropped(&self) -> Option<u64> {
         ["/proc/self/net/udp", "/proc/self/net/udp6"]
             .iter()
@@ -46,7 +46,7 @@ impl KernelBuffer {
 impl Datagrams for UdpDatagrams {
     async fn open(&self, listen: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
         let socket = UdpSocket::bind(listen).await?;
-        // Whether what is granted is enough is told once the mesh's size is known.
+        // A buffer that is too small is reported later, when the mesh's size is known.
         SockRef::from(&socket).set_recv_buffer_size(BUFFER_BYTES).ok();
         Ok(Box::new(socket))
     }
@@ -67,7 +67,7 @@ impl DatagramSocket for UdpSocket {
     }
 }
 
-/// The last column of the line with that inode, of `/proc/net/udp`.
+/// Reads the last column of the inode's line in `/proc/net/udp`.
 fn dropped(table: &str, inode: u64) -> Option<u64> {
     let columns = table.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>());
     let mut own = columns.filter(|columns| columns.get(9).is_some_and(|found| found.parse() == Ok(inode)));

@@ -1,9 +1,9 @@
-//! What chitchat knows, turned into events that lose nothing.
+//! Turns chitchat's state into events.
 //!
-//! chitchat tells neither deaths nor which keys changed, so the gossip task shows it to this view every few
-//! tens of milliseconds. The view keeps, per node id, only the highest generation that was ever live (G2), what
-//! the consumer was told, and what it has not been told yet: the latest value of each changed key. A consumer
-//! that is slow therefore misses intermediate values, never the last one, and memory stays bounded.
+//! chitchat reports neither deaths nor changed keys, so the gossip task passes its state to this view every few tens of
+//! milliseconds. For each node id the view keeps the highest generation that was ever live (G2), the state already
+//! reported, and the latest value of each changed key. A slow consumer therefore misses intermediate values but never
+//! the last one, and memory stays bounded.
 //!
 //! ```text
 //!   unknown --live--> up --not live, and silent for `down_after`--> down --live--> up
@@ -26,10 +26,10 @@ use super::{GossipEvent, MAX_KEYS, MAX_NODES, epoch_of};
 const DOWN_AFTER_INTERVALS: u32 = 10;
 /// After this process stalled, or chitchat was down, silence proves nothing for this many intervals.
 const HOLD_INTERVALS: u32 = 16;
-/// A look this many intervals after the one before means such a pause. A chitchat that was started anew sooner
-/// knows nobody yet either, but hears of everybody before `DOWN_AFTER_INTERVALS` are over.
+/// A gap of this many intervals between two polls counts as such a pause. After a quicker restart, chitchat hears from
+/// all peers again within `DOWN_AFTER_INTERVALS`.
 const STALL_INTERVALS: u32 = 4;
-/// News of a dead generation of ourselves may still rise for a moment while it spreads; a twin's keeps rising.
+/// The heartbeat of this node's dead generation may rise briefly while it spreads. A duplicate's keeps rising.
 const TWIN_AFTER_INTERVALS: u32 = 8;
 /// Nodes that are gone are remembered, for G2, up to this many records in all.
 const MAX_RECORDS: usize = 8 * MAX_NODES;
@@ -39,7 +39,7 @@ pub(super) struct View {
     me: ChitchatId,
     interval: Duration,
     peers: BTreeMap<Arc<str>, Peer>,
-    /// Peers with something to tell, each once.
+    /// The peers with pending events, each listed once.
     waiting: VecDeque<Arc<str>>,
     twins: HashMap<ChitchatId, Twin>,
     untold_twins: VecDeque<GossipEvent>,
@@ -61,7 +61,7 @@ struct Peer {
     /// By version, each key once.
     untold: VecDeque<Untold>,
     waiting: bool,
-    /// The look in which chitchat last called it live.
+    /// The last poll in which chitchat listed the peer as live.
     live_in_look: u64,
 }
 
@@ -92,7 +92,7 @@ impl View {
         }
     }
 
-    /// Takes in what chitchat knows now. Called under its lock: reads only what changed.
+    /// Reads chitchat's state. It runs under chitchat's lock, so it reads only the changes.
     pub(super) fn observe<'a>(
         &mut self,
         now: Instant,
@@ -113,7 +113,7 @@ impl View {
                 self.observe_peer(now, id, state, live.contains(id));
             }
         }
-        // This node's own earlier lives, mostly.
+        // This is usually an earlier generation of this node.
         self.twins.retain(|id, _| namesakes.contains(id));
         self.find_silent(now);
         self.forget_oldest();
@@ -127,7 +127,7 @@ impl View {
         !self.waiting.is_empty() || !self.untold_twins.is_empty()
     }
 
-    /// The next thing to tell; whoever takes it must deliver it.
+    /// Takes the next event. The caller must deliver it.
     pub(super) fn next_event(&mut self) -> Option<GossipEvent> {
         if let Some(twin) = self.untold_twins.pop_front() {
             return Some(twin);
@@ -149,7 +149,7 @@ impl View {
     fn observe_peer(&mut self, now: Instant, id: &ChitchatId, state: &NodeState, live: bool) {
         let peer = match self.peers.get_mut(&id.node_id) {
             Some(peer) => peer,
-            // Names of nodes that may have been dead for long also travel; only life makes a peer.
+            // Digests also name nodes that died long ago. Only a live node becomes a peer.
             None if live => self.peers.entry(id.node_id.clone()).or_insert_with(|| Peer::new(id, now)),
             None => return,
         };
@@ -202,7 +202,7 @@ impl View {
         }
     }
 
-    /// From now on silence proves nothing for a while.
+    /// Starts a grace period in which no peer is reported down.
     fn hold(&mut self, now: Instant) {
         self.hold_until = Some(now + HOLD_INTERVALS * self.interval);
     }
@@ -216,7 +216,7 @@ impl View {
             let silent = now.saturating_duration_since(peer.risen_at) >= down_after;
             if peer.up && peer.live_in_look != self.look && silent {
                 peer.up = false;
-                // Should it come back, everything is told again: the consumer may have thrown it away.
+                // If the peer returns, all its keys are reported again, because the consumer may have dropped them.
                 peer.untold.clear();
                 peer.read_version = 0;
                 enqueue(&mut self.waiting, name, peer);
@@ -251,7 +251,7 @@ impl Peer {
         }
     }
 
-    /// Becomes a higher generation of the same node id; what the consumer was told stays on record.
+    /// Moves to a higher generation of the same node id, and remembers what was already reported.
     fn start_over(&mut self, id: &ChitchatId, now: Instant) {
         *self = Self { told: self.told, waiting: self.waiting, ..Self::new(id, now) };
     }

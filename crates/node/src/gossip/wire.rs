@@ -1,4 +1,4 @@
-//! Looks through a chitchat 0.11 message before chitchat does.
+//! Validates a chitchat 0.11 message before chitchat reads it.
 //!
 //! chitchat trusts its peers: some well-formed messages make it panic (a `SetMaxVersion` below the keys it
 //! follows, a version near overflow before the next `set`, a digest that grows past a datagram), others
@@ -6,8 +6,8 @@
 //! format is fixed as long as the dependency is pinned. The profile accepted is narrower than chitchat's,
 //! because Embermesh never deletes a key: no tombstones and no resets, which removes that machinery's traps.
 //!
-//! What can't be seen from here, and waits for authenticated datagrams: a plausible lie about *another*
-//! node (a higher heartbeat, version or epoch than it has, a changed value).
+//! Validation can't detect plausible false data about *another* node, such as a higher heartbeat, version or epoch, or
+//! a changed value. That needs authenticated datagrams.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
@@ -17,7 +17,7 @@ use super::{MAX_KEY_BYTES, MAX_KEYS, MAX_NODE_ID_BYTES, MAX_NODES, MAX_VALUE_BYT
 
 /// Far above what a node can reach (a million changes a second for nine years), far below overflow.
 const MAX_COUNT: u64 = 1 << 48;
-/// A peer may know more nodes than we take in (it counts others), but not any number of them.
+/// A peer may know more nodes than this node admits, up to this bound.
 const MAX_ENTRIES: usize = 2 * MAX_NODES;
 /// Unpacked size of a delta. A full mesh of 600 nodes with 40 keys each needs less than half.
 const MAX_DELTA_BYTES: usize = 4 << 20;
@@ -38,7 +38,7 @@ pub(super) enum Kind {
 #[derive(Debug)]
 pub(super) struct Inspected {
     pub(super) kind: Kind,
-    /// The nodes its digest tells of; empty for an Ack.
+    /// The nodes in the message's digest. Empty for an Ack.
     pub(super) entries: Vec<Entry>,
 }
 
@@ -82,14 +82,14 @@ pub(super) fn inspect(message: &[u8], cluster: &str, me: &[u8]) -> Result<Inspec
     Ok(Inspected { kind, entries })
 }
 
-/// Which round a Syn of our own is of: each raises our heartbeat.
+/// Identifies the round of an outgoing Syn by this node's heartbeat, which rises each round.
 pub(super) fn round(syn: &[u8], me: &[u8]) -> Option<u64> {
     let mut reader = Reader { bytes: syn, at: 4 };
     let own = digest(&mut reader).ok()?.into_iter().find(|entry| &syn[entry.id.clone()] == me)?;
     Reader { bytes: syn, at: own.id.end }.u64().ok()
 }
 
-/// The message without the digest entries that `keep` refuses. Leaving one out only says 'I have nothing of it'.
+/// Removes the digest entries that `keep` refuses. A missing entry only means that the sender lacks that node.
 pub(super) fn without_entries(message: &[u8], entries: &[Entry], keep: &[bool]) -> Vec<u8> {
     let digest_start = 4;
     let digest_end = entries.last().map_or(digest_start + 2, |entry| entry.whole.end);
@@ -191,7 +191,7 @@ impl NodeDelta {
     }
 }
 
-/// Undoes chitchat's blocks, each plain or zstd, up to a bound that chitchat itself does not have.
+/// Decodes chitchat's plain or zstd blocks, with a size limit that chitchat lacks.
 fn unpack(reader: &mut Reader<'_>) -> Result<Vec<u8>, DropReason> {
     let mut unpacked = Vec::new();
     let mut buffer = Vec::new();
@@ -236,7 +236,7 @@ fn node_id(reader: &mut Reader<'_>) -> Result<(), DropReason> {
     Ok(())
 }
 
-/// Whether gossip may be sent there: chitchat sends to whatever address a digest names.
+/// Whether gossip may be sent to this address. chitchat sends to any address that a digest names.
 pub(super) fn is_usable(ip: IpAddr) -> bool {
     !ip.is_unspecified() && !ip.is_multicast() && ip != IpAddr::V4(Ipv4Addr::BROADCAST)
 }
