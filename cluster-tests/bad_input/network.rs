@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
+use embermesh_node::faults::Rng;
 use serde_json::json;
 
 use crate::expect_it_serves;
@@ -56,7 +57,7 @@ fn a_node_of_another_cluster_is_not_joined() {
 fn malformed_truncated_and_foreign_datagrams_are_counted_and_dropped() {
     let mesh = Mesh::of(2);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let mut random = Random(0x5eed);
+    let mut random = Rng::new(0x5eed);
     let mut sent = 0;
     let mut send = |bytes: &[u8]| {
         socket.send_to(bytes, mesh[1].mesh_addr()).unwrap();
@@ -100,7 +101,7 @@ fn malformed_truncated_and_foreign_datagrams_are_counted_and_dropped() {
 #[test]
 fn garbage_on_the_grpc_port_harms_nobody() {
     let mesh = Mesh::of(2);
-    let mut random = Random(0xba5e);
+    let mut random = Rng::new(0xba5e);
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     let mut cases: Vec<Vec<u8>> = vec![
@@ -154,7 +155,7 @@ fn grpc_messages_that_are_no_messages_are_counted_and_refused() {
 #[test]
 fn garbage_on_the_api_port_harms_nobody() {
     let mesh = Mesh::of(1);
-    let mut random = Random(0xcafe);
+    let mut random = Rng::new(0xcafe);
     let mut cases: Vec<Vec<u8>> = vec![
         b"\r\n\r\n\r\n".to_vec(),
         b"GET / HTTP/9.9\r\n\r\n".to_vec(),
@@ -211,24 +212,4 @@ fn captured(mesh: &Mesh) -> Vec<u8> {
     let length = seed.recv(&mut buffer).unwrap();
     third.stop();
     buffer[..length].to_vec()
-}
-
-/// Xorshift: the same bytes in each run.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        (self.next() % bound as u64) as usize
-    }
-
-    fn bytes(&mut self, length: usize) -> Vec<u8> {
-        (0..length).map(|_| self.next() as u8).collect()
-    }
 }

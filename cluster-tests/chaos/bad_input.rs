@@ -1,4 +1,4 @@
-//! What can't be done is refused before anything is started, with its reason.
+//! Invalid input is refused with a reason before anything starts.
 
 use crate::tool::Tool;
 
@@ -96,7 +96,7 @@ fn a_time_that_has_no_room_for_a_fault_and_options_that_exclude_a_scenario_are_r
     assert!(code == Some(2) && said.contains("--scenario"), "{said}");
     let (code, said) = tool.refused(&["run", "--scenario", "nowhere.toml"]);
     assert!(code == Some(2) && said.contains("nowhere.toml"), "{said}");
-    // Before it thinks of what to do to four billion nodes, or for a thousand hours.
+    // The size is checked before faults are generated for four billion nodes or a thousand hours.
     for (option, value, told) in [("--nodes", "4000000000", "4000000000: give 2 to"), ("--duration", "1000h", "1s to")]
     {
         let (code, said) = tool.refused(&["run", option, value]);

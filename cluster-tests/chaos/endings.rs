@@ -1,12 +1,13 @@
-//! Runs that somebody meddles with from outside: ended while an agent is held stopped, or an agent of theirs killed.
+//! Runs that get a signal while an agent is stopped, and runs that lose an agent.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, ChildStderr};
 
+use embermesh::harness::processes::{Process, processes_of};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::tool::{Tool, processes_of, until, verdicts};
+use crate::tool::{Tool, until, verdicts};
 
 const SCENARIO: &str = "
 duration = '60s'
@@ -33,7 +34,7 @@ fn ctrl_c_ends_everything_and_leaves_nothing() {
 fn a_run_that_is_killed_takes_its_agents_along_stopped_ones_too() {
     let tool = Tool::new();
     let mut run = stopped_in_the_middle(&tool);
-    assert!(processes_of(&tool.path("tmp").display().to_string()).len() >= 3);
+    assert!(processes_of(&tool.path("tmp")).len() >= 3);
     signal(&run, Signal::SIGKILL);
     run.wait().unwrap();
     tool.expect_no_processes();
@@ -43,10 +44,10 @@ fn a_run_that_is_killed_takes_its_agents_along_stopped_ones_too() {
 fn an_agent_that_dies_by_itself_is_told_with_all_that_was_seen() {
     let tool = Tool::new();
     let scenario = "duration = '5s'\n[mesh]\nnodes = 3\n";
-    // Its standard error is closed from then on: that nobody listens any more ends no run.
+    // This closes the run's standard error, which must not end the run.
     let mut run = until_it_says(&tool, scenario, "healed", |_| {});
-    let agent = agents(&tool).into_iter().find(|agent| agent.args.contains("\0--node-id\0n3\0")).unwrap();
-    kill(agent.pid, Signal::SIGKILL).unwrap();
+    let agent = agents(&tool).into_iter().find(|agent| agent.args.contains(" --node-id n3 ")).unwrap();
+    kill(Pid::from_raw(agent.pid), Signal::SIGKILL).unwrap();
     assert_eq!(run.wait().unwrap().code(), Some(1));
     let report = tool.path("report");
     let verdicts = verdicts(&report);
@@ -62,7 +63,7 @@ fn stopped_in_the_middle(tool: &Tool) -> Child {
     let run = until_it_says(tool, SCENARIO, "stop n2", |mut said| {
         std::thread::spawn(move || std::io::copy(&mut said, &mut std::io::sink()));
     });
-    until("an agent is stopped", || agents(tool).iter().any(|agent| agent.stopped));
+    until("an agent is stopped", || agents(tool).iter().any(|agent| agent.state == 'T'));
     run
 }
 
@@ -80,24 +81,9 @@ fn until_it_says(tool: &Tool, scenario: &str, what: &str, then: impl FnOnce(BufR
     run
 }
 
-struct Agent {
-    pid: Pid,
-    args: String,
-    stopped: bool,
-}
-
 /// The agents that the tool has started.
-fn agents(tool: &Tool) -> Vec<Agent> {
-    let mark = tool.path("tmp").display().to_string();
-    let entries = std::fs::read_dir("/proc").unwrap().flatten();
-    let agents = entries.filter_map(|entry| {
-        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?);
-        let args = std::fs::read_to_string(entry.path().join("cmdline")).ok()?;
-        let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
-        let stopped = stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('T'));
-        (args.contains(&mark) && args.contains("\0agent\0")).then_some(Agent { pid, args, stopped })
-    });
-    agents.collect()
+fn agents(tool: &Tool) -> Vec<Process> {
+    processes_of(&tool.path("tmp")).into_iter().filter(|process| process.args.contains(" agent ")).collect()
 }
 
 fn signal(run: &Child, signal: Signal) {

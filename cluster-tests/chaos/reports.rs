@@ -1,4 +1,4 @@
-//! Reports judged again: whole ones, damaged ones, and ones in which something is wrong.
+//! `chaos check` on intact reports, damaged reports and reports with violations.
 
 use std::fs;
 use std::path::Path;
@@ -29,7 +29,7 @@ fn a_report_is_judged_by_what_is_in_it_and_refused_if_it_was_damaged() {
     let report = tool.path("report");
     assert_eq!(tool.run(&["check", "report"]).status.code(), Some(0));
 
-    // Its time line can be drawn again, and into no file that is there.
+    // The time line can be drawn again, but never over an existing file.
     let drawn = ["check", "report", "--timeline", "again.html"];
     assert_eq!(tool.run(&drawn).status.code(), Some(0));
     let pages = ["report/timeline.html", "again.html"].map(|page| fs::read_to_string(tool.path(page)).unwrap());
@@ -39,7 +39,7 @@ fn a_report_is_judged_by_what_is_in_it_and_refused_if_it_was_damaged() {
     let (code, said) = tool.refused(&["check", "report/history/n1.history", "--timeline", "other.html"]);
     assert!(code == Some(2) && said.contains("time line"), "{said}");
 
-    // Something happened that must not: each is seen, and by its name.
+    // Each planted violation is reported under the name of its promise.
     let records = fs::read_to_string(report.join("records.jsonl")).unwrap();
     let requests = fs::read_to_string(report.join("requests.jsonl")).unwrap();
     let accepted = lines(&requests).into_iter().find(|r| r["outcome"] == "accepted").unwrap();
@@ -57,7 +57,7 @@ fn a_report_is_judged_by_what_is_in_it_and_refused_if_it_was_damaged() {
     let grant = history.lines().find(|line| line.contains("\"run_began\"")).unwrap();
     violated(&tool, "history/n1.history", &format!("{history}{grant}\n"), "A1_started_at_most_once", "begins twice");
 
-    // Calls that were held back are no open loop.
+    // A run that skipped calls was not an open loop.
     let run = fs::read_to_string(report.join("run.json")).unwrap();
     fs::write(report.join("run.json"), run.replace("\"held_back\": 0", "\"held_back\": 3")).unwrap();
     let told = String::from_utf8(tool.run(&["check", "report"]).stdout).unwrap();
@@ -65,7 +65,7 @@ fn a_report_is_judged_by_what_is_in_it_and_refused_if_it_was_damaged() {
     assert!(line.contains("not judged") && line.contains("3 calls were not made"), "{told}");
     fs::write(report.join("run.json"), run).unwrap();
 
-    // Damage is named: here it ends behind a line, and in the midst of one.
+    // A truncated history is named, whether it ends after a line or inside one.
     let whole_lines = history[..history.len() / 2].rfind('\n').unwrap() + 1;
     for bytes in [whole_lines, whole_lines + 9] {
         fs::write(report.join("history/n1.history"), &history[..bytes]).unwrap();
@@ -80,12 +80,12 @@ fn a_report_is_judged_by_what_is_in_it_and_refused_if_it_was_damaged() {
         let (code, said) = tool.refused(&[&alone[..], &["--unfinished"]].concat());
         assert!(code == Some(0) && said.contains("n1.history lacks its end"), "{said}");
     }
-    // From a moment on at which the clocks were tied anew, as they are again and again.
+    // This history begins at one of the periodic clock sync points.
     let tie = without_end(&history).rfind("{\"embermesh_history\"").unwrap();
     let (code, said) = tool.refused(&["check", &tool.file("headless.history", &history[tie..]).display().to_string()]);
     assert!(code == Some(1) && said.contains("headless.history lacks the beginning of n1's life"), "{said}");
     fs::write(report.join("history/n1.history"), &history).unwrap();
-    // An end that is missing is nothing odd of an agent that was killed, which the report knows; of another it is.
+    // Only the history of a killed agent may lack its last line.
     let endless = |node: &str| {
         let name = format!("history/{node}.history");
         let [whole, run] = [&name, "run.json"].map(|name| fs::read_to_string(report.join(name)).unwrap());
@@ -141,7 +141,7 @@ fn violated(tool: &Tool, name: &str, content: &str, promise: &str, said: &str) {
     fs::write(report.join("run.json"), run).unwrap();
 }
 
-/// As if the file had been written that way.
+/// Updates a file's size in `run.json`, so that the change is not taken for damage.
 fn sized(report: &Path, name: &str, bytes: usize) {
     let mut run: Value = serde_json::from_slice(&fs::read(report.join("run.json")).unwrap()).unwrap();
     run["files"][name] = bytes.into();

@@ -17,7 +17,7 @@ fn five_agents_under_all_faults_keep_every_promise_and_heal() {
     assert_eq!(output.status.code(), Some(0), "{said}{told}");
     let root = nix::unistd::geteuid().is_root();
     let verdicts = verdicts(&report);
-    // By chance: nobody gave a lease back, say, or nothing was adopted.
+    // Some events may not occur in a run, such as a returned lease or an adoption.
     let without_occasion = without_occasion(&report);
     assert!(without_occasion.len() < 6, "{without_occasion:?}");
     for (name, verdict) in &verdicts {
@@ -33,7 +33,7 @@ fn five_agents_under_all_faults_keep_every_promise_and_heal() {
     assert_eq!(said.contains("left out: disk"), !root, "{said}");
     assert_eq!(faults.contains("\"kind\":\"disk\""), root, "{faults}");
     assert_eq!(faults.lines().count(), said.matches("over: ").count(), "each was told of");
-    // Judged again it comes to the same.
+    // `chaos check` gives the same verdicts.
     let again = tool.run(&["check", "report"]);
     assert_eq!(again.status.code(), Some(0), "{again:?}");
     assert_eq!(String::from_utf8_lossy(&again.stdout), told);
@@ -55,7 +55,7 @@ fn containers_killed_and_paused_behind_their_agents_backs_and_a_docker_that_hang
     let output = tool.run(&["run", "--scenario", "scenario.toml", "--report", "report"]);
     let said = format!("{}{}", String::from_utf8_lossy(&output.stderr), String::from_utf8_lossy(&output.stdout));
     assert_eq!(output.status.code(), Some(0), "{said}");
-    // What a container that nobody can write from would have noted is not said to hold.
+    // Docker containers write no notes, so the checks that need notes are not judged.
     let verdicts = verdicts(&tool.path("report"));
     let of = |name: &str| verdicts.iter().filter(|(n, _)| n == name).map(|(_, v)| v.as_str()).collect::<Vec<_>>();
     assert_eq!(of("A1_started_at_most_once"), ["not_judged", "held"]);

@@ -1,4 +1,4 @@
-//! The tool as a process, with a temporary folder of its own by which everything it starts can be told.
+//! Runs `embermesh chaos` with its own temporary folder. The folder's path identifies the processes that it starts.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -7,13 +7,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use embermesh::harness::processes::processes_of;
 use serde_json::Value;
 use tempfile::TempDir;
 
 /// For what should happen soon, on a machine that is busy with other tests.
 const SOON: Duration = Duration::from_secs(20);
 
-/// Two runs at a time: what they demand is measured in seconds.
+/// At most two runs execute at a time, because their checks have time limits.
 static PLACES: [Mutex<()>; 2] = [const { Mutex::new(()) }; 2];
 static NEXT: AtomicUsize = AtomicUsize::new(0);
 
@@ -56,7 +57,7 @@ impl Tool {
         self.command(args).output().unwrap()
     }
 
-    /// Its exit code and what it said on standard error.
+    /// Returns the exit code and the standard error.
     pub(crate) fn refused(&self, args: &[&str]) -> (Option<i32>, String) {
         let output = self.run(args);
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
@@ -72,8 +73,7 @@ impl Tool {
 
     #[track_caller]
     pub(crate) fn expect_no_processes(&self) {
-        let mark = self.path("tmp").display().to_string();
-        until("all processes are gone", || processes_of(&mark).is_empty());
+        until("all processes are gone", || processes_of(&self.path("tmp")).is_empty());
     }
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn verdicts(report: &Path) -> Vec<(String, String)> {
     checks(report).iter().map(|check| (text(check, "name"), text(check, "verdict"))).collect()
 }
 
-/// The promises that nothing in the run was about.
+/// The promises that no event of the run applied to.
 pub(crate) fn without_occasion(report: &Path) -> Vec<String> {
     let checks = checks(report);
     checks.iter().filter(|check| text(check, "seen").starts_with("nothing happened")).map(|c| text(c, "name")).collect()
@@ -103,17 +103,4 @@ pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
         assert!(began.elapsed() < SOON, "not within {SOON:?}: {what}");
         thread::sleep(Duration::from_millis(20));
     }
-}
-
-/// The command lines of processes that have the mark in their arguments or environment.
-pub(crate) fn processes_of(mark: &str) -> Vec<String> {
-    let has = |path: &Path, file: &str| {
-        let text = std::fs::read(path.join(file)).unwrap_or_default();
-        text.windows(mark.len()).any(|window| window == mark.as_bytes())
-    };
-    let entries = std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
-    entries
-        .filter(|path| has(path, "cmdline") || has(path, "environ"))
-        .map(|path| std::fs::read_to_string(path.join("cmdline")).unwrap_or_default().replace('\0', " "))
-        .collect()
 }

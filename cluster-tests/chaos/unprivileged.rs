@@ -1,4 +1,4 @@
-//! The tool without root: what needs it is left out, said to be, and never counted as passed.
+//! Without root, faults that need it are reported as left out and never count as passed.
 
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt as _;
@@ -26,18 +26,17 @@ fn without_root_the_disk_is_left_out_and_not_judged_and_alone_nothing_is_left_to
     let faults = std::fs::read_to_string(tool.path("report").join("faults.jsonl")).unwrap();
     assert!(faults.contains("\"clock\"") && !faults.contains("\"disk\""), "{faults}");
 
-    // Whoever judges the report later is told so as well.
+    // `chaos check` also reports the fault as left out.
     let checked = tool.run(&["check", "report"]);
     let told = String::from_utf8_lossy(&checked.stdout);
     let line = told.lines().find(|line| line.starts_with("fault disk")).unwrap_or_default();
     assert!(line.contains("not judged") && line.contains("left out: it needs root"), "{told}");
-    // Where agents that are not root keep their locks for the host: none is left in it.
+    // The lock folder of unprivileged agents must be empty.
     std::fs::remove_dir(tool.path("tmp").join(format!("embermesh-{NOBODY}"))).unwrap();
     tool.expect_nothing_left();
 }
 
-/// A tool that nobody may use: neither this build's folder nor root's files are theirs to read. None without root, who
-/// alone can become somebody else.
+/// Prepares a copy of the tool for the user `nobody`, who can't read the build folder. Switching users needs root.
 fn of_nobody() -> Option<Tool> {
     if !nix::unistd::geteuid().is_root() {
         crate::skip::skipped("only root can start the tool as somebody else");
@@ -51,7 +50,7 @@ fn of_nobody() -> Option<Tool> {
     Some(tool)
 }
 
-/// The exit code and what it said, as nobody.
+/// Runs the tool as `nobody`. Returns the exit code and the standard error.
 fn refused(tool: &Tool, args: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(tool.path("embermesh"));
     command.arg("chaos").args(args).current_dir(tool.path("")).env_clear().env("TMPDIR", tool.path("tmp"));

@@ -4,6 +4,8 @@ use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use embermesh::harness::Relay;
+
 use crate::support::{Agent, Mesh, Place, Plan, Ran, Settings, silence, skip};
 
 /// A mesh whose containers are Docker's. When dropped, it fails if one of them is left.
@@ -27,6 +29,11 @@ pub(crate) fn is_here() -> bool {
         silence::listen();
     }
     here
+}
+
+/// Starts a relay to the host's engine.
+pub(crate) fn relay_at(socket: &Path) -> Relay {
+    Relay::start(socket, Path::new(silence::SOCKET)).unwrap()
 }
 
 /// `docker ARGS`, of which something is expected.

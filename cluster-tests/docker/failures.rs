@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use embermesh::harness::Relay;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::engine::{DockerMesh, Image, is_here};
-use crate::relay::Relay;
+use crate::engine::{DockerMesh, Image, is_here, relay_at};
 use crate::stock::StockImage;
 use crate::support::{Ran, healed, until, within};
 
@@ -27,7 +27,7 @@ fn expect_failure(ran: &Ran, words: &[&str]) {
 fn behind_a_relay() -> (TempDir, PathBuf, Relay, DockerMesh, Ran) {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("docker.sock");
-    let relay = Relay::start(&socket);
+    let relay = relay_at(&socket);
     let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_SOCKET", socket.to_str().unwrap()));
     mesh[1].create_builtin("runs", "echo", 1);
     mesh[1].create_builtin("fresh", "echo", 1);
@@ -113,7 +113,7 @@ fn while_the_engine_is_gone_the_node_says_so_serves_what_runs_and_recovers_by_it
     assert!(began.elapsed() < Duration::from_secs(5));
     expect_failure(&mesh[1].invoke("fresh", &json!({})), &["can't be reached"]);
 
-    let _relay = Relay::start(&socket);
+    let _relay = relay_at(&socket);
     healed("the node is ready again", |_| mesh[1].get("/readyz").status == 200);
     mesh[1].run("fresh", &json!({}));
     assert_eq!(mesh[1].run("runs", &json!({})).container(), first.container());
@@ -140,7 +140,8 @@ fn while_the_engine_hangs_the_node_says_so_serves_what_runs_and_goes_on_when_it_
     assert!(status["ready"] == false && told.contains("docker.sock") && told.contains("did not answer"), "{status}");
     assert_eq!(mesh[1].run("runs", &json!({})).container(), first.container());
 
-    assert!(relay.go_on() > 0, "nothing was said to the engine meanwhile");
+    relay.resume();
+    assert!(relay.held_bytes() > 0, "nothing was said to the engine meanwhile");
     healed("the node is ready again", |_| mesh[1].get("/readyz").status == 200);
     // It waited, or was told of the engine; whatever had begun is of use or gone.
     let waited = waiting.join().unwrap();

@@ -13,7 +13,6 @@ mod interference;
 mod notes;
 mod partitions;
 mod promises;
-mod relay;
 mod restarts;
 mod reuse;
 mod settling;

@@ -1,15 +1,11 @@
 //! Links that are cut, with traffic at all nodes: both sides serve, nothing runs twice, and it heals.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread;
-
 use serde_json::json;
 
 use crate::engine::{DockerMesh, is_here};
 use crate::notes::{self, Notes};
-use crate::support::api::blocking;
-use crate::support::clients::StopWhenDropped;
-use crate::support::{Agent, Mesh, Ran, until};
+use crate::support::closed_loop::ClosedLoop;
+use crate::support::{Agent, Mesh, until};
 
 const ACTION: &str = "noted";
 const SLOTS: u64 = 2;
@@ -51,11 +47,12 @@ fn a_link_that_is_cut_one_way_does_no_harm_and_the_action_says_so() {
 
 /// Cuts links as `cuts` says while calls are made at all nodes, heals them, and looks at what the calls told and the
 /// action noted.
-fn under_traffic(cuts: impl FnOnce(&Mesh, &Traffic)) {
+fn under_traffic(cuts: impl FnOnce(&Mesh, &ClosedLoop)) {
     let mesh = DockerMesh::with(3, |node| node.arg("--enable-fault-injection"));
     notes::create(&mesh, ACTION, SLOTS);
-    let traffic = Traffic::default();
-    let ran = traffic.run(&mesh, || {
+    // Each node has as many callers as a container has slots.
+    let traffic = ClosedLoop::new(&mesh, &[ACTION; SLOTS as usize], notes::params(5));
+    let ran = traffic.run(|| {
         traffic.goes_on(60);
         cuts(&mesh, &traffic);
         mesh.agents.iter().for_each(|agent| _ = agent.delete("/mesh/v1/faults").expect(204));
@@ -66,7 +63,7 @@ fn under_traffic(cuts: impl FnOnce(&Mesh, &Traffic)) {
     let notes = Notes::of(&mesh.agents);
     notes.expect_each_once_within(SLOTS);
     let begun = notes.begun();
-    for ran in &ran {
+    for (ran, _) in &ran {
         let has_run = begun.contains_key(ran.activation_id.as_str());
         match ran.status {
             200 => {
@@ -77,47 +74,6 @@ fn under_traffic(cuts: impl FnOnce(&Mesh, &Traffic)) {
             429 | 500 | 503 => assert!(!has_run, "A2: it is said not to have run: {}", ran.record),
             status => panic!("a call ended with {status}: {}", ran.record),
         }
-    }
-}
-
-/// Calls at all nodes, again and again.
-#[derive(Default)]
-struct Traffic {
-    stop: AtomicBool,
-    succeeded: AtomicUsize,
-}
-
-impl Traffic {
-    /// Calls while `during` goes on; what came of all of them.
-    fn run(&self, mesh: &Mesh, during: impl FnOnce()) -> Vec<Ran> {
-        thread::scope(|scope| {
-            // At each node as many as one container has slots.
-            let nodes = mesh.agents.iter().flat_map(|agent| [**agent; SLOTS as usize]);
-            let callers: Vec<_> = nodes
-                .map(|api| {
-                    scope.spawn(move || {
-                        let mut all = Vec::new();
-                        while !self.stop.load(Ordering::Relaxed) {
-                            let ran = api.post(&blocking(ACTION), &notes::params(5)).into_ran();
-                            self.succeeded.fetch_add(usize::from(ran.status == 200), Ordering::Relaxed);
-                            all.push(ran);
-                        }
-                        all
-                    })
-                })
-                .collect();
-            let stopping = StopWhenDropped(&self.stop);
-            during();
-            drop(stopping);
-            callers.into_iter().flat_map(|caller| caller.join().unwrap()).collect()
-        })
-    }
-
-    /// Waits until so many more calls have succeeded.
-    #[track_caller]
-    fn goes_on(&self, calls: usize) {
-        let from = self.succeeded.load(Ordering::Relaxed);
-        until("calls succeed", || self.succeeded.load(Ordering::Relaxed) >= from + calls);
     }
 }
 

@@ -6,8 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::json;
 
-use crate::engine::{Docker, is_here, settings};
-use crate::relay::Relay;
+use crate::engine::{Docker, is_here, relay_at, settings};
 use crate::support::api::Api;
 use crate::support::{Place, SOON, Settings, program, skipped, soon, within};
 
@@ -52,7 +51,7 @@ fn an_agent_that_may_use_the_engine_and_is_not_root_runs_containers_as_itself() 
     }
     let place = Place::new();
     let socket = place.file("docker.sock");
-    let _relay = Relay::start(&socket);
+    let _relay = relay_at(&socket);
     chown(&socket, Some(NOBODY), Some(NOBODY)).unwrap();
     let agent = settings(Settings::new(&place, "n1"));
     let mut child = spawn(&place, &agent, &[("EMBERMESH_DOCKER_SOCKET", socket.to_str().unwrap())]);

@@ -24,7 +24,7 @@ fn clocks_that_drift_apart_within_the_promised_bound_fail_nothing() {
 
 #[test]
 fn a_holder_whose_clock_runs_at_half_its_rate_does_no_harm() {
-    // Far beyond the bound: it uses leases that have long ended. Their owner does not.
+    // This drift is far beyond the bound. The holder uses expired leases, and their owner refuses them.
     let mesh = breakable(2);
     let traffic = Traffic::new(&mesh);
     let outcome = traffic.run(|| {

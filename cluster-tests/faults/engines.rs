@@ -1,4 +1,4 @@
-//! Container engines that stand still.
+//! Container engines that stall.
 
 use serde_json::json;
 

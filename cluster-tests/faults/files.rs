@@ -1,4 +1,4 @@
-//! Agents that run out of files.
+//! Agents that run out of file descriptors.
 
 use std::fs;
 use std::net::TcpStream;
@@ -13,12 +13,12 @@ use crate::support::{Agent, Mesh, until};
 
 /// Longer than an API that can't accept was once tried for.
 const SHORTAGE: Duration = Duration::from_secs(32);
-/// What a login has without asking for more.
+/// The usual soft limit of a login.
 const USUAL: u64 = 1_024;
 
 #[test]
 fn an_agent_that_had_no_file_left_for_half_a_minute_serves_again() {
-    // Agents begin with what this process has.
+    // Agents inherit the limits of this process.
     let (own, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, USUAL.min(most), most).unwrap();
     let mesh = Mesh::of(1);
@@ -35,7 +35,7 @@ fn an_agent_that_had_no_file_left_for_half_a_minute_serves_again() {
     mesh[1].run("there", &json!({}));
 }
 
-/// How many an agent may have open, and how many it could allow itself.
+/// An agent's soft and hard limits on open files.
 fn files(agent: &Agent) -> (u64, u64) {
     let limits = fs::read_to_string(format!("/proc/{}/limits", agent.pid())).unwrap();
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();

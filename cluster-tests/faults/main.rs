@@ -1,5 +1,5 @@
-//! Meshes of real agents under faults that are made on purpose, with traffic throughout. What is proven is proven by
-//! what actions answer and write down: which activations ran where, and how many at once.
+//! Meshes of real agents under injected faults and constant traffic. The evidence comes from the actions: which
+//! activations ran where, and how many at once.
 #![allow(clippy::unwrap_used)]
 
 mod clocks;
@@ -13,16 +13,15 @@ mod refusals;
 mod support;
 mod traffic;
 
-use std::time::UNIX_EPOCH;
-
+use embermesh::chaos::random_seed;
 use serde_json::{Value, json};
 
 use support::{Agent, Mesh, Plan};
 
-/// A mesh whose agents take faults. `EMBERMESH_FAULT_SEED` makes the dice fall as they did, by which datagrams are lost.
+/// A mesh with fault injection. `EMBERMESH_FAULT_SEED` repeats the random loss of datagrams.
 fn breakable(count: usize) -> Mesh {
     let given = std::env::var("EMBERMESH_FAULT_SEED").ok();
-    let seed = given.unwrap_or_else(|| (std::process::id() ^ UNIX_EPOCH.elapsed().unwrap().subsec_nanos()).to_string());
+    let seed = given.unwrap_or_else(|| random_seed().to_string());
     eprintln!("EMBERMESH_FAULT_SEED={seed}");
     Plan::nodes(count).arg("--enable-fault-injection").arg("--fault-seed").arg(&seed).start()
 }

@@ -1,6 +1,5 @@
-//! Five agents in network namespaces of their own, and a fixed story over the real network between them: packets that
-//! are dropped one way, both ways and in a circle, or get lost, and an agent that is stopped for longer than a lease
-//! lasts. Everything is in a namespace of the test's thread: it is gone with the test.
+//! A fixed sequence of faults on five agents in network namespaces. Packets are dropped one way, both ways, in a circle
+//! and at random. One agent is stopped for longer than a lease. The namespaces disappear with the test.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,7 +18,7 @@ const CUT: Duration = Duration::from_secs(3);
 
 #[test]
 fn agents_in_namespaces_of_their_own_bear_a_bad_network_and_heal() {
-    // A thread of its own: what is unshared is unshared for good.
+    // The network moves its thread into a new namespace permanently.
     let told = thread::spawn(|| match Network::new(NODES) {
         Ok(network) => bear(&network),
         Err(lacking) => skipped(&lacking),
@@ -58,7 +57,7 @@ fn bear(network: &Network) {
         mesh[4].signal(Signal::SIGCONT);
         mesh.heals("a stopped agent");
 
-        // Lossy links: TCP repairs what gossip has to bear.
+        // Lossy links: TCP retransmits, but gossip must tolerate the loss.
         (1..=NODES).for_each(|n| network.lose(n, 0.08));
         traffic.goes_on(100);
         network.heal();
@@ -77,7 +76,7 @@ fn bear(network: &Network) {
 }
 
 impl Network {
-    /// What one sends does not arrive at the other.
+    /// Drops all packets from one node to another.
     fn cut(&self, sender: usize, receiver: usize) {
         self.at(receiver, &format!("iptables -A INPUT -s {} -j DROP", host(sender)));
     }
@@ -87,7 +86,7 @@ impl Network {
         self.cut(other, one);
     }
 
-    /// A share of what other nodes send to it gets lost.
+    /// Drops a share of the packets that a node receives from its peers.
     fn lose(&self, n: usize, share: f64) {
         let chance = format!("-m statistic --mode random --probability {share}");
         self.at(n, &format!("iptables -A INPUT -s {PEERS} {chance} -j DROP"));
@@ -98,7 +97,7 @@ impl Network {
     }
 }
 
-/// Lets time pass: how long something is broken is the fault itself.
+/// Sleeps, because the duration is part of the fault.
 fn passes(time: Duration) {
     let began = Instant::now();
     within(time * 2, "time passes", || (began.elapsed() >= time).then_some(()));

@@ -34,10 +34,10 @@ fn a_link_that_is_cut_one_way_does_no_harm() {
     let traffic = Traffic::new(&mesh);
     let outcome = traffic.run(|| {
         traffic.goes_on(60);
-        // What `n2` sends to `n1` gets lost, on whoever's connection.
+        // Traffic from `n2` to `n1` is lost, whichever node opened the connection.
         cut(&mesh[2], "n1", true, false);
         cut(&mesh[1], "n2", false, true);
-        // `n3` still tells each that the other lives: only calls find out.
+        // Gossip through `n3` keeps both nodes live, so only calls notice the cut.
         traffic.goes_on(200);
         all_serve(&mesh);
         heal(&mesh);

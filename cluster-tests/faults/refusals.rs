@@ -1,4 +1,4 @@
-//! Faults that can't be made: nobody asked for them, or they make no sense.
+//! Faults are refused if injection is not enabled or the request is invalid.
 
 use serde_json::json;
 

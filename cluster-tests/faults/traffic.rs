@@ -1,15 +1,13 @@
-//! Calls at all nodes while faults come and go, and what has to be true of them afterwards.
+//! The workload of the fault tests, and the checks of its results.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::json;
 
-use crate::support::api::{Api, blocking};
+use crate::support::closed_loop::ClosedLoop;
 use crate::support::{Mesh, Ran, until};
 
 /// Slots of the action that counts how many run at once.
@@ -20,12 +18,10 @@ const LONGEST: Duration = Duration::from_secs(45);
 /// Traffic under way; calls go to every node, again and again.
 pub(crate) struct Traffic {
     ledger: PathBuf,
-    api: Vec<Api>,
-    stop: AtomicBool,
-    succeeded: AtomicUsize,
+    calls: ClosedLoop,
 }
 
-/// What came of all calls.
+/// The results of all calls.
 pub(crate) struct Outcome {
     ran: Vec<(Ran, Duration)>,
     ledger: BTreeMap<String, usize>,
@@ -52,27 +48,12 @@ done
                 agent.get("/api/v1/namespaces/_/actions?count=true").json()["actions"] == 2
             });
         }
-        let api = mesh.agents.iter().map(|agent| **agent).collect();
-        Self { ledger, api, stop: AtomicBool::new(false), succeeded: AtomicUsize::new(0) }
+        Self { ledger, calls: ClosedLoop::new(mesh, &["noted", "counted"], json!({"ms": 5})) }
     }
 
     /// Calls while `during` goes on, which may wait for [`Traffic::goes_on`].
     pub(crate) fn run(&self, during: impl FnOnce()) -> Outcome {
-        let ran = thread::scope(|scope| {
-            let callers: Vec<_> = self
-                .api
-                .iter()
-                .flat_map(|api| [(api, "noted"), (api, "counted")])
-                .map(|(api, action)| scope.spawn(move || self.call_again_and_again(*api, action)))
-                .collect();
-            let caught = std::panic::catch_unwind(std::panic::AssertUnwindSafe(during));
-            self.stop.store(true, Ordering::Relaxed);
-            let ran = callers.into_iter().flat_map(|caller| caller.join().unwrap()).collect();
-            if let Err(panic) = caught {
-                std::panic::resume_unwind(panic);
-            }
-            ran
-        });
+        let ran = self.calls.run(during);
         let mut ledger = BTreeMap::new();
         for id in fs::read_to_string(&self.ledger).unwrap_or_default().lines() {
             *ledger.entry(id.to_owned()).or_default() += 1;
@@ -83,27 +64,13 @@ done
     /// Waits until so many more calls have succeeded.
     #[track_caller]
     pub(crate) fn goes_on(&self, calls: usize) {
-        let from = self.succeeded.load(Ordering::Relaxed);
-        until("calls succeed", || self.succeeded.load(Ordering::Relaxed) >= from + calls);
-    }
-
-    fn call_again_and_again(&self, api: Api, action: &str) -> Vec<(Ran, Duration)> {
-        let mut ran = Vec::new();
-        while !self.stop.load(Ordering::Relaxed) {
-            let began = Instant::now();
-            let answer = api.post(&blocking(action), &json!({"ms": 5})).into_ran();
-            if answer.status == 200 {
-                self.succeeded.fetch_add(1, Ordering::Relaxed);
-            }
-            ran.push((answer, began.elapsed()));
-        }
-        ran
+        self.calls.goes_on(calls);
     }
 }
 
 impl Outcome {
-    /// A1, A2, A4, L0: each call answered in time; a success ran exactly once, nothing ran twice, what is said not to
-    /// have run has not, and never more ran at once than there are slots.
+    /// A1, A2, A4, L0: each call was answered in time, a success ran exactly once, nothing ran twice, a refused call
+    /// did not run, and no container exceeded its slots.
     #[track_caller]
     pub(crate) fn check(&self) {
         assert!(self.ran.iter().all(|(_, took)| *took < LONGEST), "A4_every_request_answered");
@@ -121,7 +88,7 @@ impl Outcome {
                     assert_eq!(ran.text("activation_id"), ran.activation_id, "A3_success_is_that_runs_result");
                 }
                 500 if ran.annotation("indeterminate") == json!(true) => {}
-                // The code of an action may be at the other side: then it can't be started here.
+                // A node can't start an action whose code is on the other side of the partition.
                 429 | 500 | 503 => {
                     assert!(!in_ledger, "A2: {} is said not to have run: {}", ran.activation_id, ran.record)
                 }

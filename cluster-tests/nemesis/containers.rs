@@ -1,123 +1,53 @@
-//! Containers that somebody kills or pauses behind their agent's back.
+//! Kills or stops a container of the process engine without its agent's knowledge.
 
 use std::fs;
-use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::dice::Dice;
-use crate::engine::try_docker;
-use crate::ground::Ground;
-use crate::nemesis::{Hold, end};
-use crate::support::state;
+use anyhow::bail;
+use embermesh::chaos::scenario::How;
+use embermesh::chaos::{Effect, Hold};
+use embermesh::harness::processes::{processes_of, state};
+use embermesh::local_mesh::LocalMesh;
+use embermesh_node::faults::Rng;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
-/// How long it is tried to find one that is still there.
-const TRIED_FOR: Duration = Duration::from_secs(5);
-const TRY_EVERY: Duration = Duration::from_millis(100);
+use crate::effects::{SIGNAL_TIMEOUT, eventually};
 
-/// One that was disturbed.
-pub(crate) struct Container {
-    pub(crate) owner: usize,
-    id: String,
-    how: How,
-    /// How often it was seen as it was made to be.
-    seen: u32,
-}
+/// All containers may be paused for a moment, and the chosen one may exit before the signal arrives.
+const RETRY_FOR: Duration = Duration::from_secs(10);
 
-enum How {
-    /// A process, stopped until it is let go.
-    Held(i32, Option<Hold>),
-    Ended(i32),
-    /// By `docker`, which has told that it was done.
-    Docker(&'static str),
-}
-
-/// A container that runs, with its process where that is one of this host's.
-struct Found {
-    owner: usize,
-    id: String,
-    pid: i32,
-}
-
-pub(crate) fn kill_one(ground: &Ground, dice: &mut Dice) -> Result<Container, String> {
-    disturb(ground, dice, "kill")
-}
-
-pub(crate) fn pause_one(ground: &Ground, dice: &mut Dice) -> Result<Container, String> {
-    disturb(ground, dice, "pause")
-}
-
-fn disturb(ground: &Ground, dice: &mut Dice, what: &'static str) -> Result<Container, String> {
-    let (began, mut why) = (Instant::now(), "no container ran".to_owned());
-    while began.elapsed() < TRIED_FOR {
-        let found = if ground.relays.is_empty() { processes(ground) } else { of_docker(ground)? };
-        if let Some(Found { owner, id, pid }) = dice.pick(&found) {
-            let container = |how| Container { owner: *owner, id: id.clone(), how, seen: 0 };
-            if !ground.relays.is_empty() {
-                match try_docker(&[what, &format!("embermesh-{}-{id}", ground.mesh.place.cluster)]) {
-                    Ok(_) => return Ok(container(How::Docker(what))),
-                    Err(said) => why = said,
-                }
-            } else if what == "pause" {
-                return Ok(container(How::Held(*pid, Some(Hold::of(*pid)))));
-            } else if end(*pid) {
-                return Ok(container(How::Ended(*pid)));
+/// Returns when the container's process was seen dead or stopped. The hold keeps it stopped.
+pub(crate) async fn disturb(mesh: &LocalMesh, how: How, rng: &mut Rng) -> anyhow::Result<(Effect, Option<Hold>)> {
+    let began = Instant::now();
+    while began.elapsed() < RETRY_FOR && eventually(RETRY_FOR, || !running(mesh).is_empty()).await {
+        let Some((pid, id)) = rng.pick(&running(mesh)).cloned() else { continue };
+        // A container's id begins with the id of its node.
+        let effect = |what| Effect {
+            observed: Some(format!("{id} was {what}")),
+            owner: id.split('-').next().map(str::to_owned),
+        };
+        let dead = || matches!(state(pid), None | Some('Z'));
+        if how == How::Pause {
+            let hold = Hold::new(mesh, pid.try_into()?)?;
+            if eventually(SIGNAL_TIMEOUT, || state(pid) == Some('T') || dead()).await && !dead() {
+                return Ok((effect("stopped"), Some(hold)));
             }
+        } else if kill(Pid::from_raw(pid), Signal::SIGKILL).is_ok() && eventually(SIGNAL_TIMEOUT, dead).await {
+            return Ok((effect("killed"), None));
         }
-        thread::sleep(TRY_EVERY);
     }
-    Err(why)
+    bail!("no running container was hit within {RETRY_FOR:?}")
 }
 
-/// Those of the process engine that are not paused.
-fn processes(ground: &Ground) -> Vec<Found> {
-    let of_mesh = ground.mesh.place.processes().into_iter().filter(|process| process.state != 'T');
-    let found = of_mesh.filter_map(|process| {
+/// The pid and id of each container that is not paused.
+fn running(mesh: &LocalMesh) -> Vec<(i32, String)> {
+    let processes = processes_of(mesh.folder()).into_iter().filter(|process| process.state != 'T');
+    let containers = processes.filter_map(|process| {
         process.args.split(' ').nth(1).filter(|command| *command == "__container")?;
         let environment = fs::read_to_string(format!("/proc/{}/environ", process.pid)).ok()?;
         let id = environment.split('\0').find_map(|entry| entry.strip_prefix("__EMBERMESH_CONTAINER="))?;
-        Some(Found { owner: owner(id)?, id: id.to_owned(), pid: process.pid })
+        Some((process.pid, id.to_owned()))
     });
-    found.collect()
-}
-
-fn of_docker(ground: &Ground) -> Result<Vec<Found>, String> {
-    let cluster = &ground.mesh.place.cluster;
-    let label = format!("label=embermesh.cluster={cluster}");
-    let listed =
-        try_docker(&["ps", "--no-trunc", "--filter", &label, "--filter", "status=running", "--format", "{{.Names}}"])?;
-    let found = listed.lines().filter_map(|name| {
-        let id = name.strip_prefix(&format!("embermesh-{cluster}-"))?;
-        Some(Found { owner: owner(id)?, id: id.to_owned(), pid: 0 })
-    });
-    Ok(found.collect())
-}
-
-/// A container's id begins with that of its node.
-fn owner(id: &str) -> Option<usize> {
-    id.strip_prefix('n')?.split('-').next()?.parse().ok()
-}
-
-impl Container {
-    pub(crate) fn look(&mut self) {
-        self.seen += u32::from(match &self.how {
-            How::Held(pid, _) => state(*pid) == Some('T'),
-            How::Ended(pid) => matches!(state(*pid), None | Some('Z')),
-            How::Docker(_) => true,
-        });
-    }
-
-    /// Lets it go on, if it was held; one of Docker's is left to its agent.
-    pub(crate) fn go_on(mut self) -> Result<String, String> {
-        self.look();
-        let what = match &mut self.how {
-            How::Held(_, hold) => {
-                hold.take();
-                "stopped"
-            }
-            How::Ended(_) => "ended",
-            How::Docker("kill") => "killed by `docker kill`",
-            How::Docker(_) => "paused by `docker pause`",
-        };
-        if self.seen > 0 { Ok(format!("{} was {what}", self.id)) } else { Err(format!("{} was not {what}", self.id)) }
-    }
+    containers.collect()
 }

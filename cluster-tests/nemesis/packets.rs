@@ -1,8 +1,8 @@
-//! Packets between nodes: dropped by the kernel, or queued for this process (NFQUEUE), which delays, loses and reorders
-//! them as they are.
+//! Faults on real packets. The kernel drops them, or hands them to this process (NFQUEUE) to be delayed, lost or
+//! reordered.
 //!
-//! Each fault has a chain of its own at each receiver, which counts what it caught. Drops stand before queues: a packet
-//! that comes out of a queue is seen by no further rule. Should this process end, queued packets pass.
+//! Each fault has its own iptables chain at each receiver, which counts the packets. Drop rules come first, because a
+//! packet that leaves a queue skips all further rules. Packets bypass the queues if this process exits.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -13,27 +13,26 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use embermesh_node::faults::Rng;
 use nfq::{Message, Queue, Verdict};
 use nix::sched::{CloneFlags, setns};
 
 use crate::NODES;
-use crate::dice::Dice;
 use crate::support::Network;
 use crate::support::network::host;
 
-/// How long a packet is held back that others are to overtake.
+/// How long a packet is held back for reordering.
 pub(crate) const HELD_MS: [u64; 2] = [5, 60];
 const QUEUE: u16 = 5;
-/// How exactly packets are held back.
+/// The resolution of delays.
 const TICK: Duration = Duration::from_millis(1);
 const IDLE: Duration = Duration::from_millis(100);
 const DROP: &str = "DROP";
-/// Where packets arrive before a program of the node gets them.
-const ENTRANCE: &str = "INPUT";
+const INPUT_CHAIN: &str = "INPUT";
 
 /// What becomes of packets that are queued.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Harm {
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Impairment {
     Delay(Duration),
     Lose(f64),
     Reorder(f64),
@@ -41,7 +40,7 @@ pub(crate) enum Harm {
 
 /// What a fault did to packets.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Harmed {
+pub(crate) struct PacketCounts {
     pub(crate) seen: u64,
     pub(crate) delayed: u64,
     pub(crate) lost: u64,
@@ -57,42 +56,42 @@ pub(crate) struct Packets {
 
 #[derive(Debug, Default)]
 struct Shared {
-    now: Mutex<Now>,
+    state: Mutex<State>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Now {
+struct State {
     faults: BTreeMap<usize, Fault>,
     stopped: bool,
 }
 
 #[derive(Debug)]
 struct Fault {
-    harm: Harm,
+    impairment: Impairment,
     /// Sender and receiver.
     links: Vec<(usize, usize)>,
-    harmed: Harmed,
+    counts: PacketCounts,
 }
 
 impl Packets {
-    /// An error where this kernel has no such queues.
+    /// Fails if the kernel has no NFQUEUE.
     pub(crate) fn serve(network: &Network, seed: u64) -> io::Result<Self> {
-        let at = |n: usize| At::new(n, network.holder(n), seed);
-        let mut nodes: Vec<At> = (1..=NODES).map(at).collect::<io::Result<_>>()?;
+        let at = |n: usize| Inbound::new(n, network.holder(n), seed);
+        let mut nodes: Vec<Inbound> = (1..=NODES).map(at).collect::<io::Result<_>>()?;
         let shared: Arc<Shared> = Arc::default();
         let watched = shared.clone();
         let thread = thread::spawn(move || {
             loop {
-                let mut now = watched.now.lock().unwrap();
-                // A queue does not tell when it has something: it is looked at while packets may come.
-                let idle = now.faults.is_empty() && nodes.iter().all(|at| at.held.is_empty());
-                now = watched.changed.wait_timeout(now, if idle { IDLE } else { TICK }).unwrap().0;
-                if now.stopped {
+                let mut state = watched.state.lock().unwrap();
+                // The queues are polled, and more often while a fault is active.
+                let idle = state.faults.is_empty() && nodes.iter().all(|at| at.held.is_empty());
+                state = watched.changed.wait_timeout(state, if idle { IDLE } else { TICK }).unwrap().0;
+                if state.stopped {
                     return Ok(());
                 }
                 for at in &mut nodes {
-                    at.look(&mut now.faults)?;
+                    at.poll(&mut state.faults)?;
                 }
             }
         });
@@ -100,18 +99,18 @@ impl Packets {
     }
 
     /// Sends the packets of these links through the queues.
-    pub(crate) fn worsen(&self, network: &Network, fault: usize, harm: Harm, links: &[(usize, usize)]) {
-        let new = Fault { harm, links: links.to_vec(), harmed: Harmed::default() };
-        self.shared.now.lock().unwrap().faults.insert(fault, new);
+    pub(crate) fn impair(&self, network: &Network, fault: usize, impairment: Impairment, links: &[(usize, usize)]) {
+        let new = Fault { impairment, links: links.to_vec(), counts: PacketCounts::default() };
+        self.shared.state.lock().unwrap().faults.insert(fault, new);
         self.shared.changed.notify_all();
-        network.lay(fault, links, &format!("NFQUEUE --queue-num {QUEUE} --queue-bypass"));
+        network.add_chains(fault, links, &format!("NFQUEUE --queue-num {QUEUE} --queue-bypass"));
     }
 
-    /// What is held back by then comes when it is due.
-    pub(crate) fn mend(&self, network: &Network, fault: usize) -> Harmed {
-        network.lift(fault);
-        let fault = self.shared.now.lock().unwrap().faults.remove(&fault);
-        fault.map_or_else(Harmed::default, |fault| fault.harmed)
+    /// Ends the fault. Packets that are still held back pass when they are due.
+    pub(crate) fn restore(&self, network: &Network, fault: usize) -> PacketCounts {
+        network.remove_chains(fault);
+        let fault = self.shared.state.lock().unwrap().faults.remove(&fault);
+        fault.map_or_else(PacketCounts::default, |fault| fault.counts)
     }
 
     /// Fails unless the queues are served.
@@ -125,7 +124,7 @@ impl Packets {
 
 impl Drop for Packets {
     fn drop(&mut self) {
-        self.shared.now.lock().unwrap_or_else(PoisonError::into_inner).stopped = true;
+        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner).stopped = true;
         self.shared.changed.notify_all();
         if let Some(thread) = self.thread.take() {
             let ended = thread.join();
@@ -137,34 +136,34 @@ impl Drop for Packets {
 impl Network {
     /// Drops the packets of these links.
     pub(crate) fn cut(&self, fault: usize, links: &[(usize, usize)]) {
-        self.lay(fault, links, DROP);
+        self.add_chains(fault, links, DROP);
     }
 
     /// Puts a chain before each receiver, with a rule for each sender.
-    fn lay(&self, fault: usize, links: &[(usize, usize)], target: &str) {
+    fn add_chains(&self, fault: usize, links: &[(usize, usize)], target: &str) {
         for receiver in links.iter().map(|(_, receiver)| *receiver).collect::<BTreeSet<_>>() {
             let senders = links.iter().filter(|(_, to)| *to == receiver).map(|(from, _)| *from);
             let rules: String = senders.map(|from| format!("-A F{fault} -s {} -j {target}\n", host(from))).collect();
             let place = if target == DROP { "-I" } else { "-A" };
-            self.change_rules(receiver, &format!(":F{fault} - [0:0]\n{rules}{place} {ENTRANCE} -j F{fault}\n"));
+            self.change_rules(receiver, &format!(":F{fault} - [0:0]\n{rules}{place} {INPUT_CHAIN} -j F{fault}\n"));
         }
     }
 
-    /// Takes a fault's chains away again: how many packets their rules caught.
-    pub(crate) fn lift(&self, fault: usize) -> u64 {
+    /// Removes a fault's chains. Returns the number of packets that they matched.
+    pub(crate) fn remove_chains(&self, fault: usize) -> u64 {
         let mut caught = 0;
         for n in 1..=NODES {
             let listed = self.command(n, &format!("iptables -w 5 -nvxL F{fault}")).stderr(Stdio::null()).output();
             let listed = listed.unwrap();
             if listed.status.success() {
                 caught += String::from_utf8_lossy(&listed.stdout).lines().skip(2).filter_map(packets).sum::<u64>();
-                self.change_rules(n, &format!("-D {ENTRANCE} -j F{fault}\n-F F{fault}\n-X F{fault}\n"));
+                self.change_rules(n, &format!("-D {INPUT_CHAIN} -j F{fault}\n-F F{fault}\n-X F{fault}\n"));
             }
         }
         caught
     }
 
-    /// Every rule and chain that is there, beside the kernel's own.
+    /// Lists a node's rules and chains, without the built-in policies.
     pub(crate) fn rules(&self, n: usize) -> Vec<String> {
         let listed = self.command(n, "iptables -w 5 -S").output().unwrap();
         assert!(listed.status.success(), "the rules of n{n} can't be listed");
@@ -180,18 +179,18 @@ impl Network {
     }
 }
 
-/// Of a line of `iptables -nvxL`.
+/// Reads the packet count from a line of `iptables -nvxL`.
 fn packets(line: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// Opens the queue of a namespace; by a thread of its own, since it has to go there.
+/// Opens the queue of a namespace. A temporary thread does this, because it must enter the namespace.
 fn queue(holder: u32) -> io::Result<Queue> {
     let opened = thread::spawn(move || {
         setns(File::open(format!("/proc/{holder}/ns/net"))?, CloneFlags::CLONE_NEWNET)?;
         let mut queue = Queue::open()?;
         queue.bind(QUEUE)?;
-        // One that overflows lets packets pass.
+        // A full queue lets packets pass.
         queue.set_fail_open(QUEUE, true)?;
         queue.set_nonblocking(true);
         Ok(queue)
@@ -199,33 +198,33 @@ fn queue(holder: u32) -> io::Result<Queue> {
     opened.join().unwrap()
 }
 
-/// What arrives at one node.
-struct At {
+/// The inbound packets of one node.
+struct Inbound {
     receiver: usize,
     queue: Queue,
     held: BinaryHeap<Held>,
-    dice: Dice,
+    rng: Rng,
     /// Packets so far.
     arrived: u64,
-    /// The last of each sender that was let pass.
+    /// The number of each sender's latest delivered packet.
     passed: BTreeMap<usize, u64>,
 }
 
-/// A packet that is held back; the first to go is the greatest.
+/// A delayed packet. The one that is due first sorts highest.
 struct Held {
     due: Reverse<(Instant, u64)>,
     sender: usize,
     message: Message,
 }
 
-impl At {
+impl Inbound {
     fn new(n: usize, holder: u32, seed: u64) -> io::Result<Self> {
-        let (queue, dice) = (queue(holder)?, Dice::new(seed ^ n as u64));
-        Ok(Self { receiver: n, queue, held: BinaryHeap::new(), dice, arrived: 0, passed: BTreeMap::new() })
+        let (queue, rng) = (queue(holder)?, Rng::new(seed ^ n as u64));
+        Ok(Self { receiver: n, queue, held: BinaryHeap::new(), rng, arrived: 0, passed: BTreeMap::new() })
     }
 
-    /// Takes what has come, and lets go what is due.
-    fn look(&mut self, faults: &mut BTreeMap<usize, Fault>) -> io::Result<()> {
+    /// Reads new packets and releases those that are due.
+    fn poll(&mut self, faults: &mut BTreeMap<usize, Fault>) -> io::Result<()> {
         loop {
             match self.queue.recv() {
                 Ok(message) => self.on_packet(message, faults)?,
@@ -260,26 +259,26 @@ impl At {
     fn delay(&mut self, sender: usize, faults: &mut BTreeMap<usize, Fault>) -> Option<Duration> {
         let (mut delay, mut lost) = (Duration::ZERO, false);
         for fault in faults.values_mut().filter(|fault| fault.links.contains(&(sender, self.receiver))) {
-            fault.harmed.seen += 1;
-            match fault.harm {
-                Harm::Delay(by) => {
-                    fault.harmed.delayed += 1;
+            fault.counts.seen += 1;
+            match fault.impairment {
+                Impairment::Delay(by) => {
+                    fault.counts.delayed += 1;
                     delay += by;
                 }
-                Harm::Lose(share) if self.dice.share() < share => {
-                    fault.harmed.lost += 1;
+                Impairment::Lose(share) if self.rng.fraction() < share => {
+                    fault.counts.lost += 1;
                     lost = true;
                 }
-                Harm::Reorder(share) if self.dice.share() < share => {
-                    delay += Duration::from_millis(self.dice.between(HELD_MS[0], HELD_MS[1]));
+                Impairment::Reorder(share) if self.rng.fraction() < share => {
+                    delay += Duration::from_millis(self.rng.between(HELD_MS[0], HELD_MS[1]));
                 }
-                Harm::Lose(_) | Harm::Reorder(_) => {}
+                Impairment::Lose(_) | Impairment::Reorder(_) => {}
             }
         }
         (!lost).then_some(delay)
     }
 
-    /// Sees whether another of the same sender has overtaken it.
+    /// Counts the packet as overtaken if a later one of its sender has passed.
     fn passes(&mut self, sender: usize, number: u64, faults: &mut BTreeMap<usize, Fault>) {
         let last = self.passed.entry(sender).or_default();
         if number > *last {
@@ -287,8 +286,8 @@ impl At {
             return;
         }
         for fault in faults.values_mut() {
-            if matches!(fault.harm, Harm::Reorder(_)) && fault.links.contains(&(sender, self.receiver)) {
-                fault.harmed.overtaken += 1;
+            if matches!(fault.impairment, Impairment::Reorder(_)) && fault.links.contains(&(sender, self.receiver)) {
+                fault.counts.overtaken += 1;
             }
         }
     }

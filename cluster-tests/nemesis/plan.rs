@@ -1,75 +1,40 @@
-//! What is to go wrong, and when: made of a seed, all sorts in turns. The same seed makes the same faults at the same
-//! moments.
+//! Derives the faults of a run from a seed. The plan is denser than that of `embermesh chaos run`, adds reordering,
+//! and never lets one fault hide the effect of another.
 
-use std::fmt;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use embermesh::chaos::scenario::{Fault, How, Kind, Span, Way};
+use embermesh_node::faults::Rng;
 
 use crate::NODES;
-use crate::dice::Dice;
+use crate::packets::{HELD_MS, Impairment};
 
-/// Calm before the first fault: containers get warm, and leases are made.
-const CALM_MS: u64 = 4_000;
-/// Calm after the last.
-const REST_MS: u64 = 1_000;
+/// The time before the first fault, in which containers start and leases are granted.
+const WARM_UP_MS: u64 = 4_000;
+/// The time after the last fault.
+const COOL_DOWN_MS: u64 = 1_000;
 const LASTS_MS: [u64; 2] = [1_500, 4_500];
 /// A stopped node has to outlast its leases, of 1 s.
 const STOPPED_MS: [u64; 2] = [2_000, 4_500];
 /// From the beginning of one fault to that of the next.
 const GAP_MS: [u64; 2] = [900, 2_500];
-/// A node that was killed serves again in that time.
-const COMES_BACK_MS: u64 = 3_000;
-/// Clocks stay within what the mesh promises to bear, and drift so much that it can be seen.
+/// A killed node serves again within this time.
+const RECOVERY_MS: u64 = 3_000;
+/// The drift is large enough to measure and small enough for the mesh to tolerate.
 const DRIFT_PPM: [u64; 2] = [3_000, 10_000];
-/// Tries to find a place for a fault before another one is made.
+/// After this many conflicting candidates a fault is postponed.
 const TRIES: usize = 50;
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Fault {
-    pub(crate) what: What,
-    pub(crate) from_ms: u64,
-    pub(crate) to_ms: u64,
-    /// Whose it is; for those of containers whoever has one.
-    pub(crate) nodes: Vec<usize>,
-    /// The other ends of links.
-    pub(crate) peers: Vec<usize>,
-    pub(crate) way: Way,
+pub(crate) struct Planned {
+    /// The nearest fault that a scenario can express. Reordering appears as a delay.
+    pub(crate) fault: Fault,
+    /// Set if the fault sends packets through the queues.
+    pub(crate) impairment: Option<Impairment>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum What {
-    /// Packets are dropped.
-    Cut,
-    /// Packets come late.
-    Delay(Duration),
-    /// A share of the packets is lost.
-    Lose(f64),
-    /// A share of the packets is overtaken by others.
-    Reorder(f64),
-    /// SIGSTOP.
-    Stop,
-    /// SIGKILL, and a new start.
-    Kill,
-    /// A clock that runs fast by so many parts per million.
-    Drift(i64),
-    /// No room on the disk.
-    Fill,
-    KillContainer,
-    PauseContainer,
-    /// The engine's socket stands still.
-    StallEngine,
-}
-
-/// As seen from the nodes of a fault.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Way {
-    Both,
-    Send,
-    Receive,
-}
-
-/// Sorts of faults, of which each turn has every one.
+/// Each round of the plan has one fault of each sort.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Sort {
     CutBothWays,
@@ -103,187 +68,105 @@ impl Sort {
     ];
 }
 
-/// Faults for a run of so long, by when they begin. Only Docker has a socket that can stand still.
-pub(crate) fn plan(seed: u64, length: Duration, docker: bool) -> Vec<Fault> {
-    let mut dice = Dice::new(seed);
-    let last_end = u64::try_from(length.as_millis()).unwrap().saturating_sub(REST_MS);
+/// Returns the faults in the order of their beginnings. Only Docker has a socket to stall.
+pub(crate) fn plan(seed: u64, length: Duration, docker: bool) -> Vec<Planned> {
+    let mut rng = Rng::new(seed);
+    let last_end = u64::try_from(length.as_millis()).unwrap().saturating_sub(COOL_DOWN_MS);
     let sorts: Vec<Sort> = Sort::ALL.into_iter().filter(|sort| docker || *sort != Sort::StallEngine).collect();
-    // Each sort once, with two more moments for what finds no place in its turn.
-    let room = last_end.saturating_sub(CALM_MS + LASTS_MS[1]);
+    // Leave time for one fault of each sort and for two postponements.
+    let room = last_end.saturating_sub(WARM_UP_MS + LASTS_MS[1]);
     let gap = (room / (sorts.len() as u64 + 2)).clamp(GAP_MS[0], GAP_MS[1]);
-    let (mut faults, mut deck, mut at) = (Vec::new(), Vec::new(), CALM_MS);
+    let (mut faults, mut deck, mut at) = (Vec::new(), Vec::new(), WARM_UP_MS);
     while at + LASTS_MS[1] <= last_end {
         if deck.is_empty() {
             deck.clone_from(&sorts);
-            dice.shuffle(&mut deck);
+            rng.shuffle(&mut deck);
         }
         let Some(sort) = deck.pop() else { break };
-        match (0..TRIES).map(|_| fault(&mut dice, sort, at)).find(|new| fits(&faults, new)) {
+        match (0..TRIES).map(|_| fault(&mut rng, sort, at)).find(|new| fits(&faults, &new.fault)) {
             Some(found) => faults.push(found),
-            // Later in this turn.
+            // Try this sort again later in the round.
             None if !deck.is_empty() => deck.insert(deck.len() - 1, sort),
             None => deck.push(sort),
         }
-        at += gap - dice.between(0, gap / 4);
+        at += gap - rng.between(0, gap / 4);
     }
     faults
 }
 
-fn fault(dice: &mut Dice, sort: Sort, from_ms: u64) -> Fault {
-    let mut all: Vec<usize> = (1..=NODES).collect();
-    dice.shuffle(&mut all);
-    let several = if sort == Sort::CutBothWays { dice.between(1, 2) as usize } else { 1 };
+/// The sender and receiver of each affected link, as node numbers.
+pub(crate) fn links(fault: &Fault) -> Vec<(usize, usize)> {
+    let pairs = (1..=NODES).flat_map(|sender| (1..=NODES).map(move |receiver| (sender, receiver)));
+    pairs.filter(|(sender, receiver)| fault.affects_link(&node_id(*sender), &node_id(*receiver))).collect()
+}
+
+fn node_id(n: usize) -> String {
+    format!("n{n}")
+}
+
+fn fault(rng: &mut Rng, sort: Sort, at_ms: u64) -> Planned {
+    let mut all: Vec<String> = (1..=NODES).map(node_id).collect();
+    rng.shuffle(&mut all);
+    let several = if sort == Sort::CutBothWays { rng.between(1, 2) as usize } else { 1 };
     let (nodes, others) = all.split_at(several);
-    // Sometimes one link only.
-    let peers = if dice.share() < 0.3 { others[..1].to_vec() } else { others.to_vec() };
-    let one_way = if dice.share() < 0.5 { Way::Send } else { Way::Receive };
-    let any_way = if dice.share() < 0.5 { Way::Both } else { one_way };
-    let (what, way) = match sort {
-        Sort::CutBothWays => (What::Cut, Way::Both),
-        Sort::CutOneWay => (What::Cut, one_way),
-        Sort::Delay => (What::Delay(Duration::from_millis(dice.between(20, 400))), any_way),
-        Sort::Lose => (What::Lose(dice.between(20, 60) as f64 / 100.0), any_way),
-        Sort::Reorder => (What::Reorder(dice.between(25, 50) as f64 / 100.0), any_way),
-        Sort::Stop => (What::Stop, Way::Both),
-        Sort::Kill => (What::Kill, Way::Both),
+    let peers = if rng.fraction() < 0.3 { &others[..1] } else { others };
+    let one_way = if rng.fraction() < 0.5 { Way::Send } else { Way::Receive };
+    let any_way = if rng.fraction() < 0.5 { Way::Both } else { one_way };
+    let on_node = |kind| Fault::new(kind, Span::ms(at_ms), Span::ms(0), nodes.to_vec());
+    let on_links = |kind, way| Fault { from: peers.to_vec(), way: Some(way), ..on_node(kind) };
+    // A single node may have no container at that moment.
+    let on_container =
+        |how| Fault { how: Some(how), nodes: (1..=NODES).map(node_id).collect(), ..on_node(Kind::Engine) };
+    let mut impairment = None;
+    let mut fault = match sort {
+        Sort::CutBothWays => on_links(Kind::Partition, Way::Both),
+        Sort::CutOneWay => on_links(Kind::Partition, one_way),
+        Sort::Delay => {
+            let delay = Span::ms(rng.between(20, 400));
+            impairment = Some(Impairment::Delay(delay.0));
+            Fault { delay: Some(delay), ..on_links(Kind::Delay, any_way) }
+        }
+        Sort::Lose => {
+            let share = rng.between(20, 60) as f64 / 100.0;
+            impairment = Some(Impairment::Lose(share));
+            Fault { loss: Some(share), ..on_links(Kind::Loss, any_way) }
+        }
+        Sort::Reorder => {
+            impairment = Some(Impairment::Reorder(rng.between(25, 50) as f64 / 100.0));
+            Fault { delay: Some(Span::ms(HELD_MS[1])), ..on_links(Kind::Delay, any_way) }
+        }
+        Sort::Stop => on_node(Kind::Stop),
+        Sort::Kill => on_node(Kind::Kill),
         Sort::Drift => {
-            let ppm = dice.between(DRIFT_PPM[0], DRIFT_PPM[1]) as i64;
-            (What::Drift(if dice.share() < 0.5 { ppm } else { -ppm }), Way::Both)
+            let ppm = rng.between(DRIFT_PPM[0], DRIFT_PPM[1]) as i64;
+            Fault { ppm: Some(if rng.fraction() < 0.5 { ppm } else { -ppm }), ..on_node(Kind::Clock) }
         }
-        Sort::Fill => (What::Fill, Way::Both),
-        Sort::KillContainer => (What::KillContainer, Way::Both),
-        Sort::PauseContainer => (What::PauseContainer, Way::Both),
-        Sort::StallEngine => (What::StallEngine, Way::Both),
+        Sort::Fill => on_node(Kind::Disk),
+        Sort::KillContainer => on_container(How::Kill),
+        Sort::PauseContainer => on_container(How::Pause),
+        Sort::StallEngine => Fault { how: Some(How::Stall), ..on_node(Kind::Engine) },
     };
-    let lasts = if what == What::Stop { STOPPED_MS } else { LASTS_MS };
-    let to_ms = from_ms + dice.between(lasts[0], lasts[1]);
-    let peers = if what.is_of_links() { peers } else { Vec::new() };
-    Fault { what, from_ms, to_ms, nodes: nodes.to_vec(), peers, way }
+    let [shortest, longest] = if sort == Sort::Stop { STOPPED_MS } else { LASTS_MS };
+    fault.lasts = Span::ms(rng.between(shortest, longest));
+    Planned { fault, impairment }
 }
 
-/// Whether every one of them can still be seen to bite.
-fn fits(faults: &[Fault], new: &Fault) -> bool {
-    faults.iter().all(|old| !old.meets(new) || !old.excludes(new))
+/// Whether the effect of every fault stays observable when `new` is added.
+fn fits(planned: &[Planned], new: &Fault) -> bool {
+    let over_ms = |fault: &Fault| fault.ends().as_ms() + if fault.makes_unavailable() { RECOVERY_MS } else { 0 };
+    let overlaps = |old: &Fault| old.at.as_ms() < over_ms(new) && new.at.as_ms() < over_ms(old);
+    !planned.iter().any(|Planned { fault: old, .. }| overlaps(old) && (hides(old, new) || hides(new, old)))
 }
 
-impl What {
-    pub(crate) fn is_of_links(self) -> bool {
-        matches!(self, Self::Cut | Self::Delay(_) | Self::Lose(_) | Self::Reorder(_))
-    }
-
-    /// It takes its node away from the mesh.
-    fn takes_away(self) -> bool {
-        matches!(self, Self::Stop | Self::Kill)
-    }
-
-    fn is_of_a_container(self) -> bool {
-        matches!(self, Self::KillContainer | Self::PauseContainer)
-    }
-}
-
-impl Fault {
-    fn meets(&self, new: &Self) -> bool {
-        let gone = |fault: &Self| fault.to_ms + if fault.what.takes_away() { COMES_BACK_MS } else { 0 };
-        self.from_ms < gone(new) && new.from_ms < gone(self)
-    }
-
-    fn excludes(&self, new: &Self) -> bool {
-        let (old_links, new_links) = (self.what.is_of_links(), new.what.is_of_links());
-        if self.what.is_of_a_container() || new.what.is_of_a_container() {
-            return false;
-        }
-        if old_links && new_links {
-            // What one drops the other never sees.
-            let within = |inner: &Self, outer: &Self| {
-                outer.what == What::Cut && inner.links().iter().all(|link| outer.links().contains(link))
-            };
-            return within(self, new) || within(new, self);
-        }
-        if old_links || new_links {
-            // Who is away sends nothing that could be harmed.
-            let (links, other) = if old_links { (self, new) } else { (new, self) };
-            let ends = |n: &usize| links.nodes.contains(n) || links.peers == [*n];
-            return other.what.takes_away() && other.nodes.iter().any(ends);
-        }
-        self.nodes == new.nodes
-    }
-
-    /// Sender and receiver of each link that suffers.
-    pub(crate) fn links(&self) -> Vec<(usize, usize)> {
-        let pairs = self.nodes.iter().flat_map(|node| self.peers.iter().map(move |peer| (*node, *peer)));
-        let both = pairs.flat_map(|(node, peer)| match self.way {
-            Way::Both => vec![(node, peer), (peer, node)],
-            Way::Send => vec![(node, peer)],
-            Way::Receive => vec![(peer, node)],
-        });
-        both.collect()
-    }
-
-    /// As the reports of `embermesh chaos run` call its kind.
-    pub(crate) fn kind(&self) -> &'static str {
-        match self.what {
-            What::Cut => "partition",
-            What::Delay(_) | What::Reorder(_) => "delay",
-            What::Lose(_) => "loss",
-            What::Stop => "stop",
-            What::Kill => "kill",
-            What::Drift(_) => "clock",
-            What::Fill => "disk",
-            What::KillContainer | What::PauseContainer | What::StallEngine => "engine",
-        }
-    }
-
-    /// As an entry of a scenario, as near as one comes.
-    pub(crate) fn in_scenario(&self) -> Value {
-        let id = |n: &usize| format!("n{n}");
-        let mut entry = json!({
-            "kind": self.kind(),
-            "at": format!("{}ms", self.from_ms),
-            "for": format!("{}ms", self.to_ms - self.from_ms),
-            "nodes": self.nodes.iter().map(id).collect::<Vec<_>>(),
-        });
-        if self.what.is_of_links() {
-            entry["from"] = self.peers.iter().map(id).collect();
-            let way = format!("{:?}", self.way).to_lowercase();
-            entry["way"] = way.into();
-        }
-        match self.what {
-            What::Delay(delay) => entry["delay"] = format!("{}ms", delay.as_millis()).into(),
-            What::Reorder(_) => entry["delay"] = format!("{}ms", crate::packets::HELD_MS[1]).into(),
-            What::Lose(share) => entry["loss"] = share.into(),
-            What::Drift(ppm) => entry["ppm"] = ppm.into(),
-            What::KillContainer => entry["how"] = "kill".into(),
-            What::PauseContainer => entry["how"] = "pause".into(),
-            What::StallEngine => entry["how"] = "stall".into(),
-            What::Cut | What::Stop | What::Kill | What::Fill => {}
-        }
-        entry
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |all: &[usize]| all.iter().map(|n| format!("n{n}")).collect::<Vec<_>>().join(", ");
-        let (nodes, peers) = (list(&self.nodes), list(&self.peers));
-        let links = match self.way {
-            Way::Both => format!("between {nodes} and {peers}"),
-            Way::Send => format!("from {nodes} to {peers}"),
-            Way::Receive => format!("from {peers} to {nodes}"),
-        };
-        let percent = |share: f64| (share * 100.0).round();
-        match self.what {
-            What::Cut => write!(f, "drop all packets {links}"),
-            What::Delay(delay) => write!(f, "delay packets {links} by {} ms", delay.as_millis()),
-            What::Lose(share) => write!(f, "lose {} % of the packets {links}", percent(share)),
-            What::Reorder(share) => write!(f, "hold {} % of the packets {links} back, one by one", percent(share)),
-            What::Stop => write!(f, "SIGSTOP {nodes}"),
-            What::Kill => write!(f, "SIGKILL {nodes}, and start it again"),
-            What::Drift(ppm) => write!(f, "clock of {nodes} runs {ppm:+} ppm"),
-            What::Fill => write!(f, "fill the disk of {nodes}"),
-            What::KillContainer => write!(f, "kill a container"),
-            What::PauseContainer => write!(f, "pause a container"),
-            What::StallEngine => write!(f, "the engine's socket of {nodes} stands still"),
-        }
+/// Whether `one` would hide the effect of `other` while both are active.
+fn hides(one: &Fault, other: &Fault) -> bool {
+    match (one.kind.is_link_fault(), other.kind.is_link_fault()) {
+        // Packets that a partition drops never reach the other fault.
+        (true, true) => one.kind == Kind::Partition && links(other).iter().all(|link| links(one).contains(link)),
+        (true, false) => false,
+        // A stopped or killed node sends no packets.
+        (false, true) => one.makes_unavailable() && (other.nodes.contains(&one.nodes[0]) || other.from == one.nodes),
+        (false, false) => !one.is_container_fault() && one.nodes == other.nodes,
     }
 }
 
@@ -295,10 +178,17 @@ fn every_seed_makes_each_sort_of_fault_and_the_same_seed_the_same_ones() {
         assert_eq!(faults, plan(seed, lasts, docker));
         assert_ne!(faults, plan(seed + 1, lasts, docker));
         let sorts = Sort::ALL.len() - usize::from(!docker);
-        let of_links = |fault: &Fault| fault.what == What::Cut && fault.way != Way::Both;
-        let sorts_made = faults.iter().map(|fault| (std::mem::discriminant(&fault.what), of_links(fault)));
-        let sorts_made = sorts_made.collect::<std::collections::HashSet<_>>().len();
+        let sort_of = |Planned { fault, impairment }: &Planned| {
+            let one_way_cut = fault.kind == Kind::Partition && fault.way != Some(Way::Both);
+            (
+                fault.kind,
+                fault.how.map(|how| how as u8),
+                one_way_cut,
+                matches!(impairment, Some(Impairment::Reorder(_))),
+            )
+        };
+        let sorts_made = faults.iter().map(sort_of).collect::<BTreeSet<_>>().len();
         assert_eq!(sorts_made, sorts, "seed {seed}: {faults:#?}");
-        assert!(faults.iter().all(|fault| fault.to_ms <= 44_000), "seed {seed}");
+        assert!(faults.iter().all(|planned| planned.fault.ends().0 <= lasts), "seed {seed}");
     }
 }

@@ -11,6 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use embermesh::harness::{AgentCommand, in_network_of};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -19,8 +20,8 @@ use super::place::runtime_folders;
 use super::{LOOK_EVERY, Place, SOON, skipped, within};
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_embermesh");
-/// A port that was free may be taken by the time it is used, and Docker may stand still.
-const START_TRIES: u32 = 8;
+/// A start can fail because another process took the port, or because Docker was slow.
+pub(crate) const START_TRIES: u32 = 8;
 /// The protocol's times for tests, where a test doesn't say otherwise.
 const TIMES: [(&str, &str); 4] = [
     ("EMBERMESH_GOSSIP_INTERVAL", "100ms"),
@@ -41,11 +42,11 @@ pub(crate) struct Settings {
     pub(crate) memory: String,
     pub(crate) env: Vec<(String, String)>,
     pub(crate) args: Vec<String>,
-    /// Where it tells what it does, in all its lives.
+    /// The history file, which continues across restarts.
     pub(crate) history: PathBuf,
-    /// As if on another host: it sees none of this one's locks. Needs root.
+    /// Hides this host's locks from the agent, as if it ran on another host. Needs root.
     pub(crate) elsewhere: bool,
-    /// In the network namespace of that process. Needs root.
+    /// The process in whose network namespace the agent runs. Needs root.
     pub(crate) namespace: Option<u32>,
 }
 
@@ -87,29 +88,17 @@ impl Settings {
         self
     }
 
-    /// The agent's command line, with nothing of this process's own settings.
+    /// The agent's command line. It inherits no `EMBERMESH_` variable.
     pub(crate) fn command(&self) -> Command {
         let mut command = match self.namespace {
-            Some(pid) => in_namespace_of(pid),
+            Some(pid) => in_network_of(pid, BINARY),
             None if self.elsewhere => on_another_host(),
             None => Command::new(BINARY),
         };
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("EMBERMESH_")) {
-            command.env_remove(name);
-        }
-        command
-            .arg("agent")
-            .args(["--node-id", &self.id, "--cluster", &self.cluster, "--memory", &self.memory])
-            .arg("--data-dir")
-            .arg(&self.data_dir)
-            .arg("--history")
-            .arg(&self.history)
-            .args(["--mesh", &self.mesh.to_string(), "--api", &self.api.to_string()])
-            .args(self.join.iter().flat_map(|seed| ["--join".to_owned(), seed.to_string()]))
-            .args(&self.args)
-            .envs(self.env.iter().map(|(name, value)| (name, value)))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null());
+        let Self { id, cluster, memory, data_dir, join, .. } = self;
+        let (history, mesh, api) = (Some(self.history.as_path()), self.mesh, self.api);
+        AgentCommand { id, cluster, memory, data_dir, history, mesh, api, join }.append_to(&mut command);
+        command.args(&self.args).envs(self.env.iter().cloned());
         command
     }
 
@@ -117,7 +106,7 @@ impl Settings {
         self.data_dir.with_extension("log")
     }
 
-    /// Starts the process and returns at once. It ends with this process, should that be killed.
+    /// Starts the agent without waiting. The agent exits if this process is killed.
     pub(crate) fn spawn(&self) -> Agent {
         let log = self.log_file();
         let file = File::options().create(true).append(true).open(&log).unwrap();
@@ -126,11 +115,11 @@ impl Settings {
         Agent { settings: self.clone(), api: Api(self.api), child, ended: None, log }
     }
 
-    /// Starts it and waits until it serves: again if Docker was too slow, on other ports if somebody was quicker.
+    /// Starts the agent and waits until it is ready. Retries if Docker was slow or a port was taken.
     #[track_caller]
     pub(crate) fn start(mut self) -> Agent {
         for _ in 0..START_TRIES {
-            // What earlier lives said excuses nobody.
+            // Only the log of this try can justify a retry.
             let before = self.log_file().metadata().map_or(0, |log| log.len() as usize);
             let mut agent = self.spawn();
             if agent.serves() {
@@ -140,17 +129,13 @@ impl Settings {
             if port_was_taken(&log) {
                 (self.mesh, self.api) = (free_address(), free_address());
             } else {
-                assert!(
-                    log.contains("the Docker engine at") && log.contains("did not answer within"),
-                    "{} did not start:\n{log}",
-                    self.id
-                );
+                assert!(docker_timed_out(&log), "{} did not start:\n{log}", self.id);
             }
         }
         panic!("{} did not start in {START_TRIES} tries:\n{}", self.id, fs::read_to_string(self.log_file()).unwrap());
     }
 
-    /// Starts it and waits for its end: its exit code and what it said. On other ports if somebody was quicker.
+    /// Starts an agent that should refuse to run. Returns its exit code and log. Retries if a port was taken.
     #[track_caller]
     pub(crate) fn refused(&self) -> (i32, String) {
         let mut settings = self.clone();
@@ -165,7 +150,7 @@ impl Settings {
         settings.refused_there()
     }
 
-    /// The same, on these ports whatever comes of it.
+    /// Like `refused`, without retries on other ports.
     #[track_caller]
     pub(crate) fn refused_there(&self) -> (i32, String) {
         let mut agent = self.spawn();
@@ -187,15 +172,8 @@ impl Agent {
         &self.settings.data_dir
     }
 
-    /// One folder for each container that it has, those beside a full disk among them.
     pub(crate) fn container_folders(&self) -> Vec<String> {
-        let identity = fs::read_to_string(self.data_dir().join("node.toml")).unwrap_or_default();
-        let instance = identity.lines().find_map(|line| line.strip_prefix("instance = ")).unwrap_or_default();
-        let spare = format!("containers-{}", instance.trim_matches('"'));
-        let roots = runtime_folders().map(|folder| folder.join(&spare));
-        let roots = std::iter::once(self.data_dir().join("containers")).chain(roots);
-        let entries = roots.flat_map(|root| fs::read_dir(root).into_iter().flatten());
-        entries.map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned()).collect()
+        container_folders(self.data_dir())
     }
 
     pub(crate) fn pid(&self) -> i32 {
@@ -211,20 +189,20 @@ impl Agent {
         kill(Pid::from_raw(self.pid()), signal).unwrap();
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL and waits for the exit.
     pub(crate) fn kill(&mut self) {
         self.signal(Signal::SIGKILL);
         assert_eq!(self.wait(SOON).signal(), Some(Signal::SIGKILL as i32));
     }
 
-    /// SIGTERM, and expects a clean end.
+    /// Sends SIGTERM and expects a clean exit.
     #[track_caller]
     pub(crate) fn stop(&mut self) {
         self.signal(Signal::SIGTERM);
         self.expect_clean_end();
     }
 
-    /// SIGTERM, and expects a clean end that leaves containers for the next start.
+    /// Sends SIGTERM and expects exit code 0. Containers may stay for the next start.
     #[track_caller]
     pub(crate) fn halt(&mut self) {
         self.signal(Signal::SIGTERM);
@@ -267,12 +245,11 @@ impl Agent {
         self.ended.is_none()
     }
 
-    /// Whether it was ended by SIGKILL.
     pub(crate) fn was_killed(&self) -> bool {
         self.ended.is_some_and(|status| status.signal() == Some(Signal::SIGKILL as i32))
     }
 
-    /// Starts it again on the same folder, with new ports.
+    /// Restarts the agent on the same data folder, with new ports.
     #[track_caller]
     pub(crate) fn restart(&mut self) {
         assert!(!self.runs(), "{} still runs", self.id());
@@ -280,7 +257,7 @@ impl Agent {
         *self = settings.start();
     }
 
-    /// Waits until it answers as who it is; `false` when it ends instead.
+    /// Waits until this agent reports that it is ready. Returns `false` if it exits instead.
     #[track_caller]
     fn serves(&mut self) -> bool {
         let deadline = Instant::now() + SOON;
@@ -296,12 +273,16 @@ impl Agent {
             if is_it {
                 return true;
             }
-            assert!(Instant::now() < deadline, "it neither serves nor ends, but says {said:?}:\n{}", self.log());
+            assert!(
+                Instant::now() < deadline,
+                "the agent is neither ready nor gone; its status is {said:?}:\n{}",
+                self.log()
+            );
             thread::sleep(LOOK_EVERY);
         }
     }
 
-    /// The operator's command line against this node.
+    /// Runs an operator's command against this node.
     pub(crate) fn cli(&self, args: &[&str]) -> Output {
         Command::new(BINARY)
             .args(["--api", &format!("http://{}", self.settings.api)])
@@ -313,7 +294,6 @@ impl Agent {
     }
 }
 
-/// What is asked of an agent is asked of its API.
 impl Deref for Agent {
     type Target = Api;
 
@@ -331,6 +311,17 @@ impl Drop for Agent {
     }
 }
 
+/// The container folders of the agent with this data folder, including the spare ones that a full disk needs.
+pub(crate) fn container_folders(data_dir: &Path) -> Vec<String> {
+    let identity = fs::read_to_string(data_dir.join("node.toml")).unwrap_or_default();
+    let instance = identity.lines().find_map(|line| line.strip_prefix("instance = ")).unwrap_or_default();
+    let spare = format!("containers-{}", instance.trim_matches('"'));
+    let roots = runtime_folders().map(|folder| folder.join(&spare));
+    let roots = std::iter::once(data_dir.join("containers")).chain(roots);
+    let entries = roots.flat_map(|root| fs::read_dir(root).into_iter().flatten());
+    entries.map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned()).collect()
+}
+
 /// An address of loopback that is free for TCP and UDP, and was not given to another test of this process.
 pub(crate) fn free_address() -> SocketAddr {
     static GIVEN: Mutex<Option<HashSet<u16>>> = Mutex::new(None);
@@ -345,20 +336,18 @@ pub(crate) fn free_address() -> SocketAddr {
     panic!("this host has no free ports");
 }
 
+pub(crate) fn docker_timed_out(log: &str) -> bool {
+    log.contains("the Docker engine at") && log.contains("did not answer within")
+}
+
 fn port_was_taken(said: &str) -> bool {
     said.contains("can't listen") || said.contains("can't open")
 }
 
-/// The agent in a mount namespace where the host's locks are not.
+/// Runs the binary in a mount namespace that hides the host's locks.
 fn on_another_host() -> Command {
     let mut command = Command::new("unshare");
     command.args(["--mount", "--", "sh", "-c", r#"mount -t tmpfs none /run && exec "$0" "$@""#, BINARY]);
-    command
-}
-
-fn in_namespace_of(pid: u32) -> Command {
-    let mut command = Command::new("nsenter");
-    command.args(["--target", &pid.to_string(), "--net", "--", BINARY]);
     command
 }
 

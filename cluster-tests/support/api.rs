@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 /// The longest that any call of a test may take: an activation waits for at most 60 s in its queue.
 const PATIENCE: Duration = Duration::from_secs(75);
-/// An activation that waited while its node was restarted says only how long it has waited since.
+/// After a restart of its node, an activation's wait time omits up to this much.
 const LONGEST_AWAY_MS: u64 = 10_000;
 
 #[derive(Debug, Clone, Copy)]
@@ -24,7 +24,7 @@ pub(crate) struct Answer {
     pub(crate) body: Vec<u8>,
 }
 
-/// What came of a blocking invocation: mostly what the action itself said.
+/// The result of a blocking invocation.
 #[derive(Debug, Clone)]
 pub(crate) struct Ran {
     pub(crate) status: u16,
@@ -62,7 +62,7 @@ impl Api {
         self.try_call_within(PATIENCE, method, path, body)
     }
 
-    /// The same, of a node that may not answer.
+    /// Like `try_call`, with a timeout for a node that may hang.
     pub(crate) fn try_call_within(
         &self,
         patience: Duration,
@@ -83,7 +83,7 @@ impl Api {
         if complete { Ok(answer) } else { Err(cut()) }
     }
 
-    /// Sends a call and leaves its answer to be read; dropping the stream is hanging up.
+    /// Sends a request without reading the response. Dropping the stream hangs up.
     pub(crate) fn send(&self, method: &str, path: &str, body: &[u8]) -> io::Result<TcpStream> {
         self.send_within(PATIENCE, method, path, body)
     }
@@ -99,7 +99,7 @@ impl Api {
         let connected = TcpStream::connect_timeout(&self.0, patience);
         let mut stream = connected.map_err(|error| io::Error::new(io::ErrorKind::NotConnected, error))?;
         if stream.local_addr()? == self.0 {
-            // Nobody listens yet, and the port that was picked for this end is the other one.
+            // The socket connected to itself: nothing listens yet, and the kernel chose the same port.
             return Err(io::ErrorKind::NotConnected.into());
         }
         stream.set_nodelay(true)?;
@@ -120,7 +120,7 @@ impl Api {
         self.post(&blocking(action), params).into_ran()
     }
 
-    /// The same, of one that is to succeed.
+    /// Like `invoke`, but expects a success.
     #[track_caller]
     pub(crate) fn run(&self, action: &str, params: &Value) -> Ran {
         let mut ran = self.invoke(action, params);
@@ -171,7 +171,7 @@ impl Api {
         members_in(&self.get("/mesh/v1/members"))
     }
 
-    /// The same, of a node that may not answer in time: none then.
+    /// Like `members`, but empty if the node does not answer in time.
     pub(crate) fn members_within(&self, patience: Duration) -> Vec<(String, String)> {
         let answer = self.try_call_within(patience, "GET", "/mesh/v1/members", b"");
         answer.map_or_else(|_| Vec::new(), |answer| members_in(&answer))
@@ -181,7 +181,7 @@ impl Api {
         self.members().into_iter().find(|(id, _)| id == node).map(|(_, state)| state)
     }
 
-    /// An activation's record, once it is there.
+    /// Waits for an activation's record.
     #[track_caller]
     pub(crate) fn record(&self, activation_id: &str) -> Value {
         let path = format!("/api/v1/namespaces/_/activations/{activation_id}");
@@ -194,7 +194,7 @@ impl Api {
     /// Events from now on, as they come.
     pub(crate) fn events(&self) -> impl Iterator<Item = Value> + use<> {
         let mut lines = BufReader::new(self.send("GET", "/mesh/v1/events", b"").unwrap()).lines();
-        // The head is there once the node listens.
+        // The status line arrives once the subscription is active.
         assert!(lines.next().unwrap().unwrap().contains("200"));
         lines.map_while(Result::ok).filter_map(|line| serde_json::from_str(line.strip_prefix("data:")?).ok())
     }
@@ -206,24 +206,24 @@ impl Answer {
         self.head.lines().find_map(|line| line.strip_prefix(&prefix))
     }
 
-    /// `Null` for what is no JSON.
+    /// The body as JSON, or `Null` if it is not JSON.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or(Value::Null)
     }
 
-    /// The error that a refusal tells; empty without one.
+    /// The body's `error` field, or an empty string.
     pub(crate) fn error(&self) -> String {
         self.json()["error"].as_str().unwrap_or_default().to_owned()
     }
 
-    /// Its JSON, if it has that status.
+    /// Asserts the status and returns the body as JSON.
     #[track_caller]
     pub(crate) fn expect(&self, status: u16) -> Value {
         assert_eq!(self.status, status, "{self}");
         self.json()
     }
 
-    /// Its error, if it is a refusal with that status in the shape that clients expect.
+    /// Asserts the status and the shape of an error response. Returns the message.
     #[track_caller]
     pub(crate) fn refusal(&self, status: u16) -> String {
         assert_eq!(self.status, status, "{self}");
@@ -246,13 +246,13 @@ impl fmt::Display for Answer {
 }
 
 impl Ran {
-    /// Where it ran, as the action says.
+    /// The container that the action reports.
     #[track_caller]
     pub(crate) fn container(&self) -> &str {
         self.text("container")
     }
 
-    /// The node whose container it was, as the action says.
+    /// The node that the action reports.
     #[track_caller]
     pub(crate) fn node(&self) -> &str {
         self.text("node")
@@ -268,7 +268,7 @@ impl Ran {
         self.result[field].as_str().unwrap_or_else(|| panic!("no text `{field}` in {}", self.record))
     }
 
-    /// The error in the result of one that failed.
+    /// The error of a failed activation.
     #[track_caller]
     pub(crate) fn error(&self) -> &str {
         self.text("error")
@@ -284,8 +284,8 @@ pub(crate) fn annotation(record: &Value, key: &str) -> Value {
     all.into_iter().find(|annotation| annotation["key"] == key).map_or(Value::Null, |found| found["value"].clone())
 }
 
-/// Whether that activation has certainly not run, since Docker did not answer and no container could be started for it:
-/// as its node says, and as this process has heard for itself while it waited.
+/// Whether the activation did not run because Docker was unresponsive. The record must say so, and this process must
+/// have observed the outage too.
 pub(crate) fn lacked_docker(record: &Value) -> bool {
     let response = &record["response"];
     let said = response["result"]["error"].as_str().unwrap_or_default();
@@ -306,12 +306,12 @@ pub(crate) fn action_path(name: &str) -> String {
     format!("/api/v1/namespaces/_/actions/{name}")
 }
 
-/// What an operator asks of a container: `pause` or `remove`.
+/// The path of a container operation: `pause` or `remove`.
 pub(crate) fn container_path(container: &str, what: &str) -> String {
     format!("/mesh/v1/containers/{container}/{what}")
 }
 
-/// The counter of the revision that a container serves, of those that a node shows.
+/// The revision counter of an entry in a node's container list.
 pub(crate) fn revision_counter(container: &Value) -> u64 {
     let (counter, _node) = container["revision"].as_str().unwrap().split_once('@').unwrap();
     u64::from_str_radix(counter, 36).unwrap()

@@ -1,6 +1,5 @@
-//! Clients as operators set them up: refused with `Retry-After`, or not connected, they go to the next node, as they do
-//! when Docker stood still and no container could be started. Any other failure is a failed call. Each makes blocking
-//! calls and, in turn with them, calls that it doesn't wait for.
+//! Clients with failover. They try the next node after a refusal with `Retry-After`, a failed connection or a Docker
+//! outage. Any other failure fails the test. Each client alternates blocking and non-blocking calls.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,7 +20,7 @@ pub(crate) struct Clients {
     answered: AtomicUsize,
 }
 
-/// All that was answered.
+/// The responses of all clients.
 #[derive(Debug, Default)]
 pub(crate) struct Answered {
     pub(crate) ran: Vec<Ran>,
@@ -52,7 +51,7 @@ impl Clients {
         })
     }
 
-    /// Each restart takes another port.
+    /// Updates a node's address, which changes with each restart.
     pub(crate) fn moved(&self, number: usize, to: Api) {
         self.nodes.lock().unwrap()[number - 1] = to;
     }
@@ -76,7 +75,7 @@ impl Clients {
         answered
     }
 
-    /// Which node took it, and its answer.
+    /// Tries nodes until one takes the call. Returns that node's number and response.
     fn taken(&self, turn: &mut usize, path: &str, params: &Value) -> (usize, Answer) {
         soon("some node takes it", || {
             let nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -94,8 +93,8 @@ impl Clients {
 }
 
 impl Answered {
-    /// The activations that succeeded: all that were answered, each the action's own answer, and all that were
-    /// accepted: a promise waits for a Docker that is away.
+    /// Asserts that every call succeeded, and returns the activation ids. An accepted activation must succeed even
+    /// through a Docker outage.
     #[track_caller]
     pub(crate) fn all_succeeded(&self, mesh: &Mesh) -> Vec<String> {
         let mut all = Vec::new();
@@ -113,7 +112,7 @@ impl Answered {
     }
 }
 
-/// Also when its test fails: nobody waits for callers that nobody stops.
+/// Sets a stop flag on drop, so that a failing test does not wait for its callers forever.
 pub(crate) struct StopWhenDropped<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for StopWhenDropped<'_> {

@@ -10,15 +10,15 @@ use nix::unistd::Uid;
 
 use super::{Place, skipped, until, within};
 
-/// A file system of the test's own, in its place: dropped before that, which then sees that it is gone.
+/// A file system inside a test's `Place`. Drop it first, because the place checks for leftover mounts.
 pub(crate) struct Disk {
     at: PathBuf,
-    /// What it is on, if not in memory.
+    /// The backing file, unless the disk is in memory.
     image: Option<PathBuf>,
 }
 
 impl Disk {
-    /// None, with a word, where it can't be had.
+    /// Prints SKIPPED and returns `None` if the disk can't be mounted.
     pub(crate) fn in_memory(place: &Place, size: &str) -> Option<Self> {
         Self { at: place.file("disk"), image: None }.mounted(&["-t", "tmpfs", "-o", &format!("size={size}")])
     }
@@ -66,7 +66,7 @@ impl Disk {
         fs::remove_file(self.path().join("ballast")).unwrap();
     }
 
-    /// Whoever writes waits until what is returned is dropped.
+    /// Blocks all writes until the returned guard is dropped.
     pub(crate) fn freeze(&self) -> Frozen<'_> {
         let frozen = Command::new("fsfreeze").arg("--freeze").arg(&self.at).status().unwrap();
         assert!(frozen.success(), "it can't be frozen");
@@ -74,14 +74,14 @@ impl Disk {
     }
 
     pub(crate) fn remount(&self, how: &str) {
-        // Somebody may still be on its way out.
+        // An exiting process may still have a file open.
         until("it is mounted otherwise", || {
             let remount = Command::new("mount").args(["-o", &format!("remount,{how}")]).arg(&self.at).output().unwrap();
             remount.status.success()
         });
     }
 
-    /// Agents of other tests may have it in mount namespaces of theirs: as long as they live, it comes back as it was.
+    /// Remounts until the disk is writable. Mount namespaces of other tests may keep its old state alive for a while.
     pub(crate) fn mount_again(&self) {
         let umount = || Command::new("umount").arg(&self.at).stderr(Stdio::null()).status().unwrap().success();
         within(Duration::from_secs(60), "it takes writes again", || {

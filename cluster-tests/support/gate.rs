@@ -1,5 +1,5 @@
-//! An action whose runs last until they are let go: on a machine that stands still, one of a fixed length may be over
-//! when it is looked at.
+//! An action whose runs block until the test releases them. On a slow machine, a run of fixed length could end before
+//! the test observes it.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use super::Mesh;
 pub(crate) struct Gate(PathBuf);
 
 impl Gate {
-    /// Creates the action at the first node, with those limits and an open gate. A run tells its container and node.
+    /// Creates the action at the first node, with the gate open. A run returns its container and node.
     #[track_caller]
     pub(crate) fn of(mesh: &Mesh, name: &str, mut action: Value) -> Self {
         let gate = Self(mesh.place.file(&format!("{name}.gate")));

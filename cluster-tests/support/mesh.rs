@@ -12,12 +12,11 @@ use serde_json::json;
 
 use super::{Agent, LOOK_EVERY, Place, SOON, Settings, at_once, until};
 
-/// After a fault has ended, everybody sees everybody again within this.
+/// All nodes must see each other within this time after a fault.
 const HEALED: Duration = Duration::from_secs(10);
-/// A node that does not answer in that time is not healed. Of a look that took longer all the same, the machine stood
-/// still for the rest, and nobody could heal.
+/// The timeout of one poll. If a poll takes longer, the machine was stalled, and the excess does not count.
 const LONGEST_LOOK: Duration = Duration::from_secs(1);
-/// All nodes have told what they have by then, on a machine that does not stand still.
+/// Polling all nodes takes less than this, unless the machine is stalled.
 const QUICK_LOOK: Duration = Duration::from_millis(200);
 /// How many lines of each agent's log and history a failed test shows.
 const LAST_LINES: usize = 80;
@@ -71,13 +70,13 @@ impl Plan {
         self
     }
 
-    /// The same at one node.
+    /// Memory for containers, at one node.
     pub(crate) fn memory_of(mut self, number: usize, memory: &str) -> Self {
         memory.clone_into(&mut self.nodes[number - 1].memory);
         self
     }
 
-    /// Starts the first, then all others at once, which join it; waits until everybody sees everybody.
+    /// Starts the first node, then all others in parallel. Waits until all nodes see each other.
     #[track_caller]
     pub(crate) fn start(self) -> Mesh {
         let Self { place, nodes } = self;
@@ -115,13 +114,13 @@ impl Mesh {
         until("everybody sees everybody", || self.all_live(SOON));
     }
 
-    /// The same after a fault, within the time that a mesh has to heal.
+    /// Like `await_all_live`, with the time limit for healing after a fault.
     #[track_caller]
     pub(crate) fn heals(&self, after: &str) {
         healed(&format!("everybody sees everybody again after {after}"), |patience| self.all_live(patience));
     }
 
-    /// All of them together have so long to say it.
+    /// `patience` is the timeout for all agents together.
     fn all_live(&self, patience: Duration) -> bool {
         let began = Instant::now();
         self.agents.iter().all(|agent| {
@@ -136,16 +135,16 @@ impl Mesh {
         self[at].member_state(peer).as_deref() == Some(state)
     }
 
-    /// Uses all copies of the action a last time, leaves them alone until they are gone, and demands that one, as the
-    /// last copy, was kept well beyond the others. These go half of `idle_timeout` before it. Half of that is left for
-    /// pauses and rounds that come late, and so is all that the machine stood still meanwhile, as seen from here.
+    /// Uses all containers of the action once, waits until they idle out, and asserts that the last copy stayed
+    /// longest. The others are due half of `idle_timeout` earlier. The assertion allows half of that for late pauses
+    /// and rounds, plus the time that the machine was stalled.
     #[track_caller]
     pub(crate) fn expect_one_kept_longest(&self, action: &str, idle_timeout: Duration) {
-        // A node uses its own first.
+        // A node prefers its own containers.
         let owners = self.agents.iter().flat_map(|agent| agent.containers().into_iter().map(move |_| agent));
         let owners: Vec<&Agent> = owners.collect();
         at_once(owners.len(), |n| owners[n].run(action, &json!({"ms": 300})));
-        // By the owners' word: an engine may be long about a removal.
+        // Ask the owners, because the engine may be slow to remove a container.
         let mut alone: Option<(Instant, Instant)> = None;
         let (mut looked, mut stood_still) = (Instant::now(), Duration::ZERO);
         until("all copies have idled out", || {
@@ -166,8 +165,8 @@ impl Mesh {
         );
     }
 
-    /// Waits until node `at` has heard by gossip of a container of `owner`. From then on it asks there; before, it asks
-    /// the action's home, which may be slow to answer on a busy machine.
+    /// Waits until node `at` has received an advert of `owner`. Without one it would ask the action's home, which may
+    /// be slow on a busy machine.
     #[track_caller]
     pub(crate) fn hears_of_container(&self, at: usize, owner: usize) {
         let heard = format!(r#""advert_taken":{{"peer":"{}""#, self[owner].id());
@@ -190,7 +189,7 @@ impl Mesh {
         self.judge();
     }
 
-    /// The invariants of the protocol, over what all nodes have told of all their lives.
+    /// Checks the protocol's invariants against the histories of all nodes.
     #[track_caller]
     fn judge(&self) {
         let histories: BTreeSet<_> = self.agents.iter().map(|agent| agent.settings.history.clone()).collect();
@@ -206,7 +205,7 @@ impl Mesh {
     }
 }
 
-/// Waits until `holds` once a fault has ended, for as long as a mesh may take to heal. It is told how long it may look.
+/// Waits until `holds`, with the time limit for healing after a fault. `holds` gets the timeout of one poll.
 #[track_caller]
 pub(crate) fn healed(what: &str, mut holds: impl FnMut(Duration) -> bool) {
     let mut took = Duration::ZERO;

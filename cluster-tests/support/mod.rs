@@ -1,12 +1,12 @@
 //! What whole-system tests share: real agents on loopback, their API, and what the host sees of them.
 //!
-//! A [`Mesh`] owns its agents and the folder that all of their files are in. When it is dropped, it ends the
-//! agents as an operator would, checks that nothing of theirs is left, and judges what they have told of themselves by the
-//! invariants of the protocol; when its test has failed, it kills them and prints their logs.
+//! A [`Mesh`] owns its agents and their folder. On drop it stops the agents, checks for leftovers, and checks their
+//! histories against the protocol's invariants. If the test has failed, it kills the agents and prints their logs.
 
 pub(crate) mod agent;
 pub(crate) mod api;
 pub(crate) mod clients;
+pub(crate) mod closed_loop;
 pub(crate) mod disk;
 pub(crate) mod gate;
 pub(crate) mod mesh;
@@ -23,22 +23,18 @@ use std::time::{Duration, Instant};
 pub(crate) use agent::{Agent, Settings};
 pub(crate) use api::{Answer, Api, Ran, container_path};
 pub(crate) use clients::Clients;
+pub(crate) use embermesh::harness::processes::state;
 pub(crate) use gate::Gate;
 pub(crate) use mesh::{Mesh, Plan, healed};
 pub(crate) use network::Network;
 pub(crate) use place::Place;
 pub(crate) use skip::skipped;
 
-/// Of a process or a thread, as in `/proc/PID/stat`: `T` is stopped, `D` waits for a disk.
-pub(crate) fn state(pid: i32) -> Option<char> {
-    std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?.rsplit(") ").next()?.chars().next()
-}
-
-/// For what should happen soon, on a machine that is busy with other tests, as its Docker is.
+/// The default deadline. It allows for a machine and a Docker engine that are busy with other tests.
 pub(crate) const SOON: Duration = Duration::from_secs(60);
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Looks until there is something to see, and fails with `what` when that takes longer than `limit`.
+/// Polls until `look` returns a value. Panics with `what` after `limit`.
 #[track_caller]
 pub(crate) fn within<T>(limit: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let begun = Instant::now();
@@ -51,7 +47,7 @@ pub(crate) fn within<T>(limit: Duration, what: &str, mut look: impl FnMut() -> O
     }
 }
 
-/// The same, for what should happen soon.
+/// Like `within`, with the default deadline.
 #[track_caller]
 pub(crate) fn soon<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
     within(SOON, what, look)
@@ -63,7 +59,7 @@ pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
     soon(what, || holds().then_some(()));
 }
 
-/// Makes `count` calls, all begun at the same moment; their outcomes in order.
+/// Makes `count` calls at the same moment. Returns their outcomes in order.
 pub(crate) fn at_once<T: Send>(count: usize, call: impl Fn(usize) -> T + Sync) -> Vec<T> {
     let barrier = Barrier::new(count);
     thread::scope(|scope| {
@@ -79,7 +75,7 @@ pub(crate) fn at_once<T: Send>(count: usize, call: impl Fn(usize) -> T + Sync) -
     })
 }
 
-/// How many different ones there are.
+/// Counts the distinct values.
 pub(crate) fn distinct<T: Ord>(all: impl IntoIterator<Item = T>) -> usize {
     all.into_iter().collect::<std::collections::BTreeSet<_>>().len()
 }

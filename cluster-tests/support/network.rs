@@ -1,31 +1,32 @@
-//! A network of namespaces, one a node, on a bridge: links of its own that can be broken, without a trace on the host's.
+//! One network namespace for each node, joined by a bridge. Tests break these links without touching the host's
+//! network.
 
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 
+use embermesh::harness::in_network_of;
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::geteuid;
 
 use super::{Place, Settings, until};
 
-/// All nodes, and not the bridge, from where a test makes its calls.
+/// The subnet of the nodes. It excludes the bridge, from which the test makes its calls.
 pub(crate) const PEERS: &str = "10.9.0.0/28";
 const MESH_PORT: u16 = 7411;
 const API_PORT: u16 = 3233;
-/// What makes and breaks links, and the packages that have it.
+/// The required programs and their packages.
 const TOOLS: [(&str, &str); 4] =
     [("ip", "iproute2"), ("iptables", "iptables"), ("nsenter", "util-linux"), ("unshare", "util-linux")];
 
-/// The thread that made it has moved into a namespace of its own, where the bridge is. All of it is gone with the last
-/// process in it.
+/// The bridge is in a new namespace of the creating thread. Each namespace disappears with its last process.
 #[derive(Debug)]
 pub(crate) struct Network {
-    /// Each keeps its namespace there.
+    /// One process for each node, which keeps the node's namespace alive.
     holders: Vec<Child>,
 }
 
 impl Network {
-    /// Or what this host lacks. To be called in a thread of its own, which it moves for good.
+    /// Moves the calling thread into a new namespace permanently. An error names what this host lacks.
     pub(crate) fn new(nodes: usize) -> Result<Self, String> {
         if !geteuid().is_root() {
             return Err("network namespaces need root".to_owned());
@@ -50,12 +51,11 @@ impl Network {
         Ok(network)
     }
 
-    /// An agent there; all but the first join it.
+    /// The settings of an agent in namespace `n`. All other nodes join the first.
     pub(crate) fn settings(&self, place: &Place, n: usize) -> Settings {
         let own = Settings::new(place, &format!("n{n}")).arg("--insecure");
         let join = if n > 1 { vec![mesh_addr(1)] } else { Vec::new() };
-        let api = SocketAddr::new(mesh_addr(n).ip(), API_PORT);
-        Settings { mesh: mesh_addr(n), api, join, namespace: Some(self.holder(n)), ..own }
+        Settings { mesh: mesh_addr(n), api: api_addr(n), join, namespace: Some(self.holder(n)), ..own }
     }
 
     /// The process that keeps a node's namespace.
@@ -63,7 +63,7 @@ impl Network {
         self.holders[n - 1].id()
     }
 
-    /// Does something in a node's namespace.
+    /// Runs a command in a node's namespace and expects a success.
     #[track_caller]
     pub(crate) fn at(&self, n: usize, line: &str) {
         assert!(self.try_at(n, line), "{line} at n{n}");
@@ -74,11 +74,11 @@ impl Network {
         command.is_ok_and(|status| status.success())
     }
 
-    /// The same, to be started by whoever asks.
+    /// Builds a command that runs in a node's namespace.
     pub(crate) fn command(&self, n: usize, line: &str) -> Command {
-        let pid = self.holder(n).to_string();
-        let mut command = Command::new("nsenter");
-        command.args(["--target", &pid, "--net", "--"]).args(line.split(' '));
+        let mut words = line.split(' ');
+        let mut command = in_network_of(self.holder(n), words.next().unwrap());
+        command.args(words);
         command
     }
 }
@@ -98,6 +98,10 @@ pub(crate) fn host(n: usize) -> String {
 
 pub(crate) fn mesh_addr(n: usize) -> SocketAddr {
     format!("{}:{MESH_PORT}", host(n)).parse().unwrap()
+}
+
+pub(crate) fn api_addr(n: usize) -> SocketAddr {
+    SocketAddr::new(mesh_addr(n).ip(), API_PORT)
 }
 
 /// A process that does nothing, in a network namespace of its own; it ends with this one.

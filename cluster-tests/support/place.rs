@@ -1,15 +1,16 @@
-//! The folder that all files of one test's agents are in, by which the host's processes are told apart as well.
+//! The folder for all files of one test's agents. Its path also identifies the test's processes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+pub(crate) use embermesh::harness::processes::{Process, processes_of};
 use tempfile::TempDir;
 
 use super::within;
 
-/// What has been told to end has ended after this, on a busy machine too.
+/// The time for a process to exit on a busy machine.
 const ENDED: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
@@ -17,15 +18,6 @@ pub(crate) struct Place {
     folder: TempDir,
     /// Unique, so that meshes of tests that run at the same time don't mix.
     pub(crate) cluster: String,
-}
-
-/// One of the host's processes that belongs to a test.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Process {
-    pub(crate) pid: i32,
-    /// As in `/proc/PID/stat`: `T` is stopped.
-    pub(crate) state: char,
-    pub(crate) args: String,
 }
 
 impl Place {
@@ -67,7 +59,7 @@ impl Place {
     }
 }
 
-/// Where agents have what belongs to this host rather than to a data folder.
+/// The folders where agents keep host-wide files, such as locks.
 pub(crate) fn runtime_folders() -> impl Iterator<Item = PathBuf> {
     let own = format!("embermesh-{}", nix::unistd::geteuid());
     [PathBuf::from("/run/embermesh"), std::env::temp_dir().join(own)].into_iter()
@@ -89,27 +81,8 @@ impl Drop for Place {
             within(ENDED, "no socket and no mount of this test is left", || {
                 self.left_in_kernel().is_empty().then_some(())
             });
-            // Its own end would hide a failure.
+            // `TempDir` would ignore a failure to remove the folder.
             within(ENDED, "this test's folder can be removed", || fs::remove_dir_all(self.path()).ok());
         }
     }
-}
-
-/// Those that have the path in their arguments or environment. Zombies have neither.
-pub(crate) fn processes_of(path: &Path) -> Vec<Process> {
-    let mark = path.display().to_string();
-    let names = |pid: i32, file: &str| {
-        let text = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
-        text.windows(mark.len()).any(|window| window == mark.as_bytes())
-    };
-    let own = i32::try_from(std::process::id()).unwrap();
-    let pids = fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    pids.filter(|pid| *pid != own && (names(*pid, "environ") || names(*pid, "cmdline")))
-        .filter_map(|pid| {
-            let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-            let state = stat.rsplit(") ").next()?.chars().next()?;
-            let args = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?.replace('\0', " ");
-            Some(Process { pid, state, args })
-        })
-        .collect()
 }

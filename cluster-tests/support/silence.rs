@@ -1,4 +1,4 @@
-//! When Docker did not answer, as this process sees for itself: no agent is excused by its own word alone.
+//! Records when Docker was unresponsive, so that tests can verify an agent's claim of an outage.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -6,16 +6,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-const SOCKET: &str = "/var/run/docker.sock";
+pub(crate) const SOCKET: &str = "/var/run/docker.sock";
 const ASK_EVERY: Duration = Duration::from_millis(100);
 /// As long as an agent waits for a ping.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Half of that: two who ask do so at different moments, and not by equally quick ways.
+/// Half of `PATIENCE`, because this process and an agent ping at different moments.
 const SILENT_MS: u64 = 1_000;
-/// For so long after its end an agent may not know that a silence is over: it asks again after at most 2 s.
+/// An agent may notice the end of an outage this late, because it retries after up to 2 s.
 const LATE_MS: u64 = 3_000;
 
-/// In Unix time.
+/// Times are Unix milliseconds.
 struct Heard {
     last_ms: u64,
     silences: Vec<(u64, u64)>,
@@ -23,7 +23,7 @@ struct Heard {
 
 static HEARD: Mutex<Option<Heard>> = Mutex::new(None);
 
-/// Asks from now on, for as long as this process lives. A machine that stands still is heard as a silence, too.
+/// Pings Docker until this process exits. A stalled machine also counts as an outage.
 pub(crate) fn listen() {
     let mut first = heard();
     if first.is_some() {
@@ -47,7 +47,7 @@ pub(crate) fn listen() {
     });
 }
 
-/// Whether there was one, or the end of one was still news, between these moments.
+/// Whether an outage, extended by `LATE_MS`, overlaps this interval.
 pub(crate) fn between(from_ms: u64, to_ms: u64) -> bool {
     let heard = heard();
     let Some(heard) = &*heard else { return false };

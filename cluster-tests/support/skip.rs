@@ -1,11 +1,10 @@
-//! What a test needs of its host. Where that is missing the test says so and is passed over; with
-//! `EMBERMESH_REQUIRE_DOCKER=1`, which says that this host has all of it, it fails.
+//! Skips a test whose host lacks something. With `EMBERMESH_REQUIRE_DOCKER=1` the test fails instead.
 
 use std::io::{self, Write as _};
 use std::process::{Command, Stdio};
 use std::thread;
 
-/// Says why, past the test harness: it shows nothing of what a test prints that has passed.
+/// Writes the reason directly to standard error, because the harness hides the output of passing tests.
 #[track_caller]
 pub(crate) fn skipped(missing: &str) {
     let required = std::env::var("EMBERMESH_REQUIRE_DOCKER").as_deref() == Ok("1");

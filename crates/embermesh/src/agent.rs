@@ -21,7 +21,7 @@ use embermesh_node::{Leaving, Node, Parts, StartError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::{self, AgentArgs, LogFormat};
+use crate::cli::{AgentArgs, LogFormat};
 use crate::log;
 use crate::open_store::open_store;
 use crate::output::with_causes;
@@ -180,7 +180,7 @@ fn clock_and_faults(args: &AgentArgs, id: &str) -> (Clock, Option<Arc<Faults>>) 
         "FAULT INJECTION IS ENABLED: whoever reaches the API can cut this node off, bend its clock and stall its engine"
     );
     let clock = Clock::adjustable();
-    // All agents of a run are given one seed: each throws dice of its own.
+    // All agents of a run get the same seed. The node id gives each its own random sequence.
     let own = id.bytes().fold(seed, |seed, byte| seed.wrapping_mul(31).wrapping_add(byte.into()));
     (clock.clone(), Some(Faults::new(clock, own)))
 }
@@ -255,10 +255,7 @@ fn configuration(args: &AgentArgs, env: impl Iterator<Item = (OsString, OsString
         config.engine.memory = args.memory;
     }
     if let Some(engine) = args.engine {
-        config.engine.kind = match engine {
-            cli::Engine::Process => EngineKind::Process,
-            cli::Engine::Docker => EngineKind::Docker,
-        };
+        config.engine.kind = engine;
     }
     config.join.extend(args.join.iter().cloned());
     config.listen.insecure |= args.insecure;

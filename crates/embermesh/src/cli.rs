@@ -17,9 +17,9 @@ use embermesh_core::ContainerId;
 use embermesh_core::ids::{IntentId, LeaseId};
 
 pub(crate) use action::{ActionCommand, ActivationCommand, InvokeArgs};
-pub(crate) use agent::{AgentArgs, DemoArgs, Engine, LogFormat};
+pub(crate) use agent::{AgentArgs, DemoArgs, LogFormat};
 pub(crate) use backup::{ExportArgs, ImportArgs};
-pub(crate) use chaos::{ChaosCommand, ChaosRunArgs, CheckArgs, Fault, InjectArgs, Way};
+pub(crate) use chaos::{ChaosCommand, ChaosRunArgs, CheckArgs, Fault, InjectArgs};
 
 const EXAMPLES: &str = "\
 Start a node, then talk to it from another terminal:

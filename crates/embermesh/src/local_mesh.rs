@@ -1,5 +1,5 @@
-//! A mesh on this machine for whoever wants one for a while: agents as processes of their own, on loopback, with
-//! everything in one temporary folder. The demo and the chaos tool start theirs here.
+//! A temporary mesh on this machine. The agents are child processes, on loopback by default, with all files in one
+//! temporary folder.
 
 use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -19,74 +19,82 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
 use crate::client::{BaseUrl, Client};
+use crate::harness::{AgentCommand, in_network_of};
 
-/// For whatever an agent is asked, and for the mesh to form.
+/// The limit for each API call, and for the mesh to form.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 pub(crate) const POLL: Duration = Duration::from_millis(20);
 /// An agent drains before it ends.
 const LEAVES_WITHIN: Duration = Duration::from_secs(30);
-/// Below those that Linux gives to connections: a node that is started again finds its own free.
+/// These ports are below Linux's ephemeral range, so a restarted node finds its ports free.
 const PORTS: std::ops::Range<u32> = 20_000..32_000;
 
-/// What agents are started with.
+/// The settings that all agents share.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Setup {
-    /// Begins the folder's name and the mesh's.
+    /// The prefix of the cluster name, which also names the folder.
     pub(crate) name: &'static str,
     pub(crate) nodes: u32,
     /// Whether containers are Docker's.
     pub(crate) docker: bool,
-    /// For the containers of each node, as `--memory` takes it.
+    /// Each node's `--memory`.
     pub(crate) memory: String,
-    /// More of each agent's command line.
+    /// Further arguments for every agent.
     pub(crate) args: Vec<OsString>,
     /// Where each agent writes its history, as `ID.history`.
     pub(crate) histories: Option<PathBuf>,
-    /// Whether the agents are to run on without us in the end: then they don't end with us either.
+    /// Whether the agents may outlive this process.
     pub(crate) kept: bool,
+    /// The `embermesh` binary. The default is the running program.
+    pub(crate) program: Option<PathBuf>,
 }
 
-/// A mesh that ends with this value.
-pub(crate) struct LocalMesh {
-    pub(crate) nodes: Vec<LocalNode>,
+/// Dropping the mesh kills its agents.
+#[derive(Debug)]
+pub struct LocalMesh {
+    pub nodes: Vec<LocalNode>,
     pub(crate) docker: bool,
-    pub(crate) cluster: String,
+    pub cluster: String,
     setup: Setup,
     path: PathBuf,
-    /// Removed with this value, unless it was given away.
+    /// `None` if the folder is to be kept.
     folder: Option<TempDir>,
 }
 
-pub(crate) struct LocalNode {
-    pub(crate) id: String,
+#[derive(Debug)]
+pub struct LocalNode {
+    pub id: String,
     pub(crate) api: SocketAddr,
     pub(crate) client: Client,
-    pub(crate) data_dir: PathBuf,
+    pub data_dir: PathBuf,
     pub(crate) mesh: SocketAddr,
-    /// The Docker engine's socket, if it is to use another one than usual.
-    pub(crate) engine_socket: Option<PathBuf>,
+    /// Further arguments for this agent alone.
+    pub args: Vec<OsString>,
+    /// Environment variables for this agent alone.
+    pub env: Vec<(&'static str, OsString)>,
+    /// The process in whose network namespace the agent runs.
+    namespace: Option<u32>,
     child: Option<Child>,
 }
 
 impl LocalMesh {
-    /// One whose agents are still to be started.
+    /// Prepares a mesh without starting its agents.
     pub(crate) async fn new(setup: Setup) -> anyhow::Result<Self> {
         let cluster = format!("{}-{}", setup.name, std::process::id());
-        // Named after the mesh, so that what runs in a container can be told to be its.
+        // The folder's name identifies the mesh's processes, including those in containers.
         let folder = tempfile::Builder::new().prefix(&format!("embermesh-{cluster}-")).tempdir();
         let folder = folder.context("no temporary folder")?;
         if setup.docker {
-            // Told here, where somebody reads it, rather than in an agent's log.
+            // Fail here if Docker is unreachable. The user would not see the error in an agent's log.
             clear_docker(&cluster).await?;
         }
         let mut nodes = Vec::new();
         for n in 1..=setup.nodes {
             let id = format!("n{n}");
             let (mesh, api) = free_addresses()?;
-            let base: BaseUrl = format!("http://{api}").parse().map_err(anyhow::Error::msg)?;
-            let client = Client::new(base, DEADLINE);
-            let (data_dir, engine_socket) = (folder.path().join(&id), None);
-            nodes.push(LocalNode { data_dir, id, api, client, mesh, engine_socket, child: None });
+            let (client, data_dir) = (client_of(api)?, folder.path().join(&id));
+            let (args, env) = (Vec::new(), Vec::new());
+            nodes.push(LocalNode { data_dir, id, api, client, mesh, args, env, namespace: None, child: None });
         }
         let path = folder.path().to_owned();
         Ok(Self { nodes, docker: setup.docker, cluster, setup, path, folder: Some(folder) })
@@ -100,31 +108,51 @@ impl LocalMesh {
         self.formed().await
     }
 
-    /// Where all of its files are.
-    pub(crate) fn folder(&self) -> &Path {
+    /// The folder with all files of the mesh.
+    pub fn folder(&self) -> &Path {
         &self.path
     }
 
+    pub(crate) fn program(&self) -> &Path {
+        self.setup.program.as_deref().unwrap_or(Path::new("/proc/self/exe"))
+    }
+
+    pub fn history_file(&self, at: usize) -> Option<PathBuf> {
+        self.setup.histories.as_ref().map(|folder| folder.join(format!("{}.history", self.nodes[at].id)))
+    }
+
     /// Starts one agent, for the first time or again.
-    pub(crate) fn start_agent(&mut self, at: usize) -> anyhow::Result<()> {
+    pub fn start_agent(&mut self, at: usize) -> anyhow::Result<()> {
         let node = &self.nodes[at];
-        let log = std::fs::File::options().create(true).append(true).open(self.log_file(at)).context("no log file")?;
-        let mut command = Command::new("/proc/self/exe");
-        // What is set here is meant for other agents: their files and addresses, or another engine.
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"EMBERMESH_")) {
-            command.env_remove(name);
+        let log = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.log_file(at))
+            .context("the agent's log file can't be opened")?;
+        // At the first start all nodes join n1. A restarted node joins two others, since one may be down.
+        let others = self.nodes.iter().enumerate().filter(|(n, _)| *n != at).map(|(_, other)| other.mesh);
+        let seeds = if node.child.is_some() { 2 } else { usize::from(at > 0) };
+        let mut command = match node.namespace {
+            Some(pid) => Command::from(in_network_of(pid, self.program())),
+            None => Command::new(self.program()),
+        };
+        AgentCommand {
+            id: &node.id,
+            cluster: &self.cluster,
+            memory: &self.setup.memory,
+            data_dir: &node.data_dir,
+            history: self.history_file(at).as_deref(),
+            mesh: node.mesh,
+            api: node.api,
+            join: &others.take(seeds).collect::<Vec<_>>(),
         }
+        .append_to(command.as_std_mut());
         command
-            .arg("agent")
-            .args(["--node-id", &node.id, "--cluster", &self.cluster, "--memory", &self.setup.memory])
-            .arg("--data-dir")
-            .arg(&node.data_dir)
-            .args(["--mesh", &node.mesh.to_string(), "--api", &node.api.to_string()])
             .args(&self.setup.args)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
+            .args(&node.args)
+            .envs(node.env.iter().cloned())
             .stderr(log)
-            // Ctrl-C is for us, who end the agents then.
+            // Ctrl-C must reach only this process, which then stops the agents.
             .process_group(0)
             .kill_on_drop(true);
         if !self.setup.kept {
@@ -133,25 +161,13 @@ impl LocalMesh {
         if self.docker {
             command.args(["--engine", "docker"]);
         }
-        if let Some(socket) = &node.engine_socket {
-            command.env("EMBERMESH_DOCKER_SOCKET", socket);
-        }
-        if let Some(histories) = &self.setup.histories {
-            command.arg("--history").arg(histories.join(format!("{}.history", node.id)));
-        }
-        // All but the first join it; one that is started again joins whoever there is.
-        let others = self.nodes.iter().enumerate().filter(|(n, _)| *n != at).map(|(_, other)| other.mesh);
-        let seeds = match &node.child {
-            None => usize::from(at > 0),
-            Some(_) => 2,
-        };
-        command.args(others.take(seeds).flat_map(|seed| ["--join".to_owned(), seed.to_string()]));
         let child = command.spawn().context("an agent could not be started")?;
         self.nodes[at].child = Some(child);
         Ok(())
     }
 
-    async fn formed(&mut self) -> anyhow::Result<()> {
+    /// Waits until every agent counts all nodes as live.
+    pub async fn formed(&mut self) -> anyhow::Result<()> {
         let expected = self.nodes.len();
         let began = Instant::now();
         for at in 0..expected {
@@ -170,18 +186,18 @@ impl LocalMesh {
         Ok(())
     }
 
-    pub(crate) fn log_file(&self, at: usize) -> PathBuf {
+    pub fn log_file(&self, at: usize) -> PathBuf {
         self.nodes[at].data_dir.with_extension("log")
     }
 
     fn kept_log(&mut self, at: usize) -> String {
         let log = self.log_file(at).display().to_string();
-        // Kept, so that what is pointed at is still there.
+        // Keep the folder, because the error message points to the log.
         self.folder.take().map(TempDir::keep);
         log
     }
 
-    /// Ends a node without a word.
+    /// Sends SIGKILL to an agent and waits for its exit.
     pub(crate) async fn kill(&mut self, at: usize) -> anyhow::Result<()> {
         match &mut self.nodes[at].child {
             Some(child) => child.kill().await.context("the agent could not be killed"),
@@ -189,7 +205,7 @@ impl LocalMesh {
         }
     }
 
-    /// Starts again what was killed on the way.
+    /// Restarts the killed agents and waits until the mesh has formed.
     pub(crate) async fn revive(&mut self) -> anyhow::Result<()> {
         for at in 0..self.nodes.len() {
             if self.nodes[at].pid().is_none() {
@@ -199,7 +215,7 @@ impl LocalMesh {
         self.formed().await
     }
 
-    /// Lets the mesh run on without us: how to talk to it, and how to end it.
+    /// Leaves the mesh running. Returns instructions for using and stopping it.
     pub(crate) fn keep(mut self) -> String {
         self.folder.take().map(TempDir::keep);
         let mut text = String::from("The mesh stays up. Talk to it:\n");
@@ -222,17 +238,25 @@ impl LocalMesh {
         text
     }
 
-    /// Ends all agents and waits until they are gone; how many of the Docker engine's containers they left behind.
+    /// Stops all agents and cleans up. Returns the number of Docker containers that they left behind.
     pub(crate) async fn stop(&mut self) -> anyhow::Result<usize> {
         let ended = self.stop_agents().await;
-        // Those of a node that was killed; its next start would have done this.
-        let left = if self.docker { clear_docker(&self.cluster).await? } else { 0 };
+        let left = self.clean_up().await?;
         ended.map(|()| left)
     }
 
-    async fn stop_agents(&mut self) -> anyhow::Result<()> {
+    /// Removes what killed agents left on the host. Returns the number of Docker containers removed.
+    pub(crate) async fn clean_up(&self) -> anyhow::Result<usize> {
         for node in &self.nodes {
-            // Errors when it has ended already.
+            clear_host(&node.data_dir, &node.id, &self.cluster);
+        }
+        if self.docker { clear_docker(&self.cluster).await } else { Ok(0) }
+    }
+
+    /// Asks all agents to leave, and kills those that don't exit in time.
+    pub(crate) async fn stop_agents(&mut self) -> anyhow::Result<()> {
+        for node in &self.nodes {
+            // The call fails if the agent has already exited.
             node.client.send(Method::POST, "/mesh/v1/leave", None::<&()>, Duration::from_secs(2)).await.ok();
         }
         let mut stayed = Vec::new();
@@ -242,8 +266,6 @@ impl LocalMesh {
                 child.kill().await.ok();
                 stayed.push(node.id.clone());
             }
-            // One that was killed could not tidy up.
-            clear_host(&node.data_dir, &node.id, &self.cluster);
         }
         if !stayed.is_empty() {
             bail!("agent {} did not end by itself within {LEAVES_WITHIN:?}", stayed.join(", "));
@@ -251,32 +273,35 @@ impl LocalMesh {
         Ok(())
     }
 
-    /// Ends all agents at once.
+    /// Kills all agents and cleans up.
     pub(crate) async fn abort(&mut self) {
         for node in &mut self.nodes {
             if let Some(child) = &mut node.child {
                 child.kill().await.ok();
             }
-            clear_host(&node.data_dir, &node.id, &self.cluster);
         }
-        if self.docker {
-            clear_docker(&self.cluster).await.ok();
-        }
+        self.clean_up().await.ok();
     }
 }
 
 impl LocalNode {
-    pub(crate) fn pid(&self) -> Option<u32> {
+    /// From its next start the agent runs in the network namespace of process `pid`, at these addresses.
+    pub fn move_to(&mut self, pid: u32, mesh: SocketAddr, api: SocketAddr) -> anyhow::Result<()> {
+        (self.namespace, self.mesh, self.api, self.client) = (Some(pid), mesh, api, client_of(api)?);
+        Ok(())
+    }
+
+    pub fn pid(&self) -> Option<u32> {
         self.child.as_ref()?.id()
     }
 
-    /// How its agent ended, if it has.
-    pub(crate) fn ended(&mut self) -> anyhow::Result<Option<std::process::ExitStatus>> {
+    /// The agent's exit status, if it has exited.
+    pub fn ended(&mut self) -> anyhow::Result<Option<std::process::ExitStatus>> {
         Ok(self.child.as_mut().map(Child::try_wait).transpose()?.flatten())
     }
 
-    /// How many nodes it counts as live, itself among them; none while it does not answer.
-    pub(crate) async fn live_members(&self) -> usize {
+    /// The number of nodes that the agent counts as live, including itself. Zero if it does not answer.
+    pub async fn live_members(&self) -> usize {
         let members = match self.client.get("/mesh/v1/members").await {
             Ok(answer) => answer.parse::<Members>().map(|m| m.members).unwrap_or_default(),
             Err(_) => Vec::new(),
@@ -285,7 +310,12 @@ impl LocalNode {
     }
 }
 
-/// A path as a shell takes it for one word.
+fn client_of(api: SocketAddr) -> anyhow::Result<Client> {
+    let base: BaseUrl = format!("http://{api}").parse().map_err(anyhow::Error::msg)?;
+    Ok(Client::new(base, DEADLINE))
+}
+
+/// Quotes a path for a shell.
 fn shell_word(path: &Path) -> String {
     let path = path.display().to_string();
     if path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c)) {
@@ -294,7 +324,7 @@ fn shell_word(path: &Path) -> String {
     format!("'{}'", path.replace('\'', r"'\''"))
 }
 
-/// Removes what is left of a cluster from the Docker engine, if it can be reached at all.
+/// Removes a cluster's containers from Docker and returns their number.
 async fn clear_docker(cluster: &str) -> anyhow::Result<usize> {
     let docker = DockerSection::default();
     remove_cluster(&docker.socket, cluster, &docker.network).await.context("the Docker engine can't be used")
@@ -309,7 +339,7 @@ fn free_addresses() -> anyhow::Result<(SocketAddr, SocketAddr)> {
 fn free_address(fits: impl Fn(SocketAddr) -> bool) -> anyhow::Result<SocketAddr> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let count = PORTS.end - PORTS.start;
-    // Each process begins somewhere else.
+    // Each process starts at another port, so that concurrent meshes rarely collide.
     let first = std::process::id().wrapping_mul(97);
     for _ in 0..count {
         let port = PORTS.start + first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % count;

@@ -1,19 +1,20 @@
-//! Faults made on purpose, for chaos tests: only in agents started with `--enable-fault-injection`.
+//! Fault injection for chaos tests. It exists only in agents started with `--enable-fault-injection`.
 //!
-//! [`Faults`] is the table of what goes wrong at this node; the wrappers around its seams look at it: `net` (TCP),
-//! `datagrams` (gossip), `engine`, and the adjustable [`Clock`]. Without fault injection none of them is there.
+//! [`Faults`] is this node's fault table. Wrappers around the node's seams read it: `net` (TCP), `datagrams` (gossip),
+//! `engine`, and the adjustable [`Clock`].
 //!
-//! A link's faults concern what this node sends to a peer, and what it receives from it, on connections that this
-//! node made and in datagrams. Connections that the peer made are the peer's to break: to cut a link one way, cut
-//! `send` at one end and `receive` at the other; to cut it altogether, cut both at both ends.
+//! A link fault affects datagrams and the connections that this node opened. The peer's connections need a fault at the
+//! peer. To cut a link one way, cut `send` at one end and `receive` at the other. To cut it completely, cut both at
+//! both ends.
 
 mod datagrams;
 mod engine;
 mod net;
+mod rng;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -24,21 +25,23 @@ use crate::containers::Engine;
 use crate::gossip::Datagrams;
 use crate::net::Net;
 
-/// What is cut is looked at again so often.
+pub use rng::Rng;
+
+/// How often a blocked operation checks whether its fault has ended.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 /// Longest delay of a link.
 pub const MAX_DELAY: Duration = Duration::from_secs(60);
 
-/// What goes wrong at this node now.
+/// The active faults of this node.
 #[derive(Debug)]
 pub struct Faults {
     links: Mutex<BTreeMap<SocketAddr, LinkFault>>,
     engine_stalled: AtomicBool,
     clock: Clock,
-    random: AtomicU64,
+    rng: Mutex<Rng>,
 }
 
-/// What goes wrong between this node and one peer.
+/// The faults between this node and one peer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LinkFault {
@@ -50,13 +53,13 @@ pub struct LinkFault {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Direction {
-    /// Nothing passes: connections stand still, datagrams are lost.
+    /// Connections hang and datagrams are lost.
     pub cut: bool,
-    /// What passes is held back for so long; at most a minute.
+    /// The added latency, at most a minute.
     pub delay_ms: u64,
     /// Share of datagrams that are lost, 0 to 1.
     pub loss: f64,
-    /// Share of datagrams that come twice, 0 to 1.
+    /// Share of datagrams that are duplicated, 0 to 1.
     pub duplicate: f64,
 }
 
@@ -69,13 +72,13 @@ enum Way {
 /// What becomes of one datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Fate {
-    /// 0 if it is lost.
+    /// 0 if the datagram is lost.
     copies: usize,
     delay: Duration,
 }
 
 impl Direction {
-    /// Why it can't be.
+    /// Validates the shares and the delay.
     pub fn check(&self) -> Result<(), String> {
         for (name, share) in [("loss", self.loss), ("duplicate", self.duplicate)] {
             if !(0.0..=1.0).contains(&share) {
@@ -100,8 +103,7 @@ impl Faults {
             links: Mutex::default(),
             engine_stalled: AtomicBool::new(false),
             clock,
-            // Seeds that are small or alike begin far apart; 0 would stay 0.
-            random: AtomicU64::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1),
+            rng: Mutex::new(Rng::new(seed)),
         })
     }
 
@@ -117,7 +119,7 @@ impl Faults {
         Arc::new(engine::FaultyEngine::new(inner, self.clone()))
     }
 
-    /// Replaces the link's faults; without any the link is whole again.
+    /// Replaces the link's faults. The default value restores the link.
     pub(crate) fn set_link(&self, peer: SocketAddr, fault: LinkFault) {
         if fault == LinkFault::default() {
             self.links().remove(&peer);
@@ -134,7 +136,7 @@ impl Faults {
         self.engine_stalled.store(stalled, Ordering::Relaxed);
     }
 
-    /// Everything is whole again, and the clock runs at its own rate.
+    /// Clears all faults, including the clock's drift.
     pub(crate) fn heal(&self) {
         self.links().clear();
         self.stall_engine(false);
@@ -169,16 +171,7 @@ impl Faults {
     }
 
     fn happens(&self, share: f64) -> bool {
-        if share <= 0.0 {
-            return false;
-        }
-        let mut x = self.random.load(Ordering::Relaxed);
-        x ^= x << 13;
-        x ^= x >> 7;
-        x ^= x << 17;
-        self.random.store(x, Ordering::Relaxed);
-        // The upper 53 bits make a fraction below 1.
-        ((x >> 11) as f64) / ((1_u64 << 53) as f64) < share
+        share > 0.0 && self.rng.lock().unwrap_or_else(PoisonError::into_inner).fraction() < share
     }
 
     fn links(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, LinkFault>> {

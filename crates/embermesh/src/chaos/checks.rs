@@ -1,40 +1,41 @@
-//! What a run's evidence comes to: each promise with its verdict. Everything is read from the report's folder, so that
-//! the same comes out whenever it is judged.
+//! Judges the evidence of a run and gives each promise a verdict. The checks read only the report's folder, so a report
+//! always gets the same verdicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use embermesh_core::history::{FromRecords, INVARIANTS};
+use embermesh_node::config::EngineKind;
 use embermesh_node::history::{self, HistoryError, Judgement};
 use serde::Serialize;
 
-use super::evidence::{Evidence, Made, Note, Outcome, Record, ReportError, Request};
-use super::scenario::{Containers, Kind};
+use super::evidence::{Evidence, InjectedFault, Note, Outcome, Record, ReportError, Request};
+use super::scenario::Kind;
 
-/// How far two moments of different clocks and processes may be apart and still belong together.
+/// The tolerance for comparing the time of a call with the time of a fault.
 const SLACK_MS: u64 = 2_000;
-/// Examples that a check tells at most.
+/// A check lists at most this many violations.
 const EXAMPLES: usize = 5;
 const AT_REST_WITHIN_MS: u64 = 30_000;
-const UNSEEN: &str = "nobody told what entered containers";
-const NOTHING: &str = "nothing happened that it is about";
+const UNSEEN: &str = "the histories do not record the runs inside containers";
+const NOTHING: &str = "nothing happened that it applies to";
 
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Check {
-    pub(crate) name: String,
+pub struct Check {
+    pub name: String,
     pub(crate) by: By,
     pub(crate) says: String,
-    pub(crate) verdict: Verdict,
-    pub(crate) seen: String,
+    pub verdict: Verdict,
+    pub seen: String,
 }
 
-/// What a verdict rests on.
+/// The source of a verdict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum By {
-    /// What the run saw: callers, records, the actions' own notes, the host.
+    /// The run's own observations: responses, records, the actions' notes and the host.
     Run,
-    /// What the nodes told of themselves.
+    /// The history files of the nodes.
     Histories,
 }
 
@@ -49,10 +50,10 @@ impl By {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Verdict {
+pub enum Verdict {
     Held,
     Violated,
-    /// Nothing was there to judge it by: no pass.
+    /// There was no evidence. This is not a pass.
     NotJudged,
 }
 
@@ -64,7 +65,7 @@ pub(crate) enum JudgeError {
     #[error(transparent)]
     History(#[from] HistoryError),
     #[error(
-        "{path} lacks its end, and the report tells of nobody who killed its agent: it was cut off when it was written; make a new run"
+        "{path} lacks its end, but its agent was not killed: the file was cut off when it was written; make a new run"
     )]
     CutOff { path: PathBuf },
 }
@@ -82,12 +83,12 @@ pub(super) fn judge(folder: &Path) -> Result<(Evidence, Vec<Check>), JudgeError>
     let mut checks = evidence.checks();
     let by_run: BTreeSet<String> = checks.iter().map(|check| check.name.clone()).collect();
     let by_histories = of_histories(&judgement).into_iter();
-    // The run has seen itself what they can't tell.
+    // Leave out a `not judged` of the histories if the run has its own verdict.
     checks.extend(by_histories.filter(|c| c.verdict != Verdict::NotJudged || !by_run.contains(&c.name)));
     Ok((evidence, checks))
 }
 
-/// The invariants, by what the nodes told of themselves.
+/// Gives each invariant of the protocol a verdict from the histories.
 pub(crate) fn of_histories(judgement: &Judgement) -> Vec<Check> {
     let violated: BTreeMap<&str, String> =
         judgement.violation.iter().chain(&judgement.further).map(|v| (v.invariant, v.to_string())).collect();
@@ -108,14 +109,14 @@ pub(crate) fn of_histories(judgement: &Judgement) -> Vec<Check> {
     checks.collect()
 }
 
-/// Collects what speaks against a promise.
-struct Against {
+/// Collects the violations of one promise.
+struct Violations {
     name: &'static str,
     says: &'static str,
     found: Vec<String>,
 }
 
-impl Against {
+impl Violations {
     fn new(name: &'static str, says: &'static str) -> Self {
         Self { name, says, found: Vec::new() }
     }
@@ -124,7 +125,7 @@ impl Against {
         self.found.push(what);
     }
 
-    /// `seen`: what it was judged by.
+    /// `seen` summarizes the evidence, and is shown if the promise held.
     fn check(self, seen: String) -> Check {
         let Self { name, says, found } = self;
         let (verdict, seen) = match found.len() {
@@ -138,7 +139,7 @@ impl Against {
         Check { name: name.to_owned(), by: By::Run, says: says.to_owned(), verdict, seen }
     }
 
-    /// What speaks against it does so in any case.
+    /// Like `check`, but a pass becomes `not judged` if `judged` is false. A violation always counts.
     fn unless(self, judged: bool, why_not: &str, seen: String) -> Check {
         let check = self.check(seen);
         if judged || check.verdict == Verdict::Violated {
@@ -150,12 +151,12 @@ impl Against {
 
 impl Evidence {
     fn checks(&self) -> Vec<Check> {
-        let begun = Begun::of(&self.notes);
+        let runs = NotedRuns::of(&self.notes);
         let mut checks = vec![
             self.accepted_end_once(),
-            self.nothing_runs_twice(&begun),
-            self.outcomes_are_true(&begun),
-            self.within_slots(&begun),
+            self.nothing_runs_twice(&runs),
+            self.outcomes_are_true(&runs),
+            self.within_slots(&runs),
             self.every_call_is_answered(),
             self.calls_came_when_due(),
             self.healed(),
@@ -169,19 +170,19 @@ impl Evidence {
         checks
     }
 
-    /// An agent that was killed, or ended in a way that is told, may have left a history without its end.
+    /// The history of a killed or crashed agent may lack its last line.
     fn may_have_been_killed(&self, id: &str) -> bool {
-        let killed = |made: &Made| made.kind == Kind::Kill && made.nodes.iter().any(|node| node == id);
+        let killed = |made: &InjectedFault| made.kind == Kind::Kill && made.nodes.iter().any(|node| node == id);
         self.faults.iter().any(killed) || !self.run.agents_astray.is_empty()
     }
 
     fn takes_notes(&self) -> bool {
-        self.scenario.mesh.engine == Containers::Process
+        self.scenario.mesh.engine == EngineKind::Process
     }
 
     /// A5: each 202 ends in one record at its node, which never changes.
     fn accepted_end_once(&self) -> Check {
-        let mut against = Against::new(
+        let mut violations = Violations::new(
             "A5_accepted_has_one_outcome",
             "each 202 ends in exactly one record, which never changes: none is lost",
         );
@@ -194,48 +195,52 @@ impl Evidence {
         for request in &accepted {
             let id = request.activation_id.as_deref().unwrap_or_default();
             match kept.get(id).map(Vec::as_slice).unwrap_or_default() {
-                [] => against.add(format!("{id}, accepted by {}, has no record", request.node)),
+                [] => violations.add(format!("{id}, accepted by {}, has no record", request.node)),
                 [one] if one.node != request.node => {
-                    against.add(format!("{id}, accepted by {}, has its record at {}", request.node, one.node));
+                    violations.add(format!("{id}, accepted by {}, has its record at {}", request.node, one.node));
                 }
                 [one] => {
                     if let Some(first) = request.seen.as_ref().filter(|first| first != one) {
-                        against.add(format!("the record of {id} was {first:?} and is {one:?}"));
+                        violations.add(format!("the record of {id} was {first:?} and is {one:?}"));
                     }
                 }
-                several => against.add(format!("{id} has {} records", several.len())),
+                several => violations.add(format!("{id} has {} records", several.len())),
             }
         }
-        against.unless(!accepted.is_empty(), "no call was accepted with a 202", format!("{} accepted", accepted.len()))
-    }
-
-    /// A1, by what the actions wrote down.
-    fn nothing_runs_twice(&self, begun: &Begun<'_>) -> Check {
-        let mut against =
-            Against::new("A1_started_at_most_once", "no call ran twice, as the actions themselves wrote down");
-        for (n, notes) in &begun.by_call {
-            if notes.len() > 1 {
-                let places: Vec<String> =
-                    notes.iter().map(|note| format!("{} as {}", note.container, note.activation_id)).collect();
-                against.add(format!("call {n} ran in {}", places.join(" and in ")));
-            }
-        }
-        against.unless(
-            self.takes_notes(),
-            "containers can't reach the notes here",
-            format!("{} runs", begun.by_call.len()),
+        violations.unless(
+            !accepted.is_empty(),
+            "no call was accepted with a 202",
+            format!("{} accepted", accepted.len()),
         )
     }
 
-    /// A2, A3, by what the actions wrote down: who is told of a success had one, and who is refused had no run.
-    fn outcomes_are_true(&self, begun: &Begun<'_>) -> Check {
-        let mut against = Against::new(
+    /// A1, judged by the actions' notes.
+    fn nothing_runs_twice(&self, runs: &NotedRuns<'_>) -> Check {
+        let mut violations =
+            Violations::new("A1_started_at_most_once", "no call ran twice, as the actions themselves wrote down");
+        for (n, notes) in &runs.by_call {
+            if notes.len() > 1 {
+                let places: Vec<String> =
+                    notes.iter().map(|note| format!("{} as {}", note.container, note.activation_id)).collect();
+                violations.add(format!("call {n} ran in {}", places.join(" and in ")));
+            }
+        }
+        violations.unless(
+            self.takes_notes(),
+            "containers can't reach the notes here",
+            format!("{} runs", runs.by_call.len()),
+        )
+    }
+
+    /// A2 and A3, judged by the actions' notes: a successful call has run, and a refused call has not.
+    fn outcomes_are_true(&self, runs: &NotedRuns<'_>) -> Check {
+        let mut violations = Violations::new(
             "A2_A3_outcomes_are_true",
-            "a success is that call's own run, begun and ended; what is refused or failed for inner reasons has not run",
+            "a success is that call's own run, begun and ended; what is refused or failed internally has not run",
         );
         let records: BTreeMap<&str, &Record> = self.records.iter().map(|r| (r.activation_id.as_str(), r)).collect();
         for request in &self.requests {
-            let ran = begun.by_call.get(&request.n);
+            let ran = runs.by_call.get(&request.n);
             let record = request.activation_id.as_deref().and_then(|id| records.get(id));
             let (must, must_not) = match request.outcome {
                 Outcome::Answered => (true, false),
@@ -245,35 +250,35 @@ impl Evidence {
                     None => (false, false),
                 },
                 Outcome::Odd => {
-                    against.add(format!("call {}: {}", request.n, request.said));
+                    violations.add(format!("call {}: {}", request.n, request.said));
                     continue;
                 }
                 _ => (false, false),
             };
             if request.outcome == Outcome::Answered && !request.said.is_empty() {
-                against.add(format!("call {}: {}", request.n, request.said));
+                violations.add(format!("call {}: {}", request.n, request.said));
             }
             if !self.takes_notes() {
                 continue;
             }
-            if must && (ran.is_none() || !begun.ended.contains(&request.n)) {
-                against.add(format!("call {} succeeded and has not run to its end", request.n));
+            if must && (ran.is_none() || !runs.ended.contains(&request.n)) {
+                violations.add(format!("call {} succeeded and has not run to its end", request.n));
             }
             if must_not && let Some(note) = ran.and_then(|notes| notes.first()) {
-                against.add(format!(
+                violations.add(format!(
                     "call {} ({:?}: {}) ran in {}",
                     request.n, request.outcome, request.said, note.container
                 ));
             }
         }
         let why_not = "containers can't reach the notes here; each answer was that call's own";
-        against.unless(self.takes_notes(), why_not, format!("{} calls", self.requests.len()))
+        violations.unless(self.takes_notes(), why_not, format!("{} calls", self.requests.len()))
     }
 
-    /// L0, by what the containers counted.
-    fn within_slots(&self, begun: &Begun<'_>) -> Check {
-        let mut against =
-            Against::new("L0_runs_within_slots", "never more runs at once in a container than it has slots");
+    /// L0, judged by the containers' own counts.
+    fn within_slots(&self, runs: &NotedRuns<'_>) -> Check {
+        let mut violations =
+            Violations::new("L0_runs_within_slots", "never more runs at once in a container than it has slots");
         let slots: BTreeMap<&str, u64> =
             self.scenario.workload.actions.iter().map(|a| (a.name.as_str(), u64::from(a.concurrency))).collect();
         let action_of: BTreeMap<u64, &str> = self.requests.iter().map(|r| (r.n, r.action.as_str())).collect();
@@ -288,21 +293,23 @@ impl Evidence {
             there.insert(note.n);
             let most = note.running.max(there.len() as u64);
             if most > *slots {
-                against.add(format!("{most} runs at once in {}, which has {slots} slots", note.container));
+                violations.add(format!("{most} runs at once in {}, which has {slots} slots", note.container));
             }
         }
-        // A container turns away what is too much, and says so.
+        // A full container rejects further runs with this message.
         for request in self.requests.iter().filter(|r| r.said.contains("runs are in progress")) {
-            against.add(format!("call {} was one too many for its container: {}", request.n, request.said));
+            violations.add(format!("call {} was one too many for its container: {}", request.n, request.said));
         }
-        let seen = format!("{} runs in {} containers", begun.by_call.len(), inside.len());
-        against.unless(self.takes_notes(), "containers can't reach the notes here", seen)
+        let seen = format!("{} runs in {} containers", runs.by_call.len(), inside.len());
+        violations.unless(self.takes_notes(), "containers can't reach the notes here", seen)
     }
 
-    /// A4: no answer only from nodes that were killed.
+    /// A4: only a killed node may leave a call unanswered.
     fn every_call_is_answered(&self) -> Check {
-        let mut against =
-            Against::new("A4_every_request_answered", "every call is answered, unless its node was killed meanwhile");
+        let mut violations = Violations::new(
+            "A4_every_request_answered",
+            "every call is answered, unless its node was killed meanwhile",
+        );
         for request in &self.requests {
             let excused = match request.outcome {
                 Outcome::Broken | Outcome::Unreached => self.was_killed(request),
@@ -310,30 +317,30 @@ impl Evidence {
                 _ => continue,
             };
             if !excused {
-                against.add(format!(
+                violations.add(format!(
                     "call {} at {} ended as {:?}: {}",
                     request.n, request.node, request.outcome, request.said
                 ));
             }
         }
         if self.run.unended > 0 {
-            against.add(format!("{} calls had no end long after the last one", self.run.unended));
+            violations.add(format!("{} calls were still open long after the traffic stopped", self.run.unended));
         }
-        against.check(format!("{} calls", self.requests.len()))
+        violations.check(format!("{} calls", self.requests.len()))
     }
 
-    /// Without that, faults would be tried on a mesh with less to do than was meant.
+    /// Skipped calls mean that the mesh had less load than the scenario asked for.
     fn calls_came_when_due(&self) -> Check {
         let name = "calls came when due";
-        let against = Against::new(name, "calls were made when they were due, however long others took");
+        let violations = Violations::new(name, "calls were made when they were due, however long others took");
         let held_back = self.run.held_back;
         let why_not = format!("{held_back} calls were not made, since too many others were open");
-        against.unless(held_back == 0, &why_not, format!("{} calls", self.requests.len()))
+        violations.unless(held_back == 0, &why_not, format!("{} calls", self.requests.len()))
     }
 
-    /// Whether its node was killed while the call was open.
+    /// Whether the call's node was killed while the call was open.
     fn was_killed(&self, request: &Request) -> bool {
-        self.faults.iter().any(|made: &Made| {
+        self.faults.iter().any(|made: &InjectedFault| {
             made.kind == Kind::Kill
                 && made.nodes.contains(&request.node)
                 && made.from_ms <= request.to_ms + SLACK_MS
@@ -343,64 +350,67 @@ impl Evidence {
 
     fn healed(&self) -> Check {
         let within = self.scenario.expect.healed_within;
-        let mut against = Against::new(
+        let mut violations = Violations::new(
             "G3_views_converge",
             "after the last fault, every node soon knows every other and serves every action",
         );
         let took = self.run.healed_ms.map(|at| at.saturating_sub(self.run.faults_ended_ms));
         match took {
-            None => against.add(format!("it never healed: {}", self.run.not_healed.join("; "))),
-            Some(took) if took > within.as_ms() => against.add(format!("it took {took} ms, allowed are {within}")),
+            None => violations.add(format!("the mesh never healed: {}", self.run.not_healed.join("; "))),
+            Some(took) if took > within.as_ms() => {
+                violations.add(format!("healing took {took} ms, the limit is {within}"))
+            }
             Some(_) => {}
         }
-        against.check(format!("healed {} ms after the last fault", took.unwrap_or_default()))
+        violations.check(format!("healed {} ms after the last fault", took.unwrap_or_default()))
     }
 
     fn at_rest(&self) -> Check {
-        let mut against = Against::new(
+        let mut violations = Violations::new(
             "L7_no_slot_leak",
             "after the last call no lease, no run and no waiting call is left at any node",
         );
         let took = self.run.at_rest_ms.map(|at| at.saturating_sub(self.run.calls_ended_ms));
         if took.is_none_or(|took| took > AT_REST_WITHIN_MS) {
-            against.add(format!("there still are: {}", self.run.not_at_rest.join("; ")));
+            violations.add(format!("the mesh is not idle: {}", self.run.not_at_rest.join("; ")));
         }
-        against.check(format!("nothing left {} ms after the last call", took.unwrap_or_default()))
+        violations.check(format!("nothing left {} ms after the last call", took.unwrap_or_default()))
     }
 
     fn nothing_left_behind(&self) -> Check {
-        let mut against = Against::new("O1_no_orphan", "no process and no container outlives the mesh");
-        self.run.left_behind.iter().for_each(|left| against.add(left.clone()));
-        against.check("nothing was left".to_owned())
+        let mut violations = Violations::new("O1_no_orphan", "no process and no container outlives the mesh");
+        self.run.left_behind.iter().for_each(|left| violations.add(left.clone()));
+        violations.check("nothing was left".to_owned())
     }
 
     fn agents_stay(&self) -> Check {
-        let mut against =
-            Against::new("agents stay up", "no agent ends or panics by itself, and each ends when it is told to");
-        self.run.agents_astray.iter().chain(&self.run.panics).for_each(|what| against.add(what.clone()));
-        against.check(format!("{} agents", self.run.nodes.len()))
+        let mut violations =
+            Violations::new("agents stay up", "no agent ends or panics by itself, and each ends when it is told to");
+        self.run.agents_astray.iter().chain(&self.run.panics).for_each(|what| violations.add(what.clone()));
+        violations.check(format!("{} agents", self.run.nodes.len()))
     }
 
     fn faults_were_made(&self) -> Check {
-        let mut against = Against::new("faults were made", "each fault of the scenario came about and ended");
+        let mut violations =
+            Violations::new("faults were made", "each fault of the scenario was injected and reverted");
         for made in &self.faults {
             if let Some(why) = &made.failed {
-                against.add(format!("{}: {why}", made.says));
+                violations.add(format!("{}: {why}", made.says));
             }
         }
         let planned = self.scenario.faults.iter().filter(|f| !self.run.left_out.contains_key(&f.kind)).count();
         if self.faults.len() != planned {
-            against.add(format!("{planned} were planned, {} were made", self.faults.len()));
+            violations.add(format!("{planned} faults were planned, {} were injected", self.faults.len()));
         }
-        against.check(format!("{} faults", self.faults.len()))
+        violations.check(format!("{} faults", self.faults.len()))
     }
 
-    /// What was asked for and could not be made here is nothing that the mesh has borne.
+    /// A requested fault that this host can't inject must not count as passed.
     fn left_out(&self) -> impl Iterator<Item = Check> {
         self.run.left_out.iter().map(|(kind, why)| Check {
             name: format!("fault {}", kind.name()),
             by: By::Run,
-            says: "the mesh bears it".to_owned(),
+            says: "the mesh tolerates this fault".to_owned(),
             verdict: Verdict::NotJudged,
             seen: format!("left out: {why}"),
         })
@@ -408,20 +418,20 @@ impl Evidence {
 
     fn expectations(&self) -> Check {
         let expect = &self.scenario.expect;
-        let mut against = Against::new("expectations", "calls succeed as the scenario expects");
+        let mut violations = Violations::new("expectations", "calls succeed as the scenario expects");
         let succeeded = self.successes();
         let made = self.requests.len() as u64;
         if succeeded < expect.successes {
-            against.add(format!("{succeeded} of {made} calls succeeded, expected were {}", expect.successes));
+            violations.add(format!("{succeeded} of {made} calls succeeded, expected were {}", expect.successes));
         }
         let failed = (made - succeeded) as f64 / made.max(1) as f64;
         if failed > expect.failed_share {
-            against.add(format!("{failed:.3} of the calls did not succeed, allowed are {}", expect.failed_share));
+            violations.add(format!("{failed:.3} of the calls did not succeed, allowed are {}", expect.failed_share));
         }
-        against.check(format!("{succeeded} of {made} calls succeeded"))
+        violations.check(format!("{succeeded} of {made} calls succeeded"))
     }
 
-    /// Calls with a success as their answer or in their record.
+    /// Counts the calls whose response or record is a success.
     pub(super) fn successes(&self) -> u64 {
         let well: BTreeSet<&str> =
             self.records.iter().filter(|r| r.status == 0).map(|r| r.activation_id.as_str()).collect();
@@ -435,12 +445,12 @@ impl Evidence {
 }
 
 /// Which calls the actions began, and which they ended.
-struct Begun<'a> {
+struct NotedRuns<'a> {
     by_call: BTreeMap<u64, Vec<&'a Note>>,
     ended: BTreeSet<u64>,
 }
 
-impl<'a> Begun<'a> {
+impl<'a> NotedRuns<'a> {
     fn of(notes: &'a [Note]) -> Self {
         let (mut by_call, mut ended) = (BTreeMap::<u64, Vec<&Note>>::new(), BTreeSet::new());
         for note in notes {

@@ -1,4 +1,4 @@
-//! What somebody might do to Docker's containers behind their agents' backs.
+//! Kills or pauses a Docker container without its agent's knowledge.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -7,25 +7,25 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use bollard::query_parameters::{KillContainerOptions, ListContainersOptionsBuilder};
 use bollard::{API_DEFAULT_VERSION, Docker};
+use embermesh_node::faults::Rng;
 use tokio::time::{Instant, sleep};
 
-use super::dice::Dice;
 use super::scenario::How;
 
-/// Between two calls all containers may be paused, or one was by its agent just now.
-const THERE_WITHIN: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// All containers may be paused for a moment, or the agent may pause the chosen one first.
+const RETRY_FOR: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ANSWERS_WITHIN_SECS: u64 = 10;
-/// As `docker ps` shows it.
+/// The length of a container id in `docker ps`.
 const SHORT_ID: usize = 12;
 
-/// Kills or pauses a running container of one of these nodes: which one, and whose.
+/// Kills or pauses a running container of one of `nodes`. Returns the container's id and its node.
 pub(super) async fn disturb(
     socket: &Path,
     cluster: &str,
     nodes: &[&String],
     how: Option<How>,
-    dice: &mut Dice,
+    rng: &mut Rng,
 ) -> anyhow::Result<(String, String)> {
     let docker = Docker::connect_with_unix(&socket.display().to_string(), ANSWERS_WITHIN_SECS, API_DEFAULT_VERSION);
     let docker = docker.context("the Docker engine can't be reached")?.negotiate_version().await?;
@@ -39,7 +39,7 @@ pub(super) async fn disturb(
         let listed = docker.list_containers(Some(running.clone())).await?.into_iter();
         let owned = listed.filter_map(|container| Some((container.id?, container.labels?.remove("embermesh.node")?)));
         let theirs: Vec<(String, String)> = owned.filter(|(_, owner)| nodes.contains(&owner)).collect();
-        let failed = match dice.pick(&theirs) {
+        let failed = match rng.pick(&theirs) {
             Some((id, owner)) => {
                 let done = match how {
                     Some(How::Kill) => docker.kill_container(id, None::<KillContainerOptions>).await,
@@ -50,12 +50,12 @@ pub(super) async fn disturb(
                     Err(error) => error.into(),
                 }
             }
-            None => anyhow!("there was none"),
+            None => anyhow!("no container was running"),
         };
-        if began.elapsed() >= THERE_WITHIN {
+        if began.elapsed() >= RETRY_FOR {
             return Err(failed);
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -67,7 +67,7 @@ mod tests {
 
     use super::*;
 
-    /// An engine with a container of each of three nodes, whose first pause is refused. One call a connection.
+    /// A mock engine with one container for each of three nodes. It refuses the first pause.
     async fn engine(listener: UnixListener) {
         let list = r#"[{"Id":"c1","Labels":{"embermesh.node":"n1"}},{"Id":"c2","Labels":{"embermesh.node":"n2"}},
             {"Id":"c3","Labels":{"embermesh.node":"n3"}}]"#;
@@ -99,7 +99,7 @@ mod tests {
         let socket = folder.path().join("docker.sock");
         let serving = tokio::spawn(engine(UnixListener::bind(&socket).unwrap()));
         let node = "n2".to_owned();
-        let done = disturb(&socket, "mesh", &[&node], Some(How::Pause), &mut Dice::new(1)).await;
+        let done = disturb(&socket, "mesh", &[&node], Some(How::Pause), &mut Rng::new(1)).await;
         assert_eq!(done.unwrap(), ("c2".to_owned(), node), "others have some, too");
         serving.abort();
     }

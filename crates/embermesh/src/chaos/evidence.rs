@@ -1,4 +1,4 @@
-//! What a run leaves to be judged: plain files in one folder, written once, read by whoever judges.
+//! The format of a report: plain files in one folder. A run writes them once, and the checks read them.
 //!
 //! | file | holds |
 //! | --- | --- |
@@ -32,7 +32,7 @@ pub(super) const LOGS: &str = "logs";
 const CHECKS: &str = "checks.json";
 const TIMELINE: &str = "timeline.html";
 
-/// About the run as a whole. Moments are milliseconds since it began.
+/// The contents of `run.json`. Times are milliseconds since the traffic began.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Run {
@@ -40,51 +40,51 @@ pub(super) struct Run {
     pub(super) embermesh_chaos: u32,
     pub(super) began_unix_ms: u64,
     pub(super) nodes: Vec<String>,
-    /// How to do the same again, if not by the scenario.
+    /// The command that repeats the run, if the scenario alone does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) again: Option<String>,
-    /// Kinds that were asked for and can't be made here: why.
+    /// The requested fault kinds that were left out, each with its reason.
     pub(super) left_out: BTreeMap<Kind, String>,
     /// When the last fault had ended.
     pub(super) faults_ended_ms: u64,
     /// When every node served every action again and knew every other.
     pub(super) healed_ms: Option<u64>,
-    /// What was not whole at the end of the wait, if it did not heal.
+    /// The remaining problems, if the mesh did not heal.
     pub(super) not_healed: Vec<String>,
     pub(super) calls_ended_ms: u64,
-    /// Calls that had no end long after the last one.
+    /// Calls that were still open long after the traffic stopped.
     #[serde(default)]
     pub(super) unended: u64,
     /// Calls that were due and not made, since too many others were open.
     pub(super) held_back: u64,
     /// Leases, runs and waiting calls that were there long after the last call.
     pub(super) not_at_rest: Vec<String>,
-    /// When nothing of that was left.
+    /// When the mesh became idle.
     pub(super) at_rest_ms: Option<u64>,
     /// Agents that ended by themselves, did not answer, or did not end when they were told to.
     pub(super) agents_astray: Vec<String>,
-    /// Nodes that did not tell their records.
+    /// Nodes that did not return their records.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) silent: Vec<String>,
-    /// Processes and containers of the mesh that were there after its end.
+    /// Processes and containers that outlived the mesh.
     pub(super) left_behind: Vec<String>,
     /// Lines of logs in which an agent panicked.
     pub(super) panics: Vec<String>,
-    /// Bytes of each other file.
+    /// The size of each other file, in bytes.
     pub(super) files: BTreeMap<String, u64>,
 }
 
-/// One fault as it was made.
+/// One line of `faults.jsonl`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Made {
+pub(super) struct InjectedFault {
     pub(super) kind: Kind,
     pub(super) nodes: Vec<String>,
     pub(super) says: String,
     pub(super) from_ms: u64,
-    /// For a kill: until it serves again.
+    /// A kill lasts until the restarted agent answers.
     pub(super) to_ms: u64,
-    /// Why it could not be made or ended.
+    /// Why the fault could not be injected or reverted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) failed: Option<String>,
 }
@@ -93,7 +93,7 @@ pub(super) struct Made {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Request {
-    /// Its number, which the action writes down.
+    /// The call's number, which the action writes into its notes.
     pub(super) n: u64,
     pub(super) node: String,
     pub(super) action: String,
@@ -103,10 +103,10 @@ pub(super) struct Request {
     pub(super) outcome: Outcome,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) activation_id: Option<String>,
-    /// What was said of a failure; for a success what does not fit.
+    /// The error message. For a success, the mismatch between the call and its result, if any.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) said: String,
-    /// The record as it was seen first, for one that was answered 202.
+    /// For a 202, the record as the caller first saw it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) seen: Option<Record>,
 }
@@ -118,38 +118,38 @@ pub(super) enum Outcome {
     Answered,
     /// 202.
     Accepted,
-    /// It has not run, and will not.
+    /// The activation has not run and will not run.
     Refused,
-    /// Its container failed; it may have run.
+    /// The container failed. The activation may have run.
     Failed,
-    /// Nobody knows whether it ran, as its record says.
+    /// The record says that the activation may or may not have run.
     Indeterminate,
-    /// The node could not promise to go on with it.
+    /// The blocking wait ended, and the node could not journal the activation.
     Unpromised,
-    /// No connection: it never left.
+    /// The connection failed, so the request was never sent.
     Unreached,
     /// The connection broke.
     Broken,
     /// No answer in time.
     Silent,
-    /// An answer that must not be.
+    /// The API does not allow this response.
     Odd,
 }
 
-/// A record that a node keeps.
+/// An activation record of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Record {
     pub(super) node: String,
     pub(super) activation_id: String,
-    /// OpenWhisk's: 0 a success, 1 and 2 the action's failures, 3 an internal one.
+    /// OpenWhisk's status code: 0 is a success, 1 and 2 are action errors, 3 is an internal error.
     pub(super) status: u8,
     pub(super) indeterminate: bool,
     pub(super) start_ms: u64,
     pub(super) end_ms: u64,
 }
 
-/// What an action wrote down.
+/// The line that an action writes when a run begins or ends.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Note {
     pub(super) n: u64,
@@ -163,7 +163,7 @@ pub(super) struct Note {
 pub(super) struct Evidence {
     pub(super) run: Run,
     pub(super) scenario: Scenario,
-    pub(super) faults: Vec<Made>,
+    pub(super) faults: Vec<InjectedFault>,
     pub(super) requests: Vec<Request>,
     pub(super) records: Vec<Record>,
     pub(super) notes: Vec<Note>,
@@ -178,8 +178,8 @@ pub(crate) enum ReportError {
     Read { path: PathBuf, source: io::Error },
     #[error("{path} is no report of `embermesh chaos run`: it has no {RUN}")]
     NoReport { path: PathBuf },
-    #[error("{path} is not to be understood: {why}")]
-    Garbled { path: PathBuf, why: String },
+    #[error("{path} can't be parsed: {why}")]
+    Malformed { path: PathBuf, why: String },
     #[error("{path} is of version {version}, this build reads {VERSION}: judge it with the build that wrote it")]
     Version { path: PathBuf, version: u64 },
     #[error("{path} has {found} bytes and had {expected} when it was written: it was cut off or changed since")]
@@ -189,7 +189,7 @@ pub(crate) enum ReportError {
 impl Evidence {
     /// Writes everything into a folder that has the histories, notes and logs already.
     pub(super) fn write(&mut self, folder: &Path) -> Result<(), ReportError> {
-        let scenario = self.scenario.to_toml().map_err(|e| garbled(&folder.join(SCENARIO), e))?;
+        let scenario = self.scenario.to_toml().map_err(|e| malformed(&folder.join(SCENARIO), e))?;
         write(&folder.join(SCENARIO), scenario.as_bytes())?;
         write_lines(&folder.join(FAULTS), &self.faults)?;
         write_lines(&folder.join(REQUESTS), &self.requests)?;
@@ -204,12 +204,12 @@ impl Evidence {
         if !path.is_file() {
             return Err(ReportError::NoReport { path: folder.to_owned() });
         }
-        let run: serde_json::Value = serde_json::from_slice(&read(&path)?).map_err(|e| garbled(&path, e))?;
+        let run: serde_json::Value = serde_json::from_slice(&read(&path)?).map_err(|e| malformed(&path, e))?;
         let version = run["embermesh_chaos"].as_u64().unwrap_or(0);
         if version != u64::from(VERSION) {
             return Err(ReportError::Version { path, version });
         }
-        let run: Run = serde_json::from_value(run).map_err(|e| garbled(&path, e))?;
+        let run: Run = serde_json::from_value(run).map_err(|e| malformed(&path, e))?;
         for (name, expected) in &run.files {
             let path = folder.join(name);
             let found = fs::metadata(&path).map_err(|source| ReportError::Read { path: path.clone(), source })?.len();
@@ -218,7 +218,7 @@ impl Evidence {
             }
         }
         let path = folder.join(SCENARIO);
-        let scenario = Scenario::parse(&String::from_utf8_lossy(&read(&path)?)).map_err(|e| garbled(&path, e))?;
+        let scenario = Scenario::parse(&String::from_utf8_lossy(&read(&path)?)).map_err(|e| malformed(&path, e))?;
         Ok(Self {
             faults: read_lines(&folder.join(FAULTS))?,
             requests: read_lines(&folder.join(REQUESTS))?,
@@ -258,7 +258,7 @@ fn sizes(folder: &Path) -> Result<BTreeMap<String, u64>, ReportError> {
 }
 
 fn write_json(path: &Path, value: &impl Serialize) -> Result<(), ReportError> {
-    let mut text = serde_json::to_vec_pretty(value).map_err(|e| garbled(path, e))?;
+    let mut text = serde_json::to_vec_pretty(value).map_err(|e| malformed(path, e))?;
     text.push(b'\n');
     write(path, &text)
 }
@@ -266,7 +266,7 @@ fn write_json(path: &Path, value: &impl Serialize) -> Result<(), ReportError> {
 fn write_lines<T: Serialize>(path: &Path, lines: &[T]) -> Result<(), ReportError> {
     let mut text = Vec::new();
     for line in lines {
-        serde_json::to_writer(&mut text, line).map_err(|e| garbled(path, e))?;
+        serde_json::to_writer(&mut text, line).map_err(|e| malformed(path, e))?;
         text.push(b'\n');
     }
     write(path, &text)
@@ -276,7 +276,7 @@ fn read_lines<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>, ReportError> {
     let text = read(path)?;
     let lines = text.split(|byte| *byte == b'\n').enumerate().filter(|(_, line)| !line.is_empty());
     lines
-        .map(|(n, line)| serde_json::from_slice(line).map_err(|e| garbled(path, format!("line {}: {e}", n + 1))))
+        .map(|(n, line)| serde_json::from_slice(line).map_err(|e| malformed(path, format!("line {}: {e}", n + 1))))
         .collect()
 }
 
@@ -288,6 +288,6 @@ fn read(path: &Path) -> Result<Vec<u8>, ReportError> {
     fs::read(path).map_err(|source| ReportError::Read { path: path.to_owned(), source })
 }
 
-fn garbled(path: &Path, why: impl ToString) -> ReportError {
-    ReportError::Garbled { path: path.to_owned(), why: why.to_string() }
+fn malformed(path: &Path, why: impl ToString) -> ReportError {
+    ReportError::Malformed { path: path.to_owned(), why: why.to_string() }
 }

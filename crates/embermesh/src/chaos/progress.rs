@@ -1,4 +1,4 @@
-//! What is going on, live on standard error: a line that changes where that is a terminal, and a line for each fault.
+//! Shows a run's progress on standard error: a line for each fault, and a status line on a terminal.
 
 use std::io::Write as _;
 use std::sync::atomic::Ordering;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::time::{Instant, sleep};
 
-use super::traffic::Caller;
+use super::traffic::TrafficHandle;
 use crate::output::human_duration;
 
 const TICK: Duration = Duration::from_millis(200);
@@ -19,7 +19,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Moments are told from `began` on.
+    /// Times are shown relative to `began`.
     pub(super) fn new(began: Instant) -> Self {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
         if let Ok(style) = ProgressStyle::with_template("{spinner} {msg}") {
@@ -29,11 +29,11 @@ impl Progress {
         Self { bar, began }
     }
 
-    /// A line that stays.
+    /// Prints a permanent line.
     pub(super) fn say(&self, line: &str) {
         let line = format!("{:>7}  {line}", format!("{:.1}s", self.began.elapsed().as_secs_f64()));
         if self.bar.is_hidden() {
-            // That nobody listens any more ends no run.
+            // A closed standard error must not end the run.
             writeln!(std::io::stderr(), "{line}").ok();
         } else {
             self.bar.println(line);
@@ -44,17 +44,17 @@ impl Progress {
         self.bar.set_message(what);
     }
 
-    /// Shows what the calls come to, for ever.
-    pub(super) async fn follow(self, caller: Caller, duration: Duration) {
+    /// Keeps the call counts in the status line current. Never returns.
+    pub(super) async fn follow(self, caller: TrafficHandle, duration: Duration) {
         loop {
             let count = |count: &std::sync::atomic::AtomicU64| count.load(Ordering::Relaxed);
             let counts = caller.counts();
             self.bar.set_message(format!(
-                "{} of {}: {} calls, {} well, {} refused, {} unknown or failed",
+                "{} of {}: {} calls, {} succeeded, {} refused, {} unknown or failed",
                 human_duration(Duration::from_secs(self.began.elapsed().as_secs())),
                 human_duration(duration),
                 count(&counts.made),
-                count(&counts.well),
+                count(&counts.succeeded),
                 count(&counts.refused),
                 count(&counts.unknown),
             ));

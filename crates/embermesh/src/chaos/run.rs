@@ -1,5 +1,5 @@
-//! One run, from the mesh's start to its end: faults and calls side by side, then the wait until all is well again, and
-//! a last look at everything. What was seen is written down, not judged.
+//! Executes a scenario: starts the mesh, runs traffic and faults, waits for the mesh to heal, and collects the
+//! evidence. `checks` judges the evidence later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -7,43 +7,46 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use embermesh_node::api_types::{Containers as ContainersView, Leases, Members, Status};
+use embermesh_node::api_types::{Containers, Leases, Members, Status};
 use embermesh_node::clock::wall_ms;
-use embermesh_node::config::DockerSection;
+use embermesh_node::config::{DockerSection, EngineKind};
 use futures::future::join_all;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::evidence::{self, Evidence, Run};
-use super::host;
 use super::nemesis::Nemesis;
 use super::progress::Progress;
-use super::relay::Relay;
-use super::scenario::{Containers, Kind, Scenario};
-use super::traffic::{self, Caller, LONGEST, Traffic};
+use super::scenario::{Kind, Scenario};
+use super::testbed::Testbed;
+use super::traffic::{self, LONGEST, Traffic, TrafficHandle};
+use super::{disk, leftovers};
+use crate::harness::Relay;
 use crate::local_mesh::{LocalMesh, LocalNode, Setup};
 
-/// How long it may take to heal at least before that is given up; what is allowed is the scenario's to say.
+/// The run waits at least this long for the mesh to heal. The scenario sets the limit for the verdict.
 const HEALS_WITHIN: Duration = Duration::from_secs(60);
 const AT_REST_WITHIN: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// For an agent to say what it has.
-const ASKED: Duration = Duration::from_secs(2);
-/// Lines of logs that are quoted.
-const MOST_PANICS: usize = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The report quotes at most this many panics of each agent.
+const MAX_PANICS: usize = 20;
 
-/// Fills the folder with what is seen. An error means that nothing can be judged, and nothing is left running: that an
-/// agent hangs or dies is no error here, but what is looked for.
-pub(super) async fn run(scenario: Scenario, left_out: BTreeMap<Kind, String>, folder: &Path) -> anyhow::Result<()> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+/// Runs the scenario and writes the evidence into `folder`. An agent that hangs or crashes is evidence, not an error.
+/// After an error, such as the one from `cancelled`, nothing can be judged and nothing is left running.
+pub async fn run_scenario(
+    scenario: Scenario,
+    left_out: BTreeMap<Kind, String>,
+    testbed: &mut impl Testbed,
+    folder: &Path,
+    cancelled: impl Future<Output = anyhow::Error>,
+) -> anyhow::Result<()> {
     let small_disks: Vec<String> =
         scenario.faults.iter().filter(|f| f.kind == Kind::Disk).flat_map(|f| f.nodes.clone()).collect();
     if !small_disks.is_empty() {
-        host::keep_mounts_private()?;
+        disk::keep_mounts_private()?;
     }
-    let disk_mb = host::small_disk_mb(&scenario);
+    let disk_mb = disk::small_disk_mb(&scenario);
     for below in [evidence::HISTORIES, evidence::LOGS] {
         std::fs::create_dir(folder.join(below)).context("the report can't be written")?;
     }
@@ -53,7 +56,7 @@ pub(super) async fn run(scenario: Scenario, left_out: BTreeMap<Kind, String>, fo
     let mut mesh = LocalMesh::new(Setup {
         name: "chaos",
         nodes: scenario.mesh.nodes,
-        docker: scenario.mesh.engine == Containers::Docker,
+        docker: scenario.mesh.engine == EngineKind::Docker,
         memory: scenario.mesh.memory.clone(),
         args: vec![
             "--enable-fault-injection".into(),
@@ -64,41 +67,37 @@ pub(super) async fn run(scenario: Scenario, left_out: BTreeMap<Kind, String>, fo
         ],
         histories: Some(folder.join(evidence::HISTORIES)),
         kept: false,
+        program: testbed.program(),
     })
     .await?;
     let mut mounted = Vec::new();
     let done = {
         let work = async {
             for node in mesh.nodes.iter().filter(|node| small_disks.contains(&node.id)) {
-                host::mount_small_disk(&node.data_dir, disk_mb, mesh.docker)?;
-                mounted.push(node.data_dir.clone());
+                mounted.push(disk::mount_small_disk(&node.data_dir, disk_mb, mesh.docker)?);
             }
-            let relays = if mesh.docker { stand_before_docker(&mut mesh)? } else { Vec::new() };
-            Box::pin(observe(&mut mesh, scenario, left_out, relays, folder)).await
+            let relays = if mesh.docker { start_relays(&mut mesh)? } else { Vec::new() };
+            Box::pin(observe(&mut mesh, testbed, scenario, left_out, relays, folder)).await
         };
         tokio::select! {
             done = work => done,
-            _ = interrupt.recv() => Err(anyhow::anyhow!("interrupted: nothing was judged, and nothing is left")),
-            _ = terminate.recv() => Err(anyhow::anyhow!("terminated: nothing was judged, and nothing is left")),
+            error = cancelled => Err(error),
         }
     };
     if done.is_err() {
         mesh.abort().await;
-        host::end_leftovers(mesh.folder()).await;
-    }
-    for disk in mounted {
-        // What stays goes with this process, whose own mounts they are.
-        host::unmount(&disk).ok();
+        leftovers::kill_processes(&mesh).await;
     }
     done
 }
 
-/// Gives each agent a socket of its own to Docker.
-fn stand_before_docker(mesh: &mut LocalMesh) -> anyhow::Result<Vec<Relay>> {
+/// Puts a relay between each agent and Docker.
+fn start_relays(mesh: &mut LocalMesh) -> anyhow::Result<Vec<Relay>> {
     let (folder, engine) = (mesh.folder().to_owned(), DockerSection::default().socket);
     let relays = mesh.nodes.iter_mut().map(|node| {
-        let relay = Relay::start(folder.join(format!("docker-{}.sock", node.id)), &engine)?;
-        node.engine_socket = Some(relay.path.clone());
+        let socket = folder.join(format!("docker-{}.sock", node.id));
+        let relay = Relay::start(&socket, &engine).with_context(|| format!("{} can't be created", socket.display()))?;
+        node.env.push(("EMBERMESH_DOCKER_SOCKET", socket.into()));
         Ok(relay)
     });
     relays.collect()
@@ -106,6 +105,7 @@ fn stand_before_docker(mesh: &mut LocalMesh) -> anyhow::Result<Vec<Relay>> {
 
 async fn observe(
     mesh: &mut LocalMesh,
+    testbed: &mut impl Testbed,
     scenario: Scenario,
     left_out: BTreeMap<Kind, String>,
     relays: Vec<Relay>,
@@ -113,18 +113,24 @@ async fn observe(
 ) -> anyhow::Result<()> {
     let forming = Progress::new(Instant::now());
     forming.doing("the mesh forms");
-    mesh.start().await?;
+    testbed.start(mesh).await?;
     traffic::prepare(mesh, &scenario.workload.actions).await?;
     drop(forming);
     let began = Instant::now();
     let progress = Progress::new(began);
     progress.say("the mesh has formed; calls begin");
-    let mut run = Run { began_unix_ms: wall_ms(), nodes: scenario.node_ids(), left_out, ..Run::default() };
+    let mut run = Run {
+        began_unix_ms: wall_ms(),
+        nodes: scenario.node_ids(),
+        again: testbed.repeat_command(),
+        left_out,
+        ..Run::default()
+    };
     let mut traffic = Traffic::new(mesh, &scenario, folder.join(evidence::NOTES), began);
     let caller = traffic.handle();
-    // Ends with this value, whatever happens.
-    let mut beside = JoinSet::new();
-    beside.spawn(progress.clone().follow(caller.clone(), scenario.duration.0));
+    // Dropping a `JoinSet` aborts its tasks, also when the run is cancelled.
+    let mut background = JoinSet::new();
+    background.spawn(progress.clone().follow(caller.clone(), scenario.duration.0));
     let mut flowing = JoinSet::new();
     flowing.spawn(async move {
         traffic.flow().await;
@@ -133,7 +139,7 @@ async fn observe(
 
     let nodes = mesh.nodes.iter().map(|node| (node.id.clone(), node.mesh.to_string())).collect();
     let mut nemesis = Nemesis::new(began, scenario.faults.clone(), nodes, relays, scenario.seed);
-    nemesis.rage(mesh, &|line: &str| progress.say(line)).await;
+    nemesis.run(mesh, testbed, &caller, &|line: &str| progress.say(line)).await;
     run.faults_ended_ms = since(began);
     let unserved = Mutex::new(BTreeSet::new());
     let patience = HEALS_WITHIN.max(scenario.expect.healed_within.0);
@@ -143,7 +149,7 @@ async fn observe(
             progress.say(&format!("healed {} ms after the last fault", since(began) - run.faults_ended_ms));
         }
         Err(_) => {
-            run.not_healed = not_whole(mesh).await;
+            run.not_healed = unhealthy_nodes(mesh).await;
             let unserved = unserved.into_inner().unwrap_or_else(PoisonError::into_inner).into_iter();
             let node = |at: usize| mesh.nodes[at].id.as_str();
             run.not_healed.extend(unserved.map(|(at, action)| {
@@ -155,7 +161,7 @@ async fn observe(
     caller.stop();
     progress.say("no more calls; waiting for those under way");
     if let Ok(Some(Err(error))) = timeout(LONGEST * 2, flowing.join_next()).await {
-        run.panics.push(format!("the calls' own task: {error}"));
+        run.panics.push(format!("the traffic task: {error}"));
     }
     run.unended = caller.open();
     run.calls_ended_ms = since(began);
@@ -169,24 +175,26 @@ async fn observe(
         if rested.elapsed() > AT_REST_WITHIN {
             break;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     let mut records = Vec::new();
     for node in &mesh.nodes {
         match traffic::records(node).await {
             Ok(mut of_node) => records.append(&mut of_node),
-            // What it did is to be judged all the same.
+            // The node's other evidence can still be judged.
             Err(error) => {
-                run.agents_astray.push(format!("{} does not tell its records: {error}", node.id));
+                run.agents_astray.push(format!("{} did not return its records: {error}", node.id));
                 run.silent.push(node.id.clone());
             }
         }
     }
     progress.say("the mesh ends");
-    let stopped = mesh.stop().await;
-    // Not before: its agents may need what it has between them and Docker.
-    let (faults, astray) = nemesis.into_made();
-    run.agents_astray.extend(astray);
+    let stopped = mesh.stop_agents().await;
+    run.left_behind = testbed.leftovers(mesh).await;
+    let removed = mesh.clean_up().await;
+    // The nemesis owns the relays, which the agents need until they exit.
+    let (faults, crashes) = nemesis.finish();
+    run.agents_astray.extend(crashes);
     for node in &mut mesh.nodes {
         match node.ended() {
             Ok(Some(status)) if status.success() => {}
@@ -194,12 +202,12 @@ async fn observe(
             _ => run.agents_astray.push(format!("{} has not ended", node.id)),
         }
     }
-    match stopped {
+    match stopped.and(removed) {
         Ok(0) => {}
         Ok(left) => run.left_behind.push(format!("{left} containers of the Docker engine")),
         Err(error) => run.agents_astray.push(format!("{error:#}")),
     }
-    run.left_behind.extend(host::end_leftovers(mesh.folder()).await);
+    run.left_behind.extend(leftovers::kill_processes(mesh).await);
     run.held_back = caller.held_back();
     run.panics.extend(keep_logs(mesh, folder)?);
     let requests = caller.take_done();
@@ -208,23 +216,23 @@ async fn observe(
     Ok(())
 }
 
-/// Waits until every agent is ready and knows every other, and every action is served at every node; those that are not
-/// served yet are in `unserved` meanwhile.
+/// Waits until every agent is ready, sees all others and serves every action. `unserved` holds the pairs of node and
+/// action that have not succeeded yet.
 async fn heal(
     mesh: &mut LocalMesh,
     nemesis: &mut Nemesis,
-    caller: &Caller,
+    caller: &TrafficHandle,
     unserved: &Mutex<BTreeSet<(usize, usize)>>,
 ) {
     let unserved = || unserved.lock().unwrap_or_else(PoisonError::into_inner);
-    while !nemesis.is_over(mesh).await || !not_whole(mesh).await.is_empty() {
-        sleep(LOOK_EVERY).await;
+    while !nemesis.is_over(mesh).await || !unhealthy_nodes(mesh).await.is_empty() {
+        sleep(POLL_INTERVAL).await;
     }
     unserved().extend((0..mesh.nodes.len()).flat_map(|at| (0..caller.actions()).map(move |action| (at, action))));
     let probes: Vec<(usize, usize)> = unserved().iter().copied().collect();
     let served = probes.into_iter().map(async |(at, action)| {
         while !caller.probe(at, action).await {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         unserved().remove(&(at, action));
     });
@@ -232,13 +240,13 @@ async fn heal(
 }
 
 /// Nodes that are not ready, or don't know all others.
-async fn not_whole(mesh: &LocalMesh) -> Vec<String> {
+async fn unhealthy_nodes(mesh: &LocalMesh) -> Vec<String> {
     let expected = mesh.nodes.len();
     let asked = mesh.nodes.iter().map(|node| async move {
-        let Ok(status) = ask::<Status>(node, "/mesh/v1/status").await else {
+        let Ok(status) = query::<Status>(node, "/mesh/v1/status").await else {
             return Some(format!("{} does not answer", node.id));
         };
-        let members = ask::<Members>(node, "/mesh/v1/members").await.map(|m| m.members).unwrap_or_default();
+        let members = query::<Members>(node, "/mesh/v1/members").await.map(|m| m.members).unwrap_or_default();
         let live = members.iter().filter(|m| m.state == "live").count();
         if !status.ready {
             return Some(format!("{} is not ready: {}", node.id, status.not_ready.join(", ")));
@@ -248,15 +256,15 @@ async fn not_whole(mesh: &LocalMesh) -> Vec<String> {
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Leases, runs and waiting calls.
+/// Lists the remaining leases, runs and waiting calls.
 async fn busy(mesh: &mut LocalMesh) -> Vec<String> {
-    // Of an agent that is gone nothing more is heard.
+    // Skip agents that have exited.
     let there = mesh.nodes.iter_mut().filter_map(|node| matches!(node.ended(), Ok(None)).then_some(&*node));
     let asked = there.map(|node| async move {
         let looked = async {
-            let status: Status = ask(node, "/mesh/v1/status").await?;
-            let leases: Leases = ask(node, "/mesh/v1/leases").await?;
-            let containers: ContainersView = ask(node, "/mesh/v1/containers").await?;
+            let status: Status = query(node, "/mesh/v1/status").await?;
+            let leases: Leases = query(node, "/mesh/v1/leases").await?;
+            let containers: Containers = query(node, "/mesh/v1/containers").await?;
             let mut found = Vec::new();
             for (what, count) in [("waiting", status.queued), ("running", status.running), ("owed", status.owed)] {
                 if count > 0 {
@@ -269,17 +277,17 @@ async fn busy(mesh: &mut LocalMesh) -> Vec<String> {
             found.extend(taken.map(|c| format!("{} with {} busy and {} leased", c.container_id, c.busy, c.leased)));
             anyhow::Ok(found)
         };
-        looked.await.unwrap_or_else(|error| vec![format!("{} does not tell: {error:#}", node.id)])
+        looked.await.unwrap_or_else(|error| vec![format!("{} did not report its state: {error:#}", node.id)])
     });
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-async fn ask<T: serde::de::DeserializeOwned>(node: &LocalNode, path: &str) -> anyhow::Result<T> {
-    let answer = node.client.send(hyper::Method::GET, path, None::<&()>, ASKED).await?.ok()?;
+async fn query<T: serde::de::DeserializeOwned>(node: &LocalNode, path: &str) -> anyhow::Result<T> {
+    let answer = node.client.send(hyper::Method::GET, path, None::<&()>, QUERY_TIMEOUT).await?.ok()?;
     Ok(answer.parse()?)
 }
 
-/// Copies the logs; the lines in which an agent panicked.
+/// Copies the logs into the report. Returns the lines that report a panic.
 fn keep_logs(mesh: &LocalMesh, folder: &Path) -> anyhow::Result<Vec<String>> {
     let mut panics = Vec::new();
     for (at, node) in mesh.nodes.iter().enumerate() {
@@ -288,7 +296,7 @@ fn keep_logs(mesh: &LocalMesh, folder: &Path) -> anyhow::Result<Vec<String>> {
         std::fs::write(kept, &text).context("the report can't be written")?;
         let text = String::from_utf8_lossy(&text);
         let panicked = text.lines().filter(|line| line.contains("panicked at"));
-        panics.extend(panicked.map(|line| format!("{}: {line}", node.id)).take(MOST_PANICS));
+        panics.extend(panicked.map(|line| format!("{}: {line}", node.id)).take(MAX_PANICS));
     }
     Ok(panics)
 }

@@ -1,118 +1,109 @@
-//! What is to be done to a mesh: its nodes, the calls, the faults over time, and what is expected of it. Written as
-//! TOML, or made of a seed (`generate`); checked as a whole (`validate`) before anything is started.
+//! The scenario format: the mesh, the workload, the faults and the expectations of a run.
 
 use std::fmt;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use embermesh_node::config::{NodeConfig, nearest};
+use embermesh_node::config::{EngineKind, NodeConfig, nearest};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::cli::Engine;
 use crate::cli::values;
 
 /// Everything about one run.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Scenario {
-    /// How long calls are made and faults come and go.
-    pub(crate) duration: Span,
+pub struct Scenario {
+    /// The length of the traffic and of the fault schedule.
+    pub duration: Span,
     /// Decides which calls are made where and when.
     #[serde(default)]
-    pub(crate) seed: u64,
+    pub seed: u64,
     #[serde(default)]
-    pub(crate) mesh: MeshPlan,
+    pub mesh: MeshPlan,
     #[serde(default)]
-    pub(crate) workload: Workload,
+    pub workload: Workload,
     #[serde(default)]
-    pub(crate) expect: Expect,
+    pub expect: Expect,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) faults: Vec<Fault>,
+    pub faults: Vec<Fault>,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct MeshPlan {
-    /// They are called n1, n2 …
-    pub(crate) nodes: u32,
-    pub(crate) engine: Containers,
-    /// For the containers of each node.
-    pub(crate) memory: String,
-    /// Any key of the agents' configuration, over the short times that are used here.
-    pub(crate) settings: toml::Table,
+pub struct MeshPlan {
+    /// The number of nodes. Their ids are n1, n2 and so on.
+    pub nodes: u32,
+    pub engine: EngineKind,
+    /// Each node's memory for containers.
+    pub memory: String,
+    /// Keys of the agents' configuration. They override the short default times of a run.
+    pub settings: toml::Table,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Containers {
-    Process,
-    Docker,
-}
-
-/// Open-loop: calls come when they come, however long others take.
+/// Open-loop traffic: a call starts on schedule, however long earlier calls take.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Workload {
+pub struct Workload {
     /// Calls a second, at all nodes together.
-    pub(crate) rate: f64,
-    /// Share of calls that wait for their answer; the others are answered 202 and looked for later.
-    pub(crate) blocking: f64,
-    pub(crate) actions: Vec<Action>,
+    pub rate: f64,
+    /// The share of blocking calls. The others get a 202, and their records are fetched later.
+    pub blocking: f64,
+    pub actions: Vec<Action>,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Action {
-    pub(crate) name: String,
+pub struct Action {
+    pub name: String,
     #[serde(default = "one")]
-    pub(crate) concurrency: u32,
-    /// How long a run takes: from, to.
-    pub(crate) ms: [u64; 2],
-    /// How often it is called, compared with the others.
+    pub concurrency: u32,
+    /// The shortest and longest time of a run.
+    pub ms: [u64; 2],
+    /// The action's relative frequency.
     #[serde(default = "one")]
-    pub(crate) weight: u32,
+    pub weight: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Expect {
+pub struct Expect {
     /// From the end of the last fault until every node serves every action and knows every other.
-    pub(crate) healed_within: Span,
-    /// Calls that have to succeed at least.
-    pub(crate) successes: u64,
+    pub healed_within: Span,
+    /// The minimum number of successful calls.
+    pub successes: u64,
     /// Share of calls that may fail, be refused or end unknown.
-    pub(crate) failed_share: f64,
+    pub failed_share: f64,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Fault {
-    pub(crate) kind: Kind,
-    pub(crate) at: Span,
+pub struct Fault {
+    pub kind: Kind,
+    pub at: Span,
     #[serde(rename = "for")]
-    pub(crate) lasts: Span,
-    pub(crate) nodes: Vec<String>,
-    /// The other ends of links; without, all nodes that are not in `nodes`.
+    pub lasts: Span,
+    pub nodes: Vec<String>,
+    /// The other ends of the links. The default is all nodes outside `nodes`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) from: Vec<String>,
+    pub from: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) way: Option<Way>,
+    pub way: Option<Way>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) delay: Option<Span>,
+    pub delay: Option<Span>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) loss: Option<f64>,
+    pub loss: Option<f64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) duplicate: Option<f64>,
+    pub duplicate: Option<f64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) ppm: Option<i64>,
+    pub ppm: Option<i64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) how: Option<How>,
+    pub how: Option<How>,
 }
 
-/// What can be made to go wrong.
+/// The kinds of faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Kind {
+pub enum Kind {
     /// SIGKILL, and a new start on the same data folder
     Kill,
     /// SIGSTOP for longer than a lease lasts
@@ -131,19 +122,19 @@ pub(crate) enum Kind {
     Disk,
 }
 
-/// As seen from the `nodes` of a fault.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+/// The direction of a link fault, as seen from the fault's nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Way {
+pub enum Way {
     Both,
     Send,
     Receive,
 }
 
-/// What becomes of the engine.
+/// The variants of the `engine` fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum How {
+pub enum How {
     Stall,
     Kill,
     Pause,
@@ -151,14 +142,14 @@ pub(crate) enum How {
 
 /// A duration, written as `1m30s`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Span(pub(crate) Duration);
+pub struct Span(pub Duration);
 
 impl Span {
-    pub(crate) const fn ms(ms: u64) -> Self {
+    pub const fn ms(ms: u64) -> Self {
         Self(Duration::from_millis(ms))
     }
 
-    pub(crate) fn as_ms(self) -> u64 {
+    pub fn as_ms(self) -> u64 {
         u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX)
     }
 }
@@ -189,7 +180,7 @@ fn one() -> u32 {
 
 impl Default for MeshPlan {
     fn default() -> Self {
-        Self { nodes: 5, engine: Containers::Process, memory: "1GiB".to_owned(), settings: toml::Table::new() }
+        Self { nodes: 5, engine: EngineKind::Process, memory: "1GiB".to_owned(), settings: toml::Table::new() }
     }
 }
 
@@ -214,44 +205,34 @@ impl Default for Expect {
     }
 }
 
-impl From<Engine> for Containers {
-    fn from(engine: Engine) -> Self {
-        match engine {
-            Engine::Process => Self::Process,
-            Engine::Docker => Self::Docker,
-        }
-    }
-}
-
 impl Kind {
-    pub(crate) fn name(self) -> String {
+    pub fn name(self) -> String {
         self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    /// Whether it is about links between nodes.
-    pub(crate) fn is_of_links(self) -> bool {
+    pub fn is_link_fault(self) -> bool {
         matches!(self, Self::Partition | Self::Delay | Self::Loss)
     }
 }
 
 impl Scenario {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         toml::from_str(text).map_err(|error| {
             let near = suggestion(error.message()).map(|near| format!("did you mean `{near}`?\n")).unwrap_or_default();
             format!("{error}{near}").trim_end().to_owned()
         })
     }
 
-    pub(crate) fn to_toml(&self) -> Result<String, toml::ser::Error> {
+    pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
         toml::to_string(self)
     }
 
-    pub(crate) fn node_ids(&self) -> Vec<String> {
+    pub fn node_ids(&self) -> Vec<String> {
         (1..=self.mesh.nodes).map(|n| format!("n{n}")).collect()
     }
 
-    /// The agents' configuration: short times, so that much happens, under the scenario's own settings.
-    pub(crate) fn agent_settings(&self) -> toml::Table {
+    /// The agents' settings. The default times are short, so that leases and containers turn over often.
+    pub fn agent_settings(&self) -> toml::Table {
         let text = |value: &str| toml::Value::String(value.to_owned());
         let protocol = [
             ("ttl", "1s"),
@@ -280,8 +261,8 @@ impl Scenario {
         settings
     }
 
-    /// The configuration that its agents will have.
-    pub(crate) fn agent_config(&self) -> Result<NodeConfig, String> {
+    /// Parses and validates the agents' settings.
+    pub fn agent_config(&self) -> Result<NodeConfig, String> {
         let wrong = |said: String| format!("`mesh.settings`: {said}");
         let mut config: NodeConfig =
             toml::Value::Table(self.agent_settings()).try_into().map_err(|e: toml::de::Error| {
@@ -298,7 +279,7 @@ impl Scenario {
     }
 }
 
-/// The name that was probably meant, if serde complains of one that it doesn't know.
+/// Suggests the nearest valid name for an unknown field or variant in serde's message.
 fn suggestion(message: &str) -> Option<String> {
     let unknown = ["unknown field", "unknown variant"].iter().any(|what| message.contains(what));
     let mut names = message.split('`').skip(1).step_by(2);

@@ -1,10 +1,10 @@
-//! The time line that a person reads: one page without anything from elsewhere. A lane for each node with its faults,
-//! above it how the calls went, below it every verdict and every fault in words.
+//! Draws `timeline.html`, a self-contained page. It has a chart of the calls, a lane of faults for each node, and
+//! tables of the verdicts and faults.
 
 use std::fmt::Write as _;
 
 use super::checks::{Check, Verdict};
-use super::evidence::{Evidence, Made, Outcome};
+use super::evidence::{Evidence, InjectedFault, Outcome};
 use super::scenario::Kind;
 
 const WIDTH: u64 = 1_160;
@@ -12,8 +12,8 @@ const LEFT: u64 = 46;
 const LANE: u64 = 30;
 const BAR: u64 = 9;
 const CHART: u64 = 90;
-/// Columns of the chart of calls, at most.
-const MOST_COLUMNS: u64 = 240;
+/// The chart of calls has at most this many columns.
+const MAX_COLUMNS: u64 = 240;
 
 const STYLE: &str = "
 :root{--paper:#fff;--ink:#1b1f24;--dim:#68717d;--line:#dfe3e8;--soft:#f5f7f9;--well:#3f9b62;--refused:#d9a021;--bad:#c9372c}
@@ -141,7 +141,7 @@ fn lanes(evidence: &Evidence) -> String {
         );
         let mut rows: Vec<u64> = Vec::new();
         for made in evidence.faults.iter().filter(|made| made.nodes.contains(id)) {
-            // Beside those that are on already.
+            // Overlapping faults go into separate rows.
             let row = rows.iter().position(|busy| *busy <= made.from_ms).unwrap_or(rows.len());
             if row == rows.len() {
                 rows.push(made.to_ms);
@@ -184,7 +184,7 @@ fn axis(svg: &mut String, end: u64, height: u64, x: impl Fn(u64) -> u64) {
 
 /// Calls by when they began, stacked by how they ended.
 fn chart(svg: &mut String, evidence: &Evidence, end: u64, x: impl Fn(u64) -> u64) {
-    let step = (end / MOST_COLUMNS).max(500);
+    let step = (end / MAX_COLUMNS).max(500);
     let mut columns = vec![[0_u64; 3]; (end / step + 1) as usize];
     for request in &evidence.requests {
         let sort = match request.outcome {
@@ -258,7 +258,7 @@ fn outcomes(evidence: &Evidence) -> String {
     text
 }
 
-fn fault_table(faults: &[Made]) -> String {
+fn fault_table(faults: &[InjectedFault]) -> String {
     let mut text = String::from("<table><tr><th>from</th><th>to</th><th>what</th></tr>");
     for made in faults {
         let failed = made.failed.as_ref().map(|why| format!(" <span class=\"violated\">{}</span>", escaped(why)));

@@ -1,5 +1,5 @@
-//! Calls at all nodes, in an open loop: they come when they come, however long others take. Each is followed to its
-//! end, and each action writes down that it ran.
+//! Open-loop traffic at all nodes: a call starts on schedule, however long earlier calls take. The outcome of each call
+//! is recorded, and each action writes notes of its runs.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -8,28 +8,29 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::bail;
+use embermesh_node::config::EngineKind;
+use embermesh_node::faults::Rng;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::dice::Dice;
 use super::evidence::{Outcome, Record, Request};
-use super::scenario::{Action, Containers, Scenario};
+use super::scenario::{Action, Scenario};
 use crate::client::{Answer, Client, ClientError};
 use crate::local_mesh::{LocalMesh, LocalNode, POLL};
 
 /// Longer than any call may take: an activation waits for at most 65 s in its queue, and its node may be stopped for 30.
 pub(super) const LONGEST: Duration = Duration::from_secs(100);
-/// Open calls; more are not made, and counted.
-const MOST_OPEN: usize = 1_000;
-/// How often a record is looked for that is not there yet.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Beyond this many open calls, further calls are skipped and counted.
+const MAX_OPEN: usize = 1_000;
+/// How often a caller polls for an activation record.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const KNOWN_WITHIN: Duration = Duration::from_secs(20);
-/// For Docker to be given its image, and to start a first container.
+/// The time for Docker to import the image and start the first container.
 const SERVED_WITHIN: Duration = Duration::from_secs(180);
-/// What one action's container gets.
+/// The memory limit of each container.
 const MEMORY_MB: u64 = 128;
 
 pub(super) struct Traffic {
@@ -37,30 +38,31 @@ pub(super) struct Traffic {
     stop: watch::Sender<bool>,
     rate: f64,
     blocking: f64,
-    dice: Dice,
+    rng: Rng,
     /// Calls under way.
     open: JoinSet<()>,
 }
 
+#[derive(Debug)]
 struct Shared {
     began: Instant,
     nodes: Vec<(String, Client)>,
     actions: Vec<Action>,
-    /// Where actions write down that they ran; none where containers can't reach it.
+    /// The file for the actions' notes. Docker containers can't reach one.
     notes: Option<PathBuf>,
     next: AtomicU64,
     held_back: AtomicU64,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     done: Mutex<Vec<Request>>,
     counts: Counts,
     stopped: watch::Receiver<bool>,
 }
 
-/// For whoever watches.
+/// The counts for the status line.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     pub(super) made: AtomicU64,
-    pub(super) well: AtomicU64,
+    pub(super) succeeded: AtomicU64,
     pub(super) refused: AtomicU64,
     pub(super) unknown: AtomicU64,
 }
@@ -72,10 +74,10 @@ impl Traffic {
             began,
             nodes: mesh.nodes.iter().map(|node| (node.id.clone(), node.client.clone())).collect(),
             actions: scenario.workload.actions.clone(),
-            notes: (scenario.mesh.engine == Containers::Process).then_some(notes),
+            notes: (scenario.mesh.engine == EngineKind::Process).then_some(notes),
             next: AtomicU64::new(1),
             held_back: AtomicU64::new(0),
-            room: Arc::new(Semaphore::new(MOST_OPEN)),
+            permits: Arc::new(Semaphore::new(MAX_OPEN)),
             done: Mutex::default(),
             counts: Counts::default(),
             stopped,
@@ -85,34 +87,34 @@ impl Traffic {
             stop,
             rate: scenario.workload.rate,
             blocking: scenario.workload.blocking,
-            dice: Dice::new(scenario.seed ^ 0x7aff_1c00),
+            rng: Rng::new(scenario.seed ^ 0x7aff_1c00),
             open: JoinSet::new(),
         }
     }
 
-    /// Makes calls until [`Caller::stop`]; to be run beside whatever else goes on.
+    /// Makes calls until [`TrafficHandle::stop`] is called.
     pub(super) async fn flow(&mut self) {
         let mut due = Instant::now();
         let mut stopped = self.shared.stopped.clone();
         while !*stopped.borrow() {
-            // Exponential: as if of many callers who don't know each other.
-            due += Duration::from_secs_f64(-(1.0 - self.dice.share()).ln() / self.rate);
+            // Exponential gaps model many independent callers.
+            due += Duration::from_secs_f64(-(1.0 - self.rng.fraction()).ln() / self.rate);
             tokio::select! {
                 () = sleep_until(due) => {}
                 _ = stopped.changed() => break,
             }
-            let node = self.dice.between(0, self.shared.nodes.len() as u64 - 1) as usize;
+            let node = self.rng.below(self.shared.nodes.len());
             let action = self.action();
             let [least, most] = self.shared.actions[action].ms;
-            let (ms, blocking) = (self.dice.between(least, most), self.dice.share() < self.blocking);
-            let Ok(room) = self.shared.room.clone().try_acquire_owned() else {
+            let (ms, blocking) = (self.rng.between(least, most), self.rng.fraction() < self.blocking);
+            let Ok(permit) = self.shared.permits.clone().try_acquire_owned() else {
                 self.shared.held_back.fetch_add(1, Ordering::Relaxed);
                 continue;
             };
             let shared = self.shared.clone();
             self.open.spawn(async move {
                 shared.call(node, action, ms, blocking).await;
-                drop(room);
+                drop(permit);
             });
             while self.open.try_join_next().is_some() {}
         }
@@ -120,7 +122,7 @@ impl Traffic {
 
     fn action(&mut self) -> usize {
         let weights: u64 = self.shared.actions.iter().map(|a| u64::from(a.weight)).sum();
-        let mut left = self.dice.between(1, weights.max(1));
+        let mut left = self.rng.between(1, weights.max(1));
         for (n, action) in self.shared.actions.iter().enumerate() {
             match left.checked_sub(u64::from(action.weight)) {
                 Some(rest) if rest > 0 => left = rest,
@@ -130,18 +132,18 @@ impl Traffic {
         0
     }
 
-    pub(super) fn handle(&self) -> Caller {
-        Caller { shared: self.shared.clone(), stop: self.stop.clone() }
+    pub(super) fn handle(&self) -> TrafficHandle {
+        TrafficHandle { shared: self.shared.clone(), stop: self.stop.clone() }
     }
 
-    /// Waits for the ends of all calls under way.
+    /// Waits until all open calls have ended.
     pub(super) async fn settle(&mut self) {
         while self.open.join_next().await.is_some() {}
     }
 }
 
-/// Registers the actions and waits until every node knows them and, with Docker, has answered a call: where there is no
-/// image yet, a fault on containers would otherwise come long before the first one.
+/// Registers the actions and waits until every node knows them. With Docker, each node must also answer a call.
+/// Otherwise a container fault could be due while the image is still being imported.
 pub(super) async fn prepare(mesh: &LocalMesh, actions: &[Action]) -> anyhow::Result<()> {
     let Some(first) = mesh.nodes.first() else { bail!("the mesh has no node") };
     for action in actions {
@@ -157,7 +159,7 @@ pub(super) async fn prepare(mesh: &LocalMesh, actions: &[Action]) -> anyhow::Res
         for action in actions {
             while node.client.get(&format!("{}?code=false", path(&action.name))).await.is_err() {
                 if began.elapsed() > KNOWN_WITHIN {
-                    bail!("{} never heard of action {}", node.id, action.name);
+                    bail!("{} did not receive the action {}", node.id, action.name);
                 }
                 sleep(POLL).await;
             }
@@ -181,21 +183,31 @@ async fn answers(client: &Client, path: &str) -> bool {
     answer.is_ok_and(|answer| answer.status == StatusCode::OK)
 }
 
-/// A hand on the traffic while it flows.
-#[derive(Clone)]
-pub(super) struct Caller {
+/// Controls and observes the running traffic.
+#[derive(Debug, Clone)]
+pub struct TrafficHandle {
     shared: Arc<Shared>,
     stop: watch::Sender<bool>,
 }
 
-impl Caller {
+impl TrafficHandle {
     pub(super) fn stop(&self) {
         self.stop.send_replace(true);
     }
 
-    /// One call more, which waits for its answer; whether it succeeded.
+    /// Makes one extra blocking call. Returns whether it succeeded.
     pub(super) async fn probe(&self, node: usize, action: usize) -> bool {
         self.shared.call(node, action, 1, true).await == Outcome::Answered
+    }
+
+    /// Makes one non-blocking call of the slowest action, padded by `bytes`. Returns the error if the node refuses it.
+    pub async fn send_padded(&self, node: usize, bytes: usize) -> Option<String> {
+        let (action, ms) =
+            self.shared.actions.iter().map(|action| action.ms[1]).enumerate().max_by_key(|(_, ms)| *ms)?;
+        let request = self.shared.send(node, action, json!({"ms": ms, "pad": "x".repeat(bytes)}), false).await;
+        let refusal = (request.outcome == Outcome::Refused).then(|| request.said.clone());
+        self.shared.done.lock().unwrap_or_else(PoisonError::into_inner).push(request);
+        refusal
     }
 
     pub(super) fn actions(&self) -> usize {
@@ -206,9 +218,9 @@ impl Caller {
         &self.shared.counts
     }
 
-    /// Calls that have not ended, those that look whether all has healed not among them.
+    /// The number of open calls, without probes.
     pub(super) fn open(&self) -> u64 {
-        (MOST_OPEN - self.shared.room.available_permits()) as u64
+        (MAX_OPEN - self.shared.permits.available_permits()) as u64
     }
 
     pub(super) fn held_back(&self) -> u64 {
@@ -224,6 +236,16 @@ impl Caller {
 
 impl Shared {
     async fn call(&self, node: usize, action: usize, ms: u64, blocking: bool) -> Outcome {
+        let mut request = self.send(node, action, json!({"ms": ms}), blocking).await;
+        let ((id, client), outcome) = (&self.nodes[node], request.outcome);
+        if let (Outcome::Accepted, Some(activation)) = (outcome, &request.activation_id) {
+            request.seen = self.first_record(id, client, activation).await;
+        }
+        self.done.lock().unwrap_or_else(PoisonError::into_inner).push(request);
+        outcome
+    }
+
+    async fn send(&self, node: usize, action: usize, mut params: Value, blocking: bool) -> Request {
         let n = self.next.fetch_add(1, Ordering::Relaxed);
         let (id, client) = &self.nodes[node];
         let name = &self.actions[action].name;
@@ -240,29 +262,24 @@ impl Shared {
             said: String::new(),
             seen: None,
         };
-        let mut params = json!({"n": n, "ms": ms});
+        params["n"] = n.into();
         if let Some(notes) = &self.notes {
             params["file"] = json!(notes);
         }
         let path = format!("{}?blocking={blocking}", path(name));
         let answer = client.send(Method::POST, &path, Some(&params), LONGEST).await;
         request.to_ms = self.now_ms();
-        judge(&mut request, answer);
-        let outcome = request.outcome;
-        let count = match outcome {
-            Outcome::Answered | Outcome::Accepted => &self.counts.well,
+        classify(&mut request, answer);
+        let count = match request.outcome {
+            Outcome::Answered | Outcome::Accepted => &self.counts.succeeded,
             Outcome::Refused | Outcome::Unreached => &self.counts.refused,
             _ => &self.counts.unknown,
         };
         count.fetch_add(1, Ordering::Relaxed);
-        if let (Outcome::Accepted, Some(activation)) = (outcome, &request.activation_id) {
-            request.seen = self.first_record(id, client, activation).await;
-        }
-        self.done.lock().unwrap_or_else(PoisonError::into_inner).push(request);
-        outcome
+        request
     }
 
-    /// Looks for a record until it is there, or nobody makes calls any more: those are looked for all together.
+    /// Polls for a record until it exists or the traffic stops. The run lists all records afterwards.
     async fn first_record(&self, node: &str, client: &Client, activation: &str) -> Option<Record> {
         let mut stopped = self.stopped.clone();
         let path = format!("/api/v1/namespaces/_/activations/{activation}?all_nodes=false");
@@ -273,7 +290,7 @@ impl Shared {
                 return record_of(node, &record);
             }
             tokio::select! {
-                () = sleep(LOOK_EVERY) => {}
+                () = sleep(POLL_INTERVAL) => {}
                 _ = stopped.changed() => {}
             }
         }
@@ -285,7 +302,7 @@ impl Shared {
     }
 }
 
-/// What a node keeps of all activations that it accepted.
+/// Lists the records of all activations that a node accepted.
 pub(super) async fn records(node: &LocalNode) -> Result<Vec<Record>, ClientError> {
     const PAGE: usize = 200;
     let mut all = Vec::new();
@@ -297,13 +314,13 @@ pub(super) async fn records(node: &LocalNode) -> Result<Vec<Record>, ClientError
             break;
         }
     }
-    // One that came in between two pages moves others to the next.
+    // A new record shifts the pages, so a record can appear twice.
     let mut known = BTreeSet::new();
     all.retain(|record: &Record| known.insert(record.activation_id.clone()));
     Ok(all)
 }
 
-/// From a record, or from a summary of one.
+/// Reads a full record or a list's summary.
 fn record_of(node: &str, record: &Value) -> Option<Record> {
     let status = match record["response"]["status"].as_str() {
         None => u8::try_from(record["statusCode"].as_u64()?).ok()?,
@@ -327,7 +344,7 @@ fn is_indeterminate(record: &Value) -> bool {
     annotations.is_some_and(|all| all.iter().any(|a| a["key"] == "indeterminate" && a["value"] == true))
 }
 
-fn judge(request: &mut Request, answer: Result<Answer, ClientError>) {
+fn classify(request: &mut Request, answer: Result<Answer, ClientError>) {
     let answer = match answer {
         Ok(answer) => answer,
         Err(error) => {
@@ -349,7 +366,7 @@ fn judge(request: &mut Request, answer: Result<Answer, ClientError>) {
     request.outcome = match answer.status {
         StatusCode::OK => {
             if result["n"] != request.n || result["activation_id"].as_str() != request.activation_id.as_deref() {
-                request.said = format!("the answer is another call's: {result}");
+                request.said = format!("the answer belongs to another call: {result}");
             }
             Outcome::Answered
         }
@@ -381,7 +398,7 @@ mod tests {
 
     #[tokio::test]
     async fn with_docker_nothing_begins_before_each_node_has_answered_a_call() {
-        // The action is made and known; then two calls fail.
+        // Creating and fetching the action succeed. The next two calls fail.
         let server = TestServer::start(|line, before| {
             let status = if line.starts_with("POST") && before < 4 { 502 } else { 200 };
             Reply::Json(status, "{}".to_owned())
@@ -389,7 +406,7 @@ mod tests {
         .await;
         let setup = Setup { name: "prepare-test", nodes: 1, memory: "1GiB".to_owned(), ..Setup::default() };
         let mut mesh = LocalMesh::new(setup).await.unwrap();
-        // Set here: made with it, the mesh would ask for an engine.
+        // With this flag in `Setup`, the mesh would need a real engine.
         mesh.docker = true;
         mesh.nodes[0].client = server.client(LONGEST);
         prepare(&mesh, &Workload::default().actions[..1]).await.unwrap();

@@ -1,49 +1,49 @@
-//! What makes no sense in a scenario: told all at once, before anything is started.
+//! Validates a scenario before anything starts, and reports all problems at once.
 
 use std::collections::BTreeSet;
 
-use embermesh_node::config::ByteSize;
+use embermesh_node::config::{ByteSize, EngineKind};
 
-use super::scenario::{Action, Containers, Fault, How, Kind, Scenario, Span};
+use super::scenario::{Action, Fault, Kind, Scenario, Span};
 
-const MOST_NODES: u32 = 16;
+const MAX_NODES: u32 = 16;
 const LONGEST: Span = Span::ms(24 * 3600 * 1000);
-const MOST_RATE: f64 = 2_000.0;
+const MAX_RATE: f64 = 2_000.0;
 const LONGEST_RUN_MS: u64 = 20_000;
 const LONGEST_DELAY: Span = Span::ms(60_000);
-/// Callers wait for longer, and judges allow that much for what a node does late.
+/// A stop must stay below the callers' timeout and the lateness that the checks allow.
 const LONGEST_STOP: Span = Span::ms(30_000);
-const MOST_DRIFT_PPM: u64 = 500_000;
+const MAX_DRIFT_PPM: u64 = 500_000;
 
-/// Reasons that lie in the mere size of a run.
+/// Checks the number of nodes and the duration.
 pub(super) fn out_of_bounds(nodes: u32, duration: Span) -> Vec<String> {
-    let mut said = Vec::new();
-    if !(2..=MOST_NODES).contains(&nodes) {
-        said.push(format!("`mesh.nodes` is {nodes}: give 2 to {MOST_NODES}"));
+    let mut problems = Vec::new();
+    if !(2..=MAX_NODES).contains(&nodes) {
+        problems.push(format!("`mesh.nodes` is {nodes}: give 2 to {MAX_NODES}"));
     }
     if duration < Span::ms(1000) || duration > LONGEST {
-        said.push(format!("`duration` is {duration}: give 1s to {LONGEST}"));
+        problems.push(format!("`duration` is {duration}: give 1s to {LONGEST}"));
     }
-    said
+    problems
 }
 
 impl Scenario {
-    /// Every reason why it can't be, or those that lie in its mere size.
-    pub(crate) fn impossible(&self) -> Vec<String> {
-        let mut said = out_of_bounds(self.mesh.nodes, self.duration);
-        if !said.is_empty() {
-            // The rest is looked at for each node and moment.
-            return said;
+    /// Lists all problems of the scenario. If its size is out of bounds, lists only that.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let mut problems = out_of_bounds(self.mesh.nodes, self.duration);
+        if !problems.is_empty() {
+            // The other checks would take too long on a huge scenario.
+            return problems;
         }
         let mut demand = |holds: bool, why: String| {
             if !holds {
-                said.push(why);
+                problems.push(why);
             }
         };
         let (mesh, work) = (&self.mesh, &self.workload);
         demand(
-            work.rate > 0.0 && work.rate <= MOST_RATE,
-            format!("`workload.rate` is {}: give up to {MOST_RATE}", work.rate),
+            work.rate > 0.0 && work.rate <= MAX_RATE,
+            format!("`workload.rate` is {}: give up to {MAX_RATE}", work.rate),
         );
         for (name, share) in [("workload.blocking", work.blocking), ("expect.failed_share", self.expect.failed_share)] {
             demand((0.0..=1.0).contains(&share), format!("`{name}` is {share}: give a share from 0 to 1"));
@@ -51,71 +51,71 @@ impl Scenario {
         demand(!work.actions.is_empty(), "`workload.actions` is empty: nothing would be called".to_owned());
         let names: BTreeSet<&str> = work.actions.iter().map(|a| a.name.as_str()).collect();
         demand(names.len() == work.actions.len(), "two `workload.actions` have the same name".to_owned());
-        said.extend(work.actions.iter().filter_map(wrong_action));
+        problems.extend(work.actions.iter().filter_map(wrong_action));
         if let Err(why) = mesh.memory.parse::<ByteSize>() {
-            said.push(format!("`mesh.memory`: {why}"));
+            problems.push(format!("`mesh.memory`: {why}"));
         }
         if let Err(why) = self.agent_config() {
-            said.push(why);
+            problems.push(why);
         }
         for (n, fault) in self.faults.iter().enumerate() {
-            said.extend(
+            problems.extend(
                 self.wrong_fault(fault)
                     .into_iter()
                     .map(|why| format!("fault {} ({}): {why}", n + 1, fault.kind.name())),
             );
         }
-        said.extend(self.in_each_others_way());
-        said
+        problems.extend(self.conflicts());
+        problems
     }
 
     fn wrong_fault(&self, fault: &Fault) -> Vec<String> {
-        let mut said = Vec::new();
+        let mut problems = Vec::new();
         let ids = self.node_ids();
         if fault.nodes.is_empty() {
-            said.push("`nodes` is empty: name at least one".to_owned());
+            problems.push("`nodes` is empty: name at least one".to_owned());
         }
         for id in fault.nodes.iter().chain(&fault.from) {
             if !ids.contains(id) {
-                said.push(format!("there is no node `{id}`: the mesh has n1 to n{}", self.mesh.nodes));
+                problems.push(format!("there is no node `{id}`: the mesh has n1 to n{}", self.mesh.nodes));
             }
         }
         let nodes: BTreeSet<&String> = fault.nodes.iter().collect();
         if nodes.len() < fault.nodes.len() {
-            said.push("a node is named twice".to_owned());
+            problems.push("a node is named twice".to_owned());
         }
         if fault.lasts.0.is_zero() {
-            said.push("`for` is nothing: say how long".to_owned());
+            problems.push("`for` is zero: give a duration".to_owned());
         }
         if fault.kind == Kind::Stop && fault.lasts > LONGEST_STOP {
-            said.push(format!("`for` is {}: give up to {LONGEST_STOP}", fault.lasts));
+            problems.push(format!("`for` is {}: give up to {LONGEST_STOP}", fault.lasts));
         }
         if fault.at.0 + fault.lasts.0 > self.duration.0 {
-            said.push(format!(
+            problems.push(format!(
                 "it lasts until {}, after the end at {}",
                 Span(fault.at.0 + fault.lasts.0),
                 self.duration
             ));
         }
-        if fault.kind.is_of_links() {
+        if fault.kind.is_link_fault() {
             if fault.from.iter().any(|id| nodes.contains(id)) {
-                said.push("a node is in `nodes` and in `from`: a link has two ends".to_owned());
+                problems.push("a node is in `nodes` and in `from`: a link has two ends".to_owned());
             }
             if fault.from.is_empty() && nodes.len() == ids.len() {
-                said.push("all nodes are in `nodes`: nobody is left at the other end".to_owned());
+                problems.push("all nodes are in `nodes`: nobody is left at the other end".to_owned());
             }
         }
-        said.extend(self.wrong_keys(fault));
-        said
+        problems.extend(self.wrong_keys(fault));
+        problems
     }
 
-    /// Keys that a kind needs, and those that mean nothing for it.
+    /// Finds missing keys, and keys that don't apply to the fault's kind.
     fn wrong_keys(&self, fault: &Fault) -> Vec<String> {
         let kind = fault.kind;
-        let mut said = Vec::new();
+        let mut problems = Vec::new();
         let given = [
-            ("from", !fault.from.is_empty(), kind.is_of_links()),
-            ("way", fault.way.is_some(), kind.is_of_links()),
+            ("from", !fault.from.is_empty(), kind.is_link_fault()),
+            ("way", fault.way.is_some(), kind.is_link_fault()),
             ("delay", fault.delay.is_some(), kind == Kind::Delay),
             ("loss", fault.loss.is_some(), kind == Kind::Loss),
             ("duplicate", fault.duplicate.is_some(), kind == Kind::Loss),
@@ -123,91 +123,56 @@ impl Scenario {
             ("how", fault.how.is_some(), kind == Kind::Engine),
         ];
         for (key, _, _) in given.iter().filter(|(_, given, fits)| *given && !fits) {
-            said.push(format!("`{key}` means nothing here"));
+            problems.push(format!("`{key}` means nothing here"));
         }
         match kind {
             Kind::Delay if fault.delay.is_none_or(|d| d.0.is_zero() || d > LONGEST_DELAY) => {
-                said.push(format!("give a `delay` of up to {LONGEST_DELAY}"));
+                problems.push(format!("give a `delay` of up to {LONGEST_DELAY}"));
             }
             Kind::Loss => {
                 let shares = [fault.loss, fault.duplicate].map(|share| share.unwrap_or(0.0));
                 if !shares.iter().all(|share| (0.0..=1.0).contains(share)) || shares == [0.0, 0.0] {
-                    said.push("give `loss` or `duplicate`, a share from 0 to 1".to_owned());
+                    problems.push("give `loss` or `duplicate`, a share from 0 to 1".to_owned());
                 }
             }
-            Kind::Clock if fault.ppm.is_none_or(|ppm| ppm == 0 || ppm.unsigned_abs() > MOST_DRIFT_PPM) => {
-                said.push(format!("give `ppm`, parts per million from -{MOST_DRIFT_PPM} to {MOST_DRIFT_PPM}"));
+            Kind::Clock if fault.ppm.is_none_or(|ppm| ppm == 0 || ppm.unsigned_abs() > MAX_DRIFT_PPM) => {
+                problems.push(format!("give `ppm`, parts per million from -{MAX_DRIFT_PPM} to {MAX_DRIFT_PPM}"));
             }
-            Kind::Engine if fault.is_of_a_container() && self.mesh.engine != Containers::Docker => {
-                said.push(
+            Kind::Engine if fault.is_container_fault() && self.mesh.engine != EngineKind::Docker => {
+                problems.push(
                     "containers can be killed and paused where `mesh.engine` is \"docker\": use `how = \"stall\"`"
                         .to_owned(),
                 );
             }
             _ => {}
         }
-        said
+        problems
     }
 
-    /// Faults that can't be at the same time.
-    fn in_each_others_way(&self) -> Vec<String> {
-        let mut said = Vec::new();
+    /// Finds faults that must not overlap.
+    fn conflicts(&self) -> Vec<String> {
+        let mut problems = Vec::new();
         for (n, one) in self.faults.iter().enumerate() {
             for other in self.faults[n + 1..].iter().filter(|other| one.excludes(other) && one.overlaps(other)) {
                 if let Some(id) = one.nodes.iter().find(|id| other.nodes.contains(id)) {
                     let (first, second) = (one.kind.name(), other.kind.name());
-                    said.push(format!(
-                        "{first} at {} and {second} at {} both concern {id}: one after the other",
+                    problems.push(format!(
+                        "{first} at {} and {second} at {} both concern {id}: schedule one after the other",
                         one.at, other.at
                     ));
                 }
             }
-            let down: BTreeSet<&String> =
-                self.faults.iter().filter(|f| f.takes_it_away() && f.is_on(one.at)).flat_map(|f| &f.nodes).collect();
-            if one.takes_it_away() && down.len() >= self.mesh.nodes as usize {
-                said.push(format!("at {} no node would be left", one.at));
+            let down: BTreeSet<&String> = self
+                .faults
+                .iter()
+                .filter(|f| f.makes_unavailable() && f.is_on(one.at))
+                .flat_map(|f| &f.nodes)
+                .collect();
+            if one.makes_unavailable() && down.len() >= self.mesh.nodes as usize {
+                problems.push(format!("at {} no node would be left", one.at));
             }
         }
-        said
-    }
-}
-
-impl Fault {
-    pub(crate) fn ends(&self) -> Span {
-        Span(self.at.0 + self.lasts.0)
-    }
-
-    /// Whether they can't be done to one node at once.
-    pub(super) fn excludes(&self, other: &Fault) -> bool {
-        let of_clocks = self.kind == Kind::Clock && other.kind == Kind::Clock;
-        of_clocks || (self.takes_the_node() && other.takes_the_node())
-    }
-
-    /// Nothing else of this sort can be done to its nodes meanwhile.
-    pub(super) fn takes_the_node(&self) -> bool {
-        matches!(self.kind, Kind::Kill | Kind::Stop | Kind::Disk)
-    }
-
-    pub(super) fn takes_it_away(&self) -> bool {
-        matches!(self.kind, Kind::Kill | Kind::Stop)
-    }
-
-    /// Whether that is its node or a named end of its links: either may have to make it. No node has one of a container.
-    pub(super) fn is_made_by(&self, node: &String) -> bool {
-        !self.is_of_a_container() && (self.nodes.contains(node) || self.from.contains(node))
-    }
-
-    /// Killed or paused behind its agent's back.
-    pub(super) fn is_of_a_container(&self) -> bool {
-        self.how.is_some_and(|how| how != How::Stall)
-    }
-
-    pub(super) fn overlaps(&self, other: &Fault) -> bool {
-        self.at < other.ends() && other.at < self.ends()
-    }
-
-    fn is_on(&self, at: Span) -> bool {
-        self.at <= at && at < self.ends()
+        problems
     }
 }
 

@@ -3,8 +3,10 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
-use embermesh_node::config::ByteSize;
+use embermesh_node::config::{ByteSize, EngineKind};
+use serde::Deserialize as _;
 
 use super::values;
 
@@ -46,8 +48,8 @@ pub(crate) struct AgentArgs {
     pub(crate) advertise: Option<SocketAddr>,
 
     /// What runs containers: processes of this host, or its Docker engine [default: process]
-    #[arg(long, value_enum, ignore_case = true, value_name = "ENGINE")]
-    pub(crate) engine: Option<Engine>,
+    #[arg(long, value_parser = engine_kind(), ignore_case = true, value_name = "ENGINE")]
+    pub(crate) engine: Option<EngineKind>,
 
     /// Memory that containers may take together, e.g. 4GiB or 512MiB [default: three quarters
     /// of the host's]
@@ -82,7 +84,7 @@ pub(crate) struct AgentArgs {
     #[arg(long)]
     pub(crate) enable_fault_injection: bool,
 
-    /// Seed of the dice that decide which datagrams are lost or come twice, with --enable-fault-injection
+    /// Seed that decides which datagrams are lost or duplicated, with --enable-fault-injection
     /// [default: any; the log tells it]
     #[arg(long, value_name = "N", requires = "enable_fault_injection")]
     pub(crate) fault_seed: Option<u64>,
@@ -102,10 +104,10 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Engine {
-    Process,
-    Docker,
+/// Parses `--engine`, which takes the same names as `engine.kind` in the configuration.
+pub(super) fn engine_kind() -> impl TypedValueParser<Value = EngineKind> {
+    PossibleValuesParser::new(["process", "docker"])
+        .try_map(|name| EngineKind::deserialize(toml::Value::from(name.to_lowercase())))
 }
 
 #[derive(Debug, Clone, Args)]

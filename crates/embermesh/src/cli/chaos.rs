@@ -3,18 +3,20 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
+use embermesh_node::config::EngineKind;
 
-use super::{Engine, values};
-use crate::chaos::scenario::Kind;
+use super::agent::engine_kind;
+use super::values;
+use crate::chaos::scenario::{Kind, Way};
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ChaosCommand {
-    /// Make something go wrong at a node, or show and heal what was made to
+    /// Inject a fault at a node, or show or heal its faults
     #[command(after_help = INJECT_EXAMPLES)]
     Inject(InjectArgs),
 
-    /// Start a throw-away mesh on this machine, call it, break it, and judge what came of it
+    /// Start a temporary mesh on this machine, send traffic, inject faults, and judge the result
     #[command(after_help = RUN_EXAMPLES)]
     Run(ChaosRunArgs),
 
@@ -25,13 +27,11 @@ pub(crate) enum ChaosCommand {
 
 const RUN_EXAMPLES: &str = "\
 Agents are real processes of this program, on loopback, with everything in one temporary folder.
-Calls come in an open loop, waiting and not waiting, of actions that write down each run. After
-the last fault the mesh has to heal. Then the promises are judged: the protocol's invariants over
-what the nodes told of themselves, what the actions wrote down, and what is left at the end.
-Exits 1 when one does not hold. Ctrl-C ends everything, and nothing is left.
+They get blocking and non-blocking calls in an open loop. After the last fault the mesh must heal.
+The promises are then judged by the nodes' histories, the actions' notes and any leftovers.
+Exits 1 when a promise is violated. Ctrl-C stops the run and removes everything.
 
-What needs root (disk) is left out without it, and said to be. How to write a scenario of one's
-own: docs/chaos.md.
+Without root the disk fault is reported as left out. The scenario format is in docs/chaos.md.
 
 Examples:
   embermesh chaos run --duration 30s
@@ -65,26 +65,25 @@ pub(crate) struct ChaosRunArgs {
     pub(crate) seed: Option<u64>,
 
     /// What runs the containers [default: process]
-    #[arg(long, value_enum, ignore_case = true, value_name = "ENGINE")]
-    pub(crate) engine: Option<Engine>,
+    #[arg(long, value_parser = engine_kind(), ignore_case = true, value_name = "ENGINE")]
+    pub(crate) engine: Option<EngineKind>,
 
-    /// A new folder for everything that was seen, and a time line to read
+    /// A new folder for the evidence, the verdicts and the time line
     #[arg(long, value_name = "DIR", value_parser = values::path())]
     pub(crate) report: Option<PathBuf>,
 
-    /// What to do, as a TOML file, instead of faults made of the seed
+    /// A scenario file (TOML), instead of faults generated from the seed
     #[arg(long, value_name = "FILE", value_parser = values::path())]
     pub(crate) scenario: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CheckArgs {
-    /// A report's folder; or histories of nodes of one mesh, all on one host: what crosses nodes is judged by their
-    /// clocks
+    /// A report's folder, or the histories of a mesh whose nodes all ran on one host
     #[arg(value_name = "DIR|FILE", required = true, value_parser = values::path())]
     pub(crate) files: Vec<PathBuf>,
 
-    /// Judge histories that lack their end as far as they go: their agents were killed, or still run
+    /// Accept histories that lack their end because their agents were killed or still run
     #[arg(long)]
     pub(crate) unfinished: bool,
 
@@ -124,7 +123,7 @@ pub(crate) struct InjectArgs {
     #[command(subcommand)]
     pub(crate) fault: Fault,
 
-    /// Heal everything at this node after so long, and wait for that
+    /// Wait this long, then heal all faults of the node
     #[arg(long = "for", global = true, value_name = "DURATION", value_parser = values::duration)]
     pub(crate) duration: Option<Duration>,
 }
@@ -141,12 +140,12 @@ pub(crate) enum Fault {
         way: Way,
     },
 
-    /// Make a link slow or lossy; without options it is whole again
+    /// Make a link slow or lossy; without options, restore it
     Link {
         /// A node id, or a mesh address
         #[arg(value_name = "PEER")]
         peer: String,
-        /// Hold what is sent back for so long
+        /// Delay outgoing traffic by this much
         #[arg(long, value_name = "DURATION", value_parser = values::duration, default_value = "0ms")]
         delay: Duration,
         /// Share of gossip's datagrams that are lost, 0 to 1
@@ -160,27 +159,20 @@ pub(crate) enum Fault {
         way: Way,
     },
 
-    /// Let the container engine stand still: nothing starts, pauses, resumes or is removed
+    /// Stall the container engine: no container starts, pauses, resumes or is removed
     Stall,
 
     /// Let the node's clock run fast (or slow) by so many parts per million
     #[command(allow_negative_numbers = true)]
     Drift {
-        /// From -500000 to 500000; the mesh promises to bear 10000
+        /// From -500000 to 500000; the mesh tolerates 10000
         #[arg(value_name = "PPM")]
         ppm: i64,
     },
 
-    /// Show what was made to go wrong
+    /// Show the active faults
     Show,
 
-    /// Make everything whole again
+    /// Clear all faults
     Heal,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Way {
-    Both,
-    Send,
-    Receive,
 }

@@ -9,7 +9,8 @@ use hyper::{Method, StatusCode};
 use super::error::HintOn;
 use super::intent::confirm;
 use super::{CommandError, Exit};
-use crate::cli::{ChaosCommand, Fault, InjectArgs, Way};
+use crate::chaos::scenario::Way;
+use crate::cli::{ChaosCommand, Fault, InjectArgs};
 use crate::client::{Answer, Client};
 use crate::output::{Output, human_duration, table};
 
@@ -33,7 +34,7 @@ async fn inject(client: &Client, args: InjectArgs, output: &mut Output<'_>) -> R
         }
         Fault::Link { peer, delay, loss, duplicate, way } => {
             if way == Way::Receive && (!delay.is_zero() || duplicate > 0.0) {
-                let why = "what comes late or twice is its sender's doing: use --way send at the link's other end";
+                let why = "only the sender can delay or duplicate: use --way send at the link's other end";
                 return Err(CommandError::Usage(why.to_owned()));
             }
             let delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);

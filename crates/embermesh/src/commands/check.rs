@@ -11,14 +11,14 @@ pub(super) fn run(args: &CheckArgs, output: &mut Output<'_>) -> Result<Exit, Com
     let CheckArgs { files, unfinished, timeline } = args;
     match files.as_slice() {
         [folder] if folder.is_dir() && *unfinished => {
-            let said = "a report tells by itself which agents were killed: leave --unfinished out";
+            let said = "a report already records which agents were killed: leave --unfinished out";
             return Err(CommandError::Usage(said.to_owned()));
         }
         [folder] if folder.is_dir() => return chaos::check(folder, timeline.as_deref(), output),
         _ => {}
     }
     if timeline.is_some() {
-        let said = "histories alone make no time line: give a report's folder, or leave --timeline out";
+        let said = "a time line can't be drawn from histories alone: give a report's folder, or leave --timeline out";
         return Err(CommandError::Usage(said.to_owned()));
     }
     if let Some(folder) = files.iter().find(|file| file.is_dir()) {
@@ -36,7 +36,7 @@ pub(super) fn run(args: &CheckArgs, output: &mut Output<'_>) -> Result<Exit, Com
         output.remark(&said);
     }
     output.remark(&format!("{} records of {} files", judgement.records, files.len()));
-    chaos::tell(&chaos::of_histories(&judgement), output)
+    chaos::print_verdicts(&chaos::of_histories(&judgement), output)
 }
 
 #[cfg(test)]
@@ -120,7 +120,7 @@ mod tests {
         }
         for name in ["A1_started_at_most_once", "L2_fence_monotonic", "R7_veto_bounded", "M1_memory_within_limit"] {
             let line = line(name);
-            assert!(line.contains("not judged") && line.contains("nothing happened that it is about"), "{text}");
+            assert!(line.contains("not judged") && line.contains("nothing happened that it applies to"), "{text}");
         }
         assert!(
             line("A4_every_request_answered").contains("they don't tell that each activation has an end"),

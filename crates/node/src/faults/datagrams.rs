@@ -1,4 +1,4 @@
-//! Gossip's datagrams with faults: lost, late or twice.
+//! Loses, delays and duplicates gossip's datagrams.
 
 use std::io;
 use std::net::SocketAddr;
@@ -63,7 +63,7 @@ impl DatagramSocket for FaultySocket {
         Ok(())
     }
 
-    /// What arrives is lost or taken; to delay or double it is its sender's part.
+    /// The receiver can only lose a datagram. Delays and duplicates are injected by the sender.
     async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         loop {
             let (bytes, from) = self.inner.recv_from(buffer).await?;

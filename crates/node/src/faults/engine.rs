@@ -1,4 +1,4 @@
-//! A container engine that stalls: what it is told to do waits until it goes on. Runs are none of its business.
+//! A container engine that can stall. Its operations wait until the stall ends. Runs are not affected.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! TCP with faults: connections that this node makes. What is cut stands still, as a lost route does; keep-alive and
-//! deadlines find out.
+//! Faults on this node's outgoing TCP connections. A cut connection hangs, as with a lost route, until a keep-alive or
+//! a deadline detects it.
 
 use std::fmt;
 use std::io;

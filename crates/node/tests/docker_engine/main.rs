@@ -6,8 +6,11 @@
 
 mod bench;
 mod cases;
+mod full_engine;
 mod images;
 mod registry;
+#[allow(dead_code, unreachable_pub, reason = "it belongs to a library that depends on this crate")]
+#[path = "../../../embermesh/src/harness/relay.rs"]
 mod relay;
 #[allow(dead_code, reason = "the process engine's tests use more of it")]
 #[path = "../process_engine/stand_in.rs"]
@@ -21,6 +24,7 @@ use std::sync::Mutex;
 
 /// Most of what they take is Docker's time.
 const AT_ONCE: usize = 2;
+const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 
 fn main() -> ExitCode {
     let mut args = std::env::args().skip(1);
@@ -82,4 +86,9 @@ fn run_tests(args: impl Iterator<Item = String>) -> ExitCode {
     }
     println!("\nfailures: {}", failed.join(", "));
     ExitCode::FAILURE
+}
+
+/// Starts a relay to the host's engine.
+fn relay_at(socket: &std::path::Path) -> relay::Relay {
+    relay::Relay::start(socket, DOCKER_SOCKET.as_ref()).unwrap()
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::{Case, NOTICED, SECOND, cases};
 use crate::bench::{Bench, LONG, death, start, until};
-use crate::relay::Relay;
+use crate::relay_at;
 
 cases![
     a_container_that_somebody_kills_is_reported_soon,
@@ -103,18 +103,18 @@ async fn a_container_over_its_memory_is_reported_with_the_limit(bench: &Bench) {
 }
 
 async fn one_that_went_over_its_memory_while_the_engine_was_gone_is_told_as_that(bench: &Bench) {
-    let relay = Relay::start(&bench.folder.path().join("relay.sock"));
+    let relay = relay_at(&bench.folder.path().join("relay.sock"));
     let engine = bench.other(|config| config.socket = bench.folder.path().join("relay.sock")).await.unwrap();
     let mut events = engine.events().unwrap();
     start(&engine, bench.spec()).await.unwrap();
-    let path = relay.stop().await;
+    let path = relay.stop();
     until("it is told", LONG, || async { engine.trouble().is_some() }).await;
     let run = engine.run(&bench.id, Bytes::from_static(br#"{"do": "swallow", "mb": 200}"#), LONG);
     assert!(run.await.is_err());
     until("it has ended", LONG, || async { bench.inspect().await.state.unwrap().running == Some(false) }).await;
     let ended = Instant::now();
     until("its events are too old to be told again", LONG, || async { ended.elapsed() > 7 * SECOND }).await;
-    let _relay = Relay::start(&path);
+    let _relay = relay_at(&path);
     let reason = death(&mut events, LONG).await;
     assert!(reason.starts_with("out of memory: over the limit of 128 MB"), "{reason}");
     engine.shutdown().await;
@@ -138,7 +138,7 @@ async fn an_end_long_after_a_child_went_over_the_memory_is_not_told_as_that(benc
 }
 
 async fn an_old_want_of_memory_that_is_told_again_after_a_break_is_not_taken_for_a_new_one(bench: &Bench) {
-    let relay = Relay::start(&bench.folder.path().join("relay.sock"));
+    let relay = relay_at(&bench.folder.path().join("relay.sock"));
     let engine = bench.other(|config| config.socket = bench.folder.path().join("relay.sock")).await.unwrap();
     let mut events = engine.events().unwrap();
     start(&engine, bench.spec()).await.unwrap();
@@ -146,9 +146,9 @@ async fn an_old_want_of_memory_that_is_told_again_after_a_break_is_not_taken_for
     run(br#"{"do": "hogs", "count": 1, "mb": 200}"#).await.unwrap();
     let killed = Instant::now();
     until("that is a while ago", LONG, || async { killed.elapsed() > 3 * SECOND }).await;
-    let path = relay.stop().await;
+    let path = relay.stop();
     until("it is told", LONG, || async { engine.trouble().is_some() }).await;
-    let _relay = Relay::start(&path);
+    let _relay = relay_at(&path);
     until("it is well again", LONG, || async { engine.trouble().is_none() }).await;
     until("that is long ago", LONG, || async { killed.elapsed() > 7 * SECOND }).await;
     assert!(run(br#"{"do": "exit", "code": 7}"#).await.is_err());

@@ -8,7 +8,7 @@ use embermesh_node::containers::{ContainerSpec, Engine, EngineError, Found};
 
 use super::{Case, cases};
 use crate::bench::{Bench, LONG, start, until};
-use crate::relay::Relay;
+use crate::relay_at;
 
 cases![
     containers_of_others_are_left_alone_whatever_they_are_called,
@@ -109,7 +109,7 @@ async fn what_an_earlier_life_left_is_found_and_goes_when_it_is_discarded(bench:
 async fn what_an_earlier_life_left_goes_with_its_folder_though_the_engine_was_gone_at_first(bench: &Bench) {
     bench.start().await;
     let socket = bench.folder.path().join("relay.sock");
-    let relay = Relay::start(&socket);
+    let relay = relay_at(&socket);
     let next = bench.other(|config| {
         config.root.clone_from(&bench.config.root);
         config.instance.clone_from(&bench.config.instance);
@@ -117,10 +117,10 @@ async fn what_an_earlier_life_left_goes_with_its_folder_though_the_engine_was_go
     });
     let next = next.await.unwrap();
     let found = next.found().await.unwrap();
-    let path = relay.stop().await;
+    let path = relay.stop();
     assert!(next.discard(&found[0]).await.is_err());
     assert!(bench.container_folder().exists());
-    let _relay = Relay::start(&path);
+    let _relay = relay_at(&path);
     until("both are gone", LONG, || async { bench.listed().await.is_empty() && !bench.container_folder().exists() })
         .await;
     next.shutdown().await;

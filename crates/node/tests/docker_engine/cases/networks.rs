@@ -11,7 +11,7 @@ use serde_json::json;
 use super::life::expect_limits;
 use super::{Case, cases};
 use crate::bench::{Bench, LONG, start, until};
-use crate::relay::{Mode, Relay};
+use crate::relay_at;
 
 cases![
     an_image_of_the_users_serves_on_a_bridge_and_reaches_no_neighbour,
@@ -70,18 +70,18 @@ async fn who_calls_from_a_bridge_of_this_host_is_barred_by_every_agent(bench: &B
 }
 
 async fn connections_to_a_container_are_closed_before_it_is_removed(bench: &Bench) {
-    let relay = Relay::start(&bench.folder.path().join("relay.sock"));
+    let relay = relay_at(&bench.folder.path().join("relay.sock"));
     let engine = bench.other(|config| config.socket = bench.folder.path().join("relay.sock")).await.unwrap();
     start(&engine, bench.stock("serves")).await.unwrap();
     let address = bench.address(&bench.docker_name(), &bench.config.network).await;
     let run = engine.run(&bench.id, Bytes::from_static(br#"{"do": "sleep", "ms": 60000}"#), LONG);
     let removal = async {
         until("the run is under way", LONG, || async { connections_to(address, 8080) == 1 }).await;
-        relay.set(Mode::Hangs);
+        relay.stall();
         let (removed, ()) = tokio::join!(engine.remove(&bench.id), async {
             until("it is closed", LONG, || async { connections_to(address, 8080) == 0 }).await;
             assert_eq!(bench.inspect().await.state.unwrap().running, Some(true), "the container went first");
-            relay.set(Mode::Passes);
+            relay.resume();
         });
         removed.unwrap();
     };

@@ -7,8 +7,8 @@ use embermesh_node::containers::{ContainerSpec, Engine, EngineError, Runtime};
 
 use super::{Case, cases};
 use crate::bench::{Bench, LONG, start, until};
+use crate::full_engine::{self, Fails};
 use crate::registry::Registry;
-use crate::relay::{Mode, Relay};
 
 cases![
     an_image_that_does_not_exist_is_named_with_what_to_try,
@@ -103,12 +103,12 @@ async fn a_removed_image_is_made_again_and_a_full_image_store_is_told(bench: &Be
         image
     };
     let image = starts().await;
-    let relay = Relay::start(&bench.folder.path().join("relay.sock"));
-    for mode in [Mode::TakesNoImage, Mode::StopsAtImages] {
-        relay.set(mode);
+    for mode in [Fails::AtOnce, Fails::Midway] {
+        let socket = bench.folder.path().join(format!("{mode:?}.sock"));
+        let _full = full_engine::serve(&socket, mode);
         let without_room = |config: &mut DockerEngineConfig| {
             config.binary = binary.clone();
-            config.socket = bench.folder.path().join("relay.sock");
+            config.socket = socket.clone();
         };
         let engine = bench.other(without_room).await.unwrap();
         let Err(EngineError::Refused(why)) = start(&engine, bench.spec()).await else { panic!("not refused") };

@@ -1,0 +1,70 @@
+//! The seam between a chaos run and the environment of its agents.
+//!
+//! `embermesh chaos run` uses `Loopback`. The `nemesis` cluster test brings network namespaces, injects link faults
+//! into real packets, and verifies the effect of each fault.
+
+use std::path::PathBuf;
+
+use super::scenario::Fault;
+use super::traffic::TrafficHandle;
+use crate::local_mesh::LocalMesh;
+
+/// In all methods, `n` is the index of a fault in the scenario.
+#[allow(async_fn_in_trait, reason = "a run stays on the thread that owns its namespaces")]
+pub trait Testbed {
+    /// Whether a fault that begins late still lasts its full length. Otherwise it ends on schedule.
+    const FULL_LENGTH: bool = false;
+
+    /// The `embermesh` binary, if it is not the running program.
+    fn program(&self) -> Option<PathBuf> {
+        None
+    }
+
+    /// The command that repeats the run, if the scenario alone does not.
+    fn repeat_command(&self) -> Option<String> {
+        None
+    }
+
+    /// Starts the agents and waits until the mesh has formed.
+    async fn start(&mut self, mesh: &mut LocalMesh) -> anyhow::Result<()> {
+        mesh.start().await
+    }
+
+    /// Whether the testbed injects this fault in place of the nemesis.
+    fn injects(&self, _fault: &Fault) -> bool {
+        false
+    }
+
+    fn describe(&self, _n: usize, fault: &Fault) -> String {
+        fault.to_string()
+    }
+
+    /// Called for every fault, after the nemesis has injected its part. An error marks the fault as failed.
+    async fn begin(&mut self, _n: usize, _mesh: &LocalMesh, _traffic: &TrafficHandle) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    /// Called for every fault, before the nemesis reverts its part. An error marks the fault as failed.
+    async fn end(&mut self, _n: usize, _mesh: &LocalMesh) -> anyhow::Result<Effect> {
+        Ok(Effect::default())
+    }
+
+    /// Lists what the agents left behind. Called after they have exited and before the run cleans up.
+    async fn leftovers(&mut self, _mesh: &LocalMesh) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// What a testbed observed of a fault.
+#[derive(Debug, Default)]
+pub struct Effect {
+    /// Appended to the fault's description in the report.
+    pub observed: Option<String>,
+    /// The node whose container was hit.
+    pub owner: Option<String>,
+}
+
+/// Agents run on loopback, and the nemesis injects every fault.
+pub(super) struct Loopback;
+
+impl Testbed for Loopback {}

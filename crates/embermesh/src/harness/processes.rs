@@ -1,0 +1,32 @@
+//! Finds the processes of a mesh in `/proc`, by the folder that holds the mesh's files.
+
+use std::fs;
+use std::path::Path;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Process {
+    pub pid: i32,
+    /// See [`state`].
+    pub state: char,
+    /// The command line, with a space after each argument.
+    pub args: String,
+}
+
+/// The other processes that have `folder` in their arguments or environment. Zombies have neither.
+pub fn processes_of(folder: &Path) -> Vec<Process> {
+    let mark = folder.display().to_string();
+    let read = |pid: i32, file: &str| {
+        String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default()).into_owned()
+    };
+    let own = nix::unistd::getpid().as_raw();
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    pids.filter(|pid| *pid != own && ["environ", "cmdline"].iter().any(|file| read(*pid, file).contains(&mark)))
+        .filter_map(|pid| Some(Process { pid, args: read(pid, "cmdline").replace('\0', " "), state: state(pid)? }))
+        .collect()
+}
+
+/// The state of a process or thread in `/proc/PID/stat`: `T` is stopped, `D` waits for a disk, `Z` is a zombie.
+pub fn state(pid: i32) -> Option<char> {
+    fs::read_to_string(format!("/proc/{pid}/stat")).ok()?.rsplit(") ").next()?.chars().next()
+}

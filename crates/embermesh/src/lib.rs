@@ -1,0 +1,61 @@
+//! `embermesh`: the agent, the demo and the operator's commands, in one binary.
+//!
+//! The public modules exist for the cluster tests. They are not a stable API.
+
+mod agent;
+pub mod chaos;
+mod cli;
+mod client;
+mod commands;
+mod demo;
+pub mod harness;
+pub mod local_mesh;
+mod log;
+mod open_store;
+mod output;
+mod service;
+
+use std::process::ExitCode;
+
+use cli::{Cli, Command};
+use embermesh_node::containers::docker;
+
+/// Runs the command that the arguments of this process name.
+pub fn main() -> ExitCode {
+    // Child processes, such as actions and interpreter probes, must not inherit our file descriptors.
+    close_fds::set_fds_cloexec(3, &[]);
+    let first = std::env::args_os().nth(1);
+    let args = std::env::args_os().skip(2).map(|arg| arg.to_string_lossy().into_owned());
+    // Hidden commands come first, because the supervisor must be the only thread of its process.
+    match first.as_ref().and_then(|first| first.to_str()) {
+        Some("__supervise") => return embermesh_node::containers::process::supervisor::supervise(args),
+        Some("__container") => {
+            return match embermesh_action::proxy::ContainerOptions::from_args(args) {
+                Ok(options) => embermesh_action::proxy::run(options),
+                Err(error) => {
+                    eprintln!("embermesh __container: {error}");
+                    ExitCode::from(2)
+                }
+            };
+        }
+        Some(docker::NEIGHBOUR) => return docker::neighbour(),
+        Some("__echo") => return demo::echo::serve(),
+        Some(chaos::HOLD) => return chaos::hold(args),
+        _ => {}
+    }
+    let (cli, remark) = Cli::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    if let Some(remark) = remark {
+        eprintln!("note: {remark}");
+    }
+    match cli.command {
+        Command::Agent(args) => agent::run(args),
+        Command::Demo(args) => demo::run(args),
+        Command::Operator(command) => match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => runtime.block_on(commands::run(&cli.target, command)),
+            Err(error) => {
+                eprintln!("error: the async runtime can't be started: {error}");
+                ExitCode::FAILURE
+            }
+        },
+    }
+}
