@@ -111,8 +111,7 @@ impl Namespaces {
 }
 
 impl Testbed for Namespaces {
-    /// A shortened fault may have no observable effect.
-    const FULL_LENGTH: bool = true;
+    const VERIFIES_EFFECTS: bool = true;
 
     fn program(&self) -> Option<PathBuf> {
         Some(BINARY.into())

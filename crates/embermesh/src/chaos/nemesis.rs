@@ -24,6 +24,8 @@ use crate::local_mesh::LocalMesh;
 const PATH: &str = "/mesh/v1/faults";
 /// How long an agent may take to apply its fault table.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a fault waits for a slow or restarting agent, if the testbed verifies effects.
+const AGENT_WAIT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// An agent pings Docker every second, so a stall of this length must hold some bytes back.
 const PING_WITHIN_MS: u64 = 1_500;
@@ -109,7 +111,7 @@ impl Nemesis {
             }
             if begins {
                 self.begin(mesh, testbed, traffic, n, log).await;
-                if T::FULL_LENGTH {
+                if T::VERIFIES_EFFECTS {
                     ends.insert(n, self.began.elapsed() + self.faults[n].lasts.0);
                 }
             } else {
@@ -135,20 +137,26 @@ impl Nemesis {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    async fn begin(
+    async fn begin<T: Testbed>(
         &mut self,
         mesh: &mut LocalMesh,
-        testbed: &mut impl Testbed,
+        testbed: &mut T,
         traffic: &TrafficHandle,
         n: usize,
         log: &impl Fn(&str),
     ) {
         let fault = self.faults[n].clone();
+        if T::VERIFIES_EFFECTS {
+            self.await_agents(mesh, &fault).await;
+        }
         let (external, says) = (testbed.injects(&fault), testbed.describe(n, &fault));
         let mut active = Active { external, from_ms: self.now_ms(), says, ..Active::default() };
         let mut begun = if external { Ok(()) } else { self.inject(mesh, &fault, &mut active).await };
         self.active.insert(n, active);
         self.sync_agents(mesh).await;
+        if T::VERIFIES_EFFECTS {
+            self.await_agents(mesh, &fault).await;
+        }
         if begun.is_ok() {
             begun = testbed.begin(n, mesh, traffic).await;
         }
@@ -273,26 +281,44 @@ impl Nemesis {
                 self.nodes[at].applied = None;
                 continue;
             }
-            let wanted = self.wanted(at);
-            let nothing = wanted == without_faults(&wanted);
-            let known = match &self.nodes[at].applied {
-                Some(applied) => *applied == wanted,
-                None => nothing && self.nodes[at].restarting.is_none(),
-            };
-            if known {
+            if self.is_in_sync(at) {
                 self.mark_applied(at);
                 continue;
             }
+            let wanted = self.wanted(at);
             let answer = mesh.nodes[at].client.send(Method::POST, PATH, Some(&wanted), APPLY_TIMEOUT).await;
             if answer.and_then(|answer| answer.ok()).is_ok() {
                 let now = self.now_ms();
                 self.mark_applied(at);
                 let node = &mut self.nodes[at];
-                node.applied = (!nothing).then_some(wanted);
+                node.applied = (wanted != without_faults(&wanted)).then_some(wanted);
                 if let Some(injected) = node.restarting.take() {
                     self.injected[injected].to_ms = now;
                 }
             }
+        }
+    }
+
+    /// Waits until the running agents that a fault targets are in sync, at most for [`AGENT_WAIT`].
+    async fn await_agents(&mut self, mesh: &mut LocalMesh, fault: &Fault) {
+        let deadline = Instant::now() + AGENT_WAIT;
+        let targeted = |node: &NodeState| {
+            fault.nodes.contains(&node.id) && !fault.is_container_fault() && !node.down && !node.stopped
+        };
+        while Instant::now() < deadline
+            && (0..self.nodes.len()).any(|at| targeted(&self.nodes[at]) && !self.is_in_sync(at))
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            self.sync_agents(mesh).await;
+        }
+    }
+
+    /// Whether an agent has finished restarting and has applied its current fault table.
+    fn is_in_sync(&self, at: usize) -> bool {
+        let wanted = self.wanted(at);
+        match &self.nodes[at].applied {
+            Some(applied) => *applied == wanted,
+            None => wanted == without_faults(&wanted) && self.nodes[at].restarting.is_none(),
         }
     }
 

@@ -12,8 +12,9 @@ use crate::local_mesh::LocalMesh;
 /// In all methods, `n` is the index of a fault in the scenario.
 #[allow(async_fn_in_trait, reason = "a run stays on the thread that owns its namespaces")]
 pub trait Testbed {
-    /// Whether a fault that begins late still lasts its full length. Otherwise it ends on schedule.
-    const FULL_LENGTH: bool = false;
+    /// Whether each fault must be observable, even if that delays the schedule. A fault then waits for its agents,
+    /// and lasts its full length after a late beginning.
+    const VERIFIES_EFFECTS: bool = false;
 
     /// The `embermesh` binary, if it is not the running program.
     fn program(&self) -> Option<PathBuf> {
