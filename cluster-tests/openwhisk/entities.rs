@@ -21,9 +21,9 @@ fn put_and_delete_answer_the_whole_action_with_its_code() {
 fn publish_and_version_are_kept() {
     let mesh = Mesh::of(1);
     for entity in ["actions/a", "packages/p"] {
-        put(&mesh[1], entity, &json!({"exec": echo()["exec"], "publish": true, "version": "1.2.3"}));
+        put(&mesh[1], entity, &json!({"exec": echo()["exec"], "publish": true, "version": "1.2"}));
         let updated = put(&mesh[1], entity, &json!({}));
-        assert_eq!((&updated["publish"], &updated["version"]), (&json!(true), &json!("1.2.4")));
+        assert_eq!((&updated["publish"], &updated["version"]), (&json!(true), &json!("1.2.1")));
         expect_words(&refused(&mesh[1], entity, &json!({"version": "new"}), 400), &["`new`", "three numbers"]);
     }
 }

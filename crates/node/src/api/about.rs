@@ -92,6 +92,7 @@ fn user_limits(limits: &LimitsSection) -> Value {
         "allowedKinds": Kind::ALL,
         "invocationsPerMinute": NO_THROTTLE,
         "concurrentInvocations": NO_THROTTLE,
+        "maxActionInstances": NO_THROTTLE,
         "firesPerMinute": 0,
         "storeActivations": true,
         "minActionMemory": limits.memory_min_mb,

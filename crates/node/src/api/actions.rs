@@ -33,8 +33,10 @@ pub(super) async fn get(front: Shared, asked: Request) -> Answer {
     let (with_code, inherit) = (asked.query().flag("code", true)?, asked.query().flag("inherit", true)?);
     let (namespace, name) = (asked.namespace()?, asked.entity_name()?);
     if asked.sent_path().ends_with('/')
-        && let Ok(package) = front.node.resolve_package(namespace, &name).await
+        && !name.contains('/')
+        && front.node.find_action(namespace, &name).await.is_none()
     {
+        let package = front.node.resolve_package(namespace, &name).await?;
         let actions = front.node.registry().contents(&package.provider.namespace, &package.provider.name);
         return entities::list(&asked, "actions", &actions, action_json::summary);
     }

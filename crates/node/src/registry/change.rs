@@ -111,7 +111,7 @@ impl ActionChange {
             _ => (None, self.parameters.or_else(|| before.map(|b| b.parameters.clone()))),
         };
         let version = match self.version {
-            Some(version) => checked_version(version)?,
+            Some(version) => checked_version(&version)?,
             None => before.map_or_else(|| "0.0.1".to_owned(), |b| next_version(&b.version)),
         };
         Ok(ActionEntry {
@@ -229,12 +229,14 @@ fn is_image(image: &str) -> bool {
     fits && !image.contains("..") && image.chars().all(plain)
 }
 
-fn checked_version(version: String) -> Result<String, RegistryError> {
-    let is_number = |part: &str| part.len() <= 10 && part.bytes().all(|b| b.is_ascii_digit()) && !part.is_empty();
-    if version.split('.').count() == 3 && version.split('.').all(is_number) {
-        return Ok(version);
+/// One to three numbers, filled up to three: manifests of wskdeploy often say `1.0`.
+fn checked_version(version: &str) -> Result<String, RegistryError> {
+    match version.splitn(3, '.').map(str::parse).collect::<Result<Vec<u32>, _>>().as_deref() {
+        Ok([major]) => Ok(format!("{major}.0.0")),
+        Ok([major, minor]) => Ok(format!("{major}.{minor}.0")),
+        Ok([major, minor, patch]) => Ok(format!("{major}.{minor}.{patch}")),
+        _ => Err(RegistryError::BadVersion { version: version.chars().take(80).collect() }),
     }
-    Err(RegistryError::BadVersion { version: version.chars().take(80).collect() })
 }
 
 /// `0.0.1` to `0.0.2`. A version that isn't three numbers came from a peer; it starts again.
