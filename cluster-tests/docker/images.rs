@@ -35,6 +35,36 @@ fn python_and_nodejs_actions_run_in_images_made_of_this_hosts_interpreters() {
 }
 
 #[test]
+fn an_action_with_an_api_key_calls_back_without_a_network_also_after_its_adoption() {
+    if !installed("/usr/lib/python3/dist-packages/requests") {
+        return skipped("the image is made with the package python3-requests");
+    }
+    if !is_here() {
+        return;
+    }
+    let python = Image::build("python.sh", &format!("embermesh-test-python-api:{}", std::process::id()), &[]);
+    let images = format!("{{python = \"{}\"}}", python.0);
+    let mut mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_IMAGES", &images));
+    let source = "
+import os, requests
+def main(args):
+    status = lambda path: requests.get(os.environ['__OW_API_HOST'] + path).status_code
+    return {'at': os.environ['__EMBERMESH_CONTAINER'], 'api': status('/api/v1/'), 'mesh': status('/mesh/v1/status')}
+";
+    for (name, has_key) in [("keyed", true), ("plain", false)] {
+        let annotations = json!([{"key": "provide-api-key", "value": has_key}]);
+        mesh[1].create(name, &json!({"exec": {"kind": "python:3", "code": source}, "annotations": annotations}));
+    }
+    let first = mesh[1].run("keyed", &json!({}));
+    assert_eq!((first.number("api"), first.number("mesh")), (200, 404));
+    mesh.agent(1).halt();
+    mesh.agent(1).restart();
+    until("it is adopted", || mesh[1].containers()[0]["state"] != "adopting");
+    assert_eq!(mesh[1].run("keyed", &json!({})).result, first.result);
+    assert!(mesh[1].invoke("plain", &json!({})).error().contains("Connection refused"));
+}
+
+#[test]
 fn a_script_runs_in_an_image_of_the_native_runtime_that_was_made_with_a_shell() {
     if !is_here() {
         return;

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# An image for Node.js actions: the Embermesh executable, and Debian's node of this host.
+# An image for Node.js actions: the Embermesh executable, and Debian's node of this host with the module `openwhisk`.
 #
 #   nodejs.sh EMBERMESH [IMAGE]
 . "$(dirname "$0")/rootfs.sh"
@@ -15,4 +15,14 @@ put "$NODE"
 for folder in /usr/share/nodejs; do
     [ ! -d "$folder" ] || { mkdir -p "$ROOT/usr/share" && cp -a "$folder" "$ROOT$folder"; }
 done
+# `npm install -g` keeps a module's dependencies in its folder.
+IFS=: read -ra folders <<< "${NODE_PATH:+$NODE_PATH:}/usr/local/lib/node_modules:/usr/lib/node_modules"
+MODULE=$ROOT/usr/lib/node_modules/openwhisk
+for folder in "${folders[@]}"; do
+    [ -d "$folder/openwhisk" ] || continue
+    mkdir -p "${MODULE%/*}"
+    cp -aL "$folder/openwhisk" "$MODULE"
+    break
+done
+[ -d "$MODULE" ] || warn "the image lacks the module openwhisk, as this host does: npm install -g openwhisk"
 import_as "${2:-embermesh-nodejs}"

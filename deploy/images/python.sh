@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# An image for Python actions: the Embermesh executable, and Debian's python3 of this host with its standard library.
+# An image for Python actions: the Embermesh executable, and Debian's python3 of this host, with its standard library
+# and `requests`.
 #
 #   python.sh EMBERMESH [IMAGE]
 . "$(dirname "$0")/rootfs.sh"
@@ -17,4 +18,26 @@ mkdir -p "$ROOT$LIBRARY"
 tar -C "$LIBRARY" --exclude=test --exclude=idlelib --exclude=tkinter --exclude=turtledemo --exclude=lib2to3 \
     --exclude='config-*' --exclude=ensurepip -c . | tar -C "$ROOT$LIBRARY" -x
 put_libraries "$LIBRARY"/lib-dynload/*.so
+# Prints where `requests` is, and each package outside the standard library that it imports.
+REQUESTS='
+import site, sys
+sys.path += site.getsitepackages()
+import requests
+for name, module in list(sys.modules.items()):
+    file = getattr(module, "__file__", None) or ""
+    if "." not in name and "-packages/" in file:
+        print(file.rpartition("/__init__.py")[0] or file)
+'
+if packages=$("$PYTHON" -I -S -c "$REQUESTS" 2> /dev/null); then
+    for package in $packages; do
+        mkdir -p "$ROOT${package%/*}"
+        cp -aL "$package" "$ROOT${package%/*}"
+        for extension in $(find "$package" -name '*.so'); do put_libraries "$extension"; done
+    done
+    # Some versions of requests load the certificates when they are imported.
+    CERTIFICATES=/etc/ssl/certs/ca-certificates.crt
+    [ ! -f $CERTIFICATES ] || install -D -m 644 $CERTIFICATES "$ROOT$CERTIFICATES"
+else
+    warn "the image lacks the module requests, as this host does: apt-get install python3-requests"
+fi
 import_as "${2:-embermesh-python}"

@@ -9,6 +9,7 @@ chmod 1777 "$ROOT/tmp"
 printf 'root:x:0:0:root:/:/none\naction:x:65532:65532:action:/tmp:/none\n' > "$ROOT/etc/passwd"
 
 fail() { echo "error: $*" >&2; exit 1; }
+warn() { echo "warning: $*" >&2; }
 
 # What a program or library links to, with its loader, at the paths where the loader looks.
 put_libraries() {

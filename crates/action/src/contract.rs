@@ -14,6 +14,10 @@ pub const MAX_INIT_BODY_BYTES: usize = 68 * 1024 * 1024;
 /// Largest body of `/run`: 1 MB of parameters each of package, binding and action, and a web request of 1 MB, which grows
 /// up to sixfold as a JSON string.
 pub const MAX_RUN_BODY_BYTES: usize = 10 * 1024 * 1024;
+/// The most bytes that an archive may unpack to.
+pub const MAX_UNPACKED_BYTES: u64 = 512 * 1024 * 1024;
+/// The most files, folders and links in an archive.
+pub const MAX_ARCHIVE_ENTRIES: usize = 100_000;
 /// Largest result that is passed on. The agent cuts at 1 MB; beyond this the run is answered [`RESULT_TOO_LARGE`].
 pub const MAX_RESULT_BYTES: usize = 4 * 1024 * 1024;
 /// The status of a run whose result is not passed on: to the agent the same as a result over its own limit.
@@ -47,6 +51,8 @@ pub const WATCH_STDIN_VARIABLE: &str = "EMBERMESH_ACTION_WATCH_STDIN";
 pub const CONTAINER_VARIABLE: &str = "__EMBERMESH_CONTAINER";
 /// The id of the node that owns the container.
 pub const NODE_VARIABLE: &str = "__EMBERMESH_NODE";
+/// The Unix socket on which the agent serves its API to a container that has no network.
+pub const API_SOCKET_VARIABLE: &str = "__EMBERMESH_API_SOCKET";
 /// `true` allows more than one run at a time.
 pub const ALLOW_CONCURRENT_VARIABLE: &str = "__OW_ALLOW_CONCURRENT";
 

@@ -4,7 +4,8 @@
 pub(crate) mod action;
 pub(crate) mod agent;
 pub(crate) mod backup;
-mod chaos;
+pub(crate) mod chaos;
+pub(crate) mod package;
 mod pairs;
 pub(crate) mod values;
 
@@ -129,6 +130,10 @@ pub(crate) enum OperatorCommand {
     /// Register, change, show and delete actions
     #[command(subcommand)]
     Action(ActionCommand),
+
+    /// Group actions, and give them parameters
+    #[command(subcommand)]
+    Package(package::PackageCommand),
 
     /// Run an action and show what came of it
     Invoke(InvokeArgs),

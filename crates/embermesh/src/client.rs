@@ -65,6 +65,11 @@ impl Client {
         Self { base, http, deadline }
     }
 
+    /// The URL of a path at this node.
+    pub(crate) fn url(&self, path: &str) -> String {
+        format!("{}{path}", self.base.0)
+    }
+
     pub(crate) fn deadline(&self) -> Duration {
         self.deadline
     }

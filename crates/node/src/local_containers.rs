@@ -201,6 +201,7 @@ impl Node {
             memory_mb: entry.limits.memory,
             concurrency: entry.limits.concurrency,
             logs: log,
+            api: entry.gets_api_key().then(|| Arc::new(self.clone()) as _),
         }
     }
 

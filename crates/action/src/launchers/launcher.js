@@ -23,29 +23,58 @@ const MAX_ERROR_LENGTH = 10000;
 const FULL_PIPE_PAUSE_MS = 1;
 const FULL_PIPE_RETRIES = 5000;
 const NEWLINE = 10;
+const MAX_ERROR_DEPTH = 8;
+// Where npm and Debian install modules for all users. Node.js itself does not look there.
+const GLOBAL_MODULES = [
+  path.resolve(process.execPath, '../../lib/node_modules'),
+  '/usr/local/lib/node_modules',
+  '/usr/lib/node_modules',
+  '/usr/share/nodejs',
+];
+// The parts of the module loader that its published types leave out.
+const loader = /** @type {any} */ (Module);
+
+/**
+ * @typedef {{ prefix: Buffer, parts: Record<number, Buffer | null> }} Writer Who prints, and its open line on each fd.
+ * @typedef {(...args: any[]) => void} Listener
+ * @typedef {(params: unknown) => unknown} Main
+ * @typedef {Record<string, string>} Env
+ * @typedef {{ source: string, main: string, env: Env, concurrency: number, max_result_bytes: number }} InitRequest
+ * @typedef {Record<string, unknown>} RunRequest
+ * @typedef {{ status: number, body: string }} Reply
+ */
+
+/** @type {Writer} */
 const NOBODY = { prefix: Buffer.alloc(0), parts: { 1: null, 2: null } };
 
+/** @type {AsyncLocalStorage<Call>} */
 const calls = new AsyncLocalStorage();
+/** @type {Set<Call>} */
 const openCalls = new Set();
 const channel = new net.Socket({ fd: CHANNEL_FD, readable: true, writable: true });
 const pause = new Int32Array(new SharedArrayBuffer(4));
 const realEnv = process.env;
 
+/** @type {Main} */
 let main;
 let concurrency = 1;
 let maxResultBytes = 0;
 
 // One activation: whose lines they are, and its own part of the environment.
 class Call {
+  /** @param {number} number @param {RunRequest} request */
   constructor(number, request) {
     this.prefix = Buffer.from(`\x1e${number}\x1f`);
+    /** @type {Env} */
     this.env = Object.create(null);
     for (const [key, value] of Object.entries(request)) {
       if (key !== 'value' && value != null) this.env[`__OW_${key.toUpperCase()}`] = String(value);
     }
     this.closed = false;
+    /** @type {Writer['parts']} */
     this.parts = { 1: null, 2: null };
     // What it has listened to on process.stdout and process.stderr, until it ends them.
+    /** @type {Record<number, [string | symbol, Listener][]>} */
     this.listeners = { 1: [], 2: [] };
     openCalls.add(this);
   }
@@ -60,18 +89,22 @@ class Call {
 }
 
 // Writes lines that have no newline yet.
+/** @type {(writer: Writer) => void} */
 function endLines({ prefix, parts }) {
   for (const fd of [1, 2]) {
-    if (parts[fd]) emit(fd, prefix, parts[fd]);
+    const open = parts[fd];
+    if (open) emit(fd, prefix, open);
     parts[fd] = null;
   }
 }
 
+/** @type {() => Call | null} */
 function currentCall() {
   const call = calls.getStore();
   return call && !call.closed ? call : null;
 }
 
+/** @type {(fd: number, prefix: Buffer, text: Buffer) => void} */
 function emit(fd, prefix, text) {
   const data = Buffer.concat([prefix, text.subarray(0, MAX_LINE_BYTES), Buffer.of(NEWLINE)]);
   let written = 0;
@@ -79,7 +112,7 @@ function emit(fd, prefix, text) {
     try {
       written += fs.writeSync(fd, data, written);
     } catch (error) {
-      if (error.code !== 'EAGAIN') return;
+      if (codeOf(error) !== 'EAGAIN') return;
       tries += 1;
       Atomics.wait(pause, 0, 0, FULL_PIPE_PAUSE_MS);
     }
@@ -87,10 +120,12 @@ function emit(fd, prefix, text) {
 }
 
 // Takes what some code printed; whole lines go out, the rest waits for its newline.
+/** @type {(fd: number, chunk: Buffer) => void} */
 function put(fd, chunk) {
   // A call that is over is still the one whose line it is: the proxy gives it to no other.
   const { prefix, parts } = calls.getStore() ?? NOBODY;
-  let data = parts[fd] ? Buffer.concat([parts[fd], chunk]) : chunk;
+  const open = parts[fd];
+  let data = open ? Buffer.concat([open, chunk]) : chunk;
   for (let at = data.indexOf(NEWLINE); at >= 0; at = data.indexOf(NEWLINE)) {
     emit(fd, prefix, data.subarray(0, at));
     data = data.subarray(at + 1);
@@ -102,6 +137,7 @@ function put(fd, chunk) {
 // Stands in for process.stdout and process.stderr. Nothing opens the real ones, which would make the pipes
 // non-blocking for everyone who shares them.
 class Output extends Writable {
+  /** @param {number} fd */
   constructor(fd) {
     super({ decodeStrings: true, autoDestroy: false, emitClose: false });
     this.fd = fd;
@@ -117,17 +153,20 @@ class Output extends Writable {
     });
   }
 
+  /** @param {string | symbol} event @param {Listener} listener */
   on(event, listener) {
     if (event === 'finish') this.waiting.set(listener, currentCall());
     return super.on(event, listener);
   }
 
+  /** @param {Buffer} chunk @param {string} _encoding @param {() => void} done */
   _write(chunk, _encoding, done) {
     put(this.fd, chunk);
     done();
   }
 
   // Who waits for the end in the same call hears of it. Others go on writing: nobody can close the real ones either.
+  /** @param {any[]} args */
   end(...args) {
     const last = args[args.length - 1];
     if (args.length && typeof args[0] !== 'function') this.write(args[0]);
@@ -150,14 +189,14 @@ class Output extends Writable {
 }
 
 function replaceOutputs() {
-  for (const [name, fd] of [['stdout', 1], ['stderr', 2]]) {
+  for (const [name, fd] of Object.entries({ stdout: 1, stderr: 2 })) {
     const output = new Output(fd);
     Object.defineProperty(process, name, { configurable: true, enumerable: true, get: () => output });
   }
   process.on('exit', () => [NOBODY, ...openCalls].forEach(endLines));
   // Node.js tells it without saying whose it is.
   process.on('uncaughtExceptionMonitor', (error) => {
-    if (openCalls.size > 1 && calls.getStore()) put(2, Buffer.from(`${shown(error, 'stack')}\n`));
+    if (openCalls.size > 1 && calls.getStore()) logError(error);
   });
 }
 
@@ -166,12 +205,11 @@ function replaceEnv() {
   process.env = new Proxy(realEnv, {
     // Without it Node takes the change for the definition of a property, which it refuses.
     set(target, key, value) {
-      target[key] = value;
-      return true;
+      return Reflect.set(target, key, value);
     },
     get(target, key) {
       const own = currentCall()?.env;
-      return own && typeof key === 'string' && key in own ? own[key] : target[key];
+      return own && typeof key === 'string' && key in own ? own[key] : Reflect.get(target, key);
     },
     getOwnPropertyDescriptor(target, key) {
       const found = Reflect.getOwnPropertyDescriptor(target, key);
@@ -182,38 +220,97 @@ function replaceEnv() {
   });
 }
 
-async function load({ file, main: name, env }) {
+/** @type {(request: InitRequest) => Promise<Main>} */
+async function load({ source, main: name, env }) {
   Object.assign(realEnv, env);
   for (const key of ['NAMESPACE', 'ACTION_NAME', 'ACTION_VERSION', 'ACTIVATION_ID', 'TRANSACTION_ID', 'DEADLINE']) {
     // Known to all, so that each call's own value shows up when names are listed.
     realEnv[`__OW_${key}`] ??= '';
   }
+  realEnv.NODE_PATH = [realEnv.NODE_PATH, ...GLOBAL_MODULES].filter(Boolean).join(path.delimiter);
+  loader._initPaths();
+  const [file, exported] = fs.statSync(source).isDirectory() ? enterArchive(source, name) : [source, name];
   process.argv = [process.argv[0], file];
-  return evaluate(file, fs.readFileSync(file, 'utf8').replace(/^\uFEFF/, ''), name);
+  return evaluate(file, fs.readFileSync(file, 'utf8').replace(/^\uFEFF/, ''), exported);
 }
 
+// The file and the function that `name` means in an unpacked archive: `file.export`, or an export of its main module.
+/** @type {(folder: string, name: string) => [string, string]} */
+function enterArchive(folder, name) {
+  process.chdir(folder);
+  const [first, ...rest] = name.split('.');
+  const named = rest.length > 0 && findModule(path.join(folder, first));
+  if (named) return [named, rest.join('.')];
+  const file = findModule(`${folder}/`) ?? findModule(path.join(folder, 'index'));
+  if (file) return [file, name];
+  const found = fs.readdirSync(folder).slice(0, 10).join(', ');
+  throw new Error(
+    'Zipped actions must contain either package.json or index.js at the root. ' +
+      `No module for ${name} was found among: ${found}. Name one as main in package.json, or with --main FILE.FUNCTION.`,
+  );
+}
+
+/** @type {(stem: string) => string | undefined} */
+function findModule(stem) {
+  try {
+    return require.resolve(stem);
+  } catch (error) {
+    if (codeOf(error) !== 'MODULE_NOT_FOUND') throw error;
+    return [`${stem}.mjs`, `${stem}.cjs`].find((file) => fs.existsSync(file));
+  }
+}
+
+// `import` ignores NODE_PATH, so installed modules are linked into the folder above the code. The first of a name counts.
+function linkInstalledModules() {
+  const links = path.join(__dirname, 'node_modules');
+  fs.mkdirSync(links, { recursive: true });
+  for (const folder of loader.globalPaths) {
+    try {
+      for (const name of fs.readdirSync(folder)) {
+        const link = path.join(links, name);
+        if (!fs.lstatSync(link, { throwIfNoEntry: false })) fs.symlinkSync(path.resolve(folder, name), link);
+      }
+    } catch {
+      // Most hosts have only some of these folders.
+    }
+  }
+}
+
+// The file under a name by which Node.js takes it for an ECMAScript module.
+/** @type {(file: string, source: string) => string} */
+function asEsModule(file, source) {
+  if (fs.existsSync('package.json') && require(path.resolve('package.json')).type === 'module') return file;
+  const esm = file.replace(/\.js$/, '.mjs');
+  fs.writeFileSync(esm, source);
+  return esm;
+}
+
+/** @type {(file: string, source: string, name: string) => Promise<Main>} */
 async function evaluate(file, source, name) {
   if (!/^[\p{ID_Start}$_][\p{ID_Continue}$.]*$/u.test(name)) throw new Error(`${inspect(name)} is no function's name`);
   const why = notCommonJs(file, source);
   if (why) {
-    const esm = file.replace(/\.js$/, '.mjs');
-    fs.writeFileSync(esm, source);
-    const exported = await import(pathToFileURL(esm).href).catch((error) => {
+    linkInstalledModules();
+    const exported = await import(pathToFileURL(asEsModule(file, source)).href).catch((error) => {
       // No module of either sort: this one tells the place.
       throw error instanceof SyntaxError && !/import|export/.test(why.message) ? why : error;
     });
-    return pick(exported, globalThis[name], name);
+    return pick(exported, Reflect.get(globalThis, name), name);
   }
-  const module = new Module(file, null);
+  const module = new loader(file, null);
   module.filename = file;
-  module.paths = Module._nodeModulePaths(path.dirname(file));
+  module.paths = loader._nodeModulePaths(path.dirname(file));
+  // Modules beside it may require it.
+  require.cache[file] = module;
   // The function may be local to the module, so it is looked up from within.
   module._compile(`${source}\n;module.embermeshMain = () => { try { return ${name}; } catch { return undefined; } };`, file);
+  module.loaded = true;
   return pick(module.exports, module.embermeshMain(), name);
 }
 
 // The function to call: exported by its name, or local, or, as `main`, what is exported as such. Compilers make
 // `exports.default` of `export default`, and wrap one more around what they import.
+/** @type {(exported: any, local: any, name: string) => Main} */
 function pick(exported, local, name) {
   const holders = [exported, exported?.default, exported?.default?.default];
   const named = holders.map((holder) => name.split('.').reduce((value, key) => value?.[key], holder));
@@ -225,20 +322,23 @@ function pick(exported, local, name) {
 }
 
 // Why it is an ECMAScript module, if anything: it has a word of those, and does not compile as CommonJS.
+/** @type {(filename: string, source: string) => Error | null} */
 function notCommonJs(filename, source) {
   if (!/\b(import|export)\b/.test(source)) return null;
   try {
     vm.compileFunction(source, ['exports', 'require', 'module', '__filename', '__dirname'], { filename });
     return null;
   } catch (error) {
-    return error;
+    return /** @type {Error} */ (error);
   }
 }
 
+/** @type {(id: number, status: number, body: string) => void} */
 function send(id, status, body) {
   channel.write(`{"id":${id},"status":${status},"body":${body}}\n`);
 }
 
+/** @type {(id: number, request: InitRequest) => Promise<void>} */
 async function onInit(id, request) {
   ({ concurrency, max_result_bytes: maxResultBytes } = request);
   // Before the code is loaded, which may keep it.
@@ -246,12 +346,15 @@ async function onInit(id, request) {
   try {
     main = await load(request);
   } catch (error) {
-    const text = shown(error, 'stack');
+    const text = adviceFor(error) + shown(error, 'stack');
+    put(2, Buffer.from(`${text}\n`));
+    endLines(NOBODY);
     return send(id, 502, JSON.stringify({ error: `the code cannot be loaded: ${text}`.slice(0, MAX_ERROR_LENGTH) }));
   }
   send(id, 200, '{"ok":true}');
 }
 
+/** @type {(id: number, request: RunRequest) => void} */
 function onRun(id, request) {
   const call = new Call(id, request);
   if (concurrency === 1) Object.assign(realEnv, call.env);
@@ -262,6 +365,7 @@ function onRun(id, request) {
   });
 }
 
+/** @type {(params: unknown) => Promise<Reply>} */
 async function outcome(params) {
   let pending;
   try {
@@ -273,13 +377,35 @@ async function outcome(params) {
   try {
     result = await pending;
   } catch (error) {
-    if (error instanceof Error) return failed(error);
-    // OpenWhisk's way to an application error: Promise.reject({…}).
-    result = { error: ['symbol', 'function'].includes(typeof error) ? shown(error) : (error ?? {}) };
+    // As in OpenWhisk, a rejected promise is an application error.
+    if (error instanceof Error) logError(error);
+    try {
+      result = { error: error ? serialized(error, []) : {} };
+    } catch {
+      result = { error: shown(error) };
+    }
   }
   return encoded(result);
 }
 
+// A rejection as a value for JSON. An Error has its name, message and stack beside its own properties.
+/** @type {(value: any, parents: object[]) => unknown} */
+function serialized(value, parents) {
+  if (['symbol', 'function', 'bigint'].includes(typeof value)) return shown(value);
+  if (value === null || typeof value !== 'object' || typeof value.toJSON === 'function') return value;
+  if (parents.includes(value)) return '[Circular]';
+  // Errors of HTTP clients refer to their sockets, and through them to much of the process.
+  if (typeof value.pipe === 'function') return '[object Stream]';
+  if (parents.length > MAX_ERROR_DEPTH && parents[0] instanceof Error) return '[Object]';
+  const inside = [...parents, value];
+  if (Array.isArray(value)) return value.map((item) => serialized(item, inside));
+  const members = Object.entries(value).filter(([, member]) => typeof member !== 'function');
+  const plain = Object.fromEntries(members.map(([key, member]) => [key, serialized(member, inside)]));
+  if (!(value instanceof Error)) return plain;
+  return { ...plain, name: value.name, message: adviceFor(value) + value.message, stack: shown(value, 'stack') };
+}
+
+/** @type {(result: unknown) => Reply} */
 function encoded(result) {
   // A function without a return statement.
   if (result === undefined) result = {};
@@ -303,12 +429,38 @@ function encoded(result) {
   return { status: 200, body };
 }
 
+/** @type {(error: unknown) => Reply} */
 function failed(error) {
+  logError(error);
+  const text = `An error has occurred: ${adviceFor(error)}${typeof error === 'string' ? error : shown(error)}`;
+  return { status: 502, body: JSON.stringify({ error: text.slice(0, MAX_ERROR_LENGTH) }) };
+}
+
+/** @type {(error: unknown) => void} */
+function logError(error) {
   put(2, Buffer.from(`${shown(error, 'stack')}\n`));
-  return { status: 502, body: JSON.stringify({ error: shown(error).slice(0, MAX_ERROR_LENGTH) }) };
+}
+
+// A sentence to put before an error that comes of how the action is set up.
+/** @type {(error: unknown) => string} */
+function adviceFor(error) {
+  if (codeOf(error) === 'MODULE_NOT_FOUND' || codeOf(error) === 'ERR_MODULE_NOT_FOUND') {
+    return (
+      'A module is missing: run npm install and pack node_modules with the action, ' +
+      "or install it on the node's host or in its image (npm install -g). "
+    );
+  }
+  const lacksKey = !realEnv.__OW_API_KEY && shown(error).includes('Missing api_key parameter');
+  return lacksKey ? 'The action has no API key: give it the annotation provide-api-key=true. ' : '';
+}
+
+/** @type {(error: unknown) => unknown} */
+function codeOf(error) {
+  return error instanceof Error ? Reflect.get(error, 'code') : undefined;
 }
 
 // Whatever was thrown, as text.
+/** @param {unknown} error @param {'stack'} [part] @returns {string} */
 function shown(error, part) {
   try {
     if (!(error instanceof Error)) return inspect(error);
@@ -322,23 +474,26 @@ function shown(error, part) {
   }
 }
 
+/** @type {(error: string) => Reply} */
 function refused(error) {
   put(2, Buffer.from(`${error}\n`));
   return { status: 502, body: JSON.stringify({ error }) };
 }
 
 // The message, or null if it can't be read.
+/** @type {(line: Buffer) => { id: number, init?: InitRequest, run: RunRequest } | null} */
 function read(line) {
   try {
     return JSON.parse(line.toString());
   } catch (error) {
-    const id = /^{"id":(\d+),/.exec(line.subarray(0, 40).toString())[1];
-    send(id, 400, JSON.stringify({ error: `the parameters cannot be read: ${error}` }));
+    const id = /^{"id":(\d+),/.exec(line.subarray(0, 40).toString())?.[1];
+    send(Number(id), 400, JSON.stringify({ error: `the parameters cannot be read: ${error}` }));
     return null;
   }
 }
 
 function listen() {
+  /** @type {Buffer[]} */
   let parts = [];
   channel.on('data', (chunk) => {
     for (let at = chunk.indexOf(NEWLINE); at >= 0; at = chunk.indexOf(NEWLINE)) {

@@ -39,6 +39,11 @@ STACK_BYTES = 8 * 1024 * 1024
 MAX_OPEN_LINES = 1000
 CALL_VALUES = ("NAMESPACE", "ACTION_NAME", "ACTION_VERSION", "ACTIVATION_ID", "TRANSACTION_ID", "DEADLINE")
 CO_COROUTINE = 0x80
+MAX_ERROR_LENGTH = 10000
+MISSING_MODULE_ADVICE = (
+    ": pack it with the action (pip install --target FOLDER, or in virtualenv/), or install it on the node's host or"
+    " in its image. A requirements.txt is not installed."
+)
 
 current: contextvars.ContextVar[Optional[Call]] = contextvars.ContextVar("embermesh_call", default=None)
 # Reentrant: a finaliser that prints may run while a line is written.
@@ -251,7 +256,7 @@ def is_coroutine_function(function: Any) -> bool:
         return bool(code.co_flags & CO_COROUTINE)
     import inspect
 
-    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(getattr(function, "__call__", None))
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(function.__call__)
 
 
 def is_awaitable(value: Any) -> bool:
@@ -263,13 +268,57 @@ def params(request: Request) -> Any:
     return {} if value is None else value
 
 
-def describe(error: BaseException) -> str:
-    name = type(error).__name__
+def message_of(error: BaseException) -> str:
     try:
-        text = str(error)
+        return str(error)
     except Exception:
-        text = ""
+        return type(error).__name__
+
+
+def describe(error: BaseException) -> str:
+    name, text = type(error).__name__, message_of(error)
     return name + ": " + text if text else name
+
+
+def advice_for(error: BaseException) -> str:
+    return MISSING_MODULE_ADVICE if isinstance(error, ModuleNotFoundError) else ""
+
+
+def enter_archive(folder: str) -> str:
+    """Makes the modules of an unpacked archive importable, and returns the file of its main module."""
+    os.chdir(folder)
+    if os.path.isfile("__main__.py"):
+        # The name __main__ is the launcher's.
+        os.replace("__main__.py", "main__.py")
+    elif not os.path.isfile("main__.py"):
+        found = ", ".join(sorted(os.listdir())[:10])
+        raise ImportError("Zip file does not include __main__.py at its root, which has: " + found)
+    if os.path.isdir("virtualenv"):
+        activate(os.path.join(folder, "virtualenv"))
+    sys.path.insert(0, folder)
+    return os.path.join(folder, "main__.py")
+
+
+def activate(virtualenv: str) -> None:
+    """Puts the packages of a virtualenv before the host's. It may come from `venv`, or from another Python version."""
+    import glob
+    import runpy
+    import site
+
+    def find(*patterns: str) -> List[str]:
+        return [path for pattern in patterns for path in glob.glob(os.path.join(glob.escape(virtualenv), pattern))]
+
+    scripts = find("bin/activate_this.py", "Scripts/activate_this.py")
+    folders = find("lib/python*/site-packages", "Lib/site-packages")
+    if not scripts and not folders:
+        raise ImportError("Invalid virtualenv. Zip file does not include 'activate_this.py' or site-packages.")
+    hosts = set(sys.path)
+    if scripts:
+        runpy.run_path(scripts[0])
+    for folder in folders:
+        if folder not in sys.path:
+            site.addsitedir(folder)
+    sys.path.sort(key=lambda path: path in hosts)
 
 
 def as_json(result: Any) -> Tuple[str, int]:
@@ -319,16 +368,21 @@ class Launcher:
             os.environ.setdefault("__OW_" + name, "")
         os.environ.__class__ = CallEnviron
         sys.dont_write_bytecode = True
-        sys.argv = [request["file"]]
-        name = request["main"]
+        file, name = request["source"], request["main"]
         try:
+            if os.path.isdir(file):
+                file = enter_archive(file)
+            sys.argv = [file]
             module = importlib.import_module("main__")
         except BaseException as error:
             trace = error.__traceback__
-            while trace is not None and trace.tb_frame.f_code.co_filename != request["file"]:
+            while trace is not None and trace.tb_frame.f_code.co_filename != file:
                 trace = trace.tb_next
             lines = traceback.format_exception(type(error), error, trace)
-            self.send(0, 502, json.dumps({"error": "the code cannot be loaded: " + "".join(lines)[-2000:].strip()}))
+            why = "".join(lines)[-2000:].strip() + advice_for(error)
+            put(2, (why + "\n").encode("utf-8", "backslashreplace"))
+            end_lines()
+            self.send(0, 502, json.dumps({"error": "the code cannot be loaded: " + why}))
             return False
         main: Any = module
         for part in name.split("."):
@@ -498,7 +552,9 @@ class Launcher:
         trace = error.__traceback__.tb_next if error.__traceback__ else None
         put(2, "".join(traceback.format_exception(type(error), error, trace)).encode("utf-8", "backslashreplace"))
         call.close()
-        self.send(number, 502, json.dumps({"error": describe(error)[:10000]}))
+        # As in OpenWhisk, an exception is an application error, and an attempt to exit a developer error.
+        status, text = (200, message_of(error)) if isinstance(error, Exception) else (502, describe(error))
+        self.send(number, status, json.dumps({"error": text[:MAX_ERROR_LENGTH] + advice_for(error)}))
 
     def refuse(self, number: int, call: Call, error: str, status: int = 502) -> None:
         put(2, (error + "\n").encode("utf-8", "backslashreplace"))

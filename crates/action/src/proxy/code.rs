@@ -1,13 +1,15 @@
 //! Puts the code that came with `/init` into the container's folder.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use base64::read::DecoderReader;
 
+use super::archive::{self, ArchiveFormat};
 use super::misfit;
 use crate::contract::InitRequest;
 
@@ -30,6 +32,22 @@ pub(super) fn write_executable(init: &InitRequest<'_>, path: &Path) -> Result<()
     }
 }
 
+/// The format of the code, if it is an archive.
+pub(super) fn archive_format(init: &InitRequest<'_>) -> Option<ArchiveFormat> {
+    let head = init.code.as_str().get(..8).filter(|_| init.binary())?;
+    ArchiveFormat::of(&STANDARD.decode(head).ok()?)
+}
+
+/// Unpacks the code into `folder`, by way of a file: a second copy might not fit into the container's memory.
+pub(super) fn unpack(init: &InitRequest<'_>, format: ArchiveFormat, folder: &Path) -> Result<(), String> {
+    let path = folder.with_extension("archive");
+    let mut file = create(&path, READABLE)?;
+    let written = fs::remove_file(&path).and_then(|()| copy(init, &mut file)).and_then(|()| file.rewind());
+    written.map_err(|e| write_error(&path, &e))?;
+    archive::unpack(format, BufReader::new(file), folder)
+        .map_err(|e| format!("There was an error uncompressing the action archive: {e}"))
+}
+
 /// Writes the code as source, byte by byte: an interpreter knows best how its language is written.
 pub(super) fn write_source(init: &InitRequest<'_>, path: &Path) -> Result<(), String> {
     if init.code.as_str().is_empty() {
@@ -38,7 +56,7 @@ pub(super) fn write_source(init: &InitRequest<'_>, path: &Path) -> Result<(), St
     let mut source = Vec::new();
     copy(init, &mut source).map_err(|e| write_error(path, &e))?;
     if let Some(what) = misfit::other_file(&source) {
-        return Err(format!("the code is {what}, which is not supported: give a single source file"));
+        return Err(format!("the code is {what}, which is not supported: give a source file, a zip or a tar.gz"));
     }
     if source.starts_with(b"\x7fELF") {
         return Err(
@@ -70,7 +88,7 @@ fn create(path: &Path, mode: u32) -> Result<File, String> {
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(write_error(path, &e)),
         _ => {}
     }
-    OpenOptions::new().write(true).create_new(true).mode(mode).open(path).map_err(|e| write_error(path, &e))
+    OpenOptions::new().read(true).write(true).create_new(true).mode(mode).open(path).map_err(|e| write_error(path, &e))
 }
 
 /// Piece by piece: the code may be almost as large as the container's memory.
@@ -103,8 +121,6 @@ fn write_error(path: &Path, error: &io::Error) -> String {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use std::os::unix::fs::PermissionsExt;
-
-    use base64::Engine as _;
 
     use super::*;
 
@@ -144,7 +160,7 @@ mod tests {
         for (json, expected) in [
             (r#"{"value":{"code":""}}"#, "empty"),
             (r#"{"value":{"code":"!!!","binary":true}}"#, "not base64"),
-            (r#"{"value":{"code":"UEsDBAo=","binary":true}}"#, "zip archive"),
+            (r#"{"value":{"code":"QlpoOQ==","binary":true}}"#, "bzip2 archive"),
             (r#"{"value":{"code":"f0VMRgI=","binary":true}}"#, "a program"),
         ] {
             let error = write_source(&init(json), &path).unwrap_err();

@@ -25,6 +25,8 @@ use crate::server::{Answer, Call, Initialised, Target, Task};
 
 const CHANNEL_FD: i32 = 3;
 const DEFAULT_MAIN: &str = "main";
+/// Where an archive is unpacked, in the container's folder.
+const ARCHIVE_FOLDER: &str = "action";
 /// How long an interpreter that closed its channel may take to end by itself.
 const END_PATIENCE: Duration = Duration::from_millis(500);
 /// How long answers of an interpreter that ended are still read.
@@ -78,14 +80,19 @@ impl Launched {
     async fn start(&self, init: &InitRequest<'_>) -> Result<Initialised, String> {
         let workdir = &self.host.options.workdir;
         let (launcher_name, launcher) = self.language.launcher();
-        let (launcher_path, source) = (workdir.join(launcher_name), workdir.join(self.language.source()));
+        let launcher_path = workdir.join(launcher_name);
         code::write_file(&launcher_path, launcher)?;
-        code::write_source(init, &source)?;
+        let archive = code::archive_format(init);
+        let source = workdir.join(if archive.is_some() { ARCHIVE_FOLDER } else { self.language.source() });
+        match archive {
+            Some(format) => code::unpack(init, format, &source)?,
+            None => code::write_source(init, &source)?,
+        }
         let process = self.spawn(&launcher_path).await?;
         let env = init.env();
         let patience = init_patience(&env);
         let message = json!({
-            "file": source,
+            "source": source,
             "main": init.main.or(DEFAULT_MAIN),
             "env": env,
             "concurrency": self.host.options.concurrency,
@@ -106,6 +113,8 @@ impl Launched {
                 "the code did not load within {patience:?}: move slow work into the function, or raise the time-out"
             ),
         };
+        // What the code printed is on its way to the agent before the answer is.
+        process.output.finish();
         process.child.kill();
         Err(outcome)
     }

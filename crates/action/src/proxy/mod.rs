@@ -9,6 +9,7 @@
 //! | `python`, `nodejs` | an interpreter with a launcher, which this crate carries, over a socket on fd 3 |
 //!
 //! Code comes with `/init`: `value.code`, text or base64 (`binary`). `main` names the function; `main` by default.
+//! Python and Node.js code may be a zip or tar.gz archive.
 //!
 //! **Concurrency.** With more than one run at a time, Python and Node.js runs are told apart by context
 //! (`contextvars`, `AsyncLocalStorage`): lines that a run prints, from threads and executors it started too, carry
@@ -25,6 +26,8 @@
 //! exits with 1. It also reaps orphans, which come to it as PID 1 or as their subreaper.
 
 mod actionloop;
+mod api_relay;
+mod archive;
 mod channel;
 mod child;
 mod code;
@@ -58,6 +61,7 @@ use crate::sdk::HandlerTarget;
 use crate::server::{Server, Target};
 use crate::short_name::short_name;
 
+pub use archive::ArchiveFormat;
 pub use misfit::other_file;
 pub use options::{ContainerOptions, Runtime};
 
@@ -126,6 +130,7 @@ fn start(mut options: ContainerOptions, examples: Examples) -> Result<(), ProxyE
 
 /// Returns when the process behind the proxy is gone and its runs are answered.
 async fn serve(options: ContainerOptions, examples: Examples, child: ChildPid) -> Result<(), ProxyError> {
+    api_relay::start().await?;
     let socket = options.socket.clone();
     let runtime = options.runtime;
     let (deaths, mut died) = mpsc::channel(1);

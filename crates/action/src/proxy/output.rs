@@ -90,7 +90,8 @@ impl Output {
         self.stderr.drain();
     }
 
-    fn finish(&self) {
+    /// Passes on all that was printed so far, also lines that have no end yet.
+    pub(super) fn finish(&self) {
         self.stdout.finish();
         self.stderr.finish();
     }

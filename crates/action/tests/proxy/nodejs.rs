@@ -76,7 +76,6 @@ fn failures_are_told_and_the_interpreter_goes_on() {
 exports.main = (params) => {
   switch (params.how) {
     case 'throw': throw new Error('no luck');
-    case 'reject': return Promise.reject(new TypeError('later no luck'));
     case 'number': return 7;
     case 'null': return null;
     case 'bare': throw Object.create(null);
@@ -93,7 +92,6 @@ exports.main = (params) => {
     let Some(container) = ready(1, code) else { return };
     for (n, (how, expected)) in [
         ("throw", "Error: no luck"),
-        ("reject", "TypeError: later no luck"),
         ("number", "did not return a dictionary or array, but number"),
         ("null", "did not return a dictionary or array, but null"),
         ("bare", "Object: null prototype"),

@@ -123,7 +123,7 @@ async def waits():
     for concurrency in [1, 4] {
         let Some(container) = ready(concurrency, code) else { return };
         for (n, (how, expected)) in [
-            ("raise", "ValueError: no luck"),
+            ("raise", "no luck"),
             ("exit", "SystemExit: 3"),
             ("exits later", "SystemExit: 4"),
             ("waits for an exit", "SystemExit: 4"),
@@ -136,7 +136,12 @@ async def waits():
         .enumerate()
         {
             let reply = container.run(&id(n), json!({ "how": how }));
-            assert_eq!(reply.status, if how == "huge" { 507 } else { 502 }, "{how}");
+            let status = match how {
+                "raise" => 200,
+                "huge" => 507,
+                _ => 502,
+            };
+            assert_eq!(reply.status, status, "{how}");
             assert!(reply.error().contains(expected), "{how}: {}", reply.error());
         }
         assert!(
@@ -206,12 +211,12 @@ def main(args):
         let Some(container) = ready(concurrency, code) else { return };
         let fails = |n, how| {
             let reply = container.run(&id(n), json!({ "how": how }));
-            assert_eq!(reply.status, 502, "{how}");
+            assert_eq!(reply.status, 200, "{how}");
             reply.error()
         };
         assert_eq!(fails(1, "mute"), "Mute");
-        assert!(fails(2, "recursion").contains("RecursionError"));
-        assert_eq!(fails(3, "closed"), "ValueError: no luck");
+        assert!(fails(2, "recursion").contains("maximum recursion depth"));
+        assert_eq!(fails(3, "closed"), "no luck");
         assert!(container.stderr.of(&id(3)).iter().any(|line| line.contains("no luck")));
         assert_eq!(container.run(&id(4), json!({"how": "spawn"})).json(), json!({"code": 0, "other": true}));
         assert_eq!(container.run(&id(5), json!({"how": "print"})).log_lines, Some(1));

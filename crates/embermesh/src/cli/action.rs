@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use embermesh_node::quantity;
 
 use super::values::{self, ActionName};
@@ -12,17 +12,22 @@ const CREATE_EXAMPLES: &str = "\
 FILE is source code, an executable, or builtin:NAME for an action that ships with Embermesh.
 Without --kind the file tells: .py is python:default; .js, .mjs and .cjs are nodejs:default; an
 ELF executable is native:default. An ActionLoop executable needs --kind actionloop:default.
+FILE may also be a folder, a zip or a tar.gz with __main__.py (Python), or with package.json or
+index.js (Node.js). A folder is packed without .git and caches.
 With --image the image runs the action, and FILE is what it gets as code, if it wants any.
 
 Examples:
   embermesh action create hello hello.py
+  embermesh action create shop/cart ./cart --web true
+  embermesh action create order --sequence shop/cart,shop/pay
   embermesh action create resize ./resize --memory 512 --concurrency 8
   embermesh action create echo builtin:echo --annotation idempotent true
   embermesh action create report report.js --image openwhisk/action-nodejs-v20";
 
 const UPDATE_EXAMPLES: &str = "\
-What is not given stays as it is; --param replaces all parameters, --annotation adds to those
-there. Containers of the older revision end once they are idle; until the mesh has heard of the
+What is not given stays as it is; --param and --env together replace all parameters, --annotation
+adds to those there.
+Containers of the older revision end once they are idle; until the mesh has heard of the
 update, other nodes may still run the older one.
 
 Examples:
@@ -40,7 +45,7 @@ pub(crate) enum ActionCommand {
     Update(UpdateArgs),
 
     /// Show an action
-    Get(ActionArgs),
+    Get(GetArgs),
 
     /// List the actions
     List(ListArgs),
@@ -51,11 +56,11 @@ pub(crate) enum ActionCommand {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CreateArgs {
-    /// The action's name, or /NAMESPACE/NAME
+    /// The action: NAME, PACKAGE/NAME, or either after /NAMESPACE/
     pub(crate) name: ActionName,
 
-    /// Its code, or builtin:NAME
-    #[arg(required_unless_present = "image")]
+    /// Its code as a file or a folder, or builtin:NAME
+    #[arg(required_unless_present_any = ["image", "sequence"])]
     pub(crate) file: Option<String>,
 
     #[command(flatten)]
@@ -64,10 +69,10 @@ pub(crate) struct CreateArgs {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct UpdateArgs {
-    /// The action's name, or /NAMESPACE/NAME
+    /// The action: NAME, PACKAGE/NAME, or either after /NAMESPACE/
     pub(crate) name: ActionName,
 
-    /// Its new code, or builtin:NAME
+    /// Its new code as a file or a folder, or builtin:NAME
     pub(crate) file: Option<String>,
 
     #[command(flatten)]
@@ -102,6 +107,38 @@ pub(crate) struct SettingsArgs {
     #[arg(short, long, value_name = "MS", value_parser = quantity::milliseconds)]
     pub(crate) timeout: Option<u64>,
 
+    /// Make it a sequence: these actions run one after the other, each with the result of the one before
+    #[arg(long, value_name = "ACTION,ACTION", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["file", "kind", "image", "main", "param", "param_file", "env"])]
+    pub(crate) sequence: Vec<ActionName>,
+
+    /// Give it a URL that anybody may call; callers can't override its parameters then
+    #[arg(long, value_enum, ignore_case = true)]
+    pub(crate) web: Option<Web>,
+
+    /// Callers of that URL have to send SECRET as X-Require-Whisk-Auth; `true` makes one up, `false` wants none
+    #[arg(long, value_name = "SECRET", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) web_secure: Option<String>,
+
+    #[command(flatten)]
+    pub(crate) metadata: MetadataArgs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Web {
+    /// The fields of query and body are parameters
+    #[value(alias = "yes")]
+    True,
+    /// Query and body are passed unparsed
+    Raw,
+    /// No URL
+    #[value(alias = "no")]
+    False,
+}
+
+/// The parameters and annotations of an action or a package.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct MetadataArgs {
     /// A parameter that every activation gets unless it brings its own, as KEY VALUE or KEY=VALUE; VALUE is
     /// JSON, or else text. May be repeated, and goes before --param-file
     #[arg(short, long, num_args = 2, value_names = ["KEY", "VALUE"], allow_hyphen_values = true)]
@@ -111,6 +148,10 @@ pub(crate) struct SettingsArgs {
     #[arg(short = 'P', long, value_name = "FILE", value_parser = values::path())]
     pub(crate) param_file: Option<PathBuf>,
 
+    /// An init parameter: the action gets it as an environment variable. May be repeated
+    #[arg(long, num_args = 2, value_names = ["KEY", "VALUE"], allow_hyphen_values = true)]
+    pub(crate) env: Vec<String>,
+
     /// An annotation, e.g. `idempotent=true`, written like a parameter. May be repeated
     #[arg(short, long, num_args = 2, value_names = ["KEY", "VALUE"], allow_hyphen_values = true)]
     pub(crate) annotation: Vec<String>,
@@ -118,8 +159,18 @@ pub(crate) struct SettingsArgs {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ActionArgs {
-    /// The action's name, or /NAMESPACE/NAME
+    /// The action: NAME, PACKAGE/NAME, or either after /NAMESPACE/
     pub(crate) name: ActionName,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct GetArgs {
+    /// The action: NAME, PACKAGE/NAME, or either after /NAMESPACE/
+    pub(crate) name: ActionName,
+
+    /// Print only the URL at which it is called
+    #[arg(long)]
+    pub(crate) url: bool,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -155,7 +206,7 @@ Examples:
   embermesh invoke hello --param-file body.json --result
   id=$(embermesh invoke hello --async)")]
 pub(crate) struct InvokeArgs {
-    /// The action's name, or /NAMESPACE/NAME
+    /// The action: NAME, PACKAGE/NAME, or either after /NAMESPACE/
     pub(crate) name: ActionName,
 
     /// A parameter, as KEY VALUE or KEY=VALUE; VALUE is JSON, or else text. May be repeated, and goes before

@@ -115,7 +115,7 @@ fn a_word_after_a_pair_is_the_commands_where_it_has_a_place_and_else_the_value_a
             ActionCommand::Update(update) => (update.file, update.settings),
             other => panic!("{other:?}"),
         };
-        (file, settings.param, remark.is_some())
+        (file, settings.metadata.param, remark.is_some())
     };
     let pair = |key: &str, value: &str| vec![key.to_owned(), value.to_owned()];
     let left = (Some(file.to_owned()), pair("a", "b"), false);
@@ -172,7 +172,7 @@ fn an_actions_settings_are_optional_and_typed() {
         panic!("no create")
     };
     assert_eq!((create.settings.concurrency, create.settings.memory), (Some(8), Some(512)));
-    assert_eq!(create.settings.annotation, ["idempotent", "true"]);
+    assert_eq!(create.settings.metadata.annotation, ["idempotent", "true"]);
     let OperatorCommand::Action(ActionCommand::Update(update)) = operator("action update hello --memory 256") else {
         panic!("no update")
     };

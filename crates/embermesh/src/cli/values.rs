@@ -12,7 +12,7 @@ use embermesh_node::config::path;
 use embermesh_node::json::Json;
 use embermesh_node::quantity;
 
-/// `/NAMESPACE/NAME`, or a name in the user's own namespace, which is written `_`.
+/// `/NAMESPACE/NAME`, or a name in the user's own namespace, which is written `_`. NAME may be `PACKAGE/ACTION`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ActionName {
     pub(crate) namespace: String,
@@ -31,11 +31,11 @@ impl FromStr for ActionName {
             // As lists show an own one.
             None => text.strip_prefix("guest/").map_or(("_", text), |name| ("guest", name)),
         };
-        if namespace.is_empty() || name.is_empty() {
+        if namespace.is_empty() || name.split('/').any(str::is_empty) {
             return Err(format!("`{text}` names no action: write NAME or /NAMESPACE/NAME"));
         }
-        if name.contains('/') {
-            return Err(format!("`{text}`: packages do not exist here, write NAME or /NAMESPACE/NAME"));
+        if name.split('/').count() > 2 {
+            return Err(format!("`{text}`: packages do not nest, write PACKAGE/NAME or /NAMESPACE/PACKAGE/NAME"));
         }
         Ok(Self { namespace: namespace.to_owned(), name: name.to_owned() })
     }
@@ -45,6 +45,12 @@ impl fmt::Display for ActionName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.namespace == "_" { f.write_str(&self.name) } else { write!(f, "/{}/{}", self.namespace, self.name) }
     }
+}
+
+/// A package is named like an action that is in no package.
+pub(crate) fn package(text: &str) -> Result<ActionName, String> {
+    let package = text.parse().ok().filter(|package: &ActionName| !package.name.contains('/'));
+    package.ok_or_else(|| format!("`{text}` names no package: write NAME or /NAMESPACE/NAME"))
 }
 
 /// A name or an id without what may come with it when it is copied: spaces, quotes, a comma.
@@ -166,7 +172,8 @@ mod tests {
             assert_eq!(copied.parse::<ActionName>().unwrap().to_string(), "hello", "{copied}");
         }
         assert_eq!("guest/hello".parse::<ActionName>().unwrap().to_string(), "/guest/hello");
-        for wrong in ["", "/", "/guest", "/guest/", "//x", "pkg/hello", "/guest/pkg/hello"] {
+        assert_eq!("/guest/pkg/hello".parse::<ActionName>().unwrap().name, "pkg/hello");
+        for wrong in ["", "/", "/guest", "/guest/", "//x", "pkg/", "a/b/hello"] {
             assert!(wrong.parse::<ActionName>().is_err(), "{wrong}");
         }
     }

@@ -60,10 +60,14 @@ impl ClientError {
         struct Body {
             error: String,
             code: Option<serde_json::Value>,
+            detail: Option<String>,
         }
         let (error, code) = match serde_json::from_slice::<Body>(body) {
             // OpenWhisk's clients once had a number here.
-            Ok(Body { error, code }) => (error, code.map(|c| c.as_str().map_or_else(|| c.to_string(), str::to_owned))),
+            Ok(Body { error, code, detail }) => (
+                detail.map(|detail| format!("{error} {detail}")).unwrap_or(error),
+                code.map(|c| c.as_str().map_or_else(|| c.to_string(), str::to_owned)),
+            ),
             Err(_) => (excerpt(body), None),
         };
         let error = if error.is_empty() { status.to_string() } else { error };

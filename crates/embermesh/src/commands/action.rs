@@ -1,14 +1,18 @@
 //! `action create|update|get|list|delete`.
 
+use embermesh_node::json::Json;
 use embermesh_node::registry::action::KeyValue;
+use embermesh_node::registry::annotations::{REQUIRE_AUTH, WEB_EXPORT};
+use embermesh_node::registry::name::DEFAULT_PACKAGE;
 use hyper::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
+use super::code::Source;
 use super::error::HintOn;
-use super::parameters::Parameters;
+use super::metadata::{self, Metadata};
 use super::{CommandError, Exit, code, kind};
-use crate::cli::action::{ActionArgs, CreateArgs, ListArgs, SettingsArgs, UpdateArgs};
+use crate::cli::action::{ActionArgs, CreateArgs, GetArgs, ListArgs, SettingsArgs, UpdateArgs};
 use crate::cli::values::ActionName;
 use crate::cli::{ActionCommand, Format};
 use crate::client::{Answer, Client, encoded};
@@ -30,7 +34,8 @@ pub(super) async fn run(
 
 /// Where the API has an action.
 pub(super) fn path(name: &ActionName) -> String {
-    format!("/api/v1/namespaces/{}/actions/{}", encoded(&name.namespace), encoded(&name.name))
+    let parts: Vec<String> = name.name.split('/').map(encoded).collect();
+    format!("/api/v1/namespaces/{}/actions/{}", encoded(&name.namespace), parts.join("/"))
 }
 
 /// What to try when there is no such action.
@@ -44,18 +49,17 @@ async fn create(client: &Client, args: &CreateArgs, output: &mut Output<'_>) -> 
     let settings = &args.settings;
     let mut change = Change::of(settings, output)?;
     let (kind, main) = (settings.kind.as_deref(), settings.main.as_deref());
-    let exec = match (&settings.image, args.file.as_deref()) {
-        (Some(image), file) => code::image_exec(image, file, main)?,
-        (None, Some(file)) => code::exec(file, kind, main)?,
-        (None, None) => {
-            return Err(CommandError::Usage("give a FILE with the action's code, or an --image".to_owned()));
-        }
-    };
-    change.exec = Some(exec);
+    match (&settings.image, read(args.file.as_deref(), output)?) {
+        (Some(image), source) => change.exec = Some(code::image_exec(image, source, main)?),
+        (None, Some(source)) => change.exec = Some(code::exec(None, source, kind, main)?),
+        // The command line demands a sequence then.
+        (None, None) => {}
+    }
     let answer = put(client, &args.name, false, &change)
         .await
-        .hint_on(StatusCode::CONFLICT, || format!("`embermesh action update {}` changes it", args.name))?;
-    show(&answer, "created", output)
+        .hint_on(StatusCode::CONFLICT, || format!("`embermesh action update {}` changes it", args.name))
+        .hint_on(StatusCode::NOT_FOUND, || "`embermesh package create NAME` makes a package".to_owned())?;
+    show(&answer, "created", settings, output)
 }
 
 async fn update(client: &Client, args: &UpdateArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
@@ -72,25 +76,36 @@ async fn update(client: &Client, args: &UpdateArgs, output: &mut Output<'_>) -> 
     let with_code = args.file.is_none() && changes_exec;
     let before = client.get(&format!("{}?code={with_code}", path(&args.name))).await;
     let before = before.hint_on(StatusCode::NOT_FOUND, no_action_hint)?.parse::<Before>()?.exec;
-    if let Some(file) = &args.file {
-        let mut exec = with_new_code(&before, file, settings)?;
+    if let Some(source) = read(args.file.as_deref(), output)? {
+        let mut exec = with_new_code(&before, source, settings)?;
         keep_main(&before, &mut exec);
         change.exec = Some(exec);
     } else if changes_exec {
         change.exec = Some(with_settings(before.clone(), settings));
     }
     let answer = put(client, &args.name, true, &change).await?;
-    let shown = show(&answer, "updated", output)?;
+    let shown = show(&answer, "updated", settings, output)?;
     for other in not_asked_for(&before, &answer.parse::<Action>()?, settings) {
         output.remark(&format!("note: {other}"));
     }
     Ok(shown)
 }
 
+fn read<'a>(file: Option<&'a str>, output: &mut Output<'_>) -> Result<Option<Source<'a>>, CommandError> {
+    let source = file.map(Source::read).transpose()?;
+    if let Some(note) = source.as_ref().and_then(|source| source.note.as_ref()) {
+        output.remark(&format!("note: {note}"));
+    }
+    Ok(source)
+}
+
 /// What new code has changed beside itself.
 fn not_asked_for(before: &Value, after: &Action, settings: &SettingsArgs) -> Vec<String> {
     let (kind, main) = (before["kind"].as_str().unwrap_or_default(), before["main"].as_str().unwrap_or_default());
     let mut changed = Vec::new();
+    if !settings.sequence.is_empty() {
+        return changed;
+    }
     if settings.kind.is_none() && settings.image.is_none() && kind != after.kind() {
         changed
             .push(format!("its kind was {kind}, which the new code can't be: it is {} (--kind sets it)", after.kind()));
@@ -103,12 +118,12 @@ fn not_asked_for(before: &Value, after: &Action, settings: &SettingsArgs) -> Vec
 }
 
 /// An action that an image runs goes on to be run by it, unless another kind is asked for.
-fn with_new_code(before: &Value, file: &str, settings: &SettingsArgs) -> Result<Value, CommandError> {
+fn with_new_code(before: &Value, source: Source<'_>, settings: &SettingsArgs) -> Result<Value, CommandError> {
     let (kind, main) = (settings.kind.as_deref(), settings.main.as_deref());
-    let own_image = before["image"].as_str().filter(|_| kind.is_none() && !code::is_builtin(file));
+    let own_image = before["image"].as_str().filter(|_| kind.is_none() && !code::is_builtin(source.file));
     match settings.image.as_deref().or(own_image) {
-        Some(image) => code::image_exec(image, Some(file), main),
-        None => code::exec_in_place_of(before["kind"].as_str(), file, kind, main),
+        Some(image) => code::image_exec(image, Some(source), main),
+        None => code::exec(before["kind"].as_str(), source, kind, main),
     }
 }
 
@@ -134,11 +149,15 @@ fn with_settings(mut exec: Value, settings: &SettingsArgs) -> Value {
     exec
 }
 
-async fn get(client: &Client, args: &ActionArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+async fn get(client: &Client, args: &GetArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let answer = client.get(&format!("{}?code=false", path(&args.name))).await;
     let answer = answer.hint_on(StatusCode::NOT_FOUND, no_action_hint)?;
     let action: Action = answer.parse()?;
-    output.answer(&answer.body, || action_details(&action))?;
+    if args.url {
+        output.line(&client.url(&action.web_path(&args.name).unwrap_or_else(|| path(&args.name))))?;
+    } else {
+        output.answer(&answer.body, || action_details(&action))?;
+    }
     Ok(Exit::Ok)
 }
 
@@ -155,7 +174,8 @@ async fn list(client: &Client, args: &ListArgs, output: &mut Output<'_>) -> Resu
 }
 
 async fn delete(client: &Client, args: &ActionArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    let answer = client.send(Method::DELETE, &path(&args.name), None::<&()>, client.deadline()).await?.ok();
+    let path = format!("{}?code=false", path(&args.name));
+    let answer = client.send(Method::DELETE, &path, None::<&()>, client.deadline()).await?.ok();
     let answer = answer.hint_on(StatusCode::NOT_FOUND, no_action_hint)?;
     if output.format == Format::Table || !answer.body.is_empty() {
         output.answer(&answer.body, || format!("deleted action {}", args.name))?;
@@ -164,7 +184,7 @@ async fn delete(client: &Client, args: &ActionArgs, output: &mut Output<'_>) -> 
 }
 
 async fn put(client: &Client, name: &ActionName, overwrite: bool, change: &Change) -> Result<Answer, CommandError> {
-    let path = format!("{}?overwrite={overwrite}", path(name));
+    let path = format!("{}?overwrite={overwrite}&code=false", path(name));
     Ok(client.send(Method::PUT, &path, Some(change), client.deadline()).await?.ok()?)
 }
 
@@ -175,37 +195,35 @@ struct Change {
     exec: Option<Value>,
     #[serde(skip_serializing_if = "Map::is_empty")]
     limits: Map<String, Value>,
-    /// These and no others: an empty file leaves none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    parameters: Option<Vec<KeyValue>>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    annotations: Vec<KeyValue>,
+    #[serde(flatten)]
+    metadata: Metadata,
 }
 
 impl Change {
     /// What the settings say, without the code.
     fn of(settings: &SettingsArgs, output: &mut Output<'_>) -> Result<Self, CommandError> {
-        let parameters = Parameters::given(settings.param_file.as_deref(), &settings.param)?;
-        let annotations = Parameters::given(None, &settings.annotation)?;
-        for doubt in parameters.doubts.iter().chain(&annotations.doubts) {
-            output.remark(&format!("note: {doubt}"));
+        let mut metadata = Metadata::of(&settings.metadata, output)?;
+        if let Some(web) = settings.web {
+            metadata.set_web(web);
         }
-        let replaces = settings.param_file.is_some() || !settings.param.is_empty();
+        if let Some(secret) = &settings.web_secure {
+            metadata.set_web_secret(secret);
+        }
+        let components: Vec<_> = settings.sequence.iter().map(|c| format!("/{}/{}", c.namespace, c.name)).collect();
         let limits = [
             ("concurrency", settings.concurrency.map(u64::from)),
             ("memory", settings.memory),
             ("timeout", settings.timeout),
         ];
         Ok(Self {
-            exec: None,
+            exec: (!components.is_empty()).then(|| json!({ "kind": "sequence", "components": components })),
             limits: limits.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.into()))).collect(),
-            parameters: replaces.then(|| parameters.pairs()).transpose()?,
-            annotations: annotations.pairs()?,
+            metadata,
         })
     }
 
     fn is_empty(&self) -> bool {
-        self.exec.is_none() && self.limits.is_empty() && self.parameters.is_none() && self.annotations.is_empty()
+        self.exec.is_none() && self.limits.is_empty() && self.metadata.is_empty()
     }
 }
 
@@ -216,11 +234,14 @@ struct Before {
     exec: Value,
 }
 
-fn show(answer: &Answer, done: &str, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+fn show(answer: &Answer, done: &str, settings: &SettingsArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let action: Action = answer.parse()?;
     output.answer(&answer.body, || {
         format!("{done} action {}/{} ({}, version {})", action.namespace, action.name, action.kind(), action.version)
     })?;
+    if let (Some("true"), Some(secret)) = (settings.web_secure.as_deref(), action.annotation(REQUIRE_AUTH)) {
+        output.remark(&format!("note: callers of its URL have to send `X-Require-Whisk-Auth: {}`", secret.to_text()));
+    }
     Ok(Exit::Ok)
 }
 
@@ -258,8 +279,21 @@ struct Limits {
 }
 
 impl Action {
+    fn annotation(&self, key: &str) -> Option<&Json> {
+        self.annotations.iter().find(|annotation| annotation.key == key).map(|annotation| &annotation.value)
+    }
+
+    /// The path of a web action, under the name that it was asked for by: that may be a binding's.
+    fn web_path(&self, asked: &ActionName) -> Option<String> {
+        self.annotation(WEB_EXPORT).filter(|exported| exported.get() == "true")?;
+        // The URL of a web action has no `_`.
+        let namespace = if asked.namespace == "_" { "guest" } else { &asked.namespace };
+        let (package, name) = asked.name.split_once('/').unwrap_or((DEFAULT_PACKAGE, &asked.name));
+        Some(format!("/api/v1/web/{}", [namespace, package, name].map(encoded).join("/")))
+    }
+
     fn kind(&self) -> &str {
-        let annotated = self.annotations.iter().find(|a| a.key == "exec").and_then(|a| a.value.as_str());
+        let annotated = self.annotation("exec").and_then(Json::as_str);
         if self.exec.kind.is_empty() { annotated.unwrap_or("-") } else { &self.exec.kind }
     }
 }
@@ -282,10 +316,6 @@ fn actions_table(actions: &[Action]) -> String {
 }
 
 fn action_details(action: &Action) -> String {
-    let all = |pairs: &[KeyValue]| {
-        let pairs: Vec<String> = pairs.iter().map(|p| format!("{}={}", p.key, p.value)).collect();
-        if pairs.is_empty() { "-".to_owned() } else { pairs.join(" ") }
-    };
     details([
         ("action", format!("{}/{}", action.namespace, action.name)),
         ("version", action.version.clone()),
@@ -294,8 +324,8 @@ fn action_details(action: &Action) -> String {
         ("concurrency", action.limits.concurrency.to_string()),
         ("memory", format!("{} MB", action.limits.memory)),
         ("timeout", human_ms(action.limits.timeout)),
-        ("parameters", all(&action.parameters)),
-        ("annotations", all(&action.annotations)),
+        ("parameters", metadata::shown(&action.parameters)),
+        ("annotations", metadata::shown(&action.annotations)),
         ("updated", utc(action.updated)),
     ])
 }

@@ -177,9 +177,9 @@ struct Unfinished {
 }
 
 impl Record {
-    /// It reached a container.
+    /// It has log lines, or reached a container.
     pub(super) fn ran(&self) -> bool {
-        self.annotations.iter().any(|annotation| annotation.key == "node")
+        !self.logs.is_empty() || self.annotations.iter().any(|annotation| annotation.key == "node")
     }
 }
 
@@ -187,9 +187,10 @@ impl Record {
 const NOT_SHOWN: [&str; 6] = ["limits", "path", "kind", "timeout", "initTime", "waitTime"];
 
 pub(super) fn record_details(record: &Record) -> String {
+    let unpackaged = || format!("{}/{}", record.namespace, record.name);
     let mut rows = vec![
         ("activation", record.activation_id.clone()),
-        ("action", format!("{}/{} ({})", record.namespace, record.name, record.version)),
+        ("action", format!("{} ({})", action_path(&record.annotations).unwrap_or_else(unpackaged), record.version)),
         ("status", record.response.status.clone()),
         ("began", utc(record.start)),
         ("duration", record.duration.map_or_else(|| "-".to_owned(), human_ms)),
@@ -223,6 +224,11 @@ pub(super) fn record_details(record: &Record) -> String {
     details(rows)
 }
 
+/// `namespace/[package/]action`: a record's `name` lacks the package.
+fn action_path(annotations: &[KeyValue]) -> Option<String> {
+    annotations.iter().find(|annotation| annotation.key == "path")?.value.text()
+}
+
 fn summaries_table(summaries: &[Summary]) -> String {
     table(
         &["ACTIVATION", "ACTION", "VERSION", "STATUS", "START", "DURATION", "BEGAN", "NODE"],
@@ -231,7 +237,11 @@ fn summaries_table(summaries: &[Summary]) -> String {
             let ran_at = s.annotations.iter().find(|a| a.key == "node").map(|a| plain(&a.value));
             vec![
                 s.activation_id.clone(),
-                s.name.clone(),
+                action_path(&s.annotations)
+                    .as_ref()
+                    .and_then(|path| path.split_once('/'))
+                    .map_or(&*s.name, |(_, name)| name)
+                    .to_owned(),
                 s.version.clone(),
                 unfinished.map_or_else(|| s.status_code.map_or("-", status_words), |u| &u.state).to_owned(),
                 start(&s.annotations),

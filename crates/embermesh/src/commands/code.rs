@@ -1,15 +1,16 @@
 //! An action's code on its way to the node: what kind it is and how it travels.
 
 use std::fs::File;
-use std::io::{ErrorKind, Read};
+use std::io::Read;
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use embermesh_action::proxy::other_file;
+use embermesh_action::proxy::{ArchiveFormat, other_file};
+use embermesh_node::registry::action::Kind;
 use serde_json::{Value, json};
 
-use super::{CommandError, kind};
+use super::{CommandError, folder, kind};
 
 /// The node takes no more.
 pub(super) const MAX_CODE_BYTES: u64 = 48 << 20;
@@ -22,26 +23,46 @@ const BUILTIN: &str = "builtin:";
 const PYTHON: &str = "python:";
 const CODING: &[u8] = b"coding";
 
-/// The `exec` object of an action: `file` is a path, or `builtin:NAME`.
-pub(super) fn exec(file: &str, kind: Option<&str>, main: Option<&str>) -> Result<Value, CommandError> {
-    exec_in_place_of(None, file, kind, main)
+/// What a command's FILE names: a file, a folder or `builtin:NAME`.
+#[derive(Debug)]
+pub(super) struct Source<'a> {
+    pub(super) file: &'a str,
+    /// Of a folder its zip archive; empty for a built-in action.
+    bytes: Vec<u8>,
+    /// What the user should know about a folder that was packed.
+    pub(super) note: Option<String>,
 }
 
-/// The same for an action that is of the kind `before`: it stays so, unless the file tells another one.
-pub(super) fn exec_in_place_of(
+impl<'a> Source<'a> {
+    pub(super) fn read(file: &'a str) -> Result<Self, CommandError> {
+        let (bytes, note) = match Path::new(file) {
+            _ if is_builtin(file) => (Vec::new(), None),
+            path if path.is_dir() => folder::pack(path).map(|packed| (packed.zip, Some(packed.note)))?,
+            path => (read(path)?, None),
+        };
+        if bytes.len() as u64 > MAX_CODE_BYTES {
+            return Err(CommandError::Input(format!(
+                "`{file}` is larger than {} MB, the most an action's code may have: leave out what it can fetch or build",
+                MAX_CODE_BYTES >> 20
+            )));
+        }
+        Ok(Self { file, bytes, note })
+    }
+}
+
+/// The `exec` object of an action. One that is of the kind `before` stays so, unless the file tells another kind.
+pub(super) fn exec(
     before: Option<&str>,
-    file: &str,
+    source: Source<'_>,
     kind: Option<&str>,
     main: Option<&str>,
 ) -> Result<Value, CommandError> {
+    let Source { file, bytes, .. } = source;
     if let Some(builtin) = file.strip_prefix(BUILTIN) {
         return builtin_exec(builtin, kind, main);
     }
-    let bytes = read(Path::new(file))?;
-    if let Some(what) = other_file(&bytes).filter(|_| ![kind, before].contains(&Some(BLACKBOX))) {
-        return Err(CommandError::Input(format!("`{file}` is {what}: an action is one source file or executable")));
-    }
     let told = before.map_or_else(|| kind::told(file, &bytes), |before| kind::kept_or_told(before, file, &bytes));
+    check_format(file, &bytes, kind.or(told))?;
     let kind = match kind.or(told) {
         Some(kind) => kind,
         None => {
@@ -60,10 +81,13 @@ pub(super) fn exec_in_place_of(
 }
 
 /// The same of an action that an image runs; its code is the image's own affair.
-pub(super) fn image_exec(image: &str, file: Option<&str>, main: Option<&str>) -> Result<Value, CommandError> {
+pub(super) fn image_exec(image: &str, source: Option<Source<'_>>, main: Option<&str>) -> Result<Value, CommandError> {
     let mut exec = json!({ "kind": BLACKBOX, "image": image });
-    if let Some(file) = file {
-        set_code(&mut exec, read(Path::new(file))?);
+    if let Some(Source { file, bytes, .. }) = source {
+        if is_builtin(file) {
+            return Err(CommandError::Usage(format!("`{file}` ships with Embermesh: leave --image out")));
+        }
+        set_code(&mut exec, bytes);
     }
     if let Some(main) = main {
         exec["main"] = main.into();
@@ -73,6 +97,24 @@ pub(super) fn image_exec(image: &str, file: Option<&str>, main: Option<&str>) ->
 
 pub(super) fn is_builtin(file_or_kind: &str) -> bool {
     file_or_kind.starts_with(BUILTIN)
+}
+
+/// Refuses a file that the kind can't run. An image takes anything.
+fn check_format(file: &str, bytes: &[u8], kind: Option<&str>) -> Result<(), CommandError> {
+    let Some(what) = other_file(bytes).filter(|_| kind != Some(BLACKBOX)) else { return Ok(()) };
+    match (ArchiveFormat::of(bytes), kind.map(str::parse)) {
+        (Some(_), Some(Ok(Kind::Python | Kind::NodeJs))) => Ok(()),
+        (Some(_), Some(_)) => Err(CommandError::Input(format!(
+            "`{file}` is {what} or a folder, which only python:default and nodejs:default take: give the executable itself"
+        ))),
+        (Some(_), None) => Err(CommandError::Usage(format!(
+            "`{file}` does not tell its kind, as a folder or zip does by __main__.py, package.json or index.js at its \
+             top: give --kind python:default or nodejs:default"
+        ))),
+        (None, _) => Err(CommandError::Input(format!(
+            "`{file}` is {what}: give a source file, an executable, a folder, a zip or a tar.gz"
+        ))),
+    }
 }
 
 fn builtin_exec(name: &str, kind: Option<&str>, main: Option<&str>) -> Result<Value, CommandError> {
@@ -89,21 +131,12 @@ fn builtin_exec(name: &str, kind: Option<&str>, main: Option<&str>) -> Result<Va
 
 fn read(path: &Path) -> Result<Vec<u8>, CommandError> {
     let shown = path.display();
-    let failed = |e: std::io::Error| match e.kind() {
-        ErrorKind::IsADirectory => CommandError::Input(format!("`{shown}` is a folder: an action is one file")),
-        _ => CommandError::Input(format!("`{shown}` can't be read: {e}")),
-    };
+    let failed = |e: std::io::Error| CommandError::Input(format!("`{shown}` can't be read: {e}"));
     let mut bytes = Vec::new();
     // One byte more than allowed tells a file that is too large, whatever its length said before.
     File::open(path).map_err(failed)?.take(MAX_CODE_BYTES + 1).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.is_empty() {
         return Err(CommandError::Input(format!("`{shown}` is empty: an action needs code")));
-    }
-    if bytes.len() as u64 > MAX_CODE_BYTES {
-        return Err(CommandError::Input(format!(
-            "`{shown}` is larger than {} MB, the most an action's code may have: leave out what it can fetch or build",
-            MAX_CODE_BYTES >> 20
-        )));
     }
     Ok(bytes)
 }
@@ -138,6 +171,10 @@ mod tests {
 
     use super::*;
     use crate::commands::Exit;
+
+    fn exec(file: &str, kind: Option<&str>, main: Option<&str>) -> Result<Value, CommandError> {
+        super::exec(None, Source::read(file)?, kind, main)
+    }
 
     fn file(name: &str, content: &[u8]) -> (tempfile::TempDir, String) {
         let folder = tempfile::tempdir().unwrap();
@@ -192,14 +229,22 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_or_a_folder_is_no_action_and_is_called_what_it_is() {
-        let (folder, path) = file("a.zip", b"PK\x03\x04");
-        for kind in [None, Some("actionloop:default")] {
-            assert!(exec(&path, kind, None).unwrap_err().to_string().contains("is a zip archive"));
+    fn an_archive_is_taken_by_interpreters_and_images_only() {
+        let (_folder, path) = file("a.zip", b"PK\x03\x04\0");
+        assert!(exec(&path, Some("actionloop:default"), None).unwrap_err().to_string().contains("is a zip archive"));
+        assert!(exec(&path, None, None).unwrap_err().to_string().contains("__main__.py"));
+        for kind in [BLACKBOX, "python:3", "nodejs:default"] {
+            assert_eq!(exec(&path, Some(kind), None).unwrap()["binary"], true);
         }
-        assert!(exec(&path, Some(BLACKBOX), None).is_ok(), "an image may take it");
-        let error = exec(folder.path().to_str().unwrap(), Some("python:3"), None).unwrap_err();
-        assert!(error.to_string().contains("is a folder"), "{error}");
+    }
+
+    #[test]
+    fn a_folder_tells_its_kind_and_the_same_files_make_the_same_code() {
+        for (name, kind) in [("__main__.py", "python:default"), ("package.json", "nodejs:default")] {
+            let packed = || exec(file(name, b"{}").0.path().to_str().unwrap(), None, None).unwrap();
+            assert_eq!(packed()["kind"], kind);
+            assert_eq!(packed(), packed());
+        }
     }
 
     #[test]

@@ -1,12 +1,19 @@
 //! Which kind of action a file makes.
 
+use std::io::Cursor;
 use std::path::Path;
+
+use embermesh_action::proxy::ArchiveFormat;
+use zip::ZipArchive;
 
 const ELF_MAGIC: &[u8] = b"\x7fELF";
 const SCRIPT_MAGIC: &[u8] = b"#!";
 
 /// The kind that the file tells.
 pub(super) fn told(file: &str, bytes: &[u8]) -> Option<&'static str> {
+    if ArchiveFormat::of(bytes) == Some(ArchiveFormat::Zip) {
+        return told_by_zip(bytes);
+    }
     let ending = Path::new(file).extension().and_then(|e| e.to_str()).map(str::to_ascii_lowercase);
     match ending.as_deref() {
         Some("py") => Some("python:default"),
@@ -22,7 +29,7 @@ pub(super) fn kept_or_told<'a>(before: &'a str, file: &str, bytes: &[u8]) -> Opt
     let family = family(before);
     let script = bytes.starts_with(SCRIPT_MAGIC);
     let stays = match family {
-        "builtin" => false,
+        "builtin" | "sequence" => false,
         // An executable does not tell how it wants to be called, whatever language it is in.
         "actionloop" | "native" => script || told.is_none_or(|told| told.starts_with("native")),
         // A script for another interpreter is none of it.
@@ -35,6 +42,16 @@ pub(super) fn kept_or_told<'a>(before: &'a str, file: &str, bytes: &[u8]) -> Opt
 /// What a kind is called without its version.
 pub(super) fn family(kind: &str) -> &str {
     kind.split(':').next().unwrap_or(kind)
+}
+
+/// The kind that the files at the root of a zip archive tell.
+fn told_by_zip(bytes: &[u8]) -> Option<&'static str> {
+    let archive = ZipArchive::new(Cursor::new(bytes)).ok()?;
+    let has = |name| archive.index_for_name(name).is_some();
+    if has("__main__.py") {
+        return Some("python:default");
+    }
+    ["package.json", "index.js", "index.mjs", "index.cjs"].into_iter().any(has).then_some("nodejs:default")
 }
 
 fn first_line(bytes: &[u8]) -> String {

@@ -8,11 +8,14 @@ mod chaos;
 mod check;
 mod code;
 mod error;
+mod folder;
 mod intent;
 mod invoke;
 mod kind;
 mod mesh;
+mod metadata;
 mod node;
+mod package;
 mod parameters;
 mod poll;
 #[cfg(test)]
@@ -61,6 +64,7 @@ async fn run_with(
 async fn dispatch(client: &Client, command: OperatorCommand, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     match command {
         OperatorCommand::Action(command) => action::run(client, command, output).await,
+        OperatorCommand::Package(command) => package::run(client, command, output).await,
         OperatorCommand::Invoke(args) => invoke::run(client, args, output).await,
         OperatorCommand::Activation(command) => activation::run(client, command, output).await,
         OperatorCommand::Status => mesh::status(client, output).await,

@@ -16,6 +16,7 @@
 //! | `mesh`, `events` | what a node sees and does, and its events as they happen |
 //! | `faults` | faults made on purpose |
 //! | `health` | `/livez`, `/readyz`, `/metrics` |
+//! | `callback` | OpenWhisk's paths for actions in containers without a network |
 //! | `server`, `hang_up` | connections; whether a client is still there |
 //!
 //! Nobody authenticates yet: any `Authorization` header is accepted and not looked at, every caller is
@@ -39,6 +40,7 @@ pub mod action_json;
 mod actions;
 mod activations;
 mod body;
+mod callback;
 mod entities;
 mod error;
 mod events;
@@ -56,6 +58,11 @@ mod unsupported;
 mod web;
 
 use request::{ApiState, HasDesk, no_such_method, no_such_path, on};
+
+const GET: MethodFilter = MethodFilter::GET;
+const PUT: MethodFilter = MethodFilter::PUT;
+const POST: MethodFilter = MethodFilter::POST;
+const DELETE: MethodFilter = MethodFilter::DELETE;
 
 /// Actions with large code that are taken in at a time: each is in memory several times over.
 const LARGE_UPLOADS: usize = 2;
@@ -95,38 +102,6 @@ impl HasDesk for Shared {
 }
 
 fn routes(node: Node, desk: ApiState) -> Router {
-    const GET: MethodFilter = MethodFilter::GET;
-    const PUT: MethodFilter = MethodFilter::PUT;
-    const POST: MethodFilter = MethodFilter::POST;
-    const DELETE: MethodFilter = MethodFilter::DELETE;
-
-    let action = on(GET, actions::get)
-        .merge(on(PUT, actions::put))
-        .merge(on(DELETE, actions::delete))
-        .merge(on(POST, invoke::invoke));
-    let package = on(GET, packages::get).merge(on(PUT, packages::put)).merge(on(DELETE, packages::delete));
-    let any = GET.or(PUT).or(DELETE).or(POST);
-    let web = any.or(MethodFilter::PATCH).or(MethodFilter::HEAD).or(MethodFilter::OPTIONS);
-    let openwhisk = Router::new()
-        .route("/", on(GET, about::root))
-        .route("/api/v1", on(GET, about::version))
-        .route("/api/v1/", on(GET, about::version))
-        .route("/api/v1/namespaces", on(GET, about::namespaces))
-        .route("/api/v1/namespaces/{namespace}/limits", on(GET, about::limits))
-        .route("/api/v1/web/{*path}", axum::routing::on(web, web::serve))
-        .route("/api/v1/namespaces/{namespace}/packages", on(GET, packages::list))
-        .route("/api/v1/namespaces/{namespace}/packages/{name}", package)
-        .route("/api/v1/namespaces/{namespace}/triggers", on(GET, unsupported::list_triggers))
-        .route("/api/v1/namespaces/{namespace}/triggers/{*name}", on(any, unsupported::trigger))
-        .route("/api/v1/namespaces/{namespace}/rules", on(GET, unsupported::list_rules))
-        .route("/api/v1/namespaces/{namespace}/rules/{*name}", on(any, unsupported::rule))
-        .route("/api/v1/namespaces/{namespace}/actions", on(GET, actions::list))
-        .route("/api/v1/namespaces/{namespace}/actions/{name}", action.clone())
-        .route("/api/v1/namespaces/{namespace}/actions/{package}/{name}", action)
-        .route("/api/v1/namespaces/{namespace}/activations", on(GET, activations::list))
-        .route("/api/v1/namespaces/{namespace}/activations/{id}", on(GET, activations::get))
-        .route("/api/v1/namespaces/{namespace}/activations/{id}/logs", on(GET, activations::logs))
-        .route("/api/v1/namespaces/{namespace}/activations/{id}/result", on(GET, activations::result));
     let mesh = Router::new()
         .route("/mesh/v1/members", on(GET, mesh::members))
         .route("/mesh/v1/containers", on(GET, mesh::containers))
@@ -149,9 +124,41 @@ fn routes(node: Node, desk: ApiState) -> Router {
         .route("/livez", on(GET, health::livez))
         .route("/readyz", on(GET, health::readyz))
         .route("/metrics", on(GET, health::metrics));
-    openwhisk
-        .merge(mesh)
-        .merge(probes)
+    with_node(openwhisk_routes().merge(mesh).merge(probes), node, desk)
+}
+
+fn openwhisk_routes() -> Router<Shared> {
+    let action = on(GET, actions::get)
+        .merge(on(PUT, actions::put))
+        .merge(on(DELETE, actions::delete))
+        .merge(on(POST, invoke::invoke));
+    let package = on(GET, packages::get).merge(on(PUT, packages::put)).merge(on(DELETE, packages::delete));
+    let any = GET.or(PUT).or(DELETE).or(POST);
+    let web = any.or(MethodFilter::PATCH).or(MethodFilter::HEAD).or(MethodFilter::OPTIONS);
+    Router::new()
+        .route("/", on(GET, about::root))
+        .route("/api/v1", on(GET, about::version))
+        .route("/api/v1/", on(GET, about::version))
+        .route("/api/v1/namespaces", on(GET, about::namespaces))
+        .route("/api/v1/namespaces/{namespace}/limits", on(GET, about::limits))
+        .route("/api/v1/web/{*path}", axum::routing::on(web, web::serve))
+        .route("/api/v1/namespaces/{namespace}/packages", on(GET, packages::list))
+        .route("/api/v1/namespaces/{namespace}/packages/{name}", package)
+        .route("/api/v1/namespaces/{namespace}/triggers", on(GET, unsupported::list_triggers))
+        .route("/api/v1/namespaces/{namespace}/triggers/{*name}", on(any, unsupported::trigger))
+        .route("/api/v1/namespaces/{namespace}/rules", on(GET, unsupported::list_rules))
+        .route("/api/v1/namespaces/{namespace}/rules/{*name}", on(any, unsupported::rule))
+        .route("/api/v1/namespaces/{namespace}/actions", on(GET, actions::list))
+        .route("/api/v1/namespaces/{namespace}/actions/{name}", action.clone())
+        .route("/api/v1/namespaces/{namespace}/actions/{package}/{name}", action)
+        .route("/api/v1/namespaces/{namespace}/activations", on(GET, activations::list))
+        .route("/api/v1/namespaces/{namespace}/activations/{id}", on(GET, activations::get))
+        .route("/api/v1/namespaces/{namespace}/activations/{id}/logs", on(GET, activations::logs))
+        .route("/api/v1/namespaces/{namespace}/activations/{id}/result", on(GET, activations::result))
+}
+
+fn with_node(routes: Router<Shared>, node: Node, desk: ApiState) -> Router {
+    routes
         .fallback(no_such_path::<Shared>)
         .method_not_allowed_fallback(no_such_method::<Shared>)
         .with_state(Arc::new(Front { node, desk, uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)) }))

@@ -41,7 +41,7 @@ const CLOSING: Duration = Duration::from_secs(5);
 const REST_TIME: Duration = Duration::from_secs(5);
 const REST_BYTES: u64 = 128 << 20;
 /// The listener can't accept, for want of files most likely: before it tries again.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// A program for the kernel: drops of a listener's packets those that would open a connection. The byte with a TCP
 /// header's flags is loaded, and looked at for SYN.
 const NO_NEW_CONNECTIONS: [SockFilter; 4] = [
@@ -159,12 +159,8 @@ async fn closed(closing: &CancellationToken) {
 
 /// Until the connection ends: whether it did so by itself, and not with the server.
 async fn answer_calls(stream: &Watched, router: Router, closing: &CancellationToken, last_calls: &AtomicBool) -> bool {
-    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
-        if let Some(plain) = without_empty_parts(request.uri()) {
-            let sent = std::mem::replace(request.uri_mut(), plain);
-            request.extensions_mut().insert(SentUri(sent));
-        }
-        let answer = router.clone().call(request);
+    let service = service_fn(move |request: hyper::Request<Incoming>| {
+        let answer = router.clone().call(normalised(request));
         async move {
             let mut answer = stream.answering(answer).await?;
             if last_calls.load(Ordering::Relaxed) {
@@ -173,15 +169,8 @@ async fn answer_calls(stream: &Watched, router: Router, closing: &CancellationTo
             Ok::<_, Infallible>(answer)
         }
     });
-    let mut connection = pin!(
-        http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(IDLE)
-            // `hung_up` tells who has gone from who waits for an answer.
-            .half_close(true)
-            .max_buf_size(MAX_BUFFER_BYTES)
-            .serve_connection(TokioIo::new(stream), service)
-    );
+    // `hung_up` tells who has gone from who waits for an answer.
+    let mut connection = pin!(http().half_close(true).serve_connection(TokioIo::new(stream), service));
     // How a connection ends concerns nobody: a call that a client gave up is dropped, and knows.
     tokio::select! {
         biased;
@@ -193,6 +182,22 @@ async fn answer_calls(stream: &Watched, router: Router, closing: &CancellationTo
         }
         () = stream.hung_up() => false,
     }
+}
+
+/// The bounds of every connection.
+pub(super) fn http() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(IDLE).max_buf_size(MAX_BUFFER_BYTES);
+    builder
+}
+
+/// The request with its path as the router expects it.
+pub(super) fn normalised(mut request: hyper::Request<Incoming>) -> hyper::Request<Incoming> {
+    if let Some(plain) = without_empty_parts(request.uri()) {
+        let sent = std::mem::replace(request.uri_mut(), plain);
+        request.extensions_mut().insert(SentUri(sent));
+    }
+    request
 }
 
 /// The same path without slashes that say nothing, if it has any: `//api/v1/` comes of an address that ends with a slash.

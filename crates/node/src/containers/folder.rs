@@ -3,18 +3,21 @@
 //!
 //! ```text
 //! ROOT/ID/socket    where the proxy serves /init and /run
+//! ROOT/ID/api       where the agent serves its API to an action that may call it (Docker engine)
 //! ROOT/ID/work      the action's own folder: cwd and HOME (process engine)
 //! ROOT/ID/work/tmp  TMPDIR
 //! ```
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::statvfs::{FsFlags, Statvfs, statvfs};
+use tokio::net::UnixListener;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -27,6 +30,9 @@ const LEFT_TO_OTHERS_BYTES: u64 = 64 << 20;
 const DISK_PATIENCE: Duration = Duration::from_secs(1);
 /// Others may end, and take the spare place away, so often while a folder is made in it.
 const MAKE_TRIES: u32 = 10;
+
+/// The name of the agent's socket in a container's folder.
+pub(super) const API_SOCKET: &str = "api";
 
 /// The folder of one container.
 #[derive(Debug, Clone)]
@@ -167,6 +173,18 @@ impl Folder {
     pub(super) fn create_for_socket(&self, owner: (u32, u32)) -> io::Result<()> {
         self.make()?;
         std::os::unix::fs::chown(&self.path, Some(owner.0), Some(owner.1))
+    }
+
+    /// Listens on the agent's socket, which `owner` may connect to. Replaces the socket of an earlier life.
+    pub(super) fn listen_for_api(&self, owner: (u32, u32)) -> io::Result<UnixListener> {
+        // The folder's own path may be too long for a socket's address.
+        let folder = fs::File::open(&self.path)?;
+        let socket = format!("/proc/self/fd/{}/{API_SOCKET}", folder.as_raw_fd());
+        fs::remove_file(&socket).ok();
+        let listener = UnixListener::bind(&socket)?;
+        // The container may have put a link there by now, which must not be followed.
+        std::os::unix::fs::lchown(&socket, Some(owner.0), Some(owner.1))?;
+        Ok(listener)
     }
 
     fn make(&self) -> io::Result<()> {

@@ -38,6 +38,15 @@ pub struct ContainerSpec {
     pub concurrency: u32,
     /// Where lines that the container writes go.
     pub logs: Arc<dyn LogSink>,
+    /// The API, if the action may call it. An engine whose containers have no network brings it to them.
+    pub api: Option<Arc<dyn CallbackApi>>,
+}
+
+/// The node's API as an action may call it.
+#[async_trait]
+pub trait CallbackApi: std::fmt::Debug + Send + Sync {
+    /// Answers the calls that come to `listener`, until the future is dropped or the node stops.
+    async fn serve(&self, listener: tokio::net::UnixListener);
 }
 
 /// What serves the action contract inside the container.

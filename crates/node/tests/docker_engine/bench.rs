@@ -124,6 +124,7 @@ impl Bench {
 
     pub(crate) fn spec(&self) -> ContainerSpec {
         ContainerSpec {
+            api: None,
             id: self.id.as_str().into(),
             namespace: "guest".to_owned(),
             action: "test".to_owned(),

@@ -139,6 +139,7 @@ impl Bench {
 
 fn spec(id: &str, logs: Arc<dyn LogSink>) -> ContainerSpec {
     ContainerSpec {
+        api: None,
         id: id.into(),
         namespace: "guest".to_owned(),
         action: "test".to_owned(),

@@ -46,7 +46,7 @@ async fn create_sends_code_limits_and_pairs_and_no_more() {
     assert_eq!((ran.exit, ran.remarks.as_str()), (Exit::Ok, ""));
     assert_eq!(ran.answers, "created action guest/hello (python:3, version 0.0.2)\n");
     let asked = server.asked();
-    assert_eq!(asked[0].line, "PUT /api/v1/namespaces/_/actions/hello?overwrite=false");
+    assert_eq!(asked[0].line, "PUT /api/v1/namespaces/_/actions/hello?overwrite=false&code=false");
     assert_eq!(
         asked[0].body,
         json!({
@@ -106,7 +106,7 @@ async fn update_changes_only_what_is_given_and_creates_nothing() {
     assert_eq!(ran.answers, "updated action guest/hello (python:3, version 0.0.2)\n");
     let asked = server.asked();
     assert_eq!(asked[0].line, "GET /api/v1/namespaces/_/actions/hello?code=false");
-    assert_eq!(asked[1].line, "PUT /api/v1/namespaces/_/actions/hello?overwrite=true");
+    assert_eq!(asked[1].line, "PUT /api/v1/namespaces/_/actions/hello?overwrite=true&code=false");
     assert_eq!(asked[1].body, json!({"limits": {"memory": 512}}));
 
     let ran = run_line(&server.url, "action update hello --main other").await;
@@ -171,7 +171,7 @@ async fn actions_are_shown_in_detail_and_as_a_list() {
     let server = TestServer::start(|line, _| match line {
         "GET /api/v1/namespaces/_/actions?limit=5&skip=0" => Reply::Json(200, format!("[{}]", action())),
         "GET /api/v1/namespaces/guest/actions/hello?code=false" => Reply::Json(200, action()),
-        "DELETE /api/v1/namespaces/_/actions/a%20b" => Reply::Json(200, action()),
+        "DELETE /api/v1/namespaces/_/actions/a%20b?code=false" => Reply::Json(200, action()),
         other => Reply::Json(400, format!(r#"{{"error":"{other}"}}"#)),
     })
     .await;

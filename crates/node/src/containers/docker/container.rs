@@ -31,7 +31,7 @@ use crate::containers::call;
 use crate::containers::folder::Folder;
 use crate::containers::http::{Address, Answer, Client, Connecting};
 use crate::containers::last_lines::LastLines;
-use crate::containers::{ContainerSpec, EngineError, EngineEvent, Reply, Runtime};
+use crate::containers::{CallbackApi, ContainerSpec, EngineError, EngineEvent, Reply, Runtime};
 
 use freezer::Freezer;
 use pausing::Pausing;
@@ -57,6 +57,7 @@ pub(super) struct Container {
     stock: bool,
     concurrency: usize,
     folder: Folder,
+    api: Option<Arc<dyn CallbackApi>>,
     /// Held during its start.
     starting: AsyncMutex<()>,
     docker_id: OnceLock<String>,
@@ -87,6 +88,7 @@ impl Container {
             stock: spec.runtime == Runtime::Image,
             concurrency: spec.concurrency as usize,
             folder,
+            api: spec.api.clone().filter(|_| spec.runtime != Runtime::Image),
             starting: AsyncMutex::default(),
             docker_id: OnceLock::new(),
             client: OnceLock::new(),

@@ -8,13 +8,15 @@ use bollard::models::{ContainerCreateBody, HostConfig, HostConfigLogConfig, Moun
 use super::DockerEngineConfig;
 use super::flavour::Flavour;
 use super::labels::Owner;
-use crate::containers::folder::Folder;
+use crate::containers::folder::{API_SOCKET, Folder};
 use crate::containers::{ContainerSpec, Runtime};
 
 /// The runtime, in images of ours.
 pub(super) const PROGRAM: &str = "/embermesh";
 /// Where the container's folder is, inside.
 const MEETING_POINT: &str = "/run/embermesh";
+/// Where the proxy relays calls of the API, on the container's own loopback.
+const RELAYED_API_URL: &str = "http://127.0.0.1:3233";
 /// Whom own runtimes run as: nobody on any host.
 const USER: (u32, u32) = (65532, 65532);
 const PYTHON: &str = "/usr/bin/python3";
@@ -144,7 +146,13 @@ fn limits(config: &DockerEngineConfig, flavour: Flavour, spec: &ContainerSpec) -
 }
 
 fn contract_env(config: &DockerEngineConfig, spec: &ContainerSpec) -> Vec<String> {
-    let mut env = vec![format!("__OW_API_HOST={}", config.api_url)];
+    let mut env = match spec.api.is_some() && spec.runtime != Runtime::Image {
+        true => vec![
+            format!("__OW_API_HOST={RELAYED_API_URL}"),
+            format!("__EMBERMESH_API_SOCKET={MEETING_POINT}/{API_SOCKET}"),
+        ],
+        false => vec![format!("__OW_API_HOST={}", config.api_url)],
+    };
     if spec.concurrency > 1 {
         env.push("__OW_ALLOW_CONCURRENT=true".to_owned());
     }

@@ -1,6 +1,7 @@
 //! Starting a container's supervisor.
 
 use std::env;
+use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -11,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use super::supervisor::{self, spawn_patiently};
 use super::{Isolation, ProcessEngineConfig};
-use crate::containers::ContainerSpec;
 use crate::containers::folder::Folder;
+use crate::containers::{ContainerSpec, Runtime};
 
 /// What a runtime may allocate over the container's memory: what it reserves and does not touch (mostly
 /// stacks of threads; Node.js has 40 MB of them) is not memory used. Use itself is watched.
@@ -101,6 +102,7 @@ pub(super) fn start(
         .env("PATH", env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into()))
         .env("LANG", env::var_os("LANG").unwrap_or_else(|| "C.UTF-8".into()))
         .env("HOME", &work)
+        .envs(module_paths(spec.runtime))
         .env("TMPDIR", work.join("tmp"))
         .env("__EMBERMESH_CONTAINER", &*spec.id)
         .env("__EMBERMESH_NODE", &config.node_id)
@@ -113,4 +115,17 @@ pub(super) fn start(
     }
     let mut command = tokio::process::Command::from(command);
     spawn_patiently(|| command.spawn()).map_err(|error| format!("cannot start the container's supervisor: {error}"))
+}
+
+/// The variables by which an interpreter finds the modules that are installed for the agent's user.
+fn module_paths(runtime: Runtime) -> impl Iterator<Item = (&'static str, OsString)> {
+    let inherited = |name| Some((name, env::var_os(name)?));
+    // Where `pip install --user` puts them: a container has another HOME.
+    let user_base = || Some(("PYTHONUSERBASE", env::home_dir()?.join(".local").into()));
+    let variables = match runtime {
+        Runtime::NodeJs => [inherited("NODE_PATH"), None],
+        Runtime::Python => [inherited("PYTHONPATH"), inherited("PYTHONUSERBASE").or_else(user_base)],
+        _ => [None, None],
+    };
+    variables.into_iter().flatten()
 }

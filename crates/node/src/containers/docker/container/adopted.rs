@@ -18,6 +18,7 @@ use super::{Container, Pausing};
 use crate::containers::call::MAX_ANSWER_BYTES;
 use crate::containers::docker::adoption::Left;
 use crate::containers::docker::engine::Shared;
+use crate::containers::docker::spec;
 use crate::containers::folder::Folder;
 use crate::containers::http::{Address, Client, Connecting};
 use crate::containers::{ContainerSpec, EngineError};
@@ -118,6 +119,18 @@ impl Container {
             Some(epoch) => client.of_epoch(epoch),
             None => client,
         });
+        self.serve_api().await
+    }
+
+    /// Serves the API in its folder until it is removed, if its action may call back.
+    async fn serve_api(&self) -> Result<(), EngineError> {
+        let Some(api) = self.api.clone() else { return Ok(()) };
+        let (folder, removal) = (self.folder.clone(), self.removal.clone());
+        let listener = tokio::task::spawn_blocking(move || folder.listen_for_api(spec::owner())).await;
+        let listener = listener.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+            EngineError::Refused(format!("cannot serve the API in {}: {error}", self.folder.path().display()))
+        })?;
+        tokio::spawn(async move { removal.run_until_cancelled(api.serve(listener)).await });
         Ok(())
     }
 

@@ -1,0 +1,142 @@
+//! Packs a folder into the zip archive of an action. The same files make the same bytes, so nodes that have the code
+//! already do not fetch it again.
+
+use std::fs::{self, File};
+use std::io::{self, Cursor};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use embermesh_action::contract::{MAX_ARCHIVE_ENTRIES, MAX_UNPACKED_BYTES};
+use zip::write::{SimpleFileOptions, ZipWriter};
+
+use super::CommandError;
+
+/// Version control, caches and local environments, at any depth.
+const LEFT_OUT: [&str; 12] = [
+    ".git",
+    ".hg",
+    ".svn",
+    "__pycache__",
+    ".cache",
+    ".mypy_cache",
+    ".pytest_cache",
+    ".ruff_cache",
+    ".npm",
+    ".tox",
+    ".venv",
+    ".DS_Store",
+];
+/// More entries that were left out are only counted.
+const MOST_NAMED: usize = 20;
+
+#[derive(Debug)]
+pub(super) struct Packed {
+    pub(super) zip: Vec<u8>,
+    /// Tells the user what was packed, and what was left out.
+    pub(super) note: String,
+}
+
+pub(super) fn pack(folder: &Path) -> Result<Packed, CommandError> {
+    let mut listing = Listing { root: folder.canonicalize().map_err(failed(folder))?, ..Listing::default() };
+    listing.add_folder(Path::new(""))?;
+    let files = listing.entries.iter().filter(|(_, entry)| matches!(entry, Entry::File { .. })).count();
+    if files == 0 {
+        return Err(CommandError::Input(format!("the folder `{}` is empty: an action needs code", folder.display())));
+    }
+    let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
+    for (name, entry) in &listing.entries {
+        entry.write(&mut zip, &listing.root, name).map_err(failed(&folder.join(name)))?;
+    }
+    let zip = zip.finish().map_err(io::Error::from).map_err(failed(folder))?.into_inner();
+    let plural = if files == 1 { "" } else { "s" };
+    Ok(Packed { zip, note: format!("packed {files} file{plural} of `{}`{}", folder.display(), listing.omissions()) })
+}
+
+/// What a folder has, by paths relative to it.
+#[derive(Default)]
+struct Listing {
+    root: PathBuf,
+    entries: Vec<(PathBuf, Entry)>,
+    bytes: u64,
+    left_out: Vec<String>,
+}
+
+enum Entry {
+    Folder,
+    File { executable: bool },
+    Link { target: PathBuf },
+}
+
+impl Listing {
+    fn add_folder(&mut self, folder: &Path) -> Result<(), CommandError> {
+        let path = self.root.join(folder);
+        let names = fs::read_dir(&path).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
+        let mut names: Vec<_> = names.map_err(failed(&path))?;
+        names.sort();
+        names.into_iter().try_for_each(|name| self.add(folder.join(name)))
+    }
+
+    fn add(&mut self, name: PathBuf) -> Result<(), CommandError> {
+        let path = self.root.join(&name);
+        let metadata = fs::symlink_metadata(&path).map_err(failed(&path))?;
+        if LEFT_OUT.iter().any(|left_out| name.ends_with(left_out)) {
+            self.left_out.push(name.display().to_string());
+        } else if metadata.is_dir() {
+            self.entries.push((name.clone(), Entry::Folder));
+            self.add_folder(&name)?;
+        } else if metadata.is_file() {
+            self.bytes += metadata.len();
+            self.entries.push((name, Entry::File { executable: metadata.permissions().mode() & 0o100 != 0 }));
+        } else if !metadata.is_symlink() {
+            self.left_out.push(format!("{} (no regular file)", name.display()));
+        } else if let Some(target) = self.link_target(&name) {
+            self.entries.push((name, Entry::Link { target }));
+        } else {
+            self.left_out.push(format!("{} (a link to nothing in the folder)", name.display()));
+        }
+        if self.bytes > MAX_UNPACKED_BYTES || self.entries.len() > MAX_ARCHIVE_ENTRIES {
+            let (root, most_mb) = (self.root.display(), MAX_UNPACKED_BYTES >> 20);
+            return Err(CommandError::Input(format!(
+                "`{root}` has more than {most_mb} MB or {MAX_ARCHIVE_ENTRIES} files: give a folder with only the action"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The relative target of a link that stays within the folder.
+    fn link_target(&self, link: &Path) -> Option<PathBuf> {
+        let target = self.root.join(link).canonicalize().ok()?;
+        let to_root: PathBuf = ["."].into_iter().chain(link.components().skip(1).map(|_| "..")).collect();
+        Some(to_root.join(target.strip_prefix(&self.root).ok()?))
+    }
+
+    /// Names what was left out, the entries near the top first.
+    fn omissions(mut self) -> String {
+        self.left_out.sort_by_key(|name| name.matches('/').count());
+        match self.left_out.len() {
+            0 => String::new(),
+            1..=MOST_NAMED => format!("; left out {}", self.left_out.join(", ")),
+            all => format!("; left out {} and {} more", self.left_out[..MOST_NAMED].join(", "), all - MOST_NAMED),
+        }
+    }
+}
+
+impl Entry {
+    fn write(&self, zip: &mut ZipWriter<Cursor<Vec<u8>>>, root: &Path, name: &Path) -> io::Result<()> {
+        let options = SimpleFileOptions::default().last_modified_time(zip::DateTime::default());
+        let text = name.to_str().ok_or_else(|| io::Error::other("its name is not UTF-8"))?;
+        match self {
+            Self::Folder => zip.add_directory(text, options)?,
+            Self::Link { target } => zip.add_symlink(text, target.to_string_lossy(), options)?,
+            Self::File { executable } => {
+                zip.start_file(text, options.unix_permissions(if *executable { 0o755 } else { 0o644 }))?;
+                io::copy(&mut File::open(root.join(name))?, zip)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> CommandError {
+    move |error| CommandError::Input(format!("`{}` can't be packed: {error}", path.display()))
+}

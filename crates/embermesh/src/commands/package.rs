@@ -1,0 +1,135 @@
+//! `package create|update|bind|get|list|delete`.
+
+use embermesh_node::registry::action::KeyValue;
+use embermesh_node::registry::name::EntityName;
+use hyper::{Method, StatusCode};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::error::HintOn;
+use super::metadata::{self, Metadata};
+use super::{CommandError, Exit};
+use crate::cli::action::ListArgs;
+use crate::cli::package::{ChangeArgs, PackageCommand};
+use crate::cli::values::ActionName;
+use crate::client::{Answer, Client, encoded};
+use crate::output::{Output, details, table, utc};
+
+pub(super) async fn run(
+    client: &Client,
+    command: PackageCommand,
+    output: &mut Output<'_>,
+) -> Result<Exit, CommandError> {
+    let done = match command {
+        PackageCommand::Create(args) => create(client, &args, None, output).await,
+        PackageCommand::Bind { package, binding } => create(client, &binding, Some(package), output).await,
+        PackageCommand::Update(args) => update(client, &args, output).await,
+        PackageCommand::Get(package) => get(client, &package.name, output).await,
+        PackageCommand::List(args) => list(client, &args, output).await,
+        PackageCommand::Delete { package, force } => delete(client, &package.name, force, output).await,
+    };
+    done.hint_on(StatusCode::NOT_FOUND, || "`embermesh package list` shows the packages".to_owned())?;
+    Ok(Exit::Ok)
+}
+
+async fn create(
+    client: &Client,
+    args: &ChangeArgs,
+    bound: Option<ActionName>,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
+    #[derive(Serialize)]
+    struct New {
+        binding: Option<EntityName>,
+        #[serde(flatten)]
+        metadata: Metadata,
+    }
+    let binding = bound.map(|ActionName { namespace, name }| EntityName { namespace, name });
+    let new = New { binding, metadata: Metadata::of(&args.metadata, output)? };
+    let answer = client.send(Method::PUT, &path(&args.package.name), Some(&new), client.deadline()).await?;
+    show(&answer.ok()?, "created", output)
+}
+
+async fn update(client: &Client, args: &ChangeArgs, output: &mut Output<'_>) -> Result<(), CommandError> {
+    let (name, metadata) = (&args.package.name, Metadata::of(&args.metadata, output)?);
+    if metadata.is_empty() {
+        return Err(CommandError::Usage(format!("nothing to update in {name}: give --param, --env or --annotation")));
+    }
+    // Overwriting would create a package that does not exist.
+    client.get(&path(name)).await?;
+    let answer =
+        client.send(Method::PUT, &format!("{}?overwrite=true", path(name)), Some(&metadata), client.deadline()).await?;
+    show(&answer.ok()?, "updated", output)
+}
+
+async fn get(client: &Client, name: &ActionName, output: &mut Output<'_>) -> Result<(), CommandError> {
+    let answer = client.get(&path(name)).await?;
+    let package: Package = answer.parse()?;
+    let actions: Vec<&str> = package.actions.iter().map(|action| action.name.as_str()).collect();
+    let rows = [
+        ("package", package.full_name()),
+        ("version", package.version.clone()),
+        ("bound to", package.bound_to()),
+        ("actions", if actions.is_empty() { "-".to_owned() } else { actions.join(", ") }),
+        ("parameters", metadata::shown(&package.parameters)),
+        ("annotations", metadata::shown(&package.annotations)),
+        ("updated", utc(package.updated)),
+    ];
+    Ok(output.answer(&answer.body, || details(rows))?)
+}
+
+async fn list(client: &Client, args: &ListArgs, output: &mut Output<'_>) -> Result<(), CommandError> {
+    let namespace = encoded(&args.place.namespace);
+    let answer =
+        client.get(&format!("/api/v1/namespaces/{namespace}/packages?limit={}&skip={}", args.limit, args.skip)).await?;
+    let packages: Vec<Package> = answer.parse()?;
+    let rows = packages.iter().map(|p| vec![p.full_name(), p.bound_to(), p.version.clone(), utc(p.updated)]);
+    output.answer(&answer.body, || table(&["PACKAGE", "BOUND TO", "VERSION", "UPDATED"], rows))?;
+    if packages.is_empty() {
+        output.remark("there are no packages; `embermesh package create NAME` makes one");
+    }
+    Ok(())
+}
+
+async fn delete(client: &Client, name: &ActionName, force: bool, output: &mut Output<'_>) -> Result<(), CommandError> {
+    let answer =
+        client.send(Method::DELETE, &format!("{}?force={force}", path(name)), None::<&()>, client.deadline()).await?;
+    let answer =
+        answer.ok().hint_on(StatusCode::CONFLICT, || "--force deletes a package with its actions".to_owned())?;
+    show(&answer, "deleted", output)
+}
+
+fn path(name: &ActionName) -> String {
+    format!("/api/v1/namespaces/{}/packages/{}", encoded(&name.namespace), encoded(&name.name))
+}
+
+fn show(answer: &Answer, done: &str, output: &mut Output<'_>) -> Result<(), CommandError> {
+    let package: Package = answer.parse()?;
+    Ok(output
+        .answer(&answer.body, || format!("{done} package {} (version {})", package.full_name(), package.version))?)
+}
+
+/// OpenWhisk's record of a package, as far as it is shown.
+#[derive(Debug, Deserialize)]
+struct Package {
+    namespace: String,
+    name: String,
+    version: String,
+    binding: Value,
+    #[serde(default)]
+    actions: Vec<EntityName>,
+    #[serde(default)]
+    parameters: Vec<KeyValue>,
+    annotations: Vec<KeyValue>,
+    updated: u64,
+}
+
+impl Package {
+    fn full_name(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+
+    fn bound_to(&self) -> String {
+        EntityName::deserialize(&self.binding).map_or_else(|_| "-".to_owned(), |package| package.to_string())
+    }
+}
