@@ -27,7 +27,7 @@ const MAX_KIND_CHARS: usize = 100;
 
 /// What the body of a PUT asks for. Blocks for as long as large code takes to decode.
 pub(super) fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiError> {
-    let asked: Request = if body.is_empty() { Request::default() } else { body::parse("the action", body)? };
+    let asked: Request<'_> = if body.is_empty() { Request::default() } else { body::parse("the action", body)? };
     let exec = asked.exec.unwrap_or_default();
     let limits = asked.limits.unwrap_or_default();
     let kind = exec.kind.as_deref().map(kind).transpose()?;
@@ -147,8 +147,9 @@ struct Annotation<'a> {
 /// `name` and `updated`, is not theirs to set.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Request {
-    exec: Option<AskedExec>,
+struct Request<'a> {
+    #[serde(borrow)]
+    exec: Option<AskedExec<'a>>,
     limits: Option<AskedLimits>,
     parameters: Option<Vec<KeyValue>>,
     annotations: Option<Vec<KeyValue>>,
@@ -160,10 +161,11 @@ struct Request {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct AskedExec {
+struct AskedExec<'a> {
     kind: Option<String>,
     image: Option<String>,
-    code: Option<String>,
+    #[serde(borrow)]
+    code: Option<SentCode<'a>>,
     binary: Option<bool>,
     main: Option<String>,
     components: Option<Vec<String>>,
@@ -178,18 +180,22 @@ struct AskedLimits {
     logs: Option<u64>,
 }
 
+/// Base64 has no escapes, so a large archive is borrowed from the body instead of copied.
+#[derive(Debug, Deserialize)]
+struct SentCode<'a>(#[serde(borrow)] Cow<'a, str>);
+
 fn kind(text: &str) -> Result<Kind, UnknownKind> {
     text.parse().map_err(|_| UnknownKind(text.chars().take(MAX_KIND_CHARS).collect()))
 }
 
 /// The code's bytes. Clients that don't say whether it is base64 mean, as in OpenWhisk, that it is if it can be.
-fn decoded(code: String, binary: Option<bool>) -> Result<Bytes, ApiError> {
+fn decoded(SentCode(code): SentCode<'_>, binary: Option<bool>) -> Result<Bytes, ApiError> {
     match binary {
         Some(true) => {
             BASE64_STANDARD.decode(code.trim()).map(Bytes::from).map_err(|source| ApiError::NotBase64 { source })
         }
-        Some(false) => Ok(code.into()),
-        None => Ok(BASE64_STANDARD.decode(code.trim()).map_or_else(|_| Bytes::from(code), Bytes::from)),
+        Some(false) => Ok(code.into_owned().into()),
+        None => Ok(BASE64_STANDARD.decode(code.trim()).map_or_else(|_| Bytes::from(code.into_owned()), Bytes::from)),
     }
 }
 

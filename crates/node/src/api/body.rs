@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
-use serde::de::DeserializeOwned;
+use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
 use super::error::ApiError;
@@ -75,7 +75,7 @@ pub(super) async fn read(body: Body, intake: &Intake) -> Result<Bytes, ApiError>
 }
 
 /// A JSON object of that type.
-pub(super) fn parse<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, ApiError> {
+pub(super) fn parse<'a, T: Deserialize<'a>>(what: &'static str, body: &'a [u8]) -> Result<T, ApiError> {
     // Else an array would do, as the fields in their order.
     if body.trim_ascii_start().first() != Some(&b'{') {
         check_object(what, body)?;
