@@ -86,7 +86,12 @@ fn requests_that_are_not_the_contracts_are_told_what_is_wrong() {
     let socket = container.socket();
     assert_eq!(post(&socket, "/run", "{\"value\":").unwrap().status, 400);
     assert_eq!(post(&socket, "/walk", "{}").unwrap().status, 404);
-    let large = post(&socket, "/run", &request(&id(1), json!({"x": "y".repeat(1_200_000)})).to_string()).unwrap();
+    let large = post(
+        &socket,
+        "/run",
+        &request(&id(1), json!({"x": "y".repeat(embermesh_action::contract::MAX_RUN_BODY_BYTES)})).to_string(),
+    )
+    .unwrap();
     assert_eq!(large.status, 413);
     assert!(large.error().contains("send less"));
     let fits = container.run(&id(2), json!({"x": "y".repeat(1_000_000)}));
