@@ -259,6 +259,11 @@ impl LocalMesh {
             // The call fails if the agent has already exited.
             node.client.send(Method::POST, "/mesh/v1/leave", None::<&()>, Duration::from_secs(2)).await.ok();
         }
+        // `Child::wait` closes standard input. That turns an unfinished leave into a stop, which keeps containers.
+        let deadline = Instant::now() + DEADLINE;
+        while Instant::now() < deadline && self.nodes.iter_mut().any(LocalNode::is_running) {
+            sleep(POLL).await;
+        }
         let mut stayed = Vec::new();
         for node in &mut self.nodes {
             let Some(child) = &mut node.child else { continue };
@@ -293,6 +298,10 @@ impl LocalNode {
 
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref()?.id()
+    }
+
+    fn is_running(&mut self) -> bool {
+        self.child.is_some() && matches!(self.ended(), Ok(None))
     }
 
     /// The agent's exit status, if it has exited.
