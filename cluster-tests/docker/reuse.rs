@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::engine::{DockerMesh, born, is_here};
-use crate::support::{Ran, at_once, container_path, until};
+use crate::support::{Ran, at_once, container_path, distinct, until};
 
 #[test]
 fn one_container_serves_three_nodes() {
@@ -39,6 +39,22 @@ fn serves_three_nodes(mesh: &DockerMesh, name: &str) -> Option<Ran> {
     // One process served all.
     let by_first = |ran: &Ran| ran.container() == first.container() && born(ran) == born(&first);
     ran.iter().all(by_first).then_some(first)
+}
+
+#[test]
+fn one_slot_serves_three_and_five_nodes_that_are_called_in_turn() {
+    if !is_here() {
+        return;
+    }
+    let mesh = DockerMesh::of(5);
+    for nodes in [3, 5] {
+        let action = format!("turns-{nodes}");
+        mesh[1].create_builtin(&action, "echo", 1);
+        let ran: Vec<Ran> = (0..24).map(|call| mesh[1 + call % nodes].run(&action, &json!({}))).collect();
+        let served: Vec<_> = ran.iter().map(|ran| ran.annotation("served")).collect();
+        assert_eq!(distinct(ran.iter().map(|ran| ran.container())), 1, "{action}: {served:?}");
+    }
+    assert_eq!(mesh.docker.containers().len(), 2, "none was started that served no call");
 }
 
 #[test]

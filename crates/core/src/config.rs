@@ -151,6 +151,11 @@ impl Config {
         self.max_wait_us.min(self.ttl_us / 2)
     }
 
+    /// How soon gossip should have told of a change at a peer.
+    pub fn news_within_us(&self) -> Micros {
+        self.advert_interval_us + 4 * self.gossip_interval_us
+    }
+
     /// From the first round on an unused container to the last that can follow it: three that are cancelled, each by a
     /// veto or by a lease that nobody uses, and the one with the last word. A spare copy may have become the last one
     /// meanwhile, which is kept paused for twice as long.

@@ -18,7 +18,6 @@ mod table;
 use crate::container::{Cause, Lifecycle};
 use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision, RunId};
 use crate::input::{Input, RemoteEnd, RunEnd};
-use crate::message::Denied;
 use crate::output::{Attempt, Denial, Event, IntentEnd, IntentKind, Output, ReserveAnswer, RunRefusal};
 use crate::time::{Micros, Time};
 
@@ -329,10 +328,9 @@ impl What {
             Input::RunFinished { container, run, end } => {
                 Some(What::RunEnded { container: *container, run: *run, end: *end })
             }
-            Input::ReserveDenied {
-                request,
-                denied: Denied { denial: Denial::WrongEpoch | Denial::StaleRequest, .. },
-            } => heard(request, Heard::Refused),
+            Input::ReserveDenied { request, denial: Denial::WrongEpoch | Denial::StaleRequest } => {
+                heard(request, Heard::Refused)
+            }
             Input::ReserveDenied { request, .. } => heard(request, Heard::Settled),
             Input::ReserveFailed { request, never_sent: true } | Input::ReserveWithdrawn { request } => {
                 heard(request, Heard::NeverLeft)

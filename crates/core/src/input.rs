@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::ids::{
     ActionHash, ActionId, ActionSpec, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision, RunId,
 };
-use crate::message::{Denied, Granted, Notice, Recall, Release, Reserve, Run};
-use crate::output::{Advert, IntentKind, IntentNotice, RunRefusal};
+use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
+use crate::output::{Advert, Denial, IntentKind, IntentNotice, RunRefusal};
 use crate::time::Micros;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -136,7 +136,7 @@ pub enum Input {
     },
     ReserveDenied {
         request: RequestId,
-        denied: Denied,
+        denial: Denial,
     },
     /// No answer: `never_sent` only if the request provably never left this node.
     ReserveFailed {

@@ -3,10 +3,10 @@
 //! `mesh.proto` and the node's `rpc/convert.rs`, and to the places that set and read it.
 
 use crate::ids::{ActionHash, ActionId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision};
-use crate::output::{Attempt, Denial};
+use crate::output::Attempt;
 use crate::time::Micros;
 
-/// Asks an owner for a lease. The answer is [`Granted`] or [`Denied`].
+/// Asks an owner for a lease. The answer is [`Granted`] or a [`Denial`](crate::output::Denial).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Reserve {
     pub request: RequestId,
@@ -34,14 +34,6 @@ pub struct Granted {
     pub slots: u32,
     /// The holder counts it from its first send of the request.
     pub ttl_us: Micros,
-}
-
-/// Nothing was granted for the request, and nothing will be.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Denied {
-    pub denial: Denial,
-    /// Another peer that advertises free slots.
-    pub hint: Option<NodeId>,
 }
 
 /// Runs an activation on a held lease.
@@ -81,7 +73,7 @@ pub struct Recall {
 }
 
 /// Tells an action's home that the sender is about to start a container. The answer is an
-/// [`Advice`](crate::input::Advice).
+/// [`Advice`](crate::input::Advice). Only homes of older versions read `queued`, `slots` and `service_us`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Notice {
     pub from: NodeId,

@@ -6,6 +6,8 @@
 //! | --- | --- |
 //! | `origin` | own activations: queue, binding to a slot, refusal |
 //! | `acquire` | the ladder: where the next slot comes from, by one cost rule |
+//! | `reserve` | which peer to ask for a slot, and backoff after a denial |
+//! | `waiting` | the line of peers that wait here for a slot |
 //! | `holder` | leases held at peers, answers to our requests |
 //! | `owner` | Reserve, Run and Release of peers on own containers |
 //! | `request_dedup` | what was answered to which request, so that a late copy changes nothing |
@@ -32,6 +34,7 @@ mod owner;
 mod peers;
 mod request_dedup;
 mod requests;
+mod reserve;
 mod starts;
 mod view;
 mod waiting;
@@ -59,10 +62,10 @@ use actions::Action;
 use adverts::Published;
 use drain::Drain;
 use holder::HeldLease;
-use home::{HomeStep, Notices};
+use home::{HomeStep, NoticedStart};
 use intents::Heard;
 use origin::{Activation, Kept};
-use peers::{Peer, PeerAdvert};
+use peers::Peer;
 use request_dedup::RequestDedup;
 use requests::OutRequest;
 use starts::StartRequest;
@@ -92,13 +95,14 @@ pub struct Node {
     answers: RequestDedup,
     waiting: BTreeMap<RequestId, Waiting>,
     peers: BTreeMap<NodeId, Peer>,
-    adverts: BTreeMap<ActionHash, BTreeMap<NodeId, PeerAdvert>>,
+    adverts: BTreeMap<ActionHash, BTreeMap<NodeId, Advert>>,
     /// What this node gossips, by slot. A slot with an advert of zeros is free.
     advert_slots: Vec<(ActionHash, Advert)>,
     /// Actions that have containers here and found no free advert slot.
     unadvertised: BTreeSet<ActionId>,
     heard: BTreeMap<ContainerId, Heard>,
-    notices: Notices,
+    /// The starts that this node was told of as their home.
+    notices: BTreeMap<ActionHash, NoticedStart>,
     starts: FairQueue<StartRequest>,
     memory_used_mb: u64,
     /// Runs of containers that failed, until each is reported as ended.
@@ -201,7 +205,7 @@ impl Node {
             advert_slots: Vec::new(),
             unadvertised: BTreeSet::new(),
             heard: BTreeMap::new(),
-            notices: Notices::default(),
+            notices: BTreeMap::new(),
             starts: FairQueue::new(256),
             memory_used_mb: 0,
             voided: BTreeMap::new(),
@@ -358,7 +362,7 @@ impl Node {
             Input::VetoReceived { from, container, round, hold_us } => self.on_veto(from, container, round, hold_us),
             Input::NoticeReceived(notice) => self.on_notice(notice),
             Input::ReserveGranted { request, granted } => self.on_granted(&request, granted),
-            Input::ReserveDenied { request, denied } => self.on_denied(&request, denied),
+            Input::ReserveDenied { request, denial } => self.on_denied(&request, denial),
             Input::ReserveFailed { request, never_sent } => self.on_reserve_failed(&request, never_sent),
             Input::ReserveWithdrawn { request } => self.on_reserve_withdrawn(&request),
             Input::RunAnswered { request, end } => self.on_run_answered(&request, end),

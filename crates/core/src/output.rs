@@ -6,7 +6,7 @@ use crate::history::Record;
 use crate::ids::{
     ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision, RunId,
 };
-use crate::message::{Denied, Granted, Notice, Recall, Release, Reserve, Run};
+use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
 use crate::time::Micros;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -236,7 +236,7 @@ pub enum ReserveAnswer {
         /// Whether this answers the first copy of the request: any other joins its run.
         first: bool,
     },
-    Denied(Denied),
+    Denied(Denial),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -16,7 +16,7 @@ fn forty_nodes_share_what_is_warm_and_know_of_it_soon() {
     assert!(report.spread.took_ms(990) < 1_000.0, "known to all after {} ms", report.spread.took_ms(990));
     assert!(report.alone_share() > 0.3, "{} of the calls found nothing warm at their own node", report.alone_share());
     assert!(report.cold_share() < 0.1, "{} cold starts for each activation", report.cold_share());
-    assert!(report.stale_share() < 0.25, "{} of what was asked for was gone", report.stale_share());
+    assert!(report.stale_share() < 0.5, "{} of the probes were denied", report.stale_share());
     assert!(report.messages_each() < 10.0, "{} messages for each activation", report.messages_each());
 }
 

@@ -4,7 +4,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{HomeStep, LeaseKey, Node, Published, Timer};
+use super::reserve::{Ask, Lead};
+use super::{Activation, HomeStep, LeaseKey, Node, Published, Timer};
 use crate::container::Container;
 use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, NodeId, RequestId, Revision};
 use crate::output::{Denial, Refusal};
@@ -27,6 +28,8 @@ pub(super) struct Action {
     pub(super) out: BTreeSet<u64>,
     /// Reserves of peers that wait here, in order of arrival.
     pub(super) waiting: BTreeMap<u64, RequestId>,
+    /// Since when no slot here has been idle, counted from the first peer that had to wait.
+    pub(super) saturated_since: Option<Time>,
     /// Starts that wait for a permit or for memory.
     pub(super) starts_queued: u32,
     /// Starts of its containers that failed in a row.
@@ -38,6 +41,9 @@ pub(super) struct Action {
     /// Its starts failed again and again, and rest while a warm container serves.
     pub(super) starts_rest_until: Option<Time>,
     pub(super) home: HomeStep,
+    pub(super) lead: Option<Lead>,
+    /// Until when a peer is not asked again for what it denied.
+    pub(super) backoff: BTreeMap<(NodeId, Ask), Time>,
     /// Peers that asked for it, and when last: who to tell of intents.
     pub(super) askers: BTreeMap<NodeId, Time>,
     pub(super) published: Option<Published>,
@@ -58,12 +64,15 @@ impl Action {
             reserving: BTreeSet::new(),
             out: BTreeSet::new(),
             waiting: BTreeMap::new(),
+            saturated_since: None,
             starts_queued: 0,
             starts_failed: 0,
             starts_away: 0,
             unfit_until: None,
             starts_rest_until: None,
             home: HomeStep::Unasked,
+            lead: None,
+            backoff: BTreeMap::new(),
             askers: BTreeMap::new(),
             published: None,
             decide_armed: false,
@@ -99,14 +108,15 @@ impl Node {
                 action.spec = spec;
                 action.deleted = false;
                 (action.starts_failed, action.unfit_until, action.starts_rest_until) = (0, None, None);
-                action.home = HomeStep::Unasked;
+                (action.home, action.lead) = (HomeStep::Unasked, None);
+                action.backoff.clear();
                 let published = action.published.take();
                 self.forget_hash(old, &name);
                 self.hashes.entry(new).or_default().insert(name.clone());
                 // They were counted at the old revision's memory.
                 self.drop_queued_starts(&name);
                 // What they refused was the old one.
-                self.forget_asked(&name, |_| true);
+                self.for_each_queued(&name, Activation::forget_denials);
                 let Some(action) = self.actions.get(&name) else { return };
                 let outdated: Vec<u64> = action.containers.iter().copied().collect();
                 for number in outdated {
@@ -115,7 +125,6 @@ impl Node {
                     }
                 }
                 self.withdraw_advert(old, published);
-                self.forget_grants(old);
                 self.touch(&name);
             }
             Some(_) => {}
@@ -177,7 +186,6 @@ impl Node {
             _ => {
                 if let Some(state) = self.actions.remove(action) {
                     self.forget_hash(state.hash, action);
-                    self.forget_grants(state.hash);
                 }
             }
         }

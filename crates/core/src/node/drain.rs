@@ -199,7 +199,7 @@ impl Node {
     }
 
     fn at_peers(&self) -> u32 {
-        self.requests.values().filter(|request| request.carries_body()).count() as u32
+        self.requests.values().filter(|request| request.activation().is_some()).count() as u32
     }
 
     fn kept_at_peers(&self) -> usize {

@@ -3,13 +3,12 @@
 //! A holder counts from its *first* send of a request, whichever answer arrives, and stops using the lease at
 //! ttl − margin. It never touches a container: every run goes through the owner.
 
-use super::acquire::Ask;
 use super::requests::{MOST_TRIES, OutRequest, OutReserve, OutRun, RETRY_AT_LEAST, left};
 use super::{LeaseKey, Node, Timer};
 use crate::history::What;
 use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision};
 use crate::input::RemoteEnd;
-use crate::message::{Denied, Granted, Recall, Release, Reserve, Run};
+use crate::message::{Granted, Recall, Release, Run};
 use crate::mutations::{Mutation, on};
 use crate::output::{Attempt, Denial, Event, Output, Refusal, RunRefusal, SendReserve, SendRun, Served};
 use crate::time::Time;
@@ -111,19 +110,13 @@ impl Node {
         reserve.granted = true;
         reserve.lease = Some(key.clone());
         let (name, revision) = (reserve.send.action.clone(), reserve.send.revision.clone());
-        let asked = reserve.slots;
-        let slots = slots.min(asked);
-        let (with_run, waited) = (reserve.run.is_some(), reserve.send.wait_us > 0);
-        let (sent_at, first) = (reserve.sent_at, reserve.tries == 1);
+        let reserve = reserve.clone();
+        let (slots, with_run, sent_at) = (slots.min(reserve.send.slots), reserve.run.is_some(), reserve.sent_at);
         let recalled = reserve.early_recalls.contains(&fence);
         let expires_at = (sent_at + ttl_us.min(self.cfg().ttl_us)) - self.cfg().margin_us;
         let current = self.peers.get(&key.0).is_some_and(|p| p.epoch == fence.epoch);
-        if self.tells_of_now(&key.0, fence.epoch, &name, &revision) {
-            self.count_granted(&name, &key.0, asked, slots);
-        }
-        if !waited && first && self.requests.get(&request.number).is_some_and(|r| self.left_at_once(r)) {
-            self.env.estimates.round_trip(&key.0, self.now.since(sent_at));
-        }
+        self.learn_from_grant(&reserve.send, slots);
+        self.measure_round_trip(&reserve);
         if !with_run {
             self.close_request(request.number);
         }
@@ -134,6 +127,7 @@ impl Node {
             }
         }
         if slots == 0 || !current || (self.now >= expires_at && !with_run) {
+            self.back_off(&reserve, None);
             return self.touch(&name);
         }
         if let Some(action) = self.actions.get_mut(&name) {
@@ -164,47 +158,27 @@ impl Node {
         self.touch(&name);
     }
 
-    /// Whether an answer of that life of a peer, about that revision, says anything of what gossip shows of it now.
-    fn tells_of_now(&self, owner: &NodeId, epoch: Epoch, name: &ActionId, revision: &Revision) -> bool {
-        self.peers.get(owner).is_some_and(|p| p.epoch == epoch)
-            && self.actions.get(name).is_some_and(|a| a.spec.revision == *revision)
-    }
-
-    /// An owner will not serve that, as gossip has it now.
-    fn count_refused(&mut self, message: &SendReserve) {
-        if self.tells_of_now(&message.to, message.owner_epoch, &message.action, &message.revision) {
-            self.advert_was_wrong(&message.action, &message.to);
+    /// Measures the round trip, if the answer to this Reserve waited for nothing else.
+    fn measure_round_trip(&mut self, reserve: &OutReserve) {
+        if reserve.send.wait_us == 0 && reserve.tries == 1 && self.left_at_once(reserve) {
+            self.env.estimates.round_trip(&reserve.send.to, self.now.since(reserve.sent_at));
         }
     }
 
-    /// Slots that an owner was asked for are free there, as far as this node knows.
-    fn count_untaken(&mut self, reserve: &OutReserve) {
-        let SendReserve { to, message: Reserve { owner_epoch, action, revision, .. }, .. } = &reserve.send;
-        if self.tells_of_now(to, *owner_epoch, action, revision) {
-            self.count_returned(action, to, reserve.slots);
-        }
-    }
-
-    pub(super) fn on_denied(&mut self, request: &RequestId, Denied { denial, hint }: Denied) {
+    pub(super) fn on_denied(&mut self, request: &RequestId, denial: Denial) {
         if request.epoch != self.epoch {
             return;
         }
-        let Some(sent) = self.requests.get(&request.number) else { return };
-        let left_at_once = self.left_at_once(sent);
-        let OutRequest::Reserve(reserve) = sent else { return };
+        let Some(OutRequest::Reserve(reserve)) = self.requests.get(&request.number) else { return };
         if reserve.granted {
             // A retry was denied, by another epoch: what became of the run that was granted is not known.
             return self.on_run_answered(request, RemoteEnd::Unknown);
         }
         let reserve = reserve.clone();
         self.close_request(request.number);
-        let to = reserve.send.to.clone();
         let name = reserve.send.action.clone();
-        if reserve.send.wait_us == 0 && reserve.tries == 1 && left_at_once {
-            self.env.estimates.round_trip(&to, self.now.since(reserve.sent_at));
-        }
+        self.measure_round_trip(&reserve);
         self.forget_reserving(&name, request.number);
-        self.count_untaken(&reserve);
         // Whatever comes next: nothing else may forget the activation that went along.
         if let Some(id) = reserve.run {
             // Neither another epoch nor one that has closed the number can speak for an earlier copy.
@@ -214,38 +188,8 @@ impl Node {
                 self.came_back(id);
             }
         }
-        if denial == Denial::StillComing && self.wait_again(&reserve) {
-            return self.touch(&name);
-        }
-        let Reserve { owner_epoch, revision, .. } = &reserve.send.message;
-        if denial != Denial::NoRoom {
-            self.count_refused(&reserve.send);
-        } else if self.tells_of_now(&to, *owner_epoch, &name, revision) {
-            self.has_no_room(&name, &to);
-        }
-        let next = self.actions.get(&name).and_then(|a| a.queue.values().next().copied());
-        if let Some(activation) = next.and_then(|id| self.activations.get_mut(&id)) {
-            // Where nobody is said to have more, who has no slot at this moment is asked to wait for one.
-            let waits = reserve.send.wait_us == 0 && matches!(denial, Denial::NoCapacity | Denial::Busy);
-            activation.hint = hint.filter(|peer| !activation.asked.contains(peer)).or(waits.then_some(to));
-        }
+        self.back_off(&reserve, Some(denial));
         self.touch(&name);
-    }
-
-    /// What was waited for is still on its way: asked for once more, for as long as a home would send others there,
-    /// rather than started here as well.
-    fn wait_again(&mut self, before: &OutReserve) -> bool {
-        let SendReserve { to, message: Reserve { owner_epoch, action: name, wait_us, start, slots, .. }, .. } =
-            before.send.clone();
-        let Some(action) = self.actions.get(&name) else { return false };
-        let waits_for = action.queue.len() as u32;
-        let patience = super::home::lasts_us(self.env.estimates.start(&action.spec.image));
-        let current = self.peers.get(&to).is_some_and(|p| p.live && !p.draining && p.epoch == owner_epoch);
-        if !current || waits_for == 0 || wait_us == 0 || self.now.since(before.waits_since) >= patience {
-            return false;
-        }
-        let (slots, waits_since) = (slots.min(waits_for), before.waits_since);
-        self.send_reserve(&name, Ask { to, owner_epoch, slots, wait_us, start, run: None, waits_since })
     }
 
     pub(super) fn on_reserve_failed(&mut self, request: &RequestId, never_sent: bool) {
@@ -270,12 +214,7 @@ impl Node {
         let reserve = reserve.clone();
         self.close_request(request.number);
         let name = reserve.send.action.clone();
-        self.count_refused(&reserve.send);
-        let SendReserve { to, message: Reserve { owner_epoch, revision, start, .. }, .. } = &reserve.send;
-        if *start && self.tells_of_now(to, *owner_epoch, &name, revision) {
-            // It may never have heard of it.
-            self.has_no_room(&name, to);
-        }
+        self.back_off(&reserve, None);
         self.forget_reserving(&name, request.number);
         match reserve.run {
             Some(id) if unsure => self.indeterminate(id),
@@ -294,7 +233,6 @@ impl Node {
         let reserve = reserve.clone();
         let name = reserve.send.action.clone();
         self.drop_request(request.number);
-        self.count_untaken(&reserve);
         self.forget_reserving(&name, request.number);
         if let Some(id) = reserve.run {
             self.withdrawn(id);
@@ -462,11 +400,8 @@ impl Node {
     pub(super) fn give_back(&mut self, key: &LeaseKey) {
         let Some(lease) = self.held.get_mut(key) else { return };
         if lease.slots > lease.running {
-            let returned = lease.slots - lease.running;
             lease.slots = lease.running;
             let (container, keep) = (lease.container.clone(), lease.running);
-            let name = lease.action.clone();
-            self.count_returned(&name, &key.0, returned);
             let release = Release { holder: self.id.clone(), holder_epoch: self.epoch, container, fence: key.1, keep };
             self.emit(Output::SendRelease { to: key.0.clone(), release });
         }

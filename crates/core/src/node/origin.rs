@@ -1,5 +1,6 @@
 //! Own activations: they wait in their action's queue until a slot is theirs, and are bound to it in one step.
 
+use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
@@ -25,12 +26,11 @@ pub(super) struct Activation {
     pub(super) seq: u64,
     /// Since when it waits: its arrival, or when it was to be run again.
     pub(super) waits_since: Time,
-    /// Peers asked for it, hints included.
-    pub(super) asked: Vec<NodeId>,
-    /// Those of them that were to start a container for it.
-    pub(super) asked_to_start: Vec<NodeId>,
-    /// A better peer, as one that refused has told.
-    pub(super) hint: Option<NodeId>,
+    /// Reserves for it that brought no slot, and the time that they took.
+    pub(super) denials: u32,
+    pub(super) lost_us: Micros,
+    /// Peers that had room and did not start a container while it waited.
+    pub(super) failed_starters: BTreeSet<NodeId>,
     pub(super) attempt: u32,
     pub(super) never_started: u32,
     /// An earlier attempt may have run: its end is never told as 'has not run'.
@@ -59,10 +59,10 @@ impl Kept {
 }
 
 impl Activation {
-    /// Those peers may be asked for it once more.
-    pub(super) fn forget_asked(&mut self, which: impl Fn(&NodeId) -> bool) {
-        self.asked.retain(|asked| !which(asked));
-        self.asked_to_start.retain(|asked| !which(asked));
+    /// Lets it ask peers as if it had just arrived.
+    pub(super) fn forget_denials(&mut self) {
+        (self.denials, self.lost_us) = (0, 0);
+        self.failed_starters.clear();
     }
 
     pub(super) fn is_queued(&self) -> bool {
@@ -119,9 +119,9 @@ impl Node {
             seq: self.counters.arrival,
             waits_since: self.now,
             maybe_ran: attempt > 0,
-            asked: Vec::new(),
-            asked_to_start: Vec::new(),
-            hint: None,
+            denials: 0,
+            lost_us: 0,
+            failed_starters: BTreeSet::new(),
             attempt,
             never_started: 0,
             gives_up_at: None,
@@ -319,7 +319,7 @@ impl Node {
         let Some(activation) = self.activations.get_mut(&id) else { return };
         activation.never_started += 1;
         // Who had the container may start another.
-        activation.forget_asked(|_| true);
+        activation.forget_denials();
         if activation.never_started >= MOST_NEVER_STARTED {
             self.refuse(id, Refusal::StartFailed);
         } else {
@@ -398,10 +398,18 @@ impl Node {
             return self.refuse(id, Refusal::NoCapacity { retry_after_us: SECOND });
         }
         // Peers that refused it may have what it needs by now.
-        activation.forget_asked(|_| true);
+        activation.forget_denials();
         let name = activation.action.clone();
         self.arm_give_up(id);
         self.touch(&name);
+    }
+
+    pub(super) fn for_each_queued(&mut self, name: &ActionId, change: impl Fn(&mut Activation)) {
+        for id in self.actions.get(name).into_iter().flat_map(|action| action.queue.values()) {
+            if let Some(activation) = self.activations.get_mut(id) {
+                change(activation);
+            }
+        }
     }
 
     pub(super) fn dequeue(&mut self, id: ActivationId) {

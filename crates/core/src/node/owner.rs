@@ -9,7 +9,7 @@ use super::{Node, Timer};
 use crate::container::{Container, Lease, TakenBack};
 use crate::history::{OnLease, What};
 use crate::ids::{ActionId, ActionSpec, Fence, NodeId, RequestId, Revision, RunId};
-use crate::message::{Denied, Granted, Recall, Release, Reserve, Run};
+use crate::message::{Granted, Recall, Release, Reserve, Run};
 use crate::mutations::{Mutation, on};
 use crate::output::{Attempt, Denial, Event, Output, ReserveAnswer, RunAnswer, RunRefusal};
 use crate::time::Micros;
@@ -21,7 +21,7 @@ impl Node {
     pub(super) fn on_reserve(&mut self, reserve: Reserve, spec: Option<Arc<ActionSpec>>) {
         let request = reserve.request.clone();
         if reserve.owner_epoch != self.epoch && !on(Mutation::OldEpochServed) {
-            return self.answer_reserve(&request, denied(Denial::WrongEpoch));
+            return self.answer_reserve(&request, ReserveAnswer::Denied(Denial::WrongEpoch));
         }
         match self.admit(&request, reserve.open_from) {
             Admission::New => {}
@@ -39,10 +39,10 @@ impl Node {
             Admission::Again(Answer::Waiting) => return,
             // A number used for another sort of request: a mistake of the holder's.
             Admission::Again(_) | Admission::Stale => {
-                return self.answer_reserve(&request, denied(Denial::StaleRequest));
+                return self.answer_reserve(&request, ReserveAnswer::Denied(Denial::StaleRequest));
             }
-            Admission::NotTaken => return self.answer_reserve(&request, denied(Denial::NotTaken)),
-            Admission::Full => return self.answer_reserve(&request, denied(Denial::Full)),
+            Admission::NotTaken => return self.answer_reserve(&request, ReserveAnswer::Denied(Denial::NotTaken)),
+            Admission::Full => return self.answer_reserve(&request, ReserveAnswer::Denied(Denial::Full)),
         }
         let known = match spec {
             Some(spec) if spec.revision == reserve.revision => spec,
@@ -320,8 +320,7 @@ impl Node {
 
     pub(super) fn deny(&mut self, reserve: &Reserve, denial: Denial) {
         let Reserve { request, action, .. } = reserve;
-        let hint = self.better_peer(action, &request.holder);
-        let answer = ReserveAnswer::Denied(Denied { denial, hint });
+        let answer = ReserveAnswer::Denied(denial);
         self.answers.keep(request, Answer::Reserve(answer.clone()));
         self.note(Event::LeaseDenied { holder: request.holder.clone(), action: action.clone(), denial });
         self.answer_reserve(request, answer);
@@ -344,8 +343,4 @@ impl Node {
         }
         action.askers.insert(peer.clone(), now);
     }
-}
-
-fn denied(denial: Denial) -> ReserveAnswer {
-    ReserveAnswer::Denied(Denied { denial, hint: None })
 }

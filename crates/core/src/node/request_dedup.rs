@@ -233,7 +233,6 @@ impl Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::Denied;
     use crate::output::Denial;
 
     const MOST: (usize, usize) = (10, 10);
@@ -247,7 +246,7 @@ mod tests {
     }
 
     fn denied() -> Answer {
-        Answer::Reserve(ReserveAnswer::Denied(Denied { denial: Denial::Busy, hint: None }))
+        Answer::Reserve(ReserveAnswer::Denied(Denial::Busy))
     }
 
     #[test]

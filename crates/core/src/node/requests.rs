@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{LeaseKey, Node};
+use super::{Action, LeaseKey, Node};
 use crate::ids::{ActionId, ActivationId, Fence, NodeId, RequestId};
 use crate::output::{SendReserve, SendRun};
 use crate::time::{Micros, SECOND, Time};
@@ -11,7 +11,7 @@ use crate::time::{Micros, SECOND, Time};
 pub(super) const MOST_TRIES: u32 = 2;
 
 /// A peer that is well answers a Reserve within that, whatever it may wait besides.
-pub(super) const ANSWERS_WITHIN: Micros = SECOND;
+const ANSWERS_WITHIN: Micros = SECOND;
 
 /// A retry's own time, at least.
 pub(super) const RETRY_AT_LEAST: Micros = SECOND;
@@ -26,14 +26,11 @@ pub(super) enum OutRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct OutReserve {
     pub(super) send: SendReserve,
-    pub(super) slots: u32,
     pub(super) run: Option<ActivationId>,
     /// The grant came; the run that went along is still out.
     pub(super) granted: bool,
     /// The lease that it made.
     pub(super) lease: Option<LeaseKey>,
-    /// Since when this peer is asked to wait for a container that comes.
-    pub(super) waits_since: Time,
     pub(super) sent_at: Time,
     pub(super) tries: u32,
     /// A send of unknown fate came before: only this epoch's own word is proof that it did not run.
@@ -51,15 +48,25 @@ pub(super) struct OutRun {
     pub(super) unsure: bool,
 }
 
+impl OutReserve {
+    /// The slots asked for beside that of the run that goes along.
+    pub(super) fn slots_for_queue(&self) -> u32 {
+        self.send.slots - u32::from(self.run.is_some())
+    }
+
+    /// Whether a healthy peer would have answered by now.
+    pub(super) fn is_overdue(&self, now: Time) -> bool {
+        now.since(self.sent_at) > self.send.wait_us + ANSWERS_WITHIN
+    }
+}
+
 impl OutRequest {
-    pub(super) fn reserve(send: SendReserve, waits_since: Time, now: Time) -> Self {
+    pub(super) fn reserve(send: SendReserve, now: Time) -> Self {
         Self::Reserve(OutReserve {
-            slots: send.slots,
             run: send.run.map(|r| r.activation),
             send,
             granted: false,
             lease: None,
-            waits_since,
             sent_at: now,
             tries: 1,
             unsure: false,
@@ -86,34 +93,6 @@ impl OutRequest {
             OutRequest::Reserve(r) => &r.send.action,
             OutRequest::Run(r) => &r.send.action,
         }
-    }
-
-    /// Slots that it asks for beside the run that it carries, if it has no answer yet.
-    pub(super) fn asked_for_queue(&self) -> u32 {
-        match self {
-            OutRequest::Reserve(r) if !r.granted => r.slots - u32::from(r.run.is_some()),
-            _ => 0,
-        }
-    }
-
-    /// Whether a peer that is well would have answered by now.
-    pub(super) fn is_overdue(&self, now: Time) -> bool {
-        match self {
-            OutRequest::Reserve(r) => !r.granted && now.since(r.sent_at) > r.send.wait_us + ANSWERS_WITHIN,
-            OutRequest::Run(_) => false,
-        }
-    }
-
-    /// Since when it is out, if its peer was to answer at once and has not.
-    pub(super) fn unanswered_since(&self) -> Option<Time> {
-        match self {
-            OutRequest::Reserve(r) => (!r.granted && r.send.wait_us == 0).then_some(r.sent_at),
-            OutRequest::Run(_) => None,
-        }
-    }
-
-    pub(super) fn carries_body(&self) -> bool {
-        self.activation().is_some()
     }
 
     /// Whether that peer has a slot for the body that it carries.
@@ -171,10 +150,17 @@ impl Node {
         next
     }
 
-    /// Whether it was on its way as soon as it was decided: a body that the journal keeps goes once that is noted, so
-    /// that the disk's time is in the answer's.
-    pub(super) fn left_at_once(&self, request: &OutRequest) -> bool {
-        !request.activation().is_some_and(|id| self.kept.contains_key(&id))
+    /// Whether the time to the answer is a round trip. A journaled body leaves only after a write to the disk.
+    pub(super) fn left_at_once(&self, reserve: &OutReserve) -> bool {
+        !reserve.run.is_some_and(|id| self.kept.contains_key(&id))
+    }
+
+    /// The action's Reserves that have no answer yet.
+    pub(super) fn reserves<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = &'n OutReserve> {
+        action.reserving.iter().filter_map(|number| match self.requests.get(number)? {
+            OutRequest::Reserve(reserve) => Some(reserve),
+            OutRequest::Run(_) => None,
+        })
     }
 
     /// Its outcome is known, or given up.

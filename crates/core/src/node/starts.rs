@@ -116,7 +116,7 @@ impl Node {
             self.start_left_queue(&request, LeftStage::Dropped);
             let name = request.action;
             let Some(action) = self.actions.get(&name) else { continue };
-            let hopeful = self.supply(&name).reserving > 0
+            let hopeful = self.supply(action).reserving > 0
                 || !action.held.is_empty()
                 || action.containers.iter().filter_map(|n| self.containers.get(n)).any(|c| {
                     matches!(

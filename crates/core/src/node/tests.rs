@@ -21,7 +21,7 @@ use super::*;
 use crate::container::Lifecycle;
 use crate::ids::{ActionSpec, ContainerId, Revision, RunId};
 use crate::input::RunEnd;
-use crate::message::{Denied, Granted, Notice, Recall, Release, Reserve, Run};
+use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
 use crate::output::{Advert, Attempt, ReserveAnswer, RunAnswer, SendReserve, SendRun};
 use crate::time::{MS, Micros, SECOND};
 
@@ -353,7 +353,7 @@ fn noted(out: &[Output], found: impl Fn(&Event) -> bool) -> bool {
 /// The runs' own names for what a denial says.
 fn denial(answer: Option<ReserveAnswer>) -> Option<crate::output::Denial> {
     match answer {
-        Some(ReserveAnswer::Denied(Denied { denial, .. })) => Some(denial),
+        Some(ReserveAnswer::Denied(denial)) => Some(denial),
         _ => None,
     }
 }

@@ -1,8 +1,8 @@
-//! Peers that wait here for a slot: until one comes free, a container is started or resumed for them, or their wait is
-//! over.
+//! The owner's line: Reserves of peers that wait here for a slot. A peer that is denied a place starts a container of its
+//! own, so this is where a second container is decided.
 
 use super::request_dedup::Answer;
-use super::{Node, Timer};
+use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionId, RequestId};
 use crate::message::Reserve;
@@ -95,41 +95,55 @@ impl Node {
         self.touch(&name);
     }
 
-    /// Whether a container is on its way that should do for all who wait here, in the time of one start.
-    pub(super) fn still_comes(&self, name: &ActionId) -> bool {
+    /// Whether containers are on their way that would serve all who wait here within the time of one start.
+    fn still_comes(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
-        let containers = action.containers.iter().filter_map(|n| self.containers.get(n));
-        let coming = containers.filter(|c| c.revision == action.spec.revision && self.is_under_way(c));
-        let slots = coming.map(|c| c.slots).sum::<u32>() + action.starts_queued * action.spec.concurrency;
+        let slots = self.slots_where(action, |c| self.is_under_way(c)) + action.starts_queued * action.spec.concurrency;
         let waiting = (action.queue.len() + action.waiting.len()) as u64;
         let work = waiting.saturating_mul(self.env.estimates.service(name).unwrap_or(0));
-        slots > 0 && work / u64::from(slots) <= self.env.estimates.start(&action.spec.image)
+        slots > 0 && work / u64::from(slots) <= self.start_us(action)
     }
 
-    /// Whether this node has slots for all who wait here, and so many more, sooner than another container would be there.
-    /// What it has and what comes counts; where nothing is known, time tells.
+    fn slots_where(&self, action: &Action, which: impl Fn(&Container) -> bool) -> u32 {
+        self.current(action).filter(|(_, c)| which(c)).map(|(_, c)| c.slots).sum()
+    }
+
+    /// Whether all who wait here, and `more`, would be served sooner than a new container would be ready.
     pub(super) fn serves_soon(&self, name: &ActionId, more: u32) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let waiting = (action.queue.len() + action.waiting.len()) as u32 + more;
-        let supply = self.supply(name);
-        let own = action.containers.iter().filter_map(|n| self.containers.get(n));
-        let paused = own.filter(|c| c.state() == Lifecycle::Paused && c.revision == action.spec.revision);
-        let coming = supply.coming + paused.map(|c| c.slots).sum::<u32>();
-        let slots = supply.slots + coming;
-        slots == 0
-            || waiting <= coming
-            || self.drained_in(name, waiting, slots) <= self.env.estimates.start(&action.spec.image)
+        let supply = self.supply(action);
+        let coming = supply.coming + self.slots_where(action, |c| c.state() == Lifecycle::Paused);
+        supply.slots + coming == 0 || waiting <= coming || supply.wait_us(waiting, coming) <= self.start_us(action)
     }
 
-    /// Peers that would wait longer here than for a container of their own are told so, the last first.
-    pub(super) fn deny_in_vain(&mut self, name: &ActionId) {
+    /// Denies the peers for which a container of their own pays, the last in line first.
+    pub(super) fn shorten_line(&mut self, name: &ActionId) {
+        let mut saturated = self.saturation_due(name);
         while let Some(last) = self.actions.get(name).and_then(|a| a.waiting.values().next_back().cloned()) {
-            // One that asks for a start can't make one itself.
-            if self.waiting.get(&last).is_some_and(|waiting| waiting.reserve.start) || self.serves_soon(name, 0) {
+            // A peer that asks for a start can't make one itself.
+            let stays = self.waiting.get(&last).is_none_or(|waiting| waiting.reserve.start);
+            if stays || (!saturated && self.serves_soon(name, 0)) {
                 return self.arm_decide(name);
             }
             self.deny_waiting(&last, Denial::NoCapacity);
+            saturated = false;
         }
+    }
+
+    /// Short waits add up. A container costs at least its start and its pause grace, before which it can't be evicted.
+    /// This is true once each time that the slots here have been contended for that long without a break.
+    fn saturation_due(&mut self, name: &ActionId) -> bool {
+        let Some(action) = self.actions.get(name) else { return false };
+        let has_line = !action.waiting.is_empty();
+        let Some(since) = action.saturated_since.or(has_line.then_some(self.now)) else { return false };
+        let price_us = self.start_us(action) + self.cfg().pause_after_us(action.spec.concurrency);
+        let relieved = self.slot_comes(name);
+        let due = has_line && !relieved && self.now.since(since) >= price_us;
+        if let Some(action) = self.actions.get_mut(name) {
+            action.saturated_since = (!relieved && !due).then_some(since);
+        }
+        due
     }
 
     /// Whether a slot is free or on its way; a full container is neither.

@@ -2,7 +2,7 @@
 //! names the field; unknown enum values are read the careful way.
 
 use embermesh_core::input::{Advice, RemoteEnd};
-use embermesh_core::message::{Denied, Granted, Notice, Recall, Release, Reserve, Run};
+use embermesh_core::message::{Granted, Notice, Recall, Release, Reserve, Run};
 use embermesh_core::output::{Attempt, Denial, IntentKind, IntentNotice, RunRefusal};
 use embermesh_core::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision};
 use embermesh_proto::v1;
@@ -166,15 +166,6 @@ pub(crate) fn granted_message(granted: &Granted, started: bool) -> v1::Granted {
         ttl_us: granted.ttl_us,
         started,
     }
-}
-
-pub(crate) fn denied(message: &v1::Denied) -> Denied {
-    Denied { denial: denial(message.denial()), hint: node_id(&message.hint, "hint").ok() }
-}
-
-pub(crate) fn denied_message(denied: &Denied) -> v1::Denied {
-    let hint = denied.hint.as_ref().map_or_else(String::new, NodeId::to_string);
-    v1::Denied { denial: denial_message(denied.denial).into(), hint }
 }
 
 /// The request, and the body that came with it.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::input::RemoteEnd;
-use embermesh_core::message::{Denied, Notice, Recall, Release};
+use embermesh_core::message::{Notice, Recall, Release};
 use embermesh_core::output::{Denial, IntentNotice, RunRefusal, SendReserve, SendRun};
 use embermesh_core::{ContainerId, Input, NodeId, RequestId};
 use embermesh_proto::v1;
@@ -75,9 +75,7 @@ impl Node {
         let longest = self.run_patience(Duration::from_micros(send.timeout_us));
         let message = convert::reserve_message(send, Some(run));
         let mut granted = false;
-        let stale = |input: &Input| {
-            matches!(input, Input::ReserveDenied { denied: Denied { denial: Denial::StaleRevision, .. }, .. })
-        };
+        let stale = |input: &Input| matches!(input, Input::ReserveDenied { denial: Denial::StaleRevision, .. });
         let conversation = async {
             let mut replies = match client.reserve(Request::new(message)).await {
                 Ok(replies) => replies.into_inner(),
@@ -121,7 +119,7 @@ impl Node {
         tokio::spawn(async move {
             let request = send.request.clone();
             let input = node.call_reserve(&send).await;
-            if matches!(input, Ok(Input::ReserveDenied { denied: Denied { denial: Denial::StaleRevision, .. }, .. })) {
+            if matches!(input, Ok(Input::ReserveDenied { denial: Denial::StaleRevision, .. })) {
                 // The peer knows a newer revision: fetched, so that it is resolved again.
                 node.spawn_exchange(send.to.clone());
             }
@@ -243,7 +241,7 @@ fn reserve_input(request: &RequestId, reply: v1::ReserveReply) -> Option<Input> 
             Some(Input::ReserveGranted { request: request.clone(), granted: convert::granted(granted).ok()? })
         }
         v1::reserve_reply::Reply::Denied(denied) => {
-            Some(Input::ReserveDenied { request: request.clone(), denied: convert::denied(&denied) })
+            Some(Input::ReserveDenied { request: request.clone(), denial: convert::denial(denied.denial()) })
         }
         v1::reserve_reply::Reply::Run(_) => None,
     }
@@ -298,8 +296,7 @@ mod tests {
         let read = |reply| reserve_input(&request(), v1::ReserveReply { reply });
         assert_eq!(read(None), None, "a newer version's way of answering");
         assert_eq!(read(Some(Reply::Granted(v1::Granted { slots: 1, ..Default::default() }))), None, "of what?");
-        let denied =
-            Input::ReserveDenied { request: request(), denied: Denied { denial: Denial::NoCapacity, hint: None } };
-        assert_eq!(read(Some(Reply::Denied(v1::Denied { denial: 99, hint: String::new() }))), Some(denied));
+        let denied = Input::ReserveDenied { request: request(), denial: Denial::NoCapacity };
+        assert_eq!(read(Some(Reply::Denied(v1::Denied { denial: 99 }))), Some(denied));
     }
 }

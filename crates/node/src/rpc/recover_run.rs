@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::input::RemoteEnd;
-use embermesh_core::message::Denied;
 use embermesh_core::output::{Denial, RunRefusal};
 use embermesh_core::{Epoch, Input, NodeId, RequestId};
 use embermesh_proto::v1;
@@ -141,10 +140,10 @@ async fn reserve(
             match reserve_input(&request, reply) {
                 // The lease was the old epoch's: it ends by itself.
                 Some(Input::ReserveGranted { .. }) => {}
-                Some(Input::ReserveDenied { denied: Denied { denial: Denial::WrongEpoch, .. }, .. }) => {
+                Some(Input::ReserveDenied { denial: Denial::WrongEpoch, .. }) => {
                     return Err(RemoteEnd::Refused(RunRefusal::WrongEpoch));
                 }
-                Some(Input::ReserveDenied { denied: Denied { denial: Denial::StaleRequest, .. }, .. }) => {
+                Some(Input::ReserveDenied { denial: Denial::StaleRequest, .. }) => {
                     return Err(RemoteEnd::Refused(RunRefusal::StaleRequest));
                 }
                 Some(Input::ReserveDenied { .. }) => return Err(RemoteEnd::Refused(RunRefusal::NotStarted)),

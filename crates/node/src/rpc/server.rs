@@ -342,8 +342,8 @@ impl Node {
     ) -> <Service as Mesh>::ReserveStream {
         let (granted, run, is_first) = match answer {
             ReserveAnswer::Granted { granted, run, first } => (granted, run, first),
-            ReserveAnswer::Denied(denied) => {
-                let denied = convert::denied_message(&denied);
+            ReserveAnswer::Denied(denial) => {
+                let denied = v1::Denied { denial: convert::denial_message(denial).into() };
                 return Box::pin(stream::iter([Ok(reply(v1::reserve_reply::Reply::Denied(denied)))]));
             }
         };

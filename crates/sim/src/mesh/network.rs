@@ -6,7 +6,7 @@
 //! given up.
 
 use embermesh_core::input::{RemoteEnd, RunEnd};
-use embermesh_core::message::{Denied, Granted};
+use embermesh_core::message::Granted;
 use embermesh_core::output::{
     Attempt, Denial, Event as Noted, Output, ReserveAnswer, RunAnswer, RunRefusal, SendReserve, SendRun,
 };
@@ -42,7 +42,7 @@ enum Message {
 #[derive(Debug, Clone)]
 pub(crate) enum Reply {
     Granted(Granted),
-    Denied(Denied),
+    Denied(Denial),
     Run(RemoteEnd),
 }
 
@@ -248,9 +248,9 @@ impl World {
     fn answer_reserve(&mut self, host: usize, request: &RequestId, answer: ReserveAnswer) {
         let calls = self.hosts[host].parked.remove(request).unwrap_or_default();
         match answer {
-            ReserveAnswer::Denied(denied) => {
+            ReserveAnswer::Denied(denial) => {
                 for call in calls {
-                    self.reply(call, Reply::Denied(denied.clone()));
+                    self.reply(call, Reply::Denied(denial));
                 }
             }
             ReserveAnswer::Granted { granted, run, first } => {
@@ -370,10 +370,12 @@ impl World {
         }
         // A connection delivers once: what a repeated copy is told is not for the caller.
         let told_a_copy = match reply {
-            Reply::Denied(Denied { denial: Denial::WrongEpoch, .. })
-            | Reply::Run(RemoteEnd::Refused(RunRefusal::WrongEpoch)) => call.reached > 0,
-            Reply::Denied(Denied { denial: Denial::StaleRequest, .. })
-            | Reply::Run(RemoteEnd::Refused(RunRefusal::StaleRequest)) => call.reached > 1,
+            Reply::Denied(Denial::WrongEpoch) | Reply::Run(RemoteEnd::Refused(RunRefusal::WrongEpoch)) => {
+                call.reached > 0
+            }
+            Reply::Denied(Denial::StaleRequest) | Reply::Run(RemoteEnd::Refused(RunRefusal::StaleRequest)) => {
+                call.reached > 1
+            }
             _ => false,
         };
         if told_a_copy {
@@ -388,8 +390,8 @@ impl World {
             Reply::Granted(granted) => {
                 self.deliver(from, Input::ReserveGranted { request, granted });
             }
-            Reply::Denied(denied) => {
-                self.deliver(from, Input::ReserveDenied { request, denied });
+            Reply::Denied(denial) => {
+                self.deliver(from, Input::ReserveDenied { request, denial });
             }
             Reply::Run(end) => {
                 let Some(attempt) = message.attempt() else { return };
@@ -453,7 +455,7 @@ mod tests {
         let given_up = last_step(&world);
         assert!(given_up > before, "that it failed is told");
         world.now += MS;
-        world.reply_arrives(call, Reply::Denied(Denied { denial: Denial::StaleRequest, hint: None }));
+        world.reply_arrives(call, Reply::Denied(Denial::StaleRequest));
         assert!(world.violation.is_none());
         assert_eq!(last_step(&world), given_up, "what came of it afterwards is told");
     }

@@ -140,9 +140,9 @@ impl State {
     fn answer_reserve(&mut self, host: usize, request: RequestId, answer: ReserveAnswer) {
         let listens = self.hosts[host].parked.remove(&request);
         match answer {
-            ReserveAnswer::Denied(denied) => {
+            ReserveAnswer::Denied(denial) => {
                 if listens {
-                    let input = Input::ReserveDenied { request: request.clone(), denied };
+                    let input = Input::ReserveDenied { request: request.clone(), denial };
                     self.reply(request, input);
                 }
             }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use embermesh_core::estimates::Estimates;
 use embermesh_core::history::{Glance, Judge, Record, Violation, What};
-use embermesh_core::message::{Denied, Run};
+use embermesh_core::message::Run;
 use embermesh_core::output::{Advert, IntentEnd, Output, RunAnswer, RunRefusal};
 use embermesh_core::policy::{GreedyDual, VetoPolicy, VetoView};
 use embermesh_core::{ActionHash, ActionSpec, Epoch, Input, Node, NodeId, RequestId, RunId, Time};
@@ -350,10 +350,7 @@ impl State {
 
     fn note_output(&mut self, output: &Output) {
         let reached = match output {
-            Output::AnswerReserve {
-                answer: embermesh_core::output::ReserveAnswer::Denied(Denied { denial, .. }),
-                ..
-            } => {
+            Output::AnswerReserve { answer: embermesh_core::output::ReserveAnswer::Denied(denial), .. } => {
                 if *denial == embermesh_core::output::Denial::WrongEpoch {
                     self.reached(Seen::OldEpochRefused);
                 }

@@ -474,8 +474,8 @@ impl<'a> World<'a> {
     fn answer_reserve(&mut self, host: usize, request: RequestId, answer: ReserveAnswer) {
         let to = index(&request.holder);
         match answer {
-            ReserveAnswer::Denied(denied) => {
-                self.send(to, Input::ReserveDenied { request, denied });
+            ReserveAnswer::Denied(denial) => {
+                self.send(to, Input::ReserveDenied { request, denial });
             }
             ReserveAnswer::Granted { granted, run, .. } => {
                 let attempt = self.asked.get(&(to, request.number)).and_then(|asked| asked.attempt);

@@ -35,7 +35,7 @@ fn failed(request: &RequestId, never_sent: bool) -> Input {
 }
 
 fn denied(request: &RequestId, denial: Denial) -> Input {
-    Input::ReserveDenied { request: request.clone(), denied: Denied { denial, hint: None } }
+    Input::ReserveDenied { request: request.clone(), denial }
 }
 
 /// When the lease that is held ends, from now.
@@ -502,11 +502,12 @@ fn many_requests_to_one_peer_do_not_cost_a_run_at_another_its_retry() {
     rig.peer("n3");
     for id in 2..20 {
         rig.advert("n3", &spec, Advert { free_bucket: 2, ..FREE });
-        rig.pass(SECOND);
-        let Some(reserve) = reserved(&rig.invoke(id, &spec)) else { continue };
+        let reserve = reserved(&rig.invoke(id, &spec)).unwrap();
+        rig.tell(Input::InvokeCancelled { activation: ActivationId(id) });
         let (request, denial) = (reserve.request.clone(), crate::output::Denial::NoCapacity);
-        rig.tell(Input::ReserveDenied { request, denied: Denied { denial, hint: None } });
+        rig.tell(Input::ReserveDenied { request, denial });
     }
+    rig.pass(SECOND);
     // The next request to the first peer is where the oldest may be given up.
     rig.tell(Input::PeerDown { peer: NodeId::new("n3"), epoch: Epoch(1) });
     rig.peer("n2");

@@ -57,7 +57,7 @@ fn a_first_start_is_told_to_the_home_and_waits_for_its_word() {
 fn where_the_home_sends_a_long_queue_no_more_slots_are_asked_for_than_one_reserve_may() {
     let mut rig = Rig::new();
     rig.peer("n2");
-    let spec = action_with_home_here(false);
+    let spec = Arc::new(ActionSpec { concurrency: 200, ..(*action_with_home_here(false)).clone() });
     (1..=100).for_each(|id| drop(rig.invoke(id, &spec)));
     let there = Advice::ReserveAt { peer: NodeId::new("n2"), epoch: Epoch(1) };
     let out = rig.tell(Input::NoticeAnswered { hash: spec.action_hash(), advice: there });
@@ -118,19 +118,19 @@ fn a_home_sends_the_second_to_the_first() {
 #[test]
 fn a_home_that_starts_one_itself_sends_others_to_itself() {
     let mut rig = Rig::new();
-    let spec = spec(1);
+    rig.peer("n2");
+    let spec = action_with_home_here(true);
     rig.invoke(1, &spec);
     let here = Advice::ReserveAt { peer: NodeId::new("n1"), epoch: Epoch(1) };
     assert_eq!(advice(&rig.tell(notice("n2", &spec))), Some(here));
 }
 
 #[test]
-fn a_home_that_drains_sends_nobody_to_itself() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.invoke(1, &spec);
-    rig.tell(Input::DrainRequested { deadline_us: SECOND, force: false });
-    assert_eq!(advice(&rig.tell(notice("n2", &spec))), Some(Advice::Start));
+fn a_home_forgets_a_start_that_is_overdue() {
+    let (mut rig, spec) = (Rig::new(), spec(1));
+    rig.tell(notice("n2", &spec));
+    rig.pass(2 * SECOND);
+    assert_eq!(advice(&rig.tell(notice("n3", &spec))), Some(Advice::Start));
 }
 
 #[test]
@@ -159,12 +159,10 @@ fn a_node_that_knows_of_a_warm_copy_asks_its_owner_for_a_slot_before_it_starts_a
     rig.advert("n2", &spec, Advert { free_bucket: 0, ..FREE });
     let out = rig.invoke(1, &spec);
     assert_eq!((asked(&out), starts(&out)), (None, 0), "the home has nothing to say to that");
+    let out = rig.tell(denied(&reserved(&out).unwrap(), crate::output::Denial::NoCapacity));
     let Reserve { request, wait_us, .. } = reserved(&out).unwrap().message;
     assert_eq!(wait_us, rig.node.estimates().start(&spec.image), "a run may end sooner");
-    let out = rig.tell(Input::ReserveDenied {
-        request,
-        denied: Denied { denial: crate::output::Denial::NoCapacity, hint: None },
-    });
+    let out = rig.tell(Input::ReserveDenied { request, denial: crate::output::Denial::NoCapacity });
     assert_eq!((asked(&out), starts(&out)), (None, 1));
 }
 
@@ -177,7 +175,7 @@ fn sent_there(rig: &mut Rig, spec: &Arc<ActionSpec>) -> SendReserve {
 }
 
 fn denied(reserve: &SendReserve, denial: crate::output::Denial) -> Input {
-    Input::ReserveDenied { request: reserve.request.clone(), denied: Denied { denial, hint: None } }
+    Input::ReserveDenied { request: reserve.request.clone(), denial }
 }
 
 #[test]

@@ -1,21 +1,17 @@
 //! Where the next slot comes from.
 
 use super::*;
-use crate::input::Advice;
 use crate::output::Denial;
 
-fn denied(reserve: &SendReserve, hint: Option<&str>) -> Input {
-    Input::ReserveDenied {
-        request: reserve.request.clone(),
-        denied: Denied { denial: Denial::NoCapacity, hint: hint.map(NodeId::new) },
-    }
+fn denied(reserve: &SendReserve) -> Input {
+    Input::ReserveDenied { request: reserve.request.clone(), denial: Denial::NoCapacity }
 }
 
 /// The peer has no slot now, and none that is worth waiting for.
 fn denied_twice(rig: &mut Rig, reserve: &SendReserve) -> Vec<Output> {
-    let waits = reserved(&rig.tell(denied(reserve, None))).unwrap();
+    let waits = reserved(&rig.tell(denied(reserve))).unwrap();
     assert!(waits.to == reserve.to && waits.wait_us > 0, "{waits:?}");
-    rig.tell(denied(&waits, None))
+    rig.tell(denied(&waits))
 }
 
 #[test]
@@ -68,48 +64,36 @@ fn a_large_body_follows_its_grant() {
     assert_eq!((run.attempt.activation, run.fence), (ActivationId(1), fence));
 }
 
-#[test]
-fn an_activation_asks_three_peers_at_most_and_the_same_one_not_at_once_again() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    for peer in ["n2", "n3", "n4", "n5", "n6"] {
-        rig.peer(peer);
-        rig.advert(peer, &spec, FREE);
+/// The Reserves of one call until it starts a container, where twenty owners deny each: a probe after `rtt_us`, any
+/// other when its wait is over as well. Only `n7` advertises a free slot.
+fn denied_everywhere(rtt_us: Micros) -> Vec<SendReserve> {
+    let (mut rig, spec) = (Rig::new(), spec(1));
+    for peer in (2..22).map(|n| format!("n{n}")) {
+        rig.peer(&peer);
+        rig.advert(&peer, &spec, Advert { free_bucket: u8::from(peer == "n7"), ..FREE });
     }
-    let mut out = rig.invoke(1, &spec);
-    let mut asked = Vec::new();
-    while let Some(reserve) = reserved(&out) {
-        asked.push(reserve.to.clone());
-        out = rig.tell(denied(&reserve, None));
+    let (mut out, mut asked) = (rig.invoke(1, &spec), Vec::new());
+    while starts(&out) == 0 {
+        let reserve = reserved(&out).unwrap();
+        rig.pass(rtt_us + reserve.wait_us);
+        out = rig.tell(denied(&reserve));
+        asked.push(reserve);
+        assert!(asked.len() <= 10, "{asked:?}");
     }
-    assert_eq!(asked.len(), 3, "{asked:?}");
-    asked.sort();
-    asked.dedup();
-    assert_eq!(asked.len(), 3, "{asked:?}");
+    asked
 }
 
 #[test]
-fn a_hint_is_followed_though_gossip_shows_nothing_there() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.peer("n3");
-    rig.advert("n2", &spec, FREE);
-    let first = reserved(&rig.invoke(1, &spec)).unwrap();
-    let out = rig.tell(denied(&first, Some("n3")));
-    assert_eq!(reserved(&out).map(|r| r.to), Some(NodeId::new("n3")));
+fn an_activation_probes_eight_owners_then_waits_in_one_line_then_starts_a_container() {
+    let asked = denied_everywhere(MS);
+    assert_eq!(asked[0].to.as_str(), "n7");
+    let probed: BTreeSet<_> = asked.iter().take_while(|reserve| reserve.wait_us == 0).map(|r| &r.to).collect();
+    assert_eq!((probed.len(), asked.len()), (8, 9));
 }
 
 #[test]
-fn a_hint_at_a_peer_that_was_asked_is_not_followed() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
-    let first = reserved(&rig.invoke(1, &spec)).unwrap();
-    let waits = reserved(&rig.tell(denied(&first, None))).unwrap();
-    let out = rig.tell(denied(&waits, Some("n2")));
-    assert_eq!(reserved(&out), None);
+fn slow_owners_delay_a_start_by_about_the_time_that_it_takes() {
+    assert_eq!(denied_everywhere(100 * MS).len(), 3);
 }
 
 #[test]
@@ -185,7 +169,7 @@ fn a_slow_run_at_a_peer_makes_a_start_worth_it_as_well() {
     rig.advert("n2", &spec, Advert { free_bucket: 0, ..FREE });
     rig.invoke(2, &spec);
     let waits = reserved(&rig.pass(SECOND)).unwrap();
-    assert_eq!(starts(&rig.tell(denied(&waits, None))), 1, "its owner knows how long the run takes");
+    assert_eq!(starts(&rig.tell(denied(&waits))), 1, "its owner knows how long the run takes");
 }
 
 #[test]
@@ -200,7 +184,7 @@ fn a_node_short_of_memory_asks_a_peer_with_room_to_start_one() {
 }
 
 #[test]
-fn slots_asked_for_count_as_taken_until_gossip_shows_them() {
+fn no_more_probes_are_under_way_than_a_peer_advertises_free_slots() {
     let mut rig = Rig::new();
     let spec = spec(1);
     rig.peer("n2");
@@ -231,7 +215,7 @@ fn begins(out: &[Output]) -> bool {
 #[test]
 fn a_burst_is_asked_for_at_a_peer_that_may_have_more_slots_than_gossip_can_tell() {
     let mut rig = Rig::new();
-    let spec = spec(1);
+    let spec = spec(50);
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
     let asked: Vec<SendReserve> = (1..=10)
@@ -252,7 +236,7 @@ fn who_waited_in_vain_for_a_peer_that_might_have_had_more_starts_a_container() {
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
     let asked: Vec<SendReserve> = (1..=5).filter_map(|id| reserved(&rig.invoke(id, &spec))).collect();
-    assert!(begins(&rig.tell(denied(&asked[4], None))), "it has none");
+    assert!(begins(&rig.tell(denied(&asked[4]))), "it has none");
     let mut rig = Rig::new();
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
@@ -283,19 +267,26 @@ fn calls_that_come_before_gossip_tells_of_a_container_that_granted_are_asked_for
 }
 
 #[test]
-fn a_grant_of_less_than_was_asked_for_tells_of_no_more() {
-    let mut rig = Rig::new();
+fn a_backlog_is_not_sent_to_a_peer_that_has_one_slot() {
+    let (mut rig, spec) = (Rig::without_memory(), spec(1));
+    (1..=100).for_each(|id| drop(rig.invoke(id, &spec)));
     rig.peer("n2");
-    let spec = spec(50);
-    (1..=3).for_each(|id| drop(rig.invoke_sized(id, &spec, 100_000)));
-    let there = Advice::ReserveAt { peer: NodeId::new("n2"), epoch: Epoch(1) };
-    let reserve = reserved(&rig.tell(Input::NoticeAnswered { hash: spec.action_hash(), advice: there })).unwrap();
-    assert_eq!(reserve.slots, 3);
-    let fence = Fence { epoch: Epoch(1), counter: 1 };
-    let out = rig.tell(granted_by("n2", &reserve, fence, 1));
-    assert!(sent_run(&out).is_some());
-    // Long enough for one slot to be too little for the two that are left.
-    assert!(reserved(&rig.pass(200 * MS)).is_some_and(|more| more.wait_us > 0));
+    rig.advert("n2", &spec, Advert { free_bucket: 1, ..FREE });
+    assert_eq!(
+        (rig.node.queued(), rig.node.requests.len()),
+        (98, 3),
+        "one to run, one in line, one place for the rest"
+    );
+}
+
+#[test]
+fn a_peer_whose_grant_is_useless_is_not_asked_again_at_once() {
+    let (mut rig, spec) = (Rig::without_memory(), spec(1));
+    rig.peer("n2");
+    rig.advert("n2", &spec, FREE);
+    let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
+    assert_eq!(reserved(&rig.tell(granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 0))), None);
+    assert!(reserved(&rig.pass(2 * SECOND)).is_some());
 }
 
 #[test]
@@ -306,18 +297,6 @@ fn a_queue_that_waits_for_its_own_start_takes_what_a_peer_comes_to_have_free() {
     rig.peer("n2");
     let out = rig.advert("n2", &spec, FREE);
     assert_eq!(reserved(&out).and_then(|r| r.run), Some(attempt(1)));
-}
-
-#[test]
-fn a_start_that_is_nearly_through_is_waited_for_but_not_one_that_is_overdue() {
-    for (after, asks) in [(300 * MS, false), (400 * MS, true)] {
-        let mut rig = Rig::new();
-        let spec = spec(50);
-        rig.invoke(1, &spec);
-        rig.peer("n2");
-        rig.pass(after);
-        assert_eq!(reserved(&rig.advert("n2", &spec, FREE)).is_some(), asks, "{after}");
-    }
 }
 
 #[test]
@@ -390,19 +369,22 @@ fn who_asked_in_vain_asks_again_at_once_where_gossip_has_shown_a_paused_containe
     rig.advert("n2", &spec, Advert { free_bucket: 1, ..FREE });
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     rig.advert("n2", &spec, Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 });
-    let again = reserved(&rig.tell(denied(&reserve, None))).unwrap();
+    let again = reserved(&rig.tell(denied(&reserve))).unwrap();
     assert!(again.wait_us > 0, "{again:?}");
 }
 
 #[test]
-fn who_asked_in_vain_asks_again_when_what_gossip_shows_is_believed_again() {
+fn a_busy_owner_is_asked_again_after_pauses_that_double_up_to_a_limit() {
     let (mut rig, _) = denied_without_room();
-    // The slot was taken for a moment only: no advert tells of that.
-    assert_eq!(reserved(&rig.pass(SECOND)), None);
-    let again = reserved(&rig.pass(SECOND)).unwrap();
-    assert_eq!(again.run, Some(attempt(1)));
-    rig.tell(denied(&again, None));
-    assert_eq!(reserved(&rig.pass(4 * SECOND)), None, "three times in all");
+    let mut asked_at = Vec::new();
+    for tenths in 1..=70 {
+        let mut out = rig.pass(100 * MS);
+        asked_at.extend(reserved(&out).map(|_| tenths));
+        while let Some(reserve) = reserved(&out) {
+            out = rig.tell(denied(&reserve));
+        }
+    }
+    assert_eq!(asked_at, [1, 2, 4, 8, 16, 31, 46, 61]);
 }
 
 const PAUSED: Advert = Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 };
@@ -438,7 +420,7 @@ fn a_peer_that_comes_to_have_room_is_asked_once_more_to_start_one() {
     room(&mut rig, 256);
     let reserve = reserved(&rig.invoke(2, &spec)).unwrap();
     assert!(reserve.start);
-    assert_eq!(reserved(&rig.tell(denied(&reserve, None))), None);
+    assert_eq!(reserved(&rig.tell(denied(&reserve))), None);
     assert_eq!(reserved(&room(&mut rig, 128)), None);
     assert!(reserved(&room(&mut rig, 384)).is_some_and(|again| again.start));
 }
@@ -510,7 +492,7 @@ fn a_slow_resume_is_not_the_last_one() {
 
 #[test]
 fn slots_asked_for_at_a_peer_that_fell_silent_are_not_counted_on() {
-    let spec = spec(1);
+    let spec = spec(50);
     // For a caller, and for a promise.
     for first in [Rig::invoke, |rig: &mut Rig, id, spec: &_| rig.invoke_journaled(id, spec, 100, 0)] {
         let mut rig = Rig::without_memory();

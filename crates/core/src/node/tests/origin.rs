@@ -270,7 +270,7 @@ fn a_promise_that_all_peers_refused_asks_them_again_after_a_minute() {
     out.extend(rig.pass(SECOND));
     let request = reserved(&out).unwrap().request.clone();
     let denial = crate::output::Denial::NoCapacity;
-    let mut out = rig.tell(Input::ReserveDenied { request, denied: Denied { denial, hint: None } });
+    let mut out = rig.tell(Input::ReserveDenied { request, denial });
     out.extend(rig.pass(30 * SECOND));
     assert!(reserved(&out).is_none() && refused(&out).is_empty(), "{out:?}");
     assert!(reserved(&rig.pass(40 * SECOND)).is_some());
@@ -291,7 +291,7 @@ fn a_call_asks_the_peer_that_an_earlier_one_asked_in_vain() {
     out.extend(rig.pass(SECOND));
     let request = reserved(&out).unwrap().request.clone();
     let denial = crate::output::Denial::NoCapacity;
-    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denied: Denied { denial, hint: None } })).is_none());
+    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denial })).is_none());
     assert!(reserved(&rig.invoke(2, &spec(1))).unwrap().start);
 }
 
@@ -303,7 +303,7 @@ fn calls_that_wait_do_not_all_ask_one_peer_for_a_start_at_once() {
     let request = reserved(&out).unwrap().request.clone();
     assert!(reserved(&rig.invoke(2, &spec(1))).is_none());
     let denial = crate::output::Denial::NoCapacity;
-    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denied: Denied { denial, hint: None } })).is_some());
+    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denial })).is_none(), "the denial is for both");
 }
 
 #[test]
@@ -325,7 +325,7 @@ fn a_peer_that_has_not_the_slot_that_gossip_showed_is_asked_to_start_a_container
     assert!(!reserve.start);
     let denied = |reserve: SendReserve| {
         let denial = crate::output::Denial::NoCapacity;
-        Input::ReserveDenied { request: reserve.request.clone(), denied: Denied { denial, hint: None } }
+        Input::ReserveDenied { request: reserve.request.clone(), denial }
     };
     let waits = reserved(&rig.tell(denied(reserve))).unwrap();
     assert!(waits.wait_us > 0 && !waits.start, "a slot that comes free is sooner there: {waits:?}");
@@ -342,7 +342,7 @@ fn a_new_revision_is_asked_for_where_the_old_one_was_refused() {
     out.extend(rig.pass(SECOND));
     let request = reserved(&out).unwrap().request.clone();
     let denial = crate::output::Denial::StaleRevision;
-    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denied: Denied { denial, hint: None } })).is_none());
+    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denial })).is_none());
     let newer = ActionSpec { revision: revision(2), ..(*spec(1)).clone() };
     assert!(reserved(&rig.tell(Input::ActionChanged { spec: Arc::new(newer) })).is_some());
 }
@@ -404,10 +404,7 @@ fn a_node_that_lacks_what_an_action_needs_asks_a_peer_to_start_it() {
     let reserve = reserved(&out).unwrap();
     assert!(reserve.start, "{reserve:?}");
     assert_eq!((starts(&out), refused(&out)), (0, Vec::new()));
-    let denied = Input::ReserveDenied {
-        request: reserve.request.clone(),
-        denied: Denied { denial: crate::output::Denial::NoCapacity, hint: None },
-    };
+    let denied = Input::ReserveDenied { request: reserve.request.clone(), denial: crate::output::Denial::NoCapacity };
     assert_eq!(refused(&rig.tell(denied)), [(1, Refusal::StartFailed)], "nobody is left to ask");
 }
 
@@ -427,8 +424,7 @@ fn a_node_that_lacks_what_an_action_needs_waits_for_a_peer_that_has_no_room_at_t
     let room = Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 4096 };
     let request = reserved(&rig.tell(room)).unwrap().request.clone();
     // Somebody else was faster.
-    let out = rig
-        .tell(Input::ReserveDenied { request, denied: Denied { denial: crate::output::Denial::NoRoom, hint: None } });
+    let out = rig.tell(Input::ReserveDenied { request, denial: crate::output::Denial::NoRoom });
     assert!(refused(&out).is_empty() && reserved(&out).is_none(), "{out:?}");
     // Gossip says nothing again that has not changed.
     assert_eq!(reserved(&rig.pass(SECOND)), None);

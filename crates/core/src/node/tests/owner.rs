@@ -103,25 +103,6 @@ fn a_reserve_without_a_free_slot_is_denied_at_once_if_it_does_not_wait() {
 }
 
 #[test]
-fn a_denial_names_a_peer_that_shows_free_slots() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
-    rig.granted(&spec, Ask::default());
-    rig.peer("n2");
-    rig.peer("n3");
-    rig.advert("n2", &spec, FREE);
-    rig.advert("n3", &spec, FREE);
-    let answer = rig.reserve(&spec, Ask { number: 2, ..Ask::default() });
-    let hint = Some(NodeId::new("n3"));
-    assert_eq!(
-        answer,
-        Some(ReserveAnswer::Denied(Denied { denial: Denial::NoCapacity, hint })),
-        "never the asker itself"
-    );
-}
-
-#[test]
 fn while_an_own_activation_waits_peers_are_denied_as_busy() {
     let mut rig = Rig::new();
     let spec = spec(1);

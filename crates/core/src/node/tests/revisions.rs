@@ -76,9 +76,9 @@ fn what_a_grant_told_of_an_older_revision_is_forgotten() {
     rig.peer("n2");
     let reserve = carried_unseen(&mut rig, &spec);
     rig.grant_held(&reserve, 1);
-    assert_eq!(rig.node.adverts.len(), 1);
+    assert!(rig.node.actions[&spec.action].lead.is_some());
     rig.tell(Input::ActionChanged { spec: newer(&spec) });
-    assert_eq!(rig.node.adverts.len(), 0);
+    assert_eq!(reserved(&rig.invoke(2, &newer(&spec))), None);
 }
 
 /// A Reserve at `n2`, whose advert is withdrawn before the answer.

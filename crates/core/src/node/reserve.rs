@@ -1,0 +1,231 @@
+//! Which peer to ask for a slot, and how. Slots change hands faster than gossip travels, so adverts only say who has
+//! containers and whom to try first. The owner's answer settles the rest.
+
+use super::acquire::{Supply, overdue_after};
+use super::requests::{OutRequest, OutReserve};
+use super::{Action, Activation, Node};
+use crate::history::What;
+use crate::ids::{ActionId, ActivationId, Epoch, NodeId};
+use crate::message::Reserve;
+use crate::output::{Advert, Attempt, Denial, Output, SendReserve};
+use crate::time::{Micros, SECOND};
+
+/// Denials after which an activation stops probing.
+pub(super) const MOST_PROBES: u32 = 8;
+/// Denials after which it also stops asking for a place in a line.
+const MOST_DENIALS: u32 = MOST_PROBES + 2;
+/// Peers that may fail to start a container for one activation.
+pub(super) const MOST_STARTERS: usize = 3;
+const MOST_SLOTS: u32 = 64;
+
+/// What a Reserve asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Ask {
+    /// A slot that is free now.
+    Probe,
+    /// A place in the owner's line.
+    Wait,
+    /// A new container.
+    Start,
+}
+
+/// An owner that a grant or the action's home made known before gossip did.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Lead {
+    pub(super) owner: NodeId,
+    pub(super) epoch: Epoch,
+    pub(super) advert: Advert,
+}
+
+/// A Reserve that could be sent.
+pub(super) struct Candidate {
+    peer: NodeId,
+    ask: Ask,
+    pub(super) cost: Micros,
+    /// The time that the activation has spent on denied Reserves.
+    pub(super) lost_us: Micros,
+    wait_us: Micros,
+    /// The activation whose body goes along.
+    run: Option<Attempt>,
+}
+
+impl Node {
+    /// The best Reserve that costs less than waiting: a probe, else a place in a line, else a start at a peer.
+    pub(super) fn best_candidate(&mut self, name: &ActionId, supply: &Supply) -> Option<Candidate> {
+        let draw = self.random(usize::MAX);
+        let action = self.actions.get(name)?;
+        let wait_with = |more| supply.wait_us(action.queue.len() as u32, supply.reserving + more);
+        // A slot that is free now is worth taking even while others are on their way.
+        let pays = |c: &Candidate| c.cost < wait_with(if c.ask == Ask::Probe { 0 } else { supply.coming });
+        let asker = self.asker(action);
+        let rank = |(peer, advert): (&NodeId, Advert)| {
+            let candidate = self.candidate(action, asker?, peer, advert).filter(pays)?;
+            let promising = if candidate.ask == Ask::Probe { advert.free_bucket > 0 } else { advert.paused > 0 };
+            Some(((candidate.ask, !promising), candidate))
+        };
+        let mut ranked: Vec<_> = self.owners(action).filter_map(rank).collect();
+        let Some(best) = ranked.iter().map(|(rank, _)| *rank).min() else {
+            return self.peer_with_room(action).filter(pays);
+        };
+        // A random one of the best, so that origins spread over the owners.
+        ranked.retain(|(rank, _)| *rank == best);
+        Some(ranked.swap_remove(draw % ranked.len()).1)
+    }
+
+    /// The peers that are believed to have containers of the action.
+    pub(super) fn owners<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, Advert)> {
+        let lead = action.lead.as_ref().filter(|l| self.peers.get(&l.owner).is_some_and(|p| p.epoch == l.epoch));
+        let gossiped = self.adverts.get(&action.hash).into_iter().flatten();
+        let others = gossiped.filter(move |(peer, _)| lead.is_none_or(|lead| lead.owner != **peer));
+        let all = others.map(|(peer, advert)| (peer, *advert)).chain(lead.map(|lead| (&lead.owner, lead.advert)));
+        all.filter(|(peer, _)| self.is_serving(peer))
+    }
+
+    /// The first activation in the queue that may still ask a peer.
+    fn asker(&self, action: &Action) -> Option<(ActivationId, &Activation)> {
+        let mut queue = action.queue.values().filter_map(|id| Some((*id, self.activations.get(id)?)));
+        queue.find(|(_, activation)| activation.denials < MOST_DENIALS)
+    }
+
+    fn candidate(
+        &self,
+        action: &Action,
+        (id, asker): (ActivationId, &Activation),
+        peer: &NodeId,
+        advert: Advert,
+    ) -> Option<Candidate> {
+        let (start_us, longest_us) = (self.start_us(action), self.cfg().longest_wait_us());
+        let probes = || self.unanswered(action, peer).filter(|reserve| reserve.send.wait_us == 0);
+        let most_probes =
+            if advert.warm > 0 && asker.denials < MOST_PROBES { advert.free_at_least().max(1) } else { 0 };
+        let may_probe = probes().count() < most_probes as usize && self.may_ask(action, peer, Ask::Probe);
+        let (ask, delay_us, wait_us, carries) = if may_probe {
+            (Ask::Probe, 0, 0, true)
+        } else if !self.may_ask(action, peer, Ask::Wait) {
+            return None;
+        } else if advert.paused > 0 {
+            (Ask::Wait, self.env.estimates.resume(start_us), 4 * start_us, false)
+        } else if advert.warm > 0 {
+            let service_us = self.env.estimates.service(&action.spec.action).unwrap_or(0);
+            // A body can't be called back, so a backlog beyond the peer's slots stays here.
+            let slots = advert.warm.saturating_mul(action.spec.concurrency) as usize;
+            let carries = self.unanswered(action, peer).count() <= slots;
+            (Ask::Wait, (2 * service_us).min(start_us / 2), start_us, carries)
+        } else {
+            (Ask::Wait, start_us / 2, 4 * start_us, false)
+        };
+        // An unanswered probe is a floor for the round trip, so that a peer that hangs soon gets no more bodies.
+        let silence_us = probes().filter(|probe| self.left_at_once(probe)).map(|probe| self.now.since(probe.sent_at));
+        let rtt_us = silence_us.fold(self.env.estimates.rtt(peer), Micros::max);
+        // The home's advice is followed whatever the estimates say.
+        let advised = advert.warm == 0 && action.lead.as_ref().is_some_and(|lead| lead.owner == *peer);
+        let cost = if advised { 0 } else { rtt_us + delay_us };
+        let run = (carries && asker.has_small_body).then_some(Attempt { activation: id, attempt: asker.attempt });
+        Some(Candidate { peer: peer.clone(), ask, cost, lost_us: asker.lost_us, wait_us: wait_us.min(longest_us), run })
+    }
+
+    /// The peer with most room, if this node is short of memory or can't start the action.
+    fn peer_with_room(&self, action: &Action) -> Option<Candidate> {
+        let needed_mb = action.spec.memory_mb;
+        let failed = &self.activations.get(action.queue.values().next_back()?)?.failed_starters;
+        if failed.len() >= MOST_STARTERS || (self.has_room(needed_mb) && self.may_start(&action.spec.action)) {
+            return None;
+        }
+        let roomy = self.serving_peers().filter(|(name, peer)| {
+            peer.room_mb >= needed_mb && !failed.contains(*name) && self.may_ask(action, name, Ask::Start)
+        });
+        let peer = roomy.max_by_key(|(_, peer)| peer.room_mb)?.0.clone();
+        let cost = self.env.estimates.rtt(&peer) + self.start_us(action);
+        Some(Candidate { peer, ask: Ask::Start, cost, lost_us: 0, wait_us: self.cfg().longest_wait_us(), run: None })
+    }
+
+    /// A peer is left alone during its backoff, while an answer is overdue, and while the queue has a place in its line.
+    fn may_ask(&self, action: &Action, peer: &NodeId, ask: Ask) -> bool {
+        let blocks =
+            |reserve: &OutReserve| reserve.is_overdue(self.now) || (ask != Ask::Probe && reserve.run.is_none());
+        action.backoff.get(&(peer.clone(), ask)).is_none_or(|until| *until <= self.now)
+            && !self.unanswered(action, peer).any(blocks)
+    }
+
+    fn unanswered<'n>(&'n self, action: &'n Action, peer: &'n NodeId) -> impl Iterator<Item = &'n OutReserve> {
+        self.reserves(action).filter(move |reserve| reserve.send.to == *peer)
+    }
+
+    pub(super) fn send_reserve(&mut self, name: &ActionId, candidate: Candidate, needed: u32) -> bool {
+        let Candidate { peer: to, ask, wait_us, run, .. } = candidate;
+        let Some(owner_epoch) = self.peers.get(&to).map(|peer| peer.epoch) else { return false };
+        let (request, open_from) = (self.next_request(&to), self.open_from(&to));
+        let Some(state) = self.actions.get_mut(name) else { return false };
+        state.reserving.insert(request.number);
+        // A lease is on one container.
+        let slots = needed.min(state.spec.concurrency).min(MOST_SLOTS);
+        let timeout_us = wait_us + if run.is_some() { state.spec.timeout_us } else { SECOND };
+        let (action, revision, start) = (name.clone(), state.spec.revision.clone(), ask == Ask::Start);
+        let message = Reserve { request, owner_epoch, open_from, action, revision, slots, wait_us, start, run };
+        if let Some(run) = run {
+            self.dequeue(run.activation);
+        }
+        self.record(|_| What::Asked { to: to.clone(), owner_epoch });
+        let send = SendReserve { to, message, timeout_us };
+        self.emit(Output::SendReserve(send.clone()));
+        self.requests.insert(send.request.number, OutRequest::reserve(send, self.now));
+        true
+    }
+
+    /// A grant shows that its owner has a warm container, which gossip may not have told yet.
+    pub(super) fn learn_from_grant(&mut self, send: &SendReserve, slots: u32) {
+        let current = self.is_current(send);
+        let Some(action) = self.actions.get_mut(&send.action).filter(|_| current) else { return };
+        if self.adverts.get(&action.hash).and_then(|adverts| adverts.get(&send.to)).is_none_or(|a| a.warm == 0) {
+            let free_bucket = Advert::bucket(action.spec.concurrency.saturating_sub(slots));
+            let advert = Advert { warm: 1, free_bucket, ..Advert::default() };
+            action.lead = Some(Lead { owner: send.to.clone(), epoch: send.owner_epoch, advert });
+        }
+    }
+
+    /// Backs off from a peer that denied a Reserve, or (`None`) gave no usable answer.
+    pub(super) fn back_off(&mut self, reserve: &OutReserve, denial: Option<Denial>) {
+        let (send, now, news_us) = (&reserve.send, self.now, self.cfg().news_within_us());
+        let Some(action) = self.actions.get(&send.action).filter(|_| self.is_current(send)) else { return };
+        let patience_us = overdue_after(self.start_us(action));
+        let asker = reserve.run.or_else(|| self.asker(action).map(|(id, _)| id));
+        let mut waited_us = 0;
+        if let Some(asker) = asker.and_then(|id| self.activations.get_mut(&id)) {
+            waited_us = now.since(asker.waits_since);
+            if denial == Some(Denial::StillComing) && waited_us < patience_us {
+                return;
+            }
+            asker.denials += 1;
+            asker.lost_us += now.since(reserve.sent_at);
+        }
+        // A busy owner is left alone for as long as the activation has waited, so the pauses double.
+        let busy_us = waited_us.max(self.cfg().decide_interval_us / 10).min(news_us);
+        let (asks, pause_us): (&[Ask], _) = match denial {
+            Some(Denial::NoRoom) => (&[Ask::Start], news_us),
+            Some(Denial::NoCapacity | Denial::Busy) if send.wait_us == 0 => (&[Ask::Probe], busy_us),
+            Some(Denial::NoCapacity | Denial::Busy) => (&[Ask::Probe, Ask::Wait], busy_us),
+            _ => (&[Ask::Probe, Ask::Wait, Ask::Start], news_us),
+        };
+        if send.start && !matches!(denial, None | Some(Denial::NoRoom | Denial::StillComing)) {
+            self.for_each_queued(&send.action, |activation| activation.failed_starters.extend([send.to.clone()]));
+        }
+        let Some(action) = self.actions.get_mut(&send.action) else { return };
+        action.lead.take_if(|lead| lead.owner == send.to && asks.contains(&Ask::Wait));
+        action.backoff.retain(|_, until| *until > now);
+        action.backoff.extend(asks.iter().map(|ask| ((send.to.clone(), *ask), now + pause_us)));
+    }
+
+    /// Gossip shows that a peer has something to offer now, whatever it denied before.
+    pub(super) fn end_backoff(&mut self, name: &ActionId, peer: &NodeId) {
+        if let Some(action) = self.actions.get_mut(name) {
+            action.backoff.retain(|(other, _), _| other != peer);
+        }
+        self.for_each_queued(name, |activation| activation.failed_starters.retain(|other| other != peer));
+    }
+
+    /// An answer about an older revision, or from an older epoch, says nothing about the peer as it is now.
+    fn is_current(&self, send: &SendReserve) -> bool {
+        self.peers.get(&send.to).is_some_and(|peer| peer.epoch == send.owner_epoch)
+            && self.actions.get(&send.action).is_some_and(|action| action.spec.revision == send.revision)
+    }
+}
