@@ -58,6 +58,31 @@ fn a_demo_of_which_a_step_can_not_happen_fails_and_says_which() {
 }
 
 #[test]
+fn a_replay_counts_containers_and_failed_calls_and_refuses_a_node_that_is_not_there() {
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let replay = |node: u32| {
+        let call = |action, run_ms| serde_json::json!({"at_us": 0, "node": node, "action": action, "run_ms": run_ms});
+        let trace = serde_json::json!({
+            "nodes": 1, "memory_mb": 256, "parallel_starts": 4, "sequential": true,
+            "actions": {"fits": {"memory": 128}, "too-large": {"memory": 512}},
+            "calls": [call("fits", 5), call("fits", 5), call("too-large", 5)],
+        });
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, trace.to_string()).unwrap();
+        started(&["demo", "--json", "--replay", file.path().to_str().unwrap()]).wait_with_output().unwrap()
+    };
+    let played = replay(0);
+    assert!(played.status.success(), "{played:?}");
+    let cost: serde_json::Value = serde_json::from_slice(&played.stdout).unwrap();
+    assert_eq!((cost["started"].as_u64(), cost["failed"].as_u64()), (Some(1), Some(1)), "{cost}");
+    assert_eq!(cost["waited_us"].as_array().unwrap().len(), 2);
+    assert!(cost["memory_mb_ms"].as_u64() > Some(0), "{cost}");
+    let refused = replay(1);
+    assert_eq!(refused.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("a call goes to node 1"), "{refused:?}");
+}
+
+#[test]
 fn an_interrupted_demo_fails_and_leaves_nothing_running() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     for step in ["start", "reuse"] {

@@ -5,19 +5,19 @@
 //! millisecond one way), and the engine (a third of a second for a start). Neither time for computing nor faults: what
 //! nodes do when things break, the other rooms try.
 //!
-//! One seed decides everything. `cargo run -p embermesh-sim --example scale` prints the table of docs/scale.md.
+//! One seed decides everything. `cargo run --release -p embermesh-sim --example scale` prints the table of docs/scale.md.
 //!
 //! | file | what lives there |
 //! | --- | --- |
 //! | `gossip` | one gossip domain: who knows what of whom, and what it costs |
-//! | [`cells`] | gossip of a mesh of several domains |
 //! | `pack` | the sizes of chitchat's messages |
 //! | `workload` | actions, their copies and their arrivals |
 //! | `world` | nodes, time, the network and the engine |
 //! | `tally` | what is counted |
 //! | [`yardstick`] | the same load on a mesh, on one perfect pool, and on nodes that share nothing |
+//! | [`agents`] | the same three with real agents |
 
-pub mod cells;
+pub mod agents;
 pub mod gossip;
 mod pack;
 mod tally;
@@ -35,8 +35,6 @@ pub struct Setting {
     pub nodes: usize,
     /// Over all nodes, warm at the beginning.
     pub containers: usize,
-    /// Gossip domains; a node knows only those of its own.
-    pub cells: usize,
     /// Adverts of one node at a time.
     pub adverts: usize,
     pub load: Load,
@@ -54,8 +52,13 @@ pub enum Load {
     Azure { actions: usize, calls_per_s: u64 },
     /// One action by one client, which goes on to the next node so long after each answer.
     Turns { pause_us: u64 },
+    /// One action by two clients at two nodes, each calling again as soon as it has its answer.
+    Contention,
     /// One action at random moments, of which one slot would be busy for that part of the time.
     Steady { busy: f64 },
+    /// The first calls of one action, `calls` at each node, one a millisecond. A container has `slots` slots and takes
+    /// `start_us` on average to start.
+    Herd { calls: usize, slots: u32, start_us: u64 },
 }
 
 /// Who knows of whose containers.
@@ -74,8 +77,8 @@ impl Setting {
     /// before it is counted.
     pub fn new(nodes: usize, containers: usize, seed: u64) -> Self {
         let load = Load::Azure { actions: (containers / 4).max(1), calls_per_s: (containers / 10) as u64 };
-        let (cells, adverts, sharing) = (1, 32, Sharing::Mesh);
-        Self { nodes, containers, cells, adverts, load, sharing, warm_up_s: 20, seconds: 30, seed }
+        let (adverts, sharing) = (32, Sharing::Mesh);
+        Self { nodes, containers, adverts, load, sharing, warm_up_s: 20, seconds: 30, seed }
     }
 }
 
@@ -90,7 +93,8 @@ pub(crate) struct Random(u64);
 
 impl Random {
     pub(crate) fn new(seed: u64, purpose: u64) -> Self {
-        let mut random = Self((seed ^ purpose.wrapping_mul(0x9e37_79b9_7f4a_7c15)) | 1);
+        // The state must not be 0. The shift keeps the bit that ensures it from making two seeds the same.
+        let mut random = Self(((seed ^ purpose.wrapping_mul(0x9e37_79b9_7f4a_7c15)) << 1) | 1);
         for _ in 0..4 {
             random.next();
         }

@@ -1,8 +1,8 @@
 //! The scale simulation, small: its shape, so that the tables of docs/scale.md can't rot unseen.
 
 use embermesh_sim::scale::gossip::spread_alone;
-use embermesh_sim::scale::yardstick::{Compared, loads};
-use embermesh_sim::scale::{Load, Setting, run};
+use embermesh_sim::scale::yardstick::{Compared, Cost, azure, loads};
+use embermesh_sim::scale::{Load, Setting, Sharing, run};
 
 #[test]
 fn forty_nodes_share_what_is_warm_and_know_of_it_soon() {
@@ -21,11 +21,10 @@ fn forty_nodes_share_what_is_warm_and_know_of_it_soon() {
 }
 
 #[test]
-fn cells_keep_gossip_small_and_answer_the_same() {
-    let whole = run(&Setting { warm_up_s: 12, seconds: 6, ..Setting::new(40, 400, 1) });
-    let cells = run(&Setting { warm_up_s: 12, seconds: 6, cells: 4, ..Setting::new(40, 400, 1) });
-    assert!(cells.spread.kb_per_node_s() < whole.spread.kb_per_node_s() / 2.0, "{} {}", cells.row(), whole.row());
-    assert_eq!((cells.refused, cells.answered), (0, cells.arrived));
+fn neighbouring_seeds_give_different_loads() {
+    let waits =
+        |seed| Cost::simulated(2, Load::Steady { busy: 0.5 }, Sharing::PerfectPool, 10, seed..seed + 1).waited_us;
+    assert_ne!(waits(2), waits(3));
 }
 
 /// Measured of chitchat itself: 240 ms at 10 nodes, 430 ms at 100 (p50, a value known to all; docs/scale.md).
@@ -38,23 +37,52 @@ fn gossip_takes_as_long_as_it_does_in_chitchat() {
     }
 }
 
-/// The rows of docs/scale.md, with room for other seeds.
 #[test]
-fn a_mesh_starts_little_more_than_one_perfect_pool_and_one_container_for_who_takes_turns() {
+fn calls_in_turn_share_one_container_and_wait_for_no_more_than_a_lease() {
     for nodes in [2, 3, 5, 10] {
         for load in loads(nodes) {
-            let compared = Compared::of(nodes, load, 60, 1);
-            let row = compared.row();
-            assert_eq!((compared.mesh.refused, compared.mesh.indeterminate), (0, 0), "{row}");
-            if let Load::Turns { .. } = load {
-                assert_eq!(compared.mesh.started, 1, "{row}");
-                let mut waited = compared.mesh.waited_us.clone();
-                waited.sort_unstable();
-                assert!(waited.iter().rev().skip(1).all(|us| *us < 2_000), "no call but the first waits: {row}");
-            }
-            if let Load::Azure { .. } = load {
-                assert!(compared.started() < 1.3 && compared.memory() < 1.3, "{row}");
-            }
+            let Load::Turns { pause_us } = load else { continue };
+            let mesh = Cost::simulated(nodes, load, Sharing::Mesh, 60, 1..2);
+            assert_eq!((mesh.started, mesh.failed), (1, 0), "{load}, {nodes} nodes");
+            let resume_us = if pause_us > 10_000_000 { 15_000 } else { 0 };
+            assert!(mesh.waited_us[1..].iter().all(|us| *us < 2_000 + resume_us), "{load}: {mesh:?}");
         }
     }
+}
+
+/// Holds a row of docs/scale.md to its limits, over fewer seeds.
+fn within(nodes: usize, load: Load, seeds: u64, most_started: f64) -> Compared {
+    let compared = Compared::simulated(nodes, load, 60, 1..1 + seeds);
+    let row = compared.row(load);
+    assert!(compared.started() <= most_started && compared.memory() <= 1.2, "{row}");
+    assert!(compared.p99().is_some_and(|ratio| ratio <= 1.5) && compared.mesh.failed == 0, "{row}");
+    compared
+}
+
+#[test]
+fn poisson_calls_cost_little_more_than_in_a_perfect_pool() {
+    for nodes in [2, 10] {
+        for busy in [0.1, 0.5, 0.9] {
+            within(nodes, Load::Steady { busy }, 40, 1.2);
+        }
+    }
+}
+
+#[test]
+fn a_load_in_the_shape_of_azures_costs_little_more_than_in_a_perfect_pool() {
+    let Compared { mesh, pool, .. } = within(5, azure(5), 8, 1.1);
+    assert!(mesh.waited_ms(500) <= pool.waited_ms(500) + 1.0, "more than two round trips");
+}
+
+#[test]
+fn a_herd_that_fits_into_one_container_starts_one() {
+    within(10, Load::Herd { calls: 100, slots: 100, start_us: 300_000 }, 4, 1.0);
+}
+
+#[test]
+fn two_nodes_that_contend_for_one_slot_share_it_at_first_and_then_have_one_each() {
+    let after = |seconds| Cost::simulated(2, Load::Contention, Sharing::Mesh, seconds, 1..2);
+    assert_eq!(after(10).started, 1);
+    let later = after(60);
+    assert_eq!((later.started, later.waited_us.last()), (2, Some(&0)));
 }

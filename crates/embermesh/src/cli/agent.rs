@@ -138,4 +138,8 @@ pub(crate) struct DemoArgs {
     #[arg(long, value_name = "N", default_value_t = 3)]
     #[arg(value_parser = clap::value_parser!(u32).range(3..=16))]
     pub(crate) nodes: u32,
+
+    /// Play a trace of calls instead, and print the containers, memory and waiting that they cost
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["keep", "nodes"])]
+    pub(crate) replay: Option<PathBuf>,
 }

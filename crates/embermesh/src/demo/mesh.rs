@@ -48,10 +48,11 @@ pub(super) async fn start(nodes: u32, docker: bool, kept: bool) -> anyhow::Resul
 
 impl LocalNode {
     pub(super) async fn create(&self, name: &str, main: &str, concurrency: u32) -> anyhow::Result<()> {
-        let body = json!({
-            "exec": {"kind": "builtin:1", "main": main},
-            "limits": {"concurrency": concurrency, "memory": 128},
-        });
+        self.create_with(name, main, &json!({"concurrency": concurrency, "memory": 128})).await
+    }
+
+    pub(super) async fn create_with(&self, name: &str, main: &str, limits: &Value) -> anyhow::Result<()> {
+        let body = json!({"exec": {"kind": "builtin:1", "main": main}, "limits": limits});
         let path = format!("/api/v1/namespaces/_/actions/{name}?overwrite=true");
         self.client.send(Method::PUT, &path, Some(&body), DEADLINE).await?.ok()?;
         Ok(())

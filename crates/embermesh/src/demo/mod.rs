@@ -3,6 +3,7 @@
 pub(crate) mod echo;
 mod figures;
 mod mesh;
+mod replay;
 mod steps;
 
 use std::io::Write as _;
@@ -32,6 +33,9 @@ pub(crate) fn run(args: DemoArgs) -> ExitCode {
 }
 
 async fn show(args: &DemoArgs) -> anyhow::Result<()> {
+    if let Some(file) = &args.replay {
+        return replay::show(args, file).await;
+    }
     let began = Instant::now();
     let took_ms = || u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     // Before anything is started, so that nothing is left whenever it is interrupted.

@@ -26,17 +26,6 @@ impl Spread {
         self.bytes as f64 / 1_000.0 / self.nodes as f64 / (self.us as f64 / 1e6)
     }
 
-    /// Two domains side by side.
-    pub(super) fn add(&mut self, other: Spread) {
-        self.nodes += other.nodes;
-        self.us = self.us.max(other.us);
-        self.bytes += other.bytes;
-        self.digest_bytes += other.digest_bytes;
-        self.datagrams += other.datagrams;
-        self.largest = self.largest.max(other.largest);
-        self.took_us.extend(other.took_us);
-    }
-
     pub fn head() -> String {
         "| nodes | known to all, p50 / p99 / max (ms) | sent per node (kB/s) | of it digests | largest datagram (B) |\n\
          | ---: | ---: | ---: | ---: | ---: |"
@@ -61,7 +50,6 @@ impl Spread {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     pub nodes: usize,
-    pub cells: usize,
     pub seconds: u64,
     /// At the end of it.
     pub containers: usize,
@@ -84,7 +72,7 @@ pub struct Report {
     pub evicted: u64,
     /// What containers took, over the time that they took it.
     pub memory_mb_us: u128,
-    /// Reserves sent because gossip showed a free slot, and those of them that were refused.
+    /// Reserves for a slot that is free at once, and those of them that were denied.
     pub asked: u64,
     pub stale: u64,
     /// Between nodes, answers included; gossip is not.
@@ -117,8 +105,8 @@ impl Report {
     }
 
     pub fn head() -> String {
-        "| nodes (cells) | containers | known to all, p50 / p99 / max (ms) | gossip sent per node (kB/s) \
-         | largest datagram (B) | adverts published per s | core steps per node and s | refusals from stale adverts \
+        "| nodes | containers | known to all, p50 / p99 / max (ms) | gossip sent per node (kB/s) \
+         | largest datagram (B) | adverts published per s | core steps per node and s | probes denied \
          | cold starts | idle one at the origin missing | messages per activation | waited, p50 / p99 (ms) \
          | answered / refused |\n\
          | --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |"
@@ -126,7 +114,7 @@ impl Report {
     }
 
     pub fn row(&self) -> String {
-        let mut row = format!("| {} ({}) | {} ", self.nodes, self.cells, self.containers);
+        let mut row = format!("| {} | {} ", self.nodes, self.containers);
         let seconds = self.seconds.max(1) as f64;
         let spread = &self.spread;
         let _ = write!(

@@ -16,8 +16,6 @@ const FIRST_CALL_US: u64 = 2_000_000;
 
 pub(super) struct Action {
     pub(super) spec: Arc<ActionSpec>,
-    /// Its gossip domain.
-    pub(super) cell: usize,
     per_s: f64,
     shape: Shape,
 }
@@ -28,6 +26,17 @@ pub(super) struct Workload {
     load: Load,
     arrivals: BinaryHeap<Reverse<(u64, usize)>>,
     random: Random,
+    nodes: usize,
+    /// Calls made so far.
+    calls: usize,
+    /// Picks the node for each call.
+    balancer: Random,
+}
+
+pub(super) struct Call {
+    pub(super) action: usize,
+    pub(super) node: usize,
+    pub(super) runs_us: u64,
 }
 
 impl Action {
@@ -45,14 +54,15 @@ impl Workload {
     pub(super) fn new(setting: &Setting) -> Self {
         let (count, calls_per_s) = match setting.load {
             Load::Azure { actions, calls_per_s } => (actions, calls_per_s as f64),
-            Load::Turns { .. } => (1, 0.0),
+            Load::Turns { .. } | Load::Contention | Load::Herd { .. } => (1, 0.0),
             Load::Steady { busy } => (1, busy * 1e6 / RUNS_US as f64),
         };
+        let slots = if let Load::Herd { slots, .. } = setting.load { slots } else { 1 };
         let mut random = Random::new(setting.seed, 3);
         let action = |rank| {
             let shape = Shape::draw(rank, count, &mut random);
             let per_s = calls_per_s * if count == 1 { 1.0 } else { shape.share };
-            Action { spec: spec(rank, &shape), cell: rank % setting.cells, per_s, shape }
+            Action { spec: spec(rank, slots, &shape), per_s, shape }
         };
         let actions: Vec<Action> = (0..count).map(action).collect();
         let mut arrivals = BinaryHeap::new();
@@ -60,11 +70,22 @@ impl Workload {
             // Somewhere in the middle of the first gap, as if it had gone on for ever.
             let first = match setting.load {
                 Load::Azure { .. } => (action.gap_us(&mut random) as f64 * random.unit()) as u64,
-                Load::Turns { .. } | Load::Steady { .. } => 0,
+                Load::Turns { .. } | Load::Steady { .. } | Load::Contention | Load::Herd { .. } => 0,
             };
             arrivals.push(Reverse((FIRST_CALL_US + first, nth)));
         }
-        Self { actions, load: setting.load, arrivals, random }
+        if setting.load == Load::Contention {
+            arrivals.push(Reverse((FIRST_CALL_US, 0)));
+        }
+        Self {
+            actions,
+            load: setting.load,
+            nodes: setting.nodes,
+            calls: 0,
+            arrivals,
+            random,
+            balancer: Random::new(setting.seed, 5),
+        }
     }
 
     /// How many containers of each action there are at the beginning: half as many again as are busy on average, the
@@ -91,38 +112,51 @@ impl Workload {
         self.arrivals.peek().map_or(u64::MAX, |Reverse((at, _))| *at)
     }
 
-    /// The next call's action, and how long it runs.
-    pub(super) fn next(&mut self) -> Option<(usize, u64)> {
+    pub(super) fn next(&mut self) -> Option<Call> {
         let Reverse((at, nth)) = self.arrivals.pop()?;
         let action = &self.actions[nth];
-        let (gap_us, runs_us) = match self.load {
+        let (in_turn, any) = (self.calls % self.nodes, self.balancer.below(self.nodes as u64) as usize);
+        self.calls += 1;
+        let (node, gap_us, runs_us) = match self.load {
             Load::Azure { .. } => {
                 let gap_us = action.gap_us(&mut self.random);
-                (gap_us, (action.shape.run_s(&mut self.random) * 1e6) as u64 + 1)
+                (any, Some(gap_us), (action.shape.run_s(&mut self.random) * 1e6) as u64 + 1)
             }
-            Load::Turns { .. } => return Some((nth, RUNS_US)),
+            Load::Turns { .. } => (in_turn, None, RUNS_US),
+            Load::Contention => (self.calls % 2, None, RUNS_US),
             Load::Steady { .. } => {
                 let mut around = |mean_us: f64| (self.random.exponential() * mean_us) as u64 + 1;
-                (around(1e6 / action.per_s), around(RUNS_US as f64))
+                (any, Some(around(1e6 / action.per_s)), around(RUNS_US as f64))
             }
+            Load::Herd { calls, .. } => (in_turn, (self.calls < calls * self.nodes).then_some(1_000), RUNS_US),
         };
-        self.arrivals.push(Reverse((at + gap_us, nth)));
-        Some((nth, runs_us))
+        self.arrivals.extend(gap_us.map(|gap_us| Reverse((at + gap_us, nth))));
+        Some(Call { action: nth, node, runs_us })
     }
 
-    /// A call has its answer: whoever calls in turns goes on.
+    /// Each node's memory: a little more than the containers at the beginning take, or than four of each action would
+    /// if there are none. A start beyond that has to evict.
+    pub(super) fn memory_mb(&self, containers: usize) -> u64 {
+        let copies = self.copies(if containers > 0 { containers } else { 4 * self.actions.len() });
+        let used: u64 = self.actions.iter().zip(copies).map(|(a, n)| a.spec.memory_mb * n as u64).sum();
+        used * 115 / 100 / self.nodes as u64 + 1_024
+    }
+
+    /// A call has its answer: a client that waited for it goes on.
     pub(super) fn answered(&mut self, now: u64) {
-        if let Load::Turns { pause_us } = self.load {
-            self.arrivals.push(Reverse((now + pause_us, 0)));
+        match self.load {
+            Load::Turns { pause_us } => self.arrivals.push(Reverse((now + pause_us, 0))),
+            Load::Contention => self.arrivals.push(Reverse((now, 0))),
+            _ => {}
         }
     }
 }
 
-fn spec(rank: usize, shape: &Shape) -> Arc<ActionSpec> {
+fn spec(rank: usize, concurrency: u32, shape: &Shape) -> Arc<ActionSpec> {
     Arc::new(ActionSpec {
         action: ActionId::new(["red", "green", "blue"][rank % 3], &format!("a{rank}")),
         revision: Revision { counter: 1, node: NodeId::new("n1") },
-        concurrency: 1,
+        concurrency,
         memory_mb: shape.memory_mb.clamp(64.0, 512.0) as u64,
         timeout_us: 60_000_000,
         idempotent: false,
@@ -143,7 +177,7 @@ mod tests {
         let mut calls = BTreeMap::new();
         let mut total = 0u32;
         while workload.next_at() < 120_000_000 {
-            let (action, _) = workload.next().expect("calls never end");
+            let Call { action, .. } = workload.next().expect("calls never end");
             *calls.entry(action).or_insert(0u32) += 1;
             total += 1;
         }

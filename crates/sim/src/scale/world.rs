@@ -12,20 +12,22 @@ use embermesh_core::{ActionHash, ActivationId, Config, Epoch, Input, Micros, Nod
 
 use super::gossip::{Domain, Key, News, Told};
 use super::tally::{Report, Spread};
-use super::workload::Workload;
+use super::workload::{Call, Workload};
 use super::{Load, Random, Setting, Sharing};
 
 /// How often a node tells how much room it has, and in what steps: as `embermesh-node` does.
 const FACTS_EVERY: Micros = 500 * MS;
 const ROOM_STEP_MB: u64 = 128;
+/// The mean of a start; each takes from half of it to one and a half times.
+const START_US: Micros = 300 * MS;
 const EPOCH: Epoch = Epoch(1);
 
 pub(super) struct World<'a> {
     setting: &'a Setting,
     now: u64,
     hosts: Vec<Host>,
-    domains: Vec<Domain>,
-    members: usize,
+    /// Has no members where nodes share nothing.
+    gossip: Domain,
     workload: Workload,
     events: BTreeMap<(u64, u64), Event>,
     sequence: u64,
@@ -35,8 +37,8 @@ pub(super) struct World<'a> {
     asked: BTreeMap<(usize, u64), Asked>,
     activations: u128,
     random: Random,
-    /// Which node each call comes to.
-    doors: Random,
+    /// How long starts take: the n-th takes as long in a mesh as in its perfect pool.
+    starts: Random,
     /// What all containers take, and since when.
     memory_mb: u64,
     memory_since: u64,
@@ -61,8 +63,8 @@ struct Body {
 
 struct Asked {
     attempt: Option<Attempt>,
-    /// It went where gossip showed a free slot.
-    shown: bool,
+    /// It asks for a slot that is free at once.
+    probe: bool,
     served: &'static str,
 }
 
@@ -95,19 +97,13 @@ struct Caller {
 
 impl<'a> World<'a> {
     pub(super) fn new(setting: &'a Setting) -> Self {
-        let (hosts, cells, each) = match setting.sharing {
-            Sharing::Mesh => (setting.nodes, setting.cells, 1),
-            Sharing::PerfectPool => (1, 1, setting.nodes),
-            Sharing::Nothing => (setting.nodes, setting.nodes, 1),
+        let (hosts, members, each) = match setting.sharing {
+            Sharing::Mesh => (setting.nodes, setting.nodes, 1),
+            Sharing::PerfectPool => (1, 0, setting.nodes),
+            Sharing::Nothing => (setting.nodes, 0, 1),
         };
-        let members = hosts / cells;
         let workload = Workload::new(setting);
-        let copies = workload.copies(setting.containers);
-        // Where none is there at the beginning, room as if there were four of each action.
-        let room = if setting.containers > 0 { copies.clone() } else { workload.copies(4 * workload.actions.len()) };
-        let used: u64 = workload.actions.iter().zip(&room).map(|(a, n)| a.spec.memory_mb * *n as u64).sum();
-        // Room for a few more than there are: what starts beyond that has to evict.
-        let memory_mb = (used * 115 / 100 / setting.nodes as u64 + 1_024) * each as u64;
+        let memory_mb = workload.memory_mb(setting.containers) * each as u64;
         let parallel_starts = Config::default().parallel_starts * each;
         let adverts_per_peer = setting.adverts;
         let config = Arc::new(Config { memory_mb, parallel_starts, adverts_per_peer, ..Config::default() });
@@ -118,16 +114,11 @@ impl<'a> World<'a> {
             facts: String::new(),
             memory_mb,
         });
-        let domains = (0..cells).map(|cell| {
-            let names = (cell * members..(cell + 1) * members).map(|n| name(n).as_str().to_owned());
-            Domain::new(names.collect(), setting.seed + cell as u64)
-        });
         let mut world = Self {
             setting,
             now: 0,
             hosts: hosts.collect(),
-            domains: domains.collect(),
-            members,
+            gossip: Domain::new((0..members).map(|n| name(n).to_string()).collect(), setting.seed),
             workload,
             events: BTreeMap::new(),
             sequence: 0,
@@ -135,29 +126,23 @@ impl<'a> World<'a> {
             asked: BTreeMap::new(),
             activations: 0,
             random: Random::new(setting.seed, 4),
-            doors: Random::new(setting.seed, 5),
+            starts: Random::new(setting.seed, 6),
             memory_mb: 0,
             memory_since: 0,
             counting: false,
-            report: Report {
-                nodes: setting.nodes,
-                cells: setting.cells,
-                seconds: setting.seconds,
-                ..Report::default()
-            },
+            report: Report { nodes: setting.nodes, seconds: setting.seconds, ..Report::default() },
         };
-        world.form();
+        world.form(members);
         if setting.containers > 0 {
-            world.adopt(&copies);
+            world.adopt();
         }
         world
     }
 
-    /// Everybody knows everybody of the same domain.
-    fn form(&mut self) {
-        for host in 0..self.hosts.len() {
-            let cell = host / self.members;
-            for peer in (cell * self.members..(cell + 1) * self.members).filter(|p| *p != host) {
+    /// Makes the members known to each other.
+    fn form(&mut self, members: usize) {
+        for host in 0..members {
+            for peer in (0..members).filter(|p| *p != host) {
                 self.step(host, Input::PeerUp { peer: name(peer), epoch: EPOCH });
             }
             self.publish(host, Key::REGISTRY, "0123456789abcdef".to_owned(), News::Other);
@@ -166,22 +151,16 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Containers outlived an earlier life of their nodes: so all are warm, and none was started in vain.
-    fn adopt(&mut self, copies: &[usize]) {
-        let mut places = vec![Vec::new(); self.setting.cells];
-        for (action, count) in copies.iter().enumerate() {
-            let cell = self.workload.actions[action].cell;
-            places[cell].extend(std::iter::repeat_n(action, *count));
+    /// Spreads the containers of the beginning over the nodes, warm, as if they had outlived a restart.
+    fn adopt(&mut self) {
+        let copies = self.workload.copies(self.setting.containers).into_iter().enumerate();
+        let mut actions: Vec<usize> = copies.flat_map(|(action, count)| std::iter::repeat_n(action, count)).collect();
+        for last in (1..actions.len()).rev() {
+            actions.swap(last, self.random.below(last as u64 + 1) as usize);
         }
-        for (cell, mut actions) in places.into_iter().enumerate() {
-            for last in (1..actions.len()).rev() {
-                actions.swap(last, self.random.below(last as u64 + 1) as usize);
-            }
-            for (nth, action) in actions.into_iter().enumerate() {
-                let host = cell * self.members + nth % self.members;
-                let spec = self.workload.actions[action].spec.clone();
-                self.step(host, Input::ContainerFound { found: nth as u64, spec });
-            }
+        for (nth, action) in actions.into_iter().enumerate() {
+            let spec = self.workload.actions[action].spec.clone();
+            self.step(nth % self.hosts.len(), Input::ContainerFound { found: nth as u64, spec });
         }
     }
 
@@ -194,12 +173,7 @@ impl<'a> World<'a> {
         self.count(false);
         // What has arrived may end; nothing more is counted but that.
         self.settle(until + 120 * SECOND);
-        let mut spread = Spread::default();
-        for domain in &mut self.domains {
-            spread.add(std::mem::take(&mut domain.spread));
-        }
-        spread.us = until - from;
-        self.report.spread = spread;
+        self.report.spread = Spread { us: until - from, ..self.gossip.spread };
         self.report.containers = self.hosts.iter().map(|host| host.node.containers().count()).sum();
         self.report
     }
@@ -207,9 +181,7 @@ impl<'a> World<'a> {
     fn count(&mut self, counting: bool) {
         self.count_memory();
         self.counting = counting;
-        for domain in &mut self.domains {
-            domain.count(counting);
-        }
+        self.gossip.count(counting);
     }
 
     /// What containers took since that was counted last.
@@ -249,15 +221,14 @@ impl<'a> World<'a> {
 
     fn next_but_calls(&self) -> Option<u64> {
         let event = self.events.first_key_value().map_or(u64::MAX, |((at, _), _)| *at);
-        let gossip = self.domains.iter().map(Domain::next_at).min().unwrap_or(u64::MAX);
-        Some(event.min(gossip)).filter(|at| *at < u64::MAX)
+        Some(event.min(self.gossip.next_at())).filter(|at| *at < u64::MAX)
     }
 
     /// The one thing that is next, calls apart.
     fn happen(&mut self, at: u64) {
-        if let Some(cell) = self.domains.iter().position(|domain| domain.next_at() == at) {
-            for told in self.domains[cell].step() {
-                self.told(cell, told);
+        if self.gossip.next_at() == at {
+            for told in self.gossip.step() {
+                self.told(told);
             }
             return;
         }
@@ -288,23 +259,14 @@ impl<'a> World<'a> {
         }
     }
 
-    /// A call comes to any node. Where that is not of the action's cell, it passes it on to one that is.
     fn arrive(&mut self) {
-        let Some((nth, runs_us)) = self.workload.next() else { return };
-        let action = &self.workload.actions[nth];
-        let (spec, cell) = (action.spec.clone(), action.cell);
-        let door = match self.setting.load {
-            Load::Turns { .. } => self.activations as usize % self.setting.nodes,
-            _ => self.doors.below(self.setting.nodes as u64) as usize,
-        };
-        let at = door % self.hosts.len();
-        let passed_on = self.setting.sharing == Sharing::Mesh && at / self.members != cell;
-        let host = if passed_on { cell * self.members + self.random.below(self.members as u64) as usize } else { at };
+        let Some(Call { action, node, runs_us }) = self.workload.next() else { return };
+        let (spec, host) = (self.workload.actions[action].spec.clone(), node % self.hosts.len());
         self.activations += 1;
         let activation = ActivationId(self.activations);
         self.bodies.insert(activation, Body { runs_us, arrived: self.now, counted: self.counting });
-        if self.counting {
-            self.report.arrived += 1;
+        self.report.arrived += u64::from(self.counting);
+        if self.counting && self.setting.sharing == Sharing::Mesh {
             let idle = |c: &embermesh_core::node::ContainerView<'_>| match c.container.state() {
                 Lifecycle::Warm => c.container.idle() > 0,
                 state => state == Lifecycle::Paused,
@@ -313,18 +275,12 @@ impl<'a> World<'a> {
             self.report.none_here += u64::from(!has);
         }
         let input = Input::InvokeRequested { activation, spec, body_bytes: 200, attempt: 0, journaled: false };
-        if passed_on {
-            self.tell_messages(2);
-            let delay = self.delay();
-            self.after(delay, Event::Input { to: host, input });
-        } else {
-            self.step(host, input);
-        }
+        self.step(host, input);
     }
 
     /// What gossip tells a node.
-    fn told(&mut self, cell: usize, told: Told) {
-        let (to, peer) = (cell * self.members + told.to, name(cell * self.members + told.of));
+    fn told(&mut self, told: Told) {
+        let (to, peer) = (told.to, name(told.of));
         let input = match told.news {
             News::Advert(slot, hash, advert) => Input::AdvertReceived { peer, epoch: EPOCH, slot, hash, advert },
             News::Facts { draining, room_mb } => Input::PeerFacts { peer, epoch: EPOCH, draining, room_mb },
@@ -345,7 +301,7 @@ impl<'a> World<'a> {
             }
             Input::ReserveDenied { request, .. } => {
                 let asked = self.asked.remove(&(to, request.number));
-                if self.counting && asked.is_some_and(|asked| asked.shown) {
+                if self.counting && asked.is_some_and(|asked| asked.probe) {
                     self.report.stale += 1;
                 }
             }
@@ -395,14 +351,14 @@ impl<'a> World<'a> {
             Output::SendRun(m) => {
                 let attempt = m.attempt;
                 let served = if m.served == Served::NewLease { "new lease" } else { "held lease" };
-                let asked = Asked { attempt: Some(attempt), shown: false, served };
+                let asked = Asked { attempt: Some(attempt), probe: false, served };
                 self.asked.insert((host, m.request.number), asked);
                 self.send(index(&m.to), Input::RunReceived(m.message));
             }
             Output::SendReserve(m) => {
-                let shown = m.wait_us == 0 && !m.start;
-                self.report.asked += u64::from(self.counting && shown);
-                let asked = Asked { attempt: m.run, shown, served: "new lease" };
+                let probe = m.wait_us == 0 && !m.start;
+                self.report.asked += u64::from(self.counting && probe);
+                let asked = Asked { attempt: m.run, probe, served: "new lease" };
                 self.asked.insert((host, m.request.number), asked);
                 let spec = self.workload.spec(&m.action);
                 self.send(index(&m.to), Input::ReserveReceived { reserve: m.message, spec });
@@ -425,8 +381,9 @@ impl<'a> World<'a> {
             Output::Event(Noted::Evicting { .. }) => self.report.evicted += u64::from(self.counting),
             Output::StartContainer { container, .. } => {
                 self.report.started += u64::from(self.counting);
-                let create = 100 * MS + self.random.below(150 * MS);
-                let init = 50 * MS + self.random.below(150 * MS);
+                let mean_us = if let Load::Herd { start_us, .. } = self.setting.load { start_us } else { START_US };
+                let create = mean_us / 3 + self.starts.below(mean_us / 2);
+                let init = mean_us / 6 + self.starts.below(mean_us / 2);
                 self.after(create, Event::Input { to: host, input: Input::ContainerCreated { container } });
                 self.after(create + init, Event::Input { to: host, input: Input::ContainerReady { container } });
             }
@@ -544,7 +501,9 @@ impl<'a> World<'a> {
     }
 
     fn publish(&mut self, host: usize, key: Key, text: String, news: News) {
-        self.domains[host / self.members].set(self.now, host % self.members, key, text, news);
+        if self.setting.sharing == Sharing::Mesh {
+            self.gossip.set(self.now, host, key, text, news);
+        }
     }
 
     fn engine(&mut self, host: usize, takes: u64, input: Input) {
