@@ -79,6 +79,11 @@ impl Keeping {
         self.attempt.load(Ordering::Relaxed)
     }
 
+    /// From now on the activation is dispatched to no new target.
+    pub(crate) fn give_up(&self) {
+        self.state.store(GIVEN_UP, Ordering::Release);
+    }
+
     fn promise(&self) {
         self.state.store(PROMISED, Ordering::Release);
     }
@@ -224,8 +229,8 @@ impl Node {
                 rest.await.ok();
             } else {
                 // It may be on disk as it was a moment ago: then it must not go anywhere else from here.
-                activation.keeping.state.store(GIVEN_UP, Ordering::Release);
-                drop(HangUp { node, id: activation.id, rest: Some(rest) });
+                activation.keeping.give_up();
+                drop(HangUp { node, activation: &activation, rest: Some(rest) });
                 tell.send(promised).ok();
             }
         });
@@ -373,19 +378,24 @@ impl Node {
         }
     }
 
-    /// Waits for the verdict on a replicated entry, if one is due. On `false` the caller must let go of the activation:
-    /// another node or the next start goes on with it.
-    pub(crate) async fn is_still_owed(&self, id: ActivationId) -> bool {
+    /// Waits for the verdict on a replicated entry, if one is due. False if another node or the next start goes on with it.
+    pub(crate) async fn may_go_on(&self, id: ActivationId) -> bool {
         let Some(owed) = self.replication().owed(id) else { return true };
         tokio::select! {
-            () = owed.settled() => {}
-            () = self.stopped() => return false,
+            () = owed.settled() => !owed.is_released(),
+            () = self.stopped() => false,
         }
-        let is_released = owed.is_released();
-        if is_released {
+    }
+
+    /// The same for a caller that lets go of the activation on `false`, without a record.
+    pub(crate) async fn is_still_owed(&self, id: ActivationId) -> bool {
+        if self.may_go_on(id).await {
+            return true;
+        }
+        if let Some(owed) = self.replication().owed(id).filter(|owed| owed.is_released()) {
             owed.set(Progress::Withdrawn);
         }
-        !is_released
+        false
     }
 
     fn may_promise(&self) -> Result<(), InvokeError> {

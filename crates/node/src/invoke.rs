@@ -51,9 +51,9 @@ pub(crate) type Next = Mine<Assignment, mpsc::Receiver<Assignment>>;
 pub(crate) type Rest = Detached<Result<ActivationRecord, InvokeError>>;
 
 /// Tells the core when the caller leaves before the end.
-pub(crate) struct HangUp {
+pub(crate) struct HangUp<'a> {
     pub(crate) node: Node,
-    pub(crate) id: ActivationId,
+    pub(crate) activation: &'a Activation,
     pub(crate) rest: Option<Rest>,
 }
 
@@ -122,7 +122,7 @@ impl Node {
             let first = node.ask(&own, false);
             node.run_to_end(own, first).await
         });
-        let mut caller = HangUp { node: self.clone(), id, rest: Some(run) };
+        let mut caller = HangUp { node: self.clone(), activation: &activation, rest: Some(run) };
         let ended = match caller.rest.as_mut() {
             Some(run) => timeout(longest, run).await,
             None => return Ok(accepted),
@@ -130,7 +130,7 @@ impl Node {
         match (ended, caller.rest.take()) {
             (Ok(ended), _) => Ok(Invoked::Ended(Box::new(ended?))),
             (Err(_), Some(rest)) => {
-                self.promise_rest(activation, rest).await?;
+                self.promise_rest(activation.clone(), rest).await?;
                 Ok(accepted)
             }
             (Err(_), None) => Ok(accepted),
@@ -340,10 +340,14 @@ impl Node {
     }
 }
 
-impl Drop for HangUp {
+impl Drop for HangUp<'_> {
     fn drop(&mut self) {
         if let Some(rest) = self.rest.take() {
-            if self.node.cancel(self.id) {
+            // The core queues a sequence's components, not the sequence: one that has not begun ends at its first slot.
+            if !self.activation.entry.kind.has_containers() {
+                self.activation.keeping.give_up();
+            }
+            if self.node.cancel(self.activation.id) {
                 rest.abandon();
             } else {
                 drop(rest);

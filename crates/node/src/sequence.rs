@@ -198,8 +198,12 @@ impl Run<'_> {
 
     async fn action(&mut self, component: &Arc<Activation>) -> Result<ActivationRecord, InvokeError> {
         let (node, has_begun) = (self.node, self.actions > 0);
+        let sequence = component.topmost();
+        if sequence.keeping.is_promised() && !node.may_go_on(sequence.id).await {
+            return Err(InvokeError::Draining);
+        }
         // With a kept body the component waits as long as a promised activation does, and a drain lets it run.
-        let must_finish = has_begun || component.topmost().keeping.is_promised();
+        let must_finish = has_begun || sequence.keeping.is_promised();
         if must_finish {
             node.keep_body(component);
         }

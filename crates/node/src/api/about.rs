@@ -91,6 +91,7 @@ fn user_limits(limits: &LimitsSection) -> Value {
     json!({
         "allowedKinds": Kind::ALL,
         "invocationsPerMinute": NO_THROTTLE,
+        "maxActionInstances": NO_THROTTLE,
         "concurrentInvocations": NO_THROTTLE,
         "maxActionInstances": NO_THROTTLE,
         "firesPerMinute": 0,

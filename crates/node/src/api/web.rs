@@ -59,9 +59,19 @@ pub(super) async fn serve(State(front): State<Shared>, mut asked: Request) -> Re
     }
     // Else a script that another site smuggles into the page, through its query say, could use the whole API.
     if headers.get(CONTENT_TYPE).is_some_and(media::may_run_scripts) && front.desk.trusts_page_of(&asked) {
-        headers.entry(CONTENT_SECURITY_POLICY).or_insert(SANDBOX);
+        sandbox(headers);
     }
     response
+}
+
+/// Browsers apply all policies, so the action's own stay. Only its own `sandbox` directive replaces ours.
+fn sandbox(headers: &mut HeaderMap) {
+    let policies = headers.get_all(CONTENT_SECURITY_POLICY).iter().filter_map(|policy| policy.to_str().ok());
+    let mut directives =
+        policies.flat_map(|policy| policy.split([';', ','])).filter_map(|text| text.split_whitespace().next());
+    if !directives.any(|name| name.eq_ignore_ascii_case("sandbox")) {
+        headers.append(CONTENT_SECURITY_POLICY, SANDBOX);
+    }
 }
 
 /// The web action of a path. The error does not tell whether a private action of that name exists.
@@ -121,4 +131,22 @@ fn add_cors(response: &mut HeaderMap, request: &HeaderMap) {
     response.entry(ACCESS_CONTROL_ALLOW_METHODS).or_insert(METHODS);
     let wanted = request.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
     response.entry(ACCESS_CONTROL_ALLOW_HEADERS).or_insert(wanted.unwrap_or(HEADERS));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_policy_with_a_sandbox_of_its_own_replaces_the_nodes() {
+        for (own, is_added) in [
+            ("frame-ancestors 'none'", true),
+            ("img-src sandbox", true),
+            ("img-src *; Sandbox allow-same-origin", false),
+        ] {
+            let mut headers = HeaderMap::from_iter([(CONTENT_SECURITY_POLICY, HeaderValue::from_static(own))]);
+            sandbox(&mut headers);
+            assert_eq!(headers.values().any(|policy| *policy == SANDBOX), is_added, "{own}");
+        }
+    }
 }

@@ -2,6 +2,7 @@
 //! Waits are on conditions with simulated deadlines; the judge looks at all that the nodes tell.
 #![allow(clippy::unwrap_used)]
 
+mod sequences;
 mod takeover;
 
 use std::time::Duration;
@@ -360,17 +361,18 @@ fn begin_for(mesh: &World, at: usize, action: &'static str, hold_ms: u64, wait: 
 }
 
 fn begin_with(mesh: &World, at: usize, action: &'static str, hold_ms: u64, wait: Wait) -> Option<Pending<Ending>> {
-    mesh.begin(at, move |node| async move {
-        let parameters = Parameters { work_ms: 5 + hold_ms, ..Parameters::default() };
-        let call = Call {
-            namespace: "guest".to_owned(),
-            name: action.to_owned(),
-            params: Bytes::from(json!(parameters).to_string()),
-            transaction_id: "simulated".to_owned(),
-            subject: "guest".to_owned(),
-        };
-        node.invoke(call, wait).await
-    })
+    mesh.begin(at, move |node| async move { node.invoke(call_of(action, hold_ms), wait).await })
+}
+
+fn call_of(action: &str, hold_ms: u64) -> Call {
+    let parameters = Parameters { work_ms: 5 + hold_ms, ..Parameters::default() };
+    Call {
+        namespace: "guest".to_owned(),
+        name: action.to_owned(),
+        params: Bytes::from(json!(parameters).to_string()),
+        transaction_id: "simulated".to_owned(),
+        subject: "guest".to_owned(),
+    }
 }
 
 fn answer(mesh: &mut World, pending: Option<Pending<Ending>>) -> Answer {

@@ -37,7 +37,7 @@ pub(super) fn parse(content_type: &HeaderValue) -> Option<Mime> {
 /// Whether a browser runs the scripts in a document of this type.
 pub(super) fn may_run_scripts(content_type: &HeaderValue) -> bool {
     parse(content_type).is_some_and(|media_type| {
-        matches!(media_type.suffix().unwrap_or(media_type.subtype()).as_str(), "html" | "xml")
+        matches!(media_type.suffix().unwrap_or(media_type.subtype()).as_str(), "html" | "xml" | "xsl")
     })
 }
 
