@@ -31,6 +31,8 @@ pub(super) struct Activation {
     pub(super) lost_us: Micros,
     /// Peers that had room and did not start a container while it waited.
     pub(super) failed_starters: BTreeSet<NodeId>,
+    /// When the peer was asked whose start it still waits for.
+    pub(super) peer_starts_since: Option<Time>,
     pub(super) attempt: u32,
     pub(super) never_started: u32,
     /// An earlier attempt may have run: its end is never told as 'has not run'.
@@ -61,7 +63,7 @@ impl Kept {
 impl Activation {
     /// Lets it ask peers as if it had just arrived.
     pub(super) fn forget_denials(&mut self) {
-        (self.denials, self.lost_us) = (0, 0);
+        (self.denials, self.lost_us, self.peer_starts_since) = (0, 0, None);
         self.failed_starters.clear();
     }
 
@@ -122,6 +124,7 @@ impl Node {
             denials: 0,
             lost_us: 0,
             failed_starters: BTreeSet::new(),
+            peer_starts_since: None,
             attempt,
             never_started: 0,
             gives_up_at: None,

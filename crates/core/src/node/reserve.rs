@@ -192,7 +192,10 @@ impl Node {
         let mut waited_us = 0;
         if let Some(asker) = asker.and_then(|id| self.activations.get_mut(&id)) {
             waited_us = now.since(asker.waits_since);
-            if denial == Some(Denial::StillComing) && waited_us < patience_us {
+            // A start that this node asked for gets the whole patience, however long the activation waited before.
+            let asked_at = asker.peer_starts_since.take().or(send.start.then_some(reserve.sent_at));
+            if denial == Some(Denial::StillComing) && asked_at.map_or(waited_us, |at| now.since(at)) < patience_us {
+                asker.peer_starts_since = asked_at;
                 return;
             }
             asker.denials += 1;

@@ -414,6 +414,20 @@ fn a_start_that_waits_for_memory_keeps_nobody_from_asking_a_peer() {
 }
 
 #[test]
+fn a_peers_start_gets_its_time_however_long_the_call_has_waited_for_room() {
+    let mut rig = full_of_work();
+    rig.invoke(2, &spec(1));
+    rig.pass(5_000 * MS);
+    let coming =
+        |reserve: SendReserve| Input::ReserveDenied { request: reserve.message.request, denial: Denial::StillComing };
+    let first = reserved(&room(&mut rig, 256)).unwrap();
+    let second = reserved(&rig.tell(coming(first))).unwrap();
+    assert!(second.start);
+    rig.pass(4_500 * MS);
+    assert_eq!(reserved(&rig.tell(coming(second))), None, "now the start is overdue");
+}
+
+#[test]
 fn a_peer_that_comes_to_have_room_is_asked_once_more_to_start_one() {
     let mut rig = full_of_work();
     let spec = spec(1);
