@@ -24,9 +24,11 @@ fn fifty_containers_of_a_killed_agent_serve_again_within_three_seconds_of_its_st
     if !is_here() {
         return;
     }
-    // None is paused meanwhile.
+    // None is paused meanwhile, and a start outwaits a stalled engine.
     let mut mesh = DockerMesh::with(1, |node| {
-        Settings { memory: "16GiB".to_owned(), ..node }.set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "10m")
+        Settings { memory: "16GiB".to_owned(), ..node }
+            .set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "10m")
+            .set("EMBERMESH_PROTOCOL_MAX_MEMORY_WAIT", "50s")
     });
     let kept: Vec<String> = (0..KEPT).map(|n| format!("kept-{n}")).collect();
     for names in kept.chunks(5) {

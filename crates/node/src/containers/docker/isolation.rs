@@ -71,13 +71,7 @@ impl Isolation {
             return Ok(found.apart);
         }
         let began = Instant::now();
-        let apart = match timeout(DEADLINE, Box::pin(try_it(engine, network))).await {
-            Ok(reached) => !reached?,
-            Err(_) => {
-                let why = format!("no container on the network answered within {DEADLINE:?}");
-                return Err(EngineError::Refused(format!("whether containers are kept apart can't be told: {why}")));
-            }
-        };
+        let apart = !Box::pin(try_it(engine, network)).await?;
         tracing::info!(network, apart, took = ?began.elapsed(), "whether containers on the bridge are kept apart was tried");
         *found = Some(Found { network: network.to_owned(), at: Instant::now(), apart });
         Ok(apart)
@@ -95,7 +89,11 @@ async fn try_it(engine: &Shared, network: &str) -> Result<bool, EngineError> {
         other.ask(None).await;
         Ok::<_, EngineError>(one.ask(Some(other.address)).await == REACHED)
     };
-    let reached = asked.await;
+    // Calls of the engine have deadlines of their own. One around the whole trial would skip the removal.
+    let reached = timeout(DEADLINE, asked).await.unwrap_or_else(|_| {
+        let why = format!("no container on the network answered within {DEADLINE:?}");
+        Err(EngineError::Refused(format!("whether containers are kept apart can't be told: {why}")))
+    });
     for neighbour in [one, other].into_iter().flatten() {
         if let Err(error) = engine.api.remove(&neighbour.id).await {
             tracing::debug!(%error, "a container of the trial goes by itself");
