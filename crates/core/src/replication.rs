@@ -81,7 +81,7 @@ impl Votes {
     /// Answers a claim. The witness votes for the first claimant, and the backup yields unless it has won already.
     pub fn on_claim(&mut self, pair: PairId, own: Role, claimant: Role) -> Option<&Vote> {
         if own == Role::Witness && on(Mutation::WitnessVotesTwice) {
-            self.cast.remove(&pair);
+            self.weight -= self.cast.remove(&pair).as_ref().map_or(0, Vote::weight);
         }
         match (own, claimant) {
             (Role::Witness | Role::Backup, Role::Primary) => self.cast(pair, Vote::Primary),
