@@ -224,7 +224,8 @@ impl State {
             }
             Move::Claims { pair, side } => {
                 let copy = self.pairs[pair].copy;
-                let has_entry = if side == Role::Primary { self.entry_in(pair).is_some() } else { copy.is_some() };
+                // The backup may claim for the sake of other activations, before it has this one.
+                let has_entry = side == Role::Backup || self.entry_in(pair).is_some();
                 let host = self.member(pair, side).filter(|_| has_entry)?;
                 if !bounds.has_witness {
                     host.votes.on_vote(id_of(pair), side, Votes::without_witness(), copy.iter().map(|_| ID));
