@@ -1,4 +1,4 @@
-//! `embermesh agent`: one node, from its configuration to its clean end.
+//! `embermesh agent`: configures one node, runs it and shuts it down.
 
 use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener};
@@ -27,10 +27,10 @@ use crate::open_store::open_store;
 use crate::output::with_causes;
 use crate::service;
 
-/// Exit code for a command line or a configuration that can't be.
+/// Exit code for an invalid command line or configuration.
 const USAGE: u8 = 2;
 const OWN_PROGRAM: &str = "/proc/self/exe";
-/// Exit code of an agent whose id is another's: one that answers for it already, or a newer one.
+/// Exit code when another agent has this node's id, whether it was already running or started later.
 const REPLACED: u8 = 4;
 
 pub(crate) fn run(args: AgentArgs) -> ExitCode {
@@ -50,7 +50,7 @@ pub(crate) fn run(args: AgentArgs) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("error: no runtime could be made: {error}");
+            eprintln!("error: the async runtime can't be started: {error}");
             return ExitCode::FAILURE;
         }
     };
@@ -66,7 +66,8 @@ pub(crate) fn run(args: AgentArgs) -> ExitCode {
     }
 }
 
-/// Callers, runs and containers take a file each, and shells often allow a thousand where the host allows far more.
+/// Raises the open-file limit to the hard limit. Each client, run and container needs a file descriptor, and the soft
+/// limit is often only 1024.
 fn allow_all_files() {
     if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
         setrlimit(Resource::RLIMIT_NOFILE, most, most).ok();
@@ -74,7 +75,7 @@ fn allow_all_files() {
 }
 
 async fn serve(config: NodeConfig, args: &AgentArgs) -> anyhow::Result<ExitCode> {
-    // Before anything is started: a signal that comes during the start must not be lost.
+    // Install the handlers first, so that a signal during startup is not lost.
     let mut terminate = signal(SignalKind::terminate()).context("SIGTERM can't be watched")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("SIGINT can't be watched")?;
     let node = tokio::select! {
@@ -94,7 +95,7 @@ async fn serve(config: NodeConfig, args: &AgentArgs) -> anyhow::Result<ExitCode>
         _ = interrupt.recv() => None,
         () = stdin_closes(args.until_stdin_closes) => None,
     };
-    tracing::info!(?why, "the node goes down; a second signal ends it at once");
+    tracing::info!(?why, "the node is shutting down; a second signal ends it at once");
     service::stopping();
     tokio::select! {
         () = node.shutdown() => {}
@@ -113,7 +114,8 @@ async fn serve(config: NodeConfig, args: &AgentArgs) -> anyhow::Result<ExitCode>
     }
 }
 
-/// A thread of its own: reading standard input can't be cancelled.
+/// Resolves when standard input closes, or never if `watched` is false. The read can't be cancelled, so it has its own
+/// thread.
 async fn stdin_closes(watched: bool) {
     let (closed, when) = tokio::sync::oneshot::channel();
     if watched {
@@ -128,7 +130,7 @@ async fn stdin_closes(watched: bool) {
 }
 
 async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<Node> {
-    // Together, so that they differ.
+    // Hold both reservations at once, so that the ports differ.
     let ports = [&mut config.listen.api, &mut config.listen.mesh].map(|address| {
         let port = chosen_port(*address);
         *address = port.as_ref().and_then(|port| port.local_addr().ok()).unwrap_or(*address);
@@ -163,9 +165,10 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<Node>
     Ok(Node::start(config, parts).await?)
 }
 
-/// Containers are told where the API is before it listens there, and peers where the mesh port is: one that the host is to
-/// choose is chosen now, and nobody else gets it as long as this is held. Where there is none, the node says why when it
-/// starts.
+/// Reserves a free port if `address` has port 0. The reservation lasts until the listener is dropped.
+///
+/// The addresses given to containers and peers must be known before the node listens. A bind error is ignored here,
+/// because the node reports it at startup.
 fn chosen_port(address: SocketAddr) -> Option<TcpListener> {
     if address.port() == 0 { TcpListener::bind(address).ok() } else { None }
 }
@@ -177,7 +180,7 @@ fn clock_and_faults(args: &AgentArgs, id: &str) -> (Clock, Option<Arc<Faults>>) 
     let seed = args.fault_seed.unwrap_or_else(wall_us);
     tracing::warn!(
         seed,
-        "FAULT INJECTION IS ENABLED: whoever reaches the API can cut this node off, bend its clock and stall its engine"
+        "FAULT INJECTION IS ENABLED: any API client can partition this node, skew its clock and stall its engine"
     );
     let clock = Clock::adjustable();
     // All agents of a run get the same seed. The node id gives each its own random sequence.
@@ -218,13 +221,13 @@ async fn docker_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Resul
     docker.parallel_starts = config.engine.parallel_starts as usize;
     (docker.network, docker.max_processes) = (network, pids.into());
     let engine = DockerEngine::connect(docker).await.context("the Docker engine can't be used")?;
-    tracing::info!(socket = %config.docker.socket.display(), "containers are the Docker engine's");
+    tracing::info!(socket = %config.docker.socket.display(), "containers run on the Docker engine");
     Ok(engine)
 }
 
-/// Flag over environment over file over default.
+/// Builds the configuration. The order of precedence is flag, environment, file, default.
 fn configuration(args: &AgentArgs, env: impl Iterator<Item = (OsString, OsString)>) -> anyhow::Result<NodeConfig> {
-    // An empty `EMBERMESH_CONFIG` names none.
+    // An empty `EMBERMESH_CONFIG` counts as unset.
     let file = args.config.as_deref().filter(|file| !file.as_os_str().is_empty());
     let mut config = NodeConfig::load(file, env)?;
     if let Some(id) = &args.node_id {

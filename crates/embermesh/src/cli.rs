@@ -1,5 +1,4 @@
-//! The command line: every command, option and help text. What they do is in `commands`; the agent and
-//! the demo only have their options here.
+//! Defines every command, option and help text. The implementations are in `commands`, `agent` and `demo`.
 
 pub(crate) mod action;
 pub(crate) mod agent;
@@ -47,7 +46,7 @@ pub(crate) struct Cli {
 }
 
 impl Cli {
-    /// Reads a command line. Comes with a remark where it may have been meant otherwise.
+    /// Parses a command line. Also returns a note for the user if the line was ambiguous.
     pub(crate) fn read(words: impl IntoIterator<Item = OsString>) -> Result<(Self, Option<String>), clap::Error> {
         let words: Vec<OsString> = words.into_iter().collect();
         let mut root = Self::command();
@@ -73,7 +72,7 @@ impl Cli {
 }
 
 impl Command {
-    /// Whether an action's FILE, which may be left out, is one.
+    /// Whether the action's optional FILE argument is given, and either exists or looks like a file name.
     fn has_its_file(&self) -> bool {
         let file = match self {
             Self::Operator(OperatorCommand::Action(ActionCommand::Create(create))) => create.file.as_deref(),
@@ -85,13 +84,13 @@ impl Command {
     }
 }
 
-/// Which node a command talks to, and how it shows the answer.
+/// Selects the target node and the output format.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Node and output")]
 pub(crate) struct TargetArgs {
     /// The node's HTTP API [env: EMBERMESH_API] [default: http://127.0.0.1:3233]
-    // The environment and the default are resolved in `commands`: clap would hand them on to the
-    // agent's `--api`, which is an address to listen on.
+    // `commands` resolves the environment variable and the default. clap would also apply them to the agent's `--api`,
+    // which is a listen address.
     #[arg(long, global = true, value_name = "URL")]
     pub(crate) api: Option<String>,
 
@@ -124,7 +123,7 @@ pub(crate) enum Command {
     Operator(OperatorCommand),
 }
 
-/// Everything that is asked of a running node.
+/// The commands that act as clients of a running node.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum OperatorCommand {
     /// Register, change, show and delete actions
@@ -135,7 +134,7 @@ pub(crate) enum OperatorCommand {
     #[command(subcommand)]
     Package(package::PackageCommand),
 
-    /// Run an action and show what came of it
+    /// Run an action and show its outcome
     Invoke(InvokeArgs),
 
     /// Show what became of activations: records, logs and results
@@ -168,7 +167,7 @@ pub(crate) enum OperatorCommand {
     #[command(after_help = REMOVE_EXAMPLES)]
     Remove(IntentArgs),
 
-    /// Object to an open intent, as the node that is asked
+    /// Veto an open intent on behalf of the target node
     Veto(VetoArgs),
 
     /// Give a lease back before it runs out
@@ -180,7 +179,7 @@ pub(crate) enum OperatorCommand {
     /// Create the actions and packages of a backup
     Import(ImportArgs),
 
-    /// Empty the node: no new work, what was accepted is finished, then all containers end
+    /// Empty the node: refuse new work, finish accepted activations, then remove all containers
     Drain(DrainArgs),
 
     /// Take the node out of the mesh and end its agent, once all activations that it accepted have ended
@@ -190,7 +189,7 @@ pub(crate) enum OperatorCommand {
         force: bool,
     },
 
-    /// Make faults on purpose, and judge what a mesh makes of them
+    /// Inject faults and check how a mesh handles them
     #[command(subcommand)]
     Chaos(ChaosCommand),
 }
@@ -207,7 +206,7 @@ Examples:
 const REMOVE_EXAMPLES: &str = "\
 The intent stays open for one window; a peer that expects to need the container can veto it,
 and a run or a lease in the window cancels it. Exits 4 when the container was not removed.
-With --force nobody is asked: the container takes no new run and goes once its last has ended.
+With --force no peer is asked: the container takes no new run and is removed after its last one.
 
 Examples:
   embermesh remove n1-hodoimb5be-1
@@ -216,7 +215,7 @@ Examples:
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:\n  embermesh containers\n  embermesh containers --all-nodes -o json")]
 pub(crate) struct ContainersArgs {
-    /// Ask the peers for theirs as well
+    /// Include the containers of all peers
     #[arg(short, long)]
     pub(crate) all_nodes: bool,
 }
@@ -235,7 +234,7 @@ pub(crate) struct IntentArgs {
     #[arg(value_name = "CONTAINER", value_parser = values::id::<ContainerId>)]
     pub(crate) container_id: ContainerId,
 
-    /// Go ahead whatever peers object
+    /// Proceed even if peers veto
     #[arg(long)]
     pub(crate) force: bool,
 }
@@ -263,7 +262,7 @@ pub(crate) struct ReleaseArgs {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Waits until the node is empty: runs have ended, here and at peers, and everything that was
-accepted with a 202 has its record. When something is left at the deadline it is told, and the
+accepted with a 202 has its record. Work that remains at the deadline is listed, and the
 command exits 5; the node stays draining.
 
 Examples:
@@ -274,7 +273,7 @@ pub(crate) struct DrainArgs {
     #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     pub(crate) deadline: Option<Duration>,
 
-    /// Kill what is left here at the deadline; what was accepted and has not begun ends as failed
+    /// Kill this node's remaining runs at the deadline; accepted activations that have not started fail
     #[arg(long)]
     pub(crate) force: bool,
 }

@@ -1,5 +1,5 @@
-//! A small HTTP/1.1 client of a node's API: JSON in and out, each call with a deadline, each failure with
-//! its cause. It knows no command and prints nothing.
+//! A small HTTP/1.1 client for a node's JSON API. Every request has a timeout, and every error carries its cause. The
+//! client is independent of the commands and prints nothing.
 
 pub(crate) mod error;
 mod sse;
@@ -28,17 +28,17 @@ pub(crate) use sse::EventStream;
 
 pub(crate) const DEFAULT_API: &str = "http://127.0.0.1:3233";
 
-/// Longest time to wait for a TCP connection; a node that is there takes one at once.
+/// Short, because a running node accepts a TCP connection immediately.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection that stays silent is probed, so that a watcher learns of a host that is gone.
+/// TCP keepalive lets the reader of an idle event stream detect a dead host.
 const KEEPALIVE: Duration = Duration::from_secs(30);
-/// A connection that was idle for longer is not used again. Far below the 75 s after which an agent closes it, maybe in
-/// the moment in which a call arrives: and one that has been stopped for a while is late with closing.
+/// Idle timeout of the connection pool. An agent closes idle connections after 75 s, or later if it was suspended.
+/// Staying far below that keeps a request from racing with the close.
 const KEPT_IDLE: Duration = Duration::from_secs(10);
-/// The largest answer: an action with 48 MB of code in base64, and some room.
+/// Response size limit: fits an action with 48 MB of code in base64, plus headroom.
 const MAX_ANSWER_BYTES: usize = 80 << 20;
 
-/// Talks to one node. Connections are kept and used again; clones share them.
+/// A client for one node. Clones share the connection pool.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     base: BaseUrl,
@@ -47,12 +47,12 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// `deadline` bounds each call from connecting to the answer's last byte, unless the call brings its own.
+    /// `deadline` is the default request timeout, measured from connecting to the last byte of the response.
     pub(crate) fn new(base: BaseUrl, deadline: Duration) -> Self {
         Self::keeping(base, deadline, KEPT_IDLE)
     }
 
-    /// One whose connections may be idle for so long.
+    /// Like `new`, with a custom idle timeout for pooled connections.
     fn keeping(base: BaseUrl, deadline: Duration, idle: Duration) -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
@@ -84,7 +84,7 @@ impl Client {
         self.send(Method::POST, path, Some(body), self.deadline).await?.ok()
     }
 
-    /// Any call, with a deadline of its own; the answer may have any status.
+    /// Sends a request with its own timeout. Returns the response whatever its status.
     pub(crate) async fn send<B: Serialize>(
         &self,
         method: Method,
@@ -102,8 +102,8 @@ impl Client {
         timeout(deadline, call).await.unwrap_or_else(|_| Err(self.too_late(deadline)))
     }
 
-    /// `GET path` as a stream of server-sent events. The deadline is for its beginning alone: events come
-    /// when something happens.
+    /// `GET path` as a stream of server-sent events. The timeout covers only opening the stream, which may then be idle
+    /// indefinitely.
     pub(crate) async fn events(&self, path: &str) -> Result<EventStream, ClientError> {
         let request = self.request(Method::GET, path, None::<&()>, "text/event-stream")?;
         let call = async {
@@ -159,19 +159,19 @@ impl Client {
     }
 }
 
-/// What a node answered.
+/// A node's HTTP response.
 #[derive(Debug, Clone)]
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
     /// From `Retry-After`, when it came in seconds.
     pub(crate) retry_after: Option<Duration>,
-    /// Nodes of which the answering one has heard nothing: what they have is missing.
+    /// Peers that did not respond to the node. Their data is missing from the body.
     pub(crate) unanswered: Option<String>,
     pub(crate) body: Bytes,
 }
 
 impl Answer {
-    /// Turns a status of 400 or more into the error it means.
+    /// Converts a status of 400 or more into an error.
     pub(crate) fn ok(self) -> Result<Self, ClientError> {
         if self.status.is_client_error() || self.status.is_server_error() { Err(self.into_error()) } else { Ok(self) }
     }
@@ -186,7 +186,7 @@ impl Answer {
     }
 }
 
-/// Where a node's API is: `http://HOST:PORT`, with or without a path, never with a slash at its end.
+/// The URL of a node's API: `http://HOST:PORT` with an optional path and no trailing slash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BaseUrl(String);
 
@@ -199,7 +199,7 @@ impl FromStr for BaseUrl {
         let full = if text.contains("://") {
             text.to_owned()
         } else if text.trim_end_matches('/').contains('/') {
-            // With a path it is somebody's gateway, whose port is that of HTTP.
+            // A path implies a gateway, so the port defaults to 80.
             format!("http://{text}")
         } else {
             format!("http://{}", address::host_and_port(text.trim_end_matches('/'), API_PORT)?)
@@ -230,7 +230,7 @@ impl fmt::Display for BaseUrl {
     }
 }
 
-/// Writes text as one segment of a path or one value of a query.
+/// Percent-encodes a path segment or a query value.
 pub(crate) fn encoded(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {

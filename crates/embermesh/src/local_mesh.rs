@@ -24,7 +24,7 @@ use crate::harness::{AgentCommand, in_network_of};
 /// The limit for each API call, and for the mesh to form.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 pub(crate) const POLL: Duration = Duration::from_millis(20);
-/// An agent drains before it ends.
+/// Allows time for an agent to drain before it exits.
 const LEAVES_WITHIN: Duration = Duration::from_secs(30);
 /// These ports are below Linux's ephemeral range, so a restarted node finds its ports free.
 const PORTS: std::ops::Range<u32> = 20_000..32_000;
@@ -35,7 +35,7 @@ pub(crate) struct Setup {
     /// The prefix of the cluster name, which also names the folder.
     pub(crate) name: &'static str,
     pub(crate) nodes: u32,
-    /// Whether containers are Docker's.
+    /// Whether the agents use the Docker engine.
     pub(crate) docker: bool,
     /// Each node's `--memory`.
     pub(crate) memory: String,

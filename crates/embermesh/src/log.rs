@@ -1,4 +1,4 @@
-//! The agent's log on standard error: which lines of it, and how they are written.
+//! Sets up the filter and format of the agent's log on standard error.
 
 use std::env::{self, VarError};
 use std::io::{IsTerminal as _, stderr};
@@ -11,7 +11,7 @@ use crate::cli::LogFormat;
 
 const VARIABLE: &str = "EMBERMESH_LOG";
 const DEFAULT: &str = "info,chitchat=warn,h2=warn,hyper=warn,tonic=warn";
-/// What logs, by the beginnings of its names: one that stands alone in a filter means everything from there.
+/// Prefixes of the known log targets. A filter that names such a target without a level enables all its levels.
 const SOURCES: [&str; 7] = ["embermesh", "bollard", "chitchat", "h2", "hyper", "tonic", "tower"];
 
 pub(crate) fn to_stderr(format: LogFormat) -> Result<(), String> {
@@ -21,7 +21,7 @@ pub(crate) fn to_stderr(format: LogFormat) -> Result<(), String> {
         Err(VarError::NotUnicode(odd)) => return Err(format!("{VARIABLE}: {odd:?} is not UTF-8")),
     };
     let filter = filter(text::unquoted(&wanted)).map_err(|why| format!("{VARIABLE}: {why}"))?;
-    // A line that can't be written is lost: to tell of that on stderr as well would panic in whoever had it to say.
+    // Drop lines that can't be written. Reporting the failure on stderr would panic in the thread that logs.
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr).log_internal_errors(false);
     match format {
         LogFormat::Text => logs.with_ansi(stderr().is_terminal()).init(),
@@ -30,8 +30,8 @@ pub(crate) fn to_stderr(format: LogFormat) -> Result<(), String> {
     Ok(())
 }
 
-/// tracing's filter, which takes every word that is no level for the name of something that logs: so that with a level
-/// that is mistyped nothing would be logged at all.
+/// Validates and builds the log filter. tracing treats any unknown word as a target, so an unchecked typo in a level
+/// would disable all logging.
 fn filter(wanted: &str) -> Result<EnvFilter, String> {
     let parts = wanted.split(',').map(str::trim).filter(|part| !part.is_empty());
     let parts = parts.map(part).collect::<Result<Vec<_>, _>>()?;
@@ -40,7 +40,7 @@ fn filter(wanted: &str) -> Result<EnvFilter, String> {
 }
 
 fn part(text: &str) -> Result<String, String> {
-    // A span's fields are tracing's own affair.
+    // Leave span directives for tracing to parse.
     if text.contains('[') {
         return Ok(text.to_owned());
     }

@@ -1,5 +1,5 @@
-//! Opens the agent's store on a thread of its own. A repair after a crash may take long: meanwhile the agent hears signals,
-//! and reports to its log and to the service manager.
+//! Opens the agent's store on a separate thread, because a repair after a crash may take long. Meanwhile the agent
+//! handles signals and reports progress to its log and the service manager.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -15,11 +15,14 @@ const REPORT_EVERY: Duration = Duration::from_secs(2);
 
 pub(crate) async fn open_store(path: PathBuf) -> anyhow::Result<RedbStore> {
     let (began, (done, mut opened), (progress, repaired)) = (Instant::now(), oneshot::channel(), watch::channel(None));
-    // Not a blocking task: the runtime's end would wait for it. A repair that is cut off begins again at the next start.
+    // A blocking task would delay the runtime's shutdown. An interrupted repair runs again at the next start.
     let open = move || {
         done.send(RedbStore::open_with_progress(&path, move |part| progress.send_modify(|now| *now = Some(part)))).ok()
     };
-    std::thread::Builder::new().name("open-store".to_owned()).spawn(open).context("no thread can open the store")?;
+    std::thread::Builder::new()
+        .name("open-store".to_owned())
+        .spawn(open)
+        .context("the thread that opens the store can't be started")?;
     loop {
         if let Ok(opened) = timeout(REPORT_EVERY, &mut opened).await {
             return Ok(opened.context("the thread that opens the store has failed")??);

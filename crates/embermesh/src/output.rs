@@ -1,5 +1,5 @@
-//! What a command prints: tables with units for people, the API's JSON unchanged for programs. Answers go
-//! to standard output, remarks and errors to standard error.
+//! Command output: tables with units for people, or the API's unchanged JSON for programs. Results go to standard
+//! output, notes and errors to standard error.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 
 use crate::cli::Format;
 
-/// What went wrong, and why. Many a message tells its cause itself: that is not said twice.
+/// Formats an error with its chain of causes. Skips any cause that the message already contains.
 pub(crate) fn with_causes(error: &anyhow::Error) -> String {
     error.chain().skip(1).fold(error.to_string(), |told, cause| {
         let cause = cause.to_string();
@@ -16,7 +16,7 @@ pub(crate) fn with_causes(error: &anyhow::Error) -> String {
     })
 }
 
-/// Where a command writes, and how.
+/// A command's output streams and format.
 pub(crate) struct Output<'a> {
     pub(crate) format: Format,
     answers: &'a mut (dyn Write + Send),
@@ -38,7 +38,7 @@ impl<'a> Output<'a> {
         Self { format, answers, remarks }
     }
 
-    /// Prints an answer: its JSON as it came, or the text made for people.
+    /// Prints a response as JSON or as human-readable text, depending on the format.
     pub(crate) fn answer(&mut self, json: &[u8], text: impl FnOnce() -> String) -> io::Result<()> {
         match self.format {
             Format::Json => self.line(&pretty(&String::from_utf8_lossy(json))),
@@ -46,7 +46,7 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// Prints an answer that is lines of text; each as it is, control characters included.
+    /// Like `answer`, for lines of text. Control characters are not escaped.
     pub(crate) fn answer_lines(&mut self, json: &[u8], lines: &[String]) -> io::Result<()> {
         if self.format == Format::Json {
             return self.answer(json, String::new);
@@ -62,7 +62,7 @@ impl<'a> Output<'a> {
         self.answers.flush()
     }
 
-    /// Says something that is not the answer. That nobody listens is no error.
+    /// Prints a note on standard error. Write errors are ignored.
     pub(crate) fn remark(&mut self, text: &str) {
         let _ = writeln!(self.remarks, "{text}");
     }
@@ -86,7 +86,7 @@ pub(crate) fn table(headings: &[&str], rows: impl IntoIterator<Item = Vec<String
     finish(&mut table)
 }
 
-/// One thing in detail: names at the left, values at the right.
+/// A two-column table of field names and values.
 pub(crate) fn details(rows: impl IntoIterator<Item = (&'static str, String)>) -> String {
     let mut table = plain_table();
     for (name, value) in rows {
@@ -113,7 +113,7 @@ pub(crate) fn human_ms(ms: u64) -> String {
     human_duration(Duration::from_millis(ms))
 }
 
-/// Round trips, which are mostly below a millisecond; 0 is 'not measured'.
+/// Formats a round-trip time, which is usually below a millisecond. 0 means not measured.
 pub(crate) fn human_us(us: u64) -> String {
     match us {
         0 => "-".to_owned(),
@@ -151,7 +151,7 @@ pub(crate) fn utc(unix_ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", ms % 1_000)
 }
 
-/// Text from elsewhere on one line, and without power over the terminal.
+/// Escapes control characters, so that untrusted text stays on one line and can't control the terminal.
 pub(crate) fn visible(text: &str) -> String {
     if text.contains(char::is_control) {
         text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
@@ -160,10 +160,10 @@ pub(crate) fn visible(text: &str) -> String {
     }
 }
 
-/// What is nested deeper stays on its line: else the indents would outgrow the text.
+/// JSON nested deeper than this stays on one line. Otherwise the indentation would outgrow the content.
 const MAX_INDENTED: usize = 64;
 
-/// JSON laid out over lines, in its own order and with its own numbers, which parsing would change.
+/// Pretty-prints JSON without parsing it, which preserves key order and number literals.
 pub(crate) fn pretty(json: &str) -> String {
     let mut out = String::with_capacity(json.len() * 2);
     let mut depth = 0_usize;
@@ -217,7 +217,7 @@ pub(crate) fn pretty(json: &str) -> String {
     out
 }
 
-/// A number, with or without a unit.
+/// Whether the cell is a number with an optional unit.
 fn is_quantity(cell: &str) -> bool {
     cell.starts_with(|c: char| c.is_ascii_digit())
         && cell.chars().all(|c| c.is_ascii_digit() || ". /msµhdBkMG".contains(c))
@@ -229,7 +229,7 @@ fn plain_table() -> Table {
     table
 }
 
-/// Two spaces between columns and none at either end, so that a line can be cut into words.
+/// Renders the table with two spaces between columns and no outer padding, so that scripts can split its lines.
 fn finish(table: &mut Table) -> String {
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));

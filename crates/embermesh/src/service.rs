@@ -1,25 +1,23 @@
-//! What the service manager is told (systemd's notify protocol, where there is one): that the agent is up, that it
-//! still turns, that it goes down.
+//! Reports readiness, liveness and shutdown to the service manager, if any, using systemd's notify protocol.
 
 use embermesh_node::Node;
 use sd_notify::NotifyState;
 
-/// Asks for another minute to start in.
+/// Asks for another minute of startup time.
 pub(crate) fn still_starting(status: &str) {
     notify(&[NotifyState::ExtendTimeoutUsec(60_000_000), NotifyState::Status(status)]);
 }
 
-/// The agent serves.
 pub(crate) fn ready(node: &Node) {
     notify(&[NotifyState::Ready, NotifyState::Status(&format!("node {} serves on {}", node.id(), node.api_addr()))]);
 }
 
 pub(crate) fn stopping() {
-    notify(&[NotifyState::Stopping, NotifyState::Status("lets runs end")]);
+    notify(&[NotifyState::Stopping, NotifyState::Status("waiting for runs to finish")]);
 }
 
-/// Says again and again that the agent lives, at half the time that it is given. Each time the node's core has to be
-/// free for a look: one that hangs is told by silence.
+/// Pings the watchdog at half its timeout. Each ping first reads the status from the node's core, so a hung core stops
+/// the pings.
 pub(crate) async fn watchdog(node: Node) {
     let Some(patience) = sd_notify::watchdog_enabled() else { return std::future::pending().await };
     loop {
@@ -32,9 +30,9 @@ pub(crate) async fn watchdog(node: Node) {
     }
 }
 
-/// Without a service manager nobody listens.
+/// Does nothing without a service manager.
 fn notify(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
-        tracing::debug!(%error, "the service manager could not be told");
+        tracing::debug!(%error, "the service manager could not be notified");
     }
 }

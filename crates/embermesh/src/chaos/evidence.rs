@@ -6,9 +6,9 @@
 //! | `scenario.toml` | the scenario, to be run again |
 //! | `faults.jsonl`, `requests.jsonl`, `records.jsonl` | each fault as it was made, each call with its outcome, each record that a node keeps |
 //! | `notes.jsonl` | what the actions wrote down when they began and ended |
-//! | `history/n1.history` … | what each node told of itself |
+//! | `history/n1.history` … | each node's own event history |
 //! | `logs/n1.log` … | each agent's log |
-//! | `checks.json`, `timeline.html` | what the judgement came to |
+//! | `checks.json`, `timeline.html` | the verdicts and the time line |
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -55,13 +55,13 @@ pub(super) struct Run {
     /// Calls that were still open long after the traffic stopped.
     #[serde(default)]
     pub(super) unended: u64,
-    /// Calls that were due and not made, since too many others were open.
+    /// Calls that were skipped because too many others were open.
     pub(super) held_back: u64,
     /// Leases, runs and waiting calls that were there long after the last call.
     pub(super) not_at_rest: Vec<String>,
     /// When the mesh became idle.
     pub(super) at_rest_ms: Option<u64>,
-    /// Agents that ended by themselves, did not answer, or did not end when they were told to.
+    /// Agents that exited unexpectedly, did not respond, or did not shut down on request.
     pub(super) agents_astray: Vec<String>,
     /// Nodes that did not return their records.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

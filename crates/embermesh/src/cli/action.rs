@@ -79,10 +79,10 @@ pub(crate) struct UpdateArgs {
     pub(crate) settings: SettingsArgs,
 }
 
-/// What the node's defaults give when it is absent.
+/// An action's optional settings. For a new action, the node supplies the defaults.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct SettingsArgs {
-    /// What runs the code, e.g. python:default [for a new action: as the file tells]
+    /// What runs the code, e.g. python:default [for a new action: inferred from the file]
     #[arg(long)]
     pub(crate) kind: Option<String>,
 
@@ -116,7 +116,7 @@ pub(crate) struct SettingsArgs {
     #[arg(long, value_enum, ignore_case = true)]
     pub(crate) web: Option<Web>,
 
-    /// Callers of that URL have to send SECRET as X-Require-Whisk-Auth; `true` makes one up, `false` wants none
+    /// Callers of that URL have to send SECRET as X-Require-Whisk-Auth; `true` generates one, `false` removes it
     #[arg(long, value_name = "SECRET", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) web_secure: Option<String>,
 
@@ -140,7 +140,7 @@ pub(crate) enum Web {
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct MetadataArgs {
     /// A parameter that every activation gets unless it brings its own, as KEY VALUE or KEY=VALUE; VALUE is
-    /// JSON, or else text. May be repeated, and goes before --param-file
+    /// JSON, or else text. May be repeated, and overrides --param-file
     #[arg(short, long, num_args = 2, value_names = ["KEY", "VALUE"], allow_hyphen_values = true)]
     pub(crate) param: Vec<String>,
 
@@ -175,12 +175,12 @@ pub(crate) struct GetArgs {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ListArgs {
-    /// Most entries to list, up to 200; 0 means that as well
+    /// Most entries to list, up to 200; 0 means 200
     #[arg(short, long, value_name = "N", default_value_t = 30)]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=200))]
     pub(crate) limit: u32,
 
-    /// Leave out so many of the first
+    /// Skip the first N entries
     #[arg(short, long, value_name = "N", default_value_t = 0)]
     pub(crate) skip: u32,
 
@@ -199,7 +199,7 @@ pub(crate) struct NamespaceArgs {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Exits 1 when the action failed, and shows its record or result all the same. A call that takes
-longer than the node keeps it open is asked for until it ends or --deadline is over (exit 5).
+longer than the node keeps it open is polled until it ends or --deadline is over (exit 5).
 
 Examples:
   embermesh invoke hello -p name=Ada -p times=3
@@ -209,7 +209,7 @@ pub(crate) struct InvokeArgs {
     /// The action: NAME, PACKAGE/NAME, or either after /NAMESPACE/
     pub(crate) name: ActionName,
 
-    /// A parameter, as KEY VALUE or KEY=VALUE; VALUE is JSON, or else text. May be repeated, and goes before
+    /// A parameter, as KEY VALUE or KEY=VALUE; VALUE is JSON, or else text. May be repeated, and overrides
     /// --param-file
     #[arg(short, long, num_args = 2, value_names = ["KEY", "VALUE"], allow_hyphen_values = true)]
     pub(crate) param: Vec<String>,
@@ -237,11 +237,11 @@ pub(crate) enum ActivationCommand {
     /// Show an activation's record
     Get(ActivationArgs),
 
-    /// List the mesh's activations, the newest first; those too that wait or run
+    /// List the mesh's activations, newest first, including queued and running ones
     #[command(after_help = "Example:\n  embermesh activation list --name hello --limit 5")]
     List(ActivationListArgs),
 
-    /// Follow the mesh's activations as they end, with what they wrote; Ctrl-C ends it
+    /// Follow the mesh's activations as they end, with their logs, until Ctrl-C
     #[command(after_help = "Example:\n  embermesh activation poll --name hello --since 5m")]
     Poll(PollArgs),
 
@@ -264,11 +264,11 @@ pub(crate) struct ActivationArgs {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PollArgs {
-    /// Only those of this action
+    /// Show only activations of this action
     #[arg(short, long)]
     pub(crate) name: Option<ActionName>,
 
-    /// Begin with those that ended so long ago, by this machine's clock [default: with the next one]
+    /// Include activations that ended up to this long ago, by this machine's clock [default: only new ones]
     #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     pub(crate) since: Option<Duration>,
 
@@ -285,7 +285,7 @@ pub(crate) struct ActivationListArgs {
     #[command(flatten)]
     pub(crate) page: ListArgs,
 
-    /// Only those of this action
+    /// Show only activations of this action
     #[arg(short, long)]
     pub(crate) name: Option<ActionName>,
 }

@@ -10,8 +10,8 @@ use serde::Deserialize as _;
 
 use super::values;
 
-/// What the agent's command line said. All of it is optional: the environment, the configuration file and
-/// the defaults give the rest, in this order.
+/// The agent's flags, all optional. A missing value comes from the environment, the configuration file or the defaults,
+/// in that order.
 #[derive(Debug, Clone, Default, Args)]
 #[command(after_help = "\
 Until peers and users authenticate, both addresses must be on loopback, unless --insecure is
@@ -79,8 +79,7 @@ pub(crate) struct AgentArgs {
     #[arg(long)]
     pub(crate) insecure: bool,
 
-    /// Let whoever reaches the API make faults on purpose (see `embermesh chaos inject`); never where
-    /// anything matters
+    /// Let any client of the API inject faults (see `embermesh chaos inject`); never use in production
     #[arg(long)]
     pub(crate) enable_fault_injection: bool,
 
@@ -89,7 +88,7 @@ pub(crate) struct AgentArgs {
     #[arg(long, value_name = "N", requires = "enable_fault_injection")]
     pub(crate) fault_seed: Option<u64>,
 
-    /// Go down when standard input closes: for whoever starts agents as its children
+    /// Shut down when standard input closes; for agents that run as child processes
     #[arg(long, hide = true)]
     pub(crate) until_stdin_closes: bool,
 

@@ -1,16 +1,16 @@
-//! `-p KEY VALUE` and `-p KEY=VALUE`. clap takes two words after an option or one, and not what people mean: so the
-//! words are brought into the first form before it reads them.
+//! Supports both `-p KEY VALUE` and `-p KEY=VALUE`. clap can't tell the two forms apart, so this module rewrites the
+//! arguments to the first form before clap parses them.
 //!
-//! - The word after `KEY=VALUE` is left to the command, unless it has no place for it: then that word is the value, and
-//!   all of the first is the key.
-//! - The word after a `KEY` without `=` is its value, whatever it begins with, but for an option of the command.
+//! - The word after `KEY=VALUE` is an argument of the command. If the command can't take it, that word is the value
+//!   and the whole `KEY=VALUE` is the key.
+//! - The word after a `KEY` without `=` is its value, even with a leading `-`, unless it is an option of the command.
 
 use std::ffi::{OsStr, OsString};
 
 use clap::error::ErrorKind;
 use clap::{Arg, Command, Error};
 
-/// Who has the word after `KEY=VALUE`.
+/// Whether the word after `KEY=VALUE` is an argument of the command, or the value of a key that contains `=`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
     TheCommand,
@@ -21,11 +21,11 @@ pub(super) enum Next {
 #[derive(Debug)]
 pub(super) struct Separated<'a> {
     pub(super) words: Vec<OsString>,
-    /// Each `KEY=VALUE` with a word after it that could be the command's or the key's.
+    /// Each `KEY=VALUE` whose next word is ambiguous: it could be an argument of the command or a value.
     pub(super) doubtful: Vec<&'a str>,
 }
 
-/// Reads the words as clap does, as far as that takes to find the pairs.
+/// Splits each pair into two words. Imitates just enough of clap's parsing to find the pairs.
 pub(super) fn separated<'a>(words: &'a [OsString], root: &'a Command, next: Next) -> Result<Separated<'a>, Error> {
     let out = Separated { words: Vec::with_capacity(words.len() + 1), doubtful: Vec::new() };
     let mut reader = Reader { command: root, rest: words, next, out };
@@ -75,7 +75,7 @@ impl<'a> Reader<'a> {
         self.out.words.extend(word.map(OsStr::to_owned));
     }
 
-    /// What follows an option that takes pairs, or is attached to it.
+    /// Reads the pair that follows `option` or is attached to it.
     fn pair(&mut self, option: &'a Arg, attached: Option<&'a str>) -> Result<(), Error> {
         let long = option.get_long().unwrap_or_default();
         let wrong = |command: &Command, cause: String| {
@@ -127,14 +127,14 @@ fn takes_pairs(option: &Arg) -> bool {
     option.get_num_args().is_some_and(|words| words.min_values() == 2)
 }
 
-/// Whether a word after `KEY=VALUE` is hardly the value of a key with `=` in it, but the next pair.
+/// Whether a word after `KEY=VALUE` looks like another pair, rather than the value of a key that contains `=`.
 fn is_pair(word: &OsStr) -> bool {
     let is_key =
         |key: &str| !key.is_empty() && key.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '-' | '.'));
     word.to_str().and_then(|word| word.split_once('=')).is_some_and(|(key, _)| is_key(key))
 }
 
-/// Whatever follows `KEY=VALUE` and begins like this is meant as an option, known or not.
+/// Whether a word after `KEY=VALUE` looks like an option, known or not.
 fn begins_as_option(word: &OsStr) -> bool {
     let word = word.as_encoded_bytes();
     word.starts_with(b"--") || word.starts_with(b"-") && word.get(1).is_some_and(u8::is_ascii_alphabetic)
@@ -142,13 +142,13 @@ fn begins_as_option(word: &OsStr) -> bool {
 
 struct Found<'a, 'b> {
     option: &'a Arg,
-    /// Letters of other options before it in the same word.
+    /// The short flags that precede the option in the same word.
     before: &'b str,
-    /// What is attached to it.
+    /// The value attached to the option.
     value: Option<&'b str>,
 }
 
-/// The command's option that a word is; the first that takes a value, where a word has several letters.
+/// Finds the option that `word` names. In a group of short flags, picks the first that takes a value.
 fn option<'a, 'b>(command: &'a Command, word: &'b str) -> Option<Found<'a, 'b>> {
     let options = || command.get_arguments().filter(|argument| !argument.is_positional());
     if let Some(long) = word.strip_prefix("--") {

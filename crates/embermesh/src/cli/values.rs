@@ -1,4 +1,4 @@
-//! How values on the command line are written: durations, sizes, addresses, names and parameters.
+//! Parsers for command-line values: durations, sizes, addresses, names and parameters.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ impl FromStr for ActionName {
             Some(rest) => rest
                 .split_once('/')
                 .ok_or_else(|| format!("`{text}` names no action: write NAME or /NAMESPACE/NAME"))?,
-            // As lists show an own one.
+            // Listings show the user's own actions as `guest/NAME`.
             None => text.strip_prefix("guest/").map_or(("_", text), |name| ("guest", name)),
         };
         if namespace.is_empty() || name.split('/').any(str::is_empty) {
@@ -53,12 +53,12 @@ pub(crate) fn package(text: &str) -> Result<ActionName, String> {
     package.ok_or_else(|| format!("`{text}` names no package: write NAME or /NAMESPACE/NAME"))
 }
 
-/// A name or an id without what may come with it when it is copied: spaces, quotes, a comma.
+/// Trims the whitespace, quotes and commas that may surround a pasted name or id.
 fn bare(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '`' | ','))
 }
 
-/// The id of a container, an intent or a lease, as it may be copied.
+/// Parses the id of a container, an intent or a lease, ignoring pasted punctuation.
 pub(crate) fn id<T: FromStr>(text: &str) -> Result<T, T::Err> {
     bare(text).parse()
 }
@@ -72,7 +72,7 @@ pub(crate) fn namespace(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// A duration that nodes are told in milliseconds, or that is waited for here.
+/// Parses a duration. Nodes receive whole milliseconds, so a nonzero value below 1 ms is rejected.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     match quantity::duration(text)? {
         short if !short.is_zero() && short < Duration::from_millis(1) => {
@@ -82,7 +82,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// A part of a whole: from 0 to 1, or in percent.
+/// Parses a fraction from 0 to 1, or a percentage.
 pub(crate) fn share(text: &str) -> Result<f64, String> {
     let (number, whole) = text.trim().strip_suffix('%').map_or((text, 1.0), |percent| (percent, 100.0));
     let share =
@@ -95,7 +95,7 @@ pub(crate) fn mesh_address(text: &str) -> Result<SocketAddr, String> {
     address::ip_and_port(text, MESH_PORT)
 }
 
-/// What peers are told: without a port, that of the mesh address.
+/// Parses the address advertised to peers. A missing port becomes 0, which stands for the mesh port.
 pub(crate) fn advertised_address(text: &str) -> Result<SocketAddr, String> {
     address::ip_and_port(text, 0)
 }
@@ -110,12 +110,12 @@ pub(crate) fn peer(text: &str) -> Result<String, String> {
     address::host_and_port(text, MESH_PORT)
 }
 
-/// A path in which `~` and variables may stand: a shell replaces none in `--report=~/x`.
+/// Parses a path and expands `~` and variables. A shell does not expand the `~` in `--report=~/x`.
 pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| path::expand(&path))
 }
 
-/// The same, where a variable may be empty that means none.
+/// Like `path`, but accepts an empty value, since an empty environment variable means unset.
 pub(crate) fn path_or_nothing() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().try_map(|text| path::expand(Path::new(&text)))
 }
@@ -129,7 +129,7 @@ pub(crate) fn activation_id(text: &str) -> Result<String, String> {
     }
 }
 
-/// The pairs that `--param KEY VALUE --param KEY VALUE` come as; a value that is not JSON is text.
+/// Groups the words of repeated `--param KEY VALUE` options into pairs. A value that is not JSON becomes a string.
 pub(crate) fn pairs(flat: &[String]) -> Vec<(String, Json)> {
     flat.chunks_exact(2).map(|pair| (pair[0].clone(), json_or_text(&pair[1]))).collect()
 }

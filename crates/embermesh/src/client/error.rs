@@ -1,4 +1,4 @@
-//! Why a call to a node failed, in words that tell what to try next, and the exit code that stands for it.
+//! Errors of requests to a node, with their hints and exit codes.
 
 use std::error::Error;
 use std::fmt;
@@ -12,7 +12,7 @@ use serde::Deserialize;
 use crate::commands::Exit;
 use crate::output::human_duration;
 
-/// Longest part of a body that is no JSON to show in a message.
+/// An error message shows at most this much of a non-JSON body.
 const EXCERPT_CHARS: usize = 200;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,24 +23,24 @@ pub(crate) enum ClientError {
         cause: String,
         refused: bool,
     },
-    /// No whole answer in time; what was asked for may have happened.
+    /// The request timed out. It may still have taken effect.
     Deadline {
         base: String,
         after: Duration,
     },
-    /// The connection broke before the whole answer was there; what was asked for may have happened.
+    /// The connection broke before the response was complete. The request may still have taken effect.
     Broken {
         base: String,
         cause: String,
     },
-    /// The node refused.
+    /// The node responded with an error status.
     Api {
         status: StatusCode,
         error: String,
         code: Option<String>,
         retry_after: Option<Duration>,
     },
-    /// The answer is not what the API promises.
+    /// The response does not have the API's format.
     Malformed {
         base: String,
         detail: String,
@@ -49,12 +49,12 @@ pub(crate) enum ClientError {
         base: String,
         limit_bytes: usize,
     },
-    /// The request could not even be written.
+    /// The request could not be built.
     NotSent(String),
 }
 
 impl ClientError {
-    /// The error of an answer with a status of 400 or more.
+    /// Builds the error for a response with a status of 400 or more.
     pub(crate) fn from_answer(status: StatusCode, retry_after: Option<Duration>, body: &[u8]) -> Self {
         #[derive(Deserialize)]
         struct Body {
@@ -63,7 +63,7 @@ impl ClientError {
             detail: Option<String>,
         }
         let (error, code) = match serde_json::from_slice::<Body>(body) {
-            // OpenWhisk's clients once had a number here.
+            // In older OpenWhisk versions, `code` was a number.
             Ok(Body { error, code, detail }) => (
                 detail.map(|detail| format!("{error} {detail}")).unwrap_or(error),
                 code.map(|c| c.as_str().map_or_else(|| c.to_string(), str::to_owned)),
@@ -124,10 +124,10 @@ impl ClientError {
                 "is an agent running at {base}? start one with `embermesh agent`, or set --api / EMBERMESH_API"
             )),
             Self::Deadline { .. } => {
-                Some("it may have happened all the same; --request-timeout waits longer".to_owned())
+                Some("the request may have taken effect; --request-timeout waits longer".to_owned())
             }
             Self::Broken { base, .. } => Some(format!(
-                "it may have happened all the same; does the agent at {base} still run, and is that its API's port?"
+                "the request may have taken effect; does the agent at {base} still run, and is that its API's port?"
             )),
             Self::Api { retry_after: Some(after), .. } => Some(format!("try again in {}", human_duration(*after))),
             Self::Api { status, .. } if matches!(status.as_u16(), 429 | 503) => {
@@ -140,7 +140,7 @@ impl ClientError {
         }
     }
 
-    /// The transaction's id. The node's log has it if the answer was a 500 or 507: other refusals are not logged.
+    /// The transaction id. The node logs it only for responses with status 500 or 507.
     pub(crate) fn code(&self) -> Option<&str> {
         match self {
             Self::Api { code, .. } => code.as_deref(),
@@ -159,7 +159,7 @@ impl fmt::Display for ClientError {
             Self::Broken { base, cause } => write!(f, "{base} broke the connection off: {cause}"),
             Self::Api { status, error, .. } => write!(f, "{error} ({})", status.as_u16()),
             Self::Malformed { base, detail } if base.is_empty() => write!(f, "the node's answer is {detail}"),
-            Self::Malformed { base, detail } => write!(f, "the answer of {base} is not to be understood: {detail}"),
+            Self::Malformed { base, detail } => write!(f, "the answer of {base} is malformed: {detail}"),
             Self::TooLarge { base, limit_bytes } => {
                 write!(f, "the answer of {base} is larger than {} MB", limit_bytes >> 20)
             }
@@ -174,7 +174,7 @@ fn chain<'a>(error: &'a (dyn Error + 'static)) -> Vec<&'a (dyn Error + 'static)>
     std::iter::successors(Some(error), |e| (*e).source()).collect()
 }
 
-/// The first cause: those above it only say `client error (Connect)` and the like.
+/// The root cause. The outer errors only say `client error (Connect)` or similar.
 fn deepest(chain: &[&(dyn Error + 'static)]) -> String {
     chain.last().map_or_else(String::new, ToString::to_string)
 }

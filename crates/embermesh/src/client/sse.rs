@@ -1,5 +1,5 @@
-//! Server-sent events: `data:` lines, one empty line after each event. Names, ids and comments (which
-//! keep the connection alive) mean nothing here.
+//! Parses server-sent events: `data:` lines, with an empty line after each event. Event names, ids and keepalive
+//! comments are ignored.
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 
 use super::ClientError;
 
-/// Longest event; a node's are a few hundred bytes.
+/// A node's events are typically a few hundred bytes.
 const MAX_EVENT_BYTES: usize = 1 << 20;
 
 /// The events of one connection, in their order.
@@ -23,8 +23,7 @@ impl EventStream {
         Self { base, body, parser: Parser::default() }
     }
 
-    /// The next event's data; `None` when the node ended the stream. Waits as long as nothing happens.
-    /// Dropping the future loses nothing.
+    /// Waits for the next event's data, with no timeout. Returns `None` when the node ends the stream. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<Option<String>, ClientError> {
         loop {
             if let Some(data) = self.parser.next().map_err(|detail| self.malformed(detail))? {
@@ -47,10 +46,10 @@ impl EventStream {
     }
 }
 
-/// Bytes in, events out.
+/// An incremental event parser.
 #[derive(Debug, Default)]
 struct Parser {
-    /// What came after the last whole line.
+    /// Received bytes that have not been parsed yet.
     rest: Vec<u8>,
     /// How much of `rest` is known to hold no line end.
     scanned: usize,
@@ -110,7 +109,7 @@ mod tests {
 
     use super::*;
 
-    /// All events of a text that arrives in pieces of that size.
+    /// Parses `text` in chunks of `piece_bytes` and returns all events.
     fn events(text: &str, piece_bytes: usize) -> Vec<String> {
         let mut parser = Parser::default();
         let mut events = Vec::new();

@@ -1,5 +1,4 @@
-//! A tiny HTTP server for tests of the client and the commands: answers what the test says, and keeps
-//! what it was asked.
+//! A mock HTTP server for tests of the client and the commands. It sends scripted responses and records requests.
 
 #![allow(clippy::unwrap_used)]
 
@@ -21,7 +20,7 @@ use tokio::task::JoinSet;
 
 use super::{BaseUrl, Client};
 
-/// What the server was asked: `METHOD /path?query` and the body.
+/// A recorded request: `METHOD /path?query` and the body.
 #[derive(Debug, Clone)]
 pub(crate) struct Asked {
     pub(crate) line: String,
@@ -33,15 +32,15 @@ pub(crate) enum Reply {
     Json(u16, String),
     /// With a `Retry-After` in seconds.
     Later(u16, String, u64),
-    /// As server-sent events, in these pieces; then the stream ends.
+    /// Sends these chunks as server-sent events, then ends the stream.
     Events(Vec<&'static str>),
-    /// The same, but the stream stays open.
+    /// Like `Events`, but the stream stays open.
     OpenEvents(Vec<&'static str>),
-    /// Never.
+    /// Never responds.
     Hang,
 }
 
-/// Ends with the test.
+/// Dropping the server stops it.
 #[derive(Debug)]
 pub(crate) struct TestServer {
     pub(crate) url: String,

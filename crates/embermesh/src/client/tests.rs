@@ -35,7 +35,7 @@ async fn a_connection_that_was_idle_for_too_long_is_not_used_again() {
         }
     });
     let mut kept = Vec::new();
-    // Each call comes on a connection of its own, although the one before would be kept.
+    // Each request must use a new connection, although the server keeps the previous one open.
     for _ in 0..2 {
         let (mut socket, _) = timeout(LONG, listener.accept()).await.unwrap().unwrap();
         assert!(socket.read(&mut [0; 1024]).await.unwrap() > 0);

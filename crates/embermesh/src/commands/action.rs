@@ -32,7 +32,7 @@ pub(super) async fn run(
     }
 }
 
-/// Where the API has an action.
+/// The API path of an action.
 pub(super) fn path(name: &ActionName) -> String {
     let parts: Vec<String> = name.name.split('/').map(encoded).collect();
     format!("/api/v1/namespaces/{}/actions/{}", encoded(&name.namespace), parts.join("/"))
@@ -52,7 +52,7 @@ async fn create(client: &Client, args: &CreateArgs, output: &mut Output<'_>) -> 
     match (&settings.image, read(args.file.as_deref(), output)?) {
         (Some(image), source) => change.exec = Some(code::image_exec(image, source, main)?),
         (None, Some(source)) => change.exec = Some(code::exec(None, source, kind, main)?),
-        // The command line demands a sequence then.
+        // Without a file or an image, clap requires `--sequence`.
         (None, None) => {}
     }
     let answer = put(client, &args.name, false, &change)
@@ -72,7 +72,7 @@ async fn update(client: &Client, args: &UpdateArgs, output: &mut Output<'_>) -> 
             args.name
         )));
     }
-    // Overwriting would create an action that does not exist; and what is not given stays.
+    // Fetch the action first: an overwriting PUT would create a missing one, and omitted settings must be kept.
     let with_code = args.file.is_none() && changes_exec;
     let before = client.get(&format!("{}?code={with_code}", path(&args.name))).await;
     let before = before.hint_on(StatusCode::NOT_FOUND, no_action_hint)?.parse::<Before>()?.exec;
@@ -99,7 +99,7 @@ fn read<'a>(file: Option<&'a str>, output: &mut Output<'_>) -> Result<Option<Sou
     Ok(source)
 }
 
-/// What new code has changed beside itself.
+/// Describes the side effects of new code on the action's kind and main function.
 fn not_asked_for(before: &Value, after: &Action, settings: &SettingsArgs) -> Vec<String> {
     let (kind, main) = (before["kind"].as_str().unwrap_or_default(), before["main"].as_str().unwrap_or_default());
     let mut changed = Vec::new();
@@ -117,7 +117,7 @@ fn not_asked_for(before: &Value, after: &Action, settings: &SettingsArgs) -> Vec
     changed
 }
 
-/// An action that an image runs goes on to be run by it, unless another kind is asked for.
+/// Builds the `exec` object for new code. An action keeps its image unless the user selects another image or kind.
 fn with_new_code(before: &Value, source: Source<'_>, settings: &SettingsArgs) -> Result<Value, CommandError> {
     let (kind, main) = (settings.kind.as_deref(), settings.main.as_deref());
     let own_image = before["image"].as_str().filter(|_| kind.is_none() && !code::is_builtin(source.file));
@@ -127,7 +127,7 @@ fn with_new_code(before: &Value, source: Source<'_>, settings: &SettingsArgs) ->
     }
 }
 
-/// To the API new code begins anew; here what is not named stays.
+/// The API resets `main` when the code changes. Keeps the old value if none is given and the kind family is unchanged.
 fn keep_main(before: &Value, exec: &mut Value) {
     let family = |exec: &Value| exec["kind"].as_str().map(|kind| kind::family(kind).to_owned());
     if exec["main"].is_null() && before["main"].is_string() && family(before) == family(exec) {
@@ -143,7 +143,7 @@ fn with_settings(mut exec: Value, settings: &SettingsArgs) -> Value {
         }
     }
     if let (Some(exec), Some(true)) = (exec.as_object_mut(), kind.map(|kind| kind::family(&kind) != code::BLACKBOX)) {
-        // An image runs blackboxes only.
+        // Only blackbox actions have an image.
         exec.remove("image");
     }
     exec
@@ -188,7 +188,7 @@ async fn put(client: &Client, name: &ActionName, overwrite: bool, change: &Chang
     Ok(client.send(Method::PUT, &path, Some(change), client.deadline()).await?.ok()?)
 }
 
-/// What is asked of the API; the rest of the action stays as it is.
+/// The body of a PUT. Omitted fields of the action stay unchanged.
 #[derive(Debug, Default, Serialize)]
 struct Change {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -200,7 +200,7 @@ struct Change {
 }
 
 impl Change {
-    /// What the settings say, without the code.
+    /// Builds the change from the settings. The caller adds the code.
     fn of(settings: &SettingsArgs, output: &mut Output<'_>) -> Result<Self, CommandError> {
         let mut metadata = Metadata::of(&settings.metadata, output)?;
         if let Some(web) = settings.web {
@@ -227,7 +227,7 @@ impl Change {
     }
 }
 
-/// An action as far as an update has to know it.
+/// The part of the existing action that an update needs.
 #[derive(Debug, Deserialize)]
 struct Before {
     #[serde(default)]
@@ -245,7 +245,7 @@ fn show(answer: &Answer, done: &str, settings: &SettingsArgs, output: &mut Outpu
     Ok(Exit::Ok)
 }
 
-/// OpenWhisk's record of an action, as far as it is shown. Summaries have their kind as an annotation.
+/// The displayed fields of an OpenWhisk action. In list summaries the kind is an annotation.
 #[derive(Debug, Deserialize)]
 struct Action {
     namespace: String,
@@ -283,10 +283,10 @@ impl Action {
         self.annotations.iter().find(|annotation| annotation.key == key).map(|annotation| &annotation.value)
     }
 
-    /// The path of a web action, under the name that it was asked for by: that may be a binding's.
+    /// The path of a web action. Uses the requested name, which may refer to a binding.
     fn web_path(&self, asked: &ActionName) -> Option<String> {
         self.annotation(WEB_EXPORT).filter(|exported| exported.get() == "true")?;
-        // The URL of a web action has no `_`.
+        // Web action URLs don't accept `_` as the namespace.
         let namespace = if asked.namespace == "_" { "guest" } else { &asked.namespace };
         let (package, name) = asked.name.split_once('/').unwrap_or((DEFAULT_PACKAGE, &asked.name));
         Some(format!("/api/v1/web/{}", [namespace, package, name].map(encoded).join("/")))

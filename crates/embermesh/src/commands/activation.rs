@@ -15,7 +15,7 @@ use crate::output::{Output, details, human_ms, pretty, table, utc};
 
 /// Longest result in a record's table; `activation result` shows all of it.
 const MAX_RESULT_CHARS: usize = 300;
-/// The same where the action failed.
+/// The corresponding limit for the result of a failed activation.
 const MAX_ERROR_CHARS: usize = 4_000;
 
 pub(super) async fn run(
@@ -53,23 +53,23 @@ pub(super) async fn run(
     Ok(Exit::Ok)
 }
 
-/// Where the API has an activation.
+/// The API path of an activation.
 pub(super) fn path(namespace: &str, id: &str) -> String {
     format!("/api/v1/namespaces/{}/activations/{id}", encoded(namespace))
 }
 
-/// How its user asks for an activation: `get`, `logs` …
+/// Formats an `embermesh activation` command for a hint. `what` is the subcommand, such as `get` or `logs`.
 pub(super) fn command(what: &str, namespace: &str, id: &str) -> String {
     let place = if namespace == "_" { String::new() } else { format!(" --namespace {namespace}") };
     format!("`embermesh activation {what} {id}{place}`")
 }
 
-/// The result as JSON on lines of its own.
+/// The result as pretty-printed JSON.
 pub(super) fn result_text(result: Option<&Json>) -> String {
     pretty(result.map_or("null", Json::get))
 }
 
-/// What the API has of an activation.
+/// Fetches an activation's record, or the subresource `part`.
 async fn fetch(client: &Client, args: &ActivationArgs, part: &str) -> Result<Answer, CommandError> {
     let path = format!("{}{part}", path(&args.place.namespace, &args.activation_id));
     client.get(&path).await.hint_on(StatusCode::NOT_FOUND, || {
@@ -93,9 +93,9 @@ async fn list(client: &Client, args: &ActivationListArgs, output: &mut Output<'_
     Ok(())
 }
 
-/// Where the API lists activations, of one action if it is named.
+/// The API path that lists activations, optionally filtered by action.
 pub(super) fn list_path(place: &NamespaceArgs, name: Option<&ActionName>, limit: u32, skip: u32) -> String {
-    // `/NAMESPACE/NAME` names both.
+    // The namespace in `/NAMESPACE/NAME` overrides `--namespace`.
     let named = name.map(|name| name.namespace.as_str()).filter(|namespace| *namespace != "_");
     let namespace = encoded(named.unwrap_or(&place.namespace));
     let of = name.map_or_else(String::new, |action| format!("&name={}", encoded(&action.name)));
@@ -106,7 +106,7 @@ pub(super) fn missing(nodes: &str) -> String {
     format!("no answer from {nodes}: activations that are kept there are missing here")
 }
 
-/// OpenWhisk's activation record, as far as it is shown.
+/// The displayed fields of an OpenWhisk activation record.
 #[derive(Debug, Deserialize)]
 pub(super) struct Record {
     #[serde(rename = "activationId")]
@@ -168,7 +168,7 @@ struct Summary {
     unfinished: Option<Unfinished>,
 }
 
-/// How far one is that has not ended.
+/// The progress of an unfinished activation.
 #[derive(Debug, Deserialize)]
 struct Unfinished {
     state: String,
@@ -177,13 +177,13 @@ struct Unfinished {
 }
 
 impl Record {
-    /// It has log lines, or reached a container.
+    /// Whether the activation has log lines or reached a container.
     pub(super) fn ran(&self) -> bool {
         !self.logs.is_empty() || self.annotations.iter().any(|annotation| annotation.key == "node")
     }
 }
 
-/// Annotations that say nothing of this one activation, or have a line of their own.
+/// Annotations that are not specific to the activation, or that have their own row.
 const NOT_SHOWN: [&str; 6] = ["limits", "path", "kind", "timeout", "initTime", "waitTime"];
 
 pub(super) fn record_details(record: &Record) -> String {
@@ -210,12 +210,12 @@ pub(super) fn record_details(record: &Record) -> String {
     if !others.is_empty() {
         rows.push(("annotations", others.join(" ")));
     }
-    // Lines join the record after the answer: none yet is not none.
+    // Logs are added to the record after the response, so a count of zero could mislead.
     if !record.logs.is_empty() {
         rows.push(("log lines", record.logs.len().to_string()));
     }
     let result = compact(record.response.result.as_ref().map_or("null", Json::get));
-    // An error is what is looked for here, and ends with what to try.
+    // Errors get a higher limit, because they end with a hint that the user needs.
     let result = match record.response.success {
         true => shortened(&result),
         false => text::shortened(&result, MAX_ERROR_CHARS).into_owned(),
@@ -245,7 +245,7 @@ fn summaries_table(summaries: &[Summary]) -> String {
                 s.version.clone(),
                 unfinished.map_or_else(|| s.status_code.map_or("-", status_words), |u| &u.state).to_owned(),
                 start(&s.annotations),
-                // Of one that has not ended, so far.
+                // For an unfinished activation, show the elapsed time.
                 unfinished.map(|u| u.age).or(s.duration).map_or_else(|| "-".to_owned(), human_ms),
                 utc(s.start),
                 unfinished.map(|u| u.node.clone()).or(ran_at).unwrap_or_else(|| "-".to_owned()),
@@ -264,7 +264,7 @@ pub(super) fn status_words(code: u8) -> &'static str {
     }
 }
 
-/// Only a cold start has an initialisation, and only what ran was served.
+/// Describes the start as cold or warm. Only cold starts have `initTime`, and only activations that ran have `served`.
 fn start(annotations: &[KeyValue]) -> String {
     match number(annotations, "initTime") {
         Some(init_ms) => format!("cold, init {}", human_ms(init_ms)),

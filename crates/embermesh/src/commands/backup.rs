@@ -1,4 +1,4 @@
-//! `export` and `import`: the packages and actions of all namespaces, through the API of a node that serves.
+//! `export` and `import`: back up and restore the packages and actions of all namespaces through a running node's API.
 
 mod file;
 
@@ -114,7 +114,7 @@ async fn write_backup(
                 Line::Entity { id, body }.write(&mut to)?;
                 entities += 1;
             }
-            // One that is not found was deleted meanwhile.
+            // A 404 means that the entity was deleted after the listing.
             Err(error)
                 if error.status().is_some_and(|status| status == StatusCode::NOT_FOUND || args.skip_unavailable) =>
             {
@@ -133,12 +133,12 @@ async fn write_backup(
     Ok(entities)
 }
 
-/// Returns whether the entity had to be written. So an import that was cut off can be repeated.
+/// Returns whether the entity was written. An identical entity is skipped, so an interrupted import can be repeated.
 async fn restore(client: &Client, id: &EntityRef, mut body: Body, overwrite: bool) -> Result<bool, ClientError> {
     let present = match fetch(client, id, true).await {
         Ok(present) if content(&present).eq(content(&body)) => return Ok(false),
         Ok(present) => Some(present),
-        // The mesh may have lost the code, which is what the backup is for.
+        // Retry without the code: the mesh may have lost it, and the import must still work.
         Err(error) if error.status().is_some() => fetch(client, id, false).await.ok(),
         Err(error) => return Err(error),
     };

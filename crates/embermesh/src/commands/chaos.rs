@@ -1,4 +1,4 @@
-//! `chaos inject`: faults made on purpose, at agents that were started for it.
+//! `chaos inject`: injects faults into agents started with `--enable-fault-injection`.
 
 use std::time::Duration;
 
@@ -72,7 +72,7 @@ fn show(answer: &Answer, output: &mut Output<'_>) -> Result<Exit, CommandError> 
 }
 
 fn hint() -> String {
-    "a mesh for experiments is one whose agents were started with --enable-fault-injection".to_owned()
+    "to inject faults, start the agent with --enable-fault-injection".to_owned()
 }
 
 fn faults_table(view: &FaultsView) -> String {

@@ -1,4 +1,4 @@
-//! `chaos check`: the report of a run, or histories that agents wrote, judged again. No node is asked.
+//! `chaos check`: checks a run's report or the agents' history files offline.
 
 use embermesh_node::history;
 

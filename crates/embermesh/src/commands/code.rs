@@ -1,4 +1,4 @@
-//! An action's code on its way to the node: what kind it is and how it travels.
+//! Reads an action's code, determines its kind and encodes it for upload.
 
 use std::fs::File;
 use std::io::Read;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{CommandError, folder, kind};
 
-/// The node takes no more.
+/// The node's limit on code size.
 pub(super) const MAX_CODE_BYTES: u64 = 48 << 20;
 
 pub(super) const KINDS: &str = "python:default, nodejs:default, native:default (an executable made with the SDK), actionloop:default \
@@ -27,7 +27,7 @@ const CODING: &[u8] = b"coding";
 #[derive(Debug)]
 pub(super) struct Source<'a> {
     pub(super) file: &'a str,
-    /// Of a folder its zip archive; empty for a built-in action.
+    /// The file's content, or a folder's zip archive. Empty for a built-in action.
     bytes: Vec<u8>,
     /// What the user should know about a folder that was packed.
     pub(super) note: Option<String>,
@@ -50,7 +50,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// The `exec` object of an action. One that is of the kind `before` stays so, unless the file tells another kind.
+/// Builds an action's `exec` object. The previous kind, `before`, is kept unless `kind` or the file indicates another.
 pub(super) fn exec(
     before: Option<&str>,
     source: Source<'_>,
@@ -80,7 +80,7 @@ pub(super) fn exec(
     Ok(exec)
 }
 
-/// The same of an action that an image runs; its code is the image's own affair.
+/// Builds the `exec` object of a blackbox action. The image interprets the code, so its format is not checked.
 pub(super) fn image_exec(image: &str, source: Option<Source<'_>>, main: Option<&str>) -> Result<Value, CommandError> {
     let mut exec = json!({ "kind": BLACKBOX, "image": image });
     if let Some(Source { file, bytes, .. }) = source {
@@ -133,7 +133,7 @@ fn read(path: &Path) -> Result<Vec<u8>, CommandError> {
     let shown = path.display();
     let failed = |e: std::io::Error| CommandError::Input(format!("`{shown}` can't be read: {e}"));
     let mut bytes = Vec::new();
-    // One byte more than allowed tells a file that is too large, whatever its length said before.
+    // Read one byte past the limit to detect an oversized file without trusting its reported length.
     File::open(path).map_err(failed)?.take(MAX_CODE_BYTES + 1).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.is_empty() {
         return Err(CommandError::Input(format!("`{shown}` is empty: an action needs code")));
@@ -141,8 +141,7 @@ fn read(path: &Path) -> Result<Vec<u8>, CommandError> {
     Ok(bytes)
 }
 
-/// Whether one of its first two lines may name an encoding (PEP 263), by which Python reads its bytes, and not as the text
-/// that they are in UTF-8.
+/// Whether the first two lines may declare an encoding (PEP 263). Python then uses that encoding instead of UTF-8.
 fn names_encoding(source: &[u8]) -> bool {
     let mut lines = source.split(|byte| matches!(byte, b'\n' | b'\r')).filter(|line| !line.is_empty());
     let mut names = || lines.next().is_some_and(|line| line.windows(CODING.len()).any(|word| word == CODING));

@@ -1,4 +1,4 @@
-//! How a command ends: its exit code, and its error with a hint.
+//! Exit codes, errors and hints of the commands.
 
 use std::fmt;
 use std::io;
@@ -16,9 +16,9 @@ pub(crate) enum Exit {
     Failure = 1,
     Usage = 2,
     NotFound = 3,
-    /// Vetoed, or in conflict with what is there.
+    /// Vetoed, or in conflict with existing state.
     Conflict = 4,
-    /// Unavailable, or not done in time.
+    /// Unavailable or timed out.
     Unavailable = 5,
     NotAuthorised = 6,
 }
@@ -32,10 +32,10 @@ impl From<Exit> for ExitCode {
 #[derive(Debug)]
 pub(crate) enum CommandError {
     Client(ClientError),
-    /// The same, with what to try next in this command.
+    /// A client error with a command-specific hint.
     Hinted(ClientError, String),
     Usage(String),
-    /// In conflict with what is there.
+    /// A conflict with existing state.
     Conflict(String),
     /// A file or input that can't be used.
     Input(String),
@@ -50,13 +50,13 @@ impl CommandError {
             Self::Usage(_) => Exit::Usage,
             Self::Conflict(_) => Exit::Conflict,
             Self::Input(_) => Exit::Failure,
-            // Whoever read the output has seen enough, as in `… | head -1`.
+            // The reader closed the pipe, as in `… | head -1`.
             Self::Output(e) if e.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
             Self::Output(_) => Exit::Failure,
         }
     }
 
-    /// Says on standard error what went wrong, unless nobody is to know.
+    /// Prints the error on standard error. A broken pipe is not reported.
     pub(crate) fn report(&self, output: &mut Output<'_>) {
         if self.exit() == Exit::Ok {
             return;
@@ -76,7 +76,7 @@ impl CommandError {
     }
 }
 
-/// Adds what to try next when the node answered with that status.
+/// Attaches a hint to an error that has the given HTTP status.
 pub(crate) trait HintOn<T> {
     fn hint_on(self, status: StatusCode, hint: impl FnOnce() -> String) -> Result<T, CommandError>;
 }

@@ -1,5 +1,5 @@
-//! Packs a folder into the zip archive of an action. The same files make the same bytes, so nodes that have the code
-//! already do not fetch it again.
+//! Packs a folder into an action's zip archive. The archive is reproducible, so nodes that already have the code do not
+//! fetch it again.
 
 use std::fs::{self, File};
 use std::io::{self, Cursor};
@@ -26,7 +26,7 @@ const LEFT_OUT: [&str; 12] = [
     ".venv",
     ".DS_Store",
 ];
-/// More entries that were left out are only counted.
+/// The note names at most this many omitted entries and counts the rest.
 const MOST_NAMED: usize = 20;
 
 #[derive(Debug)]
@@ -52,7 +52,7 @@ pub(super) fn pack(folder: &Path) -> Result<Packed, CommandError> {
     Ok(Packed { zip, note: format!("packed {files} file{plural} of `{}`{}", folder.display(), listing.omissions()) })
 }
 
-/// What a folder has, by paths relative to it.
+/// A folder's contents, with relative paths.
 #[derive(Default)]
 struct Listing {
     root: PathBuf,
@@ -110,7 +110,7 @@ impl Listing {
         Some(to_root.join(target.strip_prefix(&self.root).ok()?))
     }
 
-    /// Names what was left out, the entries near the top first.
+    /// Lists the omitted entries, shallowest first.
     fn omissions(mut self) -> String {
         self.left_out.sort_by_key(|name| name.matches('/').count());
         match self.left_out.len() {

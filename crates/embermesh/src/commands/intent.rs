@@ -11,7 +11,7 @@ use crate::cli::{Format, IntentArgs, ReleaseArgs, VetoArgs};
 use crate::client::{Answer, Client, encoded};
 use crate::output::{Output, details, human_duration};
 
-/// A window is a second by default; after it the engine has its turn, and a removal under way its runs.
+/// Covers the veto window (1 s by default), the engine operation, and any runs that a removal must wait for.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `pause` or `remove`: opens an intent and shows how it ended.
@@ -26,7 +26,7 @@ pub(super) async fn open(
     let deadline = OUTCOME_TIMEOUT + client.deadline();
     let answer = client.send(Method::POST, &path, Some(&body), deadline).await?;
     let outcome = match (answer.status, answer.parse::<IntentOutcome>()) {
-        // A 409 is either how the intent ended or why there could be none.
+        // A 409 carries either the intent's outcome or the reason why no intent was opened.
         (StatusCode::OK | StatusCode::CONFLICT, Ok(outcome)) => outcome,
         (_, parsed) => {
             answer.clone().ok().hint_on(StatusCode::NOT_FOUND, || {
@@ -68,7 +68,7 @@ pub(super) async fn release(
     confirm(&answer, output, || format!("released lease {}", args.lease_id))
 }
 
-/// Says that it is done. An empty answer has no JSON to show.
+/// Prints a confirmation. In JSON format, an empty response prints nothing.
 pub(super) fn confirm(
     answer: &Answer,
     output: &mut Output<'_>,

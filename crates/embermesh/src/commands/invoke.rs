@@ -44,7 +44,7 @@ pub(super) async fn run(client: &Client, args: InvokeArgs, output: &mut Output<'
     match outcome(answer).hint_on(StatusCode::NOT_FOUND, action::no_action_hint)? {
         Outcome::Ended(record, body) => show(&args, &record, &body, output),
         Outcome::Running(id) => {
-            // Whoever interrupts the waiting can still ask for it.
+            // Print the id now, so that a user who interrupts the wait can fetch the record later.
             output.remark(&format!("activation {id} goes on; waiting for it to end"));
             if let Some((record, body)) = poll(client, namespace, &id, until).await? {
                 return show(&args, &record, &body, output);
@@ -52,7 +52,7 @@ pub(super) async fn run(client: &Client, args: InvokeArgs, output: &mut Output<'
             let waited = human_duration(args.deadline);
             output.remark(&format!("error: activation {id} has not ended within {waited}"));
             let later = activation::command("get", namespace, &id);
-            output.remark(&format!("hint: it goes on; ask later with {later}"));
+            output.remark(&format!("hint: the activation continues; ask later with {later}"));
             Ok(Exit::Unavailable)
         }
     }
@@ -70,7 +70,7 @@ enum Outcome {
     Running(String),
 }
 
-/// A record comes with 200, or with 502 and 500 when the activation failed; so do plain errors.
+/// A 200 carries a record. A 500 or 502 carries either the record of a failed activation or a plain error.
 fn outcome(answer: Answer) -> Result<Outcome, ClientError> {
     match answer.status.as_u16() {
         202 => Ok(Outcome::Running(answer.parse::<Accepted>()?.activation_id)),
@@ -83,7 +83,7 @@ fn outcome(answer: Answer) -> Result<Outcome, ClientError> {
     }
 }
 
-/// Asks for the record until it is there or the time is over. There is none while the activation runs.
+/// Polls for the record until the deadline. The record exists only after the activation has ended.
 async fn poll(
     client: &Client,
     namespace: &str,

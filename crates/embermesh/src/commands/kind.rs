@@ -1,4 +1,4 @@
-//! Which kind of action a file makes.
+//! Infers an action's kind from its code file.
 
 use std::io::Cursor;
 use std::path::Path;
@@ -9,7 +9,7 @@ use zip::ZipArchive;
 const ELF_MAGIC: &[u8] = b"\x7fELF";
 const SCRIPT_MAGIC: &[u8] = b"#!";
 
-/// The kind that the file tells.
+/// Infers the kind from the file's extension or content.
 pub(super) fn told(file: &str, bytes: &[u8]) -> Option<&'static str> {
     if ArchiveFormat::of(bytes) == Some(ArchiveFormat::Zip) {
         return told_by_zip(bytes);
@@ -23,28 +23,28 @@ pub(super) fn told(file: &str, bytes: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// The kind of an action that was `before` and gets that file: it stays what it is as long as the file can be that.
+/// The kind after a code update: `before` if the file is compatible with it, otherwise the inferred kind.
 pub(super) fn kept_or_told<'a>(before: &'a str, file: &str, bytes: &[u8]) -> Option<&'a str> {
     let told = told(file, bytes);
     let family = family(before);
     let script = bytes.starts_with(SCRIPT_MAGIC);
     let stays = match family {
         "builtin" | "sequence" => false,
-        // An executable does not tell how it wants to be called, whatever language it is in.
+        // An executable's protocol can't be inferred from the file, whatever its language.
         "actionloop" | "native" => script || told.is_none_or(|told| told.starts_with("native")),
-        // A script for another interpreter is none of it.
+        // A script keeps the kind only if its shebang names that kind's interpreter.
         _ if told.is_none() && script => first_line(bytes).contains(family.trim_end_matches("js")),
         _ => told.is_none_or(|told| told.starts_with(family)),
     };
     if stays { Some(before) } else { told }
 }
 
-/// What a kind is called without its version.
+/// The kind's name without its version.
 pub(super) fn family(kind: &str) -> &str {
     kind.split(':').next().unwrap_or(kind)
 }
 
-/// The kind that the files at the root of a zip archive tell.
+/// Infers the kind from the files at the root of a zip archive.
 fn told_by_zip(bytes: &[u8]) -> Option<&'static str> {
     let archive = ZipArchive::new(Cursor::new(bytes)).ok()?;
     let has = |name| archive.index_for_name(name).is_some();

@@ -1,4 +1,4 @@
-//! What a node sees and does: `status`, `members`, `containers`, `leases`, `intents`.
+//! Commands that show a node's state: `status`, `members`, `containers`, `leases`, `intents`.
 
 use embermesh_node::api_types::{
     Container, Containers, Intent, Intents, Lease, Leases, Member, Members, Status, VetoView,

@@ -10,10 +10,10 @@ use super::parameters::Parameters;
 use crate::cli::action::{MetadataArgs, Web};
 use crate::output::Output;
 
-/// Their part of a PUT. What is absent stays as it is.
+/// The parameters and annotations in a PUT body. Omitted fields stay unchanged.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Metadata {
-    /// These and no others: an empty file leaves none.
+    /// Replaces all existing parameters. A file with an empty object clears them.
     #[serde(skip_serializing_if = "Option::is_none")]
     parameters: Option<Vec<KeyValue>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -34,7 +34,8 @@ impl Metadata {
         Ok(Self { parameters: replaces.then_some(parameters), annotations: annotations.pairs()? })
     }
 
-    /// Sets the annotations that `wsk` sets for `--web`. Those that the user names come later, and so count.
+    /// Sets the annotations that `wsk` sets for `--web`. They are prepended, so the user's own annotations override
+    /// them.
     pub(super) fn set_web(&mut self, web: Web) {
         let flags = [(WEB_EXPORT, web != Web::False), (RAW_HTTP, web == Web::Raw), (FINAL, web != Web::False)];
         self.annotations.splice(..0, flags.map(|(key, value)| KeyValue::new(key, Json::of(&value))));

@@ -1,5 +1,4 @@
-//! The operator's commands: each asks a node over HTTP and prints what it says. `run` finds the node,
-//! does the command and turns its end into an exit code.
+//! The operator's commands. Each sends HTTP requests to a node and prints the response.
 
 mod action;
 mod activation;
@@ -33,7 +32,7 @@ use crate::output::Output;
 
 pub(crate) use error::{CommandError, Exit};
 
-/// Does what the operator asked of a node; everything that is to be said has been printed.
+/// Runs a command against the target node, prints its result or error, and returns the exit code.
 pub(crate) async fn run(target: &TargetArgs, command: OperatorCommand) -> ExitCode {
     let (mut answers, mut remarks) = (io::stdout(), io::stderr());
     let mut output = Output::new(target.format, &mut answers, &mut remarks);
@@ -48,7 +47,7 @@ async fn run_with(
     output: &mut Output<'_>,
 ) -> Exit {
     let result = match client(target, environment) {
-        // On the heap: the commands' futures together are larger than a stack frame should be.
+        // Boxed, because the combined future of all commands is too large for a stack frame.
         Ok(client) => Box::pin(dispatch(&client, command, output)).await,
         Err(e) => Err(e),
     };
@@ -85,7 +84,7 @@ async fn dispatch(client: &Client, command: OperatorCommand, output: &mut Output
     }
 }
 
-/// Option before environment before default. An empty variable counts as none.
+/// Takes the URL from `--api`, the environment or the default, in that order. An empty variable counts as unset.
 fn client(target: &TargetArgs, environment: Option<String>) -> Result<Client, CommandError> {
     let environment = environment.map(|url| text::unquoted(&url).to_owned()).filter(|url| !url.is_empty());
     let (source, url) = match (&target.api, environment) {

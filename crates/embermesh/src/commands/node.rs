@@ -11,7 +11,7 @@ use crate::cli::DrainArgs;
 use crate::client::Client;
 use crate::output::{Output, details};
 
-/// How long to wait for a node that drains by its own deadline: longer than any run may take.
+/// The request timeout when the node uses its configured drain deadline. Longer than any run may take.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 pub(super) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
@@ -19,7 +19,7 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     let body = DrainRequest { deadline_ms, force: args.force };
     let deadline = args.deadline.unwrap_or(DRAIN_TIMEOUT).saturating_add(client.deadline());
     let answer = client.send(Method::POST, "/mesh/v1/drain", Some(&body), deadline).await?;
-    // A 409 is either what is left or why there can be no drain.
+    // A 409 carries either the remaining work or the reason why the drain was refused.
     let outcome = match answer.parse::<DrainOutcome>() {
         Ok(outcome) if matches!(answer.status, StatusCode::OK | StatusCode::CONFLICT) => outcome,
         _ => answer.clone().ok()?.parse()?,
@@ -29,7 +29,7 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
         return Ok(Exit::Ok);
     }
     output.remark(match args.force {
-        true => "hint: what runs at peers goes on, and what is owed ends with it; ask again",
+        true => "hint: runs at peers continue, and their activations stay pending until they end; ask again",
         false => "hint: the node goes on draining; ask again, or end what is left with --force",
     });
     Ok(Exit::Unavailable)

@@ -109,7 +109,7 @@ fn show(answer: &Answer, done: &str, output: &mut Output<'_>) -> Result<(), Comm
         .answer(&answer.body, || format!("{done} package {} (version {})", package.full_name(), package.version))?)
 }
 
-/// OpenWhisk's record of a package, as far as it is shown.
+/// The displayed fields of an OpenWhisk package.
 #[derive(Debug, Deserialize)]
 struct Package {
     namespace: String,

@@ -1,5 +1,5 @@
-//! Parameters as people give them: in a file, on the command line, or both. What they hold is the action's affair and
-//! stays as it was written.
+//! Reads parameters from a file, the command line, or both. Only the action interprets the values, so they are passed
+//! on as written.
 
 use std::io::Read;
 use std::path::Path;
@@ -11,19 +11,19 @@ use embermesh_node::text;
 use super::CommandError;
 use crate::cli::values;
 
-/// More than any node takes: what each does, it says.
+/// Above the limit of any node. Each node enforces and reports its own limit.
 const MAX_BYTES: u64 = 32 << 20;
 
 /// Names and values, as JSON.
 #[derive(Debug)]
 pub(super) struct Parameters {
     all: Vec<(Json, Json)>,
-    /// What may have been meant otherwise.
+    /// Warnings about values that look like malformed JSON.
     pub(super) doubts: Vec<String>,
 }
 
 impl Parameters {
-    /// The file's, and over them those of the command line.
+    /// Merges the file's parameters with those of the command line, which take precedence.
     pub(super) fn given(file: Option<&Path>, pairs: &[String]) -> Result<Self, CommandError> {
         let mut all = file.map(of_file).transpose()?.unwrap_or_default();
         let mut doubts = Vec::new();
@@ -35,7 +35,7 @@ impl Parameters {
         Ok(Self { all, doubts })
     }
 
-    /// As an action keeps them.
+    /// The parameters as the key-value list that an action stores.
     pub(super) fn pairs(&self) -> Result<Vec<KeyValue>, CommandError> {
         let pair = |(name, value): &(Json, Json)| {
             let key = name
@@ -46,14 +46,14 @@ impl Parameters {
         self.all.iter().map(pair).collect()
     }
 
-    /// One JSON object.
+    /// The parameters as one JSON object.
     pub(super) fn object(&self) -> Json {
         let members: Vec<String> = self.all.iter().map(|(name, value)| format!("{name}:{value}")).collect();
         Json::parse(&format!("{{{}}}", members.join(","))).unwrap_or_default()
     }
 }
 
-/// Text that looks like an object or a list.
+/// Returns a warning if `text` looks like an object or an array but is not valid JSON.
 fn broken_json(name: &str, text: &str) -> Option<String> {
     let looks_like_it =
         [('{', '}'), ('[', ']')].iter().any(|(begin, end)| text.starts_with(*begin) && text.ends_with(*end));

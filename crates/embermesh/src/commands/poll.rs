@@ -1,7 +1,7 @@
-//! `activation poll`: the mesh's activations as they end.
+//! `activation poll`: prints the mesh's activations as they end.
 //!
-//! Lists are by start, and a long run ends long after later ones: each look goes back as far as a run may last, and shows
-//! what was not there before.
+//! The API sorts activations by start time, but a long run may end after runs that started later. So each poll looks
+//! back by the maximum run time and prints the activations that it has not seen before.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// Longer than an action may run, by default.
 const LONGEST_RUN_MS: u64 = 10 * 60 * 1000;
 const PAGE: u32 = 200;
-/// Of a look: what lies beyond was not shown in time.
+/// The page limit per poll. Activations beyond it are not shown.
 const MOST_PAGES: u32 = 10;
 
 pub(super) async fn run(client: &Client, args: &PollArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
@@ -72,7 +72,7 @@ async fn follow(
         };
         match looked {
             Ok(()) => {}
-            // The next call may come to another node, or this one may be back.
+            // Retry: the node may recover, or the next request may reach another node.
             Err(CommandError::Client(error)) if seen.starts.is_some() => {
                 output.remark(&format!("{error}; it is tried again"));
             }
@@ -85,11 +85,11 @@ async fn follow(
     }
 }
 
-/// What was listed before.
+/// The activations that earlier polls listed.
 struct Seen {
-    /// What ended earlier is not shown.
+    /// Activations that ended before this time are not shown.
     since_ms: Option<u64>,
-    /// When each began, by its id; none before the first look.
+    /// Start times by activation id. `None` before the first poll.
     starts: Option<BTreeMap<String, u64>>,
 }
 
@@ -136,13 +136,13 @@ impl Seen {
     }
 }
 
-/// A line about the activation, and what it wrote.
+/// Prints an activation's summary line and logs.
 async fn show(client: &Client, args: &PollArgs, line: &Line, output: &mut Output<'_>) -> Result<(), CommandError> {
     let named = args.name.as_ref().map(|name| name.namespace.as_str()).filter(|namespace| *namespace != "_");
     let answer = match client.get(&path(named.unwrap_or(&args.place.namespace), &line.id)).await {
         Ok(answer) => answer,
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
-            output.remark(&format!("the record of activation {} can't be had: {error}", line.id));
+            output.remark(&format!("the record of activation {} can't be fetched: {error}", line.id));
             return Ok(());
         }
         Err(error) => return Err(error.into()),
@@ -187,7 +187,7 @@ mod tests {
             "response": {"status": "success", "success": true}})
     }
 
-    /// A node that knows more activations with each look: its two last records, then one more that began before them.
+    /// A mock node that first lists two records, and later a third that started before them.
     async fn node() -> TestServer {
         let all =
             [record(1, BEGAN, BEGAN + 5), record(2, BEGAN + 10, BEGAN + 15), record(3, BEGAN - 60_000, BEGAN + 20)];

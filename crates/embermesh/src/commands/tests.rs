@@ -1,4 +1,4 @@
-//! Commands as an operator gives them, against a server that answers as a node would.
+//! Runs the operator's commands against a mock node.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,7 +12,7 @@ use super::*;
 use crate::cli::{Cli, Command};
 use crate::client::test_server::TestServer;
 
-/// What came of a command line.
+/// A command's exit code and output.
 #[derive(Debug)]
 struct Ran {
     exit: Exit,

@@ -49,7 +49,7 @@ async fn follow(
 
 fn line(data: &str, format: Format) -> Result<String, serde_json::Error> {
     match format {
-        // As it came, fields that this version does not know included; only line breaks go.
+        // Remove only line breaks, so that fields unknown to this version are preserved.
         Format::Json => {
             serde_json::from_str::<IgnoredAny>(data)?;
             Ok(data.replace(['\r', '\n'], " "))
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
     use crate::client::test_server::{Reply, TestServer};
 
-    /// As a node sends them, rubbish between them, and one of a newer version.
+    /// An event stream with valid events, malformed data and an event from a newer version.
     fn events() -> &'static str {
         let warm = Event {
             at_ms: 1_735_689_600_000,

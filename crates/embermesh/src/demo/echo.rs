@@ -1,4 +1,4 @@
-//! A bare gRPC echo in a process of its own: the yardstick for what a call between two processes costs.
+//! A bare gRPC echo server in a separate process: the baseline for the cost of a call between two processes.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -61,7 +61,7 @@ pub(crate) fn serve() -> ExitCode {
     }
 }
 
-/// The other process, and a client of it.
+/// The echo process and its client.
 pub(super) struct Baseline {
     child: Child,
     client: EchoClient<Channel>,

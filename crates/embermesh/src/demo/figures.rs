@@ -5,13 +5,13 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// Durations of one sort.
+/// A histogram of durations.
 #[derive(Debug, Clone)]
 pub(super) struct Samples(Histogram<u64>);
 
 impl Default for Samples {
     fn default() -> Self {
-        // Three digits, growing as needed: it can't fail for these bounds.
+        // An auto-resizing histogram with three significant digits is always valid.
         Self(Histogram::new(3).unwrap_or_else(|_| unreachable!("three significant digits are allowed")))
     }
 }
@@ -46,7 +46,7 @@ pub(super) struct Quantiles {
     pub(super) p99: f64,
 }
 
-/// What `--json` prints. Every count comes from what the actions answered.
+/// The output of `--json`. The counts are based on the actions' responses.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(super) struct Figures {
     pub(super) nodes: u32,
@@ -56,45 +56,45 @@ pub(super) struct Figures {
     /// The Docker engine's own create and start of the same image, measured between the cold starts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) bare_start_ms: Option<Quantiles>,
-    /// From a call to its answer by a container that was paused; on the Docker engine.
+    /// The latency of a call to a paused container. Docker only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) resumed_ms: Option<Quantiles>,
     pub(super) local_warm_us: Quantiles,
     pub(super) remote_new_lease_us: Quantiles,
     pub(super) remote_held_lease_us: Quantiles,
     pub(super) grpc_echo_us: Quantiles,
-    /// Samples behind each of the warm figures.
+    /// The number of samples for each warm latency.
     pub(super) samples: u64,
     pub(super) cold_samples: u64,
     /// Invocations at other nodes that the first node's container answered.
     pub(super) reused_remotely: u64,
-    /// Calls of an action with one slot at each node in turn, never two at once; one for each pause between them.
+    /// Sequential round-robin calls of a single-slot action across the nodes. One entry for each pause length.
     pub(super) turns: Vec<Turns>,
-    /// Containers that answered any call of that action, those of tries in vain among them.
+    /// Containers that served any call of the reuse step, including failed attempts.
     pub(super) cold_starts: u64,
-    /// 200 activations at once on an action that allows it, and on one that doesn't.
+    /// 200 simultaneous activations, of an action that allows concurrency and of one that doesn't.
     pub(super) concurrent: Burst,
     pub(super) sequential: Burst,
-    /// Containers that simultaneous first calls at all nodes took: that answered, or were started for nothing.
+    /// Containers started by simultaneous first calls at all nodes, whether or not they served a call.
     pub(super) herd_cold_starts: u64,
-    /// Removals by hand that ended so, those of tries in vain among them.
+    /// Manual removals by outcome, including those of failed attempts.
     pub(super) vetoed: u64,
     pub(super) committed: u64,
-    /// Slots of a killed holder, used again at once.
+    /// Slots of a killed holder that were in simultaneous use again afterwards.
     pub(super) slots_recovered: u64,
     pub(super) recovered_after_ms: u64,
     /// The whole demo, from the start of the agents to their end, unless they are kept.
     pub(super) took_ms: u64,
 }
 
-/// Calls that go from node to node, each after the answer before.
+/// Sequential calls, sent round-robin to the nodes.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(super) struct Turns {
     pub(super) pause_ms: u64,
     pub(super) calls: u64,
-    /// That answered any of them.
+    /// Containers that served any of the calls.
     pub(super) containers: u64,
-    /// Of those after the first, which is a cold start.
+    /// Excludes the first call, which is a cold start.
     pub(super) slowest_ms: f64,
 }
 
@@ -103,8 +103,8 @@ pub(super) struct Turns {
 pub(super) struct Burst {
     pub(super) activations: u64,
     pub(super) containers: u64,
-    /// Most runs at once in one container, as the container counted them; where the action allows more than one, of
-    /// calls that waited for one another.
+    /// Peak concurrency in one container, as counted by the container. For a concurrent action, it is measured with
+    /// calls that wait for one another.
     pub(super) peak: u64,
     pub(super) took_ms: f64,
 }

@@ -1,4 +1,4 @@
-//! What the demo asks of its mesh.
+//! The API requests that the demo sends to its mesh.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::local_mesh::{DEADLINE, LocalMesh, LocalNode, POLL, Setup};
 
-/// What the built-in actions tell of where they ran.
+/// A built-in action's report of where it ran.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Proof {
     pub(super) container: String,
     pub(super) pid: u64,
-    /// Runs in the container as this one ended, itself among them.
+    /// The number of runs in the container when this run ended, including this run.
     pub(super) running: u64,
 }
 
@@ -25,20 +25,20 @@ pub(super) struct Proof {
 #[derive(Debug, Clone)]
 pub(super) struct Ran {
     pub(super) proof: Proof,
-    /// How it came to its slot, as its record says.
+    /// How the activation got its slot, according to its record.
     pub(super) served: String,
     pub(super) took: Duration,
 }
 
 impl Ran {
-    /// The same, if that container answered.
+    /// Fails unless `container` served the activation.
     pub(super) fn by(self, container: &str) -> anyhow::Result<Self> {
         ensure!(self.proof.container == container, "{} answered instead of {container}", self.proof.container);
         Ok(self)
     }
 }
 
-/// Agents of the demo, each knowing every other; kept ones may outlive it.
+/// Starts the demo's agents and waits until the mesh has formed. With `kept`, the agents may outlive the demo.
 pub(super) async fn start(nodes: u32, docker: bool, kept: bool) -> anyhow::Result<LocalMesh> {
     let memory = "4GiB".to_owned();
     let mut mesh = LocalMesh::new(Setup { name: "demo", nodes, docker, memory, kept, ..Setup::default() }).await?;
@@ -82,7 +82,7 @@ impl LocalNode {
         Ok(self.client.get("/mesh/v1/leases").await?.parse()?)
     }
 
-    /// Gives back what this node holds of an action.
+    /// Releases this node's leases for an action.
     pub(super) async fn release(&self, action: &str) -> anyhow::Result<()> {
         for lease in self.leases().await?.held.iter().filter(|l| l.action == action) {
             let path = format!("/mesh/v1/leases/{}/release", lease.lease_id);
@@ -91,14 +91,14 @@ impl LocalNode {
         Ok(())
     }
 
-    /// Pauses a container and waits until it is.
+    /// Pauses a container and waits until the pause has taken effect.
     pub(super) async fn pause(&self, container: &str) -> anyhow::Result<()> {
         self.client.post(&format!("/mesh/v1/containers/{container}/pause"), &json!({})).await?;
         let paused = |c: &Container| c.container_id == container && c.state == "paused";
         self.until(|all| all.iter().any(paused)).await.with_context(|| format!("{container} was not paused"))
     }
 
-    /// Containers that this node has of an action, whatever they do.
+    /// Counts this node's containers of an action, in any state.
     pub(super) async fn containers_of(&self, action: &str) -> anyhow::Result<u64> {
         let all = self.client.get("/mesh/v1/containers").await?.parse::<Containers>()?.containers;
         Ok(all.iter().filter(|c| c.action == action).count() as u64)
@@ -121,7 +121,7 @@ impl LocalNode {
 
     pub(super) async fn remove(&self, container: &str) -> anyhow::Result<IntentOutcome> {
         let path = format!("/mesh/v1/containers/{container}/remove");
-        // 409 when it was not removed: that is an outcome too.
+        // A 409 also carries an outcome: the container was not removed.
         Ok(self.client.send(Method::POST, &path, Some(&json!({})), DEADLINE).await?.parse()?)
     }
 
@@ -139,7 +139,7 @@ impl LocalNode {
     }
 }
 
-/// Different containers among the answers.
+/// Counts the distinct containers that served the activations.
 pub(super) fn containers<'a>(ran: impl IntoIterator<Item = &'a Ran>) -> u64 {
     ran.into_iter().map(|r| r.proof.container.as_str()).collect::<HashSet<_>>().len() as u64
 }

@@ -1,4 +1,4 @@
-//! `embermesh demo`: a mesh of real agents on this machine, and each of its promises at work.
+//! `embermesh demo`: starts a mesh of real agents on this machine and demonstrates its guarantees.
 
 pub(crate) mod echo;
 mod figures;
@@ -21,9 +21,9 @@ use crate::output::{human_ms, table, with_causes};
 use figures::{Figures, Quantiles};
 
 pub(crate) fn run(args: DemoArgs) -> ExitCode {
-    // One thread: a client that waits for a thread of its own would measure that.
+    // A single thread keeps the client's cross-thread wakeups out of the measurements.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.context("no runtime could be made").and_then(|r| r.block_on(show(&args))) {
+    match runtime.context("the async runtime can't be started").and_then(|r| r.block_on(show(&args))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: the demo failed: {}", with_causes(&error));
@@ -38,7 +38,7 @@ async fn show(args: &DemoArgs) -> anyhow::Result<()> {
     }
     let began = Instant::now();
     let took_ms = || u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-    // Before anything is started, so that nothing is left whenever it is interrupted.
+    // Install the handlers first, so that an interrupt at any point still cleans up.
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let progress = Progress { quiet: args.json };
@@ -61,7 +61,7 @@ async fn show(args: &DemoArgs) -> anyhow::Result<()> {
         figures.took_ms = took_ms();
         let how = mesh.keep();
         print_figures(args, &figures)?;
-        // Not among the figures that a program reads.
+        // Keep the instructions out of the JSON on standard output.
         eprintln!("\n{how}");
         return Ok(());
     }
@@ -102,7 +102,7 @@ fn print_figures(args: &DemoArgs, figures: &Figures) -> anyhow::Result<()> {
     if args.json {
         return print(&serde_json::to_string_pretty(figures)?);
     }
-    // What a call at a peer takes beyond a local one and the way there and back.
+    // The overhead of a remote call beyond a local call plus one round trip.
     let beyond = |q: Quantiles| {
         let beyond = q.p50 - figures.local_warm_us.p50 - figures.grpc_echo_us.p50;
         format!("{} samples; p50: local + echo {beyond:+.0} µs", figures.samples)
@@ -160,13 +160,13 @@ fn print_figures(args: &DemoArgs, figures: &Figures) -> anyhow::Result<()> {
 
 fn print(text: &str) -> anyhow::Result<()> {
     match writeln!(std::io::stdout(), "{text}") {
-        // Whoever reads it has seen enough.
+        // The reader closed the pipe.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
         printed => printed.context("the figures can't be printed"),
     }
 }
 
-/// Live progress on standard error; a plain line a step where that is no terminal.
+/// Shows live progress on standard error. Without a terminal, prints one plain line per step.
 struct Progress {
     quiet: bool,
 }

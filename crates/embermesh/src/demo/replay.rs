@@ -28,10 +28,10 @@ const CALL_DEADLINE: Duration = Duration::from_secs(70);
 #[serde(deny_unknown_fields)]
 struct Trace {
     nodes: u32,
-    /// Of each agent.
+    /// The memory of each agent.
     memory_mb: u64,
     parallel_starts: u32,
-    /// Whether a call that is due also waits for the answer to the one before.
+    /// Whether each call also waits for the response to the previous call.
     sequential: bool,
     /// The `limits` of each action, by its name.
     actions: BTreeMap<String, Value>,

@@ -1,4 +1,4 @@
-//! The demo's steps. Each proves its point by what the actions answered, and fails if it did not happen.
+//! The demo's steps. Each verifies its claim from the actions' responses, and fails if the claim does not hold.
 
 use std::time::Duration;
 
@@ -14,24 +14,24 @@ use super::mesh::{Ran, containers};
 use crate::local_mesh::{LocalMesh, LocalNode};
 
 const SAMPLES: usize = 300;
-/// Calls of one sort in a row.
+/// The number of consecutive samples of one call type.
 const TURN: usize = 30;
 const COLD_SAMPLES: usize = 20;
 const BURST: usize = 200;
-/// Between two calls that take turns, and how many there are.
+/// The pause lengths between round-robin calls. Each length gets `IN_TURN` calls.
 const PAUSES_MS: [u64; 3] = [0, 20, 100];
 const IN_TURN: u64 = 24;
 const HELD_SLOTS: usize = 8;
-/// Tries of what a busy machine can get in the way of.
+/// Attempts for a step that may fail on a busy machine.
 const TRIES: usize = 3;
-/// Times that a container is paused, each after its window of a second.
+/// How many times a container is paused. Each pause first waits for its one-second veto window.
 pub(super) const PAUSES: usize = 10;
-/// Longest wait of calls that end as soon as all of them run at once.
+/// The timeout for calls that wait until all of them run concurrently.
 const TOGETHER_WITHIN_MS: u64 = 10_000;
 /// How long gossip may take to bring an advert.
 const ADVERT: Duration = Duration::from_secs(5);
 
-/// One container, and every node's calls served by it.
+/// Shows that one container serves the calls of every node.
 pub(super) async fn reuse(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let mut calls = Vec::new();
     let (cold, reused) = tried(mesh, "hello", async || call_everywhere(mesh, &mut calls).await).await?;
@@ -43,8 +43,8 @@ pub(super) async fn reuse(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Re
     ))
 }
 
-/// The first call is a cold start, and its container answers one at each other node: it, and how many of those.
-/// `calls`: all that are made.
+/// Cold-starts a container at the first node, then calls it through each other node. Returns the cold activation and
+/// the number of remote reuses. Appends every call to `calls`.
 async fn call_everywhere(mesh: &LocalMesh, calls: &mut Vec<Ran>) -> anyhow::Result<(Ran, u64)> {
     let (first, others) = split(mesh)?;
     first.create("hello", "echo", 16).await?;
@@ -69,7 +69,7 @@ async fn call_everywhere(mesh: &LocalMesh, calls: &mut Vec<Ran>) -> anyhow::Resu
     Ok((cold, reused))
 }
 
-/// Local warm, remote on a new lease, remote on a held lease, cold: side by side.
+/// Compares the latencies of local warm calls, remote calls on new and held leases, and cold starts.
 pub(super) async fn latencies(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let (first, _) = split(mesh)?;
     let params = json!({});
@@ -107,7 +107,8 @@ pub(super) async fn latencies(mesh: &LocalMesh, figures: &mut Figures) -> anyhow
     ))
 }
 
-/// Calls of one container of the first node: there, on a held lease, and on a new one; and of a bare gRPC echo.
+/// Samples calls to one container of the first node: local, on a held lease and on a new lease. Also samples a bare
+/// gRPC echo.
 async fn warm_samples(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> {
     let (first, others) = split(mesh)?;
     let Some(second) = others.first() else { bail!("there is no second node") };
@@ -121,13 +122,13 @@ async fn warm_samples(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> {
     let mut fresh = Samples::default();
     let mut echo = Samples::default();
     let mut bare_echo = super::echo::Baseline::start().await?;
-    // In turns, so that whatever else the machine does falls on all of them alike.
+    // Interleave the call types, so that background load affects them equally.
     for _ in 0..SAMPLES / TURN {
         for _ in 0..TURN {
             take(&mut local, first.invoke("warm", &params).await?.by(&warm)?, "local")?;
         }
         for _ in 0..TURN {
-            // A lease grows old and is made anew now and then: such a call is no sample of a held one.
+            // A lease is occasionally replaced. The call that acquires the new lease is not a held-lease sample.
             let ran = second.invoke("warm", &params).await?.by(&warm)?;
             if ran.served != "leased_new" {
                 take(&mut held, ran, "leased")?;
@@ -135,7 +136,7 @@ async fn warm_samples(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> {
         }
         for _ in 0..TURN {
             second.release("warm").await?;
-            // The release is on its way to the owner meanwhile: it is not what is measured.
+            // These unmeasured calls give the release time to reach the owner.
             for _ in 0..2 {
                 first.invoke("warm", &params).await?;
             }
@@ -147,7 +148,7 @@ async fn warm_samples(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> {
     Ok([local, held, fresh, echo])
 }
 
-/// One client that goes on to the next node with each call: one container is enough.
+/// Shows that one container is enough for a client that calls the nodes round-robin.
 pub(super) async fn turns(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     for pause_ms in PAUSES_MS {
         let turns = tried(mesh, "turns", || in_turn(mesh, pause_ms)).await?;
@@ -182,7 +183,7 @@ async fn in_turn(mesh: &LocalMesh, pause_ms: u64) -> anyhow::Result<Turns> {
     Ok(Turns { pause_ms, calls: IN_TURN, containers, slowest_ms })
 }
 
-/// Paused containers, called.
+/// Measures calls to paused containers.
 pub(super) async fn resumed(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let took = tried(mesh, "paused", || resumed_samples(mesh)).await?.in_ms();
     figures.resumed_ms = Some(took);
@@ -201,7 +202,7 @@ async fn resumed_samples(mesh: &LocalMesh) -> anyhow::Result<Samples> {
     Ok(samples)
 }
 
-/// Many at once, on an action that allows it and on one that doesn't.
+/// Sends a burst of calls to an action that allows concurrency, and to one that doesn't.
 pub(super) async fn concurrency(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let (first, _) = split(mesh)?;
     let params = json!({"ms": 50});
@@ -209,7 +210,7 @@ pub(super) async fn concurrency(mesh: &LocalMesh, figures: &mut Figures) -> anyh
     first.create("alone", "sleep", 1).await?;
     first.invoke("together", &params).await?;
     first.invoke("alone", &params).await?;
-    // How long the load takes is one thing; that all of it fits is shown by calls that wait for one another.
+    // The first burst measures the duration. In the second, calls wait for one another to prove that all fit at once.
     let timed = burst(first, "together", &params).await?;
     let together = burst(first, "together", &json!({"ms": TOGETHER_WITHIN_MS, "until": BURST})).await?;
     figures.concurrent = Burst { took_ms: timed.took_ms, ..together };
@@ -222,7 +223,7 @@ pub(super) async fn concurrency(mesh: &LocalMesh, figures: &mut Figures) -> anyh
     figures.sequential = burst(first, "alone", &params).await?;
     ensure!(figures.sequential.peak == 1, "{} at once in a container that allows one", figures.sequential.peak);
     first.delete("alone").await?;
-    // An engine that is busy with them would start the next step's container late.
+    // Wait for the removals, because a busy engine would start the next step's container late.
     first.rid_of("alone").await?;
     Ok(format!(
         "{BURST} at once: {:.0} ms in 1 container ({} together); one at a time: {:.0} ms in {} containers",
@@ -230,7 +231,7 @@ pub(super) async fn concurrency(mesh: &LocalMesh, figures: &mut Figures) -> anyh
     ))
 }
 
-/// First calls at all nodes in the same moment.
+/// Thundering herd: sends an action's first calls to all nodes at once.
 pub(super) async fn herd(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let mut in_vain = 0;
     let taken = tried(mesh, "herd", async || call_at_once(mesh).await.inspect_err(|_| in_vain += 1)).await?;
@@ -239,7 +240,7 @@ pub(super) async fn herd(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Res
     Ok(format!("{} first calls at once took {taken} container(s){before}", mesh.nodes.len()))
 }
 
-/// How many containers the calls took, which is less than one a node.
+/// Returns the number of containers started, which must be less than the number of nodes.
 async fn call_at_once(mesh: &LocalMesh) -> anyhow::Result<u64> {
     let (first, _) = split(mesh)?;
     first.create("herd", "echo", 1).await?;
@@ -257,13 +258,13 @@ async fn call_at_once(mesh: &LocalMesh) -> anyhow::Result<u64> {
     Ok(taken)
 }
 
-/// A removal that a peer in need vetoes, and one that nobody minds.
+/// Shows one removal that is vetoed by a peer with demand, and one that commits.
 pub(super) async fn intents(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let (first, _) = split(mesh)?;
     let params = json!({});
     first.create("unwanted", "echo", 1).await?;
     let unwanted = first.invoke("unwanted", &params).await?.proof.container;
-    // A forecast ages, on a busy machine by the time that it is asked for.
+    // On a busy machine, the peer's forecast may be stale by the time the intent arrives.
     let mut ends = Vec::new();
     let reason = tried(mesh, "wanted", async || remove_wanted(mesh, &mut ends).await).await?;
     let committed = first.remove(&unwanted).await?;
@@ -281,7 +282,8 @@ pub(super) async fn intents(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::
     Ok(format!("{reason}; the other removal committed"))
 }
 
-/// The removal of a container that a peer calls again and again: why it was vetoed. `ends`: how all removals ended.
+/// Tries to remove a container that a peer calls repeatedly. Returns the veto's reason, and appends each removal's
+/// outcome to `ends`.
 async fn remove_wanted(mesh: &LocalMesh, ends: &mut Vec<String>) -> anyhow::Result<String> {
     let (first, others) = split(mesh)?;
     let Some(second) = others.first() else { bail!("there is no second node") };
@@ -309,7 +311,7 @@ async fn remove_wanted(mesh: &LocalMesh, ends: &mut Vec<String>) -> anyhow::Resu
     Ok(removal.reason)
 }
 
-/// A holder dies with all slots of a container leased; they are usable again.
+/// Kills a holder that has leased all slots of a container, and shows that the slots become usable again.
 pub(super) async fn recovery(mesh: &mut LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let last = mesh.nodes.len() - 1;
     let (held, lost) = tried(mesh, "slots", async || hold_slots(mesh).await).await?;
@@ -340,8 +342,8 @@ pub(super) async fn recovery(mesh: &mut LocalMesh, figures: &mut Figures) -> any
     ))
 }
 
-/// The last node comes to have all slots of a container of the first on lease, and uses them at once: which container,
-/// and how many.
+/// Makes the last node lease all slots of a container on the first node and use them concurrently. Returns the
+/// container's id and the number of slots.
 async fn hold_slots(mesh: &LocalMesh) -> anyhow::Result<(String, u64)> {
     let (first, others) = split(mesh)?;
     let Some(holder) = others.last() else { bail!("there is no second node") };
@@ -349,7 +351,7 @@ async fn hold_slots(mesh: &LocalMesh) -> anyhow::Result<(String, u64)> {
     let warm = first.invoke("slots", &json!({})).await?;
     holder.knows("slots").await?;
     until_remote(holder, "slots", &json!({})).await?;
-    // Each waits a moment for all the others; gossip may be late to tell of the slots that are left.
+    // Each call waits briefly for the others. Retry, because gossip may be slow to advertise the remaining slots.
     let params = json!({"ms": 1000, "until": HELD_SLOTS});
     let given_up = Instant::now() + ADVERT;
     loop {
@@ -374,8 +376,8 @@ async fn leased(node: &LocalNode, name: &str) -> anyhow::Result<u32> {
     Ok(granted.iter().filter(|lease| lease.action == name).map(|lease| lease.slots).sum())
 }
 
-/// Does a step, up to three times in all, each on a new container of its action, where a busy machine gets in its way: a
-/// node that hears late of a container starts one of its own, and uses that.
+/// Tries a step up to `TRIES` times, each time with a new container. On a busy machine, a node may receive an advert
+/// too late and start its own container, which fails the step.
 async fn tried<T>(
     mesh: &LocalMesh,
     action: &str,
@@ -406,12 +408,12 @@ fn split(mesh: &LocalMesh) -> anyhow::Result<(&LocalNode, &[LocalNode])> {
     }
 }
 
-/// Invokes until the node has heard that another has a free slot: adverts take their time.
+/// Invokes until a peer serves the call. The advert of a free slot takes time to arrive.
 async fn until_remote(node: &LocalNode, name: &str, params: &Value) -> anyhow::Result<Ran> {
     calls_until_remote(node, name, params, &mut Vec::new()).await
 }
 
-/// The same, and keeps all calls that it makes.
+/// Like `until_remote`, and appends every call to `calls`.
 async fn calls_until_remote(node: &LocalNode, name: &str, params: &Value, calls: &mut Vec<Ran>) -> anyhow::Result<Ran> {
     let began = Instant::now();
     loop {

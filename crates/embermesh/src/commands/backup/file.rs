@@ -1,5 +1,5 @@
-//! The backup's format: one JSON value a line. A header, the entities in an order in which they can be created, and an end mark
-//! with their number. Only one entity is in memory at a time.
+//! The backup format has one JSON value per line: a header, the entities in dependency order, and a trailer with their
+//! count. Only one entity is in memory at a time.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const FORMAT: u32 = 1;
 
-/// An action or a package as the API shows and takes it.
+/// An action or a package in the API's JSON format.
 pub(super) type Body = BTreeMap<String, Json>;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ impl Line {
     }
 }
 
-/// A backup that was read once to its end and found whole.
+/// A backup that has been checked for completeness.
 pub(super) struct Backup(File);
 
 impl Backup {

@@ -1,4 +1,4 @@
-//! What the commands ask of a node, and what they make of its answers.
+//! Tests the requests that the commands send and their handling of the responses.
 
 use embermesh_node::api_types::{IntentOutcome, VetoView};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! What scripts read of actions, activations and drains: the node's own types, as `-o json` prints them.
+//! Tests the `-o json` output for actions, activations and drains, using the node's own types.
 
 use embermesh_node::api::action_json;
 use embermesh_node::api_types::DrainOutcome;
