@@ -20,23 +20,23 @@ pub const MAX_UNPACKED_BYTES: u64 = 512 * 1024 * 1024;
 pub const MAX_ARCHIVE_ENTRIES: usize = 100_000;
 /// Largest result that is passed on. The agent cuts at 1 MB; beyond this the run is answered [`RESULT_TOO_LARGE`].
 pub const MAX_RESULT_BYTES: usize = 4 * 1024 * 1024;
-/// The status of a run whose result is not passed on: to the agent the same as a result over its own limit.
+/// The status of a run whose result is too large. The agent treats it like a result over its own limit.
 pub const RESULT_TOO_LARGE: u16 = 507;
 /// Longest log line, in bytes; the rest of a longer one is dropped.
 pub const MAX_LINE_BYTES: usize = 64 * 1024;
 
 /// Header of `/run` answers: lines attributed to that activation, end marks not counted.
 pub const LOG_LINES_HEADER: &str = "x-embermesh-log-lines";
-/// Header of `/run` answers that refuse the run: its code has not been called, and may be elsewhere.
+/// Header of `/run` responses that refuse the run. The action's code was not called, so a retry elsewhere is safe.
 pub const NOT_BEGUN_HEADER: &str = "x-embermesh-not-begun";
 /// Header of the `/init` answer of a native action: the Unix socket to use from then on.
 pub const SOCKET_HEADER: &str = "x-embermesh-socket";
-/// Header of requests of an agent whose containers outlive it: its epoch. A container answers no older one once it was
-/// adopted by a newer.
+/// Request header with the epoch of an agent whose containers outlive it. After an adoption, a container refuses older
+/// epochs.
 pub const EPOCH_HEADER: &str = "x-embermesh-epoch";
 /// The line on stdout and stderr after which an activation writes nothing more.
 pub const END_MARK: &str = "XXX_THE_END_OF_A_WHISK_ACTIVATION_XXX";
-/// Stands for an activation's id before a line that one of them printed, nobody knows which.
+/// The placeholder id for a log line whose activation is unknown.
 pub const ANYBODY: &str = "ffffffffffffffffffffffffffffffff";
 
 /// The Unix socket that an SDK action serves on; TCP when unset.
@@ -45,7 +45,7 @@ pub const SOCKET_VARIABLE: &str = "EMBERMESH_ACTION_SOCKET";
 pub const PORT_VARIABLE: &str = "EMBERMESH_ACTION_PORT";
 /// The most runs at once of an SDK action whose environment allows concurrency; no limit when unset.
 pub const CONCURRENCY_VARIABLE: &str = "EMBERMESH_ACTION_CONCURRENCY";
-/// `1` makes an SDK action end when its stdin does: how an agent's death reaches it.
+/// `1` makes an SDK action exit when its stdin closes, which is how it detects the agent's death.
 pub const WATCH_STDIN_VARIABLE: &str = "EMBERMESH_ACTION_WATCH_STDIN";
 /// The container's id. Set by agents; makes log lines carry the activation id.
 pub const CONTAINER_VARIABLE: &str = "__EMBERMESH_CONTAINER";

@@ -1,4 +1,4 @@
-//! Who may start: one initialisation in a container's life, then so many runs at a time.
+//! Admission control: one initialisation per container, then a bounded number of concurrent runs.
 //!
 //! ```text
 //! Fresh -> Initialising -> Ready ----> Ended
@@ -35,7 +35,7 @@ enum Phase {
     Ended(String),
 }
 
-/// Why a request was turned away.
+/// Why a request was refused.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub(crate) status: u16,
@@ -64,7 +64,7 @@ impl Gate {
         }
     }
 
-    /// Takes one run's place until the permit is dropped.
+    /// Occupies one slot until the permit is dropped.
     pub(crate) fn begin_run(self: &Arc<Self>) -> Result<RunPermit, Refusal> {
         let mut state = self.state();
         match &state.phase {
@@ -88,7 +88,7 @@ impl Gate {
         Ok(RunPermit(self.clone()))
     }
 
-    /// The action's process is gone: nothing runs here any more.
+    /// Refuses all further runs, because the action's process has exited.
     pub(crate) fn end(&self, reason: &str) {
         let mut state = self.state();
         if !matches!(state.phase, Phase::Ended(_)) {
@@ -101,7 +101,7 @@ impl Gate {
         self.state().running
     }
 
-    /// The same, if runs are taken at all.
+    /// Like `running`, but fails unless the action is ready.
     pub(crate) fn running_if_ready(&self) -> Result<u32, Refusal> {
         let state = self.state();
         match &state.phase {
@@ -112,7 +112,7 @@ impl Gate {
         }
     }
 
-    /// The most that were in progress at once.
+    /// The highest number of concurrent runs so far.
     pub(crate) fn peak(&self) -> u32 {
         self.state().peak
     }
@@ -133,12 +133,12 @@ impl Gate {
     }
 }
 
-/// What every later run is told once the action's process is gone.
+/// The error message for runs after the action's process has exited.
 pub(crate) fn ended(reason: &str) -> String {
     format!("the action's process ended: {reason}")
 }
 
-/// The right to initialise. Dropped without a word (a panic), it counts as failed.
+/// Permission to initialise. Dropping it unsettled, as in a panic, marks the initialisation as failed.
 #[derive(Debug)]
 pub(crate) struct InitPermit {
     gate: Arc<Gate>,

@@ -1,4 +1,5 @@
-//! HTTP/1.1 over a Unix socket or TCP: as little as the contract needs, since it stands on every activation's path.
+//! A minimal HTTP/1.1 server on a Unix socket or TCP. It is on every activation's path, so it does only what the
+//! contract needs.
 //!
 //! The only caller is an agent on the same host or network, so idle connections are kept without a time-out.
 
@@ -31,7 +32,7 @@ use crate::short_name::short_name;
 const MAX_CONNECTIONS: usize = 1024;
 /// Pause after a failed accept, which mostly means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
-/// The most room that is set aside on a caller's word about its body's length.
+/// The most bytes preallocated for a body's declared length.
 const MAX_TRUSTED_LENGTH: u64 = MAX_INIT_BODY_BYTES as u64;
 
 #[derive(Debug)]
@@ -41,7 +42,7 @@ pub(crate) enum Listener {
 }
 
 impl Listener {
-    /// Listens on `path`. It appears there only when it accepts: it is bound beside it and renamed.
+    /// Listens on `path`. The socket is bound under a temporary name and renamed, so it accepts as soon as it appears.
     pub(crate) fn unix(path: &Path) -> io::Result<Self> {
         let path = &short_name(path, 1)?;
         if std::os::unix::net::UnixStream::connect(path).is_ok() {
@@ -129,7 +130,7 @@ async fn respond(server: Arc<Server>, request: Request<Incoming>) -> Response<Fu
     })
 }
 
-/// What is asked for, or why there is no such thing.
+/// Routes the request, or returns a 404 or 405 response.
 fn called(request: &Request<Incoming>) -> Result<Call, Answer> {
     let call = match request.uri().path() {
         "/run" => Call::Run,
@@ -143,8 +144,8 @@ fn called(request: &Request<Incoming>) -> Result<Call, Answer> {
     }
 }
 
-/// The whole body. It is read to its end also where the answer is known before (and dropped), so that its
-/// sender gets to see the answer instead of a broken connection.
+/// Reads the whole body. The body of a refused request is drained too, so that the client gets the response instead of
+/// a broken connection.
 async fn read(mut body: Incoming, limit: usize) -> Result<Bytes, Answer> {
     let mut first = Bytes::new();
     let mut rest = BytesMut::new();

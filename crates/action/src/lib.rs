@@ -34,20 +34,23 @@
 //!
 //! A caller that hangs up does not end its run.
 //!
-//! `POST /adopt` with the header `x-embermesh-epoch`: an agent takes the container over from an earlier life of its own.
-//! 200 `{"running": n}` tells how many runs are still in progress; from then on requests with a lower epoch are
-//! answered 409, and so is this one if a higher epoch was here before, or no run would be taken.
+//! `POST /adopt` with the header `x-embermesh-epoch`: a restarted agent takes the container over from its previous
+//! incarnation. The response, 200 `{"running": n}`, reports how many runs are still in progress. From then on, requests
+//! with a lower epoch get 409. `/adopt` itself gets 409 if a higher epoch has adopted the container, or if the action
+//! is not ready.
 //!
 //! # Log lines
 //!
-//! Under an agent, a line that belongs to an activation is written on stdout or stderr as
-//! `\x1e<activation id>\x1f<text>\n`, in one write. Behind the proxy all lines are attributed: one of an activation that
-//! nobody can name has [`contract::ANYBODY`] for its id, and only those of the container itself have none.
-//! Before a run is answered that wrote any, `\x1e<activation id>\x1fXXX_THE_END_OF_A_WHISK_ACTIVATION_XXX\n` goes to both
-//! streams; the answer's header `x-embermesh-log-lines` says how many lines were attributed. Where nobody could count
-//! them, because the process that wrote them died, there are the marks and no header. Without an agent (no
-//! `__EMBERMESH_CONTAINER` in the environment) lines and end marks carry no prefix, and each run has its marks: what
-//! OpenWhisk expects.
+//! Under an agent, a line that belongs to an activation is written on stdout or stderr as `\x1e<activation
+//! id>\x1f<text>\n`, in one write. Behind the proxy, a line from an unknown activation has the id
+//! [`contract::ANYBODY`]. Only the container's own lines have no id.
+//!
+//! If a run wrote any lines, `\x1e<activation id>\x1fXXX_THE_END_OF_A_WHISK_ACTIVATION_XXX\n` is written to both
+//! streams before the response. The response header `x-embermesh-log-lines` gives the number of attributed lines. If
+//! the process that counted them died, the end marks are written and the header is omitted.
+//!
+//! Without an agent (no `__EMBERMESH_CONTAINER` in the environment), lines and end marks have no prefix and every run
+//! writes end marks, as OpenWhisk expects.
 
 mod context;
 mod gate;

@@ -1,4 +1,4 @@
-//! Log lines on their way out of the container: who wrote them is put before them here.
+//! Writes the container's log lines, prefixed with their activation's id.
 //!
 //! `Lines` owns the process's stdout and stderr; an `ActivationLog` belongs to one run. Each line is one
 //! write, under a lock, so that lines of concurrent runs never mix.
@@ -36,7 +36,7 @@ impl std::fmt::Debug for Lines {
 }
 
 impl Lines {
-    /// Writes to this process's own streams, past the standard library's buffers.
+    /// Writes to this process's own streams, bypassing the standard library's buffers.
     pub(crate) fn stdio(framed: bool) -> io::Result<Self> {
         let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
         let stderr = File::from(io::stderr().as_fd().try_clone_to_owned()?);
@@ -53,7 +53,7 @@ impl Lines {
         self.write(stream, None, text);
     }
 
-    /// A line of some run, nobody knows which: it is in no record.
+    /// Writes a line from an unknown run. It appears in no activation record.
     pub(crate) fn anybodys(&self, stream: Stream, text: &[u8]) {
         self.write(stream, self.framed.then_some(ANYBODY), text);
     }
@@ -87,7 +87,7 @@ impl ActivationLog {
         Self { lines, activation, state: Mutex::default() }
     }
 
-    /// Writes `text`, each of its lines as one. After the run's end they belong to nobody.
+    /// Logs each line of `text`. Lines written after the run has ended belong to no activation.
     pub(crate) fn text(&self, stream: Stream, text: &str) {
         for line in text.lines() {
             self.line(stream, line.as_bytes());
@@ -95,7 +95,7 @@ impl ActivationLog {
     }
 
     pub(crate) fn line(&self, stream: Stream, text: &[u8]) {
-        // Held while writing: nothing may be attributed behind the end mark.
+        // Hold the lock while writing, so that no attributed line follows the end mark.
         let mut state = lock(&self.state);
         if state.closed {
             return self.lines.anybodys(stream, text);
@@ -104,8 +104,8 @@ impl ActivationLog {
         self.lines.write(stream, self.activation.as_deref(), text);
     }
 
-    /// Ends the log on both streams and returns how many lines it had. Only the first call writes; and nothing,
-    /// if the log is an agent's and empty: the answer says so, and each mark would wake up who reads it.
+    /// Writes the end marks to both streams, on the first call only, and returns the line count. Under an agent, an
+    /// empty log gets no marks: the response reports zero lines, and each mark would wake the log reader.
     pub(crate) fn close(&self) -> u32 {
         let mut state = lock(&self.state);
         let tells_itself = state.written == 0 && self.activation.is_some();
@@ -115,7 +115,7 @@ impl ActivationLog {
         state.written
     }
 
-    /// Ends it where the activation's process, which counted its own lines, has died: only the marks tell the end.
+    /// Closes the log after the process that counted its lines has died. Writes the end marks even if no line was seen.
     pub(crate) fn close_uncounted(&self) {
         if !std::mem::replace(&mut lock(&self.state).closed, true) {
             self.mark_ends();
@@ -169,7 +169,7 @@ impl Sink {
     }
 }
 
-/// What these locks guard stays whole even if a holder panicked.
+/// Ignores poisoning: the guarded state stays consistent after a panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

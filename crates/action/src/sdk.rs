@@ -1,8 +1,8 @@
 //! The SDK: serves a handler in this process.
 //!
-//! A single-threaded runtime by default, since a container is one of many on its host: a handler that
-//! computes for long should hand that to `tokio::task::spawn_blocking`, or ask for more threads
-//! ([`ServeOptions::worker_threads`]), or its container's other runs wait for it.
+//! The runtime is single-threaded by default, since a host runs many containers. A long computation therefore blocks
+//! the container's other runs. Move it to `tokio::task::spawn_blocking`, or ask for more threads
+//! ([`ServeOptions::worker_threads`]).
 
 mod handler;
 
@@ -34,9 +34,9 @@ const DEFAULT_PORT: u16 = 8080;
 /// Threads for `spawn_blocking`: enough to keep a small host busy, few enough for a small container.
 const MAX_BLOCKING_THREADS: usize = 4;
 
-/// Serves `handler` as this process's action until the process is told to end. The whole of an action's `main`.
+/// Serves `handler` as this process's action until shutdown. An action's `main` needs nothing else.
 ///
-/// Where and how follows the environment ([`ServeOptions::from_env`]).
+/// The options come from the environment ([`ServeOptions::from_env`]).
 pub fn serve<H, F>(handler: H) -> ExitCode
 where
     H: Fn(Context, Value) -> F + Send + Sync + 'static,
@@ -68,12 +68,12 @@ where
     let runtime =
         builder.enable_all().max_blocking_threads(MAX_BLOCKING_THREADS).build().map_err(ServeError::Runtime)?;
     let outcome = runtime.block_on(serve_in(options, handler));
-    // A handler that still blocks a thread must not keep the process.
+    // A handler that still blocks a thread must not keep the process alive.
     runtime.shutdown_background();
     outcome
 }
 
-/// As [`serve_with`], inside a tokio runtime that is already there.
+/// As [`serve_with`], inside an existing tokio runtime.
 pub async fn serve_in<H, F>(options: ServeOptions, handler: H) -> Result<(), ServeError>
 where
     H: Fn(Context, Value) -> F + Send + Sync + 'static,
@@ -108,7 +108,7 @@ pub struct ServeOptions {
     pub worker_threads: usize,
     /// Whether log lines carry their activation's id, as agents want it.
     pub framed_logs: bool,
-    /// End when stdin does: set by whoever holds its other end.
+    /// Exit when stdin closes. Set by a parent process that holds the pipe's other end.
     pub watch_stdin: bool,
 }
 
@@ -138,7 +138,7 @@ impl ServeOptions {
         })
     }
 
-    /// Runs handlers on so many threads.
+    /// Sets the number of threads that run handlers.
     #[must_use]
     pub fn worker_threads(mut self, threads: usize) -> Self {
         self.worker_threads = threads;
@@ -196,7 +196,7 @@ impl ActionError {
     }
 }
 
-/// Lets a handler use `?` on whatever fails. (For its sake this type is no `std::error::Error` itself.)
+/// Lets a handler use `?` on any error. This is why `ActionError` does not implement `std::error::Error`.
 impl<E: std::error::Error> From<E> for ActionError {
     fn from(error: E) -> Self {
         let mut message = error.to_string();

@@ -1,7 +1,7 @@
-//! The contract's two calls, apart from how they arrive and from what carries them out.
+//! The contract's requests, independent of transport and runtime.
 //!
-//! `Server` owns the order of things (one `/init`, then so many `/run`s at a time); a `Target` does the work:
-//! a handler in this process, or another process behind the proxy.
+//! `Server` enforces the order: one `/init`, then a bounded number of concurrent `/run`s. A `Target` does the work. It
+//! is a handler in this process, or another process behind the proxy.
 
 use std::fmt;
 use std::future::Future;
@@ -22,10 +22,10 @@ pub(crate) trait Target: Send + Sync + 'static {
     /// Called at most once, before any run. The error is shown to the user.
     fn init<'a>(&'a self, init: &'a InitRequest<'a>) -> Task<'a, Result<Initialised, String>>;
 
-    /// One run. Ends its log (on every way out) before it returns.
+    /// Executes one run. Always closes the run's log before it returns.
     fn run<'a>(&'a self, call: Call<'a>) -> Task<'a, Answer>;
 
-    /// An agent of that epoch takes over; `None` if this process's own count of runs is all there is to tell.
+    /// Handles adoption by an agent of that epoch. `None` makes the server respond with its own count of runs.
     fn adopt(&self, _epoch: u64) -> Task<'_, Option<Answer>> {
         Box::pin(async { None })
     }
@@ -35,9 +35,9 @@ pub(crate) trait Target: Send + Sync + 'static {
 #[derive(Debug)]
 pub(crate) struct Call<'a> {
     pub(crate) request: RunRequest<'a>,
-    /// The request as it came.
+    /// The raw request body.
     pub(crate) body: &'a [u8],
-    /// The calling agent's, if it told.
+    /// The calling agent's epoch, if it sent one.
     pub(crate) epoch: Option<u64>,
     pub(crate) log: Arc<ActivationLog>,
 }
@@ -49,14 +49,14 @@ pub(crate) struct Initialised {
     pub(crate) socket: Option<String>,
 }
 
-/// What goes back over HTTP.
+/// An HTTP response.
 #[derive(Debug, Clone)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
     pub(crate) body: Bytes,
     pub(crate) log_lines: Option<u32>,
     pub(crate) socket: Option<String>,
-    /// Of a run that was turned away.
+    /// The run was refused before the action's code was called.
     pub(crate) not_begun: bool,
 }
 
@@ -83,7 +83,7 @@ impl From<Refusal> for Answer {
 
 pub(crate) struct Server {
     pub(crate) gate: Arc<Gate>,
-    /// The highest of an agent that adopted this container.
+    /// The highest epoch of any agent that adopted this container.
     epoch: AtomicU64,
     lines: Arc<Lines>,
     target: Box<dyn Target>,
@@ -110,7 +110,7 @@ impl Server {
         self.run_by(None, body).await
     }
 
-    /// `epoch`: the calling agent's, if it told.
+    /// `epoch` is the calling agent's epoch, if it sent one.
     pub(crate) async fn init_by(&self, epoch: Option<u64>, body: Bytes) -> Answer {
         if let Err(outdated) = self.check(epoch) {
             return outdated;
@@ -140,12 +140,12 @@ impl Server {
         let Some(epoch) = epoch else {
             return Answer::error(400, format!("/adopt needs the header {EPOCH_HEADER} with the agent's epoch"));
         };
-        // First the epoch, then the count: a run that begins meanwhile is in one or sees the other.
+        // Raise the epoch before counting, so that a concurrent run is either counted or sees the new epoch.
         let before = self.epoch.fetch_max(epoch, Ordering::SeqCst);
         if before > epoch {
             return outdated(epoch, before);
         }
-        // One that was never ready is of no use to anybody.
+        // Only a ready container can be adopted.
         let running = match self.gate.running_if_ready() {
             Ok(running) => running,
             Err(refusal) => return refusal.into(),
@@ -164,7 +164,7 @@ impl Server {
         }
     }
 
-    /// `epoch`: the calling agent's, if it told.
+    /// `epoch` is the calling agent's epoch, if it sent one.
     pub(crate) async fn run_by(&self, epoch: Option<u64>, body: Bytes) -> Answer {
         let request = match RunRequest::parse(&body) {
             Ok(request) => request,

@@ -10,17 +10,17 @@ use nix::fcntl::OFlag;
 
 const MAX_ADDRESS_BYTES: usize = 107;
 
-/// `path`, or a shorter name of it if a socket's address has not room for that and `more` bytes. For this process and
-/// those that it starts, as long as it lives.
+/// Returns `path`, or a shorter alias if `path` plus `more` bytes does not fit into a socket address. The alias is
+/// valid for this process and its children until this process exits.
 pub(crate) fn short_name(path: &Path, more: usize) -> io::Result<PathBuf> {
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else { return Ok(path.to_owned()) };
     if path.as_os_str().len() + more <= MAX_ADDRESS_BYTES {
         return Ok(path.to_owned());
     }
     let flags = (OFlag::O_PATH | OFlag::O_DIRECTORY).bits();
-    // Open for good: the name leads through it.
+    // The descriptor is never closed, because the alias resolves through it.
     let folder = File::options().read(true).custom_flags(flags).open(folder)?.into_raw_fd();
-    // Its number there may be another than here.
+    // The pid in `/proc` may differ from the pid in this namespace.
     let process = fs::read_link("/proc/self")?;
     Ok(Path::new("/proc").join(process).join("fd").join(folder.to_string()).join(name))
 }

@@ -12,7 +12,7 @@ const WAYS: &str = "error, exception, panic, exit, hang, rubbish, big, memory";
 /// Bytes of a `big` answer: over the 1 MB that a result may have.
 const DEFAULT_BIG_BYTES: u64 = 2 * 1024 * 1024;
 const MAX_BIG_BYTES: u64 = 16 * 1024 * 1024;
-/// Where `memory` stops eating when nothing stops it: well over any container's limit, kind to a host without one.
+/// How much `memory` allocates by default: well over any container's limit, but safe on a host that enforces none.
 const DEFAULT_MEMORY_MB: u64 = 1024;
 
 pub(super) async fn fail(params: &Value, mut proof: Map<String, Value>) -> Result<Outcome, ActionError> {
@@ -32,7 +32,7 @@ pub(super) async fn fail(params: &Value, mut proof: Map<String, Value>) -> Resul
         "memory" => {
             let limit_mb = number(params, "limit_mb", DEFAULT_MEMORY_MB);
             let held = tokio::task::spawn_blocking(move || eat(limit_mb)).await?;
-            // Nothing stopped it: keep what it has until somebody does.
+            // No limit was hit. Hold the memory until the process is killed.
             std::future::pending::<()>().await;
             format!("ate {} MB", held.len())
         }
@@ -42,13 +42,13 @@ pub(super) async fn fail(params: &Value, mut proof: Map<String, Value>) -> Resul
     Ok(Outcome::Result(Value::Object(proof)))
 }
 
-/// Takes memory megabyte by megabyte and writes to it, so that it is really there.
+/// Allocates memory a megabyte at a time and writes to it, so that it is resident.
 fn eat(limit_mb: u64) -> Vec<Vec<u8>> {
     const BYTES: usize = 1024 * 1024;
     let mut held = Vec::new();
     for _ in 0..limit_mb {
         held.push(vec![0xa5; BYTES]);
-        // Slow enough for whoever watches this process's memory.
+        // Grow slowly enough for a memory monitor to notice.
         std::thread::sleep(Duration::from_micros(500));
     }
     held

@@ -10,9 +10,9 @@
 //! | `activation_id` | as it came with `/run` |
 //! | `started_at_us` | when the container's process started, Unix microseconds |
 //!
-//! and each takes `log`: a text to log, or how many lines of one to write. `sleep` takes `ms`, and `until`: it ends
-//! as soon as so many of them were asleep at once, `ms` is then the longest that it waits for the others. `note` takes
-//! `ms`, and `file` to write down there when it began and ended.
+//! Each action takes `log`: a text to log, or a number of lines to write. `sleep` takes `ms` and `until`. With `until`,
+//! it returns as soon as that many runs sleep at once, and `ms` is the timeout. `note` takes `ms` and a `file`, to
+//! which it appends its start and end times.
 
 mod fail;
 mod note;
@@ -48,7 +48,7 @@ enum Example {
     Fail,
 }
 
-/// The built-in actions; one of them for good after `/init`.
+/// The built-in actions. `/init` selects one for the container's lifetime.
 #[derive(Debug)]
 pub(crate) struct Examples {
     place: Arc<Place>,
@@ -56,11 +56,11 @@ pub(crate) struct Examples {
     bedroom: Arc<Bedroom>,
 }
 
-/// Who is asleep in this process.
+/// Counts the sleeping runs in this process.
 #[derive(Debug, Default)]
 struct Bedroom {
     asleep: AtomicU32,
-    /// The most at once since nobody was.
+    /// The peak of `asleep` since it was last zero.
     most: watch::Sender<u32>,
 }
 
@@ -74,7 +74,7 @@ struct Place {
 }
 
 impl Examples {
-    /// To be made when the process starts: that moment is part of each answer.
+    /// Call this at process start: every response reports the time of this call.
     pub(crate) fn new() -> Self {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let place = Place {
@@ -88,7 +88,7 @@ impl Examples {
 }
 
 impl Bedroom {
-    /// Sleeps for `time`, or until so many have been asleep at once.
+    /// Sleeps for `time`, or until the number of runs sleeping at once has reached `until`.
     async fn sleep(&self, time: Duration, until: Option<u32>) {
         let asleep = self.asleep.fetch_add(1, Ordering::Relaxed) + 1;
         self.most.send_if_modified(|most| std::mem::replace(most, asleep.max(*most)) < asleep);
@@ -98,7 +98,7 @@ impl Bedroom {
             _ = most.wait_for(|most| until.is_some_and(|until| *most >= until)) => {}
         }
         if self.asleep.fetch_sub(1, Ordering::Relaxed) == 1 {
-            // The next ones wait for one another anew.
+            // Reset the barrier for the next runs.
             self.most.send_replace(0);
         }
     }
@@ -107,7 +107,7 @@ impl Bedroom {
 impl Handler for Examples {
     fn init<'a>(&'a self, main: &'a str, env: &'a BTreeMap<String, String>) -> Task<'a, Result<(), String>> {
         Box::pin(async move {
-            // An init parameter `init` makes any of them fail to start, so that one action can be turned bad by an update.
+            // The init parameter `init` can make any example fail to start, so that an update can break an action.
             let told = env.get("init").map(String::as_str);
             let name = told.filter(|told| matches!(*told, "fail-init" | "hang-init")).unwrap_or(main);
             let example = match name {
@@ -131,7 +131,7 @@ impl Handler for Examples {
         let (place, bedroom) = (self.place.clone(), self.bedroom.clone());
         let example = self.chosen.get().copied().unwrap_or(Example::Echo);
         Box::pin(async move {
-            // What a `Value` can't hold can still be echoed.
+            // Parameters that a `Value` can't represent can still be echoed.
             let params: Value = serde_json::from_str(written.get()).unwrap_or_default();
             write_log(&context, &params);
             match example {
@@ -200,7 +200,7 @@ fn number(params: &Value, key: &str, default: u64) -> u64 {
     }
 }
 
-/// Keeps a core busy for `time`; returns how much it got done.
+/// Keeps a core busy for `time` and returns the number of rounds computed.
 fn burn(time: Duration) -> u64 {
     const ROUNDS_PER_LOOK: u64 = 1000;
     let end = Instant::now() + time;
@@ -215,7 +215,7 @@ fn burn(time: Duration) -> u64 {
     rounds
 }
 
-/// This process's number outside its PID namespace: the mounted procfs is the host's.
+/// This process's pid outside its PID namespace. The mounted procfs is the host's.
 fn host_pid() -> u32 {
     let link = std::fs::read_link("/proc/self").ok();
     link.and_then(|link| link.to_str()?.parse().ok()).unwrap_or_else(std::process::id)

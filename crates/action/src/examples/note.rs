@@ -1,4 +1,4 @@
-//! The example that writes down in a file when it ran: for those who want to know it whatever became of the answer.
+//! The example that logs its runs to a file, so that they can be verified even if the response is lost.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
@@ -10,8 +10,8 @@ use super::{Place, number, proof};
 use crate::Context;
 use crate::sdk::{ActionError, Outcome};
 
-/// Notes `begin`, sleeps for `ms`, notes `end`: a JSON object a line, with `n` as it was given. Without `file` it only
-/// answers.
+/// Appends a `begin` line to `file`, sleeps for `ms`, and appends an `end` line. Each line is a JSON object that
+/// includes the parameter `n`. Without `file`, nothing is written.
 pub(super) async fn note(place: &Place, context: &Context, params: &Value) -> Result<Outcome, ActionError> {
     let file = params.get("file").and_then(Value::as_str);
     let n = params.get("n").cloned().unwrap_or_default();
@@ -33,7 +33,7 @@ pub(super) async fn note(place: &Place, context: &Context, params: &Value) -> Re
     Ok(Outcome::Result(Value::Object(begin)))
 }
 
-/// In one write: lines of several containers don't mix.
+/// Uses a single write, so that lines of several containers don't interleave.
 fn append(file: &str, line: &Map<String, Value>) -> io::Result<()> {
     let mut text = serde_json::to_vec(line)?;
     text.push(b'\n');

@@ -1,9 +1,9 @@
 //! ActionLoop executables: one JSON object a line on stdin, one JSON object a line on fd 3, one at a time.
 //!
-//! `__OW_WAIT_FOR_ACK` is set, so an executable that knows it says `{"ok":true}` on fd 3 when it is ready. One that does
-//! not may stay silent. The very first line is taken for that word if it is exactly this object, however late it comes;
-//! a first answer can't look like it. A line that nobody asked for, once it is noticed, ends the executable: from then on
-//! answers could belong to another run.
+//! `__OW_WAIT_FOR_ACK` is set, so an executable that supports it writes `{"ok":true}` on fd 3 when it is ready. Others
+//! may stay silent. A first line that is exactly this object counts as the acknowledgement, however late it comes, so
+//! the first result must differ from it. The executable is killed when an unsolicited line is detected, because later
+//! responses could be matched to the wrong run.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
@@ -48,7 +48,7 @@ struct Process {
     talk: Mutex<Talk>,
 }
 
-/// Both ends of the conversation; whoever holds it has the executable for itself.
+/// The request and response pipes. Their lock gives exclusive use of the executable.
 #[derive(Debug)]
 struct Talk {
     /// Runs so far.
@@ -85,7 +85,7 @@ impl ActionLoop {
         command.stdin(Stdio::from(stdin)).stdout(Stdio::from(stdout_fd)).stderr(Stdio::from(stderr_fd));
         let mapping = FdMapping { parent_fd: OwnedFd::from(answer_fd), child_fd: ANSWER_FD };
         command.fd_mappings(vec![mapping]).map_err(|e| format!("cannot give the executable fd {ANSWER_FD}: {e}"))?;
-        // Taking the command ends this side's copies of the child's descriptors: their end is the child's end.
+        // Consuming the command closes the proxy's copies of the child's descriptors, so the child's exit causes EOF.
         let child = self.host.children.spawn(command).await?;
         Ok(Process {
             child,
@@ -98,7 +98,7 @@ impl ActionLoop {
         })
     }
 
-    /// Tells the host when it ends, in a run or between two.
+    /// Notifies the host when the process exits, during a run or between runs.
     fn follow(&self, process: &Process) {
         let (host, child) = (self.host.clone(), process.child.clone());
         tokio::spawn(async move {
@@ -123,14 +123,14 @@ impl ActionLoop {
         request.push(b'\n');
         let Talk { requests, answers, .. } = &mut *talk;
         let exchange = async {
-            // A failed write shows as its end.
+            // A failed write is detected as the process's exit.
             let _ = requests.write_all(&request).await;
             answers.next().await
         };
         let line = tokio::select! {
             biased;
             line = exchange => line,
-            // It may have answered before it ended.
+            // The process may have responded before it exited.
             _ = process.child.ended() => None,
         };
         let line = line.or_else(|| answers.waiting());
@@ -166,7 +166,7 @@ impl Target for ActionLoop {
 }
 
 impl Process {
-    /// One of which there is a `doubt` that it can be started gets longer to prove it.
+    /// Waits for the acknowledgement or an early exit. Waits longer if `doubt` gives a reason to expect a failure.
     async fn await_readiness(&self, doubt: Option<String>) -> Result<(), String> {
         let patience = if doubt.is_some() { DOUBTED_PATIENCE } else { START_PATIENCE };
         let mut talk = self.talk.lock().await;
@@ -216,7 +216,7 @@ impl Answers {
         Ok(Self { pipe, buffer: LineBuffer::new(MAX_RESULT_BYTES), begun: false, chunk })
     }
 
-    /// The first line: `Some(None)` if it is the acknowledgement, `None` at the end.
+    /// Reads the first line. Returns `Some(None)` for the acknowledgement and `None` at EOF.
     async fn first(&mut self) -> Option<Option<Vec<u8>>> {
         let line = self.line().await?;
         self.begun = true;
@@ -236,7 +236,7 @@ impl Answers {
         }
     }
 
-    /// An answer that is there already.
+    /// Returns a response that is available without waiting.
     fn waiting(&mut self) -> Option<Line> {
         loop {
             let line = match self.buffer.next() {
@@ -288,7 +288,7 @@ impl Answers {
     }
 }
 
-/// JSON's strings hold no raw line breaks, so any in a valid body stand between its tokens.
+/// Replaces a line break with a space. This is safe because JSON strings contain no raw line breaks.
 pub(super) fn one_line(byte: &u8) -> u8 {
     if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte }
 }

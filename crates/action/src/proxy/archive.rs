@@ -129,7 +129,7 @@ impl<'a> Unpacker<'a> {
         Err(UnpackError::Escapes(name.to_string_lossy().chars().take(200).collect()))
     }
 
-    /// Counts the bytes that come, since an archive may lie about sizes. Of the mode only "executable" is kept.
+    /// Counts the bytes actually written, since an archive may lie about sizes. Keeps only the mode's execute bits.
     fn write(&mut self, path: &Path, mode: u32, content: impl Read) -> Result<(), UnpackError> {
         let mut file =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o644 | (mode & 0o111)).open(path)?;

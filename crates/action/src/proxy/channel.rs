@@ -1,4 +1,4 @@
-//! The conversation with a launcher: JSON lines both ways over one socket, many calls at once, told apart by number.
+//! The protocol between proxy and launcher: JSON lines over one socket. Concurrent calls are matched by id.
 //!
 //! ```text
 //! -> {"id":0,"init":{"file","main","env","concurrency","max_result_bytes"}}
@@ -8,7 +8,7 @@
 //! <- {"id":7,"status":400,"body":{…}}            the request can't be read
 //! ```
 //!
-//! The end of the socket ends the launcher.
+//! The launcher exits when the socket closes.
 
 use std::collections::HashMap;
 use std::os::unix::net::UnixStream as StdUnixStream;
@@ -29,11 +29,11 @@ use super::actionloop::one_line;
 use super::line_buffer::{Line, LineBuffer};
 use crate::contract::MAX_RESULT_BYTES;
 
-/// A result and what stands around it.
+/// The largest result plus its envelope.
 const MAX_ANSWER_BYTES: usize = MAX_RESULT_BYTES + 1024;
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Who waits for which answer.
+/// Pending calls by id.
 type Waiting = HashMap<u64, oneshot::Sender<Reply>>;
 
 /// A launcher's answer.
@@ -46,13 +46,13 @@ pub(super) struct Reply {
 #[derive(Debug, Clone)]
 pub(super) struct Channel {
     writer: Arc<AsyncMutex<OwnedWriteHalf>>,
-    /// As many as there are runs in progress, which the gate bounds. `None` once there is nobody to answer.
+    /// One entry per call in progress, so the gate bounds the size. `None` once the channel is closed.
     waiting: Arc<Mutex<Option<Waiting>>>,
     next: Arc<AtomicU64>,
 }
 
 impl Channel {
-    /// Starts to listen. The task ends with the socket and says why.
+    /// Spawns the reader task. The task returns the reason when the socket closes or fails.
     pub(super) fn open(socket: StdUnixStream) -> io::Result<(Self, JoinHandle<String>)> {
         socket.set_nonblocking(true)?;
         let (reader, writer) = UnixStream::from_std(socket)?.into_split();
@@ -70,7 +70,7 @@ impl Channel {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Sends `body` under `name` and waits for its answer; `None` if the launcher ends before.
+    /// Sends `body` under `name` and waits for the reply. Returns `None` if the launcher exits first.
     pub(super) async fn call(&self, id: u64, name: &str, body: &[u8]) -> Option<Reply> {
         let (sender, reply) = oneshot::channel();
         self.with_waiting(|waiting| waiting.insert(id, sender))?;
@@ -78,12 +78,12 @@ impl Channel {
         message.extend_from_slice(format!("{{\"id\":{id},\"{name}\":").as_bytes());
         message.extend(body.iter().map(one_line));
         message.extend_from_slice(b"}\n");
-        // A failed write shows as the launcher's end, which drops the sender.
+        // A failed write is detected as the launcher's exit, which drops the sender.
         let _ = self.writer.lock().await.write_all(&message).await;
         reply.await.ok()
     }
 
-    /// Nobody will answer any more: everyone who waits is told so.
+    /// Fails all pending and future calls.
     pub(super) fn close(&self) {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
     }

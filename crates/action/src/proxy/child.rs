@@ -1,9 +1,9 @@
-//! The process behind the proxy, and every orphan that lands here.
+//! Spawns the action's process, and reaps it and all orphans.
 //!
-//! As PID 1 (or subreaper) the proxy must reap whatever ends. `Children` alone waits for processes, all of them, and
-//! tells those who asked about one; nothing else here (`std`'s or tokio's `Child`) ever waits, so that no exit
-//! status can be taken by the wrong one. This rests on the proxy's runtime having one thread: between a spawn
-//! and its registration nothing is reaped.
+//! As PID 1 or subreaper, the proxy must reap every process that exits. Only `Children` waits for processes, and it
+//! passes each exit status to its subscribers. Waiting on a `Child` of `std` or tokio could steal a status, so nothing
+//! does. The proxy's runtime must be single-threaded, so that no child is reaped between its spawn and its
+//! registration.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -24,7 +24,7 @@ use super::misfit;
 const BUSY_RETRIES: u32 = 20;
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
-/// The pid to kill when the proxy goes in a hurry; 0 for none.
+/// The pid to kill when the proxy exits abruptly, or 0 for none.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ChildPid(Arc<AtomicI32>);
 
@@ -39,7 +39,7 @@ impl ChildPid {
 
 #[derive(Debug)]
 pub(super) struct Children {
-    /// Those somebody wants to hear about, until they end.
+    /// Exit notifications for the running children, by pid.
     known: Mutex<HashMap<i32, watch::Sender<Option<String>>>>,
     current: ChildPid,
 }
@@ -104,7 +104,7 @@ pub(super) struct Child {
 }
 
 impl Child {
-    /// Waits for its end: `exit code 1`, `killed by SIGSEGV`.
+    /// Waits for the process to exit and returns how it did: `exit code 1`, `killed by SIGSEGV`.
     pub(super) async fn ended(&self) -> String {
         let mut exit = self.exit.clone();
         let ended = exit.wait_for(Option::is_some).await;
@@ -112,7 +112,7 @@ impl Child {
     }
 
     pub(super) fn kill(&self) {
-        // Once reaped, its number may be another process's.
+        // The pid of a reaped process may have been reused.
         if self.exit.borrow().is_none() {
             let _ = signal::kill(Pid::from_raw(self.pid), Signal::SIGKILL);
         }

@@ -48,7 +48,7 @@ pub(super) fn unpack(init: &InitRequest<'_>, format: ArchiveFormat, folder: &Pat
         .map_err(|e| format!("There was an error uncompressing the action archive: {e}"))
 }
 
-/// Writes the code as source, byte by byte: an interpreter knows best how its language is written.
+/// Writes the code as a source file. Only UTF-16 is converted: other encodings are left to the interpreter.
 pub(super) fn write_source(init: &InitRequest<'_>, path: &Path) -> Result<(), String> {
     if init.code.as_str().is_empty() {
         return Err("`code` is empty: give the source text".to_owned());
@@ -67,7 +67,7 @@ pub(super) fn write_source(init: &InitRequest<'_>, path: &Path) -> Result<(), St
     create(path, READABLE)?.write_all(&source).map_err(|e| write_error(path, &e))
 }
 
-/// What editors on Windows save as Unicode, which no interpreter reads.
+/// Converts UTF-16 with a byte-order mark to UTF-8. Windows editors save it as "Unicode", and no interpreter reads it.
 fn from_utf16(source: &[u8]) -> Option<Vec<u8>> {
     let unit: fn([u8; 2]) -> u16 = match source {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
@@ -78,7 +78,7 @@ fn from_utf16(source: &[u8]) -> Option<Vec<u8>> {
     char::decode_utf16(units).collect::<Result<String, _>>().ok().map(String::into_bytes)
 }
 
-/// Writes a file of our own beside it.
+/// Writes a support file, such as a launcher.
 pub(super) fn write_file(path: &Path, text: &str) -> Result<(), String> {
     create(path, READABLE)?.write_all(text.as_bytes()).map_err(|e| write_error(path, &e))
 }
@@ -91,7 +91,7 @@ fn create(path: &Path, mode: u32) -> Result<File, String> {
     OpenOptions::new().read(true).write(true).create_new(true).mode(mode).open(path).map_err(|e| write_error(path, &e))
 }
 
-/// Piece by piece: the code may be almost as large as the container's memory.
+/// Decodes in chunks, because the code may be almost as large as the container's memory.
 fn copy(init: &InitRequest<'_>, to: &mut impl Write) -> io::Result<()> {
     let code = init.code.as_str().as_bytes();
     if !init.binary() {

@@ -1,6 +1,6 @@
-//! Source code in Python and JavaScript: an interpreter with a launcher of ours, talked to over a socket on its fd 3.
+//! Runs Python and JavaScript source in an interpreter with our launcher, connected by a socket on fd 3.
 //!
-//! The launcher says before each line that it prints which call's it is.
+//! The launcher prefixes each line of output with the number of its call.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -67,7 +67,7 @@ struct Process {
     child: Child,
     channel: Channel,
     output: Output,
-    /// Whether `/init` succeeded; from then on its end is the container's.
+    /// Whether `/init` succeeded. From then on, the interpreter's exit shuts the container down.
     serving: Arc<AtomicBool>,
     ended: Arc<OnceLock<String>>,
 }
@@ -113,7 +113,7 @@ impl Launched {
                 "the code did not load within {patience:?}: move slow work into the function, or raise the time-out"
             ),
         };
-        // What the code printed is on its way to the agent before the answer is.
+        // Forward the code's output to the agent before the response.
         process.output.finish();
         process.child.kill();
         Err(outcome)
@@ -170,11 +170,11 @@ impl Target for Launched {
 }
 
 impl Process {
-    /// Waits for the interpreter's end, whichever way it shows first, and tells everyone.
+    /// Waits until the interpreter exits or its channel closes, then notifies the host and fails the pending calls.
     async fn follow(self, host: Host, mut listening: JoinHandle<String>) {
         let how = tokio::select! {
             how = self.child.ended() => {
-                // Its last answers may still be on their way.
+                // The last replies may still be unread.
                 let _ = tokio::time::timeout(LAST_ANSWERS, &mut listening).await;
                 how
             }
@@ -194,7 +194,7 @@ impl Process {
         listening.abort();
     }
 
-    /// How it ended, as far as the run of that number may know.
+    /// The exit reason, with the last stderr lines of run `number` only.
     fn ended(&self, number: Option<u64>) -> String {
         let how = self.ended.get().map_or("nobody saw how", String::as_str);
         self.output.explained(how, number)

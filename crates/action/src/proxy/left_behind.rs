@@ -1,26 +1,26 @@
-//! Processes that runs left running: what they print later is not the next run's.
+//! Detects processes that earlier runs left running. Their output must not be attributed to the next run.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// Tells the number that a process of this PID namespace got last, behind other things.
+/// The last field of this file is the most recently assigned pid in this PID namespace.
 const LAST_PROCESS: &str = "/proc/loadavg";
 const OWN: &str = "self";
 
-/// Looks for them only when some process was started since it last looked: most runs start none.
+/// Skips the scan if no process was started since the last scan that found none. Most runs start no process.
 #[derive(Debug, Default)]
 pub(super) struct LeftBehind {
     last_process: Option<File>,
-    /// Those that are there by right: they were when the first run was still to come.
+    /// The processes that existed before the first run.
     expected: HashSet<String>,
-    /// The last process when none was left behind.
+    /// The most recently assigned pid at the last scan, if that scan found nothing left behind.
     none_at: Option<u64>,
 }
 
 impl LeftBehind {
-    /// All that runs now is there by right.
+    /// Takes the current processes as the baseline.
     pub(super) fn since_now() -> Self {
         let last_process = File::open(LAST_PROCESS).ok();
         let none_at = last_process.as_ref().and_then(|file| last_process_id(file).ok());
@@ -46,8 +46,8 @@ fn last_process_id(file: &File) -> io::Result<u64> {
     last.ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-/// Everything in the container, as orphans come to this process; by the names of their folders in /proc, which may count
-/// them otherwise than this process does. Nothing where the kernel does not tell.
+/// All other processes in the container, since orphans are reparented to this one. Returns their pids in `/proc`, which
+/// may belong to another PID namespace. Empty if the kernel does not list children.
 fn descendants() -> HashSet<String> {
     let mut found = HashSet::new();
     let mut to_ask = vec![OWN.to_owned()];
@@ -62,7 +62,7 @@ fn descendants() -> HashSet<String> {
     found
 }
 
-/// Not merely waiting to be reaped.
+/// Whether the process exists and is not a zombie.
 fn is_running(pid: &str) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(')').next().is_some_and(|rest| !rest.is_empty() && !rest.starts_with(" Z"))

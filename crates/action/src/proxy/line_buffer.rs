@@ -1,10 +1,10 @@
 //! Cuts a byte stream into lines of bounded length.
 
-/// What the stream held next.
+/// One line of the stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Line {
     Text(Vec<u8>),
-    /// A line over the bound, dropped; with its length.
+    /// The length of a line that was dropped for exceeding the limit.
     TooLong(usize),
 }
 
@@ -27,7 +27,7 @@ impl LineBuffer {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The next whole line. To be called until it gives none, after each push.
+    /// The next complete line. After each push, call this until it returns `None`.
     pub(super) fn next(&mut self) -> Option<Line> {
         let Some(at) = self.bytes[self.searched..].iter().position(|b| *b == b'\n') else {
             self.searched = self.bytes.len();
@@ -47,7 +47,7 @@ impl LineBuffer {
         Some(if length > self.limit { Line::TooLong(length) } else { Line::Text(line) })
     }
 
-    /// What stands there without a newline.
+    /// Takes the unterminated remainder.
     pub(super) fn take_rest(&mut self) -> Vec<u8> {
         self.searched = 0;
         self.dropped = 0;

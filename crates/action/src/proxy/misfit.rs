@@ -1,5 +1,5 @@
-//! Why code can't be run, as far as its first bytes show: what is said where the kernel or an interpreter would only say
-//! "no such file" or "syntax error".
+//! Diagnoses from its first bytes why code can't be run. The kernel or an interpreter would only report "no such file"
+//! or "syntax error".
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -19,7 +19,7 @@ const MAX_PATH_BYTES: u64 = 4096;
 const TAR_AT: usize = 257;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// What starts like this is neither a program for Linux nor source.
+/// Magic numbers of files that are neither Linux programs nor source.
 const OTHER_FILES: [(&[u8], &str); 16] = [
     (b"PK\x03\x04", "a zip archive"),
     (b"PK\x05\x06", "an empty zip archive"),
@@ -42,7 +42,7 @@ const OTHER_FILES: [(&[u8], &str); 16] = [
     (b"\x89PNG", "an image"),
 ];
 
-/// What the code is that can be neither started nor read as source.
+/// Names the file type, if the code is recognisably neither an executable nor source.
 pub fn other_file(code: &[u8]) -> Option<&'static str> {
     if code.get(TAR_AT..).is_some_and(|rest| rest.starts_with(b"ustar")) {
         return Some("a tar archive");
@@ -50,7 +50,7 @@ pub fn other_file(code: &[u8]) -> Option<&'static str> {
     OTHER_FILES.iter().find(|(magic, _)| code.starts_with(magic)).map(|(_, what)| *what)
 }
 
-/// Why the file at `path` can't be started. A host may all the same: there are emulators for other processors.
+/// Why the file at `path` probably can't be started. A host with an emulator may still run a foreign program.
 pub(super) fn why_not_started(path: &Path) -> Option<String> {
     let file = File::open(path).ok()?;
     let mut head = Vec::new();
@@ -96,7 +96,7 @@ fn why_no_script(text: &[u8]) -> Option<String> {
     }
 }
 
-/// The error says that it is too short to be one.
+/// Diagnoses an ELF file. An error means that its headers are truncated or unreadable.
 fn why_no_program(file: &File, head: &[u8]) -> io::Result<Option<String>> {
     let header = header(head).ok_or(io::ErrorKind::UnexpectedEof)?;
     let own = own_machine().unwrap_or(header.e_machine);
@@ -143,7 +143,7 @@ fn header(head: &[u8]) -> Option<FileHeader<AnyEndian>> {
     FileHeader::parse_tail(ident, head.get(16..end)?).ok()
 }
 
-/// This program's.
+/// The ELF machine type of this program.
 fn own_machine() -> Option<u16> {
     let mut head = [0; 64];
     File::open("/proc/self/exe").ok()?.read_exact(&mut head).ok()?;

@@ -1,5 +1,5 @@
-//! The proxy: the first process in a container. It serves the contract on the container's Unix socket and
-//! hands the work to what the runtime says.
+//! The proxy: the first process in a container. It serves the contract on the container's Unix socket and delegates the
+//! work according to the runtime.
 //!
 //! | runtime | behind the proxy |
 //! | --- | --- |
@@ -18,12 +18,12 @@
 //! concurrency of 1 is the C environment set for each run. A synchronous Python handler runs in a pool
 //! of threads (at most 256), an asynchronous one on one event loop.
 //!
-//! **Attribution.** A line belongs to its run or to none (`output`): also one of a child process or of native code, if no
-//! other run, and nothing that an earlier one left running, can have printed it.
+//! **Attribution.** A log line is attributed to its own run or to none (`output`). A line from a child process or
+//! native code is attributed only if no other run, and no process left by an earlier run, can have printed it.
 //!
-//! **Ends.** The proxy exits with 0 as soon as its stdin ends: the agent holds the other end. When the process
-//! behind it dies, it answers what is in progress (502, with the reason), stays long enough to be heard, and
-//! exits with 1. It also reaps orphans, which come to it as PID 1 or as their subreaper.
+//! **Shutdown.** The proxy exits with 0 as soon as its stdin closes. The agent holds the other end. When the action's
+//! process dies, the proxy fails the runs in progress (502, with the reason), lingers until the responses can have
+//! arrived, and exits with 1. As PID 1 or subreaper, it also reaps orphans.
 
 mod actionloop;
 mod api_relay;
@@ -68,13 +68,13 @@ pub use options::{ContainerOptions, Runtime};
 pub(crate) use child::ChildPid;
 use child::Children;
 
-/// How long the proxy stays after its child died, so that answers on their way arrive.
+/// How long the proxy lingers after its child died, so that responses in flight arrive.
 const LINGER: Duration = Duration::from_millis(250);
-/// The longest it waits for runs to be answered then.
+/// Timeout for responding to the runs in progress after the child died.
 const LAST_ANSWERS: Duration = Duration::from_secs(5);
-/// Pause where stdin was made non-blocking by a process that shares it.
+/// Polling interval for stdin if a process that shares it has made it non-blocking.
 const STDIN_PAUSE: Duration = Duration::from_millis(10);
-/// What programs add to the name of the folder for temporary files when they make a socket there.
+/// Bytes reserved for the names of sockets that programs create in `TMPDIR`.
 const SOCKET_NAME_BYTES: usize = 40;
 const DEFAULT_INIT_PATIENCE: Duration = Duration::from_secs(60);
 const MIN_INIT_PATIENCE: Duration = Duration::from_secs(1);
@@ -86,9 +86,9 @@ const MAX_BLOCKING_THREADS: usize = 4;
 
 /// Runs a container's proxy until its stdin ends or the process behind it does. Builds its own runtime.
 pub fn run(options: ContainerOptions) -> ExitCode {
-    // First of all: proof of when this process started, and a tie to the one that started it.
+    // First record the start time, and tie this process's lifetime to its parent's.
     let examples = Examples::new();
-    // Where the kernel refuses either, the agent's own clean-up is left.
+    // If the kernel refuses either call, the agent's own clean-up is the fallback.
     let _ = prctl::set_pdeathsig(Signal::SIGKILL);
     let _ = prctl::set_child_subreaper(true);
     match start(options, examples) {
@@ -153,7 +153,7 @@ async fn serve(options: ContainerOptions, examples: Examples, child: ChildPid) -
     let listener =
         Listener::unix(&socket).map_err(|source| ProxyError::Bind { socket: socket.display().to_string(), source })?;
     tokio::spawn(http::serve(listener, server));
-    // `host` holds a sender, so this is a death and nothing else.
+    // `host` holds a sender, so `recv` returns only when the child has died.
     let reason = died.recv().await.unwrap_or_default();
     let line = format!("embermesh: {}", crate::gate::ended(&reason));
     host.lines.unattributed(Stream::Stderr, line.as_bytes());
@@ -169,13 +169,13 @@ struct Host {
     lines: Arc<Lines>,
     gate: Arc<Gate>,
     children: Arc<Children>,
-    /// Programs make sockets in it.
+    /// A name of `TMPDIR` that is short enough for sockets in it.
     tmp: Option<PathBuf>,
     deaths: mpsc::Sender<String>,
 }
 
 impl Host {
-    /// Of a program behind the proxy.
+    /// Builds the command for a program behind the proxy.
     fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         command.envs(self.tmp.iter().map(|tmp| ("TMPDIR", tmp)));
@@ -185,13 +185,13 @@ impl Host {
     /// The process behind the proxy is gone: refuse further runs, and exit when those in progress are answered.
     fn ended(&self, reason: &str) {
         self.gate.end(reason);
-        // Full means that a death is known already.
+        // A full channel means that an exit was already reported.
         let _ = self.deaths.try_send(reason.to_owned());
     }
 }
 
-/// Ends this process, and `child`, as soon as stdin does. A thread of its own: it must work whatever the runtime
-/// is busy with, and stdin's pipe is shared with processes that expect it to block.
+/// Kills `child` and exits as soon as stdin closes. Uses a dedicated thread, because the runtime may be busy and the
+/// pipe is shared with processes that expect it to block.
 pub(crate) fn exit_with_stdin(child: ChildPid) -> io::Result<()> {
     let watch = move || {
         let mut ignored = [0; 64];

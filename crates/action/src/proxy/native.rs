@@ -41,7 +41,7 @@ pub(super) struct Native {
 struct Process {
     child: Child,
     socket: PathBuf,
-    /// The same for who connects.
+    /// An alias of `socket` that fits into a socket address.
     address: PathBuf,
 }
 
@@ -56,7 +56,7 @@ impl Native {
         let env = init.env();
         let patience = init_patience(&env);
         let process = self.spawn(&path).await?;
-        // The code is not sent on: it is running.
+        // The code is omitted, because it is already running.
         let main = init.main.as_str();
         let body =
             json!({"value": {"name": init.name.as_str(), "main": main, "binary": false, "code": "", "env": env}});
@@ -101,7 +101,7 @@ impl Native {
             .env(SOCKET_VARIABLE, &address)
             .env(CONCURRENCY_VARIABLE, options.concurrency.to_string())
             .env(WATCH_STDIN_VARIABLE, "1")
-            // The agent's pipe: it tells this process too that the agent is gone.
+            // Inherit the agent's pipe, so that the executable also detects the agent's exit.
             .stdin(Stdio::inherit());
         let child = self.host.children.spawn(command).await?;
         Ok(Process { child, socket, address })
@@ -113,7 +113,7 @@ impl Native {
         };
         let answer = tokio::select! {
             biased;
-            // With the caller's epoch: the executable may have been adopted since this proxy looked.
+            // Forward the caller's epoch: the executable may have been adopted since the proxy checked it.
             answer = post(&process.address, "/run", call.epoch, Bytes::copy_from_slice(call.body)) => answer,
             how = process.child.ended() => Err(io::Error::other(how)),
         };
@@ -138,7 +138,7 @@ impl Target for Native {
         Box::pin(async move { self.answer(&call).await })
     }
 
-    /// The runs are in the executable, which knows nothing of this proxy: it is asked, and its socket told again.
+    /// Forwards the request to the executable, which has the count of runs. The response names its socket again.
     fn adopt(&self, epoch: u64) -> Task<'_, Option<Answer>> {
         Box::pin(async move {
             let process = self.process.get()?;
@@ -152,7 +152,7 @@ impl Target for Native {
 }
 
 impl Process {
-    /// Waits until its socket is there, which is when it accepts. The caller bounds the wait.
+    /// Waits until the executable's socket exists, which means that it accepts. The caller sets the timeout.
     async fn accepts(&self) -> Result<(), String> {
         let mut pause = FIRST_PAUSE;
         while !self.socket.exists() {

@@ -1,8 +1,8 @@
-//! What the process behind the proxy prints, and all that it starts: each line belongs to its run or to none.
+//! Attributes the output of the action's process and its descendants to runs.
 //!
-//! A launcher puts `\x1e<number>\x1f` before a line of the run of that number on its channel. Other lines (of child
-//! processes, of native code, all of an ActionLoop executable's) are a run's if it began while no other was in progress
-//! and none has begun since; unless something was left running by the runs before it, which may print as well.
+//! A launcher prefixes a run's lines with `\x1e<number>\x1f`, where the number identifies the run on the channel. Lines
+//! from child processes, native code and ActionLoop executables have no prefix. They are attributed to a run only if no
+//! other run has overlapped it so far, and earlier runs left no process running.
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, PipeReader};
@@ -12,10 +12,10 @@ use super::left_behind::LeftBehind;
 use super::pump::Pump;
 use crate::lines::{ActivationLog, Lines, Stream};
 
-/// Last lines that are kept to explain an end.
+/// The number of stderr lines kept to explain an exit.
 const TAIL_LINES: usize = 20;
 const TAIL_LINE_BYTES: usize = 2000;
-/// The longest mark: a number of 64 bits and what is around it.
+/// The longest prefix: a 64-bit number and its two delimiters.
 const MARK_BYTES: usize = 22;
 
 /// Both outputs of one process.
@@ -36,7 +36,7 @@ impl Output {
         })
     }
 
-    /// The process is ready for its first run: what it runs by now is part of it.
+    /// Marks the end of initialisation. Processes that exist now do not count as left behind by a run.
     pub(super) fn ready(&self) {
         self.finish();
         self.runs.state().left_behind = LeftBehind::since_now();
@@ -48,7 +48,7 @@ impl Output {
         let changes = first || state.alone.is_some();
         drop(state);
         if changes {
-            // What was printed so far is not the new run's.
+            // Earlier output does not belong to the new run.
             self.finish();
         }
         let mut state = self.runs.state();
@@ -57,7 +57,7 @@ impl Output {
         state.by_number.insert(number, log.clone());
     }
 
-    /// All that the run printed goes out, and its log is ended; returns how many lines it had.
+    /// Flushes the run's output, closes its log and returns its line count.
     pub(super) fn end(&self, number: u64) -> u32 {
         let alone = self.runs.state().alone == Some(number);
         if alone {
@@ -72,7 +72,7 @@ impl Output {
         log.map_or(0, |log| log.close())
     }
 
-    /// How the process ended, with what it said last in that run, or before the first one.
+    /// Appends the last stderr lines of run `number` to the exit reason. `None` selects those of the initialisation.
     pub(super) fn explained(&self, how: &str, number: Option<u64>) -> String {
         let words = self.last_words(number);
         if words.is_empty() { how.to_owned() } else { format!("{how}; its last words: {words}") }
@@ -90,14 +90,14 @@ impl Output {
         self.stderr.drain();
     }
 
-    /// Passes on all that was printed so far, also lines that have no end yet.
+    /// Forwards all output so far, including unterminated lines.
     pub(super) fn finish(&self) {
         self.stdout.finish();
         self.stderr.finish();
     }
 }
 
-/// Whose lines are whose.
+/// Maps output lines to runs.
 #[derive(Debug)]
 pub(super) struct Runs {
     lines: Arc<Lines>,
@@ -109,10 +109,10 @@ struct State {
     by_number: HashMap<u64, Arc<ActivationLog>>,
     /// The run that lines without a number belong to.
     alone: Option<u64>,
-    /// There was a run.
+    /// At least one run has begun.
     begun: bool,
     left_behind: LeftBehind,
-    /// Last lines of stderr, with their run; those before the first run without one.
+    /// The last lines of stderr with their run's number, which is `None` before the first run.
     tail: VecDeque<(Option<u64>, String)>,
 }
 
@@ -150,7 +150,8 @@ impl Runs {
     }
 }
 
-/// What stands before a launcher's mark, which a child process may have left on the same line; and what it marks.
+/// Splits a line at the launcher's prefix. Returns the text before it, which a child process may have left
+/// unterminated, and the run's number and text.
 fn split(line: &[u8]) -> (&[u8], Option<(u64, &[u8])>) {
     let marked = line.iter().enumerate().filter(|(_, byte)| **byte == b'\x1e').find_map(|(at, _)| {
         let end = at + line[at..].iter().take(MARK_BYTES).position(|byte| *byte == b'\x1f')?;
@@ -191,7 +192,7 @@ mod tests {
             self.output.begin(number, &Arc::new(ActivationLog::new(self.lines.clone(), &id(number))));
         }
 
-        /// What is there now, each line with the digit that its activation's id ends in.
+        /// The output so far. Each line is prefixed with the last digit of its activation's id.
         fn seen(&self) -> Vec<String> {
             let text = self.out.text();
             let mark = |line: &str| match line.strip_prefix('\x1e') {

@@ -1,7 +1,8 @@
-//! Carries one of a process's outputs to the proxy's own, line by line. Whose lines they are is said by [`Runs`].
+//! Forwards a process's stdout or stderr to the proxy's own, line by line. [`Runs`] attributes the lines.
 //!
-//! A run's answer and its output arrive on different descriptors. What was printed before the answer is in the pipe
-//! when the answer is read, so `drain` reads the pipe empty, at once, past the event loop, before a run is called over.
+//! A run's response and its output arrive on different descriptors. Output printed before the response may still be in
+//! the pipe when the response is read. So `drain` empties the pipe synchronously, bypassing the event loop, before the
+//! run is completed.
 
 use std::io::{self, ErrorKind, PipeReader};
 use std::os::fd::OwnedFd;
@@ -15,7 +16,7 @@ use crate::contract::MAX_LINE_BYTES;
 use crate::lines::Stream;
 
 const CHUNK_BYTES: usize = 8 * 1024;
-/// A pipe's capacity: the most that can have been in it at any one moment.
+/// A pipe's capacity, which bounds how much a drain has to read.
 const PIPE_BYTES: usize = 64 * 1024;
 
 #[derive(Debug)]
@@ -39,7 +40,7 @@ enum Got {
 }
 
 impl Pump {
-    /// Starts to carry; goes on until the pipe's last writer is gone.
+    /// Spawns a task that forwards lines until the pipe's last writer closes it.
     pub(super) fn start(pipe: PipeReader, stream: Stream, runs: Arc<Runs>) -> io::Result<Arc<Self>> {
         let state = State { buffer: LineBuffer::new(MAX_LINE_BYTES), chunk: vec![0; CHUNK_BYTES].into_boxed_slice() };
         let pump = Arc::new(Self {
@@ -61,12 +62,12 @@ impl Pump {
         Ok(pump)
     }
 
-    /// Carries what is in the pipe now.
+    /// Forwards the complete lines that are in the pipe now.
     pub(super) fn drain(&self) {
         self.read_all(&mut self.state());
     }
 
-    /// The same, and a line that has no newline yet ends here.
+    /// Like `drain`, and also forwards an unterminated line.
     pub(super) fn finish(&self) {
         let mut state = self.state();
         self.read_all(&mut state);
@@ -84,7 +85,7 @@ impl Pump {
         }
     }
 
-    /// Carries on what a read put into the chunk.
+    /// Handles the result of a read into `chunk`, and forwards complete lines.
     fn take(&self, state: &mut State, result: io::Result<usize>) -> Got {
         let got = match result {
             Ok(0) => Got::End,
@@ -125,7 +126,7 @@ impl Pump {
     }
 }
 
-/// Reads what is there at this moment, whether or not the event loop has heard of it.
+/// Reads the available bytes, whether or not the event loop has seen the pipe become readable.
 pub(super) fn read_now(pipe: &pipe::Receiver, to: &mut [u8]) -> io::Result<usize> {
     Ok(nix::unistd::read(pipe, to)?)
 }

@@ -1,4 +1,4 @@
-//! Runs a handler for `/run`: builds its context, survives its panics, turns what it gives into an answer.
+//! Runs a handler for `/run`: builds its context, catches its panics and turns its outcome into a response.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -22,14 +22,14 @@ use crate::server::{Answer, Call, Initialised, Target, Task};
 pub(crate) trait Handler: Send + Sync + 'static {
     fn init<'a>(&'a self, main: &'a str, env: &'a BTreeMap<String, String>) -> Task<'a, Result<(), String>>;
 
-    /// The parameters are as their caller wrote them.
+    /// `params` is the caller's JSON, unchanged.
     fn call(&self, context: Context, params: Box<RawValue>) -> Task<'static, Result<Outcome, ActionError>>;
 }
 
-/// What a handler gives.
+/// A handler's return value.
 pub(crate) enum Outcome {
     Result(Value),
-    /// Bytes to answer with as they are, rubbish or not.
+    /// A response body that is sent without validation.
     Raw(Bytes),
 }
 
@@ -92,7 +92,7 @@ impl<H: Handler> Target for HandlerTarget<H> {
             let env = self.env.get().cloned().unwrap_or_default();
             let context = Context::new(&call.request, env, self.gate.clone(), call.log.clone());
             let answer = self.answer(context, params(&call)).await;
-            // The rest of a line that was printed past the context: the next run may print on it.
+            // Flush a partial line that was printed directly to stdout, or the next run could append to it.
             let _ = io::stdout().flush();
             answer.with_lines(call.log.close())
         })
@@ -118,7 +118,7 @@ impl<H: Handler> HandlerTarget<H> {
     }
 }
 
-/// None are an empty object.
+/// The run's parameters. Missing or null parameters become an empty object.
 fn params(call: &Call<'_>) -> Box<RawValue> {
     let given = call.request.value.filter(|params| params.get() != "null");
     given.map_or_else(|| to_raw_value(&Map::new()).unwrap_or_default(), ToOwned::to_owned)
@@ -152,8 +152,8 @@ fn kind(value: &Value) -> &'static str {
     }
 }
 
-/// Makes and drives a future; a panic in either is the error, by its message. Nothing of the
-/// future is looked at again after a panic, so that it needn't be unwind-safe.
+/// Creates and polls a future, and returns the message of any panic as the error. The future is not polled after a
+/// panic, so it needn't be unwind-safe.
 async fn catch_panic<T>(start: impl FnOnce() -> Task<'static, T>) -> Result<T, String> {
     let mut future = catch_unwind(AssertUnwindSafe(start)).map_err(message)?;
     poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {

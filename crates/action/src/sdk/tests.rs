@@ -13,7 +13,7 @@ async fn echo(_: Context, params: Value) -> Result<Value, ActionError> {
     Ok(json!({ "echo": params }))
 }
 
-/// Sends both requests of the contract on one connection; the answers as they came.
+/// Sends `/init` and `/run` on one connection and returns the raw responses.
 async fn init_and_run<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(mut stream: S) -> String {
     let mut requests = String::new();
     for (path, body, connection) in [("/init", "{}", "keep-alive"), ("/run", r#"{"value":{"a":1}}"#, "close")] {
@@ -32,7 +32,7 @@ async fn init_and_run<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(m
 async fn an_action_serves_over_tcp_and_over_a_unix_socket() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("s");
-    // Taken and given back: the port that a moment ago was free.
+    // Find a free port by binding and releasing it.
     let address = StdTcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     for endpoint in [Endpoint::Tcp(address), Endpoint::Unix(path)] {
         let serving = tokio::spawn(serve_in(ServeOptions::new(endpoint.clone()), echo));
@@ -82,7 +82,7 @@ fn an_error_of_any_kind_becomes_a_failure_with_its_causes() {
     assert_eq!(error, ActionError::Failed("outer: invalid digit found in string".to_owned()));
 }
 
-/// No test sets any.
+/// Relies on no test setting these variables.
 #[test]
 fn without_variables_it_serves_on_port_8080_of_all_addresses() {
     let options = ServeOptions::from_env().unwrap();

@@ -39,7 +39,7 @@ pub struct ActionEntry {
     /// The function or built-in action to call; the kind's default when empty.
     #[serde(default)]
     pub main: String,
-    /// The container image that serves it, of kind `blackbox`.
+    /// The container image of a `blackbox` action.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     /// blake3 of the code, hex; none for built-in actions.
@@ -65,8 +65,8 @@ pub struct ActionEntry {
     pub annotations: Vec<KeyValue>,
     /// Unix time, milliseconds.
     pub updated_ms: u64,
-    /// What a newer version's nodes have written beside that: passed on as it came, since a revision is the same
-    /// everywhere.
+    /// Fields written by a newer version. They are passed on unchanged, because a revision must be identical on all
+    /// nodes.
     #[serde(flatten)]
     pub further: Further,
 }
@@ -74,7 +74,7 @@ pub struct ActionEntry {
 /// Fields that this version does not know.
 pub type Further = BTreeMap<String, serde_json::Value>;
 
-/// A parameter or an annotation. The value is its user's: it stays as it was written.
+/// A parameter or an annotation. The value is kept exactly as the user wrote it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct KeyValue {
     pub key: String,
@@ -101,7 +101,7 @@ pub struct Limits {
     pub concurrency: u32,
     /// Megabytes of log lines kept for one activation.
     pub logs: u64,
-    /// As in the entry.
+    /// Limits written by a newer version, passed on unchanged.
     #[serde(flatten)]
     pub further: Further,
 }
@@ -125,7 +125,7 @@ pub enum Kind {
     Python,
     #[serde(rename = "nodejs:20")]
     NodeJs,
-    /// Whatever the action's image does with what it gets on port 8080.
+    /// The action's own image, which serves requests on port 8080.
     #[serde(rename = "blackbox")]
     Blackbox,
     /// An action that runs other actions, one after the other.
@@ -172,7 +172,7 @@ impl Kind {
         }
     }
 
-    /// Whether entries of this kind run in containers. The core is told of no others.
+    /// Whether entries of this kind run in containers. Only such entries are passed to the core.
     pub fn has_containers(self) -> bool {
         !matches!(self, Kind::Sequence | Kind::Package)
     }
@@ -197,7 +197,7 @@ impl fmt::Display for Kind {
     }
 }
 
-/// The kind is none that this node knows.
+/// This node does not know the kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "The specified runtime '{0}' is not supported by this platform. Valid values are: builtin:1, native:1, actionloop:1, python:3, nodejs:20, blackbox, sequence. Use one of them instead of `{0}`; `NAME:default` means the newest."
@@ -221,7 +221,7 @@ impl FromStr for Kind {
             _ => return Err(UnknownKind(text.to_owned())),
         };
         let known = version == "default" || kind.as_str().split_once(':').is_some_and(|(_, v)| v == version);
-        // The host has one Python 3 and one Node.js, which run code written for others.
+        // The host has one Python 3 and one Node.js, which also run code written for other versions.
         let alike = match kind {
             Kind::NodeJs => version.parse::<u8>().is_ok_and(|version| version >= 14),
             Kind::Python => version.strip_prefix("3.").is_some_and(|minor| minor.parse::<u8>().is_ok()),

@@ -21,7 +21,7 @@ pub const CUSTOM_OPTIONS: &str = "web-custom-options";
 const ANNOTATION_SHOWN_CHARS: usize = 100;
 /// Sets the concurrency like `limits.concurrency`, for clients that only know annotations.
 const MAX_CONCURRENT: &str = "max-concurrent";
-/// Lets a run of unknown outcome be made again.
+/// Allows retrying a run whose outcome is unknown.
 const IDEMPOTENT: &str = "idempotent";
 
 impl ActionEntry {
@@ -34,7 +34,7 @@ impl ActionEntry {
         self.annotation(key).is_some_and(|value| value.get() == "true")
     }
 
-    /// Whether its user allows a run of unknown outcome to be made again.
+    /// Whether the user allows retrying a run whose outcome is unknown.
     pub fn idempotent(&self) -> bool {
         self.has_flag(IDEMPOTENT)
     }
@@ -57,7 +57,7 @@ pub(super) fn updated(
 }
 
 pub(super) fn concurrency_of(annotations: &[KeyValue]) -> Result<Option<u32>, RegistryError> {
-    // Of several with one key the last counts, as it does in OpenWhisk.
+    // If the key is repeated, the last value wins, as in OpenWhisk.
     let Some(annotation) = annotations.iter().rev().find(|annotation| annotation.key == MAX_CONCURRENT) else {
         return Ok(None);
     };
@@ -66,7 +66,7 @@ pub(super) fn concurrency_of(annotations: &[KeyValue]) -> Result<Option<u32>, Re
     number.map(Some).ok_or_else(|| bad_annotation(MAX_CONCURRENT, &annotation.value, "a whole number, 1 or more"))
 }
 
-/// What nodes go by is written as all of them read it, however its user wrote it.
+/// Normalises the value of `idempotent` to a JSON boolean, so that all nodes read it the same way.
 fn understood(annotation: KeyValue) -> Result<KeyValue, RegistryError> {
     if annotation.key != IDEMPOTENT {
         return Ok(annotation);
@@ -102,7 +102,7 @@ fn check_supported(kind: Kind, annotation: &KeyValue) -> Result<(), RegistryErro
     if is_truthy(&annotation.value) { Err(RegistryError::UnsupportedAnnotation { key, advice }) } else { Ok(()) }
 }
 
-/// Truth as JavaScript has it.
+/// JavaScript's truthiness.
 fn is_truthy(value: &Json) -> bool {
     !matches!(value.get(), "false" | "null" | "\"\"") && value.get().parse() != Ok(0.0)
 }

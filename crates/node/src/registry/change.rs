@@ -1,4 +1,4 @@
-//! What a user asks for, checked and made into the next revision's content.
+//! Validates a user's change and builds the entry's next revision from it.
 
 use crate::registry::action::{ActionEntry, Collection, KeyValue, Kind, Limits, Revision};
 use crate::store::code::is_hash;
@@ -18,30 +18,30 @@ const IMAGE_MAX_BYTES: usize = 512;
 /// The built-in actions that `main` of kind `builtin:1` can name.
 pub const BUILTINS: [&str; 7] = ["echo", "sleep", "cpu", "note", "fail", "fail-init", "hang-init"];
 
-/// What to set; the rest stays as it was, or gets its default in a new action.
+/// The fields to set. Other fields keep their values, or get defaults in a new action.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ActionChange {
     pub kind: Option<Kind>,
     pub main: Option<String>,
     pub code: Option<CodeRef>,
-    /// Of kind `blackbox`.
+    /// Only for kind `blackbox`.
     pub image: Option<String>,
     pub limits: LimitsChange,
-    /// Replaces all of them.
+    /// Replaces all parameters.
     pub parameters: Option<Vec<KeyValue>>,
-    /// Replaces those of a package. An action keeps its others, except for `drop_annotations`.
+    /// Replaces a package's annotations. An action keeps its other annotations, except for `drop_annotations`.
     pub annotations: Option<Vec<KeyValue>>,
     pub drop_annotations: Vec<String>,
-    /// Of kind `sequence`.
+    /// Only for kind `sequence`.
     pub components: Option<Vec<EntityName>>,
-    /// Of kind `package`: makes it a binding.
+    /// Only for kind `package`. Makes the package a binding.
     pub binding: Option<EntityName>,
     pub publish: Option<bool>,
-    /// Without one, the last number of the version is raised.
+    /// If `None`, the last number of the version is incremented.
     pub version: Option<String>,
 }
 
-/// Code that lies in the `CodeStore`.
+/// A reference to code in the `CodeStore`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CodeRef {
     /// blake3, hex.
@@ -50,7 +50,7 @@ pub struct CodeRef {
     pub archive: bool,
 }
 
-/// As `Limits`, each of them optional.
+/// Like `Limits`, with every field optional.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LimitsChange {
     pub memory: Option<u64>,
@@ -64,7 +64,7 @@ impl ActionChange {
         self.kind.map_or(Collection::Actions, Kind::collection)
     }
 
-    /// The entry after this change. `before` is the live entry, if there is one; `revision` the new one's.
+    /// Returns the changed entry, with the given `revision`. `before` is the live entry, if there is one.
     pub(super) fn apply(
         self,
         (namespace, name): (&str, &str),
@@ -88,12 +88,12 @@ impl ActionChange {
         };
         let old_code =
             before.and_then(|b| Some(CodeRef { hash: b.code_hash.clone()?, bytes: b.code_bytes, archive: b.archive }));
-        // Built-in actions ship with the node: code of an earlier kind would only be kept for nothing.
+        // Built-in actions ship with the node, so code left from an earlier kind is dropped.
         let brings_code = self.code.is_some();
         let code = self.code.or(old_code).filter(|_| kind != Kind::Builtin && kind.has_containers());
         let kind_changed = before.is_some_and(|b| b.kind != kind);
         let old_image = before.filter(|_| kind == Kind::Blackbox).and_then(|b| b.image.clone());
-        // New code begins anew: what does not name its function has the usual one.
+        // New code or a new kind resets `main` to the default, unless the change sets it.
         let old_main = before.filter(|_| !kind_changed && !brings_code).map(|b| b.main.clone());
         let old_annotations = before.map(|b| b.annotations.clone()).unwrap_or_default();
         let annotations = match kind {
@@ -138,7 +138,7 @@ impl ActionChange {
     }
 }
 
-/// What a node accepts from its own users.
+/// Validates an entry that a user submitted to this node.
 pub(super) fn check_entry(entry: &ActionEntry, limits: &RegistryLimits) -> Result<(), RegistryError> {
     check_shape(entry)?;
     check_init_parameters(entry)?;
@@ -193,8 +193,8 @@ fn check_init_parameters(entry: &ActionEntry) -> Result<(), RegistryError> {
     Ok(())
 }
 
-/// What a node accepts from its peers too, whose limits may be configured otherwise: nothing that breaks
-/// its own bounds or paths.
+/// Checks that also apply to entries from peers, whose configured limits may differ. They protect this node's fixed
+/// bounds and file paths.
 pub(super) fn check_shape(entry: &ActionEntry) -> Result<(), RegistryError> {
     match entry.kind.collection() {
         Collection::Actions => name::check_action(&entry.namespace, &entry.name)?,
@@ -229,7 +229,7 @@ fn is_image(image: &str) -> bool {
     fits && !image.contains("..") && image.chars().all(plain)
 }
 
-/// One to three numbers, filled up to three: manifests of wskdeploy often say `1.0`.
+/// Accepts one to three numbers and pads them to three, because wskdeploy manifests often say `1.0`.
 fn checked_version(version: &str) -> Result<String, RegistryError> {
     match version.splitn(3, '.').map(str::parse).collect::<Result<Vec<u32>, _>>().as_deref() {
         Ok([major]) => Ok(format!("{major}.0.0")),
@@ -239,7 +239,7 @@ fn checked_version(version: &str) -> Result<String, RegistryError> {
     }
 }
 
-/// `0.0.1` to `0.0.2`. A version that isn't three numbers came from a peer; it starts again.
+/// Turns `0.0.1` into `0.0.2`. A malformed version, which only a peer can have sent, restarts at `0.0.1`.
 fn next_version(version: &str) -> String {
     let raised = version.rsplit_once('.').and_then(|(rest, patch)| {
         let patch: u64 = patch.parse().ok()?;

@@ -1,4 +1,4 @@
-//! Why the registry refuses a change. A message begins with OpenWhisk's, where scripts look for that.
+//! Why the registry refuses a change. Messages that scripts match on begin with OpenWhisk's text.
 
 use super::action::{Collection, Kind};
 use super::{BUILTINS, ReferenceError};

@@ -1,9 +1,8 @@
-//! All actions, sequences and packages that this node knows, its own users' and its peers'.
+//! All actions, sequences and packages that this node knows, whether created here or at a peer.
 //!
-//! Every node knows every action: a change is made at one node, made durable there, and then carried to
-//! the others by gossip and anti-entropy. Of two entries of an action the larger revision wins everywhere,
-//! so that the order of arrival doesn't matter. Deleted actions stay as tombstones. Reads never wait for
-//! the disk; changes block and belong on a blocking thread.
+//! Every node knows every action. A change becomes durable at one node and then spreads by gossip and anti-entropy. The
+//! higher revision wins on every node, so the order of arrival doesn't matter. Deleted actions stay as tombstones.
+//! Reads never wait for the disk. Changes block and belong on a blocking thread.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -35,12 +34,12 @@ pub struct Registry {
     node_id: String,
     epoch: u64,
     limits: RegistryLimits,
-    /// Held from the look at what is known until the change is visible: one change at a time.
+    /// Serialises changes. Held from reading the current entry until the new one is visible.
     change: Mutex<()>,
     known: RwLock<Known>,
 }
 
-/// What users may ask for here.
+/// This node's limits on the actions that users register.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryLimits {
     pub memory_min_mb: u64,
@@ -48,7 +47,7 @@ pub struct RegistryLimits {
     pub timeout_max_ms: u64,
     pub concurrency_max: u32,
     pub code_max_bytes: u64,
-    /// Actions, tombstones counted.
+    /// The most entries, including tombstones.
     pub actions_max: usize,
 }
 
@@ -65,12 +64,12 @@ impl From<&LimitsSection> for RegistryLimits {
     }
 }
 
-/// What a delete leaves.
+/// The result of a deletion.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Deleted {
-    /// As it was.
+    /// The entry before the deletion.
     pub last: Arc<ActionEntry>,
-    /// Its own, then those of the actions in a package.
+    /// The entry's tombstone, followed by those of its actions if it is a package.
     pub tombstones: Vec<Arc<ActionEntry>>,
 }
 
@@ -78,8 +77,8 @@ pub struct Deleted {
 pub type SummaryItem = (String, String, Revision);
 
 impl Registry {
-    /// Loads what the store knows. `node_id` signs the revisions made here, and none is below `epoch`, the node's: a node
-    /// that has lost what it knew gives none out again.
+    /// Loads the entries from the store. Revisions made here carry `node_id` and a counter of at least the node's
+    /// `epoch`, so that a node that lost its store does not reuse a revision.
     pub fn load(
         store: Arc<dyn Store>,
         node_id: impl Into<String>,
@@ -115,12 +114,12 @@ impl Registry {
         Ok(entry)
     }
 
-    /// A namespace's live entries of one collection, those changed last first.
+    /// A namespace's live entries of one collection, most recently changed first.
     pub fn collection(&self, collection: Collection, namespace: &str) -> Vec<Arc<ActionEntry>> {
         self.select(namespace, |entry| entry.kind.collection() == collection)
     }
 
-    /// The actions in a package, in the same order.
+    /// The actions in a package, most recently changed first.
     pub fn contents(&self, namespace: &str, package: &str) -> Vec<Arc<ActionEntry>> {
         self.select(namespace, |entry| name::split(&entry.name).0 == Some(package))
     }
@@ -206,12 +205,12 @@ impl Registry {
         Ok(Deleted { last, tombstones })
     }
 
-    /// Takes entries of a peer: those that are newer are known from now on, and answered. Those that don't fit here are
-    /// left out, with the reason. It waits for no disk: [`Registry::store_taken`] does.
+    /// Merges a peer's entries. Returns the newer ones, which are visible at once, and an error for each refused entry.
+    /// Does no disk I/O: [`Registry::store_taken`] persists the entries.
     pub fn merge(&self, entries: Vec<ActionEntry>) -> Merged {
         let mut merged = Merged::default();
         let check = |entry: ActionEntry| change::check_shape(&entry).map(|()| entry);
-        // Before the lock, which all calls need for a moment.
+        // Validate before taking the lock, which every invocation needs briefly.
         let checked: Vec<_> = entries.into_iter().map(check).collect();
         let mut known = self.write_known();
         for entry in checked {
@@ -238,12 +237,12 @@ impl Registry {
         merged
     }
 
-    /// Whether peers told something that is not on disk yet.
+    /// Whether any entries from peers are not on disk yet.
     pub fn has_unstored(&self) -> bool {
         !self.read().unstored.is_empty()
     }
 
-    /// Brings that to disk, or keeps it for the next time. Blocks.
+    /// Persists the entries merged from peers. After an error they stay pending for the next call. Blocks.
     pub fn store_taken(&self) -> Result<(), StoreError> {
         let _serial = self.serialise();
         let taken: Vec<_> = {
@@ -258,20 +257,20 @@ impl Registry {
         Ok(())
     }
 
-    /// Equal on nodes that know the same revisions of the same actions, whatever way they came.
+    /// A hash that is equal on nodes with the same revisions of the same actions, in any order of arrival.
     pub fn digest(&self) -> u64 {
         self.read().digest
     }
 
-    /// What is known, tombstones included, in no order.
+    /// The name and revision of every entry, tombstones included, in no order.
     pub fn summary(&self) -> Vec<SummaryItem> {
         let known = self.read();
         let all = known.entries.values().flat_map(HashMap::values);
         all.map(|entry| (entry.namespace.clone(), entry.name.clone(), entry.revision.clone())).collect()
     }
 
-    /// What a peer with this summary lacks: entries that it has older, and then those that it has not at all. So what it
-    /// can't take never keeps a change from it.
+    /// The entries that a peer with this summary lacks. Updates come before entries that are new to the peer, so that
+    /// entries it can't accept never block an update.
     pub fn newer_than(&self, theirs: &[SummaryItem]) -> Vec<Arc<ActionEntry>> {
         let mut highest: HashMap<(&str, &str), &Revision> = HashMap::with_capacity(theirs.len());
         for (namespace, name, revision) in theirs {
@@ -294,8 +293,8 @@ impl Registry {
         known.entries.values().flat_map(HashMap::values).filter_map(|entry| entry.code_hash.clone()).collect()
     }
 
-    /// `before` is what was known when the change was decided: a newer revision of a peer's may come at any time, and
-    /// this one must not pass for a change of that.
+    /// `before` is the entry on which the change was based. A peer's newer revision may arrive at any time, and this
+    /// change must not be numbered as its successor.
     fn write_change(
         &self,
         serial: &Serial<'_>,
@@ -354,12 +353,12 @@ impl Registry {
         Ok(Revision { counter: next.max(self.epoch), node_id: self.node_id.clone() })
     }
 
-    /// An own change: durable first, visible then.
+    /// Makes a local change durable, then visible.
     fn write(&self, _serial: &Serial<'_>, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
         self.store.put_actions(entries)?;
         let mut known = self.write_known();
         for entry in entries {
-            // Unless a peer has told of a newer one meanwhile.
+            // A newer revision may have arrived from a peer meanwhile.
             if known.get(&entry.namespace, &entry.name).is_none_or(|now| now.revision < entry.revision) {
                 known.put(Arc::clone(entry));
                 known.is_stored(entry);
@@ -388,19 +387,19 @@ pub struct Merged {
     pub refused: Vec<RegistryError>,
 }
 
-/// The right to change something.
+/// Proof that the `change` lock is held.
 struct Serial<'a>(#[expect(dead_code, reason = "held, not read")] MutexGuard<'a, ()>);
 
-/// By namespace, then name: a look-up borrows both.
+/// Entries by namespace, then by name, so that a look-up can borrow both keys.
 #[derive(Debug, Default)]
 struct Known {
     entries: HashMap<String, HashMap<String, Arc<ActionEntry>>>,
-    /// All entries.
+    /// The number of entries, including tombstones.
     size: usize,
-    /// The actions that are not deleted.
+    /// The number of actions that are not deleted.
     live: usize,
     digest: u64,
-    /// What peers told and is not on disk yet, by namespace and name.
+    /// Namespace and name of the entries from peers that are not on disk yet.
     unstored: BTreeSet<(String, String)>,
 }
 
@@ -426,7 +425,7 @@ impl Known {
         }
     }
 
-    /// That entry is on disk: there is nothing more to write, unless a newer one is known.
+    /// Marks the entry as persisted, unless a newer revision has replaced it.
     fn is_stored(&mut self, entry: &Arc<ActionEntry>) {
         if self.get(&entry.namespace, &entry.name).is_some_and(|now| Arc::ptr_eq(now, entry)) {
             self.unstored.remove(&(entry.namespace.clone(), entry.name.clone()));
@@ -434,7 +433,7 @@ impl Known {
     }
 }
 
-/// Of (namespace, name, revision); the digest is the XOR of all.
+/// Hashes (namespace, name, revision). The digest is the XOR of all fingerprints.
 fn fingerprint(entry: &ActionEntry) -> u64 {
     let mut hasher = blake3::Hasher::new();
     for part in [&entry.namespace, &entry.name, &entry.revision.node_id] {

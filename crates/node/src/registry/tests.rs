@@ -32,7 +32,7 @@ fn pair(key: &str, value: Value) -> KeyValue {
     KeyValue::new(key, value)
 }
 
-/// Hands a registry what another one has: what it takes of it.
+/// Merges another registry's entry and returns the entries that were accepted.
 fn take(registry: &Registry, entry: &Arc<ActionEntry>) -> Vec<Arc<ActionEntry>> {
     registry.merge(vec![(**entry).clone()]).newer
 }

@@ -1,4 +1,4 @@
-//! What is kept of an activation, in OpenWhisk's shape.
+//! Activation records, in OpenWhisk's format.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -12,7 +12,8 @@ pub struct ActivationRecord {
     /// 32 hex digits.
     pub activation_id: String,
     pub namespace: String,
-    /// The action's as it was called, with its package or binding: lists are filtered by that. The API shows the last part.
+    /// The action's name as invoked, with its package or binding. Lists are filtered by this name. The API shows its
+    /// last part.
     pub name: String,
     /// The activation of the sequence that this one is a component of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -35,14 +36,14 @@ pub struct ActivationRecord {
     pub response: ActivationResponse,
 }
 
-/// How it ended. The result stays as the bytes that the container answered.
+/// An activation's outcome. The result keeps the exact bytes of the container's response.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ActivationResponse {
     pub status: ActivationStatus,
     pub success: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<Box<RawValue>>,
-    /// Of the result, in bytes.
+    /// The result's size in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<u64>,
 }
@@ -51,18 +52,18 @@ pub struct ActivationResponse {
 pub enum ActivationStatus {
     #[serde(rename = "success")]
     Success,
-    /// The action answered an error.
+    /// The action returned an error.
     #[serde(rename = "application error")]
     ApplicationError,
     /// The action failed to answer.
     #[serde(rename = "action developer error")]
     DeveloperError,
-    /// It could not be run, or its outcome is not known.
+    /// The action could not be run, or its outcome is unknown.
     #[serde(rename = "whisk internal error")]
     InternalError,
 }
 
-/// One line of a list: the record without logs and result, with a status code instead; or an activation that has not ended.
+/// A list item: a record with a status code instead of logs and result, or an unfinished activation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ActivationSummary {
@@ -72,10 +73,10 @@ pub struct ActivationSummary {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     pub version: String,
-    /// Not told of one that has not ended.
+    /// Empty for an unfinished activation.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub subject: String,
-    /// Of one that has not ended: when it arrived.
+    /// For an unfinished activation, its arrival time.
     #[serde(rename = "start")]
     pub start_ms: u64,
     #[serde(rename = "end", default, skip_serializing_if = "Option::is_none")]
@@ -90,20 +91,20 @@ pub struct ActivationSummary {
     pub unfinished: Option<Unfinished>,
 }
 
-/// How far an activation is that has not ended.
+/// The progress of an unfinished activation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unfinished {
     pub state: UnfinishedState,
-    /// Where it runs, or the node that it waits at.
+    /// The node at which the activation runs or waits.
     pub node: String,
-    /// Since it arrived, in milliseconds.
+    /// Milliseconds since arrival.
     pub age: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UnfinishedState {
-    /// For a slot.
+    /// Waiting for a slot.
     Waiting,
     Running,
 }
@@ -133,7 +134,7 @@ impl ActivationRecord {
         }
     }
 
-    /// About what it takes in memory, in bytes.
+    /// The record's approximate size in memory.
     pub fn approximate_bytes(&self) -> usize {
         const FIXED: usize = 512;
         const LINE: usize = 32;

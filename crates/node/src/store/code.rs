@@ -14,7 +14,7 @@ use crate::data_dir::{DurableFile, write_durably};
 /// OpenWhisk's limit for an action's code.
 pub const MAX_CODE_BYTES: u64 = 48 << 20;
 
-/// The extension of what marks a file as used by no action, with the time since when.
+/// Extension of the marker file for code that no action uses. The marker holds the time at which it was made.
 const UNUSED: &str = "unused";
 
 /// One folder of code. Calls block.
@@ -55,7 +55,7 @@ impl CodeStore {
         Ok(store)
     }
 
-    /// Stores the code and answers its hash (blake3, hex). On disk when it returns.
+    /// Stores the code durably and returns its hash (blake3, hex).
     pub fn put(&self, code: &[u8]) -> Result<String, CodeError> {
         let bytes = code.len() as u64;
         if bytes > self.max_bytes {
@@ -69,7 +69,7 @@ impl CodeStore {
         Ok(hash)
     }
 
-    /// A place for code of that hash that comes piece by piece.
+    /// Starts receiving the code with this hash in chunks.
     pub fn incoming(&self, hash: &str) -> Result<Incoming, CodeError> {
         let path = self.path(hash)?;
         let file = DurableFile::create(&path).map_err(io_error(&path))?;
@@ -94,7 +94,7 @@ impl CodeStore {
         }
     }
 
-    /// A piece of that code from there on, for somebody who checks the whole.
+    /// Reads a chunk at offset `from` without verifying it. The receiver checks the hash of the whole code.
     pub fn piece(&self, hash: &str, from: u64, most_bytes: u64) -> Result<Option<Bytes>, CodeError> {
         let path = self.path(hash)?;
         let read = || -> io::Result<Vec<u8>> {
@@ -116,9 +116,9 @@ impl CodeStore {
         self.path(hash).is_ok_and(|path| path.is_file())
     }
 
-    /// Marks code that is not among what is used, and removes what was marked so long ago and never used since: actions
-    /// may be known no more and come back, from a backup or from peers. How many files went. `now_ms` is of a clock that
-    /// nobody sets ([`Store::ran_ms`](super::Store::ran_ms)).
+    /// Marks code that is not in `used`, and removes code that has stayed unused for `after`. Returns the number of
+    /// code files removed. The delay is needed because lost actions may come back from a backup or from peers. `now_ms`
+    /// is agent uptime ([`Store::ran_ms`](super::Store::ran_ms)).
     pub fn forget_unused(&self, used: &HashSet<String>, now_ms: u64, after: Duration) -> Result<usize, CodeError> {
         let mut gone = 0;
         for entry in fs::read_dir(&self.dir).map_err(io_error(&self.dir))? {
@@ -147,7 +147,7 @@ impl CodeStore {
     }
 }
 
-/// Code on its way here: nobody sees it before all of it is there and right. Calls block.
+/// Code that is being received. It becomes visible only when it is complete and matches its hash. Calls block.
 #[derive(Debug)]
 pub struct Incoming {
     file: DurableFile,
@@ -165,7 +165,7 @@ impl Incoming {
         self.file.write_all(piece).map_err(io_error(&self.path))
     }
 
-    /// On disk when it returns.
+    /// Verifies the hash and makes the file durable.
     pub fn finish(self) -> Result<(), CodeError> {
         if *self.hasher.finalize().to_hex() != *self.hash {
             return Err(CodeError::OtherCode(self.hash));
@@ -255,12 +255,12 @@ mod tests {
         let (_dir, store) = store();
         let (used, unused) = (store.put(b"used").unwrap(), store.put(b"unused").unwrap());
         fs::write(store.dir.join("notes"), "somebody's").unwrap();
-        // A store that was lost knows of no action until its peers tell of them.
+        // A node that lost its store knows no actions until its peers send them.
         assert_eq!(store.forget_unused(&HashSet::new(), 5_000, Duration::ZERO).unwrap(), 0);
         let uses = HashSet::from([used.clone()]);
         let second = Duration::from_secs(1);
         assert_eq!(store.forget_unused(&uses, 5_999, second).unwrap(), 0);
-        // Of a store that was lost, and of a mark that another version made, no time is known.
+        // A marker's age is unknown if the store was lost or another version wrote the marker.
         let mark = store.dir.join(format!("{unused}.{UNUSED}"));
         for (since, now_ms) in [("5000", 0), ("", 9_000)] {
             fs::write(&mark, since).unwrap();

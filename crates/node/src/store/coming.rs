@@ -1,5 +1,5 @@
-//! Records on their way: their callers are answered while the last log lines are still waited for. Whoever reads records
-//! waits for these first, for a while.
+//! Tracks records that are not complete yet: the caller has its response, but the last log lines are outstanding.
+//! Readers of records first wait for these, with a timeout.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,7 +15,7 @@ pub struct Coming {
     one_less: Notify,
 }
 
-/// Announces a record until it is dropped: when the record can be read, or will not come.
+/// Marks a record as outstanding. Drop it when the record is readable or will never be written.
 #[derive(Debug)]
 pub struct Announced {
     coming: Arc<Coming>,
@@ -28,12 +28,12 @@ impl Coming {
         Announced { coming: self.clone(), id }
     }
 
-    /// Waits until that record is no longer on its way: at once if it is not.
+    /// Waits at most `longest` until the record is no longer outstanding.
     pub async fn settled(&self, id: ActivationId, longest: Duration) {
         timeout(longest, self.gone(id)).await.ok();
     }
 
-    /// The same for all that are on their way now.
+    /// Like `settled`, for all records that are outstanding now.
     pub async fn all_settled(&self, longest: Duration) {
         let now: Vec<_> = self.ids().iter().copied().collect();
         let all = async {

@@ -27,7 +27,7 @@ pub trait CopyStore {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Among {
-    /// As many of the latest records as make about that size.
+    /// The newest records, up to about `bytes` in total.
     Newest {
         bytes: u64,
     },
@@ -49,7 +49,7 @@ pub struct RecordCopy {
     pub folders: Vec<FolderId>,
 }
 
-/// Changes that become durable together. Applying them twice changes nothing.
+/// Changes that become durable together. Applying them is idempotent.
 #[derive(Debug, Default)]
 pub struct Writes {
     /// `None` removes the row.

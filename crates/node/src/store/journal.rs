@@ -1,9 +1,9 @@
-//! What this node owes: activations that were accepted with a 202 and have not ended.
+//! The journal of pending activations: those that this node accepted with a 202 and that have not ended.
 //!
-//! A caller hands a step over and waits until it is on disk. One thread writes them in groups: while one group is on
-//! its way to the disk the next one gathers, so that many share an fsync and one that is alone does not wait for
-//! company. When the disk fails, or does not answer, new promises are refused at once, ends wait, and the thread tries
-//! again with growing pauses until it works. Nothing here is on the way of a call that somebody waits for.
+//! A caller submits a step and waits until it is durable. One thread does group commits: steps that arrive during a
+//! commit share the next fsync, and a single step is written without delay. While the disk fails or stalls, `Accepted`
+//! and `Started` steps are refused at once and the other steps stay queued. The thread retries with backoff until a
+//! commit succeeds. The journal is not on the path of blocking invocations.
 
 use std::collections::{HashSet, VecDeque};
 use std::future::Future;
@@ -32,7 +32,7 @@ pub struct Kept {
     pub id: ActivationId,
     pub namespace: String,
     pub name: String,
-    /// The action's when it was accepted, as users see it.
+    /// The user-visible version of the action at the time of acceptance.
     pub version: String,
     pub subject: String,
     pub transaction_id: String,
@@ -40,18 +40,18 @@ pub struct Kept {
     pub params: Bytes,
 }
 
-/// Where an activation's body was handed on to.
+/// Where an activation was dispatched.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Started {
     pub owner: String,
     pub epoch: u64,
     pub attempt: u32,
-    /// None for an own container.
+    /// `None` for a local container.
     pub request: Option<Request>,
 }
 
 impl Started {
-    /// For one that is nowhere and has not run since, all that is left of earlier hand-overs: the attempt to make next.
+    /// Marks an activation that is not dispatched at present. Keeps only the number of its next attempt.
     pub fn nowhere(attempt: u32) -> Option<Self> {
         (attempt > 0).then(|| Self { owner: String::new(), epoch: 0, attempt, request: None })
     }
@@ -61,14 +61,14 @@ impl Started {
     }
 }
 
-/// The message that carried it to a peer, without the body, in the wire's encoding.
+/// The wire-encoded message that dispatched an activation to a peer, without the body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     Run(Bytes),
     Reserve(Bytes),
 }
 
-/// An activation that is owed.
+/// A pending activation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub kept: Arc<Kept>,
@@ -78,14 +78,15 @@ pub struct Entry {
 /// One change of the journal.
 #[derive(Debug, Clone)]
 pub enum Step {
-    /// It is owed; handed on already when a blocking call turns into one that nobody waits for, or a slot was free.
+    /// The activation is pending. It already has a target if a blocking invocation became asynchronous, or if a slot
+    /// was free.
     Accepted(Arc<Kept>, Option<Started>),
     Started(ActivationId, Started),
-    /// It came back from there and certainly did not run; this is the attempt to make next.
+    /// The activation did not run at its last target. Carries the number of the next attempt.
     CameBack(ActivationId, u32),
-    /// Its one record; it is owed no more.
+    /// The activation ended. Its record replaces the journal entry.
     Ended(ActivationId, Arc<ActivationRecord>),
-    /// It was not accepted after all.
+    /// The acceptance is rolled back.
     Forgotten(ActivationId),
     /// Replicated entries, votes and copies of records.
     Copies(Arc<Writes>),
@@ -108,18 +109,18 @@ pub enum JournalError {
     Unconfirmed,
 }
 
-/// Bounds and times of a `Journal`.
+/// Limits and timeouts of a `Journal`.
 #[derive(Debug, Clone, Copy)]
 pub struct JournalOptions {
-    /// Steps in one transaction.
+    /// The most steps in one transaction.
     pub group_steps: usize,
-    /// Bytes in one transaction, one step apart.
+    /// The most bytes in one transaction. A larger step is written alone.
     pub group_bytes: usize,
-    /// New promises that wait for the disk; further ones are refused.
+    /// The queue length at which new activations are refused.
     pub most_waiting: usize,
-    /// The longest a promise waits for the disk: meanwhile it may hold a slot.
+    /// Timeout for writing an `Accepted` or `Started` step. The activation may hold a slot while it waits.
     pub patience: Duration,
-    /// Pauses between tries after a failure, from the first to the longest.
+    /// The first delay of the retry backoff, which doubles up to `longest_pause`.
     pub first_pause: Duration,
     pub longest_pause: Duration,
     pub blocking: Blocking,
@@ -139,7 +140,7 @@ impl Default for JournalOptions {
     }
 }
 
-/// The way to the journal. Its thread ends when this is dropped.
+/// Handle to the journal. Dropping it stops the writing thread.
 #[derive(Debug)]
 pub struct Journal {
     shared: Arc<Shared>,
@@ -151,12 +152,12 @@ struct Shared {
     store: Arc<dyn Store>,
     options: JournalOptions,
     state: Mutex<State>,
-    /// For the writing loop: there is work, or it is to end.
+    /// Wakes the writing loop for new steps or for shutdown.
     work: Notify,
     ended: watch::Sender<bool>,
-    /// Why nothing can be promised now.
+    /// The failure that currently prevents accepting activations.
     trouble: watch::Sender<Option<String>>,
-    /// How many are owed.
+    /// The number of pending activations.
     owed: watch::Sender<usize>,
 }
 
@@ -165,14 +166,14 @@ struct State {
     queue: VecDeque<Ask>,
     owed: HashSet<ActivationId>,
     trouble: bool,
-    /// A group is on its way to the disk.
+    /// A commit is in progress.
     committing: bool,
-    /// It takes too long: that is all the trouble there is.
+    /// `trouble` is set only because the current commit is slow.
     late: bool,
     no_more: bool,
     closing: bool,
     ended: bool,
-    /// It ended with steps that are not on disk.
+    /// The writing loop ended with unwritten steps.
     lost: bool,
     groups: u64,
     steps: u64,
@@ -185,7 +186,7 @@ struct Ask {
 }
 
 impl Step {
-    /// A promise that can be refused; an end can only wait.
+    /// Whether the step is refused while the disk fails. Other steps stay queued.
     fn is_promise(&self) -> bool {
         matches!(self, Step::Accepted(..) | Step::Started(..))
     }
@@ -203,7 +204,7 @@ impl Ask {
 }
 
 impl Journal {
-    /// Reads what is owed, and starts the writing thread.
+    /// Loads the pending activations and starts the writing thread.
     pub fn start(store: Arc<dyn Store>, options: JournalOptions) -> Result<(Self, Vec<Entry>), StoreError> {
         let entries = store.load_journal()?;
         let owed: HashSet<_> = entries.iter().map(|entry| entry.kept.id).collect();
@@ -225,7 +226,7 @@ impl Journal {
         Ok((Self { shared, thread: Mutex::new(handle) }, entries))
     }
 
-    /// Promises to run it: on disk when this ends well.
+    /// Adds a pending activation. It is durable when the future returns `Ok`.
     pub fn accept(
         &self,
         kept: Arc<Kept>,
@@ -234,7 +235,7 @@ impl Journal {
         self.step(Step::Accepted(kept, started))
     }
 
-    /// Notes where its body goes, before it goes there.
+    /// Records an activation's target. Call this before the dispatch.
     pub fn started(
         &self,
         id: ActivationId,
@@ -243,7 +244,7 @@ impl Journal {
         self.step(Step::Started(id, started))
     }
 
-    /// Takes the note of its last hand-over back.
+    /// Discards the note of the activation's last dispatch.
     pub fn came_back(
         &self,
         id: ActivationId,
@@ -252,7 +253,8 @@ impl Journal {
         self.step(Step::CameBack(id, attempt))
     }
 
-    /// Its record takes its place. Waits for a disk that fails until it works again, or the node goes down.
+    /// Replaces the activation's entry with its record. If the disk fails, waits until it recovers or the node shuts
+    /// down.
     pub fn end(
         &self,
         id: ActivationId,
@@ -261,8 +263,8 @@ impl Journal {
         self.step(Step::Ended(id, Arc::new(record)))
     }
 
-    /// Queues the writes at once. Like [`Journal::end`] it outwaits a failing disk; a silent one counts as trouble, which
-    /// stops new work and so bounds the queue.
+    /// Queues the writes at once. Like [`Journal::end`], waits for a failing disk to recover. A stalled disk is
+    /// reported through `trouble`, which stops new work and so bounds the queue.
     pub(crate) fn write(&self, writes: Writes) -> Detached<Result<(), JournalError>> {
         let (on_disk, shared) = (self.step(Step::Copies(Arc::new(writes))), Arc::clone(&self.shared));
         Detached::new(async move {
@@ -275,12 +277,12 @@ impl Journal {
         })
     }
 
-    /// Counts a new replicated entry as owed, if the journal takes promises.
+    /// Counts a new replicated entry as pending. Fails if the queue is full or after `promise_no_more`.
     pub(crate) fn admit(&self, id: ActivationId) -> Result<(), JournalError> {
         self.shared.admit(&mut self.shared.lock(), id)
     }
 
-    /// Counts a replicated entry as owed, or no longer.
+    /// Adds a replicated entry to the pending set, or removes it.
     pub(crate) fn set_owed(&self, id: ActivationId, is_owed: bool) {
         let mut state = self.shared.lock();
         let has_changed = if is_owed { state.owed.insert(id) } else { state.owed.remove(&id) };
@@ -289,7 +291,7 @@ impl Journal {
         }
     }
 
-    /// From now on nothing more is promised; what is owed goes on.
+    /// Stops accepting activations. Pending ones continue.
     pub fn promise_no_more(&self) {
         self.shared.lock().no_more = true;
     }
@@ -298,23 +300,23 @@ impl Journal {
         self.shared.lock().no_more
     }
 
-    /// How many are owed.
+    /// The number of pending activations.
     pub fn owed(&self) -> usize {
         self.shared.lock().owed.len()
     }
 
-    /// Waits until nothing is owed.
+    /// Waits until no activation is pending.
     pub async fn emptied(&self) {
         let mut owed = self.shared.owed.subscribe();
         owed.wait_for(|owed| *owed == 0).await.ok();
     }
 
-    /// Why nothing can be promised now.
+    /// The failure that currently prevents accepting activations, if any.
     pub fn trouble(&self) -> Option<String> {
         self.shared.trouble.borrow().clone()
     }
 
-    /// Waits until promises are taken.
+    /// Waits until the journal is writable.
     pub async fn works(&self) {
         let mut trouble = self.shared.trouble.subscribe();
         trouble.wait_for(Option::is_none).await.ok();
@@ -326,7 +328,7 @@ impl Journal {
         (state.groups, state.steps)
     }
 
-    /// Writes what waits, and ends the thread. False when the deadline came first, or not all could be written.
+    /// Writes the queued steps and stops the thread. Returns false on timeout or if some steps could not be written.
     pub async fn close(&self, deadline: Duration) -> bool {
         self.shared.lock().closing = true;
         self.shared.work.notify_one();
@@ -351,7 +353,8 @@ impl Journal {
             if let Ok(told) = timeout(shared.options.patience, &mut on_disk).await {
                 return told.unwrap_or(Err(JournalError::Closed));
             }
-            // From here on the thread takes back what it can't tell; what it told before holds.
+            // Once the channel is closed, the thread rolls back an acceptance that it can't confirm. A result that it
+            // sent earlier is valid.
             on_disk.close();
             on_disk.try_recv().unwrap_or_else(|_| Err(shared.late()))
         }
@@ -404,7 +407,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Somebody has waited too long: until the disk answers, nobody else is to.
+    /// Handles a step's timeout: new activations fail fast until the current commit returns.
     fn late(&self) -> JournalError {
         let late = JournalError::Late { patience: self.options.patience };
         let mut state = self.lock();
@@ -416,7 +419,7 @@ impl Shared {
         late
     }
 
-    /// The disk has answered.
+    /// Notes that the commit has returned, which ends a stall.
     fn answered(&self, state: &mut State) {
         state.committing = false;
         if std::mem::take(&mut state.late) {
@@ -429,7 +432,7 @@ impl Shared {
 /// The writing loop.
 struct Writing {
     shared: Arc<Shared>,
-    /// Promises that were refused since their transaction failed: they may be on disk all the same.
+    /// Rollbacks of acceptances whose transaction failed. That transaction may still have reached the disk.
     doubtful: Vec<Step>,
 }
 
@@ -454,13 +457,13 @@ impl Writing {
         }
     }
 
-    /// Waits for work. What gathered meanwhile goes together.
+    /// Waits for steps and returns the next group, and whether the journal is closing.
     async fn next_group(&self) -> (Vec<Ask>, bool) {
         loop {
             if let Some(group) = self.take_group() {
                 return group;
             }
-            // A word that came before this is kept.
+            // `Notify` stores an earlier notification, so no wake-up is lost.
             self.shared.work.notified().await;
         }
     }
@@ -504,13 +507,13 @@ impl Writing {
         }
     }
 
-    /// Whoever asked for this promise has been told that there is none.
+    /// Rolls back an acceptance whose caller has stopped waiting.
     fn take_back(&self, id: ActivationId) {
         let ask = Ask { step: Step::Forgotten(id), done: oneshot::channel().0 };
         self.shared.lock().queue.push_back(ask);
     }
 
-    /// The group's promises are refused, and those that wait behind it; ends go back to the queue.
+    /// Fails the `Accepted` and `Started` steps of the group and of the queue. Requeues all other steps.
     fn refuse(&mut self, group: Vec<Ask>, error: &StoreError) {
         let reason = error.to_string();
         tracing::error!(%error, "the journal can't be written: no new activation is accepted without a caller that waits");
@@ -537,8 +540,8 @@ impl Writing {
         }
     }
 
-    /// Tries with growing pauses. The first transaction that works takes doubtful promises out and brings the ends
-    /// that wait. False when the journal closes before; one last try is made then.
+    /// Retries with backoff. Each attempt rolls back the acceptances in doubt and writes the queued steps. If the
+    /// journal closes, makes one last attempt and returns false if that fails.
     async fn try_until_it_works(&mut self, pause: &mut Duration) -> bool {
         loop {
             let last = !self.sleep(*pause).await;
@@ -590,7 +593,7 @@ fn steps(asks: &[Ask]) -> Vec<Step> {
     asks.iter().map(|ask| ask.step.clone()).collect()
 }
 
-/// Tells those who wait that the loop has ended, even when it panicked.
+/// Notifies waiters when the writing loop ends, even by a panic.
 struct Ended(Weak<Shared>);
 
 impl Ended {
@@ -612,7 +615,7 @@ impl Drop for Ended {
                 state.trouble = true;
                 self.tell_panic(&shared);
             }
-            // What could not be written stays owed on disk.
+            // An activation whose end was not written stays pending on disk.
             if !left.is_empty() {
                 tracing::error!(steps = left.len(), "the journal ends with steps that could not be written");
             }

@@ -1,8 +1,8 @@
-//! What survives a restart: actions, activation records, the journal, code.
+//! Persistent state: actions, activation records, the journal and code.
 //!
-//! The registry owns actions, the `RecordWriter` owns activation records, and the `Journal` what was promised with a
-//! 202; all use a [`Store`], whose
-//! calls block and belong on a blocking thread. Code lies in files of its own ([`CodeStore`]).
+//! The registry owns actions, the `RecordWriter` owns activation records, and the `Journal` owns pending asynchronous
+//! activations. All use a [`Store`], whose calls block and belong on a blocking thread. Code is kept in separate files
+//! ([`CodeStore`]).
 
 use std::fmt::Debug;
 use std::path::PathBuf;
@@ -38,12 +38,12 @@ pub trait Store: Send + Sync + Debug + 'static {
     /// Replaces the actions' entries in one transaction; on disk when it returns.
     fn put_actions(&self, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError>;
 
-    /// Adds records in one transaction. In order, and on disk with the next `sync` or `put_actions`. A
-    /// record whose (namespace, id) is there already changes nothing: an outcome is final.
+    /// Appends records in order, in one transaction. They become durable with the next `sync` or `put_actions`. A
+    /// record whose (namespace, id) already exists is ignored, because an outcome is final.
     fn append_activations(&self, records: &[Arc<ActivationRecord>]) -> Result<(), StoreError>;
 
-    /// What was appended before is on disk when it returns. An error also says that what was appended since the last time
-    /// may be lost: append it again.
+    /// Makes all appended records durable. After an error, the records appended since the last successful sync may be
+    /// lost and must be appended again.
     fn sync(&self) -> Result<(), StoreError>;
 
     fn activation(&self, namespace: &str, id: &str) -> Result<Option<ActivationRecord>, StoreError>;
@@ -52,38 +52,37 @@ pub trait Store: Send + Sync + Debug + 'static {
     fn list_activations(&self, namespace: &str, filter: &ActivationFilter)
     -> Result<Vec<ActivationRecord>, StoreError>;
 
-    /// The same without logs and results, which are not read into memory.
+    /// Like `list_activations`, without logs and results, which are not read into memory.
     fn list_summaries(&self, namespace: &str, filter: &ActivationFilter) -> Result<Vec<ActivationSummary>, StoreError>;
 
-    /// How many there are, `skip` left out and `limit` ignored.
+    /// Counts the matching records after the first `skip`. Ignores `limit`.
     fn count_activations(&self, namespace: &str, filter: &ActivationFilter) -> Result<u64, StoreError>;
 
-    /// Removes the oldest records: those that have been here for `retention.max_age`, and what is beyond
-    /// `retention.max_bytes`. Ages are counted in the time that agents run: `passed_ms` since the last call.
+    /// Removes the oldest records until `retention.max_age` and `retention.max_bytes` are met. Age is measured in agent
+    /// uptime. `passed_ms` is the uptime since the last call.
     fn prune(&self, passed_ms: u64, retention: Retention) -> Result<Pruned, StoreError>;
 
-    /// How long agents have run on this store, as far as `prune` was told: a clock that nobody sets.
+    /// Total agent uptime on this store, as reported to `prune`. It is independent of the wall clock.
     fn ran_ms(&self) -> Result<u64, StoreError> {
         Ok(0)
     }
 
-    /// What the journal holds, in the order of acceptance.
+    /// The journal's entries, in the order of acceptance.
     fn load_journal(&self) -> Result<Vec<journal::Entry>, StoreError>;
 
-    /// Carries the steps out in order, in one transaction; on disk when it returns. After an error nobody knows which
-    /// of them are.
+    /// Applies the steps in order, in one durable transaction. After an error it is unknown whether they are on disk.
     fn commit_journal(&self, steps: &[journal::Step]) -> Result<(), StoreError>;
 
     fn copies(&self) -> &dyn CopyStore;
 }
 
-/// A list of whole records ends early rather than hold more than this, at least one record apart.
+/// A list of whole records is truncated at this size. The first record is always included.
 pub const MAX_LIST_BYTES: usize = 64 << 20;
 
-/// Which activations to list; by their start.
+/// Selects activations for a list, which is ordered by start time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActivationFilter {
-    /// Only this action's.
+    /// Only activations of this action.
     pub name: Option<String>,
     /// Started at or after.
     pub since_ms: Option<u64>,
@@ -101,10 +100,10 @@ impl Default for ActivationFilter {
     }
 }
 
-/// How much is kept.
+/// Limits on the age and total size of stored records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retention {
-    /// Of the time that agents run.
+    /// Measured in agent uptime.
     pub max_age: Duration,
     /// As stored, without the store's own overhead.
     pub max_bytes: u64,
@@ -115,11 +114,11 @@ pub struct Retention {
 pub struct Pruned {
     pub records: u64,
     pub bytes: u64,
-    /// One call does only so much: there is more to remove.
+    /// The call reached its work limit, so there may be more to remove.
     pub goes_on: bool,
 }
 
-/// Why the store can't answer.
+/// Why a store operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error(
@@ -140,7 +139,7 @@ pub enum StoreError {
     Entry { what: String, reason: String },
 }
 
-/// Waits for a writing thread that has done its last step to let go of the store.
+/// Joins a writing thread that has finished its work, so that it has released the store.
 fn join(thread: &Mutex<Option<JoinHandle<()>>>) {
     if let Some(thread) = thread.lock().unwrap_or_else(PoisonError::into_inner).take() {
         let _ = thread.join();

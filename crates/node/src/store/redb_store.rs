@@ -1,7 +1,7 @@
 //! The [`Store`] on redb.
 //!
-//! Records are numbered as they come, which is about the order of their age and keeps writes at the end of
-//! the tree; two indexes by start time make a list cost what it returns.
+//! Records are numbered in order of arrival. That is roughly their order by age, and it keeps writes at the end of the
+//! tree. Two indexes by start time make the cost of a list proportional to its length.
 //!
 //! ```text
 //! meta        schema, next_record, record_bytes, ran_ms
@@ -11,8 +11,8 @@
 //! by_time     (namespace, start, number)
 //! by_name     (namespace, name, start, number)
 //! journal     activation id                   -> what is needed to run it (`journal::Kept`)
-//! started     activation id                   -> where its body was handed on to (`journal::Started`)
-//! ages        how long agents had run         -> the next record's number then (`retention`)
+//! started     activation id                   -> where it was dispatched (`journal::Started`)
+//! ages        total agent uptime              -> the next record's number then (`retention`)
 //! replicated  (pair, activation id, kind)     -> entries with two copies, and votes (`replication::rows`)
 //! record_folders  number                      -> the data folders that have a copy of the record
 //! ```
@@ -41,7 +41,7 @@ mod retention;
 
 use opened::{Opened, Reading, Writing};
 
-/// 2: with the journal.
+/// Schema 2 added the journal.
 const SCHEMA: u64 = 2;
 /// redb's own default is a gigabyte.
 const CACHE_BYTES: usize = 8 << 20;
@@ -69,10 +69,10 @@ impl RedbStore {
         Self::open_with_progress(path.as_ref(), |_| ())
     }
 
-    /// The same. If a crash has left the file in need of a full repair, `progress` hears how far that is, from 0 to 1.
+    /// Like `open`. If the file needs a full repair after a crash, `progress` is called with values from 0 to 1.
     pub fn open_with_progress(path: &Path, progress: impl Fn(f64) + 'static) -> Result<Self, StoreError> {
         let store = Self { opened: Opened::file(path, progress)? };
-        // redb meets some kinds of damage with a panic.
+        // redb panics on some kinds of corruption.
         match catch_unwind(AssertUnwindSafe(|| store.prepare(path))) {
             Ok(prepared) => prepared.map(|()| store),
             Err(_) => {
@@ -131,7 +131,7 @@ impl RedbStore {
         self.opened.begin_read(what)
     }
 
-    /// Calls `each` with the numbers of the chosen records, in order, until it answers false.
+    /// Calls `each` with the number of every matching record, in order, until it returns false.
     fn for_each_match(
         &self,
         transaction: &ReadTransaction,
@@ -165,7 +165,7 @@ impl RedbStore {
         }
     }
 
-    /// Reads the chosen records as `T`, until there are `limit` of them or they are too large together.
+    /// Reads the matching records as `T`, up to the filter's limit or `max_bytes` in total.
     pub(super) fn list<T: DeserializeOwned>(
         &self,
         namespace: &str,
@@ -348,7 +348,7 @@ impl<'t> RecordTables<'t> {
     }
 }
 
-/// A stored record as far as a summary needs it; logs and result are passed over.
+/// The fields of a stored record that a summary needs. Logs and result are skipped.
 #[derive(serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Stored {
@@ -391,7 +391,7 @@ impl Stored {
     }
 }
 
-/// Visits numbers in the filter's direction, past those to skip.
+/// Visits record numbers in the filter's direction, after skipping `filter.skip` of them.
 fn walk(
     numbers: &mut dyn DoubleEndedIterator<Item = Result<u64, StorageError>>,
     filter: &ActivationFilter,
@@ -421,7 +421,7 @@ fn open_error(path: &Path, error: DatabaseError) -> StoreError {
     match error {
         DatabaseError::DatabaseAlreadyOpen => StoreError::InUse { path },
         DatabaseError::Storage(StorageError::Corrupted(reason)) => StoreError::Corrupt { path, reason },
-        // redb's word for a file that does not begin or end as its own do.
+        // redb returns these errors for a truncated file or one of another format.
         DatabaseError::Storage(StorageError::Io(error))
             if matches!(error.kind(), std::io::ErrorKind::InvalidData | std::io::ErrorKind::UnexpectedEof) =>
         {

@@ -8,7 +8,7 @@ use super::activation::tests::record;
 use super::*;
 use crate::registry::action::{KeyValue, Kind, Limits, Revision};
 
-/// redb's.
+/// redb's page size.
 const PAGE: usize = 4096;
 
 fn action(name: &str, counter: u64) -> Arc<ActionEntry> {
@@ -167,7 +167,7 @@ fn records_go_after_the_time_that_agents_ran_whatever_their_dates_say() {
         store = open();
     }
     assert_eq!((count(&store), store.ran_ms().unwrap()), (9, 90_000));
-    // Each goes between 100 s and 110 s after it was made: the next look after the note that follows it.
+    // Each record is removed 100 to 110 s after its creation, because its age counts from the next checkpoint.
     for left in [9, 9, 8, 7, 6, 5, 4, 3, 2, 1, 0] {
         store.prune(10_000, retention).unwrap();
         assert_eq!(count(&store), left, "at {} ms", store.ran_ms().unwrap());
@@ -332,7 +332,7 @@ fn end(id: u64) -> journal::Step {
     journal::Step::Ended(embermesh_core::ActivationId(id.into()), Arc::new(record("guest", "hello", id, 5)))
 }
 
-/// A disk with a cache that a crash empties, and that fails when it is told to.
+/// A disk that fails on demand and loses its write cache in a crash.
 #[derive(Debug, Clone, Default)]
 struct Disk(Arc<std::sync::Mutex<DiskState>>);
 
@@ -351,7 +351,7 @@ impl Disk {
         self.0.lock().unwrap().left = Some(calls);
     }
 
-    /// What a crash leaves: what was synced, and of what came after every one that `keeps` chooses.
+    /// The disk after a crash: all synced data, plus the later writes that `keeps` selects.
     fn crashed(&self, mut keeps: impl FnMut(usize) -> bool) -> Self {
         let state = self.0.lock().unwrap();
         let mut image = state.durable.clone();
@@ -428,7 +428,7 @@ fn a_crash_at_any_write_keeps_what_was_committed_and_each_activation_is_owed_or_
         let store = disk.open().unwrap();
         store.commit_journal(&[promise(1), promise(2), promise(3)]).unwrap();
         disk.fail_after(calls);
-        // 2 ends, then 4 is promised while 1 ends: what was answered well must be there.
+        // Activation 2 ends, then 4 is accepted while 1 ends. Every successful commit must survive.
         let mut committed = 0;
         for steps in [vec![end(2)], vec![promise(4), end(1)]] {
             match store.commit_journal(&steps) {

@@ -1,9 +1,8 @@
-//! Writes activation records behind the activations' backs.
+//! Writes activation records in the background.
 //!
-//! `record` puts a record into a bounded queue under one short lock and never waits. One thread writes
-//! them in groups, in order; until they are written, and a little longer, they are found in memory. When
-//! the store can't keep up or fails, records are dropped and counted: an activation's answer never depends
-//! on its record.
+//! `record` puts a record into a bounded queue under one short lock and never waits. One thread writes the records in
+//! batches, in order. Queued and recently written records are served from memory. When the store can't keep up or
+//! fails, records are dropped and counted: an activation's response never depends on its record.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -17,30 +16,30 @@ use super::coming::Coming;
 use super::copies::Choose;
 use super::{ActivationFilter, ActivationRecord, ActivationSummary, CopyStore, Retention, Store, StoreError, join};
 
-/// Before a group that the store refused is given up.
+/// Attempts to write a batch before it is dropped.
 const MAX_TRIES: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Between two warnings of the same kind.
+/// The minimum time between two warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
-/// Lists wait this long for what was recorded before them.
+/// How long a list waits for queued records to be written.
 const LIST_FLUSH: Duration = Duration::from_secs(1);
 
-/// Bounds and times of a `RecordWriter`.
+/// Limits and intervals of a `RecordWriter`.
 #[derive(Debug, Clone, Copy)]
 pub struct WriterOptions {
     /// Records in one transaction.
     pub batch_records: usize,
     /// A record waits this long for others to share its transaction.
     pub batch_delay: Duration,
-    /// Records that wait to be written.
+    /// The queue's capacity in records.
     pub queue_records: usize,
-    /// The same, in bytes.
+    /// The queue's capacity in bytes.
     pub queue_bytes: usize,
     /// Records kept in memory after they were written.
     pub recent_records: usize,
-    /// The same, in bytes.
+    /// The size limit of the written records kept in memory.
     pub recent_bytes: usize,
-    /// What was written is on disk after this.
+    /// Written records are made durable at this interval.
     pub sync_interval: Duration,
     pub retention: Retention,
     pub prune_interval: Duration,
@@ -74,7 +73,7 @@ pub struct WriterStats {
     pub queued_bytes: usize,
 }
 
-/// The way to the store for activation records. Its thread ends when this is dropped.
+/// Handle for writing and reading activation records. Dropping it stops the writing thread.
 #[derive(Debug)]
 pub struct RecordWriter {
     shared: Arc<Shared>,
@@ -87,9 +86,9 @@ struct Shared {
     store: Arc<dyn Store>,
     options: WriterOptions,
     state: Mutex<State>,
-    /// For the thread: there is work.
+    /// Wakes the writing thread.
     work: Condvar,
-    /// For those who flush: work is done.
+    /// Wakes callers that wait for a flush.
     done: Condvar,
 }
 
@@ -101,18 +100,18 @@ struct State {
     /// Written (or given up), oldest first.
     recent: VecDeque<Arc<ActivationRecord>>,
     recent_bytes: usize,
-    /// Both of the above, by id.
+    /// Index of `queue` and `recent` by activation id.
     by_id: HashMap<String, Arc<ActivationRecord>>,
-    /// Records that ever entered and left the queue: a flush waits until the second reaches the first.
+    /// Counts of records that have entered and left the queue. A flush waits until `left` catches up with `entered`.
     entered: u64,
     left: u64,
     written: u64,
     dropped: u64,
-    /// All that left the queue before this count is on disk.
+    /// The value of `left` at the last successful sync.
     synced: u64,
-    /// Somebody waits for the queue: don't wait for others to share the transaction.
+    /// A caller waits for the queue to drain: skip the batch delay.
     hurry: bool,
-    /// Somebody waits for the disk.
+    /// A caller waits for a sync.
     sync_wanted: bool,
     closing: bool,
     ended: bool,
@@ -120,7 +119,7 @@ struct State {
 }
 
 impl RecordWriter {
-    /// Starts the writing thread, if records are written by one.
+    /// Starts the writing thread, unless the options ask for inline writes.
     pub fn start(store: Arc<dyn Store>, options: WriterOptions) -> io::Result<Self> {
         let shared =
             Arc::new(Shared { store, options, state: Mutex::default(), work: Condvar::new(), done: Condvar::new() });
@@ -140,12 +139,12 @@ impl RecordWriter {
         Ok(Self { shared, thread: Mutex::new(Some(handle)), coming: Arc::default() })
     }
 
-    /// Records that will be handed over soon.
+    /// Records that will be submitted soon.
     pub fn coming(&self) -> &Arc<Coming> {
         &self.coming
     }
 
-    /// Hands the record over. Never waits for the store.
+    /// Queues the record. Never waits for the store.
     pub fn record(&self, record: ActivationRecord) {
         let options = &self.shared.options;
         let bytes = record.approximate_bytes();
@@ -189,13 +188,13 @@ impl RecordWriter {
         }
     }
 
-    /// Whole records, those just recorded too. Blocks.
+    /// Lists whole records, including those just queued. Blocks.
     pub fn list(&self, namespace: &str, filter: &ActivationFilter) -> Result<Vec<ActivationRecord>, StoreError> {
         self.flush_queue(LIST_FLUSH);
         self.shared.store.list_activations(namespace, filter)
     }
 
-    /// Summaries, of those just recorded too. Blocks.
+    /// Lists summaries, including those of records just queued. Blocks.
     pub fn list_summaries(
         &self,
         namespace: &str,
@@ -226,12 +225,12 @@ impl RecordWriter {
         self.shared.store.copies()
     }
 
-    /// Blocks until what was recorded before is on disk (or given up); false when the deadline came first.
+    /// Blocks until all earlier records are durable or dropped. Returns false on timeout.
     pub fn flush(&self, deadline: Duration) -> bool {
         self.wait_for(deadline, true, |state, target| state.synced >= target)
     }
 
-    /// Flushes, and ends the thread. Later records are dropped. False when the deadline came first.
+    /// Flushes and stops the thread. Later records are dropped. Returns false on timeout or if the last sync failed.
     pub fn close(&self, deadline: Duration) -> bool {
         self.shared.lock().closing = true;
         if !self.wait_for(deadline, true, |state, _| state.ended) {
@@ -252,12 +251,12 @@ impl RecordWriter {
         }
     }
 
-    /// As `flush`, but readable is enough.
+    /// Like `flush`, but waits only until the records are readable.
     fn flush_queue(&self, deadline: Duration) -> bool {
         self.wait_for(deadline, false, |state, target| state.left >= target)
     }
 
-    /// Waits until `reached(state, records entered by now)`, with the thread in a hurry.
+    /// Waits until `reached(state, records entered by now)`. The thread skips the batch delay meanwhile.
     fn wait_for(&self, deadline: Duration, sync: bool, reached: impl Fn(&State, u64) -> bool) -> bool {
         let until = Instant::now() + deadline;
         let mut state = self.shared.lock();
@@ -299,7 +298,7 @@ impl State {
                 break;
             };
             self.recent_bytes = self.recent_bytes.saturating_sub(oldest.approximate_bytes());
-            // Unless a later record came with the same id.
+            // Keep the index entry if it belongs to a later record with the same id.
             if self.by_id.get(&oldest.activation_id).is_some_and(|known| Arc::ptr_eq(known, &oldest)) {
                 self.by_id.remove(&oldest.activation_id);
             }
@@ -319,12 +318,12 @@ impl State {
 /// The writing thread.
 struct Thread {
     shared: Arc<Shared>,
-    /// Written since the last sync: a failure may take them back.
+    /// Records written since the last sync. An I/O error may lose them.
     unsynced: Vec<Arc<ActivationRecord>>,
     unsynced_bytes: usize,
     synced_at: Instant,
     pruned_at: Option<Instant>,
-    /// The store knows of the time before.
+    /// Uptime until this instant has been reported to the store.
     counted_until: Instant,
 }
 
@@ -346,7 +345,7 @@ impl Thread {
             let ends = state.closing && state.queue.is_empty();
             drop(state);
             if ends {
-                // Short lives count too.
+                // Report the remaining uptime, so that short agent runs age the records too.
                 return self.prune();
             }
             if self.pruned_at.is_none_or(|at| at.elapsed() >= self.shared.options.prune_interval) {
@@ -355,8 +354,8 @@ impl Thread {
         }
     }
 
-    /// Waits for a full group, or for what there is after the delay. The records stay in the queue, where
-    /// `get` finds them, until they are written.
+    /// Waits until a batch is full or the batch delay has passed. The records stay in the queue, where `get` finds
+    /// them, until they are written.
     fn next_batch(&self) -> Vec<Arc<ActivationRecord>> {
         let options = &self.shared.options;
         let mut state = self.shared.lock();
@@ -381,7 +380,7 @@ impl Thread {
             state = self.shared.work.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
         }
         let batch: Vec<_> = state.queue.iter().take(options.batch_records).cloned().collect();
-        // The hurry ends with the group that empties the queue.
+        // Clear `hurry` with the batch that empties the queue.
         state.hurry &= batch.len() < state.queue.len();
         batch
     }
@@ -403,7 +402,7 @@ impl Thread {
         false
     }
 
-    /// Takes the group out of the queue.
+    /// Removes the batch from the queue.
     fn settle(&self, batch: &[Arc<ActivationRecord>], written: bool) {
         let mut state = self.shared.lock();
         let count = batch.len() as u64;
@@ -464,16 +463,16 @@ impl Thread {
     fn sync(&self) -> Result<(), StoreError> {
         let store = &self.shared.store;
         let again = || {
-            // The store knows by their ids those that it still has.
+            // The store deduplicates records by id.
             let mut groups = self.unsynced.chunks(self.shared.options.batch_records);
             groups.try_for_each(|group| store.append_activations(group))?;
             store.sync()
         };
-        // A failure closes the store; that it was opened again is told once more.
+        // Retry twice: a failure closes the store, and the next sync fails too, to report that it was reopened.
         store.sync().or_else(|_| again()).or_else(|_| again())
     }
 
-    /// How many they were.
+    /// Clears the list of unsynced records and returns their number.
     fn forget_unsynced(&mut self) -> u64 {
         self.unsynced_bytes = 0;
         self.unsynced.drain(..).count() as u64
@@ -482,13 +481,13 @@ impl Thread {
     fn prune(&mut self) {
         let now = Instant::now();
         self.pruned_at = Some(now);
-        // What a call that fails was told is not told again: records may go late, never early.
+        // Uptime passed to a failed call is not reported again. Records may expire late, but never early.
         let passed = now - std::mem::replace(&mut self.counted_until, now);
         let passed_ms = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
         match self.shared.store.prune(passed_ms, self.shared.options.retention) {
             Ok(pruned) if pruned.records > 0 => {
                 if pruned.goes_on {
-                    // Once the next group is written.
+                    // Continue pruning after the next batch.
                     self.pruned_at = None;
                 }
                 tracing::debug!(records = pruned.records, bytes = pruned.bytes, "old activation records removed");
@@ -499,7 +498,7 @@ impl Thread {
     }
 }
 
-/// Tells those who wait that the thread is gone, even when it panicked.
+/// Notifies waiters when the thread ends, even by a panic.
 struct Ended(Weak<Shared>);
 
 impl Drop for Ended {

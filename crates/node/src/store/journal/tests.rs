@@ -85,7 +85,7 @@ impl Store for Flaky {
     }
 }
 
-/// Holds the store's disk up from a thread of its own, until it is dropped.
+/// Blocks the store's writes from a separate thread until dropped.
 struct Held(Option<(std::sync::mpsc::Sender<()>, JoinHandle<()>)>);
 
 impl Held {

@@ -90,7 +90,7 @@ impl CopyStore for RedbStore {
     }
 }
 
-/// The number from which on the records have `bytes` together, going by their mean size.
+/// Estimates the record number at which the newest `bytes` of records begin, from the mean record size.
 fn first_of_newest(transaction: &ReadTransaction, bytes: u64) -> Result<u64, redb::Error> {
     let meta = transaction.open_table(META)?;
     let figure = |key| meta.get(key).map(|figure| figure.map_or(0, |figure| figure.value()));

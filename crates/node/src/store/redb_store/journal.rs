@@ -1,5 +1,5 @@
-//! The journal's tables. An entry leaves them in the transaction that adds its record, so that an activation is
-//! either owed or has ended, never both.
+//! The journal's tables. One transaction removes an entry and adds its record, so an activation is either pending or
+//! ended, never both.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -121,7 +121,7 @@ pub(super) fn commit(store: &RedbStore, steps: &[Step]) -> Result<(), StoreError
     transaction.commit(WRITE)
 }
 
-/// Transactions without a record don't pay for opening its tables.
+/// Opens the record tables on first use, so that transactions without a record avoid the cost.
 fn open_once<'r, 't>(
     records: &'r mut Option<RecordTables<'t>>,
     transaction: &'t WriteTransaction,

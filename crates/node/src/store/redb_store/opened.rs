@@ -1,9 +1,9 @@
-//! The database behind its lock: open, or closed by an I/O error until the next write opens it again.
+//! Guards the database with a lock, and reopens it at the first write after an I/O error.
 //!
-//! redb refuses everything after the first I/O error, and only opening the file again helps. Transactions hold the
-//! lock for reading as long as they live, so that nothing is in use any more when the file is opened anew. Of writing
-//! ones there is one at a time, as in redb itself; but the next begins only when the failure of the last is noted, so that
-//! it meets the cause, not redb's word that something failed before.
+//! After an I/O error, redb refuses every operation until the file is reopened. Each transaction holds the read lock,
+//! so none is active during a reopen. Write transactions run one at a time, as in redb. In addition, a write begins
+//! only after the previous write's failure has been recorded. It then sees the real cause instead of redb's generic
+//! error about an earlier failure.
 
 use std::fs::File;
 use std::ops::{Deref, DerefMut};
@@ -18,8 +18,8 @@ use redb::{Builder, Database, DatabaseError, ReadTransaction, ReadableDatabase, 
 use super::{CACHE_BYTES, failed, open_error};
 use crate::store::StoreError;
 
-/// From this size on each durable commit saves redb's allocator state, at the price of a second fsync. After a crash such a
-/// file opens at once; a smaller one is walked.
+/// From this file size on, each durable commit saves redb's allocator state, at the cost of a second fsync. Such a file
+/// opens at once after a crash. A smaller file is scanned in full.
 const QUICK_REPAIR_FROM: u64 = 64 << 20;
 
 const CLOSED: &str = "an earlier I/O error has closed it; it is opened again by itself";
@@ -28,11 +28,11 @@ const CLOSED: &str = "an earlier I/O error has closed it; it is opened again by 
 pub(super) struct Opened {
     database: RwLock<Option<Database>>,
     writer: Mutex<()>,
-    /// None for one that is not in a file.
+    /// `None` for an in-memory database.
     path: Option<PathBuf>,
-    /// Something failed: only opening it again tells what is stored.
+    /// An operation failed. The stored state is unknown until the file is reopened.
     broken: AtomicBool,
-    /// It was opened again since somebody last asked.
+    /// The file was reopened since the last call of `was_reopened`.
     reopened: AtomicBool,
 }
 
@@ -86,7 +86,7 @@ impl Opened {
         Ok(Writing { transaction, _open: open, broken: &self.broken, _turn: turn })
     }
 
-    /// Whether that happened since the last call: what was committed and not yet on disk is gone then.
+    /// Whether the file was reopened since the last call. Reopening loses commits that were not yet durable.
     pub(super) fn was_reopened(&self) -> bool {
         self.reopened.swap(false, Ordering::Relaxed)
     }
@@ -107,10 +107,10 @@ impl Opened {
         Ok((transaction, open))
     }
 
-    /// Opens the file again if something has failed on it.
+    /// Reopens the file after a failure.
     ///
-    /// After a failed fsync the kernel may show data as written that never reached the disk: its cached pages are
-    /// let go first, so that what is read is what is there.
+    /// After a failed fsync, the page cache may hold data that never reached the disk. The file's cached pages are
+    /// evicted first, so that reads see the disk's contents.
     fn reopen(&self) -> Result<(), StoreError> {
         let Some(path) = &self.path else {
             self.broken.store(false, Ordering::Relaxed);
@@ -118,10 +118,10 @@ impl Opened {
         };
         let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
         if !self.broken.load(Ordering::Relaxed) {
-            // Somebody else was quicker.
+            // Another thread has already reopened the file.
             return Ok(());
         }
-        // The old one holds the file's lock. It may not like what it meets while it closes.
+        // Drop the old database first, because it holds the file lock. It may panic while it closes.
         let old = database.take();
         catch_unwind(AssertUnwindSafe(|| drop(old))).ok();
         if let Ok(file) = File::open(path) {
@@ -138,7 +138,7 @@ impl Opened {
 impl Writing<'_> {
     pub(super) fn commit(self, what: &'static str) -> Result<(), StoreError> {
         let Self { transaction, _open, broken, _turn } = self;
-        // redb panics where something has failed since this one began.
+        // redb panics if an operation has failed since this transaction began.
         let committed = catch_unwind(AssertUnwindSafe(|| {
             if broken.load(Ordering::Relaxed) {
                 Err(failed(what)(CLOSED))
@@ -191,7 +191,7 @@ fn open(path: &Path, progress: impl Fn(f64) + 'static) -> Result<Database, Store
             progress(repair.progress());
         }
     });
-    // redb meets some kinds of damage with a panic.
+    // redb panics on some kinds of corruption.
     let opened = catch_unwind(AssertUnwindSafe(|| {
         if path.symlink_metadata().is_ok() { builder.create(path) } else { create(&builder, path) }
     }));
@@ -203,7 +203,8 @@ fn open(path: &Path, progress: impl Fn(f64) + 'static) -> Result<Database, Store
     }
 }
 
-/// A new file gets its name once it is a database: one that a signal cut short would pass for a damaged store.
+/// Creates the database under a temporary name and renames it. Otherwise an interrupted creation would look like a
+/// corrupt store.
 fn create(builder: &Builder, path: &Path) -> Result<Database, DatabaseError> {
     let unfinished = path.with_extension("new");
     File::create(&unfinished)?;

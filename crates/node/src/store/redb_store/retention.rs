@@ -1,8 +1,8 @@
-//! Removing the oldest activation records, in small transactions so that writers get between them.
+//! Removes the oldest activation records, in small transactions so that writers are not starved.
 //!
-//! No date says how old a record is: a host may start with a clock that is a month ahead, or in 1970. What counts is the
-//! time that agents have run on this store, as their steady clocks had it. Now and then it is noted which number the next
-//! record has: all below that are older than the note.
+//! A record's age does not depend on the wall clock, because a host may start a month ahead or in 1970. Age is measured
+//! in total agent uptime on this store, by the monotonic clock. Periodic checkpoints map the uptime to the next record
+//! number. All records with a lower number are older than the checkpoint.
 
 use redb::{Durability, ReadableTable, StorageError, TableDefinition};
 use serde::Deserialize;
@@ -10,18 +10,18 @@ use serde::Deserialize;
 use super::{META, META_BYTES, META_NEXT, RecordTables, RedbStore, decode, failed};
 use crate::store::{Pruned, Retention, StoreError};
 
-/// How long agents had run, in ms, and the number of the next record then.
+/// Checkpoints: total uptime in ms, and the next record number at that time.
 const AGES: TableDefinition<'_, u64, u64> = TableDefinition::new("ages");
 const META_RAN: &str = "ran_ms";
-/// Notes in the time that records are kept: they go later than they might by one part in so many.
+/// Checkpoints per retention period. A record may expire late by one checkpoint interval.
 const NOTES: u64 = 32;
 
 const BATCH: usize = 1_000;
-/// One call removes at most this many batches; the next one goes on.
+/// One call removes at most this many batches. The next call continues.
 const MAX_BATCHES: usize = 10;
 const WHAT: &str = "remove old activation records";
 
-/// What the indexes need of a record to be removed.
+/// The fields needed to remove a record from the indexes.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Keys {
@@ -54,7 +54,7 @@ pub(super) fn prune(store: &RedbStore, passed_ms: u64, retention: Retention) -> 
     Ok(total)
 }
 
-/// Adds what has passed to the time that agents have run, and tells the first record that is not too old.
+/// Adds `passed_ms` to the total uptime, and returns the number of the first record that has not expired.
 fn count_time(store: &RedbStore, passed_ms: u64, max_age_ms: u64) -> Result<u64, StoreError> {
     let mut transaction = store.begin_write(WHAT)?;
     transaction.set_durability(Durability::None).map_err(failed(WHAT))?;

@@ -17,7 +17,7 @@ const KEEP: Retention = Retention { max_age: Duration::from_secs(3600), max_byte
 struct Flaky {
     inner: RwLock<RedbStore>,
     refuse: AtomicBool,
-    /// Syncs that fail; with the first all is lost that it has.
+    /// The number of syncs that will fail. The first failure loses all stored records.
     failing_syncs: AtomicU32,
     hang: Mutex<()>,
     appends: AtomicU32,
