@@ -1,5 +1,5 @@
-//! Actions and packages across the mesh: whoever changes one tells all live peers at once, and an `exchange` brings what that missed.
-//! Code travels by its hash, from any peer that has it.
+//! Replicates actions and packages across the mesh. The node that makes a change pushes it to all live peers, and
+//! `exchange` repairs missed updates. Code is fetched by hash from any peer that has it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,13 +26,13 @@ use crate::store::{CodeError, code};
 pub(crate) mod copies;
 pub(crate) mod exchange;
 
-/// How long a change waits for peers to take it: gossip brings it to the others.
+/// The timeout for pushing a change to a peer. Peers that miss the push learn of the change through gossip.
 const TELL_PEERS: Duration = Duration::from_secs(1);
 const LOOK_UP: Duration = Duration::from_secs(1);
-/// How long whoever brings news of a peer waits for them to be on disk: they are known before, and tried again later.
+/// How long to wait for a peer's entries to reach the disk. They are usable before that, and failed writes are retried.
 const STORE: Duration = Duration::from_secs(1);
 const FETCH_CODE: Duration = Duration::from_secs(30);
-/// After so long without a piece of code another peer is asked for it as well, up to so many at once.
+/// If no chunk of code arrives for this long, another peer is asked in parallel, up to `MOST_ASKED` peers.
 const SILENT: Duration = Duration::from_secs(2);
 const MOST_ASKED: usize = 3;
 
@@ -53,7 +53,7 @@ pub enum ActionError {
 }
 
 impl Node {
-    /// Makes or changes an action or a package, and tells all live peers.
+    /// Creates or updates an action or a package, and pushes it to all live peers.
     pub fn put_action<'a>(
         &'a self,
         namespace: &'a str,
@@ -73,7 +73,7 @@ impl Node {
         code: Option<Bytes>,
         overwrite: bool,
     ) -> Result<Arc<ActionEntry>, ActionError> {
-        // What other nodes know decides whether the entry exists, and those that it refers to.
+        // The entry and the entries it refers to may exist only at peers so far.
         self.find_action(namespace, name).await;
         let references = change.components.iter().flatten().take(MAX_SEQUENCE_ACTIONS).chain(&change.binding);
         let lookups: Vec<_> = references.map(|other| self.find_action(&other.namespace, &other.name)).collect();
@@ -90,7 +90,7 @@ impl Node {
                     change.code = Some(CodeRef { hash, bytes: code.len() as u64, archive });
                 }
                 let concurrency = change.limits.concurrency.unwrap_or(1);
-                // Where there are peers, one of them may have what this host lacks.
+                // Check only without peers: a peer may support a runtime that this host lacks.
                 if node.peers().live().is_empty() {
                     node.engine().supports(runtime_for(kind), concurrency)?;
                 }
@@ -143,12 +143,12 @@ impl Node {
         Ok(deleted.last)
     }
 
-    /// The action that a caller means by this name, which may lead through a package or a binding.
+    /// Resolves a name to an action, possibly through a package or a binding.
     pub async fn find_action(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
         self.resolve(namespace, name).await.ok().map(|target| target.action)
     }
 
-    /// The entry as this node knows it, or, when it knows none, as a peer does.
+    /// Looks an entry up locally, and asks the peers if the name is unknown here.
     pub(crate) async fn find_entry(
         &self,
         collection: Collection,
@@ -173,7 +173,7 @@ impl Node {
         self.take_entries(answers.into_iter().flatten().collect()).await;
     }
 
-    /// The action at that revision or a newer one, fetched from the peer that speaks of it if need be.
+    /// Returns the action, after trying to fetch it from `from` if the local entry is missing or older than `revision`.
     pub(crate) async fn known_at_least(
         &self,
         action: &ActionId,
@@ -221,9 +221,9 @@ impl Node {
         if let Some(code) = self.own_code(hash).await {
             return Some(code);
         }
-        // A node that has just started may know nobody yet.
+        // A node that has just started may not know any peers yet.
         self.await_mesh().await;
-        // Each node begins with the one after it, so that not all ask the same.
+        // Each node starts with its successor, to spread the load.
         let mut peers = self.peers().live();
         let next = peers.partition_point(|(peer, _)| peer < self.id());
         peers.rotate_left(next);
@@ -244,13 +244,13 @@ impl Node {
             ask_another = match timeout(SILENT, asked.next()).await {
                 Ok(Some(Some(code))) => return Some(code),
                 Ok(_) => true,
-                // Where something comes, two would only share the way here.
+                // While chunks are arriving, a second download would only compete for bandwidth.
                 Err(_) => chunks.load(Ordering::Relaxed) == before,
             };
         }
     }
 
-    /// From one peer: none if it has not all of it, or is too slow.
+    /// Downloads code from one peer. Returns `None` on a failure, a timeout or a hash mismatch.
     async fn fetch_code(
         &self,
         hash: &str,
@@ -287,7 +287,7 @@ impl Node {
         None
     }
 
-    /// What the core has to know of a revision, made once.
+    /// The core's view of a revision, cached.
     pub(crate) fn spec(&self, entry: &Arc<ActionEntry>) -> Arc<ActionSpec> {
         self.specs().get(entry)
     }
@@ -307,7 +307,8 @@ impl Node {
         join_all(self.peers().live().into_iter().map(tell)).await;
     }
 
-    /// How many of them were news. What is taken is made known, even if whoever brought it has given up waiting.
+    /// Merges a peer's entries and returns how many were newer. The core and gossip are updated even if the caller is
+    /// cancelled.
     async fn take_entries(&self, entries: Vec<Vec<u8>>) -> usize {
         if entries.iter().all(Vec::is_empty) {
             return 0;
@@ -320,12 +321,12 @@ impl Node {
             newer.len()
         })
         .await;
-        // A disk that hangs or is full keeps nobody from calling them.
+        // A stalled or full disk must not block invocations of these actions.
         timeout(STORE, self.store_taken()).await.ok();
         news
     }
 
-    /// Brings to disk what peers told of actions. For one that hangs one thread waits, and not all.
+    /// Writes entries received from peers to disk. The lock ensures that a stalled disk blocks only one thread.
     pub(crate) async fn store_taken(&self) {
         if !self.registry().has_unstored() {
             return;
@@ -349,7 +350,7 @@ impl Node {
                 Ok(node.registry().merge(readable))
             })
             .await;
-        // The node goes down.
+        // The node is shutting down.
         let Ok(merged) = merged else { return Vec::new() };
         if let Some(error) = merged.refused.first() {
             tracing::warn!(%error, actions = merged.refused.len(), "actions of a peer can't be taken");
@@ -357,7 +358,7 @@ impl Node {
         merged.newer
     }
 
-    /// Work that waits for the disk.
+    /// Runs blocking disk I/O.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, ActionError> + Send + 'static,
@@ -365,7 +366,7 @@ impl Node {
         self.blocking_work().run(work).await.unwrap_or(Err(ActionError::GoingDown))
     }
 
-    /// A kind of a newer version is left to those who can read it; rubbish is counted.
+    /// Decodes a peer's entry. Skips kinds from newer versions, and counts malformed entries.
     fn readable(&self, json: &[u8]) -> Option<ActionEntry> {
         match wire::decode(json) {
             Ok(entry) => Some(entry),
@@ -380,11 +381,11 @@ impl Node {
         }
     }
 
-    /// A newer revision is known here: containers of older ones retire.
+    /// Reports a new revision to the core, which retires the containers of older ones.
     pub(crate) fn learned(&self, entry: &Arc<ActionEntry>) {
         let revision = Revision { counter: entry.revision.counter, node: NodeId::new(&entry.revision.node_id) };
         let action = ActionId::new(&entry.namespace, &entry.name);
-        // To the core, a name that has become a sequence or a package is an action that is gone.
+        // The core treats an action that was replaced by a sequence or a package as deleted.
         self.step(match entry.deleted || !entry.kind.has_containers() {
             true => Input::ActionDeleted { action, revision },
             false => Input::ActionChanged { spec: self.spec(entry) },

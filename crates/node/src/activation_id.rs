@@ -1,6 +1,6 @@
-//! Activation ids: UUIDs of version 7, which begin with the time at which they were made, with a mark of the node that made
-//! them at the end. The mark is a hint where to look first: several nodes may share one, and ids of older versions end with
-//! chance.
+//! Activation ids are version 7 UUIDs. They begin with their creation time and end with a mark of the node that created
+//! them. The mark only hints at which node to ask first: nodes may share a mark, and ids from older versions end with
+//! random bits.
 
 use std::ops::RangeInclusive;
 
@@ -11,7 +11,7 @@ const MARK_BITS: u32 = 16;
 const TIME_SHIFT: u32 = 80;
 const LATEST_MS: u64 = (1 << 48) - 1;
 
-/// What ids that a node makes end with.
+/// The suffix of a node's activation ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Mark(u16);
 
@@ -21,7 +21,7 @@ impl Mark {
         Self(u16::from_be_bytes([first, second]))
     }
 
-    /// The random end of a UUID makes place for the mark; its time and its counter stay.
+    /// Creates an id. The mark replaces the UUID's last random bits, which leaves the timestamp and the counter intact.
     pub(crate) fn new_id(self) -> ActivationId {
         ActivationId(Uuid::now_v7().as_u128() >> MARK_BITS << MARK_BITS | u128::from(self.0))
     }

@@ -1,7 +1,7 @@
-//! Containers that outlive the agent: left behind idle when it ends, found and taken over when it comes back.
+//! Containers that outlive the agent: it leaves them running at shutdown and adopts them after a restart.
 //!
-//! Which are taken over is the core's decision; here stands what the engine has to be asked for. A container that is
-//! taken over serves nothing before what an earlier life ran in it has ended, at most its action's time-out.
+//! The core decides which containers to adopt, and this module makes the engine calls. An adopted container takes no
+//! runs until those of the previous incarnation have ended. The action's timeout bounds that wait.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,21 +18,22 @@ use crate::containers::{EngineError, Found};
 use crate::node::Node;
 use crate::registry::action::ActionEntry;
 
-/// Containers taken over or ended at a time.
+/// How many containers are adopted or discarded concurrently.
 const PARALLEL: usize = 8;
-/// A start waits no longer for its containers; what is not settled by then goes on beside it.
+/// How long startup waits for adoption. Any remaining work continues in the background.
 const SETTLE: Duration = Duration::from_secs(3);
-/// Between two looks whether what an earlier life ran has ended.
+/// The polling interval for unfinished runs of the previous incarnation.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// What becomes of a container that was found.
+/// The decision on a container found at startup.
 enum Settled {
     Adopt { found: Found, container: u64, entry: Arc<ActionEntry> },
     Discard(Found),
 }
 
 impl Node {
-    /// Looks for containers of earlier lives and settles what becomes of them; returns when the idle ones serve.
+    /// Adopts or discards the containers of previous incarnations. Returns when the idle ones are ready, or after
+    /// `SETTLE`.
     pub(crate) async fn adopt_found(&self) {
         let found = match self.engine().found().await {
             Ok(found) if found.is_empty() => return,
@@ -44,7 +45,7 @@ impl Node {
         };
         let began = Instant::now();
         let count = found.len();
-        // The core hears of all of them before anything else is started: each takes its memory.
+        // Report all containers to the core before any new one starts, so that their memory is accounted for.
         let settled: Vec<_> = found.into_iter().zip(0..).map(|(found, number)| self.settle(number, found)).collect();
         let node = self.clone();
         let settling = async move {
@@ -55,7 +56,7 @@ impl Node {
         tracing::info!(containers = count, took = ?began.elapsed(), settled, "containers of earlier lives were found");
     }
 
-    /// What becomes of one.
+    /// Decides whether to adopt or discard a container.
     fn settle(&self, number: u64, found: Found) -> Settled {
         self.tell_of(&found, |container| What::Found { container });
         let entry = self.registry().get(&found.namespace, &found.action);
@@ -91,7 +92,7 @@ impl Node {
         match self.engine().adopt(&found, spec).await {
             Ok(0) => self.adopted(container, &found),
             Ok(left) => {
-                // Not the others' business: they need not wait for it.
+                // Wait in a separate task, so that the other containers are not delayed.
                 let deadline = Instant::now() + Duration::from_millis(entry.limits.timeout);
                 tokio::spawn(async move {
                     match self.quiet(container, left, deadline).await {
@@ -104,7 +105,7 @@ impl Node {
         }
     }
 
-    /// Waits until what an earlier life ran in it has ended.
+    /// Waits until the previous incarnation's runs in the container have ended.
     async fn quiet(&self, container: u64, mut left: u32, deadline: Instant) -> Result<(), EngineError> {
         let id = self.container_id(container).to_string();
         while left > 0 {
@@ -113,7 +114,7 @@ impl Node {
             }
             sleep(LOOK_EVERY).await;
             left = match self.engine().runs_left(&id).await {
-                // A handler that computes may keep its runtime from answering.
+                // A CPU-bound handler may keep its runtime from responding.
                 Err(EngineError::Timeout(_)) => left,
                 told => told?,
             };
@@ -131,7 +132,7 @@ impl Node {
         self.step(Input::ContainerDied { container });
     }
 
-    /// Ends one that is of no use.
+    /// Removes a container that is not adopted.
     async fn discard(&self, found: &Found) {
         if on(Mutation::RemovalForgotten) {
             return;
@@ -150,8 +151,8 @@ impl Node {
         }
     }
 
-    /// Ends the node's work and leaves its containers for its next life. Those that are still in use when the time is
-    /// over are left as well: that life will see what became of their runs.
+    /// Stops the node's work and leaves its containers to the next incarnation. That includes containers still in use
+    /// at the deadline, whose runs the next incarnation checks.
     pub(crate) async fn hand_over(&self, within: Duration) {
         let deadline_us = u64::try_from(within.as_micros()).unwrap_or(u64::MAX);
         let in_use = self.drained_by(Input::HandOverRequested { deadline_us }, within).await;
@@ -160,7 +161,7 @@ impl Node {
         }
     }
 
-    /// The ids of containers in which nothing runs and nothing will.
+    /// The ids of containers that are idle and will get no more runs.
     pub(crate) fn idle_for_next_life(&self) -> Vec<String> {
         let idle = self.driver().look(|core| core.handed_over());
         idle.into_iter().map(|number| self.container_id(number).to_string()).collect()

@@ -1,4 +1,4 @@
-//! What a node shows of itself: the JSON shapes of `/mesh/v1`, shared by the server and the command line.
+//! The JSON types of `/mesh/v1`, shared by the server and the command line.
 //!
 //! These are stable: a field is added, never renamed or given another unit. Times ending in `_ms` are
 //! durations counted by the answering node, except `at_ms` (Unix time, milliseconds).
@@ -23,14 +23,14 @@ pub struct Member {
     pub epoch: u64,
     /// `host:port` of gossip (UDP) and gRPC (TCP).
     pub mesh_addr: String,
-    /// `host:port` of the HTTP API, empty when the node tells none.
+    /// `host:port` of the HTTP API; empty if the node advertises none.
     pub api_addr: String,
     /// `live`, `draining`, `left` or `dead`.
     pub state: String,
     /// The peer's Embermesh version.
     pub version: String,
     pub memory_mb: u64,
-    /// As its `node.zone` says; empty if it says none.
+    /// The node's `node.zone`; empty if unset.
     #[serde(default)]
     pub zone: String,
     /// Smoothed gRPC round trip from the answering node; 0 until measured and for itself.
@@ -61,13 +61,13 @@ pub struct Container {
     /// `starting`, `initializing`, `warm`, `pausing`, `paused`, `resuming`, `retiring`, `removing`, `failed`.
     pub state: String,
     pub slots: u32,
-    /// Runs in flight, on leases and off.
+    /// Runs in flight, with or without a lease.
     pub busy: u32,
     /// Slots that peers hold by lease.
     pub leased: u32,
     pub idle_ms: u64,
     pub memory_mb: u64,
-    /// Runs started in it since it began.
+    /// Total runs started in the container.
     pub runs: u64,
     /// The open intent's id, if there is one.
     pub intent: Option<String>,
@@ -97,7 +97,7 @@ pub struct Lease {
     pub expires_in_ms: u64,
 }
 
-/// `GET /mesh/v1/intents`: the node's own and those it heard of.
+/// `GET /mesh/v1/intents`: the node's own intents and those received from peers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intents {
     pub intents: Vec<Intent>,
@@ -171,9 +171,9 @@ pub struct Status {
     pub api_addr: String,
     pub uptime_ms: u64,
     pub ready: bool,
-    /// Why it is not ready; empty when it is.
+    /// Why the node is not ready; empty if it is ready.
     pub not_ready: Vec<String>,
-    /// That the container engine takes long, if it does: the node is ready all the same.
+    /// A warning that the container engine is slow. It does not affect readiness.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slow: Option<String>,
     pub draining: bool,
@@ -196,10 +196,10 @@ pub struct Status {
     pub gossip_bytes_received: u64,
     pub gossip_dropped: u64,
     pub gossip_restarts: u64,
-    /// Messages that the kernel had no room for.
+    /// Datagrams dropped because the kernel's receive buffer was full.
     #[serde(default)]
     pub gossip_overflowed: u64,
-    /// What to do about that, if the host allows too little room for a mesh of this size.
+    /// Advice for the operator if the host's buffer limit is too small for a mesh of this size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gossip_buffer: Option<String>,
     /// Counters since start: activations by how served, and what the protocol did.
@@ -252,13 +252,13 @@ pub struct DrainOutcome {
     /// Calls of this node that still ran at peers.
     #[serde(default)]
     pub at_peers: u32,
-    /// Activations that nobody waits for and that had no record yet, those at peers included.
+    /// Asynchronous activations that had no record yet, including those running at peers.
     #[serde(default)]
     pub owed: u32,
     /// Runs that were ended at the deadline, by `force`.
     #[serde(default)]
     pub killed: u32,
-    /// Activations that nobody waits for and that were ended before they had begun, by `force`.
+    /// Asynchronous activations that `force` aborted before they started.
     #[serde(default)]
     pub given_up: u32,
 }
@@ -297,7 +297,7 @@ pub struct Event {
     pub detail: Option<String>,
 }
 
-/// `GET /mesh/v1/faults`: what was made to go wrong at this node.
+/// `GET /mesh/v1/faults`: the faults injected at this node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FaultsView {
     pub links: Vec<LinkFaultView>,
@@ -317,7 +317,7 @@ pub struct LinkFaultView {
     pub receive: Direction,
 }
 
-/// `POST /mesh/v1/faults`: what is not named stays as it is; a link without faults is whole again.
+/// `POST /mesh/v1/faults`. Omitted settings are unchanged. A link listed without faults is restored.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FaultsRequest {

@@ -1,8 +1,8 @@
-//! Activations that nobody waits for: promised once their journal has them on disk, and handed on once it has noted
-//! where to.
+//! Asynchronous activations. The node acknowledges (promises) one only after its journal entry is on disk, and
+//! dispatches it only after the journal has recorded the target.
 //!
-//! A promise is kept as long as the data folder is: what can't be noted is taken back from the core, so that it holds
-//! no slot, and asked for again when the disk works.
+//! The promise holds as long as the data folder exists. If a dispatch can't be journaled, the activation is withdrawn
+//! from the core so that it holds no slot. It is resubmitted when the disk works again.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,25 +30,25 @@ use crate::rpc::convert;
 use crate::store::ActivationStatus;
 use crate::store::journal::{JournalError, Kept, Request, Started};
 
-/// The longest pause before one that was promised asks for a place in a full queue again.
+/// The longest backoff before an accepted activation retries a full queue.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 const PASSING: u8 = 0;
 const PROMISED: u8 = 1;
 const GIVEN_UP: u8 = 2;
 
-/// What the journal has to do with an activation.
+/// The journaling state of an activation.
 #[derive(Debug, Default)]
 pub(crate) struct Keeping {
     state: AtomicU8,
-    /// The next attempt's number, or the one under way.
+    /// The number of the current or next attempt.
     attempt: AtomicU32,
     handed: Mutex<Option<Handed>>,
-    /// It was refused by a node that drains, and asked for once more.
+    /// Whether the activation was already resubmitted after a `Draining` refusal.
     asked_again: AtomicBool,
 }
 
-/// Where the body went, or goes next.
+/// The target of a dispatch.
 #[derive(Debug, Clone)]
 pub(crate) enum Handed {
     Local { run: RunId, attempt: u32 },
@@ -57,16 +57,16 @@ pub(crate) enum Handed {
     Sequence { attempt: u32 },
 }
 
-/// What becomes of an activation that was not run.
+/// The next step for an activation that was not run.
 pub(crate) enum After {
     Again(Next),
     Ended(Box<Ended>),
-    /// Without a record: its caller is told, or the next start goes on with it.
+    /// No record is written. The caller gets the error, or the next incarnation or another node resumes the activation.
     Gone(InvokeError),
 }
 
 impl Keeping {
-    /// For one that is owed since before a restart.
+    /// The state of an activation recovered after a restart or a takeover.
     pub(crate) fn promised(attempt: u32) -> Self {
         Self { state: AtomicU8::new(PROMISED), attempt: AtomicU32::new(attempt), ..Self::default() }
     }
@@ -93,7 +93,7 @@ impl Keeping {
         *self.handed.lock().unwrap_or_else(PoisonError::into_inner) = Some(handed);
     }
 
-    /// It came back, and certainly did not run.
+    /// Clears the last dispatch, which certainly did not run.
     fn came_back(&self) {
         *self.handed.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
@@ -121,7 +121,7 @@ impl Handed {
         }
     }
 
-    /// The same hand-over: a request that is sent once more, at the same owner epoch.
+    /// Whether both are the same dispatch, such as a request that is resent to the same owner epoch.
     fn is(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Local { run, .. }, Self::Local { run: other, .. }) => run == other,
@@ -132,7 +132,7 @@ impl Handed {
         }
     }
 
-    /// As the journal notes it.
+    /// Converts the dispatch to its journal form.
     fn started(&self, node: &Node) -> Started {
         let (owner, epoch, request) = match self {
             Self::Local { .. } | Self::Sequence { .. } => (node.id(), node.epoch(), None),
@@ -150,8 +150,8 @@ impl Handed {
 }
 
 impl Node {
-    /// Takes an activation that nobody waits for: it ends well once the promise is on disk. The rest goes on in a task
-    /// of its own, whether the caller hears of it or not.
+    /// Accepts an asynchronous activation. Returns `Ok` once its journal entry is on disk. The work runs in its own
+    /// task and continues even if the caller disconnects.
     pub(crate) async fn accept(&self, activation: Arc<Activation>) -> Result<(), InvokeError> {
         self.may_promise()?;
         let (tell, told) = oneshot::channel();
@@ -169,7 +169,7 @@ impl Node {
             tell.send(Err(error)).ok();
             return;
         }
-        // A slot that is free now: promise and hand-over share a transaction.
+        // If a slot is free now, the acceptance and the dispatch share one transaction.
         let handed = match &first {
             Mine::Now(assignment) => Handed::by(assignment),
             Mine::Later(_) => None,
@@ -196,8 +196,8 @@ impl Node {
         self.run_to_end(activation, first).await.ok();
     }
 
-    /// A blocking call turns into one that nobody waits for. While the promise is on its way to the disk the activation
-    /// stands still: nothing is handed on meanwhile.
+    /// Converts a blocking call into an asynchronous activation. `rest` is not polled during the journal write, so no
+    /// dispatch can happen meanwhile.
     pub(crate) async fn promise_rest(&self, activation: Arc<Activation>, rest: Rest) -> Result<(), InvokeError> {
         let (tell, told) = oneshot::channel();
         let node = self.clone();
@@ -207,7 +207,7 @@ impl Node {
             let started = keeping.handed().map_or_else(nowhere, |handed| Some(handed.started(&node)));
             let promised = match node.may_promise() {
                 Ok(()) => {
-                    // Before it is on disk: a drain that begins meanwhile finishes it.
+                    // Notify the core before the write, so that a drain that begins meanwhile finishes this activation.
                     let (action, bytes) = (node.spec(&activation.entry).action.clone(), activation.call.params.len());
                     node.step(Input::BodyKept { activation: activation.id, action, bytes: bytes as u64 });
                     let on_disk = node.journal_accept(activation.kept(), started).await;
@@ -228,7 +228,8 @@ impl Node {
                 tell.send(promised).ok();
                 rest.await.ok();
             } else {
-                // It may be on disk as it was a moment ago: then it must not go anywhere else from here.
+                // The entry may have reached the disk despite the error. A dispatch to a new target would make it
+                // stale.
                 activation.keeping.give_up();
                 drop(HangUp { node, activation: &activation, rest: Some(rest) });
                 tell.send(promised).ok();
@@ -237,19 +238,19 @@ impl Node {
         told.await.unwrap_or(Err(InvokeError::Draining))
     }
 
-    /// It is on disk, and its caller hears of it next.
+    /// Marks the activation as durable, just before the caller is acknowledged.
     fn promised(&self, activation: &Activation) {
         self.record_history(What::Promised { activation: activation.id });
         activation.keeping.promise();
     }
 
-    /// Has it noted where the body goes, before it goes there. For a call that somebody waits for that is a note in
-    /// memory.
+    /// Records the target before a dispatch: in the journal for an asynchronous activation, in memory for a blocking
+    /// one.
     pub(crate) async fn note_handed(&self, activation: &Activation, handed: Handed) -> Result<(), InvokeError> {
         let keeping = &activation.keeping;
         match keeping.state.load(Ordering::Acquire) {
             PASSING => {}
-            // But for one more copy of a request that it has noted.
+            // An abandoned activation may still resend the request that is already recorded.
             GIVEN_UP if keeping.handed().is_some_and(|before| before.is(&handed)) => {}
             GIVEN_UP => {
                 keeping.attempt.store(handed.attempt(), Ordering::Relaxed);
@@ -260,7 +261,7 @@ impl Node {
                     keeping.attempt.store(handed.attempt(), Ordering::Relaxed);
                     let noted = self.journal_dispatch(activation.id, handed.started(self)).await;
                     if let Err(error) = noted {
-                        // It may be on disk, or get there yet.
+                        // The failed write may have reached the disk, or may still do so.
                         self.note_back(activation);
                         return Err(not_kept(activation, error));
                     }
@@ -271,8 +272,9 @@ impl Node {
         Ok(())
     }
 
-    /// It came back from where it was noted to have gone, certainly not run: its next life asks nobody for it. Not
-    /// waited for: a crash before it is on disk asks there, and is told as much or, at worst, nothing.
+    /// Discards the journal's note of a dispatch that certainly did not run, so that recovery does not query its
+    /// target. The write is not awaited. If a crash loses it, recovery asks the target and learns the same, or at worst
+    /// gets no answer.
     pub(crate) fn note_back(&self, activation: &Activation) {
         let keeping = &activation.keeping;
         keeping.came_back();
@@ -281,7 +283,7 @@ impl Node {
         }
     }
 
-    /// Gives an assignment back that was not carried out: the activation is the core's no more.
+    /// Returns an unexecuted assignment to the core, which then forgets the activation.
     pub(crate) fn withdraw(&self, assignment: Assignment) {
         match assignment {
             Assignment::Local { run, container, .. } => {
@@ -308,13 +310,13 @@ impl Node {
         }
     }
 
-    /// What becomes of one that was not run. A promise is kept by asking again for what comes back, and by a record
-    /// for what does not.
+    /// Decides how to continue after `error` prevented a run. An accepted activation is retried after a transient
+    /// error, and gets a failure record after any other.
     pub(crate) async fn after(&self, activation: &Activation, error: InvokeError) -> After {
         let may_have_run = activation.keeping.attempt() > 0;
         if !activation.keeping.is_promised() {
             return match error {
-                // Of the earlier attempt nobody else tells.
+                // An earlier attempt may have run, and only this record will report it.
                 InvokeError::Cancelled if may_have_run => self.lost(activation, LOST),
                 error => After::Gone(error),
             };
@@ -323,7 +325,8 @@ impl Node {
             return After::Gone(error);
         }
         match &error {
-            // It was not promised yet when the drain began. Now it is, and is finished like all that are.
+            // The drain began before the activation was accepted. Resubmit it, since a drain finishes accepted
+            // activations.
             InvokeError::Draining if !activation.keeping.asked_again.swap(true, Ordering::Relaxed) => {}
             InvokeError::NotKept { .. } => tokio::select! {
                 () = self.journal().works() => {}
@@ -378,7 +381,8 @@ impl Node {
         }
     }
 
-    /// Waits for the verdict on a replicated entry, if one is due. False if another node or the next start goes on with it.
+    /// Waits for the verdict on a replicated entry, if one is due. Returns `false` if another node or the next
+    /// incarnation resumes the activation.
     pub(crate) async fn may_go_on(&self, id: ActivationId) -> bool {
         let Some(owed) = self.replication().owed(id) else { return true };
         tokio::select! {
@@ -387,7 +391,7 @@ impl Node {
         }
     }
 
-    /// The same for a caller that lets go of the activation on `false`, without a record.
+    /// Like `may_go_on`, for a caller that drops the activation without a record on `false`.
     pub(crate) async fn is_still_owed(&self, id: ActivationId) -> bool {
         if self.may_go_on(id).await {
             return true;

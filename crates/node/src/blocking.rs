@@ -1,4 +1,4 @@
-//! Where work that waits for the disk is done: the seam between a node and its threads.
+//! Runs blocking disk I/O: on threads in production, inline in simulations.
 
 use std::io;
 use std::thread::{self, JoinHandle};
@@ -6,18 +6,17 @@ use std::thread::{self, JoinHandle};
 use tokio::runtime::Builder;
 use tokio::task::{JoinError, spawn_blocking};
 
-/// Threads bring an order of their own, different each time.
+/// Where blocking work runs. Threads make the order of events nondeterministic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Blocking {
-    /// Away from the tasks that serve: production.
+    /// On separate threads, as in production.
     #[default]
     Threads,
-    /// By the task that has it to do, for a simulation whose store never waits: all that happens has one order.
+    /// In the calling task. This keeps a simulation deterministic, and requires a store that never blocks.
     Inline,
 }
 
 impl Blocking {
-    /// Does one piece of work.
     pub(crate) async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,

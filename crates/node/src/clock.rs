@@ -1,4 +1,4 @@
-//! The node's clocks: the monotonic one that the core lives on, and the wall clock for people.
+//! The node's clocks: a monotonic clock for the core, and the wall clock for timestamps.
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,28 +8,28 @@ use tokio::time::Instant;
 
 /// Monotonic microseconds since the node started: tokio's clock, so that paused and simulated time work.
 ///
-/// A clock made by [`Clock::with_drift`] or [`Clock::adjustable`] runs at a rate of its own, for tests; a change of
-/// rate bends it and never makes it jump.
+/// A clock made by [`Clock::with_drift`] or [`Clock::adjustable`] runs at its own rate, for tests. Changing the rate
+/// never makes it jump.
 #[derive(Debug, Clone)]
 pub struct Clock {
     start: Instant,
     bent: Option<Arc<RwLock<Bend>>>,
-    /// How far its wall clock is off.
+    /// The offset of the wall clock from the host's.
     wall_off_us: i64,
 }
 
-/// Since when a clock has run at which rate, and what it showed then.
+/// A clock's current rate, when that rate took effect, and the reading at that moment.
 #[derive(Debug, Clone, Copy)]
 struct Bend {
     since: Instant,
     shown_us: u64,
     /// Parts per million that it runs fast (or slow).
     drift_ppm: i64,
-    /// It shows nothing new.
+    /// Whether the clock is frozen.
     still: bool,
 }
 
-/// What a clock shows at first: `now - something small` never meets the floor.
+/// The initial reading. It is above zero so that subtracting a short duration does not saturate.
 const FIRST_SHOWN_US: u64 = 1_000_000;
 
 impl Default for Clock {
@@ -45,18 +45,18 @@ impl Clock {
         Self { start, bent: Some(Arc::new(RwLock::new(bend))), wall_off_us: 0 }
     }
 
-    /// One whose rate can be set.
+    /// A clock whose rate can be changed.
     pub fn adjustable() -> Self {
         Self::with_drift(0)
     }
 
-    /// The same with a wall clock that is off by so much.
+    /// Sets the offset of the wall clock.
     #[must_use]
     pub fn with_wall_off(self, wall_off_us: i64) -> Self {
         Self { wall_off_us, ..self }
     }
 
-    /// Unix time in microseconds, as this node's host has it.
+    /// Unix time in microseconds, including this clock's offset.
     pub fn wall_us(&self) -> u64 {
         wall_us().saturating_add_signed(self.wall_off_us)
     }
@@ -69,14 +69,12 @@ impl Clock {
         Time(self.bend().shown_at(Instant::now()))
     }
 
-    /// When that moment comes, on tokio's clock: never earlier, or the one who sleeps until then would find that it
-    /// has not come yet.
+    /// Converts `at` to tokio's clock. Rounds up, so that a sleeping task never wakes before `at`.
     pub fn instant(&self, at: Time) -> Instant {
         self.bend().comes_at(at.0)
     }
 
-    /// From now on it runs fast by so many parts per million; clones are the same clock. Nothing changes for a
-    /// clock that has no rate of its own.
+    /// Sets the drift of this clock and its clones, in parts per million. Has no effect unless the clock is adjustable.
     pub(crate) fn set_drift(&self, drift_ppm: i64) {
         if let Some(bent) = &self.bent {
             let mut bend = bent.write().unwrap_or_else(PoisonError::into_inner);
@@ -85,8 +83,8 @@ impl Clock {
         }
     }
 
-    /// Stands still, as for a process that is stopped; going on, it shows at once what has passed meanwhile. Nothing
-    /// changes for a clock that has no rate of its own.
+    /// Freezes or unfreezes the clock, to simulate a stopped process. When unfrozen, the clock jumps ahead by the
+    /// elapsed time. Has no effect unless the clock is adjustable.
     pub fn stand_still(&self, still: bool) {
         if let Some(bent) = &self.bent {
             let mut bend = bent.write().unwrap_or_else(PoisonError::into_inner);

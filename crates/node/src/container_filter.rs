@@ -1,5 +1,5 @@
-//! What comes from the addresses of the engine's own containers is hung up on, or dropped: their code may reach the world,
-//! not the agent that runs it. Here for peers' connections and for gossip; the API asks the engine itself.
+//! Drops mesh connections and gossip datagrams that come from this node's own containers. Action code may reach the
+//! network, but not the agent that runs it. The HTTP API does its own check.
 
 use std::fmt;
 use std::io;
@@ -13,7 +13,7 @@ use crate::containers::Engine;
 use crate::gossip::{DatagramSocket, Datagrams, KernelBuffer};
 use crate::net::{Listener, Net, Stream};
 
-/// A seam whose visitors the engine is asked about.
+/// Wraps a transport and checks each source address with the engine.
 pub(crate) struct ContainerFilter<T> {
     inner: T,
     engine: Arc<dyn Engine>,

@@ -1,4 +1,4 @@
-//! The folder that makes a node the same node after a restart: its instance, its epochs, its files.
+//! The data folder, which preserves a node's instance id, epoch and files across restarts.
 //!
 //! One agent holds it at a time. The `DataDir` owns two locks, both released when it is dropped: one in
 //! the folder, and one for (this host, cluster, node id), so that a second agent with the same id is
@@ -25,7 +25,7 @@ const FORMAT: u32 = 1;
 const IDENTITY: &str = "node.toml";
 const EPOCH: &str = "epoch";
 const LOCK: &str = "agent.lock";
-/// A clock that shows the year 2100 is not believed: epochs only rise, and gossip has no room for much later ones.
+/// Clock readings from the year 2100 on are ignored: epochs only rise, and gossip can't represent much later ones.
 const LATEST_CLOCK_US: u64 = 4_102_444_800_000_000;
 const HOST_LOCK_PATIENCE: Duration = Duration::from_secs(20);
 const HOST_LOCK_POLL: Duration = Duration::from_millis(20);
@@ -90,7 +90,7 @@ struct Identity {
     instance: String,
 }
 
-/// Takes away what an agent that was killed left on this host outside its data folder. Does nothing while one lives.
+/// Removes the files that a killed agent left on this host outside its data folder. Does nothing while the agent runs.
 pub fn clear_host(folder: &Path, node_id: &str, cluster: &str) {
     let Ok(lock) = lock::take_for_host(&lock::runtime_dirs(), node_id, cluster, folder) else { return };
     let identity = read_identity(folder).ok().flatten();
@@ -103,8 +103,8 @@ fn spare_containers_dir(host_lock: &LockFile, instance: Uuid) -> PathBuf {
     host_lock.path().with_file_name(format!("containers-{instance}"))
 }
 
-/// Keeps other agents of this host from doing what `name` says until it is dropped. After some seconds, and where
-/// no lock can be made, it gives up: rather both at once than not at all.
+/// Takes the host-wide lock `name` until the guard is dropped. Returns `None` after a timeout or if the lock can't be
+/// created. The caller should then proceed without it.
 pub(crate) async fn lock_on_host(name: &str) -> Option<nix::fcntl::Flock<std::fs::File>> {
     let deadline = tokio::time::Instant::now() + HOST_LOCK_PATIENCE;
     while tokio::time::Instant::now() < deadline {
@@ -132,12 +132,12 @@ impl DataDir {
         &self.path
     }
 
-    /// One folder a container; sockets and working folders.
+    /// Holds one folder per container, for its sockets and working files.
     pub fn containers_dir(&self) -> PathBuf {
         self.path.join("containers")
     }
 
-    /// The same while this folder's disk takes nothing more: with this host's files of the moment.
+    /// The fallback for `containers_dir` when the disk is full. It is in the host's runtime directory.
     pub fn spare_containers_dir(&self) -> PathBuf {
         spare_containers_dir(&self.host_lock, self.instance)
     }
@@ -152,8 +152,8 @@ impl DataDir {
         self.path.join("store.redb")
     }
 
-    /// The next epoch: greater than every one this folder ever gave, than `now_us`'s past ones and than
-    /// `highest_known` (the highest that peers know for this node id). On disk before it returns.
+    /// Persists and returns the next epoch. It exceeds all earlier epochs of this folder and `highest_known`, the
+    /// highest that peers know for this node id. It is at least `now_us`, if that time is plausible.
     pub fn next_epoch(&self, now_us: u64, highest_known: Option<u64>) -> Result<u64, DataDirError> {
         let _serial = self.epoch.lock().unwrap_or_else(PoisonError::into_inner);
         let path = self.path.join(EPOCH);
@@ -165,8 +165,8 @@ impl DataDir {
         Ok(epoch)
     }
 
-    /// The same with the host's lock in the first of `runtime_dirs` that can be written: who looks elsewhere does not
-    /// meet this node.
+    /// Like `open`, with the host lock in the first writable folder of `runtime_dirs`. Agents that use another folder
+    /// don't see the lock.
     pub fn open_with(
         path: &Path,
         node_id: &str,
@@ -215,7 +215,7 @@ fn create_folder(path: &Path) -> Result<(), DataDirError> {
 }
 
 fn read_identity(folder: &Path) -> Result<Option<Identity>, DataDirError> {
-    /// What every format, known or not, has.
+    /// The field that all formats share, including future ones.
     #[derive(Deserialize)]
     struct AnyFormat {
         format: u64,
@@ -226,8 +226,8 @@ fn read_identity(folder: &Path) -> Result<Option<Identity>, DataDirError> {
     let text = match fs::read_to_string(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // An epoch without an identity: the file was lost, and with a new instance the node would
-            // take over what it can't know.
+            // An epoch file without an identity file means that the identity was lost. A new instance must not inherit
+            // the old one's state.
             if folder.join(EPOCH).exists() {
                 return Err(corrupt("it is missing, though the folder has been used".to_owned()));
             }

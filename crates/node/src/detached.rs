@@ -1,11 +1,11 @@
-//! Work that goes on when nobody waits for it any more: a client that hangs up must not end what has started.
+//! A future that completes even if it is dropped, so that a client's disconnect does not abort work in progress.
 
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// Polls its future in the caller's task; dropped before the end, it moves the rest to a task of its own.
+/// Polls its future in the caller's task. If dropped early, it spawns the future as a separate task.
 pub(crate) struct Detached<T: Send + 'static> {
     future: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
 }
@@ -15,7 +15,7 @@ impl<T: Send + 'static> Detached<T> {
         Self { future: Some(Box::pin(future)) }
     }
 
-    /// Drops the rest: it certainly has nothing left to do.
+    /// Drops the future without spawning it. Use this only if it has no work left.
     pub(crate) fn abandon(mut self) {
         self.future = None;
     }

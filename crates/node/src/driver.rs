@@ -1,8 +1,8 @@
-//! Carries the core's outputs out and brings back what came of them. No decision is made here.
+//! Executes the core's outputs and feeds the results back as inputs. The driver makes no decisions.
 //!
-//! The core stands behind one mutex and is called inline by whoever has an input: a request's own task takes
-//! its assignment straight from its own step, without a channel. What a step wants of somebody else (another
-//! waiting activation, the engine, a peer) is handed on after the lock is released.
+//! One mutex guards the core, and any task with an input calls it inline. A request's task therefore takes its
+//! assignment directly from its own step, without a channel. Outputs for other activations, the engine or peers are
+//! dispatched after the lock is released.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,27 +16,27 @@ use tokio::time::sleep_until;
 use crate::clock::Clock;
 use crate::node::Node;
 
-/// Inputs go in here; one mutex, held for microseconds.
+/// Owns the core. Its mutex is held for microseconds at a time.
 #[derive(Debug)]
 pub(crate) struct Driver {
     core: Mutex<embermesh_core::Node>,
-    /// How often somebody took the mutex.
+    /// How many times the mutex was locked.
     entered: AtomicU64,
     pub(crate) clock: Clock,
-    /// The moment that the timer task sleeps until, so that most steps need not wake it.
+    /// The timer task's current deadline. A step wakes the task only if it needs an earlier one.
     armed: AtomicU64,
     earlier: Notify,
     waiting: Mutex<Waiting>,
 }
 
-/// Who waits for an output that may come from somebody else's step.
+/// Tasks that wait for an output of another task's step.
 #[derive(Debug, Default)]
 struct Waiting {
     activations: HashMap<ActivationId, mpsc::Sender<Assignment>>,
     reserves: HashMap<RequestId, Vec<oneshot::Sender<ReserveAnswer>>>,
 }
 
-/// What an own activation's task is to do next.
+/// The next action for the task of an activation that originated here.
 #[derive(Debug)]
 pub(crate) enum Assignment {
     Local {
@@ -53,7 +53,7 @@ pub(crate) enum Assignment {
     Indeterminate,
 }
 
-/// An output for the caller of the step, or where to wait for it.
+/// An output for the caller of the step, or the channel on which it will arrive.
 #[derive(Debug)]
 pub(crate) enum Mine<T, W> {
     Now(T),
@@ -72,17 +72,17 @@ impl Driver {
         }
     }
 
-    /// A look at the state; nothing may be decided on it.
+    /// Gives read access to the core. Protocol decisions must not depend on it.
     pub(crate) fn look<T>(&self, with: impl FnOnce(&embermesh_core::Node) -> T) -> T {
         with(&self.lock())
     }
 
-    /// The clock runs at another rate: what the timer task sleeps until is no longer right.
+    /// Wakes the timer task to recompute its deadline after the clock's rate has changed.
     pub(crate) fn clock_changed(&self) {
         self.earlier.notify_one();
     }
 
-    /// One step.
+    /// Feeds one input to the core, and wakes the timer task if the next deadline has moved earlier.
     fn step(&self, core: &mut embermesh_core::Node, input: Input) -> Vec<Output> {
         let mut outputs = Vec::with_capacity(4);
         core.handle(self.clock.now(), input, &mut outputs);
@@ -94,7 +94,7 @@ impl Driver {
         outputs
     }
 
-    /// A step of an activation's own task: its assignment, or where it will come.
+    /// Steps the core for an activation. Returns its assignment or a channel for it, and the remaining outputs.
     fn step_activation(
         &self,
         input: Input,
@@ -106,7 +106,7 @@ impl Driver {
         let mine = match mine.and_then(assignment) {
             Some((_, assignment)) => Mine::Now(assignment),
             None => {
-                // Under the core's lock: whoever takes the next step finds us waiting.
+                // Register under the core's lock, so that the next step finds the channel.
                 let (sender, receiver) = mpsc::channel(1);
                 self.waiting().activations.insert(id, sender);
                 Mine::Later(receiver)
@@ -115,14 +115,15 @@ impl Driver {
         (mine, outputs)
     }
 
-    /// How often the core was stepped or looked at.
+    /// How many times the core was stepped or read.
     pub(crate) fn entered(&self) -> u64 {
         self.entered.load(Ordering::Relaxed)
     }
 
     fn lock(&self) -> MutexGuard<'_, embermesh_core::Node> {
         self.entered.fetch_add(1, Ordering::Relaxed);
-        // A panic in the core is a bug that debug builds show; the state between steps is what it was.
+        // Ignore poisoning: a panic in the core is a bug that debug builds expose, and the node continues with the
+        // state it has.
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -132,7 +133,7 @@ impl Driver {
 }
 
 impl Node {
-    /// Takes an input whose outputs are all for others.
+    /// Feeds an input to the core and dispatches all outputs.
     pub(crate) fn step(&self, input: Input) {
         let outputs = {
             let mut core = self.driver().lock();
@@ -141,20 +142,20 @@ impl Node {
         self.carry_out(outputs);
     }
 
-    /// A look at the state as it is now: where nothing happens, the last step was a while ago.
+    /// Ticks the core before reading it, since the last step of an idle node may be long ago.
     pub(crate) fn look_now<T>(&self, with: impl FnOnce(&embermesh_core::Node) -> T) -> T {
         self.step(Input::Tick);
         self.driver().look(with)
     }
 
-    /// Takes an input of an activation's own task.
+    /// Feeds an input from an activation's task to the core. Returns the next assignment or a channel for it.
     pub(crate) fn step_for(&self, input: Input, id: ActivationId) -> Mine<Assignment, mpsc::Receiver<Assignment>> {
         let (mine, outputs) = self.driver().step_activation(input, id);
         self.carry_out(outputs);
         mine
     }
 
-    /// The same for how a hand-over ended; and whether it has come back, certainly not run.
+    /// Like `step_for`, for the end of a dispatch. The flag is `true` if that dispatch certainly did not run.
     pub(crate) fn step_run_end(
         &self,
         input: Input,
@@ -167,14 +168,15 @@ impl Node {
         (mine, came_back)
     }
 
-    /// The caller has left. `true` if the activation will not run: nobody has to wait for it any more.
+    /// Cancels an activation whose caller has disconnected. Returns `true` if it will not run and its task can be
+    /// dropped.
     pub(crate) fn cancel(&self, id: ActivationId) -> bool {
         let (gone, outputs) = {
             let mut core = self.driver().lock();
-            // Of one that had ended before, its task has been told, and may not know yet.
+            // If the core has already ended the activation, its task may still have to process that assignment.
             let under_way = core.knows_activation(id);
             let outputs = self.driver().step(&mut core, Input::InvokeCancelled { activation: id });
-            // One that may have run is told of as that: its task makes the record.
+            // An activation that may have run is reported as indeterminate, and its task must create the record.
             let told = outputs.iter().any(|output| assigned_to(output) == Some(id));
             (under_way && !told && !core.knows_activation(id), outputs)
         };
@@ -185,7 +187,7 @@ impl Node {
         gone
     }
 
-    /// Takes a peer's Reserve: the answer, or where it will come. A repeated copy gets the same one.
+    /// Handles a peer's Reserve. Returns the response or a channel for it. Duplicate requests get the same response.
     pub(crate) fn step_reserve(
         &self,
         input: Input,
@@ -213,7 +215,7 @@ impl Node {
         mine
     }
 
-    /// Takes an input and picks one output that is the caller's.
+    /// Feeds an input to the core, returns the first output that `pick` accepts, and dispatches the others.
     pub(crate) fn step_and_pick<T>(&self, input: Input, pick: impl Fn(&Output) -> Option<T>) -> Option<T> {
         let mut outputs = {
             let mut core = self.driver().lock();
@@ -224,7 +226,7 @@ impl Node {
         picked
     }
 
-    /// Sleeps until the core's next deadline, for ever.
+    /// Ticks the core at each of its deadlines. Never returns.
     pub(crate) async fn run_timer(self) {
         loop {
             let driver = self.driver();
@@ -259,14 +261,14 @@ impl Node {
                 Output::SendVeto { to, container, round, hold_us } => self.spawn_veto(to, container, round, hold_us),
                 Output::SendNotice { to, notice } => self.spawn_notice(to, &notice),
                 Output::AnswerReserve { request, answer } => self.answer_waiting(&request, &answer),
-                // Taken by the step that asked.
+                // The caller of the step consumes these.
                 Output::AnswerRun { .. } | Output::AnswerNotice { .. } | Output::IntentAnswer { .. } => {}
-                // Taken by its own task.
+                // The activation's task reads this in `step_run_end`.
                 Output::CameBack { .. } => {}
                 Output::StartContainer { container, action, revision } => {
                     self.spawn_start(container, action, revision);
                 }
-                // Taken by the step that found it.
+                // `adoption` handles these.
                 Output::AdoptContainer { .. } | Output::DiscardFound { .. } => {}
                 Output::PauseContainer { container } => self.spawn_pause(container),
                 Output::ResumeContainer { container } => self.spawn_resume(container),
@@ -279,12 +281,12 @@ impl Node {
         }
     }
 
-    /// Hands an output to the activation's task that waits for it.
+    /// Sends an assignment to the activation's waiting task.
     fn assign(&self, output: Output) {
         let Some((id, assignment)) = assignment(output) else { return };
         let waiting = self.driver().waiting().activations.remove(&id);
         match waiting {
-            // One assignment at a time: there is always room for it.
+            // An activation has one assignment at a time, so the channel is never full.
             Some(sender) if sender.try_send(assignment).is_ok() => {}
             _ => tracing::error!(activation = %id, "nobody waits for this activation's assignment"),
         }
@@ -293,14 +295,14 @@ impl Node {
     fn answer_waiting(&self, request: &RequestId, answer: &ReserveAnswer) {
         let waiting = self.driver().waiting().reserves.remove(request);
         let again = repeated(answer);
-        // One of the copies carries the run out, all others join it.
+        // The first request executes the run. Its duplicates wait for that run's result.
         for (n, sender) in waiting.into_iter().flatten().enumerate() {
             sender.send(if n == 0 { answer.clone() } else { again.clone() }).ok();
         }
     }
 }
 
-/// The same answer for another copy of the request.
+/// The response for a duplicate of the request.
 fn repeated(answer: &ReserveAnswer) -> ReserveAnswer {
     let mut again = answer.clone();
     if let ReserveAnswer::Granted { first, .. } = &mut again {
@@ -309,7 +311,7 @@ fn repeated(answer: &ReserveAnswer) -> ReserveAnswer {
     again
 }
 
-/// Takes out what is the caller's; the others keep their order, in which a history is written.
+/// Removes the caller's output. The others keep their order, because the history is written in that order.
 fn take_out(outputs: &mut Vec<Output>, is_mine: impl Fn(&Output) -> bool) -> Option<Output> {
     outputs.iter().position(is_mine).map(|at| outputs.remove(at))
 }

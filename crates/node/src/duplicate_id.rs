@@ -1,9 +1,8 @@
-//! This node's claim to its id, made before it serves: the nodes to join by are asked which epoch they know of the
-//! id, and whoever answers for it now keeps it.
+//! Checks at startup that no other agent uses this node's id. The node asks its seeds for the highest epoch they know
+//! for the id. If a running agent responds under that id, that agent keeps it.
 //!
-//! The data folder's lock keeps out a second agent on the folder, the host's lock one on this host; this is for
-//! the rest: an agent elsewhere, or a folder that was copied. Two that could not know of each other find out by
-//! gossip later (`Node::on_twin`).
+//! File locks already exclude a second agent on the same folder or host. This check covers other hosts and copied
+//! folders. Two agents that miss each other here detect the conflict later through gossip (`Node::on_twin`).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,16 +21,16 @@ use crate::peers::client_on;
 use crate::rpc::channel::Channel;
 use crate::rpc::cluster;
 
-/// A start waits no longer for a name to become addresses.
+/// The timeout for resolving a seed's name.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// One address's time to take a connection: a start is not held up by hosts that are gone.
+/// The connect timeout. It is short, so that dead hosts don't delay startup.
 const CONNECT: Duration = Duration::from_millis(500);
-/// Whoever has taken one may be a live node that is busy.
+/// The response timeout. It is longer, since a host that accepted the connection may be a live but busy node.
 const ANSWER: Duration = Duration::from_secs(3);
-/// Addresses asked: a few that know the mesh are enough.
+/// The maximum number of addresses to query. A few members of the mesh are enough.
 const MOST_ASKED: usize = 16;
 
-/// Another agent answers for this node's id.
+/// Another running agent uses this node's id.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "node `{node_id}` of cluster `{cluster}` is already up at {at} (instance {instance}): stop that agent first, or choose another --node-id; each agent needs a data folder of its own, not a copy"
@@ -43,7 +42,7 @@ pub struct Taken {
     pub instance: String,
 }
 
-/// The highest epoch that the mesh knows for this node's id; refused while somebody else answers for it.
+/// Returns the highest epoch that the mesh knows for this node's id. Fails if another running agent uses the id.
 pub(crate) async fn ask(
     config: &NodeConfig,
     net: &Arc<dyn Net>,
@@ -51,9 +50,10 @@ pub(crate) async fn ask(
 ) -> Result<Option<u64>, Taken> {
     let seeds = addresses(config, datagrams).await;
     let known = identify_all(config, net, seeds.iter().copied()).await;
-    // They may still count as live what died a moment ago: only its own answer tells.
+    // The seeds may still list an agent that has just died, so ask that agent directly.
     let said_to_live = known.iter().filter(|(_, reply)| reply.known_live).filter_map(|(_, r)| r.known_at.parse().ok());
-    // At this node's own address that is its earlier life: another agent there would keep this one from its port.
+    // An entry with this node's own address is its previous incarnation. If another agent ran there, binding the port
+    // would fail.
     let own = own_addresses(config);
     let lives: BTreeSet<SocketAddr> = said_to_live.filter(|at| !seeds.contains(at) && !own.contains(at)).collect();
     let lives = identify_all(config, net, lives.into_iter()).await;
@@ -69,7 +69,7 @@ pub(crate) async fn ask(
     Ok(known.iter().map(|(_, reply)| reply.known_epoch).max().filter(|epoch| *epoch > 0))
 }
 
-/// Those of this node's cluster that answer.
+/// Queries the addresses and returns the responses from nodes of this cluster.
 async fn identify_all(
     config: &NodeConfig,
     net: &Arc<dyn Net>,
@@ -85,7 +85,7 @@ async fn identify_all(
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// The nodes to join by, and then those that this one knew.
+/// The addresses of the seeds, followed by those of previously known peers.
 async fn addresses(config: &NodeConfig, datagrams: &dyn Datagrams) -> Vec<SocketAddr> {
     let found = join_all(config.join.iter().map(|seed| async move {
         match seed.parse::<SocketAddr>() {
@@ -125,7 +125,7 @@ mod tests {
     use crate::gossip::{DatagramSocket, UdpDatagrams};
     use crate::net::{Listener, Stream};
 
-    /// Its only node takes connections at once, and needs so long to answer.
+    /// A network whose only node accepts connections immediately and responds after the given delay.
     #[derive(Debug)]
     struct BusyNode(Duration);
 
@@ -173,7 +173,7 @@ mod tests {
         assert_eq!((taken.node_id.as_str(), taken.at), ("n1", "127.0.0.1:1".parse().unwrap()));
     }
 
-    /// Has no answer for any name.
+    /// A resolver that never responds.
     struct SlowNames;
 
     #[async_trait]

@@ -1,6 +1,6 @@
-//! What goes through gossip, and under which keys: `n` about the node, once; `f` facts that change slowly; `a/0` to `a/31`
-//! adverts; `i/0` to `i/7` a ring of intents; `r` the action registry's digest. How adverts and intents are written is
-//! the core's `gossiped`. What can't be read is dropped and counted, never guessed.
+//! The gossiped keys: `n` for static node metadata, `f` for slowly changing facts, `a/0` to `a/31` for adverts, `i/0`
+//! to `i/7` for a ring of intents, and `r` for the registry's digest. The core's `gossiped` module encodes adverts and
+//! intents. Malformed values are dropped and counted.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -13,10 +13,10 @@ use crate::node::Node;
 use crate::peers::About;
 
 const INTENT_SLOTS: u64 = 8;
-/// Free memory is told in steps, so that each start does not make news.
+/// Free memory is rounded down to this step, so that not every container start causes a gossip update.
 const ROOM_STEP_MB: u64 = 128;
 
-/// What the tasks that write to gossip share.
+/// State shared by the tasks that write to gossip.
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
     /// Intents gossiped so far, which gives the next one's place in the ring.
@@ -26,14 +26,14 @@ pub(crate) struct Publisher {
 }
 
 impl Node {
-    /// Tells what does not change.
+    /// Gossips the node's static metadata.
     pub(crate) fn publish_about(&self, about: &About) {
         if let Ok(text) = serde_json::to_string(about) {
             self.publish("n", &text);
         }
     }
 
-    /// Tells what changes slowly; gossip ignores what is the same.
+    /// Gossips the slowly changing facts. Gossip ignores unchanged values.
     pub(crate) fn publish_facts(&self) {
         let (room_mb, draining) =
             self.driver().look(|core| (self.memory_mb().saturating_sub(core.memory_used_mb()), core.draining()));
@@ -58,7 +58,7 @@ impl Node {
         }
     }
 
-    /// To those named directly, and to everybody through the ring.
+    /// Sends an intent directly to the peers in `to`. With `gossip`, also publishes it in the ring.
     pub(crate) fn spread_intent(&self, to: Vec<NodeId>, gossip: bool, notice: IntentNotice) {
         for peer in to {
             self.spawn_intent(peer, &notice);
@@ -71,13 +71,12 @@ impl Node {
 
     fn publish(&self, key: &str, value: &str) {
         match self.gossip(|gossip: &Gossip| gossip.set(key, value)) {
-            // On its way out there is nothing more to tell.
+            // Gossip is closed during shutdown, when updates no longer matter.
             Ok(_) | Err(GossipError::Closed) => {}
             Err(error) => tracing::warn!(key, %error, "a fact could not be gossiped"),
         }
     }
 
-    /// Takes what gossip tells.
     pub(crate) fn on_gossip(&self, event: GossipEvent) {
         match event {
             GossipEvent::PeerUp { node_id, epoch, advertise } => {
@@ -105,7 +104,7 @@ impl Node {
         }
     }
 
-    /// `None`: it could not be read.
+    /// Applies a peer's gossiped entry. Returns `None` if it is malformed.
     fn on_entry(&self, peer: NodeId, epoch: Epoch, key: &str, value: &str) -> Option<()> {
         if let Some(slot) = key.strip_prefix("a/") {
             let (hash, advert) = gossiped::advert(value)?;
@@ -127,12 +126,12 @@ impl Node {
             self.peers().change(&peer, epoch, |p| p.goes(true));
             self.step(Input::PeerDown { peer, epoch });
         }
-        // A key of a newer version is none of our business.
+        // Ignore unknown keys, which a newer version may send.
         Some(())
     }
 }
 
-/// Reads what changes slowly; a newer version's further facts stand behind it.
+/// Parses the value of `f`. Ignores fields that a newer version appends.
 fn facts(value: &str) -> Option<(bool, u64)> {
     let mut parts = value.split(',');
     Some((parts.next()? == "1", parts.next()?.parse().ok()?))

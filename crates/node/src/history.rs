@@ -1,10 +1,12 @@
-//! What this node's core tells of itself, in a file, and the judgement of such files.
+//! Writes the history of a node's core to a file, and checks such files against the invariants.
 //!
-//! One JSON object a line. A life of a node begins with a header, which names the version of the format and ties the
-//! node's own clock to its host's; records follow, and now and then another header, since clocks drift apart. The last
-//! one says that the node has ended: where it is missing, more may be. Steps of different tasks may be written out of
-//! order: their moments and `step` order them. Files of several hosts are merged by their wall clocks, so what crosses
-//! nodes is judged well on one host only; there it does not matter that somebody sets the wall clock.
+//! Each line is a JSON object. Each incarnation begins with a header, which gives the format version and maps the
+//! node's clock to the host's. Records follow, with periodic headers because the clocks drift apart. The last header
+//! marks a clean shutdown. If it is missing, records may be missing too.
+//!
+//! Steps of different tasks may be written out of order, so readers sort by timestamp and `step`. Files from different
+//! hosts are merged by wall clock, so cross-node checks are reliable only on a single host. There, changes to the wall
+//! clock don't affect them.
 
 mod read;
 
@@ -25,40 +27,41 @@ use self::read::{Boots, read};
 use crate::clock::{Clock, wall_us};
 
 const VERSION: u32 = 1;
-/// By how much a real node may do something late: its machine is busy, or it was stopped for a while.
+/// How late a real node may act, because its machine is busy or its process was suspended.
 const LATE_US: Micros = 30 * SECOND;
-/// The clocks are tied again after so long; in between the node's is taken to run at one rate.
+/// The interval between headers. The node's clock is assumed to run at a constant rate between two.
 const TIE_EVERY_US: u64 = 200_000;
-/// Looks at both clocks, of which the quickest counts: whoever looks may lose the processor in between.
+/// How many times the clocks are sampled. The fastest sample is used, since the thread may be preempted between
+/// readings.
 const LOOKS: usize = 5;
 
-/// No header's line is as long.
+/// An upper bound on the length of a header line.
 const LONGEST_HEADER: u64 = 4096;
 const HEAD: &[u8] = b"{\"embermesh_history\"";
-/// What some editors put before the first line.
+/// The byte-order mark that some editors add.
 const MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Names one boot of one host; and the namespace whose clock may be off by as much as somebody wished.
+/// The boot id and the time namespace together identify a monotonic clock. Each namespace may have its own offset.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const TIME_NAMESPACE: &str = "/proc/self/ns/time";
 
-/// The line that a life begins with, and that ties its clock to its host's anew.
+/// Maps the node's clock to the host's. Written at the start and end of an incarnation, and periodically between them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Header {
     embermesh_history: u32,
     node: NodeId,
-    /// The wall's clock in Unix microseconds, and the node's at the same moment.
+    /// The wall clock in Unix microseconds. `at` is the node's clock at the same moment.
     wall_us: u64,
     at: Time,
-    /// The clock of the host that nobody sets, then, in microseconds, and which boot it counts from: empty if unknown.
+    /// The host's monotonic clock in microseconds. `boot` identifies that clock, and is empty if unknown.
     #[serde(default)]
     steady_us: u64,
     #[serde(default)]
     boot: String,
-    /// Records of this life before this line: so a reader can tell whether one is missing.
+    /// How many records this incarnation has written so far. Lets a reader detect missing lines.
     #[serde(default)]
     written: u64,
-    /// The node has ended this life itself: nothing of it follows.
+    /// The node shut down cleanly, and this is the incarnation's last line.
     #[serde(default)]
     ended: bool,
 }
@@ -70,11 +73,11 @@ enum Line {
     Record(Record),
 }
 
-/// Who is told a node's history, record by record, as it happens.
+/// Receives a node's history records as they occur.
 pub trait HistorySink: Send + Sync + std::fmt::Debug + 'static {
     fn write(&self, record: &Record);
 
-    /// The node has ended, and tells nothing more.
+    /// Called at shutdown, after the last record.
     fn end(&self) {}
 }
 
@@ -84,21 +87,21 @@ pub(crate) struct HistoryFile {
     path: PathBuf,
     node: NodeId,
     clock: Clock,
-    /// None once it could not be written: the node goes on without.
+    /// `None` after shutdown or a write error. After an error the node continues without a history.
     lines: Mutex<Option<Lines>>,
 }
 
 #[derive(Debug)]
 struct Lines {
     file: BufWriter<File>,
-    /// When the clocks were tied last, by the node's.
+    /// The node's time at the last header.
     tied: Time,
     /// Records so far.
     written: u64,
     boot: String,
 }
 
-/// Why a history can't be kept or judged.
+/// Why a history can't be written or checked.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     #[error("the history {path} can't be opened: {source}; give a file in a folder that exists and may be written")]
@@ -131,24 +134,24 @@ pub enum HistoryError {
     Foreign { path: PathBuf, node: NodeId, why: String },
 }
 
-/// What came of judging.
+/// The result of checking histories.
 #[derive(Debug)]
 pub struct Judgement {
     pub records: usize,
-    /// What happened first that must not.
+    /// The earliest violation.
     pub violation: Option<Violation>,
     /// The first violation of each other invariant.
     pub further: Vec<Violation>,
-    /// Files without their node's last word: it was killed or still runs, or they were cut off since.
+    /// Files without a final header: the node was killed or still runs, or the file was truncated.
     pub unfinished: Vec<PathBuf>,
-    /// Whether the nodes told what entered and left their containers: L0 is judged by that.
+    /// Whether the histories record runs entering and leaving containers, which invariant L0 needs.
     pub told_of_insides: bool,
-    /// How many records gave each invariant something to judge, by its name.
+    /// The number of relevant records for each invariant, by name.
     pub judged: BTreeMap<&'static str, usize>,
 }
 
 impl HistoryFile {
-    /// Goes on with a history of this node that is there.
+    /// Creates the file, or appends to an existing history of this node.
     pub(crate) fn open(path: &Path, node: &NodeId, clock: &Clock) -> Result<Self, HistoryError> {
         let failed = |source| HistoryError::Open { path: path.to_owned(), source };
         let mut file = File::options().create(true).read(true).append(true).open(path).map_err(failed)?;
@@ -169,7 +172,7 @@ impl HistoryFile {
     pub(crate) fn write(&self, record: &Record) {
         let mut open = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(lines) = open.as_mut() else { return };
-        // To the kernel at once: a history is there for what happens when an agent is killed.
+        // Flush each record to the kernel, so that it survives if the agent is killed.
         let written =
             if record.at.since(lines.tied) < TIE_EVERY_US { Ok(()) } else { lines.tie(&self.node, &self.clock, false) };
         lines.written += 1;
@@ -214,19 +217,19 @@ impl Lines {
     }
 }
 
-/// Why a file that is there is none to go on with, by its first line.
+/// Checks the first line of an existing file. Returns the reason if this node can't append to it.
 fn foreign(file: &File, node: &NodeId) -> io::Result<Option<String>> {
-    // A pipe or a terminal has nothing to look at, and would let us wait.
+    // A pipe or a terminal has length zero, and reading it would block.
     if file.metadata()?.len() == 0 {
         return Ok(None);
     }
     let mut first = Vec::new();
     BufReader::new(file.take(LONGEST_HEADER)).read_until(b'\n', &mut first)?;
-    // Where half a line was gone on with, the next life ended it.
+    // A later incarnation may have added a newline to a partial line.
     let first = first.strip_suffix(b"\n").unwrap_or(&first);
     let first = first.strip_prefix(MARK).unwrap_or(first);
     Ok(match serde_json::from_slice::<Header>(first) {
-        // A life that was over before its first line was written whole: what follows begins anew.
+        // An incarnation died while writing its first header. The next one starts with its own.
         Err(error) if error.is_eof() && first.starts_with(HEAD) => None,
         Err(_) => Some("it does not begin as a history does".to_owned()),
         Ok(Header { embermesh_history: VERSION, node: of, .. }) if of == *node => None,
@@ -247,7 +250,7 @@ fn is_unfinished(file: &mut File) -> io::Result<bool> {
     Ok(last != [b'\n'])
 }
 
-/// Judges what nodes of one mesh have written, all of it together.
+/// Merges the histories of one mesh's nodes and checks the invariants.
 pub fn judge(paths: &[PathBuf]) -> Result<Judgement, HistoryError> {
     let (mut files, mut unfinished, mut boots) = (Vec::new(), Vec::new(), Boots::default());
     let mut lives: BTreeMap<(NodeId, Epoch), &Path> = BTreeMap::new();
@@ -268,14 +271,14 @@ pub fn judge(paths: &[PathBuf]) -> Result<Judgement, HistoryError> {
     }
     let mut all = Vec::new();
     for records in files {
-        // A step that was written late has its moment from its clock: times of one node never go back.
+        // Keep each node's timestamps monotonic, even if a step was written late.
         let mut latest = 0;
         all.extend(records.into_iter().map(|(moment, record)| {
             latest = latest.max(boots.unix_us(moment));
             (latest, record)
         }));
     }
-    // Stable: what one node did stays in its order.
+    // The stable sort preserves the order of each node's records.
     all.sort_by_key(|(wall_us, _)| *wall_us);
     let mut judge = Judge::with_story().allowing(LATE_US);
     let mut violations: Vec<Violation> = Vec::new();
@@ -298,14 +301,14 @@ pub fn judge(paths: &[PathBuf]) -> Result<Judgement, HistoryError> {
     })
 }
 
-/// What [`steady_us`] counts from.
+/// Identifies the clock that [`steady_us`] reads.
 fn boot() -> String {
     let Ok(id) = fs::read_to_string(BOOT_ID) else { return String::new() };
     let namespace = fs::read_link(TIME_NAMESPACE).unwrap_or_default();
     format!("{} {}", id.trim(), namespace.display())
 }
 
-/// Microseconds on the host's clock that nobody sets.
+/// The host's monotonic clock in microseconds.
 fn steady_us() -> u64 {
     clock_gettime(ClockId::CLOCK_MONOTONIC).map_or(0, |at| Duration::from(at).as_micros() as u64)
 }

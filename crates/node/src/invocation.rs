@@ -1,4 +1,4 @@
-//! What the front door asks of a node and what it gets: one invocation and how it ended.
+//! The request, result and error types of an invocation, shared by the HTTP API and the node.
 
 use std::time::Duration;
 
@@ -12,33 +12,32 @@ pub struct Call {
     pub namespace: String,
     /// `action`, `package/action` or `binding/action`.
     pub name: String,
-    /// The caller's parameters: one JSON object, as the front door has checked. The action's own are added by
-    /// the node.
+    /// The caller's parameters: one JSON object, validated by the API. The node adds the action's own parameters.
     pub params: Bytes,
     pub transaction_id: String,
-    /// Who calls.
+    /// The caller's identity.
     pub subject: String,
 }
 
 /// Whether the caller waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
-    /// Until it has ended, at most that long.
+    /// Blocking: the caller waits for the result, up to this timeout.
     For(Duration),
-    /// Not at all.
+    /// Asynchronous: the caller waits only for acceptance.
     No,
 }
 
-/// What became of a call.
+/// The result of a call.
 #[derive(Debug)]
 pub enum Invoked {
-    /// It ended while the caller waited. Log lines are added to the stored record later.
+    /// The activation ended while the caller waited. Log lines are added to the stored record later.
     Ended(Box<ActivationRecord>),
-    /// It goes on; its record can be had later. 32 hex digits.
+    /// The activation continues asynchronously. Its record can be fetched later by this id of 32 hex digits.
     Accepted { activation_id: String },
 }
 
-/// Why a call was not taken, or did not run.
+/// Why a call was rejected or did not run.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvokeError {
     #[error("action `{namespace}/{name}` does not exist: check the name; one just made at another node takes a moment")]

@@ -1,9 +1,10 @@
-//! The way of one activation at its origin: from the call to its record.
+//! The path of an activation at its origin, from the request to the record.
 //!
-//! The task that serves the call does all of it: it asks the core for an assignment, carries that out (in an own
-//! container, or by gRPC on a lease), tells the core how it went, and takes the next assignment if the
-//! activation has not ended. Two short locks of the node's and no channel on the warm path. What the journal has to do
-//! with those that nobody waits for is in `async_invoke`; of the others it has a note in memory, in the activation itself.
+//! The task that serves the request does all the work. It asks the core for an assignment and executes it, in a local
+//! container or by gRPC on a lease. It then reports the result to the core, and takes the next assignment unless the
+//! activation has ended. The warm path takes the core's lock twice, briefly, and uses no channel.
+//!
+//! `async_invoke` journals asynchronous activations. A blocking activation tracks its dispatch in memory only.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,7 @@ use crate::target::Target;
 pub(crate) const LOST: &str = "The node that ran this activation was lost: whether it ran is not known.";
 const GIVEN_UP: &str = "The node that had accepted this activation was drained by force: it did not run.";
 
-/// One activation under way.
+/// An activation in progress.
 pub(crate) struct Activation {
     pub(crate) id: ActivationId,
     pub(crate) hex: String,
@@ -44,13 +45,13 @@ pub(crate) struct Activation {
     pub(crate) cause: Option<Arc<Activation>>,
 }
 
-/// An assignment, or where it will come.
+/// An assignment, or the channel on which it will arrive.
 pub(crate) type Next = Mine<Assignment, mpsc::Receiver<Assignment>>;
 
-/// How an activation that somebody waits for goes on.
+/// The remaining work of a blocking activation.
 pub(crate) type Rest = Detached<Result<ActivationRecord, InvokeError>>;
 
-/// Tells the core when the caller leaves before the end.
+/// Notifies the core if the caller disconnects before the activation ends.
 pub(crate) struct HangUp<'a> {
     pub(crate) node: Node,
     pub(crate) activation: &'a Activation,
@@ -96,7 +97,8 @@ impl Activation {
 }
 
 impl Node {
-    /// Runs an action. Dropping the future is the caller hanging up: what waits is cancelled, what runs goes on.
+    /// Runs an action. Dropping the future of a blocking call counts as a disconnect: a queued activation is cancelled,
+    /// and a running one continues.
     pub fn invoke(&self, call: Call, wait: Wait) -> BoxFuture<'_, Result<Invoked, InvokeError>> {
         Box::pin(async move {
             match self.resolve(&call.namespace, &call.name).await {
@@ -106,7 +108,7 @@ impl Node {
         })
     }
 
-    /// The same for a call whose name is resolved.
+    /// Like `invoke`, for a call whose name is already resolved.
     pub(crate) async fn run_call(&self, target: Target, mut call: Call, wait: Wait) -> Result<Invoked, InvokeError> {
         target.check_overrides(&call.params)?;
         call.params = target.with_inherited(call.params);
@@ -152,7 +154,7 @@ impl Node {
         self.step_for(input, activation.id)
     }
 
-    /// Carries out what the core assigns until the activation has ended, and makes its record.
+    /// Executes the core's assignments until the activation has ended, and creates its record.
     pub(crate) async fn run_to_end(
         self,
         activation: Arc<Activation>,
@@ -184,7 +186,7 @@ impl Node {
                 Mine::Now(assignment) => assignment,
                 Mine::Later(mut mailbox) => match mailbox.recv().await {
                     Some(assignment) => assignment,
-                    // The node goes down with the activation still waiting.
+                    // The node is shutting down while the activation is still queued.
                     None => return Err(InvokeError::Draining),
                 },
             };
@@ -204,7 +206,7 @@ impl Node {
                 Assignment::Refused(refusal) => match self.refused(activation, refusal) {
                     Ok(ended) => Step::Ended(ended),
                     Err(error) => {
-                        // A promise asks again.
+                        // An accepted asynchronous activation may be retried, so it does not count as refused yet.
                         if !activation.keeping.is_promised() {
                             self.metrics().refused();
                         }
@@ -223,7 +225,7 @@ impl Node {
         }
     }
 
-    /// The journal knows a sequence as a whole, which starts when its first component is handed to a container.
+    /// Records a dispatch. A sequence has a single journal entry, which starts when its first component is dispatched.
     async fn note_start(&self, activation: &Activation, handed: Handed) -> Result<(), InvokeError> {
         if activation.cause.is_none() {
             return self.note_handed(activation, handed).await;
@@ -246,7 +248,7 @@ impl Node {
         let (outcome, end) =
             self.run_in(owned.as_ref(), place, activation.id, &call.params, &call.transaction_id).await;
         let input = Input::RunFinished { container, run, end };
-        // Without one the body never reached the container: back to the queue.
+        // No outcome means that the run never started, so the activation returns to the queue.
         let Some(outcome) = outcome else { return self.not_run(activation, input) };
         self.step(input);
         let init_ms = owned.as_ref().and_then(|owned| owned.init_ms).filter(|_| served == Served::Cold);
@@ -293,7 +295,7 @@ impl Node {
         }
     }
 
-    /// Its hand-over brought no result: asked for once more, here or elsewhere, or ended as the core says.
+    /// Reports a dispatch that produced no result. The core decides whether to retry the activation or end it.
     fn not_run(&self, activation: &Activation, input: Input) -> Step {
         let (next, came_back) = self.step_run_end(input, activation.id);
         if came_back {
@@ -311,7 +313,8 @@ impl Node {
         }
     }
 
-    /// A refusal that is the action's own fault ends as a record, any other as an error.
+    /// Maps a refusal to a failed activation if its container can't start or a forced drain aborted it. Any other
+    /// refusal becomes an error without a record.
     pub(crate) fn refused(&self, activation: &Activation, refusal: Refusal) -> Result<Ended, InvokeError> {
         let (namespace, name) = (activation.call.namespace.clone(), activation.call.name.clone());
         let outcome = match refusal {
@@ -343,7 +346,8 @@ impl Node {
 impl Drop for HangUp<'_> {
     fn drop(&mut self) {
         if let Some(rest) = self.rest.take() {
-            // The core queues a sequence's components, not the sequence: one that has not begun ends at its first slot.
+            // The core queues only a sequence's components, so it can't cancel the sequence. A sequence that has not
+            // begun ends when its first component gets a slot.
             if !self.activation.entry.kind.has_containers() {
                 self.activation.keeping.give_up();
             }

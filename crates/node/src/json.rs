@@ -1,5 +1,5 @@
-//! JSON that passes through. What users send, keep and get back is theirs, so it stays the text that it came as:
-//! `serde_json::Value` would round numbers, and refuses half an emoji and what is nested deep.
+//! Users' JSON, passed through as its original text. `serde_json::Value` would round numbers, and rejects unpaired
+//! surrogates and deep nesting.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ use crate::text;
 pub struct Json(Box<RawValue>);
 
 impl Json {
-    /// Of what can be written as JSON; `null` of anything else.
+    /// Serializes `value`. Yields `null` if that fails.
     pub fn of(value: &(impl Serialize + ?Sized)) -> Self {
         Self(to_raw_value(value).unwrap_or_default())
     }
@@ -29,7 +29,7 @@ impl Json {
         self.0.get()
     }
 
-    /// What it says, if that is of this type.
+    /// Deserializes the value, if it is a `T`.
     pub fn read<T: DeserializeOwned>(&self) -> Option<T> {
         serde_json::from_str(self.get()).ok()
     }
@@ -39,7 +39,7 @@ impl Json {
         serde_json::from_str(self.get()).ok()
     }
 
-    /// The text of a JSON string, however it is written; what no text can hold, such as half an emoji, is shown as `�`.
+    /// The unescaped text of a JSON string. Invalid Unicode, such as an unpaired surrogate, becomes `�`.
     pub fn text(&self) -> Option<String> {
         if let Some(text) = self.read() {
             return Some(text);
@@ -55,7 +55,7 @@ impl Json {
         self.text().unwrap_or_else(|| self.to_string())
     }
 
-    /// The same on one line, without the spaces between its parts.
+    /// Removes the whitespace between tokens.
     #[must_use]
     pub fn compact(self) -> Self {
         let compact = compact(self.get());
@@ -81,7 +81,7 @@ impl fmt::Display for Json {
     }
 }
 
-/// JSON without the spaces and line breaks between its parts.
+/// Removes the whitespace between JSON tokens.
 pub fn compact(json: &str) -> String {
     let (mut in_string, mut escaped) = (false, false);
     let kept = json.chars().filter(|c| {
@@ -97,17 +97,17 @@ pub fn compact(json: &str) -> String {
     kept.collect()
 }
 
-/// Why something is no JSON, with the word that stands there.
+/// Describes a parse error, and quotes the word at its position.
 pub fn fault(json: &[u8], error: &serde_json::Error) -> String {
     const SHOWN_CHARS: usize = 20;
     let line = json.split(|b| *b == b'\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
     let there = String::from_utf8_lossy(line.get(error.column().saturating_sub(1)..).unwrap_or_default());
     let word: String = there.split_whitespace().next().unwrap_or_default().chars().take(SHOWN_CHARS).collect();
-    // What ends too early has nothing wrong in it.
+    // Truncated input has no offending word.
     if word.is_empty() || error.is_eof() { error.to_string() } else { format!("{error}: `{word}`") }
 }
 
-/// JSON in UTF-8, however it was saved; what can't be read stays as it is.
+/// Converts UTF-16 to UTF-8 and strips a byte-order mark. Undecodable input is returned unchanged.
 pub fn decoded(bytes: Bytes) -> Bytes {
     match *bytes {
         [0xef, 0xbb, 0xbf, ..] => bytes.slice(3..),
@@ -116,8 +116,8 @@ pub fn decoded(bytes: Bytes) -> Bytes {
     }
 }
 
-/// Shows the names of a JSON object, as bytes: half an emoji is no text. Of what the names stand for only the form is
-/// looked at, however deep.
+/// Calls `see` with each member name of a JSON object. Names are bytes, since they may contain unpaired surrogates.
+/// Values are only checked for syntax, at any depth.
 pub fn each_name(json: &[u8], mut see: impl FnMut(&[u8])) -> Result<(), serde_json::Error> {
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     deserializer.deserialize_map(Names(&mut see))?;
@@ -205,7 +205,7 @@ impl<'de, F: FnMut(&[u8])> Visitor<'de> for Names<'_, F> {
     }
 }
 
-/// Shows a string's bytes.
+/// Passes a string's bytes to a callback.
 struct Seen<F>(F);
 
 impl<'de, F: FnMut(&[u8])> DeserializeSeed<'de> for Seen<F> {

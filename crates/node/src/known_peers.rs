@@ -1,5 +1,5 @@
-//! Where peers are, kept in the data folder: a node that starts again finds its mesh even if none of the addresses it was
-//! told to join by answers. A node that left has no mesh to find.
+//! Saves peer addresses in the data folder, so that a restarted node finds its mesh even if no seed responds. A node
+//! that leaves the mesh deletes them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,7 +20,7 @@ const MOST_KEPT: usize = 32;
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 impl Node {
-    /// Keeps the file up to date until the node stops. What is being written then is waited for.
+    /// Keeps the file up to date until the node stops. A write in progress is completed first.
     pub(crate) async fn keep_peers(self) {
         let mut kept = kept_peers(&self.data_dir());
         loop {
@@ -42,17 +42,17 @@ impl Node {
     }
 
     pub(crate) fn forget_kept_peers(&self) {
-        // Mostly that there is none.
+        // The usual error is that the file does not exist.
         let _ = fs::remove_file(file(&self.data_dir()));
     }
 }
 
-/// Without addresses to join by and peers of before there is nobody to wait for.
+/// Whether the node has neither seeds nor saved peers, and so no mesh to wait for.
 pub(crate) fn is_alone(config: &NodeConfig) -> bool {
     config.join.is_empty() && !file(&config.node.data_dir).exists()
 }
 
-/// Peers of an earlier life; none if there was none, or it can't be read.
+/// The saved peer addresses. Empty if the file is missing or unreadable.
 pub(crate) fn kept_peers(data_dir: &Path) -> Vec<SocketAddr> {
     let text = match fs::read_to_string(file(data_dir)) {
         Ok(text) => text,
@@ -66,8 +66,8 @@ pub(crate) fn kept_peers(data_dir: &Path) -> Vec<SocketAddr> {
     text.lines().filter_map(|line| line.parse().ok()).take(MOST_KEPT).collect()
 }
 
-/// Those that live come first; in a large mesh others at each node, so that not all look for the same. Then those of
-/// before: a node that loses one peer after another still knows where they were.
+/// Chooses the addresses to save. Live peers come first, in an order that differs per node to spread the load in a
+/// large mesh. Previously saved addresses follow, so that a node that loses its peers one by one still remembers them.
 fn choose(own: &NodeId, live: &[SocketAddr], before: &[SocketAddr]) -> Vec<SocketAddr> {
     let weight = |peer: &SocketAddr| {
         let mut hasher = DefaultHasher::new();

@@ -1,4 +1,4 @@
-//! Own containers: what the core wants of the engine, and runs in them.
+//! Local containers: executes the core's lifecycle commands through the engine, and runs activations.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -19,9 +19,9 @@ use crate::registry::name;
 use crate::runtime_request::{init_body, run_body};
 use crate::store::ActivationStatus;
 
-/// How long a container may take for `/init` at least, whatever its action's time-out.
+/// The minimum timeout for `/init`, even if the action's timeout is shorter.
 const INIT_AT_LEAST: Duration = Duration::from_secs(10);
-/// How long its code may take to come from peers; a start waits with its memory and its permit.
+/// The timeout for fetching code from peers. The starting container holds its memory and its start permit meanwhile.
 const FETCH_CODE: Duration = Duration::from_secs(20);
 /// Actions whose last failure to start is remembered.
 const MOST_START_ERRORS: usize = 1000;
@@ -31,7 +31,7 @@ const MOST_START_LOG_BYTES: usize = 64 << 10;
 const SHUTTING_DOWN: &str =
     "The action's runtime answered 503: it is shutting down, and so was each that was tried after it.";
 
-/// What the driver keeps of each own container.
+/// The driver's state for a local container.
 #[derive(Debug, Clone)]
 pub(crate) struct Owned {
     id: Arc<str>,
@@ -56,7 +56,7 @@ enum EngineCall {
 
 #[derive(Debug, Default)]
 pub(crate) struct OwnedTable {
-    /// Calls only read it, several at a time.
+    /// Invocations only read this table, so they don't block each other.
     containers: RwLock<HashMap<u64, Owned>>,
     start_errors: Mutex<HashMap<(String, String), StartError>>,
 }
@@ -106,7 +106,8 @@ impl Node {
             !e.deleted && e.revision.counter == revision.counter && e.revision.node_id == revision.node.as_str()
         };
         let Some(entry) = newest.clone().filter(|entry| is_this(entry)) else {
-            // The call that asked for this one read it a moment before it changed: what waits is for the newest.
+            // The action changed just after the call read it. Update the core, so that queued calls use the newest
+            // revision.
             if let Some(newest) = &newest {
                 self.learned(newest);
             }
@@ -124,7 +125,7 @@ impl Node {
             return Err((self.why_not_started(&entry, &error).await, error.to_string()));
         }
         if !self.owned().read().contains_key(&container) {
-            // Given up meanwhile (a forced drain): nobody else would end it.
+            // A forced drain dropped the container during its start. No other task would remove it.
             self.engine().remove(&id).await.ok();
             return Err((StartFailure::Engine, "the container was given up while it started".to_owned()));
         }
@@ -173,7 +174,7 @@ impl Node {
             _ => {}
         }
         let (node, runtime, concurrency) = (self.clone(), runtime_for(entry.kind), entry.limits.concurrency);
-        // To find an interpreter may take as long as that takes to start.
+        // Probing for an interpreter may block for as long as the interpreter takes to start.
         let supported = move || node.engine().supports(runtime, concurrency).is_ok();
         match self.blocking_work().run(supported).await {
             Ok(false) => StartFailure::Unfit,
@@ -181,7 +182,7 @@ impl Node {
         }
     }
 
-    /// Takes an own container into the table; what the engine has to know of it.
+    /// Adds a local container to the table and returns its specification for the engine.
     pub(crate) fn enlist(&self, container: u64, entry: &Arc<ActionEntry>) -> ContainerSpec {
         let id: Arc<str> = self.container_id(container).to_string().into();
         let limit_bytes = usize::try_from(entry.limits.logs << 20).unwrap_or(usize::MAX);
@@ -221,8 +222,7 @@ impl Node {
         });
     }
 
-    /// Removes a container for good: a failure is tried again with growing pauses, since a container that only
-    /// seems gone would be an orphan.
+    /// Removes a container. Failures are retried with exponential backoff, since giving up would leave an orphan.
     pub(crate) fn spawn_remove(&self, container: u64) {
         let node = self.clone();
         tokio::spawn(async move {
@@ -231,7 +231,7 @@ impl Node {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(Duration::from_secs(10));
             }
-            // What goes with it may be long: not under the lock.
+            // Dropping the entry may be slow, so do it outside the lock.
             let gone = node.owned().write().remove(&container);
             drop(gone);
             node.step(Input::RemoveEnded { container });
@@ -239,7 +239,7 @@ impl Node {
     }
 
     async fn engine_call(&self, container: u64, call: EngineCall) -> bool {
-        // A container that failed before the engine heard of it needs nothing.
+        // The container failed before the engine was asked to start it.
         let Some(id) = self.owned().read().get(&container).map(|o| o.id.clone()) else { return true };
         let ended = match call {
             EngineCall::Pause => self.engine().pause(&id).await,
@@ -255,7 +255,7 @@ impl Node {
         }
     }
 
-    /// Runs an activation in an own container. No outcome: the body provably never reached it.
+    /// Runs an activation in a local container. Returns no outcome if the run certainly never started.
     pub(crate) async fn run_in(
         &self,
         owned: Option<&Owned>,
@@ -300,14 +300,14 @@ impl Node {
         if matches!(end, RunEnd::NeverStarted) {
             owned.log.run_never_began(&hex);
         }
-        // One that timed out or was lost may still be inside.
+        // A run that timed out or was lost may still be executing.
         if !matches!(end, RunEnd::TimedOut | RunEnd::Lost) {
             self.record_history(What::Left { container, run });
         }
         (outcome, end)
     }
 
-    /// A container that takes runs; none if it is gone.
+    /// Looks up a local container. Returns `None` if it was removed.
     pub(crate) fn own_container(&self, container: u64) -> Option<Owned> {
         self.owned().read().get(&container).cloned()
     }
@@ -341,7 +341,7 @@ impl Node {
         }
     }
 
-    /// Containers that end by themselves.
+    /// Reports containers that exit unexpectedly to the core.
     pub(crate) async fn watch_engine(self) {
         let Some(mut events) = self.engine().events() else { return };
         while let Some(EngineEvent::Died { id, reason }) = events.recv().await {
@@ -353,13 +353,13 @@ impl Node {
     }
 }
 
-/// By OpenWhisk's contract a runtime that answers 503 has not begun with what it was asked for.
+/// By OpenWhisk's contract, a runtime that responds with 503 has not started on the request.
 fn is_shutting_down(kind: Kind, reply: &Reply) -> bool {
     kind == Kind::Blackbox && reply.status == 503
 }
 
-/// Runtimes that are not ours may serve nobody after an action's failure: OpenWhisk's for Node.js refuses all calls after
-/// one that threw, and its proxy in Go after its process has ended.
+/// A third-party runtime may be unusable after an action fails. OpenWhisk's Node.js runtime refuses all calls after an
+/// exception, and its Go proxy does so after the action's process has exited.
 fn end_of_answered(kind: Kind, status: ActivationStatus) -> RunEnd {
     match status {
         ActivationStatus::Success | ActivationStatus::ApplicationError => RunEnd::Answered,
@@ -368,7 +368,7 @@ fn end_of_answered(kind: Kind, status: ActivationStatus) -> RunEnd {
     }
 }
 
-/// What serves a kind's code.
+/// The runtime that executes actions of this kind.
 pub(crate) fn runtime_for(kind: Kind) -> Runtime {
     match kind {
         // Sequences and packages start no container; like built-in actions they need nothing of the host.

@@ -1,12 +1,12 @@
-//! Log lines between the containers that write them and the records that keep them.
+//! Buffers containers' log lines until they are added to activation records.
 //!
-//! Lines of an activation wait here until its record is made, at this node or, for an activation of a peer,
-//! until that peer asks. What a container prints by itself, as it loads, goes, marked, into the next record of a run in it.
-//! Lines of an activation that nobody can name go into no record: the last are logged when the container is gone.
+//! An activation's lines stay here until its record is created or, if its origin is a peer, until that peer fetches
+//! them. A container's own output, such as startup messages, is marked and added to the record of its next run. Lines
+//! from an unidentified activation go into no record. The last of them are logged when the container is removed.
 //!
-//! A runtime counts the lines of a run, and marks their end. Native executables and images do so for a part of them or for
-//! none: after a run that wrote nothing itself, only time tells whether lines are still on their way. They are waited for
-//! where there is reason to expect them: in a container that is new, or wrote some lately.
+//! A runtime counts the lines of a run and marks their end. Native executables and images do so only partly or not at
+//! all, so lines may still arrive after a run that reported none. The node waits briefly for such lines if the
+//! container is new or has recently written some.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -19,26 +19,25 @@ use crate::clock::{log_stamp, wall_ms};
 use crate::containers::Runtime;
 use crate::containers::logs::{END_MARK, LogSink, Stream};
 
-/// Activations whose lines wait at once; the oldest go first.
+/// The maximum number of activations with buffered lines. The oldest are evicted first.
 const MOST_ACTIVATIONS: usize = 10_000;
-/// Bytes of all lines that wait.
+/// The maximum size of all buffered lines.
 const MOST_TOTAL_BYTES: usize = 64 << 20;
-/// Lines of either sort that no activation claimed, for one container.
+/// The maximum number of lines in each of a container's two buffers of unattributed lines.
 const MOST_UNCLAIMED: usize = 200;
-/// Of those that no record took, so many are logged, and of each so much.
+/// How many of the lines left out of all records are logged, and how many characters of each.
 const MOST_LOGGED: usize = 20;
 const MOST_LOGGED_CHARS: usize = 300;
-/// Activations that a container remembers as its own.
+/// How many recent activations a container remembers.
 const MOST_RAN: usize = 1024;
-/// How long lines wait to be fetched, from the first on, at least: longer than a run may take, and its origin to ask for
-/// them.
+/// The minimum retention of an activation's lines, counted from the first line. It must cover the run and the origin's
+/// fetch.
 const KEPT: Duration = Duration::from_secs(600);
-/// How long the end of a run's lines may be on its way.
+/// How long to wait for the end marks of a run's lines.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long lines may be on their way of which nobody tells that they come.
+/// How long to wait for lines that the runtime did not report.
 const UNTOLD_PATIENCE: Duration = Duration::from_millis(20);
-/// Runs without lines of their own after which such lines are waited for: the first ones of a container, and
-/// as many after each such line.
+/// How many runs that report no lines still wait for some, after a container's start and after each unmarked line.
 const DOUBTED_RUNS: u32 = 3;
 
 #[derive(Debug)]
@@ -51,7 +50,7 @@ pub(crate) struct LogBook {
 struct Pages {
     kept: Duration,
     by_activation: HashMap<String, Page>,
-    /// The oldest first; those that are taken meanwhile included.
+    /// Oldest first. May include activations whose pages were already removed.
     order: VecDeque<(Instant, String)>,
     bytes: usize,
 }
@@ -61,14 +60,14 @@ struct Page {
     lines: Vec<String>,
     bytes: usize,
     cut: usize,
-    /// Streams on which the last line was announced.
+    /// How many streams have delivered their end mark.
     ended: u8,
-    /// The run was a peer's: where the rest of its lines is, and how many are its own.
+    /// For a peer's run: the container's log, and the line count that the runtime reported.
     left: Option<(Weak<ContainerLog>, Option<u32>)>,
 }
 
 impl LogBook {
-    /// For runs of at most that length.
+    /// Creates a log book whose retention covers runs of up to `longest_run`.
     pub(crate) fn new(longest_run: Duration) -> Self {
         let kept = KEPT.max(2 * longest_run);
         let pages = Pages { kept, by_activation: HashMap::new(), order: VecDeque::new(), bytes: 0 };
@@ -86,24 +85,24 @@ impl LogBook {
         Arc::new(ContainerLog { book: self.clone(), id, unmarked, limit_bytes, state })
     }
 
-    /// What a run for a peer wrote stays here until the peer asks.
+    /// Keeps the lines of a peer's run until the peer fetches them.
     pub(crate) fn leave(&self, activation: &str, log: &Arc<ContainerLog>, own: Option<u32>) {
         self.lock().page(activation).left = Some((Arc::downgrade(log), own));
     }
 
-    /// What was left of a peer's activation; once.
+    /// Removes and returns the lines of a peer's activation.
     pub(crate) async fn fetch(&self, activation: &str) -> Vec<String> {
         let left = self.lock().by_activation.get_mut(activation).and_then(|page| page.left.take());
         let Some((log, own)) = left else { return Vec::new() };
         match log.upgrade() {
             Some(log) => log.take(activation, own).await,
-            // The container is gone: all that it wrote has been read.
+            // The container was removed, so all its output has been read.
             None => self.lines(activation),
         }
     }
 
-    /// Waits until what an activation wrote is here, as far as that can be told. `own` are the lines that its runtime
-    /// attributed to it: of none it marks no end.
+    /// Waits for an activation's end marks, or for a timeout. `own` is the line count that the runtime reported. If it
+    /// is zero, the runtime writes no end mark.
     async fn written(&self, activation: &str, own: Option<u32>) {
         let deadline = Instant::now() + if own == Some(0) { UNTOLD_PATIENCE } else { PATIENCE };
         loop {
@@ -179,7 +178,7 @@ impl Pages {
         Some(page)
     }
 
-    /// Lines that nobody fetched make way, the oldest first.
+    /// Evicts the oldest pages until the buffer is within its size limit.
     fn make_room(&mut self) {
         while self.bytes > MOST_TOTAL_BYTES
             && let Some((_, oldest)) = self.order.pop_front()
@@ -202,14 +201,14 @@ impl Page {
     }
 }
 
-/// Whose lines are those that name no activation?
+/// The source of lines that carry no activation id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unmarked {
-    /// The container's own: its runtime marks all others.
+    /// The container itself, since its runtime marks all lines of runs.
     Containers,
-    /// The only run's that there is at a time.
+    /// The current run, since the container executes one at a time.
     TheRuns,
-    /// Some run's, of several at once.
+    /// Any of several concurrent runs.
     AnyRuns,
 }
 
@@ -223,7 +222,7 @@ impl Unmarked {
     }
 }
 
-/// One container's way into the book.
+/// The log sink of one container.
 #[derive(Debug)]
 pub(crate) struct ContainerLog {
     book: Arc<LogBook>,
@@ -236,28 +235,28 @@ pub(crate) struct ContainerLog {
 #[derive(Debug, Default)]
 struct ContainerState {
     running: Option<String>,
-    /// There was a run.
+    /// Whether any run has started in the container.
     begun: bool,
-    /// Activations that ran in it lately: lines that name another are not believed.
+    /// The container's recent activations. Lines that name any other activation count as unattributed.
     ran: VecDeque<String>,
-    /// What the container wrote by itself since the last record.
+    /// The container's own output since the last record.
     own: Kept,
-    /// What some run wrote, nobody knows which.
+    /// Lines from unidentified runs.
     any_runs: Kept,
-    /// Runs without lines of their own that are not believed to have been silent.
+    /// How many more runs wait for lines even if they report none.
     doubted: u32,
 }
 
-/// The last lines of some sort.
+/// A bounded buffer of the most recent lines.
 #[derive(Debug, Default)]
 struct Kept {
     lines: VecDeque<String>,
-    /// How many made room for them.
+    /// How many older lines were evicted.
     dropped: usize,
 }
 
 impl ContainerLog {
-    /// A run begins, whose lines are believed from here on.
+    /// Starts attributing lines to the activation.
     pub(crate) fn run_begins(&self, activation: &str) {
         let mut state = self.lock();
         state.begun = true;
@@ -270,12 +269,12 @@ impl ContainerLog {
         state.ran.push_back(activation.to_owned());
     }
 
-    /// There were runs of an earlier life of the agent.
+    /// Notes that a previous incarnation of the agent has used the container.
     pub(crate) fn had_runs(&self) {
         self.lock().begun = true;
     }
 
-    /// The run was turned away: what came meanwhile is not its own.
+    /// Handles a rejected run: the lines collected for it become unattributed.
     pub(crate) fn run_never_began(&self, activation: &str) {
         let mut state = self.lock();
         state.close(activation);
@@ -284,7 +283,7 @@ impl ContainerLog {
         }
     }
 
-    /// Whether a run that has ended left nothing to take. Lines that come later all the same are nobody's.
+    /// Whether a finished run has no lines to collect. If so, any lines that arrive later are unattributed.
     pub(crate) fn was_silent(&self, activation: &str, own: Option<u32>) -> bool {
         let mut state = self.lock();
         if own != Some(0) {
@@ -298,7 +297,7 @@ impl ContainerLog {
         true
     }
 
-    /// What a run that has ended wrote, and what the container did by itself since that was last taken; once it is here.
+    /// Waits for a finished run's lines, and returns them with the container's own buffered output.
     pub(crate) async fn take(&self, activation: &str, own: Option<u32>) -> Vec<String> {
         self.book.written(activation, own).await;
         let mut state = self.lock();
@@ -308,7 +307,7 @@ impl ContainerLog {
         lines
     }
 
-    /// What the container wrote by itself since that was last taken.
+    /// Removes and returns the container's own buffered output.
     pub(crate) fn take_own(&self) -> Vec<String> {
         self.lock().own.take().collect()
     }
@@ -319,7 +318,7 @@ impl ContainerLog {
 }
 
 impl ContainerState {
-    /// From here on no line is that activation's.
+    /// Stops attributing lines to the activation.
     fn close(&mut self, activation: &str) {
         self.running.take_if(|running| running == activation);
         if let Some(at) = self.ran.iter().rposition(|ran| ran == activation) {
@@ -346,7 +345,7 @@ impl Kept {
 }
 
 impl Drop for ContainerLog {
-    /// With the container's last reader: no record will take what is left.
+    /// Logs the remaining lines, since no record can collect them any more.
     fn drop(&mut self) {
         let mut state = self.lock();
         let ContainerState { own, any_runs, .. } = &mut *state;
@@ -370,11 +369,11 @@ impl LogSink for ContainerLog {
         };
         let stamp = log_stamp(wall_ms());
         let mut state = self.lock();
-        // Images that are not ours mark an activation's end without saying whose.
+        // Third-party images write an end mark without an activation id.
         if activation.is_none() && text == END_MARK {
             return state.running.iter().for_each(|running| self.book.end(running));
         }
-        // The newest first: lines come while their activation runs.
+        // Search from the newest, since lines usually arrive while their activation runs.
         let claimed = match activation {
             Some(activation) => state.ran.iter().rev().find(|ran| *ran == activation).cloned(),
             None => state.running.clone(),
@@ -382,7 +381,7 @@ impl LogSink for ContainerLog {
         if activation.is_none() {
             state.doubted = DOUBTED_RUNS;
         }
-        // The state stays locked: nothing may come to a page that is taken.
+        // Hold the lock, so that no line is added after the page has been collected.
         if let Some(activation) = claimed {
             return self.book.add(&activation, format!("{stamp} {name}: {text}"), self.limit_bytes);
         }

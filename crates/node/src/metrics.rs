@@ -1,4 +1,4 @@
-//! What a node counts and measures, for `/metrics` and `status`. One recorder a node, no globals.
+//! The node's metrics, for `/metrics` and `status`. Each node has its own recorder, without global state.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(crate) struct Metrics {
     vetoes_ignored: Both,
     pub(crate) served_for_peers: Both,
     pub(crate) malformed_calls: Both,
-    /// Gossiped values that arrived whole and make no sense; shown with the datagrams that were dropped.
+    /// Gossiped values that could not be parsed. Reported together with dropped datagrams.
     pub(crate) malformed_facts: AtomicU64,
     pub(crate) invoke_seconds: Samples,
     pub(crate) wait_seconds: Samples,
@@ -37,7 +37,7 @@ pub(crate) struct Metrics {
     pub(crate) gauges: Gauges,
 }
 
-/// Set when somebody looks.
+/// Metrics that are set at each scrape.
 pub(crate) struct Gauges {
     pub(crate) queued: Gauge,
     pub(crate) running: Gauge,
@@ -64,14 +64,15 @@ pub(crate) struct Both {
     value: AtomicU64,
 }
 
-/// Times for a histogram. The recorder keeps each in memory until it is counted: when somebody looks, or here.
+/// A histogram of durations. The recorder buffers samples until a scrape, so `record` also aggregates them
+/// periodically.
 pub(crate) struct Samples {
     shown: Histogram,
     taken: AtomicU64,
     handle: PrometheusHandle,
 }
 
-/// Samples that may wait to be counted.
+/// How many samples are buffered before they are aggregated.
 const UNCOUNTED: u64 = 1024;
 
 impl Samples {
@@ -182,7 +183,7 @@ impl Metrics {
         self.indeterminate.add();
     }
 
-    /// Counts what an event of the core says.
+    /// Updates the metrics for an event of the core.
     pub(crate) fn event(&self, event: &Event) {
         match event {
             Event::ContainerWarm { cold_us, .. } => {
@@ -282,7 +283,7 @@ mod tests {
 
     use super::*;
 
-    /// Runs again in a process of its own, since that one's memory is measured.
+    /// Re-executes itself in a separate process, because it measures the process's memory.
     #[test]
     fn samples_take_no_memory_although_nobody_asks_for_metrics() {
         const ALONE: &str = "EMBERMESH_TEST_ALONE";
@@ -300,7 +301,7 @@ mod tests {
         };
         let metrics = Metrics::new();
         let before = resident_kb();
-        // 32 MB, were they kept.
+        // These samples would take 32 MB if they were retained.
         (0..4_000_000).for_each(|_| metrics.invoke_seconds.record(Duration::from_micros(200)));
         let grown = resident_kb().saturating_sub(before);
         assert!(grown < 8_000, "{grown} kB");

@@ -1,4 +1,4 @@
-//! The seam to TCP: production uses the host's sockets, a simulation brings its own.
+//! The TCP abstraction. Production uses the host's sockets, and a simulation provides its own.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ pub trait Net: Send + Sync + std::fmt::Debug + 'static {
     async fn listen(&self, at: SocketAddr) -> io::Result<Box<dyn Listener>>;
     async fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Stream>>;
 
-    /// Where people and tools call in; `None` where there are none, as in a simulation.
+    /// Binds the HTTP API's listener. Returns `None` if the node serves no API, as in a simulation.
     async fn listen_api(&self, at: SocketAddr) -> io::Result<Option<TcpListener>> {
         TcpListener::bind(at).await.map(Some)
     }
@@ -49,8 +49,8 @@ impl Net for HostNet {
     }
 }
 
-/// Where nobody listens, a host connects a socket with itself if the port that it picks for this end happens to be the
-/// other one: a call would be its own answer, and whoever is to listen there could not.
+/// Rejects a TCP self-connection, which occurs if the target port has no listener and the kernel picks it as the source
+/// port. The socket would read its own requests as responses, and keep the peer from binding the port.
 fn refuse_itself(stream: &TcpStream) -> io::Result<()> {
     match stream.local_addr()? == stream.peer_addr()? {
         true => Err(io::ErrorKind::ConnectionRefused.into()),
@@ -67,7 +67,7 @@ impl Listener for TcpListener {
     }
 }
 
-/// What tonic's server wants of a connection.
+/// Adapts a connection for tonic's server.
 pub(crate) struct Accepted(pub(crate) Box<dyn Stream>);
 
 impl Connected for Accepted {

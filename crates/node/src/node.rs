@@ -1,5 +1,4 @@
-//! A running node: what it is made of, how it starts and how it ends. What it does is in the files beside this
-//! one, each an `impl Node` of its own subject.
+//! A running node: its state, startup and shutdown. Each sibling module adds an `impl Node` for its own subject.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -48,16 +47,16 @@ use crate::specs::Specs;
 use crate::store::journal::JournalOptions;
 use crate::store::{CodeError, CodeStore, Journal, RecordWriter, Store, StoreError, WriterOptions};
 
-/// Events that a slow watcher may lag behind.
+/// How many events a slow subscriber may lag behind.
 const EVENT_BACKLOG: usize = 1024;
 const GOSSIP_EVENT_BACKLOG: usize = 1024;
-/// After this long a dead node is forgotten, at least.
+/// The minimum time before gossip forgets a dead node.
 const DEAD_NODE_GRACE: Duration = Duration::from_secs(600);
-/// How often slowly changing facts are looked at.
+/// How often the node publishes its slowly changing facts and starts due registry exchanges.
 const FACTS_EVERY: Duration = Duration::from_millis(500);
-/// What peers told and the disk did not take is written again that often.
+/// The retry interval for storing registry entries received from peers.
 const STORE_AGAIN: Duration = Duration::from_secs(5);
-/// Code that no action has used for so long goes at a start.
+/// Code that no action has used for this long is removed at startup.
 const UNUSED_CODE: Duration = Duration::from_secs(24 * 3600);
 
 /// A running node; clones are handles to the same one.
@@ -79,11 +78,11 @@ struct Inner {
     registry: Registry,
     codes: CodeStore,
     code_intake: Intake,
-    /// Whether it began without the code of some of its actions.
+    /// Whether the code of some actions was missing at startup.
     lacked_code: bool,
     records: RecordWriter,
     record_turns: RecordTurns,
-    /// What its activations' ids end with.
+    /// The suffix of this node's activation ids.
     mark: Mark,
     journal: Journal,
     replication: Replication,
@@ -95,15 +94,15 @@ struct Inner {
     sequences: Sequences,
     specs: Specs,
     publisher: Publisher,
-    /// Held while what peers told of actions is written.
+    /// Held while registry entries received from peers are written to disk.
     storing: Arc<tokio::sync::Mutex<()>>,
     metrics: Metrics,
     events: broadcast::Sender<Arc<api_types::Event>>,
     core_events: broadcast::Sender<Event>,
     drained: watch::Sender<Option<DrainEnd>>,
-    /// Somebody asked the node to go: why.
+    /// Set to the reason once the node has to leave.
     leaving: watch::Sender<Option<Leaving>>,
-    /// It goes down: what is owed and waits is the next start's.
+    /// Set during shutdown. Queued asynchronous activations then stay in the journal for the next start.
     stopping: AtomicBool,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -112,16 +111,16 @@ struct Inner {
     blocking: Blocking,
 }
 
-/// Why a node goes by itself.
+/// Why a node initiates its own shutdown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Leaving {
-    /// An operator said so.
+    /// An operator requested it.
     Asked,
-    /// A newer agent answers for this node's id: this one must not go on.
+    /// A newer agent uses this node's id, so this agent must stop.
     Replaced { by_epoch: u64, at: SocketAddr },
 }
 
-/// What a node is made of beside its configuration: production's parts, or a simulation's.
+/// The dependencies of a node, real or simulated.
 pub struct Parts {
     pub engine: Arc<dyn Engine>,
     pub store: Arc<dyn Store>,
@@ -129,10 +128,10 @@ pub struct Parts {
     pub datagrams: Arc<dyn Datagrams>,
     pub clock: Clock,
     pub data_dir: DataDir,
-    /// Whether faults can be made on purpose; the clock is then the one that they bend.
+    /// Enables fault injection. `clock` must then be the clock that the fault table adjusts.
     pub faults: Option<Arc<Faults>>,
     pub blocking: Blocking,
-    /// Who is told the node's history; without, the file that is configured is.
+    /// Receives the node's history. Defaults to the configured history file, if any.
     pub history: Option<Arc<dyn HistorySink>>,
 }
 
@@ -174,7 +173,7 @@ pub enum StartError {
 impl Node {
     /// Starts a node: listens, joins the mesh, and serves until [`Node::shutdown`].
     ///
-    /// Boxed, like the rest of what other crates wait for: or each of them would compile what is behind it once more.
+    /// The future is boxed, like others that are awaited across crates, so that each crate does not compile it again.
     pub fn start(config: NodeConfig, parts: Parts) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(Self::set_up(config, parts))
     }
@@ -192,7 +191,8 @@ impl Node {
         let api_listener = net.listen_api(config.listen.api).await.map_err(listen("the API", config.listen.api))?;
         let api = api_listener.as_ref().map_or(Ok(config.listen.api), TcpListener::local_addr)?;
         let known = duplicate_id::ask(&config, &net, datagrams.as_ref()).await?;
-        // Not before: nodes that start together and ask each other would wait for answers that none can give yet.
+        // Listen only after the id check. Otherwise nodes that start together would connect to each other and wait for
+        // responses that none can send yet.
         let mesh_listener =
             net.listen(config.listen.mesh).await.map_err(listen("the mesh port (TCP)", config.listen.mesh))?;
         let epoch = Epoch(data_dir.next_epoch(clock.wall_us(), known)?);
@@ -265,7 +265,7 @@ impl Node {
             config,
         };
         let node = Self(Arc::new(inner));
-        // Before anybody can call: what is owed counts against the bounds.
+        // Count pending activations against the queue limits before any request can arrive.
         node.take_up(&mut owed, replicated);
         node.until_stopped(node.clone().run_timer());
         node.until_stopped(node.clone().watch_engine());
@@ -347,17 +347,17 @@ impl Node {
         Ok(())
     }
 
-    /// A task that the node's end waits for. It has to look at `stopped` wherever it waits for long.
+    /// Spawns a task that shutdown waits for. The task must select on `stopped` during every long wait.
     pub(crate) fn track(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.0.tasks.spawn(task);
     }
 
-    /// Waits until the node goes down.
+    /// Waits until shutdown cancels the node's tasks.
     pub(crate) async fn stopped(&self) {
         self.0.stop.cancelled().await;
     }
 
-    /// A task that is dropped when the node stops.
+    /// Spawns a task that is dropped when the node stops.
     pub(crate) fn until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
         let stop = self.0.stop.clone();
         self.0.tasks.spawn(async move {
@@ -368,7 +368,7 @@ impl Node {
         });
     }
 
-    /// Waits until somebody asks the node to go: `leave`, or a newer agent with the same id.
+    /// Waits until the node has to shut down, because of `leave` or a newer agent with the same id.
     pub async fn left(&self) -> Leaving {
         let mut leaving = self.0.leaving.subscribe();
         match leaving.wait_for(Option::is_some).await {
@@ -377,9 +377,9 @@ impl Node {
         }
     }
 
-    /// Ends the node: drains for as long as configured, tells the mesh, ends all containers, writes what is
-    /// still to be written. A node that nobody told to leave hands its containers over to its next life, if its
-    /// engine can.
+    /// Shuts the node down: drains until the configured deadline, notifies the mesh, removes all containers and flushes
+    /// pending writes. Unless the node is leaving, it keeps its containers for its next incarnation if the engine
+    /// supports that.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.wind_up())
     }
@@ -388,7 +388,7 @@ impl Node {
         self.0.journal.promise_no_more();
         self.0.stopping.store(true, Ordering::Relaxed);
         if let Some(faults) = &self.0.faults {
-            // A node that ends waits for nothing that was made to fail.
+            // Injected faults must not delay the shutdown.
             faults.heal();
         }
         let deadline = self.0.config.protocol.drain_deadline;
@@ -464,7 +464,7 @@ impl Node {
         self.0.data_dir.path().to_path_buf()
     }
 
-    /// What happens on this node, from now on.
+    /// Subscribes to this node's events.
     pub fn events(&self) -> broadcast::Receiver<Arc<api_types::Event>> {
         self.0.events.subscribe()
     }
@@ -524,13 +524,13 @@ impl Node {
         self.0.gossip.get()
     }
 
-    /// A look at the core and what its clock shows, for those who judge it; nothing may be decided on it.
+    /// Gives tests and checkers read access to the core and its clock. Protocol decisions must not depend on it.
     pub fn look<T>(&self, with: impl FnOnce(&embermesh_core::Node, Time) -> T) -> T {
         let now = self.0.driver.clock.now();
         self.0.driver.look(|core| with(core, now))
     }
 
-    /// What the timer sleeps until is no longer right: whoever bends the node's clock says so.
+    /// Makes the timer recompute its deadline. Call this after adjusting the node's clock.
     pub fn clock_changed(&self) {
         self.0.driver.clock_changed();
     }
@@ -554,7 +554,7 @@ impl Node {
         self.0.blocking
     }
 
-    /// What happens beside the core's steps.
+    /// Adds an event that happened outside the core's steps to the history.
     pub(crate) fn record_history(&self, what: What) {
         if let Some(history) = &self.0.history {
             let (at, node, epoch) = (self.driver().clock.now(), self.0.id.clone(), self.0.epoch);
@@ -662,14 +662,14 @@ impl Node {
         self.0.started.elapsed()
     }
 
-    /// Most bytes of an activation's parameters and of its result.
+    /// The size limit for an activation's parameters, and for its result.
     pub(crate) fn payload_bytes(&self) -> usize {
         usize::try_from(self.0.config.limits.payload_max.bytes()).unwrap_or(usize::MAX)
     }
 }
 
 impl NodeConfig {
-    /// The core's numbers.
+    /// The configuration of the protocol core.
     pub(crate) fn core(&self) -> embermesh_core::Config {
         let us = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
         let protocol = &self.protocol;

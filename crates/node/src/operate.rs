@@ -1,4 +1,4 @@
-//! What operators do by hand: intents, vetoes, releases, drain, leave. Each is an input like any other.
+//! Operator commands: intents, vetoes, releases, drain and leave. The core receives them as ordinary inputs.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,16 +18,16 @@ use crate::node::{Leaving, Node};
 use crate::status::{end_words, kind_name, veto_views};
 use crate::store::{ActivationFilter, ActivationRecord, ActivationSummary, StoreError};
 
-/// How much longer than its window an intent's end is waited for: the engine has to come free first.
+/// How long to wait for an intent's outcome beyond its window, since the engine may be busy.
 const INTENT_PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long who reads records waits for those on their way: longer than log lines are waited for, a peer's too.
+/// How long a query waits for records that are about to be stored. Exceeds the timeouts for local and remote log lines.
 pub(crate) const RECORD_PATIENCE: Duration = Duration::from_secs(5);
 
-/// A clock that is made to drift still moves on, at half its rate at least.
+/// The limit of injected drift: the clock still runs at half speed or more.
 const MAX_DRIFT_PPM: u64 = 500_000;
 
-/// Why something can't be done by hand.
+/// Why an operator command failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OperatorError {
     #[error("{0}")]
@@ -43,8 +43,8 @@ pub enum OperatorError {
 }
 
 impl Node {
-    /// Opens an intent on an own container and waits for how it ends. With `force` nobody is asked: a removal needs no
-    /// round, and of a pause's the vetoes don't count.
+    /// Opens an intent on a local container and waits for its outcome. With `force`, a removal skips the round and a
+    /// pause ignores vetoes.
     pub async fn open_intent(
         &self,
         container: &str,
@@ -103,7 +103,7 @@ impl Node {
         })
     }
 
-    /// What was made to go wrong here.
+    /// The faults currently injected at this node.
     pub fn faults_shown(&self) -> Result<api_types::FaultsView, OperatorError> {
         let faults = self.fault_injection()?;
         let links = faults.links_shown().into_iter().map(|(peer, fault)| api_types::LinkFaultView {
@@ -118,7 +118,7 @@ impl Node {
         })
     }
 
-    /// Makes things go wrong: all that is asked for, or nothing if one of it can't be.
+    /// Injects all requested faults, or none if any of them is invalid.
     pub fn change_faults(&self, request: api_types::FaultsRequest) -> Result<(), OperatorError> {
         let faults = self.fault_injection()?;
         let mut links = Vec::new();
@@ -161,7 +161,7 @@ impl Node {
         self.faults().ok_or_else(|| OperatorError::Forbidden(refused.to_owned()))
     }
 
-    /// A link's other end, by node id or address.
+    /// Resolves a node id or an address to the peer's mesh address.
     fn link_to(&self, peer: &str) -> Result<SocketAddr, OperatorError> {
         if let Ok(address) = peer.parse() {
             return Ok(address);
@@ -173,7 +173,7 @@ impl Node {
         })
     }
 
-    /// Objects to an intent, in this node's name.
+    /// Vetoes an intent on behalf of this node.
     pub async fn veto(&self, intent: &str, hold: Option<Duration>) -> Result<(), OperatorError> {
         let id: IntentId = parse(intent)?;
         let known = self.look_now(|core| {
@@ -187,7 +187,7 @@ impl Node {
         let hold_us = hold.map(|h| u64::try_from(h.as_micros()).unwrap_or(u64::MAX));
         let mut events = self.core_events();
         self.step(Input::VetoRequested { container: id.container.clone(), round: id.round, hold_us });
-        // Of an own container that step has decided it.
+        // For a local container, the step above has already counted or ignored the veto.
         while let Ok(event) = events.try_recv() {
             if matches!(&event, Event::VetoIgnored { container, round, .. } if (container, *round) == (&id.container, id.round))
             {
@@ -199,7 +199,7 @@ impl Node {
         Ok(())
     }
 
-    /// Gives a held lease back; runs on it go on.
+    /// Releases a held lease. Runs in progress on it continue.
     pub async fn release(&self, lease: &str) -> Result<(), OperatorError> {
         let id: LeaseId = parse(lease)?;
         let (held, holder) = self.look_now(|core| {
@@ -224,7 +224,7 @@ impl Node {
         Ok(())
     }
 
-    /// Stops taking work, finishes what runs and what was promised, and ends all containers.
+    /// Stops accepting work, finishes running and pending activations, and removes all containers.
     pub fn drain(
         &self,
         deadline: Option<Duration>,
@@ -253,7 +253,7 @@ impl Node {
         }
     }
 
-    /// Ends the node's work as its process ends, and its containers with it.
+    /// Stops the node's work and removes its containers during shutdown.
     pub(crate) async fn stop_work(&self, within: Duration) {
         let deadline_us = u64::try_from(within.as_micros()).unwrap_or(u64::MAX);
         let end = self.drained_by(Input::StopRequested { deadline_us }, within).await;
@@ -262,13 +262,14 @@ impl Node {
         }
     }
 
-    /// Has the core end its work; what is left of it at the deadline.
+    /// Starts a drain with `input`. Returns the work that remains when it ends, or `None` if the core does not report
+    /// in time.
     pub(crate) async fn drained_by(&self, input: Input, deadline: Duration) -> Option<DrainEnd> {
         let mut drained = self.drained();
         drained.mark_unchanged();
         self.step(input);
         self.publish_facts();
-        // The core reports at the deadline; a forced end takes the engine's time on top.
+        // The core reports at the deadline. A forced drain also needs time for the engine to remove containers.
         let ended = timeout(deadline + INTENT_PATIENCE, async {
             loop {
                 drained.changed().await.ok()?;
@@ -281,8 +282,8 @@ impl Node {
         ended.await.ok().flatten()
     }
 
-    /// Has the process drain, leave the mesh and end, once nothing is owed any more and its code and records are at other
-    /// nodes; with `force`, whatever is. Returns at once.
+    /// Asks the process to drain, leave the mesh and exit. Without `force`, the node first finishes its pending
+    /// activations and transfers its code and records to peers. Returns immediately.
     pub fn leave(&self, force: bool) {
         self.journal().promise_no_more();
         if force {
@@ -303,7 +304,8 @@ impl Node {
         });
     }
 
-    /// The record that this node has of an activation. One that is on its way is waited for: its caller may have its answer.
+    /// This node's record of an activation. Waits for a record that is about to be stored, since the client may already
+    /// have the response.
     pub async fn activation(
         &self,
         namespace: &str,
@@ -351,7 +353,8 @@ impl Node {
     }
 }
 
-/// How an intent ends. Should a stalled owner miss its round, `intent` becomes the next one: it is the same still.
+/// Waits for an intent's outcome. If a stalled owner misses the round, `intent` is updated to the round that replaces
+/// it.
 async fn closed(events: &mut Receiver<Event>, intent: &mut IntentId) -> Option<IntentEnd> {
     let mut missed = false;
     loop {
@@ -369,7 +372,7 @@ async fn closed(events: &mut Receiver<Event>, intent: &mut IntentId) -> Option<I
     }
 }
 
-/// Waits until a container is gone that was retired without asking: nothing was opened that could be committed.
+/// Waits for a forced removal to finish. It has no round, so there is no commit event to wait for.
 async fn removed(events: &mut Receiver<Event>, number: u64) -> Option<IntentEnd> {
     loop {
         match events.recv().await {

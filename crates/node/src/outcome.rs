@@ -1,4 +1,4 @@
-//! What a container's answer means, in OpenWhisk's terms.
+//! Maps a container's response to an OpenWhisk activation status and result.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::registry::action::Limits;
 use crate::store::ActivationStatus;
 use crate::text::shortened;
 
-/// Our runtimes pass no result on that is far over the limit, and say so by this status.
+/// Our runtimes respond with this status instead of a result that is far over the limit.
 const RESULT_TOO_LARGE: u16 = 507;
 
 /// How a run ended.
@@ -22,7 +22,7 @@ pub(crate) struct Outcome {
     /// The result; for a failure an object with `error`.
     pub(crate) result: Option<Box<RawValue>>,
     pub(crate) took: Duration,
-    /// Lines that it wrote, if the runtime counts them.
+    /// The number of log lines of the run, if the runtime counts them.
     pub(crate) log_lines: Option<u32>,
     pub(crate) timed_out: bool,
     /// What a container printed before its start failed.
@@ -98,7 +98,7 @@ impl Outcome {
         let mut status = ActivationStatus::Success;
         let valid = match body.trim_ascii_start().first() {
             Some(b'[') => Ok(()),
-            // Whatever `error` holds: `null` counts, as it does in OpenWhisk.
+            // Any `error` member counts, even `null`, as in OpenWhisk.
             Some(b'{') => json::each_name(body, |name| {
                 if name == b"error" {
                     status = ActivationStatus::ApplicationError;
@@ -135,7 +135,7 @@ impl Outcome {
         Self::failed(ActivationStatus::DeveloperError, &text)
     }
 
-    /// For the wire: a number that outgrows its type means unknown.
+    /// The line count for the wire, where `u32::MAX` means unknown.
     pub(crate) fn log_lines_message(&self) -> u32 {
         self.log_lines.unwrap_or(u32::MAX)
     }
@@ -145,7 +145,7 @@ impl Outcome {
     }
 }
 
-/// The error that a failed `/init` told.
+/// The error message of a failed `/init`.
 pub(crate) fn init_error(reply: &Reply) -> String {
     let failed = Outcome::of_failure(reply.status, &reply.body);
     let text = failed.result.and_then(|r| serde_json::from_str::<serde_json::Value>(r.get()).ok());
@@ -153,7 +153,8 @@ pub(crate) fn init_error(reply: &Reply) -> String {
     format!("Initialization has failed: {}", told.unwrap_or_default())
 }
 
-/// What to try where it may have run out of memory: a process that gets no more aborts, and seldom says why.
+/// Advice for a container that may have run out of memory. A process aborts when allocation fails, and seldom reports
+/// why.
 fn memory_advice(error: &EngineError, memory_mb: u64) -> String {
     match error {
         EngineError::Died(how) if how.starts_with("out of memory") || how.starts_with("killed by") => {

@@ -12,7 +12,7 @@ pub(crate) fn by_key<'a>(parameters: impl IntoIterator<Item = &'a KeyValue>) -> 
     parameters.into_iter().map(|parameter| (parameter.key.as_bytes(), parameter)).collect()
 }
 
-/// The same in the order in which the keys first appear.
+/// Like `by_key`, in the order in which the keys first appear.
 pub(crate) fn overlay<'a>(parameters: impl IntoIterator<Item = &'a KeyValue>) -> Vec<&'a KeyValue> {
     let all: Vec<_> = parameters.into_iter().collect();
     let mut last = by_key(all.iter().copied());

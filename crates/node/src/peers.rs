@@ -1,5 +1,4 @@
-//! Peers as the driver knows them: their addresses, what they tell of themselves, and one connection
-//! to each.
+//! The driver's peer table: each peer's address, gossiped metadata and connection.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,10 +23,10 @@ pub(crate) type Client = MeshClient<Channel>;
 /// Largest message taken from a peer, in bytes.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-/// A node that left may be started again, and brings its records back: it is missed for so long.
+/// How long the records of a node that left are reported as missing. The node may restart and bring them back.
 const COMES_BACK: Duration = Duration::from_secs(600);
 
-/// What a node tells of itself in gossip, once.
+/// Static metadata that a node gossips once.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct About {
     #[serde(default)]
@@ -51,20 +50,20 @@ pub(crate) struct Peer {
     pub(crate) draining: bool,
     pub(crate) about: About,
     pub(crate) exchange: Exchange,
-    /// It is of a version that can't be asked for activation records.
+    /// The peer's version does not support queries for activation records.
     pub(crate) tells_no_records: bool,
-    /// Since when it neither lives nor is back.
+    /// When the peer went down or left. Cleared when it returns.
     gone_since: Option<Instant>,
     client: Client,
 }
 
 impl Peer {
-    /// The peer lives and is not about to go.
+    /// Whether the peer is live and neither draining nor leaving.
     pub(crate) fn stays(&self) -> bool {
         self.live && !self.left && !self.draining
     }
 
-    /// It is silent, or has said that it leaves.
+    /// Marks the peer as down. `left` means that it announced its departure.
     pub(crate) fn goes(&mut self, left: bool) {
         (self.live, self.left) = (false, self.left || left);
         self.gone_since.get_or_insert_with(Instant::now);
@@ -75,7 +74,7 @@ impl Peer {
 #[derive(Debug, Default)]
 pub(crate) struct RecordKeepers {
     pub(crate) to_ask: Vec<(NodeId, Epoch, Client)>,
-    /// What they have can't be had now.
+    /// Nodes whose records are currently unavailable.
     pub(crate) silent: Vec<NodeId>,
 }
 
@@ -92,7 +91,7 @@ impl Peers {
         Self { net, cluster: cluster::header_value(cluster), table: Mutex::default(), own: OnceLock::new() }
     }
 
-    /// Makes a place for a peer that is not known yet: the one that has to be forgotten for it, a dead one.
+    /// Evicts a dead peer if the table is full and `id` is new. Returns the evicted peer.
     pub(crate) fn make_room(&self, id: &NodeId) -> Option<NodeId> {
         let mut table = self.lock();
         if table.len() < MOST_PEERS || table.contains_key(id) {
@@ -103,7 +102,7 @@ impl Peers {
         Some(dead)
     }
 
-    /// Notes a live peer; `false` if a newer epoch of it is known, or as many peers live as can be known.
+    /// Marks a peer as live. Returns `false` if a newer epoch of it is known or the table is full.
     pub(crate) fn up(&self, id: &NodeId, epoch: Epoch, mesh: SocketAddr) -> bool {
         let mut table = self.lock();
         if table.len() >= MOST_PEERS && !table.contains_key(id) {
@@ -152,7 +151,7 @@ impl Peers {
         self.lock().get(id).map(|p| p.epoch)
     }
 
-    /// What is known of that id: its highest epoch, and where it is if it counts as live.
+    /// The highest known epoch of a node, and its address if it is considered live.
     pub(crate) fn known(&self, id: &str) -> Option<(Epoch, Option<SocketAddr>)> {
         self.lock().get(&NodeId::new(id)).map(|p| (p.epoch, p.live.then_some(p.mesh)))
     }
@@ -169,8 +168,8 @@ impl Peers {
         self.lock().iter().filter(|(_, p)| p.live).map(|(id, p)| (id.clone(), p.client.clone())).collect()
     }
 
-    /// Whom to ask for activation records, and who has some that can't be had: those that died within `kept_for`, and
-    /// those that left a moment ago, maybe for a restart.
+    /// The peers to query for activation records, and the peers whose records are unavailable. The latter died within
+    /// `kept_for`, left recently (perhaps to restart), or don't support the query.
     pub(crate) fn record_keepers(&self, kept_for: Duration) -> RecordKeepers {
         let mut keepers = RecordKeepers::default();
         for (id, peer) in self.lock().iter() {
@@ -184,7 +183,7 @@ impl Peers {
         keepers
     }
 
-    /// Those that live and are not about to go.
+    /// The live peers that are neither draining nor leaving.
     pub(crate) fn staying(&self) -> BTreeMap<NodeId, Client> {
         let table = self.lock();
         let staying = table.iter().filter(|(_, p)| p.stays());
@@ -207,7 +206,7 @@ impl Peers {
         self.lock().values().filter(|p| p.live).map(|p| p.mesh).collect()
     }
 
-    /// Whether an exchange of actions with it begins now: the epoch for which it does.
+    /// Tries to begin a registry exchange with the peer. Returns the peer's epoch on success.
     pub(crate) fn begin_exchange(&self, id: &NodeId) -> Option<Epoch> {
         self.lock().get_mut(id).and_then(|p| p.exchange.begin().then_some(p.epoch))
     }

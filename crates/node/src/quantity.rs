@@ -1,7 +1,7 @@
-//! Sizes and durations as people write them: numbers with units, the same wherever one is taken.
+//! Parses sizes and durations with units, with the same syntax everywhere.
 //!
-//! A number may have a decimal point, and its unit may stand behind a space: `512MiB`, `0.5 GB`, `1.5s`, `1m 30s`. What a
-//! number without a unit means is for the place to say; here it is refused.
+//! A number may have a decimal point, and a space before its unit: `512MiB`, `0.5 GB`, `1.5s`, `1m 30s`. The parser
+//! rejects a number without a unit, unless the caller defines a default unit.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const SECOND_US: u64 = 1_000 * MILLISECOND_US;
 const MINUTE_US: u64 = 60 * SECOND_US;
 const HOUR_US: u64 = 60 * MINUTE_US;
 const DAY_US: u64 = 24 * HOUR_US;
-/// Digits behind the decimal point that count, and the parts that they make of one.
+/// The number of decimal places that are kept. `PARTS` is the matching fixed-point scale.
 const DECIMALS: usize = 12;
 const PARTS: u128 = 10u128.pow(DECIMALS as u32);
 
@@ -20,16 +20,16 @@ const PARTS: u128 = 10u128.pow(DECIMALS as u32);
 enum Wrong {
     /// Not numbers with units.
     Form,
-    /// It has a decimal comma.
+    /// The number has a decimal comma.
     Comma,
-    /// It has no unit.
+    /// The number has no unit.
     Bare,
     TooLarge,
-    /// It would be rounded to nothing.
+    /// The value would round to zero.
     TooSmall,
 }
 
-/// Microseconds count, and what is finer is rounded.
+/// Parses a duration, rounded to microseconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let us = read(text, duration_unit, 1).map_err(|wrong| match wrong {
         _ if text.trim_end().ends_with('M') => {
@@ -42,17 +42,18 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_micros(us))
 }
 
-/// Bytes. A `KB`, `MB`, `GB` or `TB` has 1000s; a `KiB`, `Ki` or `K` and so on has 1024s.
+/// Parses a size in bytes. `KB`, `MB`, `GB` and `TB` are powers of 1000. `KiB`, `Ki`, `K` and so on are powers of 1024.
 pub fn bytes(text: &str) -> Result<u64, String> {
     size(text, 1_000, 1)
 }
 
-/// Megabytes of 1,048,576 bytes, as OpenWhisk counts memory: by number alone, or a size in which all units have 1024s.
+/// Parses megabytes of 1,048,576 bytes, as OpenWhisk counts memory. Accepts a bare number or a size. All units are
+/// powers of 1024.
 pub fn megabytes(text: &str) -> Result<u64, String> {
     text.trim().parse().or_else(|_| size(text, KIB, MIB))
 }
 
-/// Milliseconds, by number alone or as a duration.
+/// Parses milliseconds from a bare number or a duration.
 pub fn milliseconds(text: &str) -> Result<u64, String> {
     text.trim().parse().or_else(|_| match duration(text)?.as_micros() {
         0 => Ok(0),
@@ -81,7 +82,7 @@ fn told(text: &str, what: &str, wrong: &Wrong, examples: &str) -> String {
 
 fn duration_unit(name: &str) -> Option<u64> {
     Some(match name {
-        // To some a minute, to others a month.
+        // Ambiguous: minute or month.
         "M" => return None,
         _ => match name.to_lowercase().as_str() {
             "us" | "µs" | "μs" => 1,

@@ -1,4 +1,4 @@
-//! What is kept of an activation that has ended: made once, and stored when its log lines are there.
+//! Builds the record of a finished activation, and stores it once its log lines have arrived.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub(crate) struct Ended {
     pub(crate) started_ms: u64,
     pub(crate) waited: Duration,
     pub(crate) init_ms: Option<u64>,
-    /// Where its log lines are: at a peer, or here.
+    /// The peer that ran the activation and has its log lines. A local run sets `log` instead.
     pub(crate) ran_at: Option<NodeId>,
     pub(crate) log: Option<Arc<ContainerLog>>,
     pub(crate) indeterminate: bool,
@@ -35,7 +35,7 @@ pub(crate) struct Ended {
 }
 
 impl Ended {
-    /// It did not run, or nobody knows where.
+    /// The activation did not run, or its location is unknown.
     pub(crate) fn without_run(activation: &Activation, outcome: Outcome) -> Self {
         Self {
             outcome,
@@ -50,7 +50,7 @@ impl Ended {
         }
     }
 
-    /// It ran at a peer.
+    /// The activation ran at a peer.
     pub(crate) fn remote(outcome: Outcome, served: Served, started_ms: u64, waited: Duration, peer: NodeId) -> Self {
         Self {
             outcome,
@@ -65,7 +65,7 @@ impl Ended {
         }
     }
 
-    /// Nobody will know whether it ran.
+    /// Whether the activation ran can't be determined.
     pub(crate) fn indeterminate(activation: &Activation, why: &str) -> Self {
         let outcome = Outcome::failed(ActivationStatus::InternalError, why);
         Self { indeterminate: true, ..Self::without_run(activation, outcome) }
@@ -73,11 +73,11 @@ impl Ended {
 }
 
 impl Node {
-    /// Makes the record, and has it stored when its log lines are there.
+    /// Builds the record. It is stored in the background once its log lines have arrived.
     pub(crate) fn record(&self, activation: &Arc<Activation>, ended: Ended) -> ActivationRecord {
         let entry = &activation.entry;
         let end_ms = ended.started_ms + ended.outcome.took.as_millis() as u64;
-        // As in OpenWhisk, an activation begins with the initialisation, as far as it had to wait for it.
+        // As in OpenWhisk, the duration includes the part of the initialisation that the activation waited for.
         let waited_ms = ended.waited.as_millis() as u64;
         let init_ms = ended.init_ms.map(|init_ms| init_ms.min(waited_ms));
         let start_ms = ended.started_ms.saturating_sub(init_ms.unwrap_or(0));
@@ -150,7 +150,7 @@ impl Node {
         record
     }
 
-    /// The one record of an activation that was owed, of which no action is known any more.
+    /// Records the failure of a pending activation whose action no longer exists.
     pub(crate) async fn record_failed(&self, kept: &Kept, why: &str, indeterminate: bool) {
         self.end_owed(kept.id, self.failure_record(kept, why, indeterminate)).await;
     }
@@ -179,7 +179,7 @@ impl Node {
         }
     }
 
-    /// The record takes the place of what was owed; it can be seen once it is on disk.
+    /// Replaces the pending journal entry with the record. The record becomes visible once it is on disk.
     async fn end_owed(&self, id: ActivationId, record: ActivationRecord) {
         if let Some(owed) = self.replication().owed(id) {
             return owed.set(Progress::Ended(Arc::new(record)));
@@ -210,7 +210,7 @@ impl Node {
     }
 }
 
-/// How an activation came to its slot, as records show it.
+/// The value of the `served` annotation: how the activation got its slot.
 fn served_name(served: Served) -> &'static str {
     match served {
         Served::Local => "local",

@@ -1,7 +1,8 @@
-//! Activation records of the whole mesh, at whichever node they are asked for.
+//! Queries the activation records of the whole mesh from any node.
 //!
-//! A node looks at what it has itself (`here`), and asks its live peers for what they have (`asking`); no peer asks further.
-//! Nodes that don't answer in time are named beside what was found: what they have is missing. `merging` makes one list of all.
+//! The node reads its own records (`here`) and queries its live peers (`asking`), which don't forward the query.
+//! `merging` combines the results into one list. The response names the nodes that did not respond in time, since their
+//! records are missing.
 
 mod asking;
 mod copies;
@@ -28,20 +29,20 @@ use merging::Merging;
 
 /// How long a peer may take to begin its answer.
 const ANSWER: Duration = Duration::from_secs(2);
-/// The same for those that may have made an activation's id, before all others are asked as well.
+/// The timeout for peers whose mark matches an activation's id. After it, all other peers are queried too.
 const HEAD_START: Duration = Duration::from_millis(500);
 /// Peers that are asked at once for one caller.
 const AT_ONCE: usize = 64;
-/// Callers for whom the mesh is asked at once; others wait, but not for longer than a peer may.
+/// The limit of concurrent mesh-wide queries. Further callers wait for up to `ANSWER`.
 const CALLERS: usize = 16;
-/// Answers to peers that are looked up at once.
+/// The limit of peers' queries that are served concurrently.
 const ANSWERS: usize = 64;
-/// A list that has not come together by then reaches too far back.
+/// The timeout for merging a list. A query that exceeds it reaches too far back.
 const LONGEST_LIST: Duration = Duration::from_secs(10);
 /// Whole records that are fetched at once for one list.
 const WHOLE_AT_ONCE: usize = 8;
 
-/// What bounds the work that records are to this node and to the mesh.
+/// Concurrency limits that bound the load of record queries on this node and the mesh.
 #[derive(Debug)]
 pub(crate) struct RecordTurns {
     callers: Semaphore,
@@ -72,7 +73,7 @@ impl RecordTurns {
     }
 }
 
-/// Why the mesh can't be asked.
+/// Why a mesh-wide query failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecordsError {
     #[error(transparent)]
@@ -86,19 +87,19 @@ pub(crate) enum RecordsError {
     TooFar,
 }
 
-/// What the nodes that answered have together.
+/// The combined result from the nodes that responded.
 #[derive(Debug)]
 pub(crate) struct Gathered<T> {
     pub(crate) found: T,
-    /// What these have is missing.
+    /// Nodes whose records are missing from the result.
     pub(crate) unanswered: Vec<NodeId>,
 }
 
-/// What became of one activation.
+/// The result of looking up one activation.
 #[derive(Debug)]
 pub(crate) enum Sought {
     Record(Arc<ActivationRecord>),
-    /// That node has taken it, and it has not ended.
+    /// Node `at` has accepted the activation, which has not ended yet.
     Unfinished {
         at: NodeId,
     },
@@ -109,7 +110,7 @@ pub(crate) enum Sought {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Scope<'a> {
     pub(crate) namespace: &'a str,
-    /// Those of the whole mesh, not of this node alone.
+    /// Whether to query the whole mesh instead of only this node.
     pub(crate) all_nodes: bool,
 }
 
@@ -121,7 +122,7 @@ enum Place {
 }
 
 impl Node {
-    /// The record of one activation, wherever it is. The node that its id bears the mark of is asked first.
+    /// Finds an activation's record on any node. Peers whose mark matches the id are asked before the others.
     pub(crate) async fn find_record(
         &self,
         scope: Scope<'_>,
@@ -173,7 +174,7 @@ impl Node {
         Ok(Gathered { found: Sought::Unknown, unanswered })
     }
 
-    /// Whether a live peer has the activation's record, or goes on with it.
+    /// Whether a live peer has the activation's record or is still processing it.
     pub(crate) async fn is_known_to_peers(&self, namespace: &str, id: ActivationId) -> bool {
         let _turn = self.record_turns().abandoned.acquire().await;
         let peers = stream::iter(self.record_keepers().await.to_ask);
@@ -182,7 +183,7 @@ impl Node {
         answers.buffer_unordered(AT_ONCE).any(is_known).await
     }
 
-    /// Lines of a list, the newest first.
+    /// Lists activation summaries, newest first.
     pub(crate) async fn list_records(
         &self,
         scope: Scope<'_>,
@@ -194,7 +195,7 @@ impl Node {
         Ok(Gathered { found: found.into_iter().map(|(_, line)| line).collect(), unanswered })
     }
 
-    /// The same list as whole records. It ends early rather than hold more than `MAX_LIST_BYTES`.
+    /// Lists full records. The list is truncated at `MAX_LIST_BYTES`.
     pub(crate) async fn list_whole_records(
         &self,
         scope: Scope<'_>,
@@ -206,14 +207,14 @@ impl Node {
         let (places, fell_silent) = (&places, &fell_silent);
         let fetches = stream::iter(found).map(|(number, line)| async move {
             let id = u128::from_str_radix(&line.activation_id, 16).unwrap_or_default();
-            // Nobody waits for the same silent node again and again.
+            // Skip a node that has already failed to respond.
             if fell_silent[number].load(Ordering::Relaxed) {
                 return Ok(None);
             }
             let wanted = Wanted::Record(ActivationId(id));
             Ok::<_, StoreError>(match self.ask_at(places[number].clone(), scope.namespace, wanted).await? {
                 Some(Found::Record(record)) => Some(record),
-                // It was just removed, for its age.
+                // The record expired after it was listed.
                 Some(_) => None,
                 None => {
                     fell_silent[number].store(true, Ordering::Relaxed);
@@ -238,7 +239,7 @@ impl Node {
         Ok(Gathered { found: records, unanswered })
     }
 
-    /// How many there are, less those to skip.
+    /// Counts the matching records, minus `filter.skip`.
     pub(crate) async fn count_records(
         &self,
         scope: Scope<'_>,
@@ -267,7 +268,7 @@ impl Node {
         Ok(Gathered { found: total.saturating_sub(filter.skip as u64), unanswered })
     }
 
-    /// The merged list; each line with the number of the place that has it.
+    /// The merged list. Each summary comes with the index of its source in `places`.
     async fn merged(
         &self,
         scope: Scope<'_>,
@@ -315,7 +316,7 @@ impl Node {
         }
     }
 
-    /// Where the records of a list are, who has some that can't be had, and the turn to ask.
+    /// Returns a query permit, the nodes to query, and the nodes whose records are unavailable.
     async fn places(
         &self,
         scope: Scope<'_>,
@@ -329,7 +330,7 @@ impl Node {
         Ok((Some(turn), std::iter::once(Place::Here).chain(peers).collect(), silent))
     }
 
-    /// A node that has just started may know nobody yet.
+    /// Waits for the mesh first, since a node that has just started may not know any peers yet.
     async fn record_keepers(&self) -> RecordKeepers {
         self.await_mesh().await;
         self.peers().record_keepers(self.config().store.retention_age)

@@ -1,4 +1,5 @@
-//! After a restart or a takeover: what is owed is run, asked for where it was handed on, or ended as indeterminate.
+//! Recovers pending activations after a restart or a takeover. Each is run, queried at the node it was dispatched to,
+//! or recorded as indeterminate.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,13 +20,13 @@ use crate::replication::Stored;
 use crate::rpc::recover_run::RecoveredRun;
 use crate::store::journal::{Entry, Kept, Started};
 
-/// How many of each action are run at once of those that are owed: its queue has room for new ones meanwhile, three quarters
-/// of it at least.
+/// The limit of concurrently recovered activations per action. Recovery also leaves at least three quarters of the
+/// action's queue to new calls.
 const AT_ONCE: usize = 256;
-/// How long the mesh may take to form before this node goes on alone.
+/// How long to wait for a first peer before continuing alone.
 const MESH_PATIENCE: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Runs of one activation that is idempotent; as in the core.
+/// The maximum number of attempts of an idempotent activation, as in the core.
 const MOST_ATTEMPTS: u32 = 3;
 
 const RESTARTED: &str = "The node that accepted the activation ended while it ran in a container of its own: whether it ran to its end is not known.";
@@ -33,9 +34,9 @@ const NOT_TOLD: &str = "The node that accepted the activation was restarted or l
 const UNKNOWN_ACTION: &str = "The action is gone: it did not run.";
 
 impl Node {
-    /// Counts what is owed, before anything else is accepted.
+    /// Counts the pending activations against the queue limits. Call this before accepting new ones.
     pub(crate) fn take_up(&self, owed: &mut Vec<Entry>, replicated: Vec<Stored>) {
-        // A life tells first how it began.
+        // The first step writes `Began`, which must be the incarnation's first history record.
         self.step(Input::Tick);
         let with_copies = replicated.iter().flat_map(|stored| stored.owed_by(self.folder()));
         let activations = owed.iter().map(|entry| entry.kept.id).chain(with_copies).collect();
@@ -52,7 +53,7 @@ impl Node {
         }
     }
 
-    /// Goes on with what is owed.
+    /// Resumes pending activations in the background.
     pub(crate) fn recover(&self, owed: Vec<Entry>) {
         if owed.is_empty() {
             return;
@@ -109,7 +110,8 @@ impl Node {
         self.end_unknown(&kept, &started, why, gate).await;
     }
 
-    /// It may have run: told as that, or run again if its user allows.
+    /// Handles an activation that may have run. Retries it if the action is idempotent and attempts remain, and
+    /// otherwise records it as indeterminate.
     async fn end_unknown(&self, kept: &Kept, started: &Started, why: &str, gate: Arc<Semaphore>) {
         let next = started.attempt + 1;
         let again = self.find_action(&kept.namespace, &kept.name).await.is_some_and(|action| action.idempotent());
@@ -134,7 +136,7 @@ impl Node {
         match self.activation_of(kept, attempt) {
             Some(activation) if !activation.entry.deleted => {
                 let first = self.ask(&activation, true);
-                // What became of it is in its record, or it is owed still.
+                // The result can be ignored: the activation either has a record or is still pending.
                 self.clone().run_to_end(activation, first).await.ok();
             }
             _ => self.record_failed(kept, UNKNOWN_ACTION, attempt > 0).await,
@@ -142,7 +144,7 @@ impl Node {
         drop(permit);
     }
 
-    /// With the action as it is known now, deleted or not.
+    /// Rebuilds the activation with the action's current entry, which may be a tombstone.
     fn activation_of(&self, kept: &Kept, attempt: u32) -> Option<Arc<Activation>> {
         let entry = self.registry().get_called(&kept.namespace, &kept.name)?;
         let call = Call {
@@ -155,7 +157,7 @@ impl Node {
         Some(Activation::new(kept.id, entry, call, kept.accepted_ms, Keeping::promised(attempt)))
     }
 
-    /// How long its run may take: as long as any, if the action is not known.
+    /// The action's timeout, or the maximum timeout if the action is unknown.
     fn longest_run(&self, kept: &Kept) -> Duration {
         let entry = self.registry().get_called(&kept.namespace, &kept.name);
         entry.map_or(self.limits().timeout_max, |entry| Duration::from_millis(entry.limits.timeout))
@@ -165,12 +167,12 @@ impl Node {
         if is_alone(self.config()) { Duration::ZERO } else { MESH_PATIENCE }
     }
 
-    /// Whether a peer is known, or there is none to wait for any more.
+    /// Whether a live peer is known, or the wait for one is over.
     pub(crate) fn has_mesh(&self) -> bool {
         self.driver().look(|core| core.live_peers()) > 0 || self.uptime() >= self.mesh_patience()
     }
 
-    /// Waits for a first peer, for as long as there may be one.
+    /// Waits for a first live peer, until `mesh_patience` has passed since startup.
     pub(crate) async fn await_mesh(&self) {
         let formed = async {
             while !self.has_mesh() {

@@ -98,7 +98,7 @@ impl Pair {
 }
 
 impl Progress {
-    /// What recovery goes on with.
+    /// The entry to recover, if the activation is still pending.
     fn entry(&self, kept: &Arc<Kept>) -> Option<Entry> {
         let Self::Pending(started) = self else { return None };
         Some(Entry { kept: kept.clone(), started: started.clone() })
@@ -134,7 +134,7 @@ impl Replication {
 }
 
 impl Stored {
-    /// The activations that the folder owes as the pair's primary.
+    /// The pending activations for which `folder` is the pair's primary.
     pub(crate) fn owed_by(&self, folder: FolderId) -> impl Iterator<Item = ActivationId> {
         let own = self.entries.iter().filter(move |_| self.pair.primary.folder == folder);
         own.filter(|(_, progress)| !matches!(progress, Progress::Withdrawn)).map(|(kept, _)| kept.id)
@@ -142,8 +142,8 @@ impl Stored {
 }
 
 impl Node {
-    /// Goes on with the entries that the data folder holds. A restart of the primary ends a pair. Returns
-    /// the entries to recover.
+    /// Resumes replication of the entries in the data folder. A restart of the primary ends a pair. Returns the entries
+    /// to recover.
     pub(crate) fn resume_replication(&self, stored: Vec<Stored>) -> Vec<Entry> {
         let mut pending = Vec::new();
         for Stored { pair, entries } in stored {
@@ -167,8 +167,8 @@ impl Node {
         timeout(self.config().journal.peer_timeout(), flushed).await.ok();
     }
 
-    /// Before a leave: waits until primaries have replaced this node, whose refusal their next heartbeat meets. The
-    /// backup of a primary that has just died gets this node's vote meanwhile.
+    /// Before a leave: waits until the primaries have replaced this node, which they do when it refuses their next
+    /// heartbeat. Meanwhile this node can still vote for the backup of a primary that has just died.
     pub(crate) async fn leave_pairs(&self) {
         let linger = self.config().journal.takeover_after + 2 * self.config().journal.heartbeat();
         self.until_replication(|state| {
@@ -183,7 +183,7 @@ impl Node {
         }
     }
 
-    /// Refuses unless this node can keep something for others. `FAILED_PRECONDITION` says that it is on its way out.
+    /// Fails unless this node can store copies for peers. `FAILED_PRECONDITION` means that it is draining or leaving.
     pub(crate) fn check_takes_copies(&self) -> Result<(), Status> {
         if self.journal().promises_no_more() || self.driver().look(|core| core.draining()) {
             return Err(Status::failed_precondition("the node drains or leaves"));

@@ -14,14 +14,14 @@ use crate::registry::annotations::FINAL;
 use crate::registry::{RegistryError, name};
 use crate::{json, parameters};
 
-/// The action that a name means.
+/// The action that a name resolves to.
 #[derive(Debug)]
 pub(crate) struct Target {
     pub(crate) action: Arc<ActionEntry>,
     package: Option<Package>,
 }
 
-/// The package that a name means.
+/// The package that a name resolves to.
 #[derive(Debug)]
 pub(crate) struct Package {
     /// The package that has the actions.

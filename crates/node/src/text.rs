@@ -1,5 +1,5 @@
-//! Text as editors and other tools hand it on: files in UTF-8, with or without a byte-order mark, or in UTF-16; variables in
-//! quotes. And text as messages show it.
+//! Text helpers: decoding files (UTF-8 or UTF-16, with or without a byte-order mark), unquoting environment variables,
+//! and shortening messages.
 
 use std::borrow::Cow;
 use std::io;
@@ -12,7 +12,7 @@ pub fn read(path: &Path) -> io::Result<String> {
     decode(std::fs::read(path)?).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
 }
 
-/// A variable's value without the quotes that belong to a shell: some tools pass them on from their files of variables.
+/// Strips shell quotes from a variable's value. Some tools pass them on from their environment files.
 pub fn unquoted(value: &str) -> &str {
     let value = value.trim();
     let inside = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
@@ -21,7 +21,7 @@ pub fn unquoted(value: &str) -> &str {
 
 /// The text, without a byte-order mark.
 pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    // ASCII that was saved as UTF-16 is known by its zeros where the mark is missing.
+    // Without a byte-order mark, ASCII saved as UTF-16 is recognised by its zero bytes.
     let pair: Option<fn([u8; 2]) -> u16> = match bytes[..] {
         [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => Some(u16::from_le_bytes),
         [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => Some(u16::from_be_bytes),
@@ -44,7 +44,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
     Ok(text)
 }
 
-/// Begin and end of what is longer: a message ends with what to try.
+/// Cuts the middle out of a long message. The end is kept because it usually holds the advice.
 pub fn shortened(message: &str, most_chars: usize) -> Cow<'_, str> {
     let chars = message.chars().count();
     if chars <= most_chars {
