@@ -167,7 +167,7 @@ impl fmt::Display for Endpoint {
 pub enum ServeError {
     #[error("cannot listen on {endpoint}: {source}; give another one by {SOCKET_VARIABLE} or {PORT_VARIABLE}")]
     Bind { endpoint: Endpoint, source: io::Error },
-    #[error("{variable} is {value:?}, which is not a number it could be: set a smaller one or unset it")]
+    #[error("{variable} is {value:?}, which is not a number in the valid range: set a smaller one or unset it")]
     Number { variable: &'static str, value: String },
     #[error("stdout or stderr cannot be written: {0}; start the action with both open")]
     Output(io::Error),

@@ -117,7 +117,7 @@ impl Server {
         }
         let init = match InitRequest::parse(&body) {
             Ok(init) => init,
-            Err(e) => return Answer::error(400, format!("the body of /init is not what it should be: {e}")),
+            Err(e) => return Answer::error(400, format!("the body of /init is malformed: {e}")),
         };
         let permit = match self.gate.begin_init() {
             Ok(permit) => permit,
@@ -168,7 +168,7 @@ impl Server {
     pub(crate) async fn run_by(&self, epoch: Option<u64>, body: Bytes) -> Answer {
         let request = match RunRequest::parse(&body) {
             Ok(request) => request,
-            Err(e) => return Answer::error(400, format!("the body of /run is not what it should be: {e}")),
+            Err(e) => return Answer::error(400, format!("the body of /run is malformed: {e}")),
         };
         let _permit = match self.gate.begin_run() {
             Ok(permit) => permit,

@@ -108,7 +108,7 @@ impl Child {
     pub(super) async fn ended(&self) -> String {
         let mut exit = self.exit.clone();
         let ended = exit.wait_for(Option::is_some).await;
-        ended.ok().and_then(|how| how.clone()).unwrap_or_else(|| "nobody saw how".to_owned())
+        ended.ok().and_then(|how| how.clone()).unwrap_or_else(|| "exit status unknown".to_owned())
     }
 
     pub(super) fn kill(&self) {

@@ -196,7 +196,7 @@ impl Process {
 
     /// The exit reason, with the last stderr lines of run `number` only.
     fn ended(&self, number: Option<u64>) -> String {
-        let how = self.ended.get().map_or("nobody saw how", String::as_str);
+        let how = self.ended.get().map_or("exit status unknown", String::as_str);
         self.output.explained(how, number)
     }
 }

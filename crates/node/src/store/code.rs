@@ -30,7 +30,7 @@ pub enum CodeError {
     TooLarge { bytes: u64, limit: u64 },
     #[error("`{0}` is no code hash: it has 64 digits of 0-9 and a-f")]
     BadHash(String),
-    #[error("what came is not the code {0}")]
+    #[error("the received code does not match the hash {0}")]
     OtherCode(String),
     #[error("code in {path} can't be read or written ({source}): check the disk and the permissions")]
     Io { path: PathBuf, source: io::Error },

@@ -414,7 +414,7 @@ impl Shared {
         if state.committing && !state.trouble {
             (state.trouble, state.late) = (true, true);
             self.trouble.send_replace(Some(late.to_string()));
-            tracing::error!(error = %late, "no new activation is accepted without a caller that waits");
+            tracing::error!(error = %late, "new asynchronous invocations are refused");
         }
         late
     }
@@ -516,7 +516,7 @@ impl Writing {
     /// Fails the `Accepted` and `Started` steps of the group and of the queue. Requeues all other steps.
     fn refuse(&mut self, group: Vec<Ask>, error: &StoreError) {
         let reason = error.to_string();
-        tracing::error!(%error, "the journal can't be written: no new activation is accepted without a caller that waits");
+        tracing::error!(%error, "the journal can't be written: new asynchronous invocations are refused");
         let mut refused = Vec::new();
         let mut state = self.shared.lock();
         self.shared.answered(&mut state);

@@ -245,7 +245,7 @@ impl Store for RedbStore {
         // An empty transaction makes those before it durable.
         self.begin_write("sync")?.commit("sync")?;
         if self.opened.was_reopened() {
-            return Err(failed("sync")("it was opened again, without what was not on disk yet"));
+            return Err(failed("sync")("the file was opened again, and unsynced writes were lost"));
         }
         Ok(())
     }
