@@ -1,4 +1,4 @@
-//! What the API says of itself, namespaces and their limits.
+//! The routes that describe the API, the namespaces and their limits.
 
 use axum::http::StatusCode;
 use serde_json::{Map, Value, json};
@@ -39,7 +39,7 @@ pub(super) async fn limits(front: Shared, asked: Request) -> Answer {
     json(StatusCode::OK, &user_limits(front.node.limits()))
 }
 
-/// Durations in milliseconds, sizes in bytes, as OpenWhisk has them here.
+/// Durations are in milliseconds and sizes in bytes, as on this route in OpenWhisk.
 fn description(limits: &LimitsSection) -> Value {
     json!({
         "description": "Embermesh, with the OpenWhisk API",
@@ -72,7 +72,7 @@ fn description(limits: &LimitsSection) -> Value {
 
 fn runtimes() -> Value {
     let mut families = Map::new();
-    // An image of the user's is no runtime of ours.
+    // A blackbox action brings its own image, so its kind is not listed as a runtime.
     for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::Blackbox) {
         let family = kind.as_str().split(':').next().unwrap_or_default();
         let runtime = |name: &&str| {
@@ -86,7 +86,7 @@ fn runtimes() -> Value {
     families.into()
 }
 
-/// Memory and logs in megabytes, times in milliseconds, as actions' limits have them.
+/// Memory and logs are in megabytes and times in milliseconds, as in an action's limits.
 fn user_limits(limits: &LimitsSection) -> Value {
     json!({
         "allowedKinds": Kind::ALL,

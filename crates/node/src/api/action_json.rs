@@ -18,14 +18,14 @@ use crate::registry::name::{self, EntityName};
 use crate::registry::{ActionChange, LimitsChange};
 use crate::runtime_request::Code;
 
-/// The annotation that names the kind: ours to say, whatever a client sends back.
+/// The annotation that names the kind. The server derives it and ignores a client's value.
 const EXEC: &str = "exec";
 /// The parameter in which OpenWhisk shows the components of a sequence.
 const COMPONENTS: &str = "_actions";
 /// Longest part of an unknown kind to show.
 const MAX_KIND_CHARS: usize = 100;
 
-/// What the body of a PUT asks for. Blocks for as long as large code takes to decode.
+/// Parses the body of a PUT. Decoding large code blocks the thread.
 pub(super) fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiError> {
     let asked: Request<'_> = if body.is_empty() { Request::default() } else { body::parse("the action", body)? };
     let exec = asked.exec.unwrap_or_default();
@@ -35,7 +35,7 @@ pub(super) fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiErr
         kind,
         image: exec.image,
         main: exec.main,
-        // Named by its hash once it is stored.
+        // Set to the code's hash once the code is stored.
         code: None,
         limits: LimitsChange {
             memory: limits.memory,
@@ -59,7 +59,7 @@ pub(super) fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiErr
 
 /// Reads `/namespace/[package/]action`, or `[package/]action` of the caller's namespace. The registry checks the parts.
 fn component(text: &str) -> EntityName {
-    // As in OpenWhisk, a namespace needs no slash before it where it can't be taken for a package.
+    // As in OpenWhisk, the leading slash is optional if the namespace can't be mistaken for a package.
     let has_namespace =
         |first: &str, rest: &str| text.starts_with('/') || real_namespace(first) == GUEST || rest.contains('/');
     let path = text.strip_prefix('/').unwrap_or(text);
@@ -77,7 +77,7 @@ pub fn whole<'a>(entry: &'a ActionEntry, code: Option<&'a [u8]>) -> Action<'a> {
     });
     let binary = match code {
         Some(code) => matches!(code, Code::Base64(_)),
-        // Not worth reading it: source travels as text, archives and executables don't.
+        // Infer this without loading the code: source is text, while archives and executables are binary.
         None => entry.archive || matches!(entry.kind, Kind::Native | Kind::ActionLoop),
     };
     let components: Vec<String> = entry.components.iter().map(ToString::to_string).collect();
@@ -89,7 +89,7 @@ pub fn whole<'a>(entry: &'a ActionEntry, code: Option<&'a [u8]>) -> Action<'a> {
     Action { exec: Some(exec), parameters: Some(parameters), ..summary(entry) }
 }
 
-/// The action as lists have it. To OpenWhisk's clients its package is a part of its namespace.
+/// The action as a list entry. OpenWhisk's clients expect the package as part of the namespace.
 pub fn summary(entry: &ActionEntry) -> Action<'_> {
     let (package, name) = name::split(&entry.name);
     Action {
@@ -143,8 +143,8 @@ struct Annotation<'a> {
     value: Cow<'a, Json>,
 }
 
-/// What a client sends. Clients send back what they got, and newer ones more: what isn't named here, such as
-/// `name` and `updated`, is not theirs to set.
+/// The body of a PUT. Other fields, such as `name` and `updated`, are ignored: clients send back the fields that they
+/// received, and newer clients add more.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Request<'a> {
@@ -188,7 +188,7 @@ fn kind(text: &str) -> Result<Kind, UnknownKind> {
     text.parse().map_err(|_| UnknownKind(text.chars().take(MAX_KIND_CHARS).collect()))
 }
 
-/// The code's bytes. Clients that don't say whether it is base64 mean, as in OpenWhisk, that it is if it can be.
+/// Decodes the code. Without `binary`, code that is valid base64 is treated as base64, as in OpenWhisk.
 fn decoded(SentCode(code): SentCode<'_>, binary: Option<bool>) -> Result<Bytes, ApiError> {
     match binary {
         Some(true) => {

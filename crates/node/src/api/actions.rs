@@ -1,4 +1,4 @@
-//! `…/actions`: making, changing, showing, listing and deleting them.
+//! `…/actions`: create, update, get, list and delete.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use crate::detached::Detached;
 use crate::registry::action::{ActionEntry, Collection};
 use crate::target::Target;
 
-/// From here on only few are taken in at a time.
+/// Uploads of at least this size share a concurrency limit.
 const LARGE_UPLOAD_BYTES: u64 = 4 << 20;
-/// The longest to wait for a turn.
+/// How long a large upload waits for a permit.
 const UPLOAD_WAIT: Duration = Duration::from_secs(30);
-/// How long the answer to a change waits for code that is at other nodes.
+/// How long the response to a change waits for code to be fetched from other nodes.
 const CODE_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) async fn list(front: Shared, asked: Request) -> Answer {
@@ -56,7 +56,7 @@ pub(super) async fn get(front: Shared, asked: Request) -> Answer {
 
 pub(super) async fn put(front: Shared, mut asked: Request) -> Answer {
     let with_code = asked.query().flag("code", true)?;
-    // A body that doesn't tell its length counts as large.
+    // A body of unknown length counts as large.
     let large = asked.announced_bytes().is_none_or(|bytes| bytes >= LARGE_UPLOAD_BYTES);
     let turn = match large {
         true => {
@@ -66,7 +66,7 @@ pub(super) async fn put(front: Shared, mut asked: Request) -> Answer {
     };
     let body = asked.read(&intake(&front)).await?;
     let (change, code) = apart_if(body.len() >= LARGE_BYTES, move || action_json::parse(&body)).await?;
-    // A client that hangs up does not make room for another upload as long as this one goes on.
+    // Hold the permit until the change completes, even if the client disconnects.
     Detached::new(async move {
         let _turn = turn;
         let entry = entities::put(front.clone(), asked, change, code).await?;
@@ -88,7 +88,7 @@ pub(super) async fn resolve(front: &Shared, namespace: &str, name: &str) -> Resu
     target.map_err(|error| unsupported::system_action(namespace, name).unwrap_or_else(|| error.into()))
 }
 
-/// The change is made, so code that can't be had is left out of the answer instead of failing it.
+/// The change has already succeeded, so unavailable code is omitted from the response and causes no error.
 async fn show_changed(front: &Shared, entry: Arc<ActionEntry>, with_code: bool) -> Answer {
     let code = if with_code { timeout(CODE_WAIT, front.node.code(&entry)).await.ok().flatten() } else { None };
     show(entry, code).await

@@ -1,4 +1,4 @@
-//! `…/activations`: what became of calls, whichever node took them.
+//! `…/activations`: the activation records of all nodes.
 
 use std::sync::Arc;
 
@@ -87,14 +87,14 @@ fn activation_id(text: &str) -> Result<ActivationId, ApiError> {
     number.map(ActivationId).ok_or_else(|| ApiError::BadActivationId { id: text.chars().take(100).collect() })
 }
 
-/// With `all_nodes=false` this node tells of its own only.
+/// `all_nodes=false` restricts the query to this node's records.
 fn scope(asked: &Request) -> Result<Scope<'_>, ApiError> {
     Ok(Scope { namespace: asked.namespace()?, all_nodes: asked.query().flag("all_nodes", true)? })
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum What {
-    /// With `unfinished` also activations that have not ended.
+    /// `unfinished` includes activations that have not ended.
     Summaries {
         unfinished: bool,
     },

@@ -1,4 +1,4 @@
-//! Takes in a call's body: within a size, and within a time even if it never comes.
+//! Reads a request body within size and time limits.
 
 use std::time::Duration;
 
@@ -11,20 +11,20 @@ use tokio::time::{Instant, timeout};
 use super::error::ApiError;
 use crate::json;
 
-/// No byte for so long, and it counts as lost.
+/// The timeout between two chunks of a body.
 const IDLE: Duration = Duration::from_secs(10);
-/// For all of it, however slow.
+/// The timeout for the whole body.
 const TOTAL: Duration = Duration::from_secs(120);
-/// Memory taken for a body on its announcement alone.
+/// The most memory that is preallocated based on `Content-Length`.
 const MAX_RESERVED_BYTES: u64 = 1 << 20;
 
-/// What is taken in, and how much.
+/// The limits and error texts for reading a body.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Intake {
     /// For errors, e.g. `the parameters`.
     pub(super) what: &'static str,
     pub(super) max_bytes: u64,
-    /// For whoever sends more.
+    /// Advice for a client that exceeds `max_bytes`.
     pub(super) advice: &'static str,
     pub(super) idle: Duration,
     pub(super) total: Duration,
@@ -40,14 +40,14 @@ impl Intake {
     }
 }
 
-/// The whole body, which is JSON, in UTF-8.
+/// Reads a whole JSON body and converts it to UTF-8.
 pub(super) async fn read_json(body: Body, intake: &Intake) -> Result<Bytes, ApiError> {
     let json = json::decoded(read(body, intake).await?);
-    // Text may grow when it is written in UTF-8.
+    // The conversion to UTF-8 may enlarge the body.
     if json.len() as u64 > intake.max_bytes { Err(intake.too_large(json.len() as u64, false)) } else { Ok(json) }
 }
 
-/// The whole body.
+/// Reads the whole body.
 pub(super) async fn read(body: Body, intake: &Intake) -> Result<Bytes, ApiError> {
     let announced = body.size_hint().lower();
     let mut incoming = Incoming { body, intake, received: 0, until: Instant::now() + intake.total };
@@ -57,7 +57,7 @@ pub(super) async fn read(body: Body, intake: &Intake) -> Result<Bytes, ApiError>
     let Some(first) = incoming.next().await? else {
         return Ok(Bytes::new());
     };
-    // Nearly always all of it.
+    // The first chunk is nearly always the whole body.
     if incoming.body.is_end_stream() && incoming.received <= intake.max_bytes {
         return Ok(first);
     }
@@ -70,20 +70,20 @@ pub(super) async fn read(body: Body, intake: &Intake) -> Result<Bytes, ApiError>
             None => return Ok(all.freeze()),
         }
     }
-    // How much more there is was not announced.
+    // The body's full length is unknown.
     Err(intake.too_large(incoming.received, true))
 }
 
-/// A JSON object of that type.
+/// Parses a JSON object as `T`.
 pub(super) fn parse<'a, T: Deserialize<'a>>(what: &'static str, body: &'a [u8]) -> Result<T, ApiError> {
-    // Else an array would do, as the fields in their order.
+    // serde would otherwise accept an array of the fields in order.
     if body.trim_ascii_start().first() != Some(&b'{') {
         check_object(what, body)?;
     }
     serde_json::from_slice(body).map_err(|e| bad_json(what, body, &e))
 }
 
-/// Whether it is one JSON object, without making anything of it.
+/// Checks that the body is a single JSON object, without building a value.
 pub(super) fn check_object(what: &'static str, body: &[u8]) -> Result<(), ApiError> {
     std::str::from_utf8(body).map_err(|e| ApiError::NotUtf8 { what, at: e.valid_up_to() })?;
     json::each_name(body, |_| {}).map_err(|e| bad_json(what, body, &e))
@@ -101,7 +101,7 @@ struct Incoming<'a> {
 }
 
 impl Incoming<'_> {
-    /// The next piece; `None` at the end.
+    /// The next chunk, or `None` at the end of the body.
     async fn next(&mut self) -> Result<Option<Bytes>, ApiError> {
         let (what, idle) = (self.intake.what, self.intake.idle);
         loop {
@@ -114,7 +114,7 @@ impl Incoming<'_> {
                 Ok(None) => return Ok(None),
                 Err(_) => return Err(ApiError::BodyLate { what, received: self.received, after: wait }),
             };
-            // Trailers say nothing here.
+            // Trailers are ignored.
             if let Ok(data) = frame.into_data() {
                 self.received += data.len() as u64;
                 return Ok(Some(data));

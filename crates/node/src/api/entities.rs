@@ -14,7 +14,7 @@ use crate::registry::ActionChange;
 use crate::registry::MAX_METADATA_BYTES;
 use crate::registry::action::{ActionEntry, KeyValue};
 
-/// The largest body of a PUT without its code: parameters, annotations and what is around them.
+/// The maximum size of a PUT body excluding code: parameters, annotations and the surrounding JSON.
 pub(super) const METADATA_BODY_BYTES: u64 = MAX_METADATA_BYTES as u64 + (1 << 20);
 
 /// One page of `entries`, or with `count=true` their number under the name of the collection.
@@ -45,7 +45,7 @@ pub(super) async fn put(
     Ok(front.node.put_action(namespace, &name, change, code, overwrite).await?)
 }
 
-/// Line breaks and spaces of a body are not to count against the size of parameters and annotations.
+/// Strips JSON whitespace, so that it does not count against the size limit of parameters and annotations.
 pub(super) fn compact(pairs: Vec<KeyValue>) -> Vec<KeyValue> {
     pairs.into_iter().map(|pair| KeyValue { value: pair.value.compact(), ..pair }).collect()
 }

@@ -1,4 +1,4 @@
-//! Why a call is refused: one enum, its statuses in one place, one shape on the wire.
+//! The API's errors, their HTTP statuses and their common JSON format.
 //!
 //! Where OpenWhisk has a message for the same refusal, ours begins with it, since scripts look for it.
 
@@ -21,10 +21,10 @@ use crate::store::{CodeError, StoreError};
 use crate::text::shortened;
 use crate::{ActionError, OperatorError};
 
-/// What it asks of a caller to whom nobody can say more.
+/// The `Retry-After` values for errors that carry no estimate of their own.
 const RETRY_AFTER_DRAIN: Duration = Duration::from_secs(5);
 const RETRY_AFTER_BUSY: Duration = Duration::from_secs(1);
-/// What came from outside may be quoted in an error, but not at any length.
+/// Error messages may quote client input, so their length is capped.
 const MAX_MESSAGE_CHARS: usize = 2_000;
 
 #[derive(Debug, thiserror::Error)]
@@ -103,7 +103,7 @@ pub(super) enum ApiError {
     Vanished,
 }
 
-/// OpenWhisk's: with one field missing, its command line says that the connection failed.
+/// OpenWhisk's error body. If `error` or `code` is missing, `wsk` reports a connection failure.
 #[derive(Debug, Serialize)]
 struct Body<'a> {
     error: &'a str,
@@ -111,7 +111,7 @@ struct Body<'a> {
     /// The offending value and what to try, where `error` is OpenWhisk's message alone.
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<String>,
-    /// Why it isn't ready, for `/readyz` only.
+    /// Why the node is not ready, for `/readyz` only.
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     not_ready: &'a [String],
 }
@@ -160,7 +160,7 @@ impl ApiError {
             | Self::Records(RecordsError::Busy)
             | Self::CodeUnavailable { .. }
             | Self::NotReady(_) => StatusCode::SERVICE_UNAVAILABLE,
-            // Nobody is there to read it.
+            // The client has disconnected and will not see this status.
             Self::Invoke(InvokeError::Cancelled) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Action(error) => action_status(error),
             Self::Operator(error) => operator_status(error),
@@ -184,7 +184,7 @@ impl ApiError {
         if let Self::NoActivation { unanswered, .. } = self {
             unanswered::tell(headers, unanswered);
         }
-        // The rest of the body, which may still come, is not going to be read.
+        // Close the connection, because the handler will not read the rest of the request body.
         if matches!(
             self,
             Self::TooLarge { .. }
@@ -225,7 +225,7 @@ impl ApiError {
     }
 }
 
-/// What a search leaves open.
+/// The end of the message for an unknown activation. It names any nodes that did not respond.
 fn unsaid(unanswered: &[NodeId]) -> String {
     if unanswered.is_empty() {
         return ", nor at any other node: check the id and the namespace; records are kept for some days".to_owned();

@@ -1,4 +1,4 @@
-//! `GET /mesh/v1/events`: what happens, as server-sent events, from the moment of the call on.
+//! `GET /mesh/v1/events`: streams the node's new events as server-sent events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use super::request::{Answer, Request};
 use crate::api_types::Event;
 use crate::clock::wall_ms;
 
-/// A comment so often shows both ends, and what is between them, that the other one is there.
+/// The interval of keep-alive comments, which show both ends and any proxies that the connection is alive.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 pub(super) async fn events(front: Shared, _asked: Request) -> Answer {
     let events = follow(front.node.events(), front.node.id().to_string());
-    // It would keep the server from ending.
+    // An endless stream would block the server's shutdown.
     let events = events.take_until(front.desk.closing().clone().cancelled_owned());
     let events = events.map(|event| sse::Event::default().json_data(&*event));
     Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response())
 }
 
-/// The events, and in the place of those that a slow reader missed one that counts them.
+/// Streams the events. Events that a slow reader missed are replaced by one `lagged` event with their count.
 fn follow(receiver: Receiver<Arc<Event>>, node_id: String) -> impl Stream<Item = Arc<Event>> {
     stream::unfold((receiver, node_id), |(mut receiver, node_id)| async move {
         let event = match receiver.recv().await {

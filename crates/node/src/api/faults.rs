@@ -1,4 +1,4 @@
-//! `/mesh/v1/faults`: faults made on purpose, at agents started with `--enable-fault-injection`.
+//! `/mesh/v1/faults`: fault injection, for agents started with `--enable-fault-injection`.
 
 use axum::http::StatusCode;
 

@@ -1,8 +1,8 @@
-//! Whether a client that has closed its sending side still waits for its answer.
+//! Distinguishes a half-closed client that still waits for its response from a client that has disconnected.
 //!
-//! Some close it after a whole call (`nc -N`, `socat`, some proxies); one that has gone looks the same, until something
-//! is sent to it: then its host answers with a reset. All answers begin with the same bytes. So they are sent ahead, one
-//! now and then, and left out of the answer.
+//! Some clients close their sending side after the request (`nc -N`, `socat`, some proxies). A disconnected client
+//! looks the same until the server sends data, which its host answers with a reset. All responses begin with the same
+//! bytes. The server therefore sends those bytes early as probes, one at a time, and omits them from the response.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -16,18 +16,19 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const AHEAD: &[u8; 7] = b"HTTP/1.";
-/// Most answers come before; each further pause is twice as long, so that they last for the longest wait of a call.
+/// The delay before the first probe. Most responses are ready sooner. The delay doubles after each probe, so that the
+/// probes cover the longest wait of a request.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 
-/// A connection that a server reads and writes, and that is watched meanwhile by the same task.
+/// A connection that one task both serves and monitors for a disconnect.
 #[derive(Debug)]
 pub(super) struct Watched {
     stream: TcpStream,
-    /// A call is being answered, and nothing of its answer is there.
+    /// A request is being handled and its response is not ready yet.
     answering: AtomicBool,
-    /// The server has written something that may not have left whole.
+    /// The server has started a write and has not flushed it yet.
     writing: AtomicBool,
-    /// So much of the next answer was sent ahead.
+    /// The number of bytes of the next response that were already sent as probes.
     ahead: AtomicUsize,
 }
 
@@ -41,7 +42,7 @@ impl Watched {
         self.stream
     }
 
-    /// While this call is answered, its client may be asked whether it is still there.
+    /// Awaits a response and allows probes in the meantime.
     pub(super) async fn answering<T>(&self, answer: impl Future<Output = T>) -> T {
         self.answering.store(true, Relaxed);
         let answer = answer.await;
@@ -49,9 +50,9 @@ impl Watched {
         answer
     }
 
-    /// Ends when nobody is there any more.
+    /// Returns when the client has disconnected.
     pub(super) async fn hung_up(&self) {
-        // PRIORITY also tells of a closed sending side. READABLE would tell of further calls as well.
+        // PRIORITY also signals a half-close. READABLE would fire for further requests as well.
         let closed = self.stream.ready(Interest::PRIORITY | Interest::ERROR).await;
         if closed.is_ok_and(|ready| ready.is_error()) {
             return;
@@ -63,7 +64,7 @@ impl Watched {
         }
     }
 
-    /// An error of it shows as one of the connection.
+    /// Sends the next probe byte if that is safe. A failed write surfaces as a connection error.
     fn send_ahead(&self) {
         let ahead = self.ahead.load(Relaxed);
         if self.answering.load(Relaxed)
@@ -75,7 +76,7 @@ impl Watched {
         }
     }
 
-    /// How much of this was sent ahead.
+    /// Returns how many of the next `bytes` bytes to skip because they were sent as probes.
     fn skip(&self, bytes: usize) -> Option<usize> {
         let ahead = self.ahead.load(Relaxed);
         let skipped = ahead.min(bytes);

@@ -1,4 +1,4 @@
-//! What probes and Prometheus ask.
+//! Health probes and Prometheus metrics.
 
 use axum::http::{HeaderValue, StatusCode};
 use serde_json::json;
@@ -9,12 +9,12 @@ use super::request::{Answer, Request, json, with_body};
 
 const PROMETHEUS: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 
-/// It answers, so it lives.
+/// Always succeeds, since any response proves liveness.
 pub(super) async fn livez(_front: Shared, _asked: Request) -> Answer {
     json(StatusCode::OK, &json!({ "live": true }))
 }
 
-/// Whether calls should be sent here.
+/// Reports whether this node is ready for requests.
 pub(super) async fn readyz(front: Shared, _asked: Request) -> Answer {
     let not_ready = front.node.not_ready();
     if !not_ready.is_empty() {

@@ -1,5 +1,4 @@
-//! `POST …/actions/{name}`: the way of every invocation, so it does little. Parameters and result pass as
-//! the bytes they are.
+//! `POST …/actions/{name}`: the hot path of invocations. Parameters and results pass through as raw bytes.
 
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use crate::invocation::{Call, Invoked, Wait};
 use crate::store::{ActivationRecord, ActivationStatus};
 
 const ACTIVATION_ID: HeaderName = HeaderName::from_static("x-openwhisk-activation-id");
-/// The longest, and the default, that a blocking call waits.
+/// The maximum and default wait of a blocking invocation.
 pub(super) const MAX_WAIT_MS: u64 = 60_000;
 const PARAMETERS: &str = "the parameters";
 
@@ -86,7 +85,7 @@ pub(super) fn of_activation(mut response: Response, id: &str) -> Response {
     response
 }
 
-/// An activation without a result has an empty one.
+/// Serializes a missing result as `{}`.
 struct BareResult<'a>(Option<&'a RawValue>);
 
 impl Serialize for BareResult<'_> {

@@ -1,4 +1,4 @@
-//! `/mesh/v1`: what the node sees, and what its operator does by hand.
+//! `/mesh/v1`: the node's view of the mesh, and operator commands.
 
 use std::time::Duration;
 
@@ -72,7 +72,7 @@ pub(super) async fn drain(front: Shared, mut asked: Request) -> Answer {
     let request: DrainRequest = body(&mut asked).await?;
     let deadline = request.deadline_ms.map(Duration::from_millis);
     let node = front.node.clone();
-    // It goes on when nobody waits for it any more.
+    // The drain continues if the client disconnects.
     let outcome = Detached::new(async move { node.drain(deadline, request.force).await }).await?;
     json(if outcome.drained { StatusCode::OK } else { StatusCode::CONFLICT }, &outcome)
 }
@@ -97,7 +97,7 @@ fn intent_status(outcome: &IntentOutcome) -> StatusCode {
     }
 }
 
-/// What needs no fields may still come with a body: left unread, it would cost the client its connection.
+/// Reads the body of a request that takes no fields. An unread body would close the client's connection.
 async fn nothing(asked: &mut Request) -> Result<(), ApiError> {
     #[derive(Default, serde::Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -105,7 +105,7 @@ async fn nothing(asked: &mut Request) -> Result<(), ApiError> {
     body::<Nothing>(asked).await.map(|_| ())
 }
 
-/// None means that nothing special is asked for.
+/// Parses the request body. An empty body yields the defaults.
 async fn body<T: DeserializeOwned + Default>(asked: &mut Request) -> Result<T, ApiError> {
     let bytes =
         asked.read(&Intake::new("the request", MAX_BODY_BYTES, "send the fields that are asked for only")).await?;

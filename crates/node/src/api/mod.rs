@@ -1,28 +1,27 @@
-//! The node's front door: OpenWhisk's REST API under `/api/v1`, the mesh's own under `/mesh/v1`, and what
-//! probes and Prometheus ask.
+//! The node's HTTP API: OpenWhisk's REST API under `/api/v1`, the mesh API under `/mesh/v1`, health probes and metrics.
 //!
-//! | module | what it has |
+//! | module | contents |
 //! | --- | --- |
-//! | `request` | a call's beginning and end: transaction id, headers, the shape of errors |
-//! | `body`, `query`, `error` | what comes in, checked; why it is refused |
-//! | `invoke` | the way of an invocation, kept short |
-//! | `actions`, `action_json` | actions, and their shape both ways |
+//! | `request` | common request handling: transaction id, headers, error responses |
+//! | `body`, `query`, `error` | input validation and errors |
+//! | `invoke` | the hot path of invocations |
+//! | `actions`, `action_json` | actions and their JSON format |
 //! | `packages` | packages and bindings |
 //! | `entities` | what actions and packages share: common fields, changes, lists |
 //! | `web` | web actions: an HTTP request as the argument, the result as the response |
 //! | `unsupported` | triggers, rules and the API gateway, refused by name |
 //! | `activations`, `unanswered` | records of the whole mesh; which nodes did not answer |
-//! | `about` | namespaces, limits and what the API is |
-//! | `mesh`, `events` | what a node sees and does, and its events as they happen |
-//! | `faults` | faults made on purpose |
+//! | `about` | namespaces, limits and the API's description |
+//! | `mesh`, `events` | mesh state, operator commands and the event stream |
+//! | `faults` | fault injection |
 //! | `health` | `/livez`, `/readyz`, `/metrics` |
 //! | `callback` | OpenWhisk's paths for actions in containers without a network |
-//! | `server`, `hang_up` | connections; whether a client is still there |
+//! | `server`, `hang_up` | connections and disconnect detection |
 //!
-//! Nobody authenticates yet: any `Authorization` header is accepted and not looked at, every caller is
-//! `guest`, and the namespace `_` means `guest`. That is why agents bind to loopback only, and why there a
-//! call that a web page of another site makes is refused (see `request::ApiState`): such a page runs in the
-//! browser of somebody who may reach this port. Only web actions are open to such pages.
+//! There is no authentication yet. The REST API ignores the `Authorization` header, every caller is `guest`, and the
+//! namespace `_` means `guest`. Agents therefore bind to loopback by default. A loopback listener also rejects requests
+//! from web pages of other sites (see `request::ApiState`), because a local browser can reach the port. Only web
+//! actions are open to such pages.
 
 use std::future::Future;
 use std::io;
@@ -64,15 +63,15 @@ const PUT: MethodFilter = MethodFilter::PUT;
 const POST: MethodFilter = MethodFilter::POST;
 const DELETE: MethodFilter = MethodFilter::DELETE;
 
-/// Actions with large code that are taken in at a time: each is in memory several times over.
+/// The limit on concurrent large uploads. Each holds several copies of its code in memory.
 const LARGE_UPLOADS: usize = 2;
 
-/// All paths, for a node. Calls from web pages are not told apart: that needs a listener's address.
+/// All routes of a node. Cross-site requests are not rejected, because that check depends on the listener's address.
 pub fn router(node: Node) -> Router {
     routes(node, ApiState::new(false))
 }
 
-/// Serves the API until `shutdown`, then lets what runs end for some seconds.
+/// Serves the API until `shutdown`, then gives in-flight requests a few seconds to finish.
 pub async fn serve(
     listener: TcpListener,
     node: Node,
@@ -86,7 +85,7 @@ pub async fn serve(
     Ok(())
 }
 
-/// What every handler has.
+/// The state shared by all handlers.
 struct Front {
     node: Node,
     desk: ApiState,

@@ -1,4 +1,4 @@
-//! `…/packages`: making, changing, showing, listing and deleting packages and bindings.
+//! `…/packages`: create, update, get, list and delete packages and bindings.
 
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};

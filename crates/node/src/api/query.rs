@@ -1,4 +1,4 @@
-//! A call's query: few parameters, each with its own type; a wrong one is named, an unknown one ignored.
+//! Typed query parameters. An invalid value yields an error that names the parameter. Unknown parameters are ignored.
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
@@ -7,14 +7,14 @@ use super::error::ApiError;
 use crate::config::as_truth;
 use crate::quantity;
 
-/// The most that a list answers; `limit=0` asks for it.
+/// The maximum page size, which `limit=0` selects.
 const MAX_LIMIT: u64 = 200;
 const DEFAULT_LIMIT: u64 = 30;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Query<'a>(&'a str);
 
-/// Which part of a list.
+/// One page of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Page {
     pub(super) limit: usize,
@@ -47,7 +47,7 @@ impl<'a> Query<'a> {
         as_truth(&value).ok_or_else(|| bad(name, &value, "true or false".to_owned()))
     }
 
-    /// By number alone, or a duration.
+    /// Parses a number of milliseconds, or a duration with a unit.
     pub(super) fn milliseconds(&self, name: &'static str, range: RangeInclusive<u64>) -> Result<Option<u64>, ApiError> {
         let Some(value) = self.text(name)? else {
             return Ok(None);
@@ -88,7 +88,7 @@ fn bad(name: &'static str, value: &str, expected: String) -> ApiError {
     ApiError::BadQuery { name, value: value.chars().take(100).collect(), expected }
 }
 
-/// `+` and `%XX` made into what they stand for; `None` if that is no text.
+/// Decodes `+` and `%XX`. Returns `None` for an invalid escape or invalid UTF-8.
 fn decoded(value: &str) -> Option<Cow<'_, str>> {
     if !value.contains(['%', '+']) {
         return Some(Cow::Borrowed(value));

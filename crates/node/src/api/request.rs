@@ -1,5 +1,5 @@
-//! A call's beginning and its end, the same for all paths: who asks gets a transaction id, the headers that
-//! OpenWhisk's clients expect, and errors of one shape.
+//! Request handling common to all routes: transaction ids, the headers that OpenWhisk's clients expect, and error
+//! responses.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -26,10 +26,10 @@ use super::error::ApiError;
 use super::query::Query;
 use crate::guest::GUEST;
 
-/// What a handler comes back with.
+/// A handler's result.
 pub(super) type Answer = Result<Response, ApiError>;
 
-/// From here on encoding and decoding take long enough to keep other calls waiting.
+/// Encoding or decoding this many bytes takes long enough to delay other requests.
 pub(super) const LARGE_BYTES: usize = 256 << 10;
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const MAX_REQUEST_ID_BYTES: usize = 128;
@@ -39,14 +39,14 @@ const HEADERS: HeaderValue =
     HeaderValue::from_static("Authorization, Origin, X-Requested-With, Content-Type, Accept, User-Agent, X-Request-ID");
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// What all calls share.
+/// The state shared by all requests.
 #[derive(Debug)]
 pub(super) struct ApiState {
-    /// This run's part of the transaction ids it makes.
+    /// The random prefix of generated transaction ids.
     run: u64,
     calls: AtomicU64,
-    /// Refuse what pages of other sites send. A browser names such a page in `Origin`, or in `Host` if the site's name
-    /// was made to lead here; commands and OpenWhisk's clients send no `Origin`.
+    /// Whether to reject requests from pages of other sites. A browser names such a site in `Origin`, or in `Host`
+    /// after DNS rebinding. Command-line tools and OpenWhisk's clients send no `Origin`.
     local_pages_only: bool,
     closing: CancellationToken,
 }
@@ -56,7 +56,7 @@ pub(super) trait HasDesk: Clone + Send + Sync + 'static {
     fn desk(&self) -> &ApiState;
 }
 
-/// One call, with its path's parameters decoded and its body not read yet.
+/// A request with decoded path parameters and an unread body.
 #[derive(Debug)]
 pub(super) struct Request {
     transaction: HeaderValue,
@@ -65,7 +65,7 @@ pub(super) struct Request {
     body: Body,
 }
 
-/// The URI as the client sent it, where the server has taken slashes out of it for routing.
+/// The original URI, kept when the server has removed redundant slashes for routing.
 #[derive(Debug, Clone)]
 pub(super) struct SentUri(pub(super) Uri);
 
@@ -75,12 +75,12 @@ impl ApiState {
         Self { run, calls: AtomicU64::new(0), local_pages_only, closing: CancellationToken::new() }
     }
 
-    /// Cancelled when the server stops: streams that would go on for ever end then.
+    /// Cancelled when the server shuts down, to close endless response streams.
     pub(super) fn closing(&self) -> &CancellationToken {
         &self.closing
     }
 
-    /// The caller's own, if it is one; else a new one of 32 hex digits.
+    /// The caller's `X-Request-ID` if it is valid, else a new id of 32 hex digits.
     fn transaction(&self, headers: &HeaderMap) -> HeaderValue {
         let fits = |id: &&HeaderValue| {
             let plain = |b: &u8| b.is_ascii_alphanumeric() || b"-_.:".contains(b);
@@ -99,13 +99,13 @@ impl ApiState {
         self.check_page(&asked.parts).is_ok()
     }
 
-    /// Whether a page that answers this call would pass as a page of this host, where others are refused.
+    /// Whether the cross-site check is on and would trust a page served in response to this request.
     pub(super) fn trusts_page_of(&self, asked: &Request) -> bool {
         self.local_pages_only && asked.headers().get(HOST).is_none_or(is_local)
     }
 
     fn check_page(&self, asked: &Parts) -> Result<(), ApiError> {
-        // A preflight asks only what is possible.
+        // A preflight request has no side effects.
         if !self.local_pages_only || asked.method == Method::OPTIONS {
             return Ok(());
         }
@@ -136,7 +136,7 @@ impl Request {
         text(&self.transaction)
     }
 
-    /// That part of the path, as the route names it.
+    /// The path parameter with this name.
     pub(super) fn path(&self, part: &'static str) -> Result<&str, ApiError> {
         let params = self.path.as_ref().map_err(|e| ApiError::BadPath { reason: e.body_text() })?;
         let missing = || ApiError::BadPath { reason: format!("it has no {part}") };
@@ -171,12 +171,12 @@ impl Request {
         Query::new(self.parts.uri.query().unwrap_or_default())
     }
 
-    /// How long the body is going to be, when that was told.
+    /// The body's length, if the client declared it.
     pub(super) fn announced_bytes(&self) -> Option<u64> {
         axum::body::HttpBody::size_hint(&self.body).exact()
     }
 
-    /// The whole body, in UTF-8; empty if there is none. Once.
+    /// Consumes the body and returns it in UTF-8. A missing body is empty.
     pub(super) async fn read(&mut self, intake: &Intake) -> Result<Bytes, ApiError> {
         let encoding = self.parts.headers.get(CONTENT_ENCODING).map(|encoding| encoding.as_bytes().trim_ascii());
         if let Some(encoding) = encoding.filter(|encoding| !encoding.eq_ignore_ascii_case(b"identity")) {
@@ -194,7 +194,7 @@ impl Request {
         Ok(body)
     }
 
-    /// The whole body as it was sent. Once.
+    /// Consumes the body and returns it unchanged.
     pub(super) async fn read_bytes(&mut self, intake: &Intake) -> Result<Bytes, ApiError> {
         body::read(std::mem::take(&mut self.body), intake).await
     }
@@ -205,12 +205,12 @@ impl Request {
     }
 }
 
-/// The namespace that a client means: `_` is its own.
+/// Resolves `_` to the caller's namespace.
 pub(super) fn real_namespace(namespace: &str) -> &str {
     if namespace == "_" { GUEST } else { namespace }
 }
 
-/// Routes those methods to a function, between the beginning and the end that all calls have.
+/// Routes `methods` to a handler, adding the cross-site check, the common headers and error responses.
 pub(super) fn on<S, F, Fut>(methods: MethodFilter, handle: F) -> MethodRouter<S>
 where
     S: HasDesk,
@@ -227,7 +227,7 @@ where
     })
 }
 
-/// The fallback for paths.
+/// The fallback for unknown paths.
 pub(super) async fn no_such_path<S: HasDesk>(
     State(state): State<S>,
     method: Method,
@@ -241,7 +241,7 @@ pub(super) async fn no_such_path<S: HasDesk>(
     )
 }
 
-/// The fallback for methods. The router adds `Allow`.
+/// The fallback for unsupported methods. The router adds `Allow`.
 pub(super) async fn no_such_method<S: HasDesk>(
     State(state): State<S>,
     method: Method,
@@ -256,12 +256,12 @@ pub(super) async fn no_such_method<S: HasDesk>(
     finish(&state.desk().transaction(&headers), answer)
 }
 
-/// An answer in JSON.
+/// A JSON response.
 pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Answer {
     json_sized(status, value, 256)
 }
 
-/// Work that takes long enough to hold up other calls goes to a thread of its own.
+/// Runs `work` on the blocking thread pool if it is `long`, so that it does not delay other requests.
 pub(super) async fn apart_if<T: Send + 'static>(
     long: bool,
     work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
@@ -269,7 +269,7 @@ pub(super) async fn apart_if<T: Send + 'static>(
     if long { spawn_blocking(work).await.unwrap_or(Err(ApiError::Vanished)) } else { work() }
 }
 
-/// The same, of what may be large.
+/// A JSON response that is serialized on the blocking thread pool if it is large.
 pub(super) async fn json_large(
     status: StatusCode,
     value: impl Serialize + Send + 'static,
@@ -278,7 +278,7 @@ pub(super) async fn json_large(
     apart_if(about_bytes >= LARGE_BYTES, move || json_sized(status, &value, about_bytes)).await
 }
 
-/// The same, with a guess of its length.
+/// A JSON response with a buffer preallocated for `about_bytes`.
 pub(super) fn json_sized(status: StatusCode, value: &impl Serialize, about_bytes: usize) -> Answer {
     let mut body = Vec::with_capacity(about_bytes);
     serde_json::to_writer(&mut body, value).map_err(ApiError::Unwritable)?;
@@ -300,7 +300,7 @@ pub(super) fn empty(status: StatusCode) -> Response {
 
 fn respond(transaction: &HeaderValue, answer: Answer) -> Response {
     let mut response = answer.unwrap_or_else(|error| {
-        // Being busy or on the way out is told to the caller, and no fault here.
+        // A 503 for overload or shutdown is not a fault of this node, so it is not logged.
         if error.status().is_server_error() && error.status() != StatusCode::SERVICE_UNAVAILABLE {
             tracing::warn!(transaction = text(transaction), status = error.status().as_u16(), %error, "call refused");
         }
@@ -321,17 +321,17 @@ fn finish(transaction: &HeaderValue, answer: Answer) -> Response {
     response
 }
 
-/// Checked when it was taken or made.
+/// A transaction id is always ASCII, because it was either validated or generated here.
 fn text(transaction: &HeaderValue) -> &str {
     transaction.to_str().unwrap_or_default()
 }
 
-/// Whether a page, or the name that a call was sent to, is of this host.
+/// Whether an `Origin` or `Host` header names localhost or a loopback address.
 fn is_local(name: &HeaderValue) -> bool {
     let Some(uri) = name.to_str().ok().and_then(|text| text.parse::<Uri>().ok()) else {
         return false;
     };
-    // The same host with a dot at its end, and in any case.
+    // Ignore case and a trailing dot.
     let host = uri.host().unwrap_or_default().to_ascii_lowercase();
     let host = host.strip_suffix('.').unwrap_or(&host);
     let address = host.trim_start_matches('[').trim_end_matches(']').parse::<std::net::IpAddr>();

@@ -1,4 +1,4 @@
-//! Connections: taken in, bounded, and ended with the server.
+//! The HTTP server: accepts connections, limits them and shuts them down gracefully.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -27,23 +27,22 @@ use tower::Service;
 use super::hang_up::Watched;
 use super::request::SentUri;
 
-/// At a time; more wait in the listener's backlog.
+/// Further connections wait in the listener's backlog.
 const MAX_CONNECTIONS: usize = 4096;
-/// From one answer to the next call's last header line.
+/// The timeout from one response until the next request's headers are complete.
 const IDLE: Duration = Duration::from_secs(75);
-/// For a call's head, and for a read of its body.
+/// The buffer limit for a request's headers, and for one read of its body.
 const MAX_BUFFER_BYTES: usize = 64 << 10;
-/// When the server ends, for calls that are on their way to it: they are answered, if only with a refusal.
+/// The grace period at shutdown for requests still in transit. They get a response, even if it is a refusal.
 const LAST_CALLS: Duration = Duration::from_millis(250);
-/// For calls that run then.
+/// How long shutdown waits for in-flight requests.
 const CLOSING: Duration = Duration::from_secs(5);
-/// Who was refused may go on sending for so long, and so much.
+/// The time and size limits for discarding the rest of a rejected request.
 const REST_TIME: Duration = Duration::from_secs(5);
 const REST_BYTES: u64 = 128 << 20;
-/// The listener can't accept, for want of files most likely: before it tries again.
+/// The retry delay after a failed accept. The likely cause is a lack of file descriptors.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// A program for the kernel: drops of a listener's packets those that would open a connection. The byte with a TCP
-/// header's flags is loaded, and looked at for SYN.
+/// A BPF filter that blocks new connections. It loads the TCP flags byte and drops the packet if SYN is set.
 const NO_NEW_CONNECTIONS: [SockFilter; 4] = [
     SockFilter::new(0x30, 0, 0, 13),
     SockFilter::new(0x45, 0, 1, 0b10),
@@ -51,8 +50,8 @@ const NO_NEW_CONNECTIONS: [SockFilter; 4] = [
     SockFilter::new(0x06, 0, 0, u32::MAX),
 ];
 
-/// Answers calls of those who are not `barred` until `shutdown`; then cancels `closing`, takes no more, and waits a
-/// moment for what runs.
+/// Serves clients that are not `barred` until `shutdown`. Then stops accepting, cancels `closing`, and waits briefly
+/// for in-flight requests.
 pub(super) async fn run(
     listener: TcpListener,
     router: Router,
@@ -78,10 +77,10 @@ pub(super) async fn run(
 
 struct Connections<B> {
     router: Router,
-    /// Whose calls are not answered.
+    /// Selects the client addresses whose connections are closed without a response.
     barred: B,
     closing: CancellationToken,
-    /// From now on each answer is the last one on its connection.
+    /// Set at shutdown. Each response then closes its connection.
     last_calls: Arc<AtomicBool>,
     all: JoinSet<()>,
 }
@@ -111,8 +110,7 @@ impl<B: Fn(IpAddr) -> bool> Connections<B> {
         }
     }
 
-    /// Whoever is connected in the backlog: closing the listener would cut them off without a word. Who comes later is
-    /// not connected any more.
+    /// Blocks new connections and accepts those in the backlog, which closing the listener would reset.
     fn take_in_the_rest(&mut self, listener: TcpListener) {
         SockRef::from(&listener).attach_filter(&NO_NEW_CONNECTIONS).ok();
         let Ok(listener) = listener.into_std() else { return };
@@ -139,7 +137,7 @@ impl<B: Fn(IpAddr) -> bool> Connections<B> {
 
 async fn connection(stream: TcpStream, router: Router, closing: CancellationToken, last_calls: Arc<AtomicBool>) {
     if stream.set_nodelay(true).is_err() {
-        // It is gone already.
+        // The connection is already closed.
         return;
     }
     let stream = Watched::new(stream);
@@ -151,13 +149,13 @@ async fn connection(stream: TcpStream, router: Router, closing: CancellationToke
     }
 }
 
-/// The server has closed, and last calls have had their time.
+/// Returns when shutdown has begun and the `LAST_CALLS` grace period has passed.
 async fn closed(closing: &CancellationToken) {
     closing.cancelled().await;
     sleep(LAST_CALLS).await;
 }
 
-/// Until the connection ends: whether it did so by itself, and not with the server.
+/// Serves requests until the connection ends. Returns false if server shutdown or `hung_up` ended it.
 async fn answer_calls(stream: &Watched, router: Router, closing: &CancellationToken, last_calls: &AtomicBool) -> bool {
     let service = service_fn(move |request: hyper::Request<Incoming>| {
         let answer = router.clone().call(normalised(request));
@@ -169,9 +167,9 @@ async fn answer_calls(stream: &Watched, router: Router, closing: &CancellationTo
             Ok::<_, Infallible>(answer)
         }
     });
-    // `hung_up` tells who has gone from who waits for an answer.
+    // Allow half-closed connections. `hung_up` detects clients that have really disconnected.
     let mut connection = pin!(http().half_close(true).serve_connection(TokioIo::new(stream), service));
-    // How a connection ends concerns nobody: a call that a client gave up is dropped, and knows.
+    // Connection errors need no handling: an abandoned request is cancelled when its future is dropped.
     tokio::select! {
         biased;
         _ = connection.as_mut() => true,
@@ -184,7 +182,7 @@ async fn answer_calls(stream: &Watched, router: Router, closing: &CancellationTo
     }
 }
 
-/// The bounds of every connection.
+/// A connection builder with the common timeout and buffer limit.
 pub(super) fn http() -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(IDLE).max_buf_size(MAX_BUFFER_BYTES);
@@ -200,7 +198,7 @@ pub(super) fn normalised(mut request: hyper::Request<Incoming>) -> hyper::Reques
     request
 }
 
-/// The same path without slashes that say nothing, if it has any: `//api/v1/` comes of an address that ends with a slash.
+/// Removes redundant slashes, or returns `None` if there are none. A base URL with a trailing slash yields `//api/v1/`.
 fn without_empty_parts(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
     if path.len() <= 1 || !(path.ends_with('/') || path.contains("//")) {
@@ -216,8 +214,8 @@ fn without_empty_parts(uri: &Uri) -> Option<Uri> {
     plain.parse().ok()
 }
 
-/// A call may be refused before its body has come. Whoever still sends that would see a broken connection, and not the
-/// answer, if this end of it were closed at once.
+/// Discards remaining input before closing. A request may be rejected before its body has arrived. With an immediate
+/// close, a client that is still sending would see a reset instead of the response.
 async fn read_the_rest(mut stream: TcpStream) {
     if stream.shutdown().await.is_ok() {
         let _ = timeout(REST_TIME, tokio::io::copy(&mut stream.take(REST_BYTES), &mut tokio::io::sink())).await;
@@ -297,7 +295,7 @@ mod tests {
         assert!(TcpStream::connect(server.address).await.is_err());
     }
 
-    /// On one thread: the server has not taken in whoever connects here.
+    /// The runtime has one thread, so the new connection is still in the backlog at shutdown.
     #[tokio::test]
     async fn calls_that_are_on_their_way_as_the_server_ends_are_answered() {
         let server = start(Router::new().route("/", get(async || "ok"))).await;
@@ -325,7 +323,7 @@ mod tests {
         let server = start_barring(Router::new().route("/", get(async || "ok")), |from| from == BARRED).await;
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::new(BARRED, 0)).unwrap();
-        // It says nothing: an end that leaves bytes unread would be a reset.
+        // The client sends nothing, because a close with unread data would cause a reset.
         assert_eq!(all_of(socket.connect(server.address).await.unwrap()).await, "");
         let call = "GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
         assert!(all_of(say(server.address, call).await).await.ends_with("ok"));
@@ -333,7 +331,7 @@ mod tests {
         timeout(DEADLINE, server.task).await.unwrap().unwrap();
     }
 
-    /// One that it is still there is asked for meanwhile, with the first bytes of the answer.
+    /// During the slow request, the server probes the client with the first bytes of the response.
     #[tokio::test]
     async fn a_client_that_has_closed_its_sending_side_gets_its_answers() {
         let slow = async || {

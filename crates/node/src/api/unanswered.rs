@@ -1,13 +1,13 @@
-//! Nodes that did not answer, named beside what the others said.
+//! Reports the nodes that did not respond to a mesh-wide query.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use embermesh_core::NodeId;
 
 pub(super) const UNANSWERED: HeaderName = HeaderName::from_static("x-embermesh-unanswered");
-/// More are counted only: clients bound the size of headers.
+/// Further nodes are only counted, because clients limit header sizes.
 const MOST_NAMED: usize = 50;
 
-/// Adds the header that names them, if there are any.
+/// Adds the header that lists `nodes`, unless the list is empty.
 pub(super) fn tell(headers: &mut HeaderMap, nodes: &[NodeId]) {
     if !nodes.is_empty()
         && let Ok(names) = HeaderValue::from_str(&names(nodes))

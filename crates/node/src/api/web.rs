@@ -1,8 +1,7 @@
 //! Web actions: `/api/v1/web/{namespace}/{package or default}/{action}[.extension][/path]`.
 //!
-//! A web action is an ordinary blocking invocation between two translations: `argument` makes the function's argument of
-//! the HTTP request, and `response` the HTTP response of its result. This is the only route that pages of other sites may
-//! call.
+//! A web action is an ordinary blocking invocation. `argument` converts the HTTP request to the function's argument,
+//! and `response` converts the result to the HTTP response. This is the only route that pages of other sites may call.
 
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ use url::WebUrl;
 const METHODS: HeaderValue = HeaderValue::from_static("OPTIONS, GET, DELETE, POST, PUT, HEAD, PATCH");
 const HEADERS: HeaderValue =
     HeaderValue::from_static("Authorization, Origin, X-Requested-With, Content-Type, Accept, User-Agent");
-/// Everything that a page usually does, except for sharing the origin of the API.
+/// A policy that allows a page's usual features but denies it the API's origin.
 const SANDBOX: HeaderValue = HeaderValue::from_static(
     "sandbox allow-scripts allow-forms allow-modals allow-popups allow-popups-to-escape-sandbox allow-downloads",
 );
@@ -57,14 +56,15 @@ pub(super) async fn serve(State(front): State<Shared>, mut asked: Request) -> Re
     if default_cors {
         add_cors(headers, asked.headers());
     }
-    // Else a script that another site smuggles into the page, through its query say, could use the whole API.
+    // Without the sandbox, a script injected into the page (through its query, say) could use the whole API.
     if headers.get(CONTENT_TYPE).is_some_and(media::may_run_scripts) && front.desk.trusts_page_of(&asked) {
         sandbox(headers);
     }
     response
 }
 
-/// Browsers apply all policies, so the action's own stay. Only its own `sandbox` directive replaces ours.
+/// Adds the sandbox policy unless the action set its own `sandbox` directive. The action's other policies stay in
+/// force, because browsers apply all of them.
 fn sandbox(headers: &mut HeaderMap) {
     let policies = headers.get_all(CONTENT_SECURITY_POLICY).iter().filter_map(|policy| policy.to_str().ok());
     let mut directives =

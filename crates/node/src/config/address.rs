@@ -1,4 +1,4 @@
-//! Addresses as people write them, with a port of their own or the usual one.
+//! Parses user-supplied addresses, in which the port is optional.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -7,7 +7,7 @@ pub const MESH_PORT: u16 = 7411;
 /// HTTP.
 pub const API_PORT: u16 = 3233;
 
-/// An address to listen on, or to tell peers: an IP address, or `localhost`.
+/// Parses an address to listen on or to advertise. The host must be an IP address or `localhost`.
 pub fn ip_and_port(text: &str, usual_port: u16) -> Result<SocketAddr, String> {
     if let Ok(whole) = text.trim().parse() {
         return Ok(whole);
@@ -26,7 +26,7 @@ pub fn ip_and_port(text: &str, usual_port: u16) -> Result<SocketAddr, String> {
     Ok(SocketAddr::new(ip, port.unwrap_or(usual_port)))
 }
 
-/// `HOST:PORT` to call, where the host may be a name.
+/// Normalises an address to connect to as `HOST:PORT`. The host may be a name.
 pub fn host_and_port(text: &str, usual_port: u16) -> Result<String, String> {
     if let Some(whole) = text.trim().parse::<SocketAddr>().ok().filter(|whole| whole.port() > 0) {
         return Ok(whole.to_string());
@@ -51,7 +51,7 @@ fn split(text: &str) -> Result<(Host<'_>, Option<u16>), &'static str> {
         return Err("a URL is something else");
     }
     if let Ok(ip) = text.parse::<Ipv6Addr>() {
-        // `::1:7411` is an address by itself, and was hardly meant as one.
+        // `::1:7411` is a valid IPv6 address, but the user probably meant `[::1]:7411`.
         let shorter = text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
         return match shorter.is_some_and(|(ip, _)| ip.parse::<Ipv6Addr>().is_ok()) {
             true => Err("an IPv6 address that a port may follow needs brackets"),

@@ -1,4 +1,4 @@
-//! What the host has.
+//! Detects the host's cores, memory and Docker socket.
 
 use std::env;
 use std::fs;
@@ -6,10 +6,10 @@ use std::num::NonZero;
 use std::path::PathBuf;
 use std::thread;
 
-/// When neither the kernel nor a cgroup tells.
+/// The memory assumed when neither the kernel nor a cgroup reports a size.
 const FALLBACK_BYTES: u64 = 4 << 30;
 
-/// Cores that this process may use: the host's, or what its cgroup and its affinity leave it.
+/// The cores that this process may use, respecting its cgroup and CPU affinity.
 pub(super) fn cores() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get)
 }
@@ -21,7 +21,7 @@ pub(super) fn memory_bytes() -> u64 {
     host.into_iter().chain(group).min().unwrap_or(FALLBACK_BYTES)
 }
 
-/// Where other Docker tools find the engine. An address that is no path is refused by whoever calls it.
+/// The Docker socket from `DOCKER_HOST`, or the default. An address that is not a path is rejected later.
 pub(super) fn docker_socket() -> PathBuf {
     socket_of(&env::var("DOCKER_HOST").unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! The keys that exist, taken from the structs themselves, and the nearest one to a mistyped key.
+//! Derives the valid configuration keys from the structs, and suggests corrections for mistyped keys.
 
 use serde::de::value::Error;
 use serde::de::{self, Deserialize, Deserializer, Visitor};
@@ -9,12 +9,12 @@ use super::{
     ProtocolSection, StoreSection,
 };
 
-/// Sections, and keys that stand outside any.
+/// The section names and top-level keys.
 pub(super) fn top() -> &'static [&'static str] {
     fields::<NodeConfig>()
 }
 
-/// Keys of a section; `None` when it isn't one.
+/// The keys of a section, or `None` if `name` is not a section.
 pub(super) fn of_section(name: &str) -> Option<&'static [&'static str]> {
     Some(match name {
         "node" => fields::<NodeSection>(),
@@ -38,7 +38,7 @@ pub(super) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
     })
 }
 
-/// The candidate that a reader would take for `name`, if one is near.
+/// The candidate most similar to `name`, if any is similar enough.
 pub fn nearest<S: AsRef<str>>(name: &str, candidates: impl IntoIterator<Item = S>) -> Option<S> {
     const NEAR: f64 = 0.75;
     let name = name.to_lowercase();
@@ -53,7 +53,7 @@ pub fn nearest<S: AsRef<str>>(name: &str, candidates: impl IntoIterator<Item = S
 /// The field names that a struct's `Deserialize` asks for.
 fn fields<'de, T: Deserialize<'de>>() -> &'static [&'static str] {
     let mut found: &'static [&'static str] = &[];
-    // Always an error: the names are all that is wanted.
+    // This call always fails, but it captures the field names first.
     let _ = T::deserialize(Introspect(&mut found));
     found
 }

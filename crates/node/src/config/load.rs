@@ -18,7 +18,7 @@ const PREFIX: &str = "EMBERMESH_";
 const OTHER_VARIABLES: [&str; 5] =
     ["EMBERMESH_API", "EMBERMESH_AUTH", "EMBERMESH_CONFIG", "EMBERMESH_LOG", "EMBERMESH_OUTPUT"];
 
-/// Why there is no configuration to start with.
+/// Why the configuration could not be loaded or is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error(
@@ -40,27 +40,27 @@ pub enum ConfigError {
 }
 
 impl NodeConfig {
-    /// Defaults, overridden by the file, overridden by the environment. Not yet validated: flags come first.
+    /// Loads the defaults, overridden by the file and then the environment. The caller applies flags, then validates.
     pub fn load(path: Option<&Path>, env: impl Iterator<Item = (OsString, OsString)>) -> Result<Self, ConfigError> {
         let mut table = match path {
             Some(path) => read_file(path)?,
             None => Table::new(),
         };
         for (name, text) in env {
-            // One whose name is no text is none of ours.
+            // A name that is not UTF-8 can't be an Embermesh variable.
             let Ok(name) = name.into_string() else { continue };
             let Some((section, key)) = key_of_variable(&name, &text.to_string_lossy())? else { continue };
             let value = text.into_string().map_err(|odd| ConfigError::BadVariable {
                 name: name.clone(),
                 message: format!("{odd:?} is not UTF-8"),
             })?;
-            // Compose and systemd make an empty variable of one that is not set.
+            // Compose and systemd pass an unset variable as an empty one.
             let value = text::unquoted(&value);
             if !value.is_empty() {
                 set(&mut table, section, key, value_of_variable(name, section, key, value)?);
             }
         }
-        // Each part has been read once by itself, so that this can't fail for a reason of the user's.
+        // Each value has already been parsed on its own, so user input can't make this fail.
         Value::Table(table).try_into().map_err(|e: toml::de::Error| ConfigError::Invalid(vec![e.message().to_owned()]))
     }
 }
@@ -121,7 +121,8 @@ fn check_keys(path: &Path, text: &str, document: &DeTable<'_>) -> Result<(), Con
     Ok(())
 }
 
-/// The same key in another section, or written with it; the nearest one here, or the nearest anywhere.
+/// Suggests a key. Prefers an exact match of `key` or `section_key` in any section, then the most similar key in this
+/// section, then the most similar key anywhere.
 fn suggestion(section: &str, key: &str, here: &[&'static str]) -> Option<String> {
     let full = |section: &str, key: &str| if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") };
     if let Some((other, key)) = keys::all().find(|(other, known)| *known == key || format!("{other}_{known}") == key) {
@@ -134,7 +135,7 @@ fn suggestion(section: &str, key: &str, here: &[&'static str]) -> Option<String>
     keys::all().find(|(_, known)| *known == near).map(|(other, known)| full(other, known))
 }
 
-/// The (section, key) that a variable sets; none when it isn't ours.
+/// The (section, key) that a variable sets, or `None` if it is not a configuration variable.
 fn key_of_variable(name: &str, text: &str) -> Result<Option<(&'static str, &'static str)>, ConfigError> {
     if !name.starts_with(PREFIX) {
         let capitals = name.to_uppercase();
@@ -149,7 +150,7 @@ fn key_of_variable(name: &str, text: &str) -> Result<Option<(&'static str, &'sta
     match keys::all().find(|(section, key)| variable(section, key) == name) {
         Some(found) => Ok(Some(found)),
         None => {
-            // What all have in common makes none of them near.
+            // Compare without the common prefix, which would make all names look similar.
             let own = &name[PREFIX.len()..];
             let without_section = keys::all().find(|(_, key)| key.eq_ignore_ascii_case(own));
             let variables = keys::all().map(|(section, key)| variable(section, key)[PREFIX.len()..].to_owned());
@@ -180,8 +181,8 @@ fn value_of_variable(name: String, section: &str, key: &str, text: &str) -> Resu
     meant(section, key, &written).map_err(|error| ConfigError::BadVariable { name, message: plain(&error) })
 }
 
-/// The value that its key takes: as it was written, or else as it can only be meant (a number in quotes, a name that is a
-/// number). The complaint is about the value as it was written.
+/// Parses a key's value as written. If that fails, tries an unambiguous conversion (a quoted number, a numeric name).
+/// An error refers to the value as written.
 fn meant(section: &str, key: &str, written: &Spanned<DeValue<'_>>) -> Result<Value, toml::de::Error> {
     let other = match written.get_ref() {
         DeValue::String(text) => DeValue::parse(text.trim()).ok().map(Spanned::into_inner),
@@ -199,7 +200,7 @@ fn meant(section: &str, key: &str, written: &Spanned<DeValue<'_>>) -> Result<Val
     }
 }
 
-/// Whether a configuration with nothing but this can be read.
+/// Checks that a configuration containing only this key deserializes.
 fn alone(section: &str, key: &str, value: Spanned<DeValue<'_>>) -> Result<(), toml::de::Error> {
     let mut value = within(key, value);
     if !section.is_empty() {
@@ -215,7 +216,7 @@ fn within<'a>(key: &str, value: Spanned<DeValue<'a>>) -> Spanned<DeValue<'a>> {
     Spanned::new(span, DeValue::Table(DeTable::from_iter([(key, value)])))
 }
 
-/// What the parser complains of, without the names of Rust's types.
+/// The parser's error message, with Rust type names replaced by plain words.
 fn plain(error: &toml::de::Error) -> String {
     let message = error.message().trim();
     let Some((complaint, expected)) = message.rsplit_once("expected ") else { return message.to_owned() };
@@ -228,8 +229,7 @@ fn plain(error: &toml::de::Error) -> String {
     format!("{complaint}expected {expected}")
 }
 
-/// What is wrong with a file that is no TOML. Mostly it is a text without quotes, which the parser takes for the beginning
-/// of something else.
+/// Explains a TOML syntax error. The usual cause is an unquoted string, which the parser mistakes for another type.
 fn syntax(text: &str, error: &toml::de::Error) -> String {
     let line = text.lines().nth(line_of(text, error.span()) - 1).unwrap_or_default();
     let odd = |c: &char| c.is_whitespace() && !c.is_ascii() || "“”„‘’".contains(*c);

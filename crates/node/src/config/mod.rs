@@ -1,4 +1,4 @@
-//! A node's configuration: one typed value, nested by subsystem, each default where its key stands.
+//! A node's configuration: one typed value, nested by subsystem. Each key documents its default.
 //!
 //! Precedence: flag > environment > file > default. The caller applies flags by setting fields after
 //! [`NodeConfig::load`], then calls [`NodeConfig::expand_paths`] and [`NodeConfig::validate`]. The file is TOML with one section a
@@ -26,7 +26,7 @@ pub use load::ConfigError;
 pub use values::ByteSize;
 pub(crate) use values::as_truth;
 
-/// Everything that can be set.
+/// All settings of a node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeConfig {
@@ -44,7 +44,7 @@ pub struct NodeConfig {
     pub journal: JournalSection,
 }
 
-/// Who this node is.
+/// The node's identity and general settings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeSection {
@@ -52,20 +52,20 @@ pub struct NodeSection {
     pub id: String,
     /// Identity, actions, code and activation records; created when missing. No default.
     pub data_dir: PathBuf,
-    /// Nodes of another cluster's name are ignored. Default `embermesh`.
+    /// Nodes with a different cluster name are ignored. Default `embermesh`.
     pub cluster: String,
-    /// Where the node stands, as other nodes are told. Default empty.
+    /// The zone that this node advertises to its peers. Default empty.
     pub zone: String,
     /// Threads that carry activations and messages. Default: half of the host's cores
     /// ([`NodeSection::threads_or_share`]).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub threads: Option<usize>,
-    /// A file for the node's history, to be judged by the protocol's invariants. Default none.
+    /// A file that records the node's history, for checking against the protocol's invariants. Default none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<PathBuf>,
 }
 
-/// Where it listens.
+/// The node's listen addresses.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListenSection {
@@ -75,26 +75,25 @@ pub struct ListenSection {
     /// HTTP/JSON. Default `127.0.0.1:3233`.
     #[serde(deserialize_with = "values::api_address")]
     pub api: SocketAddr,
-    /// The mesh address that peers are told, where it differs from `mesh`; with port 0, the port is that of `mesh`. Default
-    /// none.
+    /// The mesh address advertised to peers, if it differs from `mesh`. Port 0 means the port of `mesh`. Default none.
     #[serde(deserialize_with = "values::advertised_address", skip_serializing_if = "Option::is_none")]
     pub advertise: Option<SocketAddr>,
-    /// Allows binding to other addresses than loopback while peers and users don't authenticate. Default false.
+    /// Allows binding to non-loopback addresses although peers and users are not authenticated. Default false.
     #[serde(deserialize_with = "values::truth")]
     pub insecure: bool,
 }
 
-/// What runs containers, and with how much.
+/// The container engine and its resource limits.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct EngineSection {
     /// Default `process`.
     #[serde(deserialize_with = "values::word")]
     pub kind: EngineKind,
-    /// For all containers together. Default: three quarters of the host's memory ([`EngineSection::memory_or_share`]).
+    /// Total memory for containers. Default: three quarters of the host's memory ([`EngineSection::memory_or_share`]).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<ByteSize>,
-    /// Containers that start at the same time. Default 4.
+    /// The maximum number of concurrent container starts. Default 4.
     pub parallel_starts: u32,
 }
 
@@ -103,7 +102,7 @@ pub struct EngineSection {
 pub enum EngineKind {
     /// Containers are processes of this host; nothing else has to be installed.
     Process,
-    /// Containers are this host's Docker engine's.
+    /// Containers run in this host's Docker engine.
     Docker,
 }
 
@@ -111,7 +110,7 @@ pub enum EngineKind {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DockerSection {
-    /// Its Unix socket. Default: that of `DOCKER_HOST`, else `/var/run/docker.sock`.
+    /// The engine's Unix socket. Default: that of `DOCKER_HOST`, else `/var/run/docker.sock`.
     pub socket: PathBuf,
     /// When images are fetched from a registry. Default `missing`.
     #[serde(deserialize_with = "values::word")]
@@ -119,12 +118,12 @@ pub struct DockerSection {
     /// The longest that pulling an image may take. Default `10m`.
     #[serde(with = "values::duration")]
     pub pull_timeout: Duration,
-    /// From its start until a container accepts connections. Default `30s`.
+    /// How long a started container may take to accept connections. Default `30s`.
     #[serde(with = "values::duration")]
     pub start_timeout: Duration,
-    /// The bridge for images that actions name; made when missing. Default `embermesh`.
+    /// The bridge network for actions with their own image; created when missing. Default `embermesh`.
     pub network: String,
-    /// Most processes in one container. Default 256.
+    /// The maximum number of processes in one container. Default 256.
     pub pids: u32,
     pub images: ImagesSection,
 }
@@ -132,7 +131,7 @@ pub struct DockerSection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PullPolicy {
-    /// When the engine does not have it.
+    /// When the engine does not have the image.
     Missing,
     Never,
     /// Before each start.
@@ -173,7 +172,7 @@ pub struct ProtocolSection {
     /// An intent is open for vetoes this long. Default `1s`.
     #[serde(with = "values::duration")]
     pub window: Duration,
-    /// The same when another start needs the memory. Default `100ms`.
+    /// The veto window when another container start needs the memory. Default `100ms`.
     #[serde(with = "values::duration")]
     pub urgent_window: Duration,
     /// The longest a veto can hold a container. Default `30s`.
@@ -182,15 +181,15 @@ pub struct ProtocolSection {
     /// Idle for this long, a container is proposed for a pause. Default `10s`.
     #[serde(with = "values::duration")]
     pub pause_grace: Duration,
-    /// The same for containers whose action allows concurrency. Default `60s`.
+    /// Replaces `pause_grace` for containers whose action allows concurrency. Default `60s`.
     #[serde(with = "values::duration")]
     pub concurrent_grace: Duration,
     /// Paused for this long, a container is proposed for removal. Default `10m`.
     #[serde(with = "values::duration")]
     pub idle_timeout: Duration,
-    /// Activations that wait for one action. Default 1000.
+    /// The maximum number of queued activations per action. Default 1000.
     pub queue_per_action: u32,
-    /// Bodies of all that wait at this node. Default `100MiB`.
+    /// The maximum total body size of the activations queued at this node. Default `100MiB`.
     pub queue_bytes: ByteSize,
     /// The longest an owner holds a reservation that it can't grant yet. Default `1s`.
     #[serde(with = "values::duration")]
@@ -206,46 +205,46 @@ pub struct ProtocolSection {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GossipSection {
-    /// Between two rounds of gossip. Default `250ms`.
+    /// The time between two gossip rounds. Default `250ms`.
     #[serde(with = "values::duration")]
     pub interval: Duration,
 }
 
-/// What users may ask for. OpenWhisk's units and defaults; its megabyte has 1,048,576 bytes.
+/// Limits on actions, with OpenWhisk's units and defaults. A megabyte is 1,048,576 bytes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsSection {
-    /// An action's memory, at least, in megabytes. Default 128.
+    /// An action's minimum memory, in megabytes. Default 128.
     #[serde(deserialize_with = "values::megabytes")]
     pub memory_min_mb: u64,
-    /// An action's memory, at most, in megabytes. Default 512.
+    /// An action's maximum memory, in megabytes. Default 512.
     #[serde(deserialize_with = "values::megabytes")]
     pub memory_max_mb: u64,
-    /// An action's time-out, at most. Default `5m`.
+    /// An action's maximum timeout. Default `5m`.
     #[serde(with = "values::duration")]
     pub timeout_max: Duration,
-    /// Activations at once in one container, at most. Default 500.
+    /// The maximum number of concurrent activations in one container. Default 500.
     pub concurrency_max: u32,
-    /// An action's code. Default `48MiB`.
+    /// The maximum size of an action's code. Default `48MiB`.
     pub code_max: ByteSize,
-    /// Parameters and result of an activation. Default `1MiB`.
+    /// The maximum size of an activation's parameters, and of its result. Default `1MiB`.
     pub payload_max: ByteSize,
-    /// Actions, deleted ones counted, that the registry holds. Default 100000.
+    /// The maximum number of actions in the registry, including deleted ones. Default 100000.
     pub actions_max: u32,
 }
 
-/// How much of the past is kept.
+/// Retention of activation records.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StoreSection {
     /// Activation records older than this are removed. Default `7d`.
     #[serde(with = "values::duration")]
     pub retention_age: Duration,
-    /// Of activation records, the oldest beyond this are removed. Default `1GiB`.
+    /// The oldest activation records are removed when the total size exceeds this. Default `1GiB`.
     pub retention_bytes: ByteSize,
 }
 
-/// How activations that were accepted with a 202 are kept.
+/// Durability of activations that were accepted with a 202.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct JournalSection {
@@ -254,7 +253,7 @@ pub struct JournalSection {
     /// A backup claims the activations of a primary that has been silent for this long. Default `5s`.
     #[serde(with = "values::duration")]
     pub takeover_after: Duration,
-    /// Activations end as indeterminate when no vote on them could be had for this long. Default `1h`.
+    /// Activations end as indeterminate when no vote on them could be obtained for this long. Default `1h`.
     #[serde(with = "values::duration")]
     pub abandon_after: Duration,
 }
@@ -271,10 +270,10 @@ impl JournalSection {
 }
 
 impl NodeConfig {
-    /// Puts in what `~` and variables stand for, whoever set the paths. Call it after flags have been applied.
+    /// Expands `~` and environment variables in all paths. Call it after flags have been applied.
     pub fn expand_paths(&mut self) -> Result<(), ConfigError> {
         if let Ok(socket) = self.docker.socket.strip_prefix("unix:") {
-            // As `DOCKER_HOST` has it: a slash is left of those behind the colon.
+            // Accept the `unix://` form of `DOCKER_HOST`. Stripping the prefix also strips the leading slash.
             self.docker.socket = Path::new("/").join(socket);
         }
         let history = self.node.history.iter_mut().map(|path| ("node.history", path));
@@ -287,14 +286,14 @@ impl NodeConfig {
 }
 
 impl NodeSection {
-    /// The threads that were set, else half of the cores that this host lets us use: the other half is the actions'.
+    /// The configured thread count, else half of the available cores. The other half is left for actions.
     pub fn threads_or_share(&self) -> usize {
         self.threads.unwrap_or_else(|| (host::cores() / 2).max(1))
     }
 }
 
 impl ListenSection {
-    /// The mesh address that peers are told.
+    /// The mesh address advertised to peers.
     pub fn advertised(&self) -> SocketAddr {
         match self.advertise {
             Some(address) if address.port() == 0 => SocketAddr::new(address.ip(), self.mesh.port()),
@@ -305,7 +304,7 @@ impl ListenSection {
 }
 
 impl EngineSection {
-    /// The memory for containers: what was set, else three quarters of what this host lets us use.
+    /// The configured memory for containers, else three quarters of the memory that this process may use.
     pub fn memory_or_share(&self) -> ByteSize {
         self.memory.unwrap_or_else(|| ByteSize(host::memory_bytes() / 4 * 3))
     }

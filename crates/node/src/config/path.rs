@@ -1,10 +1,9 @@
-//! Paths as people write them where no shell reads them first.
+//! Shell-style expansion for paths that did not pass through a shell.
 
 use std::env::{self, VarError};
 use std::path::{Path, PathBuf};
 
-/// `~` stands for the home folder and `$NAME` for a variable of the environment, unless there is something of that very
-/// name.
+/// Expands `~` to the home folder and `$NAME` to an environment variable, unless the literal path exists.
 pub fn expand(path: &Path) -> Result<PathBuf, String> {
     expand_with(path, |name| env::var(name).ok())
 }

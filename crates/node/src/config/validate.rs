@@ -1,4 +1,4 @@
-//! What must hold between the values, whoever set them. All problems are told at once.
+//! Validates the merged configuration and reports all problems at once.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use crate::gossip::{INTERVALS, MAX_SEEDS};
 use crate::store::MAX_CODE_BYTES;
 
 const NAME_MAX: usize = 32;
-/// More than any host has cores for.
+/// More than the core count of any host.
 const THREADS_MAX: usize = 1024;
-/// OpenWhisk's least time-out of an action.
+/// OpenWhisk's minimum action timeout.
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// What containers take as parameters, and what is taken of them as a result.
+/// The largest parameters that a container accepts, and the largest result that it may return.
 const PAYLOAD_MOST_BYTES: u64 = 1 << 20;
-/// Clocks that are off by more than this can't hold leases.
+/// Leases do not work with more clock drift than this.
 const CLOCK_RATE_BOUND_MAX: f64 = 0.2;
 
 impl NodeConfig {
@@ -52,7 +52,7 @@ impl NodeConfig {
         });
         problems.at_least("engine.parallel_starts", u64::from(self.engine.parallel_starts), 1);
         problems.of_docker(&self.docker);
-        // Where DOCKER_HOST names another host's, that concerns other tools only, as long as no engine is asked for here.
+        // A remote DOCKER_HOST may be set for other tools. It is an error only if this node uses the Docker engine.
         let socket = self.docker.socket.to_string_lossy();
         problems.unless(self.engine.kind != EngineKind::Docker || !socket.contains("://"), || {
             format!(

@@ -107,7 +107,7 @@ pub(super) fn advertised_address<'de, D: Deserializer<'de>>(deserializer: D) -> 
     deserializer.deserialize_any(Text(ADDRESS, |text| address::ip_and_port(text, 0))).map(Some)
 }
 
-/// A list, or one text with commas or spaces.
+/// Parses a list of addresses, or one string of them separated by commas or spaces.
 pub(super) fn peers<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     deserializer.deserialize_any(Peers)
 }
@@ -117,7 +117,7 @@ pub(super) fn truth<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, 
     deserializer.deserialize_any(Text("true or false", read))
 }
 
-/// One of some words, in capitals or not.
+/// Parses an enum variant, ignoring case.
 pub(super) fn word<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
     T::deserialize(String::deserialize(deserializer)?.trim().to_lowercase().into_deserializer())
 }
@@ -126,7 +126,7 @@ pub(super) fn megabytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u6
     deserializer.deserialize_any(Text("a number of megabytes such as 512", quantity::megabytes))
 }
 
-/// What people write for true and false.
+/// Parses the common spellings of true and false.
 pub(crate) fn as_truth(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Some(true),
@@ -135,7 +135,8 @@ pub(crate) fn as_truth(text: &str) -> Option<bool> {
     }
 }
 
-/// A value written as text: what is expected, and how it is read. Numbers and truth values are taken as they are written.
+/// A visitor for string values, with a description of the expected form and a parser. Numbers and booleans are
+/// converted to strings first.
 struct Text<T>(&'static str, fn(&str) -> Result<T, String>);
 
 impl<T> Visitor<'_> for Text<T> {

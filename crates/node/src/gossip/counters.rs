@@ -73,10 +73,10 @@ pub struct GossipCounters {
     overflowed: AtomicU64,
 }
 
-/// Messages that may come while this process is held up for a second: each of a round's three contacts brings three, and
-/// as many peers choose this node.
+/// The messages that may arrive while this process stalls for a second. Each of a round's three exchanges has three
+/// messages, and as many peers contact this node.
 const HELD_MESSAGES: u64 = 32;
-/// What the kernel counts for a byte of a message that comes in fragments, with their headers and unused room.
+/// The buffer space that the kernel charges per byte of a fragmented message, including headers and unused space.
 const KERNEL_FACTOR: u64 = 2;
 
 /// A snapshot of [`GossipCounters`]. The counters are not read atomically as a group.
@@ -91,11 +91,11 @@ pub struct GossipStats {
     pub received_messages: u64,
     pub received_bytes: u64,
     pub receive_errors: u64,
-    /// By [`DropReason::ALL`]'s order.
+    /// In the order of [`DropReason::ALL`].
     pub dropped: [u64; DropReason::ALL.len()],
     /// How often a node in a peer's digest was ignored because this gossip domain is full.
     pub refused_nodes: u64,
-    /// Nodes known, dead ones not yet forgotten and this one included.
+    /// The number of known nodes, including this node and dead nodes that are not yet forgotten.
     pub nodes: u64,
     /// Estimated size of this node's digest, which every message but an Ack carries.
     pub digest_bytes: u64,
@@ -116,7 +116,7 @@ impl GossipStats {
         self.dropped.iter().sum()
     }
 
-    /// What to do if the kernel's buffer is too small for a mesh of this size.
+    /// Advice for the operator if the kernel's buffer is too small for a mesh of this size.
     pub fn small_buffer(&self) -> Option<String> {
         let (has, nodes) = (self.buffer_bytes, self.nodes);
         let needs = HELD_MESSAGES * KERNEL_FACTOR * self.digest_bytes;

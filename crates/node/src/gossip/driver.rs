@@ -31,12 +31,12 @@ const WINDOW: usize = 100;
 const MAX_PAUSE_INTERVALS: u32 = 40;
 const FIRST_BACK_OFF: Duration = Duration::from_millis(100);
 const MAX_BACK_OFF: Duration = Duration::from_secs(30);
-/// A chitchat that ran this long was healthy: the next restart is quick again.
+/// The restart backoff is reset after chitchat has run for this long.
 const HEALTHY_AFTER: Duration = Duration::from_secs(60);
 const WARN_EVERY: Duration = Duration::from_secs(10);
 const ROSTER_REFRESH: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Peers that are told directly of a departure, or greeted after a restart.
+/// The number of peers that are contacted directly on departure, or in each round after a restart.
 const DIRECT_PEERS: usize = 5;
 
 /// Asks the task to send the last keys. The reply is the Ack count at which they will have been sent.
@@ -52,7 +52,7 @@ pub(super) struct Driver {
     farewells: mpsc::Receiver<Farewell>,
     incarnation: u64,
     back_off: Duration,
-    /// Peers to greet until they show up in a chitchat that was started anew.
+    /// Former peers that remain to be contacted after a restart of chitchat.
     lost: Vec<std::net::SocketAddr>,
     next_round: Instant,
     next_refresh: Instant,
@@ -297,7 +297,7 @@ impl Driver {
         let _ = farewell.0.send(acks + greeted as u64);
     }
 
-    /// Passes on as many events as there is room for.
+    /// Sends pending events until the channel is full.
     fn tell(&mut self) {
         while self.view.has_events() {
             let Ok(permit) = self.events.try_reserve() else {
@@ -315,7 +315,7 @@ const MIN_LOOK: Duration = Duration::from_millis(5);
 const MAX_LOOK: Duration = Duration::from_millis(50);
 
 impl Engine {
-    /// The end of chitchat's task, or `None` when it is time to start it again.
+    /// Waits for the result of chitchat's task. While chitchat is down, returns `None` when its restart is due.
     async fn turn(&mut self) -> Option<anyhow::Result<()>> {
         match self {
             Self::Running(running) => Some((&mut running.ended).await),

@@ -4,20 +4,20 @@
 //! Gossip guarantees convergence, not delivery: a peer may see only the last of several quick changes. Keys are
 //! overwritten and never deleted ('gone' is a value). Received values are only hints.
 //!
-//! Who owns what: [`Gossip`] is the caller's handle; `driver` is the one task that runs chitchat and its
-//! restarts; `transport` stands between chitchat and [`Datagrams`] and drops what would harm (`wire`, `roster`);
-//! `view` turns chitchat's state into events; `own` holds this node's keys; `seeds` the addresses to join by.
+//! [`Gossip`] is the caller's handle. `driver` is the task that runs and restarts chitchat. `transport` sits between
+//! chitchat and [`Datagrams`], and drops harmful input with the help of `wire` and `roster`. `view` turns chitchat's
+//! state into events. `own` holds this node's keys, and `seeds` holds the join addresses.
 //!
-//! **Epochs.** chitchat's generation is `epoch << 12 | incarnation`: peers order by it and read the epoch from
-//! it, and chitchat can be started anew under one epoch, up to 4,095 times, without regressing. Per node id the
-//! highest generation that was ever live counts, and nothing of an older one is told after it (G2).
+//! **Epochs.** chitchat's generation is `epoch << 12 | incarnation`. Peers order by generation and read the epoch from
+//! it. chitchat can thus restart up to 4,095 times within one epoch, each time with a higher generation. Once a
+//! generation of a node has been live, no older generation of that node is reported (G2).
 //!
-//! **Size.** One gossip domain holds at most 600 nodes (fewer with long ids): each message carries a digest
-//! of all of them in one datagram. The digest alarm rises at 45 KB; beyond the bound, unknown nodes are left out of
-//! what is read, and counted.
+//! **Size.** One gossip domain holds at most 600 nodes (fewer with long ids), because the digest of all nodes must fit
+//! in one datagram. The digest alarm is raised at 45 KB. When the domain is full, unknown nodes are removed from
+//! incoming digests and counted.
 //!
-//! **Trust.** Datagrams are not authenticated yet. What is malformed or would break chitchat is dropped, but a
-//! plausible lie about another node is believed; see `wire`.
+//! **Trust.** Datagrams are not authenticated yet. Those that are malformed or would break chitchat are dropped.
+//! Plausible false data about another node is accepted; see `wire`.
 
 mod counters;
 mod driver;
@@ -60,10 +60,10 @@ pub const STATE_LEFT: &str = "left";
 
 pub const MAX_KEY_BYTES: usize = 64;
 pub const MAX_VALUE_BYTES: usize = 1024;
-/// Keys of one node.
+/// The maximum number of keys per node.
 pub const MAX_KEYS: usize = 256;
 pub const MAX_NODE_ID_BYTES: usize = 64;
-/// Nodes in one gossip domain, dead ones that are not forgotten yet included.
+/// The maximum number of nodes in one gossip domain, including dead nodes that are not yet forgotten.
 pub const MAX_NODES: usize = 600;
 pub const DIGEST_ALARM_BYTES: usize = 45_000;
 /// Leaves room for a delta beside the digest in one datagram.
@@ -74,7 +74,7 @@ pub(crate) const INTERVALS: RangeInclusive<Duration> = Duration::from_millis(10)
 
 const INCARNATION_BITS: u32 = 12;
 const MAX_INCARNATION: u64 = (1 << INCARNATION_BITS) - 1;
-/// As wall clock in microseconds: until the year 2112.
+/// Enough for Unix time in microseconds until the year 2112.
 const MAX_EPOCH: u64 = (1 << (64 - INCARNATION_BITS)) - 1;
 
 #[derive(Debug, Clone)]
@@ -88,7 +88,7 @@ pub struct GossipConfig {
     pub listen: SocketAddr,
     /// Where peers reach this node: not `0.0.0.0`, not port 0.
     pub advertise: SocketAddr,
-    /// `host:port` of nodes to join by; names are resolved again and again.
+    /// The join addresses, as `host:port`. Names are resolved periodically.
     pub seeds: Vec<String>,
     /// The addresses of the peers that this node knew before its restart.
     pub earlier_peers: Vec<SocketAddr>,
@@ -147,7 +147,7 @@ pub enum GossipError {
     Closed,
 }
 
-/// A running gossip. Dropping it stops it; [`Gossip::shutdown`] also waits until the port is free.
+/// The handle of the gossip task. Dropping it stops the task. [`Gossip::shutdown`] also waits until the port is free.
 #[derive(Debug)]
 pub struct Gossip {
     shared: Arc<Shared>,

@@ -1,7 +1,7 @@
 //! Tracks the nodes admitted to this gossip domain, so that the digest never outgrows a datagram.
 //!
-//! chitchat sends its whole digest in one datagram and panics when that gets near 64 KB, and it takes in every
-//! node that a digest names. The transport asks here first.
+//! chitchat sends its whole digest in one datagram and panics when the digest nears 64 KB. It also adds every node that
+//! a peer's digest names. The transport therefore checks each node against the roster first.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -43,7 +43,7 @@ impl Roster {
         let old = std::mem::take(&mut self.known);
         self.known = ids.map(|id| (id.serialize_to_vec().into_boxed_slice(), now)).collect();
         for (id, admitted) in old {
-            // An entry that chitchat has keeps its own time of now, which `entry` leaves as it is.
+            // Nodes that chitchat lists keep the timestamp `now`, because `or_insert` does not overwrite.
             if now.saturating_duration_since(admitted) < SETTLE {
                 self.known.entry(id).or_insert(admitted);
             }

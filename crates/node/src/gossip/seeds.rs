@@ -86,7 +86,7 @@ impl SeedTable {
         }
     }
 
-    /// Whom to greet in this round.
+    /// The addresses to greet in this round.
     pub(super) fn greetings(&mut self, live: &HashSet<SocketAddr>) -> Vec<SocketAddr> {
         self.round += 1;
         let remembered = self.round.is_multiple_of(REMEMBERED_EVERY);

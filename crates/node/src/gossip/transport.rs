@@ -1,4 +1,4 @@
-//! The seam below chitchat: our datagrams, our header, our counters; encryption will come in here.
+//! The transport below chitchat. It adds Embermesh's header and counts traffic. Encryption will be added here.
 //!
 //! Each datagram is `EMBR`, a format version, eight bytes of the hash of the cluster's name, then a chitchat message.
 //! Foreign, newer, malformed and harmful datagrams are counted by reason and dropped. No input ends the gossip task.
@@ -37,8 +37,7 @@ pub trait DatagramSocket: Send + Sync + 'static {
     /// Errors are counted and otherwise ignored: gossip will try again by itself.
     async fn send_to(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()>;
 
-    /// Must lose nothing when the returned future is dropped. After several errors in a row the socket is
-    /// taken for broken and opened anew.
+    /// Must be cancel-safe. After several consecutive errors the socket is considered broken and is reopened.
     async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)>;
 
     /// The socket's receive buffer in the kernel, if it has one.
@@ -88,7 +87,7 @@ pub(super) struct Seam {
 }
 
 impl Seam {
-    /// `interval` is between two rounds.
+    /// `interval` is the time between two rounds.
     pub(super) fn new(datagrams: Arc<dyn Datagrams>, wiring: Arc<Wiring>, me: &ChitchatId, interval: Duration) -> Self {
         Self { datagrams, wiring, me: me.serialize_to_vec(), interval }
     }
@@ -223,7 +222,7 @@ pub(super) fn header(cluster: &str) -> [u8; HEADER_BYTES] {
     header
 }
 
-/// The message in a datagram, as far as chitchat may read it.
+/// Validates and decodes a datagram, omitting the digest entries that the roster refuses.
 pub(super) fn accept(
     datagram: &[u8],
     header: &[u8; HEADER_BYTES],

@@ -20,18 +20,18 @@ use tokio::time::Instant;
 
 use super::{GossipEvent, MAX_KEYS, MAX_NODES, epoch_of};
 
-/// A node is reported down when the failure detector says so *and* nothing was heard of it for this many
-/// intervals. The detector's patience follows the traffic (measured: 2.4 s in a mesh of three at 250 ms); this
-/// keeps the promise that a stall of two seconds kills nobody from depending on it.
+/// A node is reported down when the failure detector suspects it *and* its heartbeat has not risen for this many
+/// intervals. The detector's timeout varies with traffic (measured: 2.4 s in a mesh of three at 250 ms). This minimum
+/// guarantees that a two-second stall never marks a node down.
 const DOWN_AFTER_INTERVALS: u32 = 10;
-/// After this process stalled, or chitchat was down, silence proves nothing for this many intervals.
+/// After this process stalled or chitchat was down, no peer is reported down for this many intervals.
 const HOLD_INTERVALS: u32 = 16;
 /// A gap of this many intervals between two polls counts as such a pause. After a quicker restart, chitchat hears from
 /// all peers again within `DOWN_AFTER_INTERVALS`.
 const STALL_INTERVALS: u32 = 4;
 /// The heartbeat of this node's dead generation may rise briefly while it spreads. A duplicate's keeps rising.
 const TWIN_AFTER_INTERVALS: u32 = 8;
-/// Nodes that are gone are remembered, for G2, up to this many records in all.
+/// The limit on peer records, including the departed nodes that are remembered for G2.
 const MAX_RECORDS: usize = 8 * MAX_NODES;
 const MAX_TWINS: usize = 16;
 
@@ -58,7 +58,7 @@ struct Peer {
     read_version: u64,
     /// Epoch and address that the consumer believes to be up.
     told: Option<(u64, SocketAddr)>,
-    /// By version, each key once.
+    /// Unreported changes in version order, at most one per key.
     untold: VecDeque<Untold>,
     waiting: bool,
     /// The last poll in which chitchat listed the peer as live.

@@ -7,7 +7,7 @@ use super::*;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// One chitchat node as the view is shown it.
+/// One chitchat node as input to the view.
 struct Shown {
     id: ChitchatId,
     state: NodeState,
@@ -37,7 +37,7 @@ fn look(view: &mut View, now: Instant, shown: &[&Shown]) {
     view.observe(now, shown.iter().map(|node| (&node.id, &node.state)), &live);
 }
 
-/// Looks each interval until that many have passed.
+/// Polls once per interval, `intervals` times.
 fn look_on(view: &mut View, start: Instant, intervals: u32, shown: &[&Shown]) {
     for interval in 1..=intervals {
         look(view, start + interval * INTERVAL, shown);
@@ -113,7 +113,7 @@ fn a_higher_epoch_replaces_without_a_death_and_the_lower_one_stays_silent() {
     old.beat();
     look(&mut view, now, &[&old, &new]);
     assert!(told(&mut view).is_empty());
-    // The new one dies: the old one is still no peer, live or not.
+    // The new generation dies. The old generation must not become a peer again, even if it is live.
     new.live = false;
     look_on(&mut view, now, 20, &[&old, &new]);
     assert_eq!(told(&mut view), ["-a@8"]);
@@ -177,7 +177,7 @@ fn a_stall_of_this_process_itself_proves_nobody_dead() {
     let mut a = Shown::new("a", 7, 0);
     look(&mut view, start, &[&a]);
     assert_eq!(told(&mut view), ["+a@7"]);
-    // After a minute without running, the detector finds everybody dead before it has read a datagram.
+    // After a one-minute stall, the detector considers all peers dead until it reads a datagram.
     a.live = false;
     look(&mut view, start + 240 * INTERVAL, &[&a]);
     for intervals in 241..256 {
@@ -197,7 +197,7 @@ fn a_twin_is_told_once_and_only_if_its_heart_goes_on_beating() {
     for round in 1..20 {
         twin.beat();
         if round < 4 {
-            // The last news of a dead generation, still spreading.
+            // The last heartbeat of a dead generation is still propagating.
             past.beat();
         }
         look(&mut view, start + round * INTERVAL, &[&past, &twin]);

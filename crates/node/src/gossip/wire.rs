@@ -177,7 +177,8 @@ impl NodeDelta {
         Ok(())
     }
 
-    /// chitchat writes it only for a node without keys; after keys it could lower the version, and panic.
+    /// chitchat sends `SetMaxVersion` only for a node without keys. After keys it could lower the version and cause a
+    /// panic.
     fn max_version(&mut self, ops: &mut Reader<'_>) -> Result<(), DropReason> {
         let version = ops.count()?;
         if self.closed || self.keys > 0 {

@@ -1,11 +1,11 @@
-//! The HTTP/2 connection to a peer, made at the first call and again when it has broken.
+//! The HTTP/2 connection to a peer. It is opened by the first request and reopened after a failure.
 //!
-//! Written on h2 itself, since this is the middle hop of every activation on a lease. A call's head and its message
-//! leave in one write as a rule, so that the peer wakes up once for both; the task that calls is the one that takes the
-//! answer. (tonic's channel opens the stream first and sends the message when that is through: two writes, three tasks.)
+//! This module uses h2 directly, because every activation on a lease takes this hop. A request's headers and message
+//! usually leave in one write, so the peer wakes up only once. The calling task reads the response itself. (tonic's
+//! channel opens the stream first and then sends the message, which costs two writes and three tasks.)
 //!
-//! What callers rely on is the distinction in [`CallError`]: whether the peer may have taken the request. One that it
-//! provably has not taken, on a connection that was there before, is made again on a new one.
+//! Callers rely on [`CallError`] to tell whether the peer may have accepted the request. If a request on a reused
+//! connection was provably not accepted, it is retried on a new connection.
 
 mod drive;
 
@@ -31,13 +31,13 @@ use super::cluster;
 use crate::net::Net;
 use drive::{Heard, drive};
 
-/// The shortest time that a run is waited for is longer: whoever gives up by then has a connection.
+/// The connect timeout. It is shorter than any run's timeout, so a run does not time out during its first connect.
 const CONNECT: Duration = Duration::from_secs(2);
-/// Connections that a call may find broken.
+/// The maximum number of connections that one request tries.
 const MOST_TRIES: u32 = 3;
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
-/// Calls at once before the peer has told its own limit; more wait for one to end.
+/// The limit on concurrent requests until the peer announces its own. Further requests wait.
 const STREAMS_AT_FIRST: usize = 100;
 const MAX_HEADER_BYTES: u32 = 16 << 10;
 
@@ -48,7 +48,7 @@ pub(crate) struct Channel(Arc<Shared>);
 struct Shared {
     net: Arc<dyn Net>,
     to: SocketAddr,
-    /// This node's, said with each call.
+    /// This node's cluster name, sent with each request.
     cluster: HeaderValue,
     link: Mutex<Link>,
 }
@@ -57,7 +57,7 @@ struct Shared {
 enum Link {
     #[default]
     None,
-    /// By a task of its own: a caller that gives up takes nothing from the others who wait for it.
+    /// A separate task connects, so a cancelled caller does not affect the other waiting callers.
     Connecting(watch::Receiver<Option<Connected>>),
     Open(Open),
 }
@@ -67,14 +67,14 @@ type Connected = Result<Open, Arc<str>>;
 #[derive(Clone)]
 struct Open {
     sender: SendRequest<Bytes>,
-    /// Which connection it is.
+    /// The read counter. Its pointer also identifies the connection.
     heard: Arc<Heard>,
 }
 
-/// Why a call has no answer.
+/// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
-    /// The peer certainly has not taken the request.
+    /// The peer certainly did not accept the request.
     #[error("not sent to {to}: {why}")]
     NotSent { to: SocketAddr, why: String },
     #[error(transparent)]
@@ -86,7 +86,7 @@ impl Channel {
         Self(Arc::new(Shared { net, to, cluster, link: Mutex::default() }))
     }
 
-    /// Connects before there is a call: whether somebody takes connections there.
+    /// Connects without sending a request, to check that the address accepts connections.
     pub(crate) async fn open(&self) -> Result<(), CallError> {
         self.0.connection().await.map(drop)
     }
@@ -113,7 +113,7 @@ impl Service<http::Request<tonic::body::Body>> for Channel {
         Box::pin(async move {
             let (mut head, body) = request.into_parts();
             head.headers.insert(cluster::HEADER, shared.cluster.clone());
-            // Peers are asked with one message; read here, it can go out with the head.
+            // Every request has a single message. Collect it here, so that it can be sent together with the headers.
             let message = body.collect().await.map_err(|status| shared.not_sent(&status))?.to_bytes();
             let response = shared.call(http::Request::from_parts(head, ()), message).await?;
             Ok(response.map(Answer))
@@ -121,7 +121,7 @@ impl Service<http::Request<tonic::body::Body>> for Channel {
     }
 }
 
-/// How one try ended that brought no answer.
+/// How one attempt failed.
 enum Failure {
     NotTaken(h2::Error),
     Lost(h2::Error),
@@ -151,7 +151,7 @@ impl Shared {
         }
     }
 
-    /// The connection, and whether it was made for this call.
+    /// Returns the connection, and whether it was newly opened.
     async fn connection(self: &Arc<Self>) -> Result<(Open, bool), CallError> {
         let mut connected = {
             let mut link = self.lock();
@@ -170,7 +170,7 @@ impl Shared {
         match connected {
             Ok(Some(Ok(open))) => Ok((open, true)),
             Ok(Some(Err(why))) => Err(self.not_sent(&why)),
-            // Only a runtime that ends drops the task before it has told.
+            // The connect task is dropped without a result only when the runtime shuts down.
             Ok(None) | Err(_) => Err(self.not_sent(&"this node goes down")),
         }
     }
@@ -206,7 +206,7 @@ impl Shared {
         tell.send_replace(Some(told));
     }
 
-    /// That connection is of no more use.
+    /// Discards the connection that `heard` identifies, if it is still the current one.
     fn forget(&self, heard: &Arc<Heard>) {
         let mut link = self.lock();
         if matches!(&*link, Link::Open(open) if Arc::ptr_eq(&open.heard, heard)) {
@@ -226,7 +226,7 @@ impl Shared {
 async fn try_on(open: Open, head: http::Request<()>, message: Bytes) -> Result<http::Response<RecvStream>, Failure> {
     let mut sender = open.sender.ready().await.map_err(Failure::NotTaken)?;
     let (answer, mut stream) = sender.send_request(head, false).map_err(Failure::NotTaken)?;
-    // Without its end no peer takes it: should this fail, dropping the stream resets it.
+    // A peer never accepts an incomplete request. If this send fails, dropping the stream resets it.
     stream.send_data(message, true).map_err(Failure::NotTaken)?;
     answer.await.map_err(|error| match was_refused(&error) {
         true => Failure::NotTaken(error),
@@ -234,13 +234,13 @@ async fn try_on(open: Open, head: http::Request<()>, message: Bytes) -> Result<h
     })
 }
 
-/// Whether the peer said that it has not looked at this stream: it was going away before the stream began, or it
-/// refused it. HTTP/2 promises that such a request may be made again.
+/// Whether the peer reported, by `GOAWAY` or `REFUSED_STREAM`, that it did not process this stream. HTTP/2 guarantees
+/// that such a request is safe to retry.
 fn was_refused(error: &h2::Error) -> bool {
     error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM))
 }
 
-/// The body of an answer.
+/// The body of a response.
 pub(crate) struct Answer(RecvStream);
 
 impl Body for Answer {

@@ -1,7 +1,7 @@
-//! Which mesh a call belongs to: a peer names its cluster with each one, and those of another cluster are refused.
-//! Addresses change hands faster than gossip hears of it.
+//! Rejects requests from other clusters. A peer sends its cluster name with each request, because an address can be
+//! reassigned before gossip detects the change.
 //!
-//! A call that names no cluster is taken: tools and older nodes do not.
+//! A request without a cluster name is accepted, because tools and older nodes send none.
 
 use tonic::codegen::http::{HeaderName, HeaderValue};
 use tonic::metadata::{AsciiMetadataValue, MetadataValue};
@@ -10,9 +10,9 @@ use tonic::{Request, Status};
 const CLUSTER: &str = "embermesh-cluster";
 pub(crate) const HEADER: HeaderName = HeaderName::from_static(CLUSTER);
 
-/// What a caller says, made once for all of its calls.
+/// Builds the header value that a client reuses for all its requests.
 pub(crate) fn header_value(cluster: &str) -> HeaderValue {
-    // The configuration takes no other names.
+    // Every cluster name that the configuration accepts is a valid header value.
     HeaderValue::from_str(cluster).unwrap_or_else(|_| HeaderValue::from_static(""))
 }
 

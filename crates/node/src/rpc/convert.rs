@@ -1,5 +1,5 @@
-//! Between the wire's messages and the core's values. What is missing or malformed is an `InvalidArgument` that
-//! names the field; unknown enum values are read the careful way.
+//! Converts between wire messages and the core's types. A missing or malformed field yields an `InvalidArgument` that
+//! names it. Unknown enum values are interpreted conservatively.
 
 use embermesh_core::input::{Advice, RemoteEnd};
 use embermesh_core::message::{Granted, Notice, Recall, Release, Reserve, Run};
@@ -20,7 +20,7 @@ pub(crate) fn node_id(text: &str, field: &'static str) -> Result<NodeId, Status>
 
 pub(crate) fn request_id(message: Option<v1::RequestId>) -> Result<RequestId, Status> {
     let message = message.ok_or_else(|| missing("request"))?;
-    // Without its number one request would get the answer of another.
+    // Without a number, a request could receive the response to another request.
     if message.epoch == 0 || message.number == 0 {
         return Err(bad("request", "an epoch and a number from 1"));
     }
@@ -82,7 +82,7 @@ pub(crate) fn activation_id(bytes: &[u8]) -> Result<ActivationId, Status> {
     Ok(ActivationId(u128::from_be_bytes(bytes)))
 }
 
-/// None: of a kind that only a newer version knows, and can object to.
+/// Returns `None` for an intent kind that only a newer version knows and can veto.
 pub(crate) fn intent(message: v1::IntentRequest) -> Result<Option<IntentNotice>, Status> {
     let proposed = message.kind();
     let container = container(message.container)?;
@@ -276,7 +276,7 @@ pub(crate) fn denial(message: v1::Denial) -> Denial {
         v1::Denial::StillComing => Denial::StillComing,
         v1::Denial::NotTaken => Denial::NotTaken,
         v1::Denial::NoRoom => Denial::NoRoom,
-        // A reason of a newer version: refused all the same, for a denial is certain whatever its reason.
+        // A newer version may send an unknown reason. The denial is definite regardless of its reason.
         v1::Denial::NoCapacity | v1::Denial::Unspecified => Denial::NoCapacity,
     }
 }
@@ -297,8 +297,8 @@ pub(crate) fn denial_message(denial: Denial) -> v1::Denial {
     }
 }
 
-/// A refusal is certain whatever its reason (an end that is not is an error of the call); one that this version does not
-/// know is taken as a lost lease.
+/// An unknown reason is treated as a lost lease. A refusal is definite regardless of its reason, because an uncertain
+/// outcome is reported as an RPC error.
 pub(crate) fn refusal(message: v1::RunRefusal) -> RemoteEnd {
     RemoteEnd::Refused(match message {
         v1::RunRefusal::WrongEpoch => RunRefusal::WrongEpoch,
@@ -388,7 +388,7 @@ mod tests {
         }
     }
 
-    /// A message in which everything is missing that may be.
+    /// Uses messages with every optional field missing.
     #[test]
     fn what_is_missing_grants_renews_and_promises_nothing() {
         let nothing = advice(&v1::NoticeReply::default());

@@ -1,5 +1,5 @@
-//! gRPC between peers: `server` takes their calls, this file makes ours, `convert` is between the wire and the
-//! core. Every call has a deadline; what a lost answer means is the core's business.
+//! gRPC between peers. This file sends requests, `server` handles them, and `convert` maps wire messages to the core's
+//! types. Every request has a deadline. The core decides how to handle a lost response.
 
 pub(crate) mod channel;
 pub(crate) mod cluster;
@@ -22,11 +22,11 @@ use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::peers::{Client, never_sent};
 
-/// For calls that neither run nor wait.
+/// The timeout for requests that neither run an action nor wait for a slot.
 const SHORT: Duration = Duration::from_secs(2);
-/// How much longer than an action's time-out its origin waits, by its owner's clock.
+/// How long the origin keeps waiting after the action's timeout has passed on the owner's clock.
 const RUN_GRACE: Duration = Duration::from_secs(2);
-/// For a message of an intent or a veto: later it is of no use.
+/// The timeout for intent and veto messages, which are useless when late.
 const PROMPT: Duration = Duration::from_secs(1);
 
 /// A run's result from a peer.
@@ -38,7 +38,7 @@ pub(crate) struct Answered {
 }
 
 impl Node {
-    /// How long a run with that time-out may take at a peer, whose clock may be as slow as this one is fast.
+    /// How long to wait for a remote run with this timeout. Allows for the worst drift between the two clocks.
     fn run_patience(&self, longest: Duration) -> Duration {
         longest.mul_f64(1.0 + 2.1 * self.config().protocol.clock_rate_bound) + RUN_GRACE
     }
@@ -61,8 +61,8 @@ impl Node {
         }
     }
 
-    /// Sends a Reserve with a body. The grant is told to the core when it comes; the rest is how the run ended,
-    /// or the input that says why there was none.
+    /// Sends a Reserve that carries an activation, and passes the grant to the core as soon as it arrives. Returns the
+    /// run's result, or the core input that describes the failure.
     pub(crate) async fn call_reserve_and_run(
         &self,
         send: &SendReserve,
@@ -113,14 +113,14 @@ impl Node {
         }
     }
 
-    /// Sends a Reserve without a body; nobody waits for it but the core.
+    /// Sends a Reserve without an activation in the background, and passes the response to the core.
     pub(crate) fn spawn_reserve(&self, send: SendReserve) {
         let node = self.clone();
         tokio::spawn(async move {
             let request = send.request.clone();
             let input = node.call_reserve(&send).await;
             if matches!(input, Ok(Input::ReserveDenied { denial: Denial::StaleRevision, .. })) {
-                // The peer knows a newer revision: fetched, so that it is resolved again.
+                // The peer has a newer revision. Fetch it, so that the action can be resolved again.
                 node.spawn_exchange(send.to.clone());
             }
             node.step(input.unwrap_or_else(|never_sent| Input::ReserveFailed { request, never_sent }));
@@ -173,7 +173,7 @@ impl Node {
         });
     }
 
-    /// Log lines of an activation that ran at a peer, if it tells.
+    /// Fetches the log lines of an activation that ran at a peer. Returns `None` if the request fails.
     pub(crate) async fn call_logs(&self, peer: &NodeId, activation: &str) -> Option<Vec<String>> {
         let mut client = self.peers().client(peer)?;
         let id = u128::from_str_radix(activation, 16).unwrap_or_default();
@@ -184,7 +184,7 @@ impl Node {
         }
     }
 
-    /// What a peer shows of itself; none if it does not answer in time.
+    /// Fetches a peer's containers or status as JSON. Returns `None` on an error or a timeout.
     pub(crate) async fn call_inspect(&self, mut client: Client, what: &str) -> Option<Vec<u8>> {
         let message = v1::InspectRequest { what: what.to_owned() };
         match timeout(SHORT, client.inspect(message)).await {
@@ -193,7 +193,7 @@ impl Node {
         }
     }
 
-    /// A message whose loss the protocol stands.
+    /// Sends a best-effort message in the background. The protocol tolerates its loss.
     fn spawn_call<F>(
         &self,
         to: NodeId,
@@ -230,7 +230,7 @@ fn run_end(reply: v1::RunReply) -> Result<Answered, RemoteEnd> {
         Some(v1::run_reply::End::Refusal(reason)) => {
             Err(convert::refusal(v1::RunRefusal::try_from(reason).unwrap_or_default()))
         }
-        // A newer version's way of ending: nobody here can tell what it means.
+        // A newer version sent a kind of outcome that this version does not know.
         None => Err(RemoteEnd::Unknown),
     }
 }
@@ -247,7 +247,7 @@ fn reserve_input(request: &RequestId, reply: v1::ReserveReply) -> Option<Input> 
     }
 }
 
-/// For the wire.
+/// Converts an outcome to its wire message.
 pub(crate) fn result_message(outcome: &Outcome, renewed_us: u64) -> v1::RunReply {
     v1::RunReply {
         end: Some(v1::run_reply::End::Result(v1::RunResult {

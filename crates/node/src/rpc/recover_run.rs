@@ -1,6 +1,9 @@
-//! Asking, after a restart, for a run that was handed to a peer before: the same request, at the same owner epoch. It
-//! joins the run if there was one, and is refused or begun now if there was none; refused in any case once the owner has
-//! taken a request of this node's new epoch. So it does not matter what this node asked of that owner before.
+//! Recovers a run that was dispatched to a peer before a restart, by resending the same request with the same owner
+//! epoch.
+//!
+//! If the run exists, the request joins it. Otherwise the owner refuses the request or starts the run now. The owner
+//! never starts it after accepting a request from this node's new epoch. Recovery is therefore safe regardless of this
+//! node's earlier requests to that owner.
 
 use std::time::Duration;
 
@@ -19,22 +22,22 @@ use crate::outcome::Outcome;
 use crate::peers::{Client, never_sent};
 use crate::store::journal::{Kept, Request, Started};
 
-/// How long the owner may take to be seen.
+/// How long to wait for the owner to appear in the membership.
 const OWNER_PATIENCE: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// A lost answer is asked for once more.
+/// A request whose response was lost is retried once.
 const MOST_TRIES: u32 = 2;
-/// How long an owner that is seen may not be reached: links heal.
+/// How long to retry an owner that is live but unreachable, since the link may recover.
 const LINK_PATIENCE: Duration = Duration::from_secs(30);
 const REACH_EVERY: Duration = Duration::from_millis(500);
 
-/// What the owner says.
+/// The result of a recovery attempt.
 pub(crate) enum RecoveredRun {
     Answered(Outcome),
-    /// It certainly did not run, and will not by this request.
+    /// The activation certainly did not run, and this request will not start it.
     NotRun,
     Unknown,
-    /// This node goes down meanwhile: the next start asks.
+    /// This node is shutting down. Recovery is retried at the next start.
     Stopped,
 }
 
@@ -89,7 +92,7 @@ impl Node {
         self.peers().known(owner.as_str()).is_some_and(|(seen, live_at)| seen == epoch && live_at.is_some())
     }
 
-    /// The owner, once it is seen; none if another epoch of it is, or it does not come.
+    /// Waits for the owner at this epoch and returns its client. Returns `None` on a newer epoch or a timeout.
     async fn owner_at(&self, owner: &NodeId, epoch: Epoch) -> Option<Client> {
         if owner == self.id() {
             return (epoch == self.epoch()).then(|| self.peers().own_client(self.mesh_addr()));
@@ -129,7 +132,7 @@ async fn reserve(
 ) -> Result<Answered, RemoteEnd> {
     let Ok(message) = v1::ReserveRequest::decode(message.clone()) else { return Err(RemoteEnd::Unknown) };
     let request: RequestId = convert::request_id(message.request.clone()).map_err(|_: Status| RemoteEnd::Unknown)?;
-    // Nobody here would use more slots.
+    // Recovery needs only one slot.
     let message = v1::ReserveRequest { run: Some(body), slots: 1, ..message };
     let conversation = async {
         let mut replies = client.reserve(message).await.map_err(|status| lost(&status))?.into_inner();
@@ -138,7 +141,7 @@ async fn reserve(
                 return run_end(reply);
             }
             match reserve_input(&request, reply) {
-                // The lease was the old epoch's: it ends by itself.
+                // The lease belongs to the previous epoch and will expire.
                 Some(Input::ReserveGranted { .. }) => {}
                 Some(Input::ReserveDenied { denial: Denial::WrongEpoch, .. }) => {
                     return Err(RemoteEnd::Refused(RunRefusal::WrongEpoch));

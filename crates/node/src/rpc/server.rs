@@ -1,5 +1,5 @@
-//! The calls of peers. Each becomes one input of the core; a run that it accepts is carried out here, to its end
-//! even if the peer is gone by then.
+//! The gRPC server for peers. Each protocol request becomes one input to the core. A run that the core accepts is
+//! executed to completion, even if the peer disconnects.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -31,17 +31,17 @@ use crate::records::Pieces;
 use crate::registry::wire;
 use crate::store::code;
 
-/// Outcomes kept for copies of a request that come late, in number and in bytes.
+/// Limits on the outcomes cached for late duplicate requests, by count and by size.
 const MOST_OUTCOMES: usize = 4096;
 const MOST_OUTCOME_BYTES: usize = 16 << 20;
 const CODE_CHUNK_BYTES: u64 = 256 << 10;
-/// A copy of a request may overtake the first one between its acceptance and its start, not by much.
+/// A duplicate request may arrive in the short gap between a run's acceptance and its start, so joining retries.
 const JOIN_TRIES: u32 = 50;
 const JOIN_PAUSE: Duration = Duration::from_millis(20);
 
 type Ends = watch::Receiver<Option<v1::RunReply>>;
 
-/// Runs for peers, under way and ended: what a repeated request joins.
+/// Running and finished runs for peers, which duplicate requests can join.
 #[derive(Debug, Default)]
 pub(crate) struct RunsForPeers {
     runs: Mutex<Joinable>,
@@ -55,14 +55,14 @@ struct Joinable {
 }
 
 impl RunsForPeers {
-    /// The task that carries a run out, once: it tells the end to all who join.
+    /// Registers a run. The one task that executes it publishes the outcome through the returned sender.
     fn begin(&self, run: RunId) -> watch::Sender<Option<v1::RunReply>> {
         let (sender, receiver) = watch::channel(None);
         self.lock().ends.insert(run, receiver);
         sender
     }
 
-    /// How a run ends that another copy of its request has started, or is about to.
+    /// Subscribes to the outcome of a run that another copy of the request has started, or is about to start.
     async fn join(&self, run: RunId) -> Option<Ends> {
         for _ in 0..JOIN_TRIES {
             let known = self.lock().ends.get(&run).cloned();
@@ -128,15 +128,15 @@ pub(crate) async fn serve(
     router.serve_with_incoming_shutdown(incoming(listener), shutdown).await
 }
 
-/// Whether a call was refused since it could not be read: a field that makes no sense, bytes that are no message or
-/// too many, a method that is none of this version's; or since it was meant for another cluster.
+/// Whether a request was rejected for an invalid field, an undecodable or oversized message, an unknown method or a
+/// wrong cluster.
 fn is_malformed(headers: &http::HeaderMap) -> bool {
     let code = headers.get("grpc-status").map(|status| tonic::Code::from_bytes(status.as_bytes()));
     use tonic::Code::{Internal, InvalidArgument, OutOfRange, Unimplemented};
     matches!(code, Some(InvalidArgument | Internal | OutOfRange | Unimplemented))
 }
 
-/// Connections as they come. An error of one accept (too many files, say) is waited out, not fatal.
+/// The stream of accepted connections. A failed accept (too many open files, say) is retried after a pause.
 fn incoming(listener: Box<dyn Listener>) -> impl Stream<Item = Result<Accepted, io::Error>> {
     stream::unfold(listener, |mut listener| async move {
         loop {
@@ -170,7 +170,7 @@ impl Mesh for Service {
         let entry = node.known_at_least(&reserve.action, &reserve.revision, &id.holder).await;
         let spec = entry.as_ref().map(|e| node.spec(e));
         let input = Input::ReserveReceived { reserve, spec };
-        // A grant that nobody is there to hear still starts its run: the holder may ask again.
+        // A grant starts its run even if the holder has disconnected, because the holder may retry.
         let answered = Detached::new(async move {
             let answer = match node.step_reserve(input, &id) {
                 Mine::Now(answer) => answer,
@@ -254,7 +254,7 @@ impl Mesh for Service {
 
     async fn fetch_code(&self, request: Request<v1::FetchCodeRequest>) -> Reply<Self::FetchCodeStream> {
         let (node, hash) = (self.node.clone(), request.into_inner().hash);
-        // Read as it leaves: many may fetch large code at once.
+        // Read each chunk on demand, because many peers may fetch large code at once.
         let chunks = stream::try_unfold(Some(0), move |from: Option<u64>| {
             let (node, hash) = (node.clone(), hash.clone());
             async move {
@@ -333,7 +333,7 @@ impl Mesh for Service {
 }
 
 impl Node {
-    /// The stream that answers a Reserve: the grant, and the end of the run that came along.
+    /// The response stream of a Reserve: the denial or grant, then the outcome of the attached run, if any.
     fn reserve_replies(
         &self,
         answer: ReserveAnswer,
@@ -353,7 +353,7 @@ impl Node {
         let (Some(run), Some(attempt), Some(body)) = (run, attempt, body) else { return Box::pin(first) };
         let node = self.clone();
         let is_first = is_first || on(Mutation::JoinedRunsAgain);
-        // Detached from the stream: the run has been accepted, whoever still listens.
+        // The accepted run must finish even if the response stream is dropped.
         let end = Detached::new(async move {
             if is_first { node.run_for_peer(run, number, attempt, body, 0).await } else { node.join_run(run).await }
         });
@@ -361,7 +361,7 @@ impl Node {
         Box::pin(first.chain(second))
     }
 
-    /// Carries out a run that the core has accepted; called for the first copy of its request alone.
+    /// Executes a run that the core has accepted. Not called for duplicate requests.
     async fn run_for_peer(
         &self,
         run: RunId,
@@ -390,7 +390,8 @@ impl Node {
         Ok(reply)
     }
 
-    /// Log lines of a run stay here until its origin asks for them, which it does unless it is told that there are none.
+    /// Keeps a run's log lines until the origin fetches them. The origin skips the fetch if the outcome reports zero
+    /// lines.
     fn leave_lines(&self, activation: &str, log: &Arc<ContainerLog>, outcome: &mut Outcome) {
         if !log.was_silent(activation, outcome.log_lines) {
             self.logbook().leave(activation, log, outcome.log_lines);
@@ -401,7 +402,7 @@ impl Node {
     async fn join_run(&self, run: RunId) -> Result<v1::RunReply, Status> {
         match self.runs_for_peers().join(run).await {
             Some(ends) => wait_for_end(ends).await,
-            // Its outcome was dropped to make room: nobody can tell any more.
+            // The outcome was evicted from the cache and is now unknown.
             None => Err(Status::data_loss("the outcome of this run is no longer kept")),
         }
     }
@@ -412,7 +413,7 @@ async fn wait_for_end(mut ends: Ends) -> Result<v1::RunReply, Status> {
     ended.clone().ok_or_else(|| Status::aborted("the run was given up"))
 }
 
-/// A mistake of this node, not of who asked: `Internal` is what tonic says of bytes that are no message.
+/// Reports a fault of this node. Avoids `Internal`, which tonic uses for a caller's undecodable message.
 fn not_answered(what: &str) -> Status {
     Status::unknown(format!("the {what} was not answered"))
 }

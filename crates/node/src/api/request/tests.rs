@@ -17,7 +17,7 @@ impl HasDesk for Arc<ApiState> {
     }
 }
 
-/// The API's frame around two paths, without a node.
+/// A router with the common request handling and test routes, without a node.
 pub(in crate::api) fn router(desk: ApiState) -> Router {
     async fn named(_: Arc<ApiState>, asked: Request) -> Answer {
         let named = object!({"namespace": asked.namespace()?, "name": asked.path("name")?, "id": asked.transaction()});
@@ -151,7 +151,7 @@ async fn a_page_of_another_site_is_refused_and_one_of_this_host_is_not() {
         let (answered, _, text) = call("POST", "/_/x", &[("origin", origin)], "{}").await;
         assert_eq!(answered.as_u16(), status, "{origin}: {text}");
     }
-    // A site whose name was made to lead here is the same site to a browser, which sends no origin then.
+    // After DNS rebinding, a browser treats the request as same-origin and sends no `Origin`.
     for (host, status) in [
         ("localhost:3233", 200),
         ("localhost", 200),

@@ -1,4 +1,4 @@
-//! Makes a web action's argument of an HTTP request.
+//! Converts an HTTP request to a web action's argument.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use crate::api::error::ApiError;
 use crate::invocation::InvokeError;
 use crate::json::{self, ObjectWriter};
 
-/// What errors call the body.
+/// The body's name in error messages.
 pub(super) const BODY: &str = "the request's body";
 /// The members that describe the request. A caller can't set them.
 const RESERVED: [&str; 6] = ["__ow_method", "__ow_headers", "__ow_path", "__ow_user", "__ow_query", "__ow_body"];
@@ -32,7 +32,7 @@ pub(super) struct Http<'a> {
     pub(super) user: Option<&'a str>,
 }
 
-/// Fields of the query and of a form. Of several with one name the last counts.
+/// Query and form fields. If a name repeats, the last value wins.
 type Fields<'a> = BTreeMap<Cow<'a, str>, Cow<'a, str>>;
 
 impl Http<'_> {
@@ -95,7 +95,7 @@ impl Http<'_> {
     }
 }
 
-/// Checks a JSON object, and removes the fields that it has members for.
+/// Validates a JSON object, and removes the fields that its members override.
 fn remove_overridden(fields: &mut Fields<'_>, object: &[u8]) -> Result<(), ApiError> {
     std::str::from_utf8(object).map_err(|e| ApiError::NotUtf8 { what: BODY, at: e.valid_up_to() })?;
     let mut checked = Ok(());

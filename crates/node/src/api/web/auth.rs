@@ -19,7 +19,8 @@ pub(super) fn user(headers: &HeaderMap) -> Option<&'static str> {
     (scheme.eq_ignore_ascii_case("basic") && is_same_secret(&key, API_KEY)).then_some(GUEST)
 }
 
-/// `true` demands a user, and a string or a number demands itself as the secret. `null`, an array or an object admit nobody.
+/// Enforces the annotation. `true` requires a valid API key. A string or number is the secret that the caller must
+/// send. `null`, an array or an object rejects every caller.
 pub(super) fn check(action: &ActionEntry, headers: &HeaderMap, user: Option<&str>) -> Result<(), WebError> {
     let Some(required) = action.annotation(REQUIRE_AUTH) else { return Ok(()) };
     let admitted = match required.get() {

@@ -1,5 +1,4 @@
-//! Why a web action gives no response of its own. The messages are OpenWhisk's. Anybody may read them, so they show
-//! nothing of the action's result.
+//! Errors of web actions, with OpenWhisk's messages. They are public, so they reveal nothing of the action's result.
 
 use axum::http::StatusCode;
 
@@ -41,7 +40,7 @@ impl WebError {
         }
     }
 
-    /// What to try.
+    /// Advice on how to fix the error.
     pub(in crate::api) fn detail(&self) -> String {
         let detail = match self {
             Self::NotFound => {

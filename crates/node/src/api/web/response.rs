@@ -1,4 +1,4 @@
-//! Makes the HTTP response of a web action's result.
+//! Converts a web action's result to an HTTP response.
 
 use axum::http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, TRAILER, TRANSFER_ENCODING, UPGRADE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -26,7 +26,7 @@ const BASE64_ANY_PADDING: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// The members of a result that a response is made of. `null` is a value for some of them.
+/// The result members that define the response. `body` and `text` distinguish `null` from a missing member.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Members {
@@ -71,7 +71,7 @@ pub(super) fn of(ended: &ActivationResponse, extension: Extension, request: &Hea
 }
 
 fn translate(result: &str, extension: Extension) -> Result<Response, WebError> {
-    // `body` or the extension's own member; a result that is no object stands for itself.
+    // Use `body`, else the extension's member. A result that is not an object is itself the content.
     let content = |own: fn(Members) -> Option<Json>| match Members::of(result) {
         Some(mut members) => members.body.take().or_else(|| own(members)),
         None => Json::parse(result).ok().filter(|_| !result.starts_with('{')),

@@ -1,4 +1,4 @@
-//! Writes gossip messages by hand, true and false ones.
+//! Builds valid and forged gossip messages byte by byte.
 
 use std::net::SocketAddr;
 

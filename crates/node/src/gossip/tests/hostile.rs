@@ -1,4 +1,4 @@
-//! Malformed, truncated, foreign and forged datagrams: counted, dropped, and gossip goes on.
+//! Malformed, truncated, foreign and forged datagrams are counted and dropped without stopping gossip.
 
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -229,7 +229,7 @@ async fn gossip_survives_thousands_of_mutated_datagrams_and_keeps_its_own_keys()
     assert!(nodes[0].gossip.healthy());
     assert_eq!(nodes[0].gossip.restarts(), 0, "no message that got through made chitchat panic");
 
-    // A node that was not lied to still hears what node 1 says of itself.
+    // A node that got no forged datagrams still receives node 1's state.
     let mut witness = Node::start(&net, config(8, 100, &[1])).await;
     nodes[0].gossip.set("after", "all").unwrap();
     let true_to_itself =

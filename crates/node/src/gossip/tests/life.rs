@@ -1,4 +1,4 @@
-//! Joining, dying and starting again.
+//! Joins, failures and restarts.
 
 use super::*;
 
@@ -23,7 +23,7 @@ async fn a_seed_that_does_not_answer_shows_as_joining_until_it_comes_up() {
     drop((seed, named));
 }
 
-/// As after a stopped process, a suspended machine or a frozen virtual one.
+/// The pause models a stopped process, a suspended machine or a frozen VM.
 #[tokio::test(start_paused = true)]
 async fn rounds_that_a_pause_made_nodes_miss_are_not_made_up_for_at_once() {
     let net = Net::default();

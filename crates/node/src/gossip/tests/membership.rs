@@ -1,4 +1,4 @@
-//! Who is there, and what they say.
+//! Membership and the propagation of keys.
 
 use super::*;
 
@@ -30,7 +30,7 @@ async fn an_entry_is_known_to_all_of_ten_nodes_within_600_ms() {
     let mut nodes = mesh(&net, 10).await;
     let mut spreads = Vec::new();
     for sample in 0..200 {
-        // Another writer at another moment of its round each time.
+        // Each sample uses a different writer and a different point in its round.
         net.pass(Duration::from_millis(sample % 7 * 41)).await;
         let writer = sample as usize % nodes.len();
         let value = format!("sample {sample}");
@@ -139,7 +139,7 @@ async fn a_full_event_channel_delays_but_loses_nothing() {
     drop(leaver);
     net.pass(Duration::from_secs(10)).await;
     assert!(slow.gossip.healthy());
-    // Only now does anybody read.
+    // The consumer starts reading events only now.
     slow.until("the last values", |node| {
         (0..60).all(|key| node.entry("n2", &format!("k{key}")) == Some(&(240 + key).to_string()))
     })

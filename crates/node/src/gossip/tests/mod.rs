@@ -30,7 +30,7 @@ fn config(number: usize, epoch: u64, seeds: &[usize]) -> GossipConfig {
     }
 }
 
-/// A node and what its events have told so far.
+/// A node and the state that its events have reported so far.
 struct Node {
     gossip: Gossip,
     events: mpsc::Receiver<GossipEvent>,
@@ -58,7 +58,7 @@ impl Node {
         }
     }
 
-    /// Takes events in until `condition` holds; how long that took.
+    /// Consumes events until `condition` holds, and returns the elapsed time.
     async fn until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) -> Duration {
         self.until_within(what, Duration::from_secs(20), condition).await
     }
@@ -77,7 +77,7 @@ impl Node {
         start.elapsed()
     }
 
-    /// Takes events in for `time`, whatever they are.
+    /// Consumes all events for `time`.
     async fn listen_for(&mut self, time: Duration) {
         let end = Instant::now() + time;
         while let Ok(Some(event)) = tokio::time::timeout_at(end, self.events.recv()).await {
@@ -116,7 +116,7 @@ impl Node {
     }
 }
 
-/// Nodes 1 to `count`, joining by node 1, started apart from each other, all seeing all.
+/// Starts nodes 1 to `count` at staggered times with node 1 as seed, and waits for full membership.
 async fn mesh(net: &Net, count: usize) -> Vec<Node> {
     let mut nodes = Vec::new();
     for number in 1..=count {

@@ -1,5 +1,5 @@
-//! What gossip costs and how long it takes among many nodes: chitchat itself, behind our transport, in virtual time.
-//! What `embermesh_sim::scale` models is measured here.
+//! Measures gossip's traffic and latency in large meshes, using chitchat and our transport in virtual time.
+//! `embermesh_sim::scale` models the same quantities.
 
 use super::*;
 
@@ -30,7 +30,7 @@ async fn spread(count: usize) -> (Vec<Duration>, f64) {
     }
     let sent = |nodes: &[Node]| nodes.iter().map(|n| n.gossip.counters().snapshot().sent_bytes).sum::<u64>();
     let (before, mut after) = (sent(&nodes), 0);
-    // When each change was made, and how many have not heard of it.
+    // The time of each change, and the number of nodes that have not received it yet.
     let mut open: BTreeMap<(String, String, String), (Instant, usize)> = BTreeMap::new();
     let mut took = Vec::new();
     let steps = SECONDS * 100;
@@ -64,7 +64,7 @@ async fn spread(count: usize) -> (Vec<Duration>, f64) {
 }
 
 impl Node {
-    /// Takes in what has come, and keeps only what is asked for here: entries as (node, key, value).
+    /// Drains pending events and returns only the entries, as (node, key, value).
     fn forget(&mut self) -> Vec<(String, String, String)> {
         let mut heard = Vec::new();
         while let Ok(event) = self.events.try_recv() {

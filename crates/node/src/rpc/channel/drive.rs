@@ -1,4 +1,4 @@
-//! The task of one connection: it moves its bytes, and ends it when the other side has gone without a word.
+//! The task that drives one connection's I/O and closes the connection when the peer stops responding.
 
 use std::future::poll_fn;
 use std::io;
@@ -17,11 +17,11 @@ use tokio::time::{sleep, timeout};
 use super::Shared;
 use crate::net::Stream;
 
-/// A connection whose other side has gone without a word ends after these two.
+/// A connection to an unresponsive peer is closed after `PING_EVERY` plus `PING_PATIENCE`.
 pub(super) const PING_EVERY: Duration = Duration::from_secs(1);
 pub(super) const PING_PATIENCE: Duration = Duration::from_secs(2);
 
-/// How often something came in on a connection.
+/// Counts the completed reads on a connection.
 #[derive(Debug, Default)]
 pub(super) struct Heard(AtomicU64);
 
@@ -35,19 +35,19 @@ impl Heard {
     }
 }
 
-/// Until it ends: by itself, by the other side's silence, or since nobody calls on it any more.
+/// Drives the connection until it closes, the peer stops responding, or all its users are dropped.
 pub(super) async fn drive(mut connection: Connection<Listened, Bytes>, heard: Arc<Heard>, of: Weak<Shared>) {
     let _ending = Ending { heard: heard.clone(), of };
     let pings = connection.ping_pong();
     tokio::select! {
-        // First what has come in: after a pause of this process an answer to a ping may be there already.
+        // Read first: after a pause of this process, the pong may already have arrived.
         biased;
         ended = connection => if let Err(error) = ended { tracing::debug!(%error, "a connection to a peer has broken") },
         () = silence(pings, &heard) => tracing::debug!("a connection to a peer has fallen silent"),
     }
 }
 
-/// Ends when a ping has no answer and nothing else came either.
+/// Returns when a ping fails, or times out while no other data arrives.
 async fn silence(pings: Option<PingPong>, heard: &Heard) {
     let Some(mut pings) = pings else { return std::future::pending().await };
     loop {
@@ -60,7 +60,7 @@ async fn silence(pings: Option<PingPong>, heard: &Heard) {
             match timeout(PING_PATIENCE, poll_fn(|context| pings.poll_pong(context))).await {
                 Ok(Ok(_)) => break,
                 Ok(Err(_)) => return,
-                // The answer may stand behind much else that is on its way.
+                // The pong may be queued behind other data.
                 Err(_) if heard.count() > before => before = heard.count(),
                 Err(_) => return,
             }
@@ -68,7 +68,7 @@ async fn silence(pings: Option<PingPong>, heard: &Heard) {
     }
 }
 
-/// However the task ends, nobody calls on its connection afterwards.
+/// A guard that removes the connection from its channel when the task ends for any reason.
 struct Ending {
     heard: Arc<Heard>,
     of: Weak<Shared>,
@@ -82,7 +82,7 @@ impl Drop for Ending {
     }
 }
 
-/// A stream that counts what comes in.
+/// A stream that counts its reads.
 pub(super) struct Listened {
     stream: Box<dyn Stream>,
     heard: Arc<Heard>,

@@ -86,7 +86,7 @@ async fn a_connection_that_broke_is_made_again_by_the_next_call() {
     tokio::spawn(echo(second));
     let mut answer = ask(&channel, b"2".to_vec()).await;
     if matches!(answer, Err(CallError::Lost(_))) {
-        // It had left before the break was seen.
+        // The request was sent before the broken connection was detected.
         answer = ask(&channel, b"2".to_vec()).await;
     }
     assert_eq!(answer.unwrap(), b"2");
@@ -182,7 +182,7 @@ async fn ask(channel: &Channel, message: Vec<u8>) -> Result<Vec<u8>, CallError> 
     Ok(answer.into_body().collect().await.map_err(CallError::Lost)?.to_bytes().to_vec())
 }
 
-/// Answers each call with what it was sent, until the connection ends.
+/// Echoes each request until the connection closes.
 async fn echo(stream: DuplexStream) {
     let mut server = h2::server::handshake(stream).await.unwrap();
     while let Some(Ok((request, mut respond))) = server.accept().await {
@@ -225,7 +225,7 @@ impl RawPeer {
         self.stream.write_all(&[&head, payload].concat()).await.unwrap();
     }
 
-    /// Takes frames until one of this kind has come.
+    /// Reads frames until one of this kind arrives.
     async fn read_until(&mut self, kind: u8) {
         while self.read().await.unwrap() != kind {}
     }
@@ -248,7 +248,7 @@ impl RawPeer {
     }
 }
 
-/// Connections that the test holds the other ends of.
+/// A network in which the test holds the remote end of each connection.
 #[derive(Debug)]
 struct FakeNet {
     ends: Mutex<VecDeque<DuplexStream>>,
@@ -271,7 +271,7 @@ impl FakeNet {
         )
     }
 
-    /// Nobody is connected until further notice.
+    /// Makes connection attempts hang.
     fn hang(&self) {
         self.hanging.send_replace(true);
     }
@@ -280,7 +280,7 @@ impl FakeNet {
         *self.made.lock().unwrap()
     }
 
-    /// The size of each write but those that are a ping or the answer to one.
+    /// The size of each write, excluding pings and pongs.
     fn writes(&self) -> Vec<usize> {
         const PING: usize = 17;
         self.writes.lock().unwrap().iter().copied().filter(|size| *size != PING).collect()
