@@ -39,7 +39,7 @@ impl Node {
             Ok(found) if found.is_empty() => return,
             Ok(found) => found,
             Err(error) => {
-                tracing::error!(%error, "containers of earlier lives of this node could not be looked for");
+                tracing::error!(%error, "could not list the containers of previous agent runs");
                 return;
             }
         };
@@ -53,7 +53,7 @@ impl Node {
             stream::iter(each).for_each_concurrent(PARALLEL, |done| done).await;
         };
         let settled = timeout(SETTLE, tokio::spawn(settling)).await.is_ok();
-        tracing::info!(containers = count, took = ?began.elapsed(), settled, "containers of earlier lives were found");
+        tracing::info!(containers = count, took = ?began.elapsed(), settled, "found containers of previous runs");
     }
 
     /// Decides whether to adopt or discard a container.
@@ -110,7 +110,7 @@ impl Node {
         let id = self.container_id(container).to_string();
         while left > 0 {
             if Instant::now() >= deadline {
-                return Err(EngineError::Refused(format!("{left} runs of an earlier life have not ended in time")));
+                return Err(EngineError::Refused(format!("{left} runs from before the restart did not end in time")));
             }
             sleep(LOOK_EVERY).await;
             left = match self.engine().runs_left(&id).await {
@@ -128,7 +128,7 @@ impl Node {
     }
 
     fn not_adopted(&self, container: u64, found: &Found, error: &EngineError) {
-        tracing::warn!(was = found.id, %error, "a container can't be taken over and goes");
+        tracing::warn!(was = found.id, %error, "removing a container that can't be taken over");
         self.step(Input::ContainerDied { container });
     }
 
@@ -137,10 +137,10 @@ impl Node {
         if on(Mutation::RemovalForgotten) {
             return;
         }
-        tracing::info!(was = found.id, action = found.action, "a container of an earlier life is of no use and goes");
+        tracing::info!(was = found.id, action = found.action, "removing an unusable container of a previous run");
         self.tell_of(found, |container| What::Settled { container });
         if let Err(error) = self.engine().discard(found).await {
-            tracing::warn!(was = found.id, %error, "it could not be removed yet");
+            tracing::warn!(was = found.id, %error, "the container could not be removed yet");
         }
     }
 

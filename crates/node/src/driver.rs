@@ -288,7 +288,7 @@ impl Node {
         match waiting {
             // An activation has one assignment at a time, so the channel is never full.
             Some(sender) if sender.try_send(assignment).is_ok() => {}
-            _ => tracing::error!(activation = %id, "nobody waits for this activation's assignment"),
+            _ => tracing::error!(activation = %id, "no task is waiting for this activation's assignment"),
         }
     }
 

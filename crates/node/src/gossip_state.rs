@@ -97,7 +97,7 @@ impl Node {
                 let (peer, epoch) = (NodeId::new(&node_id), Epoch(epoch));
                 if self.on_entry(peer.clone(), epoch, &key, &value).is_none() {
                     self.metrics().malformed_facts.fetch_add(1, Ordering::Relaxed);
-                    tracing::debug!(peer = %peer, key, value, "a gossiped value makes no sense and is dropped");
+                    tracing::debug!(peer = %peer, key, value, "dropped a malformed gossip value");
                 }
             }
             GossipEvent::Twin { node_id, epoch, advertise } => self.on_twin(&node_id, epoch, advertise),

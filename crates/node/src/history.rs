@@ -177,7 +177,7 @@ impl HistoryFile {
             if record.at.since(lines.tied) < TIE_EVERY_US { Ok(()) } else { lines.tie(&self.node, &self.clock, false) };
         lines.written += 1;
         if let Err(error) = written.and_then(|()| lines.write(record)).and_then(|()| lines.file.flush()) {
-            tracing::error!(path = %self.path.display(), %error, "the history ends here");
+            tracing::error!(path = %self.path.display(), %error, "could not write the history; recording stops");
             *open = None;
         }
     }

@@ -55,7 +55,7 @@ pub enum InvokeError {
     #[error("the caller left before it could run")]
     Cancelled,
     #[error(
-        "this node can't promise to run what nobody waits for ({reason}): wait for the answer with blocking=true, or use another node; it goes on by itself once the cause is gone"
+        "this node can't promise to run asynchronous invocations ({reason}): call with blocking=true, or use another node; the node recovers automatically once the cause is gone"
     )]
     NotKept { reason: String },
     #[error(

@@ -35,7 +35,7 @@ impl Node {
             let (file, content) = (file(&self.data_dir()), chosen.clone());
             match self.blocking_work().run(move || write(&file, &content)).await {
                 Ok(Ok(())) => kept = chosen,
-                Ok(Err(error)) => tracing::debug!(%error, "where peers are could not be kept"),
+                Ok(Err(error)) => tracing::debug!(%error, "could not save the peer addresses"),
                 Err(_) => return,
             }
         }
@@ -58,7 +58,7 @@ pub(crate) fn kept_peers(data_dir: &Path) -> Vec<SocketAddr> {
         Ok(text) => text,
         Err(error) => {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(%error, "where peers were can't be read; joining by the configured addresses only");
+                tracing::warn!(%error, "saved peers can't be read; joining by the configured addresses only");
             }
             return Vec::new();
         }

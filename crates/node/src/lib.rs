@@ -1,27 +1,27 @@
 //! An Embermesh node: everything with I/O, driving the protocol core.
 //!
-//! | room | what lives there |
+//! | room | purpose |
 //! | --- | --- |
-//! | [`node`], `duplicate_id` | what a node is made of, how it starts and ends; its claim to its id |
-//! | `driver` | carries the core's outputs out, brings back what came of them |
-//! | `invoke` | the way of one activation at its origin |
+//! | [`node`], `duplicate_id` | a node's state, startup and shutdown; the check that its id is unique |
+//! | `driver` | executes the core's outputs and feeds the results back |
+//! | `invoke` | the path of an activation at its origin |
 //! | `target`, `parameters`, `sequence` | which action a name means; its parameters; actions that run other actions |
 //! | `runtime_request`, `guest` | the bodies of `/init` and `/run`; the one user and its API key |
-//! | `record`, `records`, `activation_id` | what is kept of an activation; finding it in the whole mesh |
-//! | `local_containers`, `adoption`, [`containers`] | own containers; those of earlier lives; the engines that run them |
+//! | `record`, `records`, `activation_id` | activation records and mesh-wide queries for them |
+//! | `local_containers`, `adoption`, [`containers`] | own containers; those from before a restart; the engines that run them |
 //! | `rpc`, `peers`, [`net`] | gRPC between peers, over a TCP seam |
-//! | `container_filter` | who is not heard on either seam: the node's own containers |
+//! | `container_filter` | drops mesh traffic from the node's own containers |
 //! | [`gossip`], `gossip_state`, `known_peers` | membership and slowly changing facts, over a datagram seam; finding the mesh again |
 //! | [`registry`], `actions` | actions known to every node |
-//! | [`store`], [`data_dir`], `logbook` | what survives a restart; log lines on their way there |
+//! | [`store`], [`data_dir`], `logbook` | persistent state; buffered log lines |
 //! | `async_invoke`, `recovery`, `replication` | activations accepted with a 202: in the journal, after a restart, at a second node |
-//! | [`json`] | values of users, which pass as they are written |
-//! | [`history`] | what the core tells of itself, in a file |
-//! | [`blocking`] | where work that waits for the disk is done |
-//! | [`api`] | the HTTP front door |
-//! | [`config`], [`quantity`], [`text`] | what people set, and how they write it |
-//! | `operate`, `status`, [`api_types`], `metrics` | what people do by hand and see |
-//! | [`faults`] | faults made on purpose, in agents that were started for it |
+//! | [`json`] | users' JSON, passed through unchanged |
+//! | [`history`] | the core's history file, and checking it |
+//! | [`blocking`] | blocking disk I/O |
+//! | [`api`] | the HTTP API |
+//! | [`config`], [`quantity`], [`text`] | configuration, units and text encodings |
+//! | `operate`, `status`, [`api_types`], `metrics` | operator commands, status views and metrics |
+//! | [`faults`] | opt-in fault injection |
 //!
 //! Gossip, containers and rpc don't know each other: they meet in the driver.
 

@@ -203,7 +203,7 @@ impl Node {
         match codes.forget_unused(&registry.code_in_use(), store.ran_ms()?, UNUSED_CODE) {
             Ok(0) => {}
             Ok(files) => tracing::info!(files, "code that no action uses any more was removed"),
-            Err(error) => tracing::warn!(%error, "code that no action uses any more stays"),
+            Err(error) => tracing::warn!(%error, "could not remove unused action code"),
         }
         let retention = crate::store::Retention {
             max_age: config.store.retention_age,

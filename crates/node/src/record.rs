@@ -191,7 +191,7 @@ impl Node {
                 self.step(Input::BodyDropped { activation: id });
             }
             Err(error) => {
-                tracing::warn!(activation = %id, %error, "how this activation ended is not on disk: the next start finds it owed");
+                tracing::warn!(activation = %id, %error, "could not store the record: the activation stays pending");
             }
         }
     }

@@ -60,7 +60,7 @@ impl Node {
         }
         let at_peer = |entry: &Entry| entry.started.as_ref().is_some_and(|started| started.request.is_some());
         let (handed, rest): (Vec<_>, Vec<_>) = owed.into_iter().partition(at_peer);
-        tracing::info!(at_peers = handed.len(), here = rest.len(), "accepted activations from before are gone on with");
+        tracing::info!(at_peers = handed.len(), here = rest.len(), "resuming pending asynchronous activations");
         let node = self.clone();
         self.track(async move {
             let at_once = AT_ONCE.min(node.config().protocol.queue_per_action as usize / 4).max(1);

@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `primary` | one task for each activation that this node owes: stores, copies and confirms its changes |
+//! | `primary` | one task for each pending activation of this node: stores, copies and confirms its changes |
 //! | `pair` | forms pairs, sends their batches and heartbeats |
 //! | `backup` | holds other nodes' entries, and takes them over |
 //! | `votes` | claims the entries of a pair that has ended, and answers claims |

@@ -1,8 +1,8 @@
-//! Runs a sequence at the node that took its call.
+//! Runs a sequence at the node that accepted the call.
 //!
-//! Each component is an ordinary activation of this node, so the core finds it a slot wherever the action is warm. Of the
-//! sequence itself the core knows only that a body is kept, which makes a drain wait for it. The journal has one entry for
-//! the whole sequence.
+//! Each component is an ordinary activation of this node, so the core finds it a slot wherever the action is warm. The
+//! core tracks the sequence itself only as a retained body, which makes a drain wait for it. The journal has one entry
+//! for the whole sequence.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use crate::registry::name::EntityName;
 use crate::registry::{MAX_SEQUENCE_ACTIONS, ReferenceError};
 use crate::store::{ActivationRecord, ActivationStatus};
 
-/// When a caller should try again after too many sequences were under way.
+/// The retry delay suggested to a caller when too many sequences are in progress.
 const RETRY_AFTER_US: u64 = 1_000_000;
 /// How long and how often a sequence that has begun tries to get a component into a full queue.
 const FULL_QUEUE_PATIENCE: Duration = Duration::from_secs(60);
@@ -83,7 +83,7 @@ impl Sequences {
 }
 
 impl Node {
-    /// Takes or refuses a sequence, as the core does with the activation of any other action.
+    /// Admits or refuses a sequence, as the core does for other activations.
     pub(crate) fn admit_sequence(&self, sequence: &Activation) -> Assignment {
         if !sequence.keeping.is_promised() && self.driver().look(|core| core.draining()) {
             return Assignment::Refused(Refusal::Draining);
@@ -95,7 +95,7 @@ impl Node {
         Assignment::Sequence(permit)
     }
 
-    /// Runs a sequence that was admitted. After an error none of its components has run.
+    /// Runs an admitted sequence. An error means that none of its components ran.
     pub(crate) fn run_sequence<'a>(
         &'a self,
         sequence: &'a Arc<Activation>,
@@ -107,7 +107,7 @@ impl Node {
             if ended.is_err() {
                 self.note_back(sequence);
             }
-            // The body of a promised sequence is kept until its record is on disk.
+            // The body of an asynchronous sequence is retained until its record is on disk.
             if !sequence.keeping.is_promised() {
                 self.step(Input::BodyDropped { activation: sequence.id });
             }
@@ -202,7 +202,7 @@ impl Run<'_> {
         if sequence.keeping.is_promised() && !node.may_go_on(sequence.id).await {
             return Err(InvokeError::Draining);
         }
-        // With a kept body the component waits as long as a promised activation does, and a drain lets it run.
+        // With a retained body, the component may queue as long as an asynchronous activation, and a drain lets it run.
         let must_finish = has_begun || sequence.keeping.is_promised();
         if must_finish {
             node.keep_body(component);
@@ -250,7 +250,7 @@ impl Components {
     }
 }
 
-/// Adds what the records of sequences and of their components have beyond other records.
+/// Adds the record fields that are specific to sequences and their components.
 pub(crate) fn complete_record(record: &mut ActivationRecord, activation: &Activation, components: Option<&Components>) {
     if activation.cause.is_some() {
         record.annotations.push(KeyValue::new("causedBy", Json::of("sequence")));

@@ -1,4 +1,4 @@
-//! The core's view of each revision of an action, made once: the path of a warm activation asks for it.
+//! Caches the core's view of each action revision, since every warm activation needs it.
 
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -9,7 +9,7 @@ use crate::registry::action::ActionEntry;
 
 const MOST_SPECS: usize = 10_000;
 
-/// Kept by where the registry's entry lies, which stays taken as long as it is kept here.
+/// Keyed by the address of the registry entry. The cache holds the entry, so that address can't be reused.
 #[derive(Debug, Default)]
 pub(crate) struct Specs(RwLock<HashMap<usize, Known>>);
 
@@ -31,7 +31,7 @@ impl Specs {
             });
             let mut specs = self.0.write().unwrap_or_else(PoisonError::into_inner);
             if specs.len().is_power_of_two() {
-                // Now and then: revisions that the registry has no more.
+                // Evict the revisions that the registry no longer holds.
                 specs.retain(|_, (entry, _)| Arc::strong_count(entry) > 1);
             }
             if specs.len() >= MOST_SPECS {

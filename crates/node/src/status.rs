@@ -1,4 +1,4 @@
-//! What a node shows of itself: the views of `/mesh/v1`.
+//! Builds the node's status views for `/mesh/v1`.
 
 use std::sync::atomic::Ordering;
 
@@ -188,7 +188,7 @@ impl Node {
             reasons.push("looking for its mesh, which has the code of some actions".to_owned());
         }
         if let Some(trouble) = self.journal().trouble() {
-            reasons.push(format!("only calls that somebody waits for are taken: {trouble}"));
+            reasons.push(format!("only blocking invocations are accepted: {trouble}"));
         }
         if !self.gossip_handle().is_some_and(|g| g.healthy()) {
             reasons.push("gossip is not running".to_owned());
@@ -223,7 +223,7 @@ impl Node {
         self.metrics().render()
     }
 
-    /// An event as watchers see it.
+    /// Converts a core event to its API form.
     pub(crate) fn event_view(&self, event: Event) -> api_types::Event {
         let mut view = api_types::Event {
             at_ms: wall_ms(),
@@ -347,13 +347,13 @@ impl Node {
             }
             Event::Draining => view.kind = "draining".to_owned(),
             Event::Drained => view.kind = "drained".to_owned(),
-            // The containers' own are told by `event_view`.
+            // `event_view` handles container events.
             _ => view.kind = "other".to_owned(),
         }
     }
 }
 
-/// The name of a variant as JSON would have it.
+/// The variant's name in snake case.
 fn snake_case(variant: &impl std::fmt::Debug) -> String {
     let mut name = String::new();
     for letter in format!("{variant:?}").chars() {
@@ -376,7 +376,7 @@ pub(crate) fn veto_views(vetoes: &[(NodeId, u64)]) -> Vec<api_types::VetoView> {
     vetoes.iter().map(|(peer, hold)| api_types::VetoView { peer: peer.to_string(), hold_ms: hold / 1000 }).collect()
 }
 
-/// How a round ended: one word, and in words.
+/// The outcome of a round, as a keyword and an explanation.
 pub(crate) fn end_words(end: &IntentEnd) -> (&'static str, String) {
     match end {
         IntentEnd::Committed => ("committed", "nobody objected".to_owned()),
