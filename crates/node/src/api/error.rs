@@ -31,7 +31,7 @@ const MAX_MESSAGE_CHARS: usize = 2_000;
 pub(super) enum ApiError {
     #[error("there is no `{path}` here: `GET /` names the API's paths")]
     UnknownPath { path: String },
-    #[error("{method} does not apply to `{path}`: the header `Allow` tells what does")]
+    #[error("{method} does not apply to `{path}`: the header `Allow` lists the supported methods")]
     WrongMethod { method: String, path: String },
     #[error("the path can't be understood: {reason}")]
     BadPath { reason: String },
@@ -67,7 +67,7 @@ pub(super) enum ApiError {
     BodyLate { what: &'static str, received: u64, after: Duration },
     #[error("{what} broke off after {received} bytes: {cause}")]
     BodyBroken { what: &'static str, received: u64, cause: String },
-    #[error("other actions with large code are being taken in: try again in a moment")]
+    #[error("other actions with large code are being uploaded: try again in a moment")]
     UploadsBusy,
     #[error("The requested resource does not exist. The activation `{id}` is not known here{}", unsaid(unanswered))]
     NoActivation { id: String, unanswered: Vec<NodeId> },
@@ -97,9 +97,9 @@ pub(super) enum ApiError {
     Store(#[from] StoreError),
     #[error(transparent)]
     Records(#[from] RecordsError),
-    #[error("the answer can't be written: {0}")]
+    #[error("the response can't be serialized: {0}")]
     Unwritable(serde_json::Error),
-    #[error("the work for this call ended without an outcome: see the node's log")]
+    #[error("this request's task ended without an outcome: see the node's log")]
     Vanished,
 }
 

@@ -15,7 +15,7 @@ pub(super) async fn shown(front: Shared, _asked: Request) -> Answer {
 
 /// Changes what the request names and leaves the rest as it is.
 pub(super) async fn change(front: Shared, mut asked: Request) -> Answer {
-    let intake = Intake::new("the request", MAX_BODY_BYTES, "send the fields that are asked for only");
+    let intake = Intake::new("the request", MAX_BODY_BYTES, "send only the documented fields");
     let bytes = asked.read(&intake).await?;
     let request: FaultsRequest = body::parse("the request", &bytes)?;
     front.node.change_faults(request)?;

@@ -107,8 +107,7 @@ async fn nothing(asked: &mut Request) -> Result<(), ApiError> {
 
 /// Parses the request body. An empty body yields the defaults.
 async fn body<T: DeserializeOwned + Default>(asked: &mut Request) -> Result<T, ApiError> {
-    let bytes =
-        asked.read(&Intake::new("the request", MAX_BODY_BYTES, "send the fields that are asked for only")).await?;
+    let bytes = asked.read(&Intake::new("the request", MAX_BODY_BYTES, "send only the documented fields")).await?;
     if bytes.is_empty() { Ok(T::default()) } else { body::parse("the request", &bytes) }
 }
 

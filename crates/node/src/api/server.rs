@@ -70,7 +70,7 @@ pub(super) async fn run(
     closing.cancel();
     let all_ended = async { while connections.join_next().await.is_some() {} };
     if timeout(CLOSING, all_ended).await.is_err() {
-        tracing::warn!(connections = connections.len(), "calls still run and are cut off");
+        tracing::warn!(connections = connections.len(), "shutdown timed out; aborting in-flight requests");
         connections.shutdown().await;
     }
 }
@@ -101,7 +101,7 @@ impl<B: Fn(IpAddr) -> bool> Connections<B> {
                 Err(error) if concerns_one_connection(&error) => {}
                 Err(error) => {
                     if !fails {
-                        tracing::warn!(%error, "no connection can be accepted; trying on");
+                        tracing::warn!(%error, "no connection can be accepted; retrying");
                     }
                     fails = true;
                     sleep(ACCEPT_PAUSE).await;

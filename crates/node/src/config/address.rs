@@ -48,7 +48,7 @@ enum Host<'a> {
 fn split(text: &str) -> Result<(Host<'_>, Option<u16>), &'static str> {
     let text = text.trim();
     if text.contains('/') {
-        return Err("a URL is something else");
+        return Err("a URL is not accepted");
     }
     if let Ok(ip) = text.parse::<Ipv6Addr>() {
         // `::1:7411` is a valid IPv6 address, but the user probably meant `[::1]:7411`.

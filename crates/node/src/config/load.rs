@@ -35,7 +35,7 @@ pub enum ConfigError {
     UnknownVariable { name: String, suggestion: Option<String> },
     #[error("environment variable {name}: {message}")]
     BadVariable { name: String, message: String },
-    #[error("the configuration does not hold together:{}", Problems(.0))]
+    #[error("the configuration is invalid:{}", Problems(.0))]
     Invalid(Vec<String>),
 }
 
@@ -140,7 +140,7 @@ fn key_of_variable(name: &str, text: &str) -> Result<Option<(&'static str, &'sta
     if !name.starts_with(PREFIX) {
         let capitals = name.to_uppercase();
         if keys::all().any(|(section, key)| variable(section, key) == capitals) {
-            tracing::warn!("the variable {name} is not read: {capitals} is");
+            tracing::warn!("the variable {name} is ignored: use {capitals}");
         }
         return Ok(None);
     }
@@ -241,7 +241,7 @@ fn syntax(text: &str, error: &toml::de::Error) -> String {
     let bare = bare.filter(|(_, value)| value.starts_with(|c: char| c.is_alphanumeric() || "/~$.:-".contains(c)));
     let quoted = bare.map(|(key, value)| format!("{key} = \"{value}\""));
     match quoted.filter(|quoted| DeTable::parse(quoted).is_ok()) {
-        Some(quoted) => format!("a text stands in quotes: write {quoted}"),
+        Some(quoted) => format!("a string must be in quotes: write {quoted}"),
         None => plain(error),
     }
 }

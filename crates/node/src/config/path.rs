@@ -14,7 +14,7 @@ fn expand_with(path: &Path, variable: impl Fn(&str) -> Option<String>) -> Result
         _ => return Ok(path.to_owned()),
     };
     if path.exists() {
-        tracing::warn!(path = text, "taken as it is written, since there is something of that name");
+        tracing::warn!(path = text, "the path is not expanded, because it exists as written");
         return Ok(path.to_owned());
     }
     let set = |name: &str| variable(name).filter(|value| !value.is_empty());

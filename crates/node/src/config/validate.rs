@@ -264,7 +264,7 @@ impl Problems {
         self.at_least("limits.payload_max (in bytes)", limits.payload_max.bytes(), 1);
         self.unless(limits.payload_max.bytes() <= PAYLOAD_MOST_BYTES, || {
             format!(
-                "limits.payload_max is {} bytes: containers take {PAYLOAD_MOST_BYTES} at most; send where larger data is to be found",
+                "limits.payload_max is {} bytes: containers take {PAYLOAD_MOST_BYTES} at most; pass larger data by reference",
                 limits.payload_max.bytes()
             )
         });

@@ -223,7 +223,7 @@ impl Driver {
         if let Some(silent) = self.shared.wiring.with_seeds(|seeds| seeds.warning(now)) {
             tracing::warn!(
                 seeds = silent,
-                "seeds to join by do not answer; trying on. Check address, port (UDP), firewall and cluster name"
+                "seeds do not answer; retrying. Check address, port (UDP), firewall and cluster name"
             );
         }
     }

@@ -218,7 +218,7 @@ impl Gossip {
             }
         };
         if timeout(2 * self.interval, farewell).await.is_err() {
-            tracing::debug!("not all peers asked for news before this node left");
+            tracing::debug!("timed out announcing this node's departure to its peers");
         }
     }
 

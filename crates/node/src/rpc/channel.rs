@@ -171,7 +171,7 @@ impl Shared {
             Ok(Some(Ok(open))) => Ok((open, true)),
             Ok(Some(Err(why))) => Err(self.not_sent(&why)),
             // The connect task is dropped without a result only when the runtime shuts down.
-            Ok(None) | Err(_) => Err(self.not_sent(&"this node goes down")),
+            Ok(None) | Err(_) => Err(self.not_sent(&"this node is shutting down")),
         }
     }
 

@@ -174,7 +174,7 @@ impl Mesh for Service {
         let answered = Detached::new(async move {
             let answer = match node.step_reserve(input, &id) {
                 Mine::Now(answer) => answer,
-                Mine::Later(later) => later.await.map_err(|_| Status::unavailable("this node goes down"))?,
+                Mine::Later(later) => later.await.map_err(|_| Status::unavailable("this node is shutting down"))?,
             };
             Ok::<_, Status>(node.reserve_replies(answer, run, body))
         });
