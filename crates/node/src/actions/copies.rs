@@ -1,6 +1,6 @@
-//! Copies of code, so that no node's end takes an action with it. Which nodes have one is the core's rule
-//! ([`embermesh_core::copies`]); here they get it: before a change is answered, whenever nodes come or go, and before this
-//! one leaves.
+//! Replicates action code, so that an action survives the loss of any one node. The core decides which nodes store a
+//! copy ([`embermesh_core::copies`]). This module transfers the copies: before a change is acknowledged, when the
+//! membership changes, and before this node leaves.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,21 +19,21 @@ use crate::node::Node;
 use crate::peers::Client;
 use crate::store::CodeError;
 
-/// How long a change waits for its code to be at other nodes: the rest comes later.
+/// How long a change waits for its code to be replicated. Missing copies are made later.
 const SPREAD: Duration = Duration::from_secs(30);
-/// One piece of code on its way here, and all of it.
+/// Timeouts for one chunk of a code download, and for the whole download.
 const PIECE: Duration = Duration::from_secs(5);
 const WHOLE: Duration = Duration::from_secs(300);
-/// Code that is brought here to be kept, at once.
+/// Maximum number of concurrent code downloads for replication.
 const AT_ONCE: usize = 2;
-/// Code that is handed over before this node leaves, at once.
+/// Maximum number of concurrent code handovers before this node leaves.
 const HANDED_AT_ONCE: usize = 8;
-/// Nodes that are the same at two looks have settled.
+/// Interval between checks. The membership counts as stable when two consecutive checks agree.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// After code could not be had: the pause before the next try doubles, to this at most.
+/// Upper bound of the exponential backoff after a failed transfer.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-/// What bounds the code that is on its way here.
+/// Limits concurrent code downloads.
 #[derive(Debug)]
 pub(crate) struct Intake(Semaphore);
 
@@ -43,27 +43,27 @@ impl Default for Intake {
     }
 }
 
-/// Where one piece of code has got to.
+/// The result of replicating one action's code.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Spread {
     kept: usize,
-    /// Peers that should have it, and may take it later.
+    /// Peers that failed to store the code, but may succeed later.
     failed: usize,
 }
 
-/// What a peer made of code that it was to keep.
+/// A peer's response to a request to store code.
 enum Kept {
     Yes,
     NotNow,
-    /// It is of a version that keeps none for others.
+    /// The peer's version does not support code replication.
     Never,
 }
 
 #[derive(Debug, thiserror::Error)]
 enum BringError {
-    #[error("no peer sent all of it")]
+    #[error("no peer sent the complete code")]
     Nobody,
-    #[error("it did not come in time")]
+    #[error("the code download timed out")]
     Late,
     #[error("{}", .0.message())]
     Peer(#[from] tonic::Status),
@@ -78,16 +78,16 @@ impl From<CodeError> for BringError {
 }
 
 impl Node {
-    /// Brings new code to those that are to keep it, this node's own copy counted. A peer that can't take it holds nobody
-    /// up for long: it fetches it by itself once it can.
+    /// Replicates new code. The local copy counts as one of the copies. A failing peer delays the caller only for a
+    /// bounded time, and fetches the code itself once it recovers.
     pub(super) async fn spread_new_code(&self, hash: &str) {
         let spread = self.spread_code(hash, COPIES - 1).await;
         if spread.failed > 0 && spread.kept < COPIES - 1 {
-            tracing::warn!(hash, copies = spread.kept + 1, "new code has fewer copies than it is to have, for now");
+            tracing::warn!(hash, copies = spread.kept + 1, "new code is temporarily under-replicated");
         }
     }
 
-    /// Has the first peers in order keep that code: `copies` of them, or all.
+    /// Asks peers in rendezvous order to store the code, until `copies` of them have it or all were asked.
     async fn spread_code(&self, hash: &str, copies: usize) -> Spread {
         let peers = self.peers().staying();
         let mut next = in_order(hash, peers.keys()).into_iter();
@@ -108,7 +108,7 @@ impl Node {
                     Ok(Some(Kept::NotNow)) => spread.failed += 1,
                     Ok(Some(Kept::Never)) => {}
                     Ok(None) => return,
-                    // One more is asked for each that may never answer.
+                    // Ask one more peer for each peer that has not responded.
                     Err(_) => silent = (silent + 1).min(COPIES),
                 }
             }
@@ -131,10 +131,10 @@ impl Node {
         }
     }
 
-    /// A peer wants this node to have that code.
+    /// Handles a peer's request to store a copy of the code.
     pub(crate) async fn keep_for_peer(&self, hash: &str, from: &NodeId) -> Result<(), tonic::Status> {
         let (node, hash, from) = (self.clone(), hash.to_owned(), from.clone());
-        // It goes on if whoever asked has given up waiting.
+        // The download continues if the peer cancels its request.
         let kept = Detached::new(async move {
             let client = node.peers().client(&from).ok_or(BringError::Nobody)?;
             node.bring(&hash, client).await
@@ -142,7 +142,7 @@ impl Node {
         kept.await.map_err(|error: BringError| tonic::Status::unavailable(error.to_string()))
     }
 
-    /// Has this node keep all code that it is to keep, as nodes and actions come and go.
+    /// Fetches the copies assigned to this node whenever the membership or the actions change.
     pub(crate) async fn keep_copies(self) {
         let (mut members, mut digest, mut done) = (None, None, false);
         let (mut rest, mut pause) = (Duration::ZERO, LOOK_EVERY);
@@ -165,7 +165,7 @@ impl Node {
         }
     }
 
-    /// Whether all is here that is to be.
+    /// Returns whether this node now has all copies assigned to it.
     async fn fetch_what_lacks(&self, peers: &BTreeMap<NodeId, Client>) -> bool {
         let (node, others) = (self.clone(), peers.keys().cloned().collect::<Vec<_>>());
         let lacking = self.blocking(move || {
@@ -200,7 +200,7 @@ impl Node {
         Err(last)
     }
 
-    /// From a peer to the disk, without all of it in memory; nothing is to be done if it is here.
+    /// Streams the code from a peer to disk. Does nothing if the code is already stored.
     async fn bring(&self, hash: &str, mut client: Client) -> Result<(), BringError> {
         let _place = self.code_intake().0.acquire().await;
         let (node, wanted) = (self.clone(), hash.to_owned());
@@ -227,8 +227,8 @@ impl Node {
         timeout(WHOLE, fetch).await.map_err(|_| BringError::Late)?
     }
 
-    /// Before it leaves: brings what this node has to others. One of them is enough, from which the mesh goes on by itself;
-    /// where none can take it, it is tried again until the node is ended otherwise.
+    /// Copies this node's code to peers before the node leaves. One copy is enough, because the mesh restores the
+    /// others. While no peer can store the code, this retries until the node is stopped.
     pub(crate) async fn hand_code_over(&self) {
         let mut pause = LOOK_EVERY;
         loop {

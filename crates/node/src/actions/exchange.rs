@@ -1,6 +1,6 @@
-//! Brings this node's actions and a peer's together: each takes what is newer at the other. Whoever hears in gossip of a
-//! digest other than its own begins; and begins again, after a pause that grows, as long as they differ: an exchange
-//! fails on a cut link, and nobody says again what gossip has said.
+//! Anti-entropy for the action registry: two nodes exchange their newer entries. A node starts an exchange when gossip
+//! reports a digest that differs from its own. It retries with backoff while the digests differ, because an exchange
+//! can fail on a cut link and gossip reports each digest only once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,24 +16,24 @@ use crate::registry::action::{ActionEntry, Revision};
 use crate::registry::{SummaryItem, wire};
 
 const ANSWER: Duration = LOOK_UP.saturating_mul(5);
-/// Entries in one message, in number and in bytes; what is left follows in the next.
+/// Limits of one message, in entries and in bytes. Remaining entries go into the next message.
 const ENTRIES_PER_MESSAGE: usize = 500;
 const ENTRY_BYTES_PER_MESSAGE: usize = MAX_MESSAGE_BYTES / 2;
 const MOST_MESSAGES: usize = 300;
-/// Two digests differ for so long before an exchange is begun for that alone: mostly gossip is still on its way.
+/// How long digests must differ before that alone starts an exchange. Usually gossip is only lagging.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// How exchanges with one peer go.
+/// The state of exchanges with one peer.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Exchange {
-    /// The digest of its actions, as it told last.
+    /// The registry digest that the peer reported last.
     theirs: Option<u64>,
     under_way: bool,
     differing: Option<Differing>,
 }
 
-/// Digests that differ although nobody tells anything new.
+/// A persistent digest mismatch and its backoff.
 #[derive(Debug, Clone)]
 struct Differing {
     own: u64,
@@ -43,13 +43,13 @@ struct Differing {
 }
 
 impl Exchange {
-    /// The peer told its digest; whether an exchange begins with that.
+    /// Records the peer's digest. Returns whether to start an exchange.
     pub(crate) fn told(&mut self, theirs: u64, own: u64) -> bool {
         let news = self.theirs.replace(theirs) != Some(theirs);
         news && theirs != own && self.begin()
     }
 
-    /// Whether one begins because the digests differ for long.
+    /// Returns whether to start an exchange because of a persistent mismatch.
     pub(crate) fn due(&mut self, own: u64, now: Instant) -> bool {
         let Some(theirs) = self.theirs.filter(|theirs| *theirs != own) else {
             self.differing = None;
@@ -64,7 +64,7 @@ impl Exchange {
         }
     }
 
-    /// One at a time.
+    /// Marks an exchange as running. Returns false if one is running already.
     pub(crate) fn begin(&mut self) -> bool {
         !std::mem::replace(&mut self.under_way, true)
     }
@@ -78,7 +78,7 @@ impl Exchange {
     }
 }
 
-/// Ends it whichever way its task ends.
+/// Marks the exchange as finished when dropped.
 struct UnderWay {
     node: Node,
     peer: NodeId,
@@ -92,7 +92,7 @@ impl Drop for UnderWay {
 }
 
 impl Node {
-    /// A peer told the digest of its actions.
+    /// Handles a registry digest reported by a peer.
     pub(crate) fn on_actions_told(&self, peer: NodeId, epoch: Epoch, digest: u64) {
         let own = self.registry().digest();
         let mut begins = false;
@@ -102,14 +102,14 @@ impl Node {
         }
     }
 
-    /// Begins exchanges with those live peers from which this node differs for long.
+    /// Starts an exchange with each live peer whose digest persistently differs from this node's.
     pub(crate) fn exchange_where_due(&self) {
         for (peer, epoch) in self.peers().exchanges_due(self.registry().digest(), Instant::now()) {
             self.exchange_with(peer, epoch);
         }
     }
 
-    /// A peer is known to have what is newer.
+    /// Starts an exchange with a peer that is known to have newer entries.
     pub(crate) fn spawn_exchange(&self, peer: NodeId) {
         if let Some(epoch) = self.peers().begin_exchange(&peer) {
             self.exchange_with(peer, epoch);
@@ -121,7 +121,7 @@ impl Node {
         tokio::spawn(async move {
             let UnderWay { node, peer, .. } = &under_way;
             if node.exchange(peer).await.is_none() {
-                tracing::debug!(peer = %peer, "the action registries were not brought together");
+                tracing::debug!(peer = %peer, "the action registry exchange failed");
             }
         });
     }
@@ -134,7 +134,7 @@ impl Node {
             let known = known_messages(&self.registry().summary());
             let message = v1::SyncActionsRequest { known, entries: std::mem::take(&mut entries) };
             let reply = timeout(ANSWER, client.sync_actions(message)).await.ok()?.ok()?.into_inner();
-            // What it wants again it can't take: it is of an older version, or full.
+            // A peer that requests an entry twice can't store it: the peer runs an older version, or is full.
             let wanted: Vec<_> = reply.wanted.into_iter().filter(|known| !sent.contains(known)).collect();
             if reply.entries.is_empty() && wanted.is_empty() {
                 break;
@@ -150,12 +150,12 @@ impl Node {
         Some(())
     }
 
-    /// The other side of an exchange.
+    /// Handles an exchange that a peer started.
     pub(crate) async fn take_exchange(&self, request: v1::SyncActionsRequest) -> (Vec<Vec<u8>>, Vec<v1::Known>) {
         let only_tells = request.known.is_empty() && !request.entries.is_empty();
         self.take_entries(request.entries).await;
         if only_tells {
-            // It says what has changed and not what it knows: it asks for nothing.
+            // A request with entries but no summary only pushes changes.
             return (Vec::new(), Vec::new());
         }
         let theirs: Vec<_> = request.known.into_iter().map(summary_item).collect();
@@ -172,7 +172,7 @@ impl Node {
     }
 }
 
-/// As many entries as one message takes, from the first on; always one, if there is one.
+/// Encodes the leading entries that fit into one message. The first entry is always included.
 pub(super) fn fill_message(entries: impl Iterator<Item = Arc<ActionEntry>>) -> Vec<Vec<u8>> {
     let mut filled: Vec<Vec<u8>> = Vec::new();
     let mut bytes = 0;
@@ -213,7 +213,7 @@ mod tests {
         let mut exchange = Exchange::default();
         let now = Instant::now();
         assert!(!exchange.told(1, 1));
-        // The change has come here; that it has come there is still to be heard.
+        // This node has the change. Gossip has not yet reported that the peer has it too.
         assert!(!exchange.due(2, now) && !exchange.due(2, now + SECOND));
         assert!(!exchange.told(2, 2));
         assert!(!exchange.due(2, now + 9 * SECOND));

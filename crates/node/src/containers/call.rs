@@ -1,4 +1,4 @@
-//! One call into a container, whichever engine runs it: what its outcome means when the container ends meanwhile.
+//! One request to a container, for any engine. Classifies the outcome if the container exits during the request.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use tokio::time::timeout;
 use super::EngineError;
 use super::http::{Answer, CallError, Client, Connecting};
 
-/// A result of 1 MB with what is around it.
+/// A result of 1 MB plus its envelope.
 pub(super) const MAX_ANSWER_BYTES: usize = (1 << 20) + 64 * 1024;
-/// An answer that was written before the container ended is taken within this.
+/// How long to wait for a response that the container wrote before it exited.
 const LAST_ANSWER: Duration = Duration::from_millis(100);
-/// A connection is seen to break before its container is seen to end, whose last words are waited for.
+/// How long to wait for the exit reason after a connection breaks. The break is noticed before the exit.
 const END_NOTICE: Duration = Duration::from_secs(1);
 
-/// Sends `body` once. `ended` holds why the container ended, as soon as it did.
+/// Sends `body` once. `ended` holds the exit reason as soon as the container has exited.
 pub(super) async fn post(
     client: &Client,
     ended: &watch::Sender<Option<String>>,
@@ -28,7 +28,7 @@ pub(super) async fn post(
 ) -> Result<Answer, EngineError> {
     let mut ended = ended.subscribe();
     let died_before = |reason: String| match path {
-        // Certain: nothing was started, so that it may be run elsewhere.
+        // The activation certainly did not start, so it may run elsewhere.
         "/run" => EngineError::Refused(format!("the container had ended: {reason}")),
         _ => EngineError::Died(reason),
     };
@@ -63,6 +63,6 @@ pub(super) async fn post(
 async fn end_of(ended: &mut watch::Receiver<Option<String>>) -> String {
     match ended.wait_for(Option::is_some).await {
         Ok(reason) => reason.clone().unwrap_or_default(),
-        Err(_) => "the engine let go of it".to_owned(),
+        Err(_) => "the engine dropped the container".to_owned(),
     }
 }

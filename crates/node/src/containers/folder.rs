@@ -1,5 +1,5 @@
-//! The folder of one container, by which agent and container meet. It is with the node's data, or, while that disk takes
-//! nothing more, in a spare place: a full disk stops no start.
+//! The folder that the agent shares with one container. It is normally in the node's data folder. While that disk is
+//! full or failing, a spare root is used, so that containers can still start.
 //!
 //! ```text
 //! ROOT/ID/socket    where the proxy serves /init and /run
@@ -22,13 +22,13 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// A disk with less is as good as full for one more container.
+/// A disk with less free space counts as full.
 const LEAST_FREE_BYTES: u64 = 4 << 20;
-/// What the spare place leaves to others of this host, whose files of the moment are there, too.
+/// Space kept free on the spare root's disk for the temporary files of other programs.
 const LEFT_TO_OTHERS_BYTES: u64 = 64 << 20;
-/// Of a disk that does not tell within this time whether it takes a folder, none is made on it if there is another place.
+/// Timeout for probing the usual disk. After it, the spare root is used if possible.
 const DISK_PATIENCE: Duration = Duration::from_secs(1);
-/// Others may end, and take the spare place away, so often while a folder is made in it.
+/// Attempts to create a folder in the spare root, which the removal of another container may delete concurrently.
 const MAKE_TRIES: u32 = 10;
 
 /// The name of the agent's socket in a container's folder.
@@ -38,16 +38,16 @@ pub(super) const API_SOCKET: &str = "api";
 #[derive(Debug, Clone)]
 pub(super) struct Folder {
     path: PathBuf,
-    /// The spare place, where it is there: made with the first folder in it, removed with the last.
+    /// The spare root, if this folder is in it. That root is created with its first folder and removed with its last.
     spare: Option<PathBuf>,
 }
 
-/// Where the folders are.
+/// The parent folders of container folders.
 #[derive(Debug, Clone)]
 pub(super) struct Roots {
     usual: PathBuf,
     spare: PathBuf,
-    /// Held while the usual disk is asked: of one that hangs, one thread waits.
+    /// Held while the usual disk is probed, so that a hung disk blocks only one thread.
     asking: Arc<Mutex<()>>,
 }
 
@@ -55,12 +55,12 @@ pub(super) struct Roots {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Needs {
     pub(super) bytes: u64,
-    /// It runs a file there, which some places don't allow.
+    /// The container executes a file in the folder, which a `noexec` mount forbids.
     pub(super) executes: bool,
 }
 
 impl Roots {
-    /// Makes the usual one if it is missing.
+    /// Creates the usual root if it is missing.
     pub(super) fn new(usual: &Path, spare: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(usual)?;
         Ok(Self { usual: usual.canonicalize()?, spare: spare.to_owned(), asking: Arc::default() })
@@ -70,13 +70,13 @@ impl Roots {
         &self.usual
     }
 
-    /// Of a container that is to be made.
+    /// Chooses the folder for a new container.
     pub(super) async fn new_folder(&self, id: &str, needs: Needs) -> Result<Folder, String> {
         let usual = Folder::new(&self.usual, id)?;
         match self.usual_takes(id, needs).await {
             Some(true) => Ok(usual),
             _ if self.spare_takes(needs) => self.spare_folder(id),
-            // It may be slow and no more.
+            // The disk may only be slow.
             None => Ok(usual),
             Some(false) => Err(format!(
                 "there is no room for the container's folder: {} takes nothing more, and {} can't stand in: make room",
@@ -86,7 +86,7 @@ impl Roots {
         }
     }
 
-    /// Of one that may be there.
+    /// Locates the folder of a container that may already exist.
     pub(super) fn folder_of(&self, id: &str) -> Result<Folder, String> {
         let spare = self.spare_folder(id)?;
         if spare.path.exists() { Ok(spare) } else { Folder::new(&self.usual, id) }
@@ -96,8 +96,8 @@ impl Roots {
         Ok(Folder { spare: Some(self.spare.clone()), ..Folder::new(&self.spare, id)? })
     }
 
-    /// Whether the usual disk has room for one more container, and takes it: one that fails does not always say so before
-    /// it is written to. One that hangs says nothing.
+    /// Whether the usual disk has room for another container and is writable. A failing disk may show no error before a
+    /// write. Returns `None` on a timeout.
     async fn usual_takes(&self, id: &str, needs: Needs) -> Option<bool> {
         let (root, probe) = (self.usual.clone(), self.usual.join(format!("{id}.probe")));
         let asked = async {
@@ -118,12 +118,12 @@ impl Roots {
         has_room(host, LEFT_TO_OTHERS_BYTES + needs.bytes) && !(needs.executes && statvfs(host).is_ok_and(forbids))
     }
 
-    /// Removes what earlier lives left, but for the folders of containers that `stay`.
+    /// Removes the folders of earlier incarnations, except those that `stay` selects.
     pub(super) fn clear(&self, stay: impl Fn(&str) -> bool) -> io::Result<()> {
         clear_root(&self.usual, &stay)?;
         if self.spare.exists() {
             clear_root(&self.spare, &stay)?;
-            // It stays if one of its folders does.
+            // Fails harmlessly if a folder remains.
             fs::remove_dir(&self.spare).ok();
         }
         Ok(())
@@ -135,7 +135,7 @@ fn has_room(folder: &Path, bytes: u64) -> bool {
 }
 
 impl Folder {
-    /// Not made yet. The id becomes a file name, so it must be one.
+    /// Checks that the id is a plain file name. Does not create the folder.
     fn new(root: &Path, id: &str) -> Result<Self, String> {
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         if id.is_empty() || id.len() > 200 || id.starts_with('.') || !id.chars().all(plain) {
@@ -169,13 +169,13 @@ impl Folder {
         DirBuilder::new().mode(0o700).recursive(true).create(self.work().join("tmp"))
     }
 
-    /// Without a place to work in: for a container that has its own, which runs as `owner`.
+    /// Creates the folder without `work`, for a container that has its own file system and runs as `owner`.
     pub(super) fn create_for_socket(&self, owner: (u32, u32)) -> io::Result<()> {
         self.make()?;
         std::os::unix::fs::chown(&self.path, Some(owner.0), Some(owner.1))
     }
 
-    /// Listens on the agent's socket, which `owner` may connect to. Replaces the socket of an earlier life.
+    /// Listens on the agent's socket, which `owner` may connect to. Replaces the socket of an earlier incarnation.
     pub(super) fn listen_for_api(&self, owner: (u32, u32)) -> io::Result<UnixListener> {
         // The folder's own path may be too long for a socket's address.
         let folder = fs::File::open(&self.path)?;
@@ -209,7 +209,7 @@ impl Folder {
     fn remove_now(&self) -> io::Result<()> {
         remove_folder(&self.path)?;
         if let Some(spare) = &self.spare {
-            // Others may still be there.
+            // Fails harmlessly if other folders remain.
             fs::remove_dir(spare).ok();
         }
         Ok(())
@@ -241,7 +241,7 @@ fn remove_folder(path: &Path) -> io::Result<()> {
     }
 }
 
-/// An action may have taken away its own right to write in a folder.
+/// Restores permissions recursively. An action may have made its own folders read-only.
 fn open_up(folder: &Path) -> io::Result<()> {
     fs::set_permissions(folder, Permissions::from_mode(0o700))?;
     for entry in fs::read_dir(folder)? {

@@ -1,10 +1,10 @@
-//! HTTP/1.1 to what runs in a container, over its Unix socket or TCP: the same for every engine.
+//! An HTTP/1.1 client for containers, over a Unix socket or TCP. All engines use it.
 //!
-//! This is the innermost hop of a warm activation. A connection is driven by the task that uses it: no
-//! task of its own, so no wake-up across threads between a request and its answer. A connection whose
-//! caller goes away half-way goes with it; only one whose answer was read to its end is used again.
+//! This is the innermost hop of a warm activation. The calling task drives the connection, which avoids a cross-thread
+//! wake-up between request and response. Cancelling a call closes its connection. A connection returns to the pool only
+//! after its response was read completely.
 //!
-//! What callers rely on is the distinction in [`CallError`]: whether a request may have arrived.
+//! Callers rely on [`CallError`] to tell whether a request may have arrived.
 
 use std::fmt;
 use std::fs::File;
@@ -34,9 +34,9 @@ use tokio::net::{TcpStream, UnixStream};
 
 use super::Reply;
 
-/// Between two attempts to connect to a socket that is not there yet.
+/// Retry delay while the socket does not exist yet.
 const CONNECT_RETRY: Duration = Duration::from_millis(5);
-/// Between two attempts to connect while the socket's backlog is full, or this process out of files.
+/// Retry delay while the socket's backlog is full, or this process is out of file descriptors.
 const BACKLOG_RETRY: Duration = Duration::from_millis(1);
 const LOG_LINES: &str = "x-embermesh-log-lines";
 const NOT_BEGUN: &str = "x-embermesh-not-begun";
@@ -50,24 +50,24 @@ pub enum Connecting {
     UntilTimeout,
 }
 
-/// An answer, with what its headers said.
+/// A response and the values of its headers.
 #[derive(Debug, Clone)]
 pub struct Answer {
     pub reply: Reply,
-    /// A socket that the container asks to be called at from now on.
+    /// The socket to which the container redirects later requests.
     pub socket: Option<PathBuf>,
 }
 
 /// Why a call has no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// The request certainly did not leave.
+    /// The request was certainly not sent.
     #[error("no connection: {0}")]
     NotSent(String),
-    /// It arrived and was turned away: no code was called.
+    /// The container rejected the request without running action code.
     #[error("the container takes no run: {0}")]
     NotBegun(String),
-    /// It left, wholly or in part, and no answer came.
+    /// The request was sent, wholly or in part, and no complete response arrived.
     #[error("the connection was lost before the answer was complete: {0}")]
     Lost(String),
     #[error("no answer within {0:?}")]
@@ -92,10 +92,10 @@ impl fmt::Display for Address {
     }
 }
 
-/// Calls one container; keeps a bounded number of idle connections, the last used first.
+/// A client for one container, with a bounded LIFO connection pool.
 pub struct Client {
     state: Mutex<State>,
-    /// The agent's, told with each call: a container that a newer agent has adopted takes none of an older one.
+    /// The agent's epoch, sent with each request. An adopted container rejects requests from older epochs.
     epoch: Option<HeaderValue>,
     max_idle: usize,
     max_answer_bytes: usize,
@@ -108,13 +108,13 @@ struct State {
 }
 
 impl Client {
-    /// For what will serve at `address`; it need not exist yet.
+    /// Creates a client. Nothing needs to listen at `address` yet.
     pub fn new(address: Address, max_idle: usize, max_answer_bytes: usize) -> Self {
         let state = State { address: Arc::new(address), idle: Vec::new(), open: true };
         Self { state: Mutex::new(state), epoch: None, max_idle, max_answer_bytes }
     }
 
-    /// The same, telling the agent's epoch with each call.
+    /// Makes the client send the agent's epoch with each request.
     pub fn of_epoch(self, epoch: u64) -> Self {
         Self { epoch: Some(HeaderValue::from(epoch)), ..self }
     }
@@ -134,7 +134,7 @@ impl Client {
         state.address = Arc::new(address);
     }
 
-    /// Closes what is idle and keeps nothing from now on.
+    /// Closes idle connections and disables pooling.
     pub fn close(&self) {
         let mut state = self.lock();
         state.open = false;
@@ -170,7 +170,7 @@ impl Client {
         if let Some(epoch) = &self.epoch {
             request.headers_mut().insert(EPOCH, epoch.clone());
         }
-        // Each failed pass used up an idle connection, so that this ends with a fresh one.
+        // Each retry consumes an idle connection, so the loop ends with a fresh one at the latest.
         loop {
             let (address, idle) = self.check_out();
             let fresh = idle.is_none();
@@ -224,7 +224,7 @@ impl fmt::Debug for Client {
     }
 }
 
-/// What a connection runs on.
+/// A connection's transport.
 trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
 
 type Stream = Box<dyn Wire>;
@@ -243,9 +243,8 @@ async fn open_stream(address: &Address) -> io::Result<Stream> {
     })
 }
 
-/// What runs in a container may write where its socket is, and a link there might lead into another one's folder: what
-/// is connected to is the very file that was looked at, a socket and no link. (A socket's address has no room for a
-/// long path either.)
+/// Connects through a file descriptor that is verified to be a socket and not a symlink. Action code could otherwise
+/// replace its socket with a link into another container's folder. This also avoids the length limit of socket paths.
 async fn open_unix(path: &Path) -> io::Result<UnixStream> {
     let flags = (OFlag::O_PATH | OFlag::O_NOFOLLOW).bits();
     let file = File::options().read(true).custom_flags(flags).open(path)?;
@@ -273,8 +272,8 @@ async fn connect(address: &Address, connecting: Connecting) -> Result<Connection
     }
 }
 
-/// Whether nothing was sent, and that for a reason that says nothing against the container: its backlog is full, which
-/// empties as fast as it accepts, or there is no file left for a connection.
+/// Whether a connect error is transient and does not indicate a broken container: the backlog is full, or no file
+/// descriptor is free.
 fn passes(error: &io::Error) -> bool {
     let number = error.raw_os_error().map(Errno::from_raw);
     error.kind() == io::ErrorKind::WouldBlock || matches!(number, Some(Errno::EMFILE | Errno::ENFILE))
@@ -299,7 +298,7 @@ impl Connection {
         Ok(Self { sender, driver: Box::pin(driver) })
     }
 
-    /// Whether another request can be sent. It also takes the last user's task off the connection.
+    /// Whether another request can be sent. Also unregisters the previous caller's waker.
     fn is_usable(&mut self) -> bool {
         let mut nobody = Context::from_waker(Waker::noop());
         self.driver.as_mut().poll(&mut nobody).is_pending() && self.sender.is_ready()

@@ -1,4 +1,4 @@
-//! The last words of a container: they say why it ended.
+//! Keeps a container's last stderr lines, to explain its exit.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,18 +9,18 @@ use tokio::time::{Instant, sleep};
 use super::ContainerSpec;
 use super::logs::{LogSink, Stream};
 
-/// For what a container wrote last to be read after its end.
+/// How long to wait for remaining output after a container exits.
 const DEADLINE: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_millis(1);
 const KEPT_LINES: usize = 8;
-/// A line is an error message at times, whose end tells what to do.
+/// Generous, because the advice in an error message is often at its end.
 const KEPT_CHARS: usize = 2000;
 
-/// Passes lines on, and keeps the last that no activation wrote on stderr: they say why something ended.
+/// Forwards all lines, and keeps the last stderr lines that are not tagged with an activation.
 #[derive(Debug)]
 pub(super) struct LastLines {
     sink: Arc<dyn LogSink>,
-    /// What no activation wrote. None are kept where those of several at once can't be told from them.
+    /// Untagged stderr lines. `None` if they could be the output of concurrent activations.
     stderr: Mutex<Option<VecDeque<String>>>,
     marked: bool,
     concurrency: u32,
@@ -51,7 +51,7 @@ impl LastLines {
         Arc::new(Self { sink: spec.logs.clone(), stderr: Mutex::new(Some(VecDeque::new())), marked, concurrency })
     }
 
-    /// What was said before may be another activation's, and is not told in the name of this one.
+    /// Discards lines that may belong to another activation, so that they don't appear in this activation's error.
     pub(super) fn run_begins(&self) {
         if !self.marked {
             let alone = self.concurrency == 1;
@@ -59,7 +59,7 @@ impl LastLines {
         }
     }
 
-    /// Waits until the readers have let go of it, which they do at the end of their streams.
+    /// Waits until the readers have reached the end of their streams and dropped their references.
     pub(super) async fn settle(self: &Arc<Self>) {
         let deadline = Instant::now() + DEADLINE;
         while Arc::strong_count(self) > 1 && Instant::now() < deadline {

@@ -1,7 +1,7 @@
-//! Lines that containers write, on their way to activation records.
+//! Parses container output into lines for activation records.
 //!
-//! A runtime puts `\x1e<32 hex digits>\x1f` before a line that belongs to an activation, and closes both
-//! streams of an activation that wrote any with an end mark. Everything else is a line that belongs to nobody.
+//! A runtime prefixes each line of an activation with `\x1e<32 hex digits>\x1f`. If the activation wrote any line, the
+//! runtime then writes an end mark on both streams. Lines without the prefix belong to no activation.
 
 /// Written by a runtime on both streams when an activation has written its last line.
 pub const END_MARK: &str = "XXX_THE_END_OF_A_WHISK_ACTIVATION_XXX";
@@ -29,12 +29,12 @@ pub trait LogSink: Send + Sync + std::fmt::Debug {
     fn end(&self, stream: Stream, activation: &str);
 }
 
-/// Cuts a stream of bytes into lines, at whatever places the bytes come in parts.
+/// Splits a byte stream into lines, regardless of chunk boundaries.
 #[derive(Debug)]
 pub struct LineParser {
     stream: Stream,
     line: Vec<u8>,
-    /// The line was too long: what follows, up to its end, is dropped.
+    /// The current line is too long, and its remainder is dropped.
     cut: bool,
 }
 
@@ -55,7 +55,7 @@ impl LineParser {
         }
     }
 
-    /// The stream is over: a last line without its newline is a line as well.
+    /// Emits the last line if it lacks a newline.
     pub fn finish(&mut self, sink: &dyn LogSink) {
         if !self.line.is_empty() {
             self.finish_line(sink);
@@ -64,7 +64,7 @@ impl LineParser {
 
     fn append(&mut self, mut bytes: &[u8], sink: &dyn LogSink) {
         if self.cut {
-            // The end mark of an activation must not be lost behind somebody's endless line.
+            // An activation's end mark must not be dropped with the remainder of an overlong line.
             let Some(at) = bytes.iter().position(|byte| *byte == START) else { return };
             self.finish_line(sink);
             bytes = &bytes[at..];
@@ -82,7 +82,7 @@ impl LineParser {
     fn finish_line(&mut self, sink: &dyn LogSink) {
         let line = std::mem::take(&mut self.line);
         self.cut = false;
-        // What runs beside the handler may leave a line open, on which a framed line then follows.
+        // Background code may leave a line unterminated, so a frame can start in the middle of a line.
         match frame_position(&line) {
             Some(at) => {
                 if at > 0 {

@@ -1,6 +1,6 @@
-//! Containers: the seam to whatever runs them, and the engines behind it.
+//! The interface to container engines, and its implementations.
 //!
-//! The driver owns every decision; an engine only does what it is told and reports what it saw.
+//! The driver makes every decision. An engine only executes commands and reports events.
 
 mod call;
 pub mod docker;
@@ -29,16 +29,16 @@ pub struct ContainerSpec {
     /// `counter@node`.
     pub revision: String,
     pub runtime: Runtime,
-    /// The image that the action names, of `Runtime::Image`.
+    /// The action's custom image, for `Runtime::Image`.
     pub image: Option<String>,
-    /// Its code's, as it was stored.
+    /// The stored size of the action's code.
     pub code_bytes: u64,
     pub memory_mb: u64,
-    /// Most activations that run in it at once.
+    /// Maximum number of concurrent activations in the container.
     pub concurrency: u32,
-    /// Where lines that the container writes go.
+    /// Receives the container's output.
     pub logs: Arc<dyn LogSink>,
-    /// The API, if the action may call it. An engine whose containers have no network brings it to them.
+    /// The API, if the action may call it. The engine relays it into containers that have no network.
     pub api: Option<Arc<dyn CallbackApi>>,
 }
 
@@ -62,7 +62,7 @@ pub enum Runtime {
     Python,
     /// Node.js source.
     NodeJs,
-    /// Whatever the image that the action names serves on port 8080.
+    /// A custom image, named by the action, that serves on port 8080.
     Image,
 }
 
@@ -72,12 +72,12 @@ impl Runtime {
         matches!(self, Runtime::Native | Runtime::ActionLoop)
     }
 
-    /// Whether each line of an activation says so; if not, only time tells whose it is.
+    /// Whether the runtime tags each line with its activation. Otherwise lines are attributed by timing.
     pub(crate) fn marks_lines(self) -> bool {
         !matches!(self, Runtime::Native | Runtime::Image)
     }
 
-    /// As the proxy's command line has it.
+    /// The value of the proxy's `--runtime` option.
     fn argument(self) -> &'static str {
         match self {
             Runtime::Builtin => "builtin",
@@ -99,7 +99,7 @@ pub struct Reply {
     pub log_lines: Option<u32>,
 }
 
-/// Runs containers. Each call may be slow, fail, or fail without it being known what happened.
+/// Runs containers. Each call may be slow, fail, or have an unknown outcome.
 #[async_trait]
 pub trait Engine: Send + Sync + 'static {
     /// As shown by `status`: `process`, `docker`.
@@ -114,77 +114,77 @@ pub trait Engine: Send + Sync + 'static {
     /// `POST /init`, sent once (connecting is retried until `timeout`).
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError>;
 
-    /// `POST /run`, sent once. Dropping the future leaves the run in the container: only its end or
-    /// the container's ends it.
+    /// `POST /run`, sent once. Dropping the future does not cancel the run: it continues until it finishes or the
+    /// container ends.
     async fn run(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError>;
 
     async fn pause(&self, id: &str) -> Result<(), EngineError>;
 
     async fn resume(&self, id: &str) -> Result<(), EngineError>;
 
-    /// Ends the container with everything in it. Removing one that is gone is a success.
+    /// Kills and removes the container. A missing container counts as success.
     async fn remove(&self, id: &str) -> Result<(), EngineError>;
 
-    /// Whether somebody who calls this node from there is one of its containers. None is answered: their code may not
-    /// do what the node's peers and users may.
+    /// Whether the source address belongs to one of this node's containers. Such requests are not answered, because
+    /// action code must not have the rights of peers and users.
     fn is_own_container(&self, _from: IpAddr) -> bool {
         false
     }
 
-    /// Why the engine can't be asked for anything at the moment; what runs may well run on.
+    /// Why the engine is unavailable, if it is. Running containers may be unaffected.
     fn trouble(&self) -> Option<String> {
         None
     }
 
-    /// Whether it takes long over what it is asked, in words; it does it all the same.
+    /// A warning if the engine is available but slow.
     fn slow(&self) -> Option<String> {
         None
     }
 
-    /// Takes the stream of what happened by itself; at most once, later calls get `None`.
+    /// Takes the stream of unsolicited events. Later calls return `None`.
     fn events(&self) -> Option<tokio::sync::mpsc::Receiver<EngineEvent>>;
 
     /// Ends every container of this engine; called once, at shutdown.
     async fn shutdown(&self);
 
-    /// Whether containers can stay when the agent ends, for its next life to adopt.
+    /// Whether containers can outlive the agent, for its next incarnation to adopt.
     fn hands_over(&self) -> bool {
         false
     }
 
-    /// Ends this engine's part and leaves all its containers; `idle` are the ids of those in which nothing runs.
-    /// Called once, instead of `shutdown`.
+    /// Shuts down and leaves all containers in place. `idle` lists the containers without an active run. Called once,
+    /// instead of `shutdown`.
     async fn hand_over(&self, _idle: &[String]) {
         self.shutdown().await;
     }
 
-    /// Containers of earlier lives of this agent; asked once, before anything is started. Each is then adopted or
-    /// discarded.
+    /// Lists the containers of earlier incarnations of this agent. Called once, before any start. Each container is
+    /// then adopted or discarded.
     async fn found(&self) -> Result<Vec<Found>, EngineError> {
         Ok(Vec::new())
     }
 
-    /// Takes one over under the id of `spec`: from here on it answers to that, and refuses calls of earlier lives.
-    /// Returns how many of their runs are still in it.
+    /// Adopts a container under the id in `spec`. The container then rejects requests from earlier incarnations.
+    /// Returns how many of their runs are still active.
     async fn adopt(&self, found: &Found, _spec: ContainerSpec) -> Result<u32, EngineError> {
         Err(EngineError::Unknown(found.id.clone()))
     }
 
-    /// How many runs of earlier lives are still in an adopted container.
+    /// How many runs of earlier incarnations are still active in an adopted container.
     async fn runs_left(&self, id: &str) -> Result<u32, EngineError> {
         Err(EngineError::Unknown(id.to_owned()))
     }
 
-    /// Ends one that is not adopted.
+    /// Removes a found container instead of adopting it.
     async fn discard(&self, found: &Found) -> Result<(), EngineError> {
         Err(EngineError::Unknown(found.id.clone()))
     }
 }
 
-/// A container of an earlier life of this agent.
+/// A container of an earlier incarnation of this agent.
 #[derive(Debug, Clone)]
 pub struct Found {
-    /// Its id in that life.
+    /// The container's id in that incarnation.
     pub id: String,
     pub namespace: String,
     pub action: String,
@@ -195,7 +195,7 @@ pub struct Found {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EngineEvent {
-    /// The container ended and nobody asked for it.
+    /// The container ended unexpectedly.
     Died { id: String, reason: String },
 }
 
@@ -204,16 +204,16 @@ pub enum EngineEvent {
 pub enum EngineError {
     #[error("container {0} is not known to the engine")]
     Unknown(String),
-    /// It certainly did not happen.
+    /// The operation certainly did not happen.
     #[error("{0}")]
     Refused(String),
-    /// It certainly did not happen, since others are in front of it.
+    /// The operation certainly did not happen, because too many others are queued.
     #[error("{0}")]
     Busy(String),
-    /// It certainly did not happen, since nobody could be asked for it.
+    /// The operation certainly did not happen, because the engine is unreachable.
     #[error("{0}")]
     Away(String),
-    /// What was asked for may or may not have happened.
+    /// The operation may or may not have happened.
     #[error("{0}")]
     Indeterminate(String),
     #[error("no answer within {0:?}")]

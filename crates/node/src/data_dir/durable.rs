@@ -1,4 +1,4 @@
-//! Files that are there whole or not at all, whenever the machine loses power.
+//! Atomic, durable file writes. A power loss never leaves a partial file under the final name.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -12,7 +12,7 @@ pub(crate) fn write_durably(path: &Path, content: &[u8]) -> io::Result<()> {
     file.commit()
 }
 
-/// A file under another name until all of it is written; dropped before, it leaves nothing.
+/// A file that has a temporary name until it is committed. Dropping it earlier deletes it.
 #[derive(Debug)]
 pub(crate) struct DurableFile {
     file: File,
@@ -30,7 +30,7 @@ impl DurableFile {
         Ok(Self { file: File::create(&temporary)?, temporary, path: path.to_owned() })
     }
 
-    /// Gives the file its name, once its content is on disk.
+    /// Syncs the file and renames it to its final name.
     pub(crate) fn commit(self) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.temporary, &self.path)?;
@@ -50,7 +50,7 @@ impl Write for DurableFile {
 
 impl Drop for DurableFile {
     fn drop(&mut self) {
-        // Mostly there is none any more.
+        // After a commit the temporary file no longer exists.
         let _ = fs::remove_file(&self.temporary);
     }
 }

@@ -1,6 +1,6 @@
 //! Exclusive lock files that say who holds them.
 //!
-//! `flock` goes with the open file, so the kernel releases a lock when its process ends, however it ends.
+//! An `flock` belongs to the open file, so the kernel releases it when its process exits for any reason.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
-/// A file removed by its holder between our open and our lock is opened again, this often at most.
+/// Maximum attempts to lock. The previous holder may remove the file between our open and our lock.
 const MAX_TRIES: u32 = 20;
-/// Of a foreign lock file, this much is shown.
+/// How much of another process's lock file is shown.
 const MAX_HOLDER_BYTES: u64 = 4096;
 
 /// A held lock.
@@ -26,7 +26,7 @@ pub(super) struct LockFile {
 
 #[derive(Debug)]
 pub(super) enum LockError {
-    /// `holder` in words: `pid 12`.
+    /// `holder` describes the holding process, such as `pid 12`.
     Held {
         holder: String,
     },
@@ -37,7 +37,7 @@ pub(super) enum LockError {
 }
 
 impl LockFile {
-    /// Takes the lock or tells at once who holds it. `text` is what others are told.
+    /// Takes the lock, or reports its holder without waiting. `text` describes this process to others.
     pub(super) fn take(path: &Path, text: &str) -> Result<Self, LockError> {
         let failed = |source: io::Error| LockError::Io { path: path.to_owned(), source };
         for _ in 0..MAX_TRIES {
@@ -71,7 +71,7 @@ impl LockFile {
 impl Drop for LockFile {
     fn drop(&mut self) {
         if self.remove_on_drop {
-            // While the lock is still held: who opened it before finds another file at the path and retries.
+            // Remove the file while it is still locked. A process that already opened it notices and retries.
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -123,7 +123,7 @@ pub(super) fn take_for_host(
     }))
 }
 
-/// A lock of that name for this host, if nobody holds it now; an error where no lock can be made at all.
+/// Tries to take a host-wide lock. Returns `None` if it is held, and an error if no lock file can be created.
 pub(super) fn try_on_host(runtime_dirs: &[PathBuf], name: &str) -> io::Result<Option<Flock<File>>> {
     let mut failure = io::Error::from(io::ErrorKind::NotFound);
     for dir in runtime_dirs {
@@ -139,8 +139,8 @@ pub(super) fn try_on_host(runtime_dirs: &[PathBuf], name: &str) -> io::Result<Op
     Err(failure)
 }
 
-/// Makes it where it is missing. Where everybody may make folders (`/tmp`), it has to be this user's alone: others could
-/// have this agent remove what is not its own.
+/// Creates the folder if it is missing. Under a world-writable parent (`/tmp`), only this user may own and write it.
+/// Otherwise another user could trick the agent into removing unrelated files.
 fn own_folder(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let parent = dir.parent().unwrap_or(dir);
@@ -169,7 +169,7 @@ fn write_holder(file: &mut File, text: &str) -> io::Result<()> {
 
 fn read_holder(file: File) -> String {
     let mut text = String::new();
-    // Empty in the moment between a holder's lock and its note.
+    // The file is empty until the holder has written its description.
     match file.take(MAX_HOLDER_BYTES).read_to_string(&mut text) {
         Ok(_) if !text.trim().is_empty() => text.trim().escape_debug().to_string(),
         _ => "another process".to_owned(),

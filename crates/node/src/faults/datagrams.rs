@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{Faults, Way};
 use crate::gossip::{DatagramSocket, Datagrams, KernelBuffer};
 
-/// Datagrams held back at a time; more are lost.
+/// Maximum number of delayed datagrams. Further ones are dropped.
 const MAX_HELD: usize = 4096;
 
 pub(super) struct FaultyDatagrams {

@@ -1,4 +1,4 @@
-//! Reads the history of one node, and places it on the clock of its host.
+//! Reads one node's history and maps its timestamps to the host's clock.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -10,27 +10,27 @@ use embermesh_core::{Epoch, NodeId};
 
 use super::{Header, HistoryError, Line, MARK, VERSION};
 
-/// A moment on the clock of a host: microseconds since the boot that it counts from.
+/// A time on a host's monotonic clock, in microseconds since the given boot.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Moment {
     boot: usize,
     us: u64,
 }
 
-/// The boots of which headers tell.
+/// The host boots that headers mention.
 #[derive(Debug, Default)]
 pub(super) struct Boots(Vec<Boot>);
 
 #[derive(Debug)]
 struct Boot {
     id: String,
-    /// When it was, by the wall's clock as its last header has it: that may have been set since the first.
+    /// The wall-clock boot time according to the latest header. The clock may have been set since the first.
     began_unix_us: u64,
     told_us: u64,
 }
 
 impl Boots {
-    /// When the header was written. Where it tells of no boot, only the wall's clock is there to go by.
+    /// When the header was written. Falls back to the wall clock if the header names no boot.
     fn moment(&mut self, header: &Header) -> Moment {
         let us = if header.boot.is_empty() { header.wall_us } else { header.steady_us };
         let began_unix_us = header.wall_us.saturating_sub(us);
@@ -45,34 +45,34 @@ impl Boots {
         Moment { boot, us }
     }
 
-    /// By the wall's clock, once all headers were read.
+    /// Converts to wall-clock time. Call this after all headers are read.
     pub(super) fn unix_us(&self, moment: Moment) -> u64 {
         self.0[moment.boot].began_unix_us.saturating_add(moment.us)
     }
 }
 
-/// The records of one file in the order in which they happened, each with its moment; and whether the node has ended the
-/// last life in it.
+/// Returns the records of one file in chronological order with their times, and whether the last incarnation closed the
+/// file cleanly.
 pub(super) fn read(path: &Path, boots: &mut Boots) -> Result<(Vec<(Moment, Record)>, bool), HistoryError> {
     let unreadable = |source| HistoryError::Read { path: path.to_owned(), source };
     let mut records = Vec::new();
     let mut header: Option<(Moment, Header)> = None;
     // The first record after the last header.
     let mut tied = 0;
-    // By how many records fewer were read than this life had written; and where more are missing.
+    // Records written by this incarnation minus records read. A change means a gap, which `missing` keeps.
     let mut behind = 0;
     let mut missing = None;
     let mut whole = true;
     for (n, text) in BufReader::new(File::open(path).map_err(unreadable)?).split(b'\n').enumerate() {
         let text = text.map_err(unreadable)?;
         let text = text.strip_prefix(MARK).filter(|_| n == 0).unwrap_or(&text).trim_ascii();
-        // An editor's, not half of a line.
+        // An editor may add blank lines. They are not torn writes.
         if text.is_empty() {
             continue;
         }
         let line = match serde_json::from_slice(text) {
             Ok(line) => line,
-            // Half a line of one that was killed; what follows is of another life.
+            // A torn line from a killed node. The next line belongs to a new incarnation.
             Err(error) if error.is_eof() && whole => {
                 whole = false;
                 continue;
@@ -88,7 +88,7 @@ pub(super) fn read(path: &Path, boots: &mut Boots) -> Result<(Vec<(Moment, Recor
             }
             Line::Header(new) => {
                 let lags = new.written as i64 - records.len() as i64;
-                // What a file lacks of the beginning of its first life is told below.
+                // A missing start of the first incarnation is reported below.
                 if new.written > 0 && header.is_some() && lags != behind {
                     missing.get_or_insert_with(|| HistoryError::Missing { path: path.to_owned(), line: n + 1 });
                 }
@@ -103,7 +103,7 @@ pub(super) fn read(path: &Path, boots: &mut Boots) -> Result<(Vec<(Moment, Recor
                 let Some((written, header)) = &header else {
                     return Err(HistoryError::NoHeader { path: path.to_owned() });
                 };
-                // One that was written late may be of before.
+                // A record that was written late may predate its header.
                 let us = written.us.saturating_add(record.at.0).saturating_sub(header.at.0);
                 records.push((Moment { us, ..*written }, record));
             }
@@ -119,13 +119,13 @@ pub(super) fn read(path: &Path, boots: &mut Boots) -> Result<(Vec<(Moment, Recor
     if records.is_empty() && behind > 0 {
         return Err(HistoryError::Missing { path: path.to_owned(), line: 1 });
     }
-    // By their moments first: what a container saw is told beside the node's steps.
+    // Sort by time before step, because container observations are recorded outside the node's steps.
     records.sort_by_key(|(_, record)| (record.epoch, record.at, record.step));
     Ok((records, whole && last.ended))
 }
 
-/// A life that does not tell how it began. Headers come again and again: a file may begin with one and lack what was
-/// before it, and nothing of that life would be judged.
+/// Finds an incarnation without a `Began` record. Headers repeat, so a truncated file may still start with one. That
+/// incarnation would then go unchecked.
 fn headless(records: &[(Moment, Record)]) -> Option<(NodeId, Epoch)> {
     let life = |record: &Record| (record.node.clone(), record.epoch);
     let began = records.iter().filter(|(_, record)| matches!(record.what, What::Began(_)));
@@ -133,10 +133,10 @@ fn headless(records: &[(Moment, Record)]) -> Option<(NodeId, Epoch)> {
     records.iter().map(|(_, record)| life(record)).find(|life| !began.contains(life))
 }
 
-/// What was written between two headers of one life goes by the rate that its clock had there.
+/// Corrects the records between two headers of one incarnation for the drift of the node's clock.
 fn bend(records: &mut [(Moment, Record)], (written, from): &(Moment, Header), (again, to): &(Moment, Header)) {
     let (shown, real) = (to.at.since(from.at), again.us.saturating_sub(written.us));
-    // Another life's clock begins anew; and none runs faster or slower than by half.
+    // An implausible clock rate means a new incarnation, whose clock restarts.
     if written.boot != again.boot || shown == 0 || real > shown.saturating_mul(5) / 2 || real < shown / 2 {
         return;
     }

@@ -113,7 +113,7 @@ fn what_nodes_of_one_host_did_keeps_its_order_although_the_wall_clock_was_set_me
     play(&HistoryFile::open(&path, &NodeId::new("n1"), &Clock::default()).unwrap(), 1);
     let text = fs::read_to_string(&path).unwrap();
     let records: Vec<&str> = text.lines().filter(|line| !line.contains("embermesh_history")).collect();
-    // Of each history the wall's clock, the host's steady one, and which boot that counts from.
+    // Each history is given as wall-clock time, monotonic time and boot id.
     let began = |histories: &[(u64, u64, &str)]| -> Vec<u64> {
         let mut boots = Boots::default();
         let first = |&(wall_us, steady_us, boot): &(u64, u64, &str)| {
@@ -125,11 +125,11 @@ fn what_nodes_of_one_host_did_keeps_its_order_although_the_wall_clock_was_set_me
         let moments: Vec<_> = histories.iter().map(first).collect();
         moments.into_iter().map(|moment| boots.unix_us(moment)).collect()
     };
-    // Set back by an hour between two that began a second apart: the last to be told counts, in whichever order.
+    // The clock is set back an hour between two starts a second apart. The later header wins in either order.
     let (one, two) = ((NOON_US, 7 * SECOND, "a"), (NOON_US - HOUR_US, 8 * SECOND, "a"));
     assert_eq!(began(&[one, two]), [NOON_US - HOUR_US - SECOND, NOON_US - HOUR_US]);
     assert_eq!(began(&[two, one]), [NOON_US - HOUR_US, NOON_US - HOUR_US - SECOND]);
-    // Of another host, or one of which nothing is known, nothing else is there to go by.
+    // For another or an unknown host, only the wall clock is available.
     for boot in ["b", ""] {
         assert_eq!(began(&[one, (NOON_US + 5, 1, boot)]), [NOON_US, NOON_US + 5]);
     }
@@ -151,7 +151,7 @@ fn files_that_are_empty_or_of_another_version_or_lack_their_beginning_are_refuse
         (String::new(), "empty"),
         (text.replace("\"embermesh_history\":1", "\"embermesh_history\":9"), "version 9"),
         (records.clone(), "beginning is missing"),
-        // Cut off where the clocks were tied again, and in the middle.
+        // Lines are missing before a repeated header, and in the middle.
         (without("\"began\""), "lacks the beginning of n1's life under epoch 1"),
         (without("\"made\""), "lines are missing"),
         (format!("{header}\n{half}\n{records}"), "line 2 of"),
@@ -184,7 +184,7 @@ fn a_node_writes_into_no_file_that_is_not_its_own_history() {
     }
     for content in [String::new(), header(1, "n1"), header(1, "n1")[..40].to_owned()] {
         fs::write(&path, &content).unwrap();
-        // Whatever a life before found, the next may go on with it as well.
+        // If one incarnation can continue the file, the next one can too.
         open().unwrap();
         open().unwrap();
         assert!(fs::read_to_string(&path).unwrap().starts_with(&content));

@@ -20,11 +20,11 @@ use crate::store::{ActivationFilter, MAX_LIST_BYTES};
 
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A node's answer on its way to a peer.
+/// The streamed response to a peer.
 pub(crate) type Pieces = BoxStream<'static, Result<v1::RecordsPiece, Status>>;
 
 impl Node {
-    /// What a peer has; none if it does not begin to answer in time, or can't.
+    /// Queries a peer's records. Returns `None` on an error or a timeout.
     pub(super) async fn ask_for_records(
         &self,
         (peer, epoch, mut client): (NodeId, Epoch, Client),
@@ -37,7 +37,7 @@ impl Node {
             let late = |_| Status::deadline_exceeded("it does not answer in time");
             let mut pieces = timeout(patience, client.records(message)).await.map_err(late)??.into_inner();
             let mut json = BytesMut::new();
-            // It may wait for records that are on their way, as this node does.
+            // Like this node, the peer may wait for records that are still being written.
             while let Some(piece) = timeout(RECORD_PATIENCE + patience, pieces.message()).await.map_err(late)?? {
                 if json.len() + piece.json.len() > MAX_LIST_BYTES {
                     return Err(Status::out_of_range("its answer is too large"));
@@ -52,13 +52,13 @@ impl Node {
                 if status.code() == Code::Unimplemented {
                     self.peers().change(&peer, epoch, |peer| peer.tells_no_records = true);
                 }
-                tracing::debug!(peer = %peer, reason = status.message(), "a peer did not tell of its activation records");
+                tracing::debug!(peer = %peer, reason = status.message(), "a peer's activation record query failed");
                 None
             }
         }
     }
 
-    /// Answers a peer, from what is here alone.
+    /// Answers a peer's query from local records only.
     pub(crate) async fn records_for_peer(&self, request: v1::RecordsRequest) -> Result<Pieces, Status> {
         let namespace = request.namespace;
         let wanted = wanted(request.wanted.ok_or_else(|| convert::missing("wanted"))?)?;
@@ -120,7 +120,7 @@ fn wanted(message: Message) -> Result<Wanted, Status> {
         Message::Count(counted) => Wanted::Count(filter(counted, 0, 0)),
         Message::Page(page) => {
             let limit = page.limit as usize;
-            // What is left out for being too many would count as not there.
+            // Reject instead of truncating: the caller would take a short page for the end of the list.
             if limit > MOST_PAGE {
                 return Err(convert::bad("page.limit", "1000 at most"));
             }

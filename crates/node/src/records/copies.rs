@@ -27,7 +27,7 @@ const STAY_BEHIND: &str = "activation records that no peer has stay in this node
 /// One pass over the records.
 struct Pass {
     among: Among,
-    /// The copies that each record is to have.
+    /// The target number of copies of each record.
     copies: usize,
     /// The folders whose copies count.
     present: BTreeSet<FolderId>,
@@ -73,7 +73,7 @@ impl Node {
         }
     }
 
-    /// Before a leave: brings this node's records to peers. Tries again while a peer that might take them fails.
+    /// Copies this node's records to peers before it leaves. Retries while a peer fails temporarily.
     pub(crate) async fn hand_records_over(&self) {
         let mut pause = FIRST_PAUSE;
         while let Err(reason) = self.try_to_hand_records_over(self.config().journal.copies).await {
@@ -104,7 +104,7 @@ impl Node {
         let (peers, bound) = (staying.len() as u64, self.config().store.retention_bytes.bytes());
         let mut pass = Pass::new(Among::Newest { bytes: bound / (peers + 1) * peers }, copies, staying, 0);
         self.copy_records(&mut pass).await?;
-        // Peers of an older version, and those that leave as well, will never take them.
+        // Peers that run an older version or are also leaving will never accept the records.
         let may_pass = |status: &Status| !matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition);
         if let Some((peer, status)) = pass.refused.iter().find(|(_, status)| pass.unplaced > 0 && may_pass(status)) {
             return Err(format!("{peer}: {}", status.message()));
@@ -135,7 +135,7 @@ impl Node {
                     continue;
                 };
                 records.iter_mut().for_each(|copy| copy.folders.push(folder));
-                // Without this note the records are sent once more, which does no harm: a failing disk must not hold them.
+                // Skip this write on a failing disk. The records are then sent again, which is harmless.
                 if self.journal().trouble().is_none() {
                     timeout(BATCH_PATIENCE, self.journal().write(Writes { records, ..Writes::default() })).await.ok();
                 }
@@ -177,7 +177,7 @@ impl Node {
             writes.records.push(RecordCopy { record: wire::record(&copy.json)?, folders });
         }
         self.journal().write(writes).await.map_err(|error| Status::unavailable(error.to_string()))?;
-        // A leave that began meanwhile may have missed them.
+        // A leave that began during the write may have missed these records.
         self.check_takes_copies()?;
         Ok(v1::KeepRecordsReply { folder: self.folder().0 })
     }

@@ -1,4 +1,4 @@
-//! What a node has itself of activation records, for its own callers and for peers.
+//! Queries this node's local activation records, for its own clients and for peers.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -13,12 +13,12 @@ use crate::node::Node;
 use crate::operate::RECORD_PATIENCE;
 use crate::store::{ActivationFilter, ActivationRecord, ActivationSummary, StoreError, Unfinished, UnfinishedState};
 
-/// What is asked of records.
+/// A query for records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Wanted {
-    /// One, whole.
+    /// One complete record.
     Record(ActivationId),
-    /// Lines of a list; with `unfinished` also those of activations that have not ended.
+    /// A page of summaries. With `unfinished`, it includes activations that have not ended.
     Page {
         filter: ActivationFilter,
         unfinished: bool,
@@ -31,7 +31,7 @@ pub(crate) enum Wanted {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Found {
     Record(Arc<ActivationRecord>),
-    /// There is none yet: the activation waits or runs.
+    /// No record exists yet, because the activation is waiting or running.
     Unfinished,
     Unknown,
     Page(Vec<ActivationSummary>),
@@ -39,11 +39,11 @@ pub(crate) enum Found {
 }
 
 impl Node {
-    /// All that this node knows by itself: whoever asks the mesh asks this of each node.
+    /// Answers a query from local state. A mesh-wide query runs this on each node.
     pub(crate) async fn records_here(&self, namespace: &str, wanted: Wanted) -> Result<Found, StoreError> {
         Ok(match wanted {
             Wanted::Record(id) => {
-                // Asked first: what ends in between has its record by then.
+                // Check this first: an activation that ends in between then has its record in the store.
                 let is_owed = self.driver().look(|core| core.owes_record(id));
                 match self.activation(namespace, &id.to_string()).await? {
                     Some(record) => Found::Record(record),
@@ -80,7 +80,7 @@ impl Node {
         .await
     }
 
-    /// Own activations that have not ended, the newest first.
+    /// This node's unfinished activations, newest first.
     fn unfinished(&self, namespace: &str, filter: &ActivationFilter) -> Vec<ActivationSummary> {
         let ids = made_between(filter.since_ms.unwrap_or(0), filter.upto_ms.unwrap_or(u64::MAX));
         let wanted = |action: &ActionId| {

@@ -1,14 +1,14 @@
-//! Lists of several nodes become one: the newest first, each activation once, `skip` and `limit` counted over all. Each node
-//! is asked for its list a page at a time, and only as far as the merged one reaches: what is held is a page of each.
+//! Merges the activation lists of several nodes, newest first and without duplicates. `skip` and `limit` apply to the
+//! merged list. Pages are fetched only as needed, and one page per node is held in memory.
 
 use std::collections::HashSet;
 use std::vec::IntoIter;
 
 use crate::store::{ActivationFilter, ActivationSummary};
 
-/// Lines of one page; proto/embermesh/v1/mesh.proto has it, too.
+/// Maximum entries in one page, as also stated in proto/embermesh/v1/mesh.proto.
 pub(super) const MOST_PAGE: usize = 1_000;
-/// The same of all nodes together, as long as each may send a few.
+/// Maximum entries in the pages of all nodes together. Each node may still send `LEAST_PAGE`.
 const ALL_PAGES: usize = 4_096;
 const LEAST_PAGE: usize = 8;
 
@@ -17,17 +17,18 @@ pub(super) struct Merging {
     lists: Vec<List>,
     skip: usize,
     limit: usize,
-    /// Each with the number of its list.
+    /// The merged entries, each with the index of its source list.
     taken: Vec<(usize, ActivationSummary)>,
-    /// Activations that began at the same moment as the last one that was looked at: copies of a record did.
+    /// The current start time and the ids seen with it. Copies of a record share a start time, so this finds
+    /// duplicates.
     moment: (u64, HashSet<String>),
 }
 
-/// How far one node's list is known.
+/// A cursor into one node's list.
 #[derive(Debug)]
 struct List {
     page: IntoIter<ActivationSummary>,
-    /// What comes after the page.
+    /// The query for the next page.
     next: ActivationFilter,
     has_begun: bool,
     has_ended: bool,
@@ -38,7 +39,7 @@ impl List {
         self.page.as_slice().first()
     }
 
-    /// Whether lines may follow that begin as late as this one.
+    /// Whether the next page is needed, because it may hold entries at least as new as `head`.
     fn may_go_on(&self, head: Option<&ActivationSummary>) -> bool {
         let reaches = |head: &ActivationSummary| self.next.upto_ms.is_none_or(|upto| upto >= head.start_ms);
         !self.has_ended && self.head().is_none() && (!self.has_begun || head.is_none_or(reaches))
@@ -58,8 +59,8 @@ impl Merging {
         }
     }
 
-    /// Goes on as far as can be told by now. Then the pages that are needed to go on, each with its list's number: none once
-    /// the merged list is complete.
+    /// Merges as far as the fetched pages allow. Returns the pages to fetch next, each with its list's index. An empty
+    /// result means that the merge is complete.
     pub(super) fn advance(&mut self) -> Vec<(usize, ActivationFilter)> {
         while self.taken.len() < self.limit {
             let heads = self.lists.iter().enumerate().filter_map(|(number, list)| Some((number, list.head()?)));
@@ -83,7 +84,7 @@ impl Merging {
         Vec::new()
     }
 
-    /// Takes the page that a list was asked for; false if it is none.
+    /// Accepts a fetched page. Returns false if it is out of order or longer than requested.
     pub(super) fn fill(&mut self, number: usize, asked: &ActivationFilter, page: Vec<ActivationSummary>) -> bool {
         let starts = || page.iter().map(|line| line.start_ms);
         let goes_on = asked.upto_ms.into_iter().chain(starts()).is_sorted_by(|before, after| before >= after);
@@ -101,7 +102,7 @@ impl Merging {
         true
     }
 
-    /// That node is not asked any more.
+    /// Stops fetching pages from that node.
     pub(super) fn give_up(&mut self, number: usize) {
         self.lists[number].has_ended = true;
     }
@@ -119,7 +120,8 @@ impl Merging {
         if self.moment.0 != line.start_ms {
             self.moment = (line.start_ms, HashSet::new());
         }
-        // One that ended while the lists were read began after it arrived, and came before.
+        // An activation that ended during the merge appears twice. Its record comes first, because its start is later
+        // than its arrival.
         let has_ended =
             line.unfinished.is_some() && self.taken.iter().any(|(_, t)| t.activation_id == line.activation_id);
         !self.moment.1.insert(line.activation_id.clone()) || has_ended

@@ -16,9 +16,9 @@ use crate::rpc::convert::{activation_id, bad, missing};
 use crate::store::copies::{RecordCopy, Writes};
 use crate::store::journal::Kept;
 
-/// Entries that a node holds for all primaries together.
+/// Maximum entries that a node holds for all primaries together.
 const MOST_COPIES: usize = 1 << 18;
-/// Their parameters, in multiples of `protocol.queue_bytes`.
+/// Maximum total size of those entries' parameters, in multiples of `protocol.queue_bytes`.
 const MOST_QUEUES: u64 = 4;
 
 /// The entries that this node holds for one pair.
@@ -66,7 +66,7 @@ impl Copies {
 }
 
 impl State {
-    /// Notes a sign of life of the pair's primary, and refuses it if the pair has ended.
+    /// Records contact from the pair's primary. Fails if the pair has ended.
     fn hear(&mut self, pair: PairId) -> Result<(), Status> {
         let copies = self.copies.get_mut(&pair);
         if !self.votes.takes_copies(pair) || copies.as_ref().is_some_and(|copies| copies.is_claimed) {
@@ -95,7 +95,7 @@ impl State {
 }
 
 impl Node {
-    /// A primary looks for a backup and a witness, or checks that they still are.
+    /// Handles a primary's request to stand by as backup or witness, or its heartbeat for an existing pair.
     pub(crate) fn on_standby(&self, request: v1::StandbyRequest) -> Result<v1::StandbyReply, Status> {
         self.check_takes_copies()?;
         let mut state = self.replication().lock();
@@ -149,7 +149,7 @@ impl Node {
         })
     }
 
-    /// Lives as long as this node holds entries of the pair.
+    /// Takes over if the primary falls silent. Runs as long as this node holds entries of the pair.
     async fn watch_primary(self, pair: Pair) {
         let settings = &self.config().journal;
         let entries = loop {
@@ -170,7 +170,7 @@ impl Node {
         self.replication().lock().copies.remove(&pair.id);
     }
 
-    /// Goes on with the entries that the verdict leaves to this node, and removes the others.
+    /// Resumes the entries that the verdict assigns to this node, and removes the others.
     async fn take_over(&self, pair: &Pair, verdict: PairState, mut entries: Vec<(Arc<Kept>, Progress)>) {
         if let PairState::Decided(vote) = &verdict {
             let mut writes = Writes::default();
@@ -186,7 +186,7 @@ impl Node {
         }
         let link = Link::new(pair.clone(), verdict);
         while !entries.is_empty() {
-            // This node may have lost an activation earlier, and still be running it: that one has to wait.
+            // This node may still be running an activation that it lost in an earlier takeover. That entry must wait.
             let mut pending = Vec::new();
             entries.retain(|(kept, progress)| {
                 let is_resumed = self.resume_entry(kept.clone(), progress.clone(), link.clone(), Role::Backup);

@@ -37,7 +37,7 @@ type Change = (v1::JournalChange, oneshot::Sender<()>);
 pub(super) struct Link {
     pub(super) pair: Pair,
     pub(super) state: watch::Sender<PairState>,
-    /// Set if this life of the node formed the pair.
+    /// Set if this incarnation of the node formed the pair.
     changes: OnceLock<mpsc::Sender<Change>>,
 }
 

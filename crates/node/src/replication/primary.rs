@@ -1,5 +1,6 @@
-//! The entries that this node owes. The activation's task sets an entry's progress and waits for the confirmation. A task of
-//! the entry's own makes the latest progress durable at both nodes, through as many pairs as that takes.
+//! The journal entries for which this node is the primary. The activation's task sets an entry's progress and waits for
+//! confirmation. A separate task per entry makes the latest progress durable on both nodes, and moves the entry to a
+//! new pair when necessary.
 
 use std::collections::btree_map;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ const ABANDONED: &str =
 /// A replicated entry, as the activation's task sees it.
 #[derive(Debug)]
 pub(crate) struct Owed {
-    /// With its version.
+    /// The latest progress and its version.
     latest: watch::Sender<(u64, Progress)>,
     status: watch::Sender<Status>,
 }
@@ -50,7 +51,7 @@ struct Replicator {
 }
 
 impl Owed {
-    /// Changes the entry. A final progress stays.
+    /// Updates the entry's progress, unless it is already final.
     pub(crate) fn set(&self, progress: Progress) {
         self.latest.send_modify(|latest| {
             if !latest.1.is_final() {
@@ -59,7 +60,8 @@ impl Owed {
         });
     }
 
-    /// Notes a dispatch, which may happen once this succeeds. The caller holds a slot, so it waits for no verdict.
+    /// Records a dispatch, which may proceed once this succeeds. Does not wait for a verdict, because the caller holds
+    /// a slot.
     pub(crate) async fn dispatch(&self, started: Started) -> Result<(), JournalError> {
         let is_held_up = |status: &Status| status.is_disputed || status.is_released;
         if is_held_up(&self.status.borrow()) {
@@ -128,7 +130,7 @@ impl Node {
         Err(JournalError::Unconfirmed)
     }
 
-    /// Goes on with an entry that is on this node's disk. False while the node has another entry of that activation.
+    /// Resumes an entry from this node's disk. Returns false while the node has another entry for that activation.
     pub(super) fn resume_entry(&self, kept: Arc<Kept>, progress: Progress, link: Arc<Link>, side: Role) -> bool {
         let replica = Replica { activation: kept.id, side, stored: 1, copied: 0 };
         self.replicate(kept, progress, link, replica).is_some()
@@ -148,7 +150,7 @@ impl Node {
 
 impl Replicator {
     async fn run(mut self) {
-        // A write fails only when the journal has closed: the next start goes on.
+        // A write fails only when the journal has closed. The next incarnation resumes the entry.
         if self.replicate().await.is_ok() {
             let activation = self.kept.id;
             self.node.step(Input::BodyDropped { activation });
@@ -157,7 +159,7 @@ impl Replicator {
         }
     }
 
-    /// Ends when the entry has left this node's disk.
+    /// Runs until the entry is removed from this node's disk.
     async fn replicate(&mut self) -> Result<(), JournalError> {
         let own = self.node.folder();
         loop {
@@ -240,7 +242,7 @@ impl Replicator {
         Ok(())
     }
 
-    /// Gives the activation a record, unless a peer answers for it.
+    /// Writes a record for the activation, unless a peer knows the activation.
     async fn abandon(&self, progress: Progress) -> Result<(), JournalError> {
         let record = match progress {
             Progress::Withdrawn => None,
@@ -254,7 +256,7 @@ impl Replicator {
         self.release(record).await
     }
 
-    /// Removes the entry, and waits until the activation's task has let go of it.
+    /// Removes the entry, and waits until the activation's task has set a final progress.
     async fn release(&self, record: Option<Arc<ActivationRecord>>) -> Result<(), JournalError> {
         self.node.record_history(What::TakenOver { activation: self.kept.id });
         let record = record.map(|record| RecordCopy { record, folders: vec![self.node.folder()] });

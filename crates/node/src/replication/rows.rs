@@ -21,7 +21,7 @@ const PROGRESS: u8 = 1;
 const VOTE: u8 = 2;
 const HORIZON: u8 = 3;
 
-/// The entries of one pair, as a start finds them.
+/// The entries of one pair, as loaded at startup.
 #[derive(Debug)]
 pub(crate) struct Stored {
     pub(super) pair: Pair,

@@ -1,4 +1,4 @@
-//! Claims on the entries of a pair that has ended: this node's own, and its answers to those of others.
+//! Claims the entries of a pair that has ended, and votes on the claims of other nodes.
 
 use embermesh_core::copies::FolderId;
 use embermesh_core::replication::{PairId, PairState, Role, Vote, Votes};

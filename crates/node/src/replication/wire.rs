@@ -113,7 +113,7 @@ pub(super) fn vote(message: &v1::Vote) -> Result<Vote, Status> {
     }
 }
 
-/// A record that no message could carry travels without its last log lines, and says so.
+/// Encodes a record. If it is too large for a message, its last log lines are replaced by a notice.
 pub(crate) fn record_json(record: &ActivationRecord) -> Vec<u8> {
     let mut json = serde_json::to_vec(record).unwrap_or_default();
     let mut lines = record.logs.len();

@@ -1,7 +1,7 @@
-//! Containers of earlier lives of this agent: what a start finds, takes over or discards, and what an end leaves.
+//! Containers of earlier incarnations of this agent. Startup adopts or discards them, and shutdown hands them over.
 //!
-//! They keep their labels and their folder, and with them the id of the life that made them (`label`). Which of them
-//! were idle when the agent ended is in a file beside their folders; it is good for one start only.
+//! An adopted container keeps its labels and its folder, which carry its original id (`label`). A file beside the
+//! folders lists the containers that were idle at shutdown. That file is valid for the next startup only.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,13 +17,13 @@ use crate::data_dir::write_durably;
 /// The labels of containers that were idle at a clean stop, one a line.
 const IDLE: &str = "idle-at-last-stop";
 
-/// A container of an earlier life.
+/// A container of an earlier incarnation.
 #[derive(Debug, Clone)]
 pub(super) struct Left {
     pub(super) label: String,
     pub(super) docker_id: String,
     pub(super) paused: bool,
-    /// A clean stop has recorded that nothing runs in it.
+    /// A clean shutdown recorded the container as idle.
     pub(super) idle: bool,
     namespace: String,
     action: String,
@@ -43,7 +43,7 @@ impl Left {
 }
 
 impl Shared {
-    /// Those that could serve on; what has ended, or can't be read, is removed.
+    /// Lists the containers that could be adopted. Removes those that have exited or have unreadable labels.
     pub(super) async fn look_for_left(&self) -> Result<Vec<Left>, EngineError> {
         let record = fs::read_to_string(self.config.root.join(IDLE)).unwrap_or_default();
         let idle: BTreeSet<String> = record.lines().map(str::to_owned).collect();
@@ -56,11 +56,11 @@ impl Shared {
             }
         }
         if !useless.is_empty() {
-            tracing::info!(containers = useless.len(), "removing what earlier lives of this agent left ended");
+            tracing::info!(containers = useless.len(), "removing exited containers of earlier agent runs");
         }
         if let Err(error) = super::engine::remove_all(&self.api, useless.into_iter()).await {
-            // The next listing removes what nobody knows.
-            tracing::warn!(%error, "what earlier lives left ended could not be removed yet");
+            // The monitor's next listing removes unknown containers.
+            tracing::warn!(%error, "exited containers of earlier agent runs could not be removed yet");
         }
         Ok(left)
     }
@@ -85,18 +85,18 @@ impl Shared {
     }
 
     pub(super) async fn adopt(self: &Arc<Self>, found: &Found, spec: &ContainerSpec) -> Result<u32, EngineError> {
-        // From here on it is in the table: should anything fail, its removal is asked for as any other's.
+        // The container enters the table here. If adoption fails, it is removed like any other container.
         let (container, left) = self.enlist_left(spec, &found.id)?;
         container.adopt(self, left.idle).await
     }
 
     pub(super) async fn discard(&self, found: &Found) -> Result<(), EngineError> {
         let left = self.take_left(&found.id).ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
-        // Should that fail, the next listing finds it in no table, and tries again.
+        // If the removal fails, the monitor's next listing finds an unknown container and retries.
         self.remove_unknown(&left.label, &left.docker_id).await
     }
 
-    /// Removes one that is in no table, and then its folder.
+    /// Removes a container that is not in the table, and then its folder.
     pub(super) async fn remove_unknown(&self, label: &str, docker_id: &str) -> Result<(), EngineError> {
         let folder = self.folder(label)?;
         let _permit = self.removals.acquire().await;
@@ -104,7 +104,7 @@ impl Shared {
         folder.remove().await.map_err(EngineError::Indeterminate)
     }
 
-    /// Leaves all containers, and a record of those in which nothing runs.
+    /// Leaves all containers in place and records which are idle.
     pub(super) fn hand_over(&self, idle: &[String]) {
         let all = self.all();
         for container in &all {
@@ -119,7 +119,7 @@ impl Shared {
         }
     }
 
-    /// The record is true only for as long as nobody runs anything in them. One that can't be taken back is not believed.
+    /// Deletes the idle record, which the next run would make stale. A record that can't be deleted is ignored.
     pub(super) fn forget_idle_record(&self) {
         let record = self.config.root.join(IDLE);
         if fs::remove_file(&record).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {

@@ -1,4 +1,4 @@
-//! Calls of the engine, each with its deadline, and what their failures mean.
+//! Docker API calls, their timeouts, and the classification of their failures.
 
 use std::collections::HashMap;
 use std::error::Error as _;
@@ -24,15 +24,15 @@ use super::engine_health::EngineHealth;
 use super::flavour::Flavour;
 use crate::containers::EngineError;
 
-/// For what the engine answers from memory.
+/// Timeout for queries that the engine answers from memory.
 pub(super) const LOOK: Duration = Duration::from_secs(5);
-/// For a pause or an unpause.
+/// Timeout for a pause or an unpause.
 const PAUSE: Duration = Duration::from_secs(5);
-/// For a create, a start or a removal.
+/// Timeout for a create, a start or a removal.
 const CHANGE: Duration = Duration::from_secs(30);
-/// For a removal that another call began.
+/// Poll interval while another call is removing the container.
 const REMOVED_POLL: Duration = Duration::from_millis(20);
-/// Bollard's own limit for the head of an answer: longer than all deadlines here.
+/// Bollard's own timeout for response headers. Longer than all timeouts here.
 const BOLLARD_SECS: u64 = 600;
 
 /// The engine's API, at the version that both sides know.
@@ -44,24 +44,24 @@ pub(super) struct Api {
     version: Version,
 }
 
-/// Before each path: `/v1.41`.
+/// The prefix of each path, such as `/v1.41`.
 type Version = Arc<RwLock<String>>;
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    /// What it was about does not exist.
+    /// The target of the call does not exist.
     #[error("{0}")]
     Missing(String),
-    /// What it was about is in another state than the call needs.
+    /// The target is in the wrong state for the call.
     #[error("{0}")]
     Conflict(String),
     #[error("{0}")]
     Refused(String),
-    /// It never reached the engine.
+    /// The request never reached the engine.
     #[error("{0}")]
     Unreachable(String),
-    /// It may have been carried out.
+    /// The engine may have carried out the request.
     #[error("{0}")]
     Unknown(String),
 }
@@ -97,7 +97,7 @@ impl Api {
         Ok(api)
     }
 
-    /// On a version: another engine may answer here than before.
+    /// Negotiates the API version. After an outage, a different engine may be behind the socket.
     pub(super) async fn agree(&self) -> Result<(), Failure> {
         let told = self.within(LOOK, self.docker.version()).await?;
         let (major, newest) = (API_DEFAULT_VERSION.major_version, API_DEFAULT_VERSION.minor_version);
@@ -115,12 +115,12 @@ impl Api {
         Ok(())
     }
 
-    /// What kind of engine it is. One that does not say so is taken for the usual.
+    /// Detects the kind of engine. Assumes a standard Docker installation if the query fails.
     pub(super) async fn flavour(&self) -> Flavour {
         let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
         let socket_owner = std::fs::metadata(&self.socket).map_or(0, |socket| socket.uid());
         let info = self.within(LOOK, self.docker.info()).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "the engine does not tell what it is: it is taken for Docker as it is installed");
+            tracing::warn!(%error, "the engine's info query failed: assuming a standard Docker installation");
             SystemInfo::default()
         });
         Flavour::of(&info, &filesystems, socket_owner)
@@ -175,12 +175,12 @@ impl Api {
         self.within(LOOK, self.docker.inspect_container(id, None::<InspectContainerOptions>)).await
     }
 
-    /// Ends it and waits until nothing of it is left. One that is gone is a success.
+    /// Kills the container and waits until it is removed. A missing container counts as success.
     pub(super) async fn remove(&self, id: &str) -> Result<(), Failure> {
         let options = RemoveContainerOptionsBuilder::new().force(true).v(true).build();
         match self.within(CHANGE, self.docker.remove_container(id, Some(options))).await {
             Err(Failure::Missing(_)) => Ok(()),
-            // Another call removes it already.
+            // Another call is already removing the container.
             Err(Failure::Conflict(text)) => self.gone(id, text).await,
             outcome => outcome,
         }
@@ -203,7 +203,7 @@ impl Api {
         let listing = async {
             loop {
                 match self.docker.list_containers(Some(options.clone())).await {
-                    // For a moment, one that ends is in a state of which only Podman speaks.
+                    // An exiting container is briefly in a Podman-only state, which Bollard can't parse.
                     Err(Error::JsonDataError { .. }) => sleep(REMOVED_POLL).await,
                     listed => return listed,
                 }
@@ -218,21 +218,21 @@ impl Api {
         self.within(LOOK, self.docker.attach_container(id, Some(options))).await
     }
 
-    /// What happens to containers, from `since` (Unix time, seconds) on.
+    /// Streams container events, starting at `since` (Unix time, seconds).
     pub(super) fn events(
         &self,
         filter: &HashMap<String, Vec<String>>,
         since: u64,
     ) -> impl Stream<Item = Result<EventMessage, Error>> + use<> {
         let mut filter = filter.clone();
-        // All kinds of them: Podman filters by other names than it tells.
+        // No filter by event name: Podman's filter names differ from the names that it reports.
         filter.insert("type".to_owned(), vec!["container".to_owned()]);
         let options = EventsOptionsBuilder::new().since(&since.to_string()).filters(&filter).build();
         self.docker.events(Some(options))
     }
 }
 
-/// Bollard knows the version, and leaves it out of its paths. These two are asked for it.
+/// Adds the version prefix, which Bollard omits. `/version` and `/_ping` precede negotiation and get no prefix.
 fn versioned(mut request: BollardRequest, version: &Version) -> BollardRequest {
     let uri = request.uri();
     if ["/version", "/_ping"].contains(&uri.path()) {
@@ -258,7 +258,7 @@ fn failure_of(error: &Error, socket: &str) -> Failure {
         Error::DockerResponseServerError { status_code: 404, message } => Failure::Missing(text(message)),
         Error::DockerResponseServerError { status_code: 409, message } => Failure::Conflict(text(message)),
         Error::DockerResponseServerError { message, .. } => Failure::Refused(text(message)),
-        // It answered, and then could not do it: a full disk in the midst of an image.
+        // The engine failed after it began to respond, for example on a full disk during a pull.
         Error::DockerStreamError { error } => Failure::Refused(text(error)),
         Error::SocketNotFoundError(_) => unreachable_at(socket, Some(io::ErrorKind::NotFound), "no such file"),
         Error::HyperLegacyError { err } if err.is_connect() => {

@@ -1,4 +1,4 @@
-//! What a start costs on this engine without any of our work: what cold starts are measured beside.
+//! Measures a bare container start on this engine, as the baseline for cold starts.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use super::labels::cluster_labels;
 use super::spec::PROGRAM;
 use crate::containers::EngineError;
 
-/// Makes bare containers of the image that agents of this program use. They are labelled as the cluster's.
+/// Creates bare containers from the agents' runtime image. They carry the cluster's label.
 #[derive(Debug)]
 pub struct Baseline {
     api: Api,
@@ -22,7 +22,7 @@ pub struct Baseline {
 }
 
 impl Baseline {
-    /// `binary` as the agents have it.
+    /// `binary` is the executable that the agents run.
     pub async fn new(socket: &Path, binary: impl Into<PathBuf>, cluster: &str) -> Result<Self, EngineError> {
         let api = Api::connect(socket).await?;
         let binary = binary.into();
@@ -32,7 +32,7 @@ impl Baseline {
         Ok(Self { api, cluster: cluster.to_owned(), image: own_image(&digest), made: 0 })
     }
 
-    /// How long the engine takes to create and start one, network none; it is removed again.
+    /// Measures how long the engine takes to create and start a container without a network, then removes it.
     pub async fn create_and_start(&mut self) -> Result<Duration, EngineError> {
         self.made += 1;
         let body = ContainerCreateBody {

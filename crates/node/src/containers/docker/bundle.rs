@@ -1,6 +1,6 @@
-//! An image's files out of the running program: its executable and the libraries it maps, as a tar archive.
+//! Packs the running executable and its mapped libraries into a tar archive, as an image's root file system.
 //!
-//! So an engine without any registry can run containers of ours, with nothing built or downloaded.
+//! This lets an engine run Embermesh containers without a registry, a build or a download.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 
 use super::spec::PROGRAM;
 
-/// Some programs ask who they are.
+/// The image's `/etc/passwd`. Some programs look up their own user.
 const USERS: &str = "root:x:0:0:root:/:/none\naction:x:65532:65532:action:/tmp:/none\n";
 const ELF_INTERPRETER: u32 = 3;
 const LONGEST_INTERPRETER: usize = 4096;
 
-/// What goes where, in the archive's order.
+/// The image's files and links, in archive order.
 #[derive(Debug)]
 pub(super) struct Bundle {
     files: BTreeMap<PathBuf, PathBuf>,
@@ -23,7 +23,7 @@ pub(super) struct Bundle {
 }
 
 impl Bundle {
-    /// Reads all of it once. Blocks.
+    /// Collects the files and reads them once to compute the digest. Blocks.
     pub(super) fn of(binary: &Path) -> io::Result<Self> {
         let mut files = BTreeMap::from([(PathBuf::from(PROGRAM), binary.to_owned())]);
         let mut links = BTreeMap::new();
@@ -32,7 +32,7 @@ impl Bundle {
             files.insert(library.clone(), library.clone());
         }
         if let Some(loader) = elf_interpreter(binary)? {
-            // The kernel wants it at this very path, which on most hosts leads over a link.
+            // The kernel needs the loader at this exact path, which is a symlink on most hosts.
             files.insert(loader.clone(), loader.canonicalize()?);
         }
         for folder in libraries.iter().filter_map(|library| library.parent()).collect::<BTreeSet<_>>() {
@@ -46,12 +46,12 @@ impl Bundle {
         Ok(bundle)
     }
 
-    /// Names the content.
+    /// A hash of the archive.
     pub(super) fn digest(&self) -> &str {
         &self.digest
     }
 
-    /// The same bytes for the same content. Blocks.
+    /// Writes the archive deterministically. Blocks.
     pub(super) fn write(&self, to: impl Write) -> io::Result<()> {
         let mut archive = tar::Builder::new(to);
         let mut folders = BTreeSet::from([PathBuf::from("/tmp"), PathBuf::from("/run/embermesh")]);
@@ -88,7 +88,7 @@ pub fn executable_archive(binary: &Path) -> io::Result<Vec<u8>> {
     Ok(archive)
 }
 
-/// The tag that the engine gives an image made of it. Blocks.
+/// The tag of the image that is built from `binary`. Blocks.
 pub fn executable_digest(binary: &Path) -> io::Result<String> {
     Ok(Bundle::of(binary)?.digest)
 }
@@ -129,7 +129,7 @@ fn mapped_libraries() -> io::Result<BTreeSet<PathBuf>> {
     Ok(libraries_in(&fs::read_to_string("/proc/self/maps")?, &own))
 }
 
-/// Of one that was upgraded since this process began, what lies there now.
+/// For a library that was upgraded since this process started, returns the file now at its path.
 fn libraries_in(maps: &str, own: &Path) -> BTreeSet<PathBuf> {
     let executable = maps.lines().filter(|line| line.split_ascii_whitespace().nth(1).is_some_and(|m| m.contains('x')));
     let paths = executable.filter_map(|line| Some(&line[line.find('/')?..])).filter(|path| Path::new(path) != own);

@@ -5,8 +5,8 @@
 //!              └────────────── any failure: what was made is removed ───────────────┘
 //! ```
 //!
-//! `begin` is a task of its own, so that whoever asked for the start may go away. What the engine does by itself,
-//! the monitor tells: [`Container::died`], [`align`].
+//! `begin` runs in its own task, so the caller of a start may be cancelled. The monitor reports changes that the agent
+//! did not request through [`Container::died`] and [`align`].
 
 mod adopted;
 mod freezer;
@@ -39,18 +39,17 @@ use pausing::Pausing;
 pub(super) use pausing::align;
 pub(super) use start::begin;
 
-/// A start that is being given up ends within this: its longest call of the engine, and more.
+/// How long a cancelled start may take to finish: its longest engine call plus a margin.
 const GIVE_UP: Duration = Duration::from_secs(70);
 
-/// Exit code of what SIGKILL ended.
+/// Exit code of a process killed by SIGKILL.
 const KILLED: i64 = 137;
-/// From the moment that the kernel kills a process for its memory until the container has ended by that: its runtime
-/// still tells of it.
+/// An exit this soon after an OOM kill is attributed to that kill. The runtime reports the kill before it exits.
 const MEMORY_AND_END: Duration = Duration::from_secs(6);
 
 pub(super) struct Container {
     pub(super) id: Arc<str>,
-    /// Its id in the life of the agent that made it: its labels and its folder have that.
+    /// The id given by the incarnation that created the container. The labels and the folder use this id.
     pub(super) label: Arc<str>,
     memory_mb: u64,
     /// An image that serves TCP, without a folder.
@@ -58,23 +57,23 @@ pub(super) struct Container {
     concurrency: usize,
     folder: Folder,
     api: Option<Arc<dyn CallbackApi>>,
-    /// Held during its start.
+    /// Held while the container starts.
     starting: AsyncMutex<()>,
     docker_id: OnceLock<String>,
     client: OnceLock<Client>,
     serving: AtomicBool,
-    /// It was adopted as paused, and could not be asked for anything yet.
+    /// The container was adopted while paused, so `/adopt` has not been sent yet.
     unasked: AtomicBool,
     pausing: Arc<AsyncMutex<Pausing>>,
-    /// Found when it is paused.
+    /// Looked up after a pause.
     freezer: OnceLock<Freezer>,
-    /// What `pausing` wants, for whoever must not wait for it.
+    /// A copy of `pausing.wanted`, for readers that must not wait for the lock.
     wants_pause: AtomicBool,
     corrections: Mutex<VecDeque<Instant>>,
-    /// When the engine last told that the kernel killed something in it for its memory.
+    /// The time of the last OOM kill that the engine reported for this container.
     out_of_memory: Mutex<Option<Instant>>,
     pub(super) removal: CancellationToken,
-    /// Why it ended.
+    /// The exit reason.
     ended: watch::Sender<Option<String>>,
     last_lines: Arc<LastLines>,
 }
@@ -105,7 +104,7 @@ impl Container {
         }
     }
 
-    /// The engine's id, once it was created.
+    /// Docker's id for the container, once it is created.
     pub(super) fn docker_id(&self) -> Option<&str> {
         self.docker_id.get().map(String::as_str)
     }
@@ -130,7 +129,7 @@ impl Container {
         Ok(self.accept(client, answer))
     }
 
-    /// What is asked for by its own code is believed only inside its own folder.
+    /// Follows a redirect to another socket only inside the container's folder, because action code is untrusted.
     fn accept(&self, client: &Client, answer: Answer) -> Reply {
         if let Some(socket) = answer.socket.filter(|_| !self.stock) {
             match spec::outside(&self.folder, &socket) {
@@ -140,7 +139,7 @@ impl Container {
                 }
             }
         }
-        // Of what several runs print at a time, nobody can tell whose it is: no line is waited for.
+        // The output of concurrent runs can't be attributed, so don't wait for log lines.
         let log_lines = if self.stock && self.concurrency > 1 { Some(0) } else { answer.reply.log_lines };
         Reply { log_lines, ..answer.reply }
     }
@@ -159,8 +158,8 @@ impl Container {
         *last = (*last).max(at);
     }
 
-    /// Whether its end, with that exit code, is one for want of memory. A process in it may be killed for that, and its
-    /// runtime end a moment later; or go on, and end by something else in the end.
+    /// Whether the container exited because it ran out of memory. After an OOM kill of one process, the runtime may
+    /// exit shortly afterwards, or survive and exit later for another reason.
     async fn ended_out_of_memory(&self, engine: &Shared, code: Option<i64>) -> bool {
         let told = *self.out_of_memory.lock().unwrap_or_else(PoisonError::into_inner);
         if told.is_some_and(|told| told.elapsed() < MEMORY_AND_END) {
@@ -172,12 +171,12 @@ impl Container {
         state.is_some_and(|state| state.oom_killed == Some(true))
     }
 
-    /// It ended by itself, with that exit code, if it is known. As [`Container::died`].
+    /// Like [`Container::died`], for a container that exited by itself. `code` is the exit code, if known.
     pub(super) fn exited(self: &Arc<Self>, engine: &Arc<Shared>, code: Option<i64>) {
         self.over(engine, ended_with(code), code);
     }
 
-    /// It is gone, and nobody here asked for that. Told once.
+    /// Reports, at most once, that the container ended without a request from this agent.
     pub(super) fn died(self: &Arc<Self>, engine: &Arc<Shared>, how: &str) {
         self.over(engine, how.to_owned(), None);
     }
@@ -195,7 +194,7 @@ impl Container {
             };
             let reason = format!("{how}{}", container.last_lines.said());
             if !container.end(&reason) || !container.serving.load(Ordering::Acquire) {
-                // A start that fails tells it itself.
+                // A failed start reports its own error.
                 return;
             }
             let died = EngineEvent::Died { id: container.id.to_string(), reason };
@@ -207,25 +206,25 @@ impl Container {
         });
     }
 
-    /// Whether this is the first word of its end.
+    /// Records the exit reason. Returns false if a reason was already recorded.
     fn end(&self, reason: &str) -> bool {
         let first = self.ended.send_if_modified(|ended| {
             let first = ended.is_none();
             ended.get_or_insert_with(|| reason.to_owned());
             first
         });
-        // Its sockets go before it does: a neighbour that takes its address would be mistaken for it.
+        // Close the connections first. Another container that reuses the address could be mistaken for this one.
         if let Some(client) = self.client.get() {
             client.close();
         }
         first
     }
 
-    /// Ends it; returns when nothing of it is left.
+    /// Kills the container and waits until it is completely removed.
     pub(super) async fn remove(&self, engine: &Shared) -> Result<(), EngineError> {
         self.removal.cancel();
         let given_up = timeout(GIVE_UP, self.starting.lock()).await;
-        let _none_starts = given_up.map_err(|_| EngineError::Indeterminate("its start does not end".into()))?;
+        let _none_starts = given_up.map_err(|_| EngineError::Indeterminate("the container's start is stuck".into()))?;
         self.clear(engine).await
     }
 
@@ -234,7 +233,7 @@ impl Container {
         let _permit = engine.removals.acquire().await;
         match self.docker_id() {
             Some(id) => engine.api.remove(id).await?,
-            // Whether it was created may be unknown.
+            // The create call may have succeeded without a response.
             None => {
                 for (docker_id, id) in engine.own_containers().await? {
                     if *id == *self.id {
@@ -258,10 +257,10 @@ fn failed(failure: Failure) -> EngineError {
     }
 }
 
-/// The end of a container in words.
+/// Describes an exit code.
 pub(super) fn ended_with(code: Option<i64>) -> String {
     match code {
-        // A signal is told as shells do.
+        // As in shells, a signal is reported as 128 plus its number.
         Some(KILLED) => "killed by SIGKILL".to_owned(),
         Some(143) => "killed by SIGTERM".to_owned(),
         Some(code) => format!("exit status {code}"),

@@ -1,4 +1,4 @@
-//! The engine: the table of its containers, and what the trait asks for.
+//! The Docker engine's container table and its `Engine` implementation.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -29,13 +29,13 @@ use crate::containers::folder::{Folder, Needs, Roots};
 use crate::containers::http::Connecting;
 use crate::containers::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
 
-/// When these wait to be read, a container that ended waits with its report: none is lost.
+/// Capacity of the event channel. Senders wait when it is full, so no exit is lost.
 const MAX_EVENTS: usize = 64;
-/// An engine that does not answer may do so again in a moment: a start waits for that, but not long.
+/// How long a start waits for an unavailable engine to recover.
 const AWAY: Duration = Duration::from_secs(3);
-/// More at once only queue inside the engine, and hold up starts.
+/// More concurrent removals would only queue inside the engine and delay starts.
 const PARALLEL_REMOVALS: usize = 4;
-/// For all that is left, when the agent ends.
+/// Timeout for removing all containers at shutdown.
 const SHUTDOWN: Duration = Duration::from_secs(60);
 
 /// Runs containers on this host's Docker engine.
@@ -45,7 +45,7 @@ pub struct DockerEngine {
     reports: Mutex<Option<mpsc::Receiver<EngineEvent>>>,
 }
 
-/// What the engine, the monitor and the lives of containers have in common.
+/// State shared by the engine, the monitor and the container tasks.
 pub(super) struct Shared {
     pub(super) config: DockerEngineConfig,
     roots: Roots,
@@ -56,13 +56,13 @@ pub(super) struct Shared {
     pub(super) images: ImageStore,
     pub(super) events: mpsc::Sender<EngineEvent>,
     pub(super) removals: Semaphore,
-    /// Why the engine can't be asked for anything.
+    /// Why the engine is unavailable, if it is.
     pub(super) trouble: watch::Sender<Option<String>>,
     pub(super) stop: CancellationToken,
-    /// Whose calls no agent of this host answers that uses this engine.
+    /// Container subnets. Every agent of this host that uses this engine rejects requests from them.
     barred: RwLock<Vec<Subnet>>,
     listing_networks: AsyncMutex<()>,
-    /// They could not be listed the last time, which has been told.
+    /// The last network listing failed, and the failure has been logged.
     networks_unlisted: AtomicBool,
     table: RwLock<Table>,
 }
@@ -70,13 +70,13 @@ pub(super) struct Shared {
 #[derive(Default)]
 struct Table {
     containers: HashMap<Arc<str>, Arc<Container>>,
-    /// Of earlier lives, until each is adopted or discarded.
+    /// Containers of earlier incarnations that are not yet adopted or discarded.
     left: Vec<Left>,
     closed: bool,
 }
 
 impl DockerEngine {
-    /// Connects, and looks for what earlier lives of this agent left.
+    /// Connects, and looks for containers of earlier incarnations of this agent.
     pub async fn connect(config: DockerEngineConfig) -> Result<Self, EngineError> {
         let unusable = |root: &Path, error: io::Error| {
             EngineError::Refused(format!("cannot prepare the folder for containers {}: {error}", root.display()))
@@ -144,7 +144,7 @@ impl Engine for DockerEngine {
         "docker"
     }
 
-    /// Whether the image is there is seen at the first start only.
+    /// A missing image is detected only at the first start.
     fn supports(&self, runtime: Runtime, concurrency: u32) -> Result<(), EngineError> {
         if runtime == Runtime::ActionLoop && concurrency > 1 {
             return Err(EngineError::Refused(format!(
@@ -161,7 +161,7 @@ impl Engine for DockerEngine {
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
-        // Rather soon than after its deadline.
+        // Fail early during an outage instead of waiting for the start's timeout.
         if timeout(AWAY, self.shared.well()).await.is_err()
             && let Some(why) = self.trouble()
         {
@@ -210,7 +210,7 @@ impl Engine for DockerEngine {
     }
 
     async fn found(&self) -> Result<Vec<Found>, EngineError> {
-        // The agent starts for good: its ports and its id are its own.
+        // Startup is now committed: the agent holds its ports and its node id.
         self.shared.forget_idle_record();
         Ok(self.shared.left().iter().map(Left::found).collect())
     }
@@ -258,9 +258,9 @@ impl Engine for DockerEngine {
                 }
             }
             if let Err(error) = self.shared.remove_left().await {
-                tracing::warn!(%error, "what is left could not be looked for");
+                tracing::warn!(%error, "leftover containers could not be listed or removed");
             }
-            // What is being tried on it ends first.
+            // Wait for a running isolation probe, which uses the network.
             self.shared.isolation.forget().await;
             network::remove_if_unused(&self.shared.api, &self.shared.config.network).await;
         };
@@ -272,7 +272,7 @@ impl Engine for DockerEngine {
 }
 
 impl Shared {
-    /// Whether this engine runs images that actions name, as far as it is known.
+    /// Fails if this engine is known to be unable to run custom images.
     pub(super) fn serves_images(&self) -> Result<(), EngineError> {
         if self.flavour.rootless {
             return Err(EngineError::Refused(
@@ -284,8 +284,8 @@ impl Shared {
         Ok(())
     }
 
-    /// At the agent's start, beside it: where there is a bridge, images are in use, and whoever has set the host up wants to
-    /// know. Where there is none yet, the first image finds out.
+    /// Probes isolation in the background at startup. An existing bridge means that custom images are in use, so the
+    /// operator should be warned early. Without a bridge, the first start of a custom image runs the probe.
     async fn look_at_isolation(&self) {
         if let Err(error) = self.serves_images() {
             tracing::warn!(%error, "images that actions name are not run");
@@ -295,24 +295,24 @@ impl Shared {
         match self.isolation.holds(self, &network.id.clone().unwrap_or_default()).await {
             Ok(true) => {}
             Ok(false) => tracing::warn!("{}", network::not_isolated(&network)),
-            Err(error) => tracing::warn!(%error, "the first image that an action names will try again"),
+            Err(error) => tracing::warn!(%error, "the isolation probe failed: the first custom image retries it"),
         }
     }
 
-    /// Learns where containers call from. To be done again before one may be there that was not.
+    /// Refreshes the barred subnets. Must be called before a container may start on a new subnet.
     pub(super) async fn bar_containers(&self) -> Result<(), Failure> {
-        // One after the other: an older listing must not take the place of a newer one.
+        // Serialize listings, so that an older one can't overwrite a newer one.
         let _alone = self.listing_networks.lock().await;
         let subnets = network::subnets(&self.api, &self.config.network).await?;
         let mut barred = self.barred.write().unwrap_or_else(PoisonError::into_inner);
         if *barred != subnets {
-            tracing::info!(?subnets, "whoever calls from the bridges of containers gets no answer from this agent");
+            tracing::info!(?subnets, "this agent ignores requests from container subnets");
             *barred = subnets;
         }
         Ok(())
     }
 
-    /// The same where no container depends on it: what was known before goes on to hold.
+    /// A best-effort refresh, for when no start depends on it. On failure the known subnets stay barred.
     pub(super) async fn bar_containers_if_possible(&self) {
         let listed = self.bar_containers().await;
         let told = self.networks_unlisted.swap(listed.is_err(), Ordering::Relaxed);
@@ -323,14 +323,14 @@ impl Shared {
         }
     }
 
-    /// Removes all containers of this agent, whichever life made them.
+    /// Removes all containers of this agent, including those of earlier incarnations.
     async fn remove_left(&self) -> Result<(), EngineError> {
         let left = self.own_containers().await?;
         remove_all(&self.api, left.into_iter().map(|(docker_id, _)| docker_id)).await?;
         Ok(())
     }
 
-    /// Containers on the engine that are this agent's: the engine's id and ours.
+    /// Lists this agent's containers as pairs of Docker id and Embermesh id.
     pub(super) async fn own_containers(&self) -> Result<Vec<(String, String)>, Failure> {
         let listed = self.api.list(&self.owner.filter()).await?;
         let own = |container: &bollard::models::ContainerSummary| {
@@ -343,7 +343,7 @@ impl Shared {
         self.roots.folder_of(label).map_err(EngineError::Refused)
     }
 
-    /// Moves one of an earlier life into the table, in one step: at no moment is it in neither.
+    /// Atomically moves a container from `left` to `containers`, so that the monitor never sees it as unknown.
     pub(super) fn enlist_left(&self, spec: &ContainerSpec, label: &str) -> Result<(Arc<Container>, Left), EngineError> {
         let folder = self.folder(label)?;
         let mut table = self.write();
@@ -371,7 +371,7 @@ impl Shared {
         self.trouble.borrow().is_some()
     }
 
-    /// Waits until the engine can be asked.
+    /// Waits until the engine is available.
     pub(super) async fn well(&self) {
         let mut trouble = self.trouble.subscribe();
         trouble.wait_for(Option::is_none).await.ok();
@@ -385,7 +385,7 @@ impl Shared {
         self.read().containers.get(id).cloned().ok_or_else(|| EngineError::Unknown(id.to_owned()))
     }
 
-    /// By the id that it has in its labels.
+    /// Finds a container by the id in its labels.
     pub(super) fn find_labelled(&self, label: &str) -> Option<Arc<Container>> {
         self.read().containers.values().find(|container| *container.label == *label).cloned()
     }
@@ -424,8 +424,8 @@ impl Shared {
     }
 }
 
-/// Removes every container of a cluster from an engine, whichever node owned it, and the bridge if nobody else
-/// uses it: for whoever made the whole cluster, such as the demo. Returns how many there were.
+/// Removes all containers of a cluster, whichever node owned them, and the bridge if it is unused. Meant for tools that
+/// create a whole cluster, such as the demo. Returns the number of containers.
 pub async fn remove_cluster(socket: &Path, cluster: &str, network: &str) -> Result<usize, EngineError> {
     let api = Api::connect(socket).await?;
     let listed = api.list(&labels::cluster_filter(cluster)).await?;

@@ -1,4 +1,4 @@
-//! Whether the engine keeps up with what it is asked, beyond answering a ping.
+//! Detects an engine that answers pings but is slow or hangs on other calls.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -7,11 +7,11 @@ use tokio::time::Instant;
 
 use super::api::Failure;
 
-/// A call that takes more than this part of its limit is slow.
+/// A call is slow if it takes longer than its timeout divided by this.
 const SLOW_PART: u32 = 10;
-/// For how long that is told.
+/// How long a slow call is reported.
 const SLOW_FOR: Duration = Duration::from_secs(10);
-/// That a start had no answer is told for longer, unless another one succeeds.
+/// How long an unanswered start is reported, unless a later start succeeds.
 const HUNG_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -21,14 +21,14 @@ pub(super) struct EngineHealth {
 }
 
 impl EngineHealth {
-    /// It answered a call, after so long.
+    /// Records the latency of a call.
     pub(super) fn answered(&self, took: Duration, limit: Duration) {
         if took * SLOW_PART > limit {
             *self.slow.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), took));
         }
     }
 
-    /// How a container's creation or start ended.
+    /// Records the outcome of a container's creation or start.
     pub(super) fn started<T>(&self, outcome: &Result<T, Failure>) {
         let mut hung = self.hung.lock().unwrap_or_else(PoisonError::into_inner);
         match outcome {
@@ -38,7 +38,7 @@ impl EngineHealth {
         }
     }
 
-    /// What its users should know of it, though it answers pings.
+    /// A warning for users, if the engine recently hung or was slow.
     pub(super) fn told(&self) -> Option<String> {
         self.hung().or_else(|| self.slow())
     }

@@ -1,25 +1,25 @@
-//! What differs between the engines that speak this API: Docker as root or without, Podman.
+//! Differences between the engines that speak this API: Docker, rootless Docker and Podman.
 
 use bollard::models::SystemInfo;
 
-/// Podman has no such driver, and refuses a container that names it.
+/// Docker's log driver. Podman refuses a container that names it.
 const LOCAL: &str = "local";
-/// Docker has none of that name.
+/// A log driver that only Podman has.
 const PODMANS: &str = "k8s-file";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Flavour {
-    /// Its containers' root is the user whose engine it is, and their other users are nobody's on this host.
+    /// Root in a container maps to the engine's user. Other container users map to no user of this host.
     pub(super) rootless: bool,
-    /// Containers may use a file of this host only if its label says so.
+    /// Containers may use a host file only if its SELinux label allows that.
     pub(super) selinux: bool,
-    /// Keeps what people see with `docker logs`.
+    /// The driver behind `docker logs`.
     pub(super) log_driver: &'static str,
 }
 
 impl Flavour {
-    /// `filesystems` are the kernel's: Podman does not always tell of SELinux, and Docker has no use for a label where it
-    /// goes without. Nor does Podman always say that it is rootless, but then its socket is not root's.
+    /// SELinux is detected from the kernel's `filesystems`, because Podman does not always report it. Docker without
+    /// SELinux ignores the label. Podman does not always report being rootless either, but the socket's owner shows it.
     pub(super) fn of(info: &SystemInfo, filesystems: &str, socket_owner: u32) -> Self {
         let drivers = info.plugins.as_ref().and_then(|plugins| plugins.log.as_ref());
         let is_podman = drivers.is_some_and(|drivers| drivers.iter().any(|driver| driver == PODMANS));
@@ -56,7 +56,7 @@ mod tests {
         assert!(told(&[], &docker, "nodev\tproc\nnodev\tselinuxfs\n\text4\n").selinux);
         let podman = ["k8s-file", "none", "passthrough", "journald"];
         assert_eq!(told(&[], &podman, ""), Flavour { log_driver: "json-file", ..usual });
-        // A socket of the agent's own user may stand before root's Docker.
+        // A socket owned by the agent's user may be a proxy for root's Docker.
         assert!(of_user(1000, &[], &podman, "").rootless && !of_user(1000, &[], &docker, "").rootless);
     }
 }

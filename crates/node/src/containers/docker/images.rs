@@ -1,4 +1,4 @@
-//! Where images come from: the engine has them, a registry does, or they are made here.
+//! Provides images: finds them on the engine, pulls them from a registry, or builds them from this executable.
 
 use std::collections::HashMap;
 use std::io::{self, Write};
@@ -24,14 +24,14 @@ use crate::data_dir::lock_on_host;
 const REPOSITORY: &str = "embermesh-runtime";
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(120);
 const PRUNE: Duration = Duration::from_secs(30);
-/// For a start that has to wait until another has its image.
+/// How long a start waits for a permit to pull.
 const PULL_TURN: Duration = Duration::from_secs(2);
-/// Between two lines of progress in the log.
+/// Interval between progress lines in the log.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
-/// Of the archive on its way to the engine.
+/// Chunk size for uploading the archive to the engine.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECES: usize = 4;
-/// Images whose pulls are remembered as under way.
+/// Unused pull locks are pruned once there are this many locks.
 const MOST_PULLS: usize = 1000;
 
 /// Knows what image a container needs and how to get it.
@@ -39,7 +39,7 @@ pub(super) struct ImageStore {
     api: Api,
     config: DockerEngineConfig,
     own: OnceCell<Arc<Bundle>>,
-    /// Starts that may wait for an image at a time: each holds a place among those that the node makes at once.
+    /// Limits the starts that wait for an image, because each occupies one of the node's parallel starts.
     waiting: Semaphore,
     /// One pull of an image at a time.
     pulls: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
@@ -48,7 +48,7 @@ pub(super) struct ImageStore {
 /// The image of one container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Image {
-    /// Made of this program: its digest.
+    /// The image built from this executable, identified by its digest.
     Own(String),
     Named(String),
 }
@@ -68,7 +68,7 @@ impl ImageStore {
         Self { api, config, own: OnceCell::new(), waiting, pulls: Mutex::default() }
     }
 
-    /// What to create the container from. It may turn out that the engine does not have it: `obtain` then.
+    /// Chooses the container's image. If the engine turns out to lack it, call `obtain`.
     pub(super) async fn choose(&self, spec: &ContainerSpec) -> Result<Image, EngineError> {
         let images = &self.config.images;
         let named = match spec.runtime {
@@ -92,7 +92,7 @@ impl ImageStore {
     pub(super) async fn obtain(&self, image: &Image) -> Result<(), EngineError> {
         match image {
             Image::Own(_) => self.import().await,
-            // What the engine missed may have been something else.
+            // The engine's 404 may have been about something other than the image.
             Image::Named(name) if self.config.pull == Pull::Never && self.has(name).await => Ok(()),
             Image::Named(name) if self.config.pull == Pull::Never => Err(EngineError::Refused(format!(
                 "image `{name}` is not on this engine, and docker.pull is `never`: bring it with `docker pull {name}` or \
@@ -102,7 +102,7 @@ impl ImageStore {
         }
     }
 
-    /// The name of an image with this very program, which the engine has; or with the one that was set to stand in for it.
+    /// Ensures that the engine has the image of this executable, or else its configured substitute. Returns the name.
     pub(super) async fn of_this_program(&self) -> Result<String, EngineError> {
         match (self.own().await, &self.config.images.native) {
             (Ok(own), _) => {
@@ -132,7 +132,7 @@ impl ImageStore {
 
     async fn import(&self) -> Result<(), EngineError> {
         let bundle = self.own().await?;
-        // Other agents of this host are about to make the same.
+        // Other agents on this host may be importing the same image.
         let _alone = lock_on_host(REPOSITORY).await;
         let name = own_image(bundle.digest());
         if self.has(&name).await {
@@ -141,7 +141,7 @@ impl ImageStore {
         let began = Instant::now();
         let options = CreateImageOptionsBuilder::new()
             .from_src("-")
-            // With its tag: Podman takes none beside it.
+            // The name includes the tag, because Podman accepts no separate tag.
             .repo(&name)
             .changes(vec![format!("LABEL {RUNTIME}={}", bundle.digest())])
             .build();
@@ -176,15 +176,15 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Each version of the program makes an image: those of days ago go, unless a container is made of them. An
-    /// agent that still wants one makes it again.
+    /// Removes unused runtime images older than three days, because each version of the program adds one. An agent that
+    /// still needs a removed image rebuilds it.
     async fn prune(&self) {
         let filter = |value: &str| vec![value.to_owned()];
         let filters =
             HashMap::from([("dangling", filter("false")), ("label", filter(RUNTIME)), ("until", filter("72h"))]);
         let options = PruneImagesOptionsBuilder::new().filters(&filters).build();
         if let Err(error) = self.api.within(PRUNE, self.api.docker.prune_images(Some(options))).await {
-            tracing::debug!(%error, "images of older versions stay");
+            tracing::debug!(%error, "old runtime images could not be pruned");
         }
     }
 
@@ -193,11 +193,11 @@ impl ImageStore {
     }
 
     async fn pull(&self, name: &str) -> Result<(), EngineError> {
-        // What the engine missed may have been something else.
+        // The engine's 404 may have been about something other than the image.
         if self.config.pull == Pull::Missing && self.has(name).await {
             return Ok(());
         }
-        // Else a few images that are slow to come would stop all starts of the node.
+        // Without this limit, a few slow pulls would block all starts on the node.
         let Ok(_waits) = timeout(PULL_TURN, self.waiting.acquire()).await else {
             return Err(EngineError::Busy(format!(
                 "image `{name}` can't be pulled yet: as many starts as may wait for an image do so already"
@@ -205,7 +205,7 @@ impl ImageStore {
         };
         let alone = self.pull_lock(name);
         let _alone = alone.lock().await;
-        // Somebody else pulled it while this one waited.
+        // Another start may have pulled the image while this one waited.
         if self.config.pull == Pull::Missing && self.has(name).await {
             return Ok(());
         }
@@ -251,7 +251,7 @@ pub(super) fn own_image(digest: &str) -> String {
     format!("{REPOSITORY}:{digest}")
 }
 
-/// The writing end of an archive that goes to the engine piece by piece.
+/// A writer that streams the archive to the engine in chunks.
 struct Pieces(mpsc::Sender<io::Result<Bytes>>);
 
 impl Write for Pieces {
@@ -283,7 +283,7 @@ fn shown(progress: &CreateImageInfo) -> String {
     }
 }
 
-/// Without a tag the engine would pull all of them.
+/// Adds `:latest` to an untagged name. Otherwise the engine would pull all tags.
 fn with_tag(name: &str) -> String {
     let last = name.rsplit('/').next().unwrap_or(name);
     if last.contains(':') || last.contains('@') { name.to_owned() } else { format!("{name}:latest") }

@@ -1,7 +1,7 @@
-//! Whether containers on the bridge are kept apart. The engine is asked for it, and may be without the means: with
-//! `"iptables": false` Docker makes the bridge and no rule, and Podman does not know the option. So it is tried.
+//! Probes whether the bridge isolates containers from each other. The engine may ignore the isolation option: Docker
+//! with `"iptables": false` creates no rule, and Podman does not know the option.
 //!
-//! Two containers with nothing but this program are on the bridge for a moment. One is asked whether it reaches the other.
+//! The probe briefly starts two containers that hold only this program. One tries to connect to the other.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
@@ -20,26 +20,26 @@ use super::labels::ISOLATION;
 use super::spec::PROGRAM;
 use crate::containers::EngineError;
 
-/// What runs in them: `embermesh __neighbour`.
+/// The subcommand that probe containers run: `embermesh __neighbour`.
 pub const NEIGHBOUR: &str = "__neighbour";
 
 const PORT: u16 = 8080;
-/// One that nobody removes ends by itself, and goes.
+/// A leftover probe container exits after this time, and the engine removes it.
 const LIFE: Duration = Duration::from_secs(60);
 /// A neighbour on the same host answers within a millisecond; a packet that is dropped is not answered.
 const REACHED_WITHIN: Duration = Duration::from_millis(300);
 const REACH_TRIES: usize = 2;
-/// For both to serve, and to tell.
+/// Timeout for both probe containers to listen and respond.
 const DEADLINE: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(5);
 const MEMORY_BYTES: i64 = 64 << 20;
-/// What was found wanting is tried again: somebody may have seen to it.
+/// How long a negative result is cached. The operator may fix the bridge meanwhile.
 const AGAIN: Duration = Duration::from_secs(10);
 
 const REACHED: &str = "reached";
 const NOT_REACHED: &str = "not reached";
 
-/// What was found, of the bridge with that id.
+/// The cached probe result for one bridge.
 #[derive(Debug, Default)]
 pub(super) struct Isolation(Mutex<Option<Found>>);
 
@@ -51,17 +51,17 @@ struct Found {
 }
 
 impl Isolation {
-    /// Another engine, or the same one set up otherwise, may have come up.
+    /// Clears the result, because the engine may have been replaced or reconfigured.
     pub(super) async fn forget(&self) {
         *self.0.lock().await = None;
     }
 
-    /// Whether it was found wanting.
+    /// Whether the last probe found that containers reach each other.
     pub(super) fn is_missing(&self) -> bool {
         self.0.try_lock().is_ok_and(|found| found.as_ref().is_some_and(|found| !found.apart))
     }
 
-    /// Whether containers on that network are kept apart. Whoever asks while it is being tried waits for that.
+    /// Whether the network isolates its containers. Concurrent callers wait for a running probe.
     pub(super) async fn holds(&self, engine: &Shared, network: &str) -> Result<bool, EngineError> {
         let mut found = self.0.lock().await;
         if let Some(found) = &*found
@@ -72,7 +72,7 @@ impl Isolation {
         }
         let began = Instant::now();
         let apart = !Box::pin(try_it(engine, network)).await?;
-        tracing::info!(network, apart, took = ?began.elapsed(), "whether containers on the bridge are kept apart was tried");
+        tracing::info!(network, apart, took = ?began.elapsed(), "probed the bridge's container isolation");
         *found = Some(Found { network: network.to_owned(), at: Instant::now(), apart });
         Ok(apart)
     }
@@ -85,18 +85,18 @@ async fn try_it(engine: &Shared, network: &str) -> Result<bool, EngineError> {
         tokio::join!(Neighbour::start(engine, network, &image), Neighbour::start(engine, network, &image));
     let asked = async {
         let (one, other) = (one.as_ref().map_err(Clone::clone)?, other.as_ref().map_err(Clone::clone)?);
-        // It serves: if its neighbour does not reach it, that is the bridge's doing.
+        // Wait until the target listens, so that only the bridge can make the connection fail.
         other.ask(None).await;
         Ok::<_, EngineError>(one.ask(Some(other.address)).await == REACHED)
     };
-    // Calls of the engine have deadlines of their own. One around the whole trial would skip the removal.
+    // Engine calls have their own timeouts. A timeout around the whole probe would skip the removal.
     let reached = timeout(DEADLINE, asked).await.unwrap_or_else(|_| {
         let why = format!("no container on the network answered within {DEADLINE:?}");
-        Err(EngineError::Refused(format!("whether containers are kept apart can't be told: {why}")))
+        Err(EngineError::Refused(format!("the container isolation probe failed: {why}")))
     });
     for neighbour in [one, other].into_iter().flatten() {
         if let Err(error) = engine.api.remove(&neighbour.id).await {
-            tracing::debug!(%error, "a container of the trial goes by itself");
+            tracing::debug!(%error, "a probe container could not be removed: it will exit by itself");
         }
     }
     reached
@@ -146,7 +146,7 @@ impl Neighbour {
         }
     }
 
-    /// Whether it reaches that address; until it answers.
+    /// Asks the probe container whether it can connect to `address`. Retries until it responds.
     async fn ask(&self, address: Option<SocketAddr>) -> String {
         loop {
             let asked = async {
@@ -165,7 +165,7 @@ impl Neighbour {
     }
 }
 
-/// Tells whoever names an address whether it is reached from here.
+/// The server in a probe container. Reads an address from each client and replies whether it is reachable.
 pub fn neighbour() -> ExitCode {
     std::thread::spawn(|| {
         std::thread::sleep(LIFE);
@@ -179,7 +179,7 @@ pub fn neighbour() -> ExitCode {
         }
     };
     for stream in listener.incoming().flatten() {
-        // Who connects only to see whether that works asks for nothing.
+        // Ignore errors: a client may connect only to check that the server listens.
         answer(&stream).ok();
     }
     ExitCode::SUCCESS

@@ -13,11 +13,11 @@ const INSTANCE: &str = "embermesh.instance";
 const ACTION: &str = "embermesh.action";
 const REVISION: &str = "embermesh.revision";
 pub(super) const CONTAINER: &str = "embermesh.container";
-/// On the image that is made of the running executable.
+/// Marks the image built from the running executable.
 pub(super) const RUNTIME: &str = "embermesh.runtime";
-/// On the bridge.
+/// Marks a bridge that an agent created.
 pub(super) const NETWORK: &str = "embermesh.network";
-/// On the containers with which its isolation is tried. They are nobody's, and go by themselves.
+/// Marks isolation probe containers. They belong to no agent and remove themselves.
 pub(super) const ISOLATION: &str = "embermesh.isolation";
 
 /// Who owns a container.
@@ -33,7 +33,7 @@ impl Owner {
         Self { cluster: config.cluster.clone(), node_id: config.node_id.clone(), instance: config.instance.clone() }
     }
 
-    /// What the engine calls the container.
+    /// The container's name on the engine.
     pub(super) fn name(&self, id: &str) -> String {
         format!("embermesh-{}-{id}", self.cluster)
     }
@@ -54,13 +54,13 @@ impl Owner {
         all.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
     }
 
-    /// For the engine's lists and events.
+    /// Selects this agent's containers in the engine's listings and events.
     pub(super) fn filter(&self) -> HashMap<String, Vec<String>> {
         HashMap::from([("label".to_owned(), vec![format!("{INSTANCE}={}", self.instance)])])
     }
 
-    /// The container's id if it is this agent's: all of its labels and its name say so. Somebody may have copied
-    /// some of them.
+    /// The container's id, if it belongs to this agent. The name and all owner labels must match, because another
+    /// container may carry copies of some labels.
     pub(super) fn own_id(&self, listed: &ContainerSummary) -> Option<String> {
         let labels = listed.labels.as_ref()?;
         let label = |key: &str| labels.get(key).map(String::as_str);
@@ -73,19 +73,19 @@ impl Owner {
         own.then(|| id.to_owned())
     }
 
-    /// `namespace/name` and revision of the action that it serves.
+    /// `namespace/name` and revision of the container's action.
     pub(super) fn serves(&self, listed: &ContainerSummary) -> Option<(String, String)> {
         let labels = listed.labels.as_ref()?;
         Some((labels.get(ACTION)?.clone(), labels.get(REVISION)?.clone()))
     }
 }
 
-/// Of a container that is the cluster's and no agent's.
+/// Labels for a container that belongs to the cluster but to no agent.
 pub(super) fn cluster_labels(cluster: &str) -> HashMap<String, String> {
     HashMap::from([(CLUSTER.to_owned(), cluster.to_owned())])
 }
 
-/// For all containers of a cluster on this engine, whoever owns them.
+/// Selects all containers of a cluster, regardless of their owner.
 pub(super) fn cluster_filter(cluster: &str) -> HashMap<String, Vec<String>> {
     HashMap::from([("label".to_owned(), vec![format!("{CLUSTER}={cluster}")])])
 }

@@ -3,21 +3,21 @@
 //! ```text
 //! agent ── dockerd ── container
 //!   ├ own runtimes: no network; a folder of the agent's data folder with a Unix socket in it
-//!   └ images that actions name: TCP 8080 on a bridge whose containers can't reach each other
+//!   └ custom images (named by actions): TCP 8080 on a bridge whose containers can't reach each other
 //! ```
 //!
 //! - `engine`: the [`Engine`](super::Engine); owns the table of containers.
 //! - `container`: one container: its start, its calls, pause and resume, its end.
-//! - `spec`: what the engine is asked for: limits, rights, mounts, command.
-//! - `adoption`: containers of earlier lives of the agent: found, taken over, discarded, left behind.
+//! - `spec`: the create request: limits, rights, mounts, command.
+//! - `adoption`: finds, adopts, discards and hands over containers across restarts of the agent.
 //! - `labels`: which containers are this agent's. Nothing else is ever touched.
-//! - `images`, `bundle`: where images come from; the one made of the running executable.
-//! - `network`, `subnet`: the bridge, and whose addresses are on it; `isolation`: whether it keeps containers apart.
-//! - `monitor`: events, pings and listings: what happened without us having asked for it.
+//! - `images`, `bundle`: pull images, and build one from the running executable.
+//! - `network`, `subnet`: the bridge and its addresses; `isolation`: whether it keeps containers apart.
+//! - `monitor`: detects outages and unrequested changes through events, pings and listings.
 //! - `baseline`: what a bare start costs.
 //! - `api`: the calls, each with its deadline, and what their failures mean; `flavour`: what differs between engines.
 //!
-//! Runs never go through the engine: they go on while it hangs or is restarted.
+//! Runs bypass the engine, so they continue while it hangs or restarts.
 
 mod adoption;
 mod api;
@@ -48,16 +48,16 @@ pub use isolation::{NEIGHBOUR, neighbour};
 pub struct DockerEngineConfig {
     /// The engine's Unix socket.
     pub socket: PathBuf,
-    /// The program that images made here have as `/embermesh`; `/proc/self/exe` is fine, another must link
+    /// The executable that becomes `/embermesh` in images built here. Either `/proc/self/exe`, or a program that links
     /// the same libraries.
     pub binary: PathBuf,
     /// Holds a folder for each container. Made if missing; folders without a container are removed at start.
     pub root: PathBuf,
-    /// Holds them while the disk of `root` takes nothing more.
+    /// Replaces `root` while its disk is full or failing.
     pub spare_root: PathBuf,
     pub cluster: String,
     pub node_id: String,
-    /// The data folder's: containers labelled with it are this agent's.
+    /// The data folder's instance id. Containers labelled with it belong to this agent.
     pub instance: String,
     /// Where actions find this node's HTTP API.
     pub api_url: String,
@@ -65,12 +65,12 @@ pub struct DockerEngineConfig {
     pub pull: Pull,
     /// The longest that pulling an image may take.
     pub pull_timeout: Duration,
-    /// Containers that are made at a time: of several, no start that waits for an image has the last one for
-    /// more than 2 s.
+    /// Maximum number of concurrent starts. If it is above 1, a start that waits for an image holds the last free place
+    /// for at most 2 s.
     pub parallel_starts: usize,
-    /// From its start until a container accepts connections.
+    /// How long a started container may take to accept connections.
     pub start_timeout: Duration,
-    /// The bridge of containers of images that actions name.
+    /// The bridge for containers of custom images.
     pub network: String,
     /// Most processes in one container.
     pub max_processes: u64,
@@ -120,7 +120,7 @@ pub struct Images {
 /// When images are fetched from a registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pull {
-    /// When the engine does not have it.
+    /// When the engine lacks the image.
     Missing,
     Never,
     /// Before each start.

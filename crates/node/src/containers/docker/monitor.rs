@@ -1,7 +1,7 @@
-//! What happens to containers without us having asked for it, and whether the engine answers at all.
+//! Watches the engine's availability, and container changes that the agent did not request.
 //!
-//! Events come within milliseconds; a listing after each (re)connection and now and then finds what no event told.
-//! Nobody trusts an event's words: it only says which container to look at.
+//! Events arrive within milliseconds. A listing, periodic and after each (re)connection, catches missed events. A pause
+//! or unpause event is only a hint to inspect the container.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -23,10 +23,10 @@ const PING: Duration = Duration::from_secs(2);
 const LIST_EVERY: Duration = Duration::from_secs(10);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
-/// Events of the last moments are asked for again: each has its date, and looking twice does no harm.
+/// A subscription replays this many seconds of events. Events have timestamps, and duplicates are harmless.
 const OVERLAP_SECS: u64 = 5;
 
-/// Until the engine is let go of.
+/// Runs until the engine is stopped or dropped.
 pub(super) async fn watch(engine: Arc<Shared>) {
     let stop = engine.stop.clone();
     tokio::select! {
@@ -49,13 +49,13 @@ async fn watch_on(engine: &Arc<Shared>) {
     }
 }
 
-/// One connection for events, to its end: why it ended.
+/// Follows one event stream until a failure, which it returns.
 async fn follow(engine: &Arc<Shared>) -> Failure {
     if let Err(failure) = engine.api.ping(PING).await {
         return failure;
     }
     if engine.is_in_trouble() {
-        // It may have come up as another one.
+        // A different engine may be behind the socket after the outage.
         if let Err(failure) = engine.api.agree().await {
             return failure;
         }
@@ -94,7 +94,7 @@ fn on_event(engine: &Arc<Shared>, event: &EventMessage) {
     let Some(actor) = &event.actor else { return };
     let attribute = |key: &str| actor.attributes.as_ref().and_then(|all| all.get(key)).map(String::as_str);
     let Some(container) = attribute(CONTAINER).and_then(|label| engine.find_labelled(label)) else { return };
-    // The labels may be somebody's copy.
+    // Another container may carry a copy of the labels.
     if container.docker_id().is_none() || container.docker_id() != actor.id.as_deref() {
         return;
     }
@@ -113,7 +113,7 @@ fn on_event(engine: &Arc<Shared>, event: &EventMessage) {
     }
 }
 
-/// How long ago that was: after a break the engine tells the last moments again.
+/// The event's age. Recent events are replayed after a reconnection.
 fn age(event: &EventMessage) -> Duration {
     let at_ms = event.time_nano.map_or(0, |at| u64::try_from(at).unwrap_or(0) / 1_000_000);
     Duration::from_millis(if at_ms == 0 { 0 } else { wall_ms().saturating_sub(at_ms) })
@@ -123,7 +123,7 @@ fn age(event: &EventMessage) -> Duration {
 async fn reconcile(engine: &Arc<Shared>) -> Result<(), Failure> {
     // Another agent of this host may have made a bridge.
     engine.bar_containers_if_possible().await;
-    // Looked at before the listing: what is created meanwhile is in neither.
+    // Read the table before the listing, so that a container created in between does not appear to be lost.
     let known: Vec<_> = engine.all().into_iter().filter(|container| container.docker_id().is_some()).collect();
     let listed = engine.api.list(&engine.owner.filter()).await?;
     let states: HashMap<&str, Option<State>> =
@@ -153,9 +153,9 @@ async fn reconcile(engine: &Arc<Shared>) -> Result<(), Failure> {
         tracing::warn!(container = %id, "a container that a start left behind is removed");
         let engine = engine.clone();
         tokio::spawn(async move {
-            // Tried again after the next listing.
+            // A failed removal is retried after the next listing.
             if let Err(error) = engine.remove_unknown(&id, &docker_id).await {
-                tracing::warn!(container = %id, %error, "it stays for now");
+                tracing::warn!(container = %id, %error, "the leftover container could not be removed yet");
             }
         });
     }

@@ -1,8 +1,8 @@
-//! The bridge of containers that serve TCP: they reach the world, and neither each other nor an agent of this host that
-//! uses this engine.
+//! The bridge for containers that serve TCP. They can reach outside networks, but neither each other nor an agent of
+//! this host that uses this engine.
 //!
-//! That they don't reach each other is the bridge's doing (`enable_icc`), which `isolation` tries. This host's own addresses
-//! they do reach, any of them, under their own address: by that an agent knows them, and does not answer.
+//! The bridge separates the containers (`enable_icc`), which `isolation` verifies. Containers can still connect to
+//! every address of this host. An agent recognizes them by their source address and does not respond.
 
 use std::collections::HashMap;
 
@@ -17,12 +17,12 @@ use crate::data_dir::lock_on_host;
 
 const ICC: &str = "com.docker.network.bridge.enable_icc";
 
-/// It is made when there is none.
+/// Returns the network, and creates it if it is missing.
 pub(super) async fn ensure(api: &Api, name: &str) -> Result<Network, EngineError> {
     if let Some(network) = look_up(api, name).await? {
         return Ok(network);
     }
-    // The engine would make a second one of the same name for another agent of this host.
+    // Without the lock, two agents on this host could create two networks with the same name.
     let _alone = lock_on_host(&format!("network-{name}")).await;
     if let Some(network) = look_up(api, name).await? {
         return Ok(network);
@@ -43,12 +43,12 @@ pub(super) async fn ensure(api: &Api, name: &str) -> Result<Network, EngineError
     })?;
     tracing::info!(network = name, "a bridge for containers of images was made");
     if !made.warning.is_empty() {
-        tracing::warn!(network = name, told = made.warning, "the engine did not make it as it was asked to");
+        tracing::warn!(network = name, told = made.warning, "the engine created the bridge with a warning");
     }
     look_up(api, name).await?.ok_or_else(|| EngineError::Refused(format!("the network `{name}` is gone again")))
 }
 
-/// Where containers of images are: on the bridge of that name, and on those that other agents of this host made.
+/// The subnets of the bridge `name` and of the bridges that other agents on this host created.
 pub(super) async fn subnets(api: &Api, name: &str) -> Result<Vec<Subnet>, Failure> {
     let networks = api.within(LOOK, api.docker.list_networks(None::<ListNetworksOptions>)).await?;
     let named =
@@ -72,12 +72,12 @@ pub(super) async fn subnets(api: &Api, name: &str) -> Result<Vec<Subnet>, Failur
     Ok(subnets)
 }
 
-/// Removes it if it was made by an agent and nobody is on it any more.
+/// Removes the network if an agent created it and no container uses it.
 pub(super) async fn remove_if_unused(api: &Api, name: &str) {
     if let Ok(Some(network)) = look_up(api, name).await
         && is_an_agents(&network)
         && let Some(id) = network.id
-        // The engine itself counts only those that run.
+        // The engine's own check counts only running containers.
         && api.list(&HashMap::from([("network".to_owned(), vec![id.clone()])])).await.is_ok_and(|on_it| on_it.is_empty())
         && let Err(error) = api.within(LOOK, api.docker.remove_network(&id)).await
     {
@@ -85,14 +85,14 @@ pub(super) async fn remove_if_unused(api: &Api, name: &str) {
     }
 }
 
-/// Why no image is run on it, and what helps.
+/// The error message for a network without isolation, including the remedy.
 pub(super) fn not_isolated(network: &Network) -> String {
     let name = network.name.as_deref().unwrap_or_default();
     let icc = network.options.as_ref().and_then(|options| options.get(ICC));
     let ranges = network.ipam.as_ref().and_then(|ipam| ipam.config.as_ref());
     let range = ranges.and_then(|ranges| ranges.first()?.subnet.as_deref()).unwrap_or("SUBNET");
     let remedy = match icc.is_some_and(|icc| icc == "false") || is_an_agents(network) {
-        // The engine was asked to.
+        // Isolation was requested, but the engine did not apply it.
         true => format!(
             "set a rule with `modprobe br_netfilter; iptables -I FORWARD -s {range} -d {range} -j DROP`, or let the engine \
              set its own (Docker sets none with `\"iptables\": false`, Podman never does)"
@@ -110,7 +110,7 @@ fn is_an_agents(network: &Network) -> bool {
 }
 
 pub(super) async fn look_up(api: &Api, name: &str) -> Result<Option<Network>, Failure> {
-    // The filter takes any name that contains it.
+    // The filter matches substrings.
     let filter = HashMap::from([("name", vec![name])]);
     let options = ListNetworksOptionsBuilder::new().filters(&filter).build();
     let mut found = api.within(LOOK, api.docker.list_networks(Some(options))).await?;

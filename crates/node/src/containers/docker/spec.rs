@@ -1,4 +1,4 @@
-//! What the engine is asked for when a container is made.
+//! Builds the request that creates a container.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -11,23 +11,23 @@ use super::labels::Owner;
 use crate::containers::folder::{API_SOCKET, Folder};
 use crate::containers::{ContainerSpec, Runtime};
 
-/// The runtime, in images of ours.
+/// The runtime's path in Embermesh images.
 pub(super) const PROGRAM: &str = "/embermesh";
-/// Where the container's folder is, inside.
+/// The mount point of the container's folder.
 const MEETING_POINT: &str = "/run/embermesh";
 /// Where the proxy relays calls of the API, on the container's own loopback.
 const RELAYED_API_URL: &str = "http://127.0.0.1:3233";
-/// Whom own runtimes run as: nobody on any host.
+/// User and group of Embermesh runtimes. No host account is expected to have these ids.
 const USER: (u32, u32) = (65532, 65532);
 const PYTHON: &str = "/usr/bin/python3";
 const NODEJS: &str = "/usr/bin/node";
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// Docker's own default stands for OpenWhisk's default memory; the others in proportion.
+/// OpenWhisk's default memory maps to Docker's default CPU shares. Other sizes scale in proportion.
 const CPU_SHARES_PER_MB: u64 = 1024 / 256;
 const LEAST_CPU_SHARES: u64 = 2;
 
-/// User and group of own runtimes, as this host knows them: they own the container's folder. An agent that isn't root
-/// can't give folders away: then its own.
+/// The host user and group that run Embermesh runtimes and own the container's folder. An agent that isn't root can't
+/// change a folder's owner, so it uses its own ids.
 pub(super) fn owner() -> (u32, u32) {
     if nix::unistd::geteuid().is_root() {
         USER
@@ -36,12 +36,12 @@ pub(super) fn owner() -> (u32, u32) {
     }
 }
 
-/// The same as the container knows them.
+/// The ids of `owner` as seen inside the container.
 fn user(flavour: Flavour) -> (u32, u32) {
     if flavour.rootless { (0, 0) } else { owner() }
 }
 
-/// The whole request. `network` is that of images which serve TCP.
+/// The create request. `network` applies only to images that serve TCP.
 pub(super) fn body(
     config: &DockerEngineConfig,
     flavour: Flavour,
@@ -55,16 +55,16 @@ pub(super) fn body(
         image: Some(image),
         labels: Some(owner.labels(spec)),
         attach_stdin: Some(false),
-        // The runtime ends with its stdin: it has one, which nobody writes to.
+        // The runtime exits when stdin closes, so keep stdin open. Nothing is written to it.
         open_stdin: Some(true),
         stdin_once: Some(false),
-        // Podman asks for an end before it removes a container, and waits for so long.
+        // Before a removal, Podman waits this long for a graceful stop.
         stop_timeout: Some(0),
         ..ContainerCreateBody::default()
     };
     let limits = limits(config, flavour, spec);
     if spec.runtime == Runtime::Image {
-        // As its maker meant it: its own user, command, environment and files. It can't get more rights.
+        // A custom image keeps its own user, command, environment and files. It can't gain privileges.
         return ContainerCreateBody {
             env: Some(contract_env(config, spec)),
             host_config: Some(HostConfig { network_mode: network, ..limits }),
@@ -86,12 +86,12 @@ pub(super) fn body(
         env: Some(env),
         host_config: Some(HostConfig {
             network_mode: Some("none".to_owned()),
-            // Else an engine that remaps users would make another one of the folder's owner.
+            // Otherwise an engine that remaps users would not run the container as the folder's owner.
             userns_mode: Some("host".to_owned()),
             readonly_rootfs: Some(true),
             binds,
             mounts,
-            // What is in it counts as the container's memory. Native actions are executed there.
+            // Files in `/tmp` count towards the container's memory. Native actions are executed there.
             tmpfs: Some(HashMap::from([("/tmp".to_owned(), format!("rw,exec,nosuid,nodev,size={size}m,mode=1777"))])),
             ..limits
         }),
@@ -99,8 +99,8 @@ pub(super) fn body(
     }
 }
 
-/// The container's folder, inside of it. As a mount it has to be there: of a bind, Docker would make a folder of root's where
-/// it does not see the agent's. Only a bind can be labelled for SELinux.
+/// Mounts the container's folder. A mount fails if Docker can't see the folder, whereas a bind would silently create
+/// one owned by root. SELinux needs a bind, because only a bind can be labelled.
 fn meeting_point(folder: &Path, flavour: Flavour) -> (Option<Vec<String>>, Option<Vec<Mount>>) {
     let folder = folder.display().to_string();
     if flavour.selinux {
@@ -115,8 +115,8 @@ fn meeting_point(folder: &Path, flavour: Flavour) -> (Option<Vec<String>>, Optio
     (None, Some(vec![mount]))
 }
 
-/// Where a path that the container told is on this host: only right in the folder that both see, since a folder in it
-/// can become a link at any moment.
+/// Maps a socket path reported by the container to a host path. The socket must be directly in the shared folder,
+/// because a subfolder could be replaced by a symlink at any time.
 pub(super) fn outside(folder: &Folder, inside: &Path) -> Option<PathBuf> {
     let name = inside.strip_prefix(MEETING_POINT).ok()?;
     let path = folder.path().join(name);
@@ -129,14 +129,14 @@ fn limits(config: &DockerEngineConfig, flavour: Flavour, spec: &ContainerSpec) -
     let log = [("max-size", "1m"), ("max-file", "1"), ("compress", "false")];
     HostConfig {
         memory: Some(memory),
-        // The same: no swap.
+        // Equal to `memory`, which disables swap.
         memory_swap: Some(memory),
         cpu_shares: i64::try_from((spec.memory_mb * CPU_SHARES_PER_MB).max(LEAST_CPU_SHARES)).ok(),
         pids_limit: i64::try_from(config.max_processes).ok(),
         ulimits: Some(vec![ResourcesUlimits { name: Some("nofile".to_owned()), soft: Some(files), hard: Some(files) }]),
         cap_drop: Some(vec!["ALL".to_owned()]),
         security_opt: Some(vec!["no-new-privileges".to_owned()]),
-        // For people who ask Docker; the agent reads the streams themselves.
+        // Only for `docker logs`. The agent reads the streams directly.
         log_config: Some(HostConfigLogConfig {
             typ: Some(flavour.log_driver.to_owned()),
             config: Some(log.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),

@@ -9,7 +9,7 @@ pub(super) struct Subnet {
     prefix: u32,
 }
 
-/// What any host takes on an interface with IPv6, without the engine having given it.
+/// IPv6 link-local addresses, which an interface gets without the engine assigning them.
 pub(super) const LINK_LOCAL: Subnet =
     Subnet { address: IpAddr::V6(std::net::Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), prefix: 10 };
 
@@ -29,7 +29,7 @@ impl FromStr for Subnet {
 }
 
 impl Subnet {
-    /// A socket that takes both versions shows version 4's addresses inside version 6's.
+    /// Also matches IPv4-mapped IPv6 addresses, which dual-stack sockets report.
     pub(super) fn contains(self, address: IpAddr) -> bool {
         match (self.address, address.to_canonical()) {
             (IpAddr::V4(own), IpAddr::V4(other)) => {

@@ -221,7 +221,7 @@ async fn a_redirected_client_calls_the_other_socket() {
     assert_eq!(first.requests.load(Ordering::SeqCst), 1);
 }
 
-/// What runs in a container may put one there: it would lead into another one's folder.
+/// Action code could replace its socket with a link into another container's folder.
 #[tokio::test]
 async fn a_link_in_the_place_of_a_socket_is_not_followed() {
     let folder = tempfile::tempdir().unwrap();

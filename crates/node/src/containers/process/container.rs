@@ -5,9 +5,8 @@
 //!              └─ failed ──────────┴─ remove ───────────── terminate ───────────────┘
 //! ```
 //!
-//! One task, `live`, owns its process and folder from beginning to end. Others see the container through
-//! [`Container`] and only ask: `remove` for the end, the memory watcher by `condemn`. So callers may go
-//! away at any moment.
+//! One task, `live`, owns the container's process and folder throughout. Other tasks only send it requests through
+//! [`Container`]: `remove`, or `condemn` from the memory watcher. Callers may therefore be cancelled at any time.
 
 use std::io;
 use std::process::ExitStatus;
@@ -33,14 +32,14 @@ use crate::containers::last_lines::LastLines;
 use crate::containers::logs::Stream;
 use crate::containers::{ContainerSpec, EngineError, EngineEvent, Reply};
 
-/// From its launch until a container's socket accepts connections.
+/// How long a launched container may take to accept connections.
 const START_DEADLINE: Duration = Duration::from_secs(10);
 const READY_POLL: Duration = Duration::from_millis(1);
-/// For a container to end, however it resists.
+/// Timeout for killing all processes of a container.
 const END_DEADLINE: Duration = Duration::from_secs(5);
-/// How long the supervisor has before the engine kills as well, and between its attempts.
+/// How long the engine waits for the supervisor before it kills the processes itself, and between its attempts.
 const END_PATIENCE: Duration = Duration::from_millis(250);
-/// A caller of `remove` waits this long: [`END_DEADLINE`] and the folder.
+/// Timeout of `remove`: [`END_DEADLINE`] plus time to delete the folder.
 const REMOVE_DEADLINE: Duration = Duration::from_secs(8);
 
 pub(super) struct Container {
@@ -49,24 +48,24 @@ pub(super) struct Container {
     pub(super) max_processes: u64,
     folder: Folder,
     client: Client,
-    /// Closing it makes the supervisor end the container.
+    /// The supervisor's stdin. Closing it makes the supervisor kill the container.
     stdin: Mutex<Option<ChildStdin>>,
-    /// Known once it serves.
+    /// Set once the container accepts connections.
     scope: OnceLock<Scope>,
-    /// Whether it is stopped; held while that changes.
+    /// Whether the processes are stopped. Locked during a pause or a resume.
     paused: Mutex<bool>,
     condemned: CancellationToken,
     condemned_for: OnceLock<String>,
-    /// Somebody asked for its end.
+    /// Cancelled when removal is requested.
     removal: CancellationToken,
     removal_again: Notify,
-    /// Why it ended.
+    /// The exit reason.
     ended: watch::Sender<Option<String>>,
-    /// How cleaning up after it went.
+    /// The result of the cleanup.
     gone: watch::Sender<Option<Result<(), String>>>,
     last_lines: Arc<LastLines>,
     outputs: OnceLock<[Arc<Output>; 2]>,
-    /// What it writes is that run's which is in it.
+    /// Lines are untagged and runs don't overlap, so all output belongs to the current run.
     alone_and_unmarked: bool,
 }
 
@@ -112,7 +111,7 @@ impl Container {
         Ok(self.accept(answer?))
     }
 
-    /// What is asked for by its own code is believed only inside its own folder.
+    /// Follows a redirect to another socket only inside the container's folder, because action code is untrusted.
     fn accept(&self, answer: Answer) -> Reply {
         if let Some(socket) = answer.socket {
             if self.folder.owns_socket(&socket) {
@@ -124,7 +123,7 @@ impl Container {
         answer.reply
     }
 
-    /// Stops or continues all its processes.
+    /// Stops or continues all processes of the container.
     pub(super) async fn set_paused(self: Arc<Self>, pause: bool) -> Result<(), EngineError> {
         if let Some(reason) = &*self.ended.borrow() {
             return Err(EngineError::Died(reason.clone()));
@@ -149,12 +148,12 @@ impl Container {
         outcome.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
     }
 
-    /// Asks for its end, without waiting for it.
+    /// Requests removal without waiting for it.
     pub(super) fn abandon(&self) {
         self.removal.cancel();
     }
 
-    /// Asks for its end; returns when nothing of it is left.
+    /// Requests removal and waits until it is complete.
     pub(super) async fn remove(&self) -> Result<(), EngineError> {
         let mut gone = self.gone.subscribe();
         if self.gone.send_if_modified(|gone| gone.take_if(|outcome| outcome.is_err()).is_some()) {
@@ -171,13 +170,13 @@ impl Container {
         }
     }
 
-    /// What to watch, unless it does not run.
+    /// The processes for the memory watcher to check. `None` unless the container is running.
     pub(super) fn watched_scope(&self) -> Option<Scope> {
         let paused = *self.paused.try_lock().ok()?;
         if paused || self.ended.borrow().is_some() { None } else { self.scope.get().cloned() }
     }
 
-    /// It used more than it may: it ends, and that is reported.
+    /// Kills a container that exceeded a limit, and reports the reason.
     pub(super) fn condemn(&self, reason: String) {
         if self.condemned_for.set(reason).is_ok() {
             self.condemned.cancel();
@@ -185,8 +184,8 @@ impl Container {
     }
 }
 
-/// The life of one container: from its launch until it is gone from `engine`'s table. `caller` learns
-/// whether it serves; if there is no caller left by then, it is removed.
+/// Runs one container from launch until it leaves `engine`'s table. Sends the result of the start to `caller`, and
+/// removes the container if the caller is gone.
 pub(super) async fn live(
     engine: Arc<Shared>,
     container: Arc<Container>,
@@ -198,7 +197,7 @@ pub(super) async fn live(
         Err(message) => (Err(message), None),
     };
     let told = match outcome {
-        // It learns that when the attempt has left nothing behind.
+        // The caller gets the error after the cleanup.
         Err(message) => Some((caller, EngineError::Refused(message))),
         Ok(()) => {
             if caller.send(Ok(())).is_ok()
@@ -212,11 +211,11 @@ pub(super) async fn live(
     clean_up(&engine, &container, &mut process, told).await;
 }
 
-/// The supervisor, and through it all that is in the container.
+/// The container's supervisor process.
 struct Process {
     child: Child,
     pid: i32,
-    /// Nothing is left. Its numbers may belong to others from then on.
+    /// All processes have exited. Their PIDs may have been reused since.
     over: bool,
 }
 
@@ -269,7 +268,7 @@ async fn ready(
     Ok(())
 }
 
-/// Until its removal is asked for. Reports its end, once, if that comes first.
+/// Waits until removal is requested. Reports an earlier exit once.
 async fn serve(engine: &Shared, container: &Container, process: &mut Process) {
     let status = tokio::select! {
         biased;
@@ -278,7 +277,7 @@ async fn serve(engine: &Shared, container: &Container, process: &mut Process) {
         () = container.condemned.cancelled() => None,
     };
     container.client.close();
-    // What remains if this fails is ended, and told, by the removal.
+    // If this fails, the removal retries and reports the error.
     let _ = terminate(container, process).await;
     container.last_lines.settle().await;
     let reason = container.reason(status);
@@ -328,7 +327,7 @@ async fn clean(container: &Container, process: &mut Option<Process>) -> Result<(
     container.folder.remove().await
 }
 
-/// Ends all its processes. The supervisor does that when its stdin closes; the engine helps if it is slow.
+/// Kills all processes by closing the supervisor's stdin. Kills them directly if the supervisor is slow.
 async fn terminate(container: &Container, process: &mut Process) -> Result<(), String> {
     if process.over {
         return Ok(());
@@ -343,7 +342,7 @@ async fn terminate(container: &Container, process: &mut Process) -> Result<(), S
             return Err(format!("container {} has not ended within {END_DEADLINE:?}", container.id));
         }
     }
-    // Nothing is left, unless somebody else killed the supervisor.
+    // Processes remain only if the supervisor was killed externally.
     while kill_all(&scope).await > 0 {
         if Instant::now() >= deadline {
             return Err(format!("processes of container {} could not be killed within {END_DEADLINE:?}", container.id));
@@ -366,7 +365,7 @@ impl Container {
             return reason.clone();
         }
         let how = match status.map(|status| (status.code(), status)) {
-            // The supervisor tells a signal as shells do.
+            // Like a shell, the supervisor reports a signal as 128 plus its number.
             Some((Some(code), _)) if code > 128 => match Signal::try_from(code - 128) {
                 Ok(signal) => format!("killed by {signal}"),
                 Err(_) => format!("exit status {code}"),

@@ -1,4 +1,4 @@
-//! The engine: the table of its containers, and what the trait asks for.
+//! The process engine's container table and its `Engine` implementation.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -17,7 +17,7 @@ use crate::containers::folder::{Folder, Needs, Roots};
 use crate::containers::http::Connecting;
 use crate::containers::{ContainerSpec, Engine, EngineError, EngineEvent, Reply, Runtime};
 
-/// When these wait to be read, a container that ended waits with its report: none is lost.
+/// Capacity of the event channel. Senders wait when it is full, so no exit is lost.
 const MAX_EVENTS: usize = 64;
 
 /// Runs containers as processes of this host.
@@ -27,7 +27,7 @@ pub struct ProcessEngine {
     reports: Mutex<Option<mpsc::Receiver<EngineEvent>>>,
 }
 
-/// What the engine and the lives of its containers have in common.
+/// State shared by the engine and the container tasks.
 pub(super) struct Shared {
     pub(super) config: ProcessEngineConfig,
     roots: Roots,
@@ -47,7 +47,7 @@ struct Table {
 }
 
 impl ProcessEngine {
-    /// Blocks for some milliseconds: removes what earlier lives left and finds out what the host allows.
+    /// Removes the folders of earlier incarnations and probes the host's isolation. Blocks for some milliseconds.
     pub fn new(config: ProcessEngineConfig) -> Result<Self, EngineError> {
         let refused = |what: &str, path: &std::path::Path, error: &dyn fmt::Display| {
             EngineError::Refused(format!("cannot {what} {}: {error}", path.display()))
@@ -67,14 +67,14 @@ impl ProcessEngine {
         Ok(Self { shared: Arc::new(shared), reports: Mutex::new(Some(reports)) })
     }
 
-    /// What keeps the processes of a container together on this host.
+    /// The isolation in use on this host.
     pub fn isolation(&self) -> Isolation {
         self.shared.isolation
     }
 }
 
 impl Drop for ProcessEngine {
-    /// Containers don't outlive their engine; who wants to wait for their end calls `shutdown`.
+    /// Requests the removal of all containers. Call `shutdown` to wait for it.
     fn drop(&mut self) {
         let mut table = self.shared.write();
         table.closed = true;
@@ -88,7 +88,7 @@ impl Engine for ProcessEngine {
         "process"
     }
 
-    /// The first question about Python or Node.js takes as long as that takes to start.
+    /// The first call for Python or Node.js blocks while the interpreter starts.
     fn supports(&self, runtime: Runtime, concurrency: u32) -> Result<(), EngineError> {
         if runtime == Runtime::ActionLoop && concurrency > 1 {
             return Err(EngineError::Refused(format!(
@@ -100,7 +100,7 @@ impl Engine for ProcessEngine {
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
         let (tell, told) = oneshot::channel();
-        // The code as it came, and what is in it.
+        // Room for the code both as received and unpacked.
         let needs = Needs { bytes: 2 * spec.code_bytes, executes: spec.runtime.executes_its_code() };
         let folder = self.shared.roots.new_folder(&spec.id, needs).await.map_err(EngineError::Refused)?;
         let container = self.shared.enlist(&spec, folder)?;
@@ -173,7 +173,7 @@ impl Shared {
         self.write().containers.remove(id);
     }
 
-    /// All containers; `None` ends the watch when there is none.
+    /// All containers. Returns `None` if there are none, and the watcher must then exit.
     pub(super) fn containers_to_watch(&self) -> Option<Vec<Arc<Container>>> {
         let mut table = self.write();
         if table.containers.is_empty() {

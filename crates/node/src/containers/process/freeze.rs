@@ -1,4 +1,4 @@
-//! Stopping, continuing and killing all processes of a container, those included that left its group.
+//! Stops, continues and kills all processes of a container, including those that left its process group.
 
 use std::io;
 use std::thread;
@@ -24,7 +24,7 @@ pub(super) enum FreezeError {
     Proc(#[from] io::Error),
 }
 
-/// Stops all members; returns when none of them runs. On failure all of them run.
+/// Stops all members and waits until none runs. Resumes them all if some can't be stopped.
 pub(super) fn stop(scope: &Scope) -> Result<(), FreezeError> {
     let mut running = Vec::new();
     for pass in 0..MAX_PASSES {
@@ -33,7 +33,7 @@ pub(super) fn stop(scope: &Scope) -> Result<(), FreezeError> {
             return Err(FreezeError::Gone);
         }
         if pass == 0 {
-            // All, whatever their state: that of a process is only its first thread's.
+            // Signal every process, because its reported state covers only its main thread.
             signal_all(&pids, Signal::SIGSTOP);
             running = pids;
         } else {
@@ -45,7 +45,7 @@ pub(super) fn stop(scope: &Scope) -> Result<(), FreezeError> {
         }
         thread::sleep(BETWEEN_PASSES);
     }
-    // One that waits in the kernel stops before it runs another instruction of its own.
+    // A process in uninterruptible sleep stops before it returns to user space.
     running.retain(|pid| Stat::read(*pid).is_some_and(|stat| stat.state != b'D'));
     if running.is_empty() {
         return Ok(());
@@ -64,7 +64,7 @@ pub(super) fn resume(scope: &Scope) -> Result<(), FreezeError> {
     Ok(())
 }
 
-/// Kills what is there now; returns how many that were, zombies not counted. Call it until it is 0.
+/// Kills the current members and returns their number, excluding zombies. Repeat until it returns 0.
 pub(super) fn kill_members(scope: &Scope) -> io::Result<usize> {
     let mut pids = members(scope)?;
     pids.retain(|pid| Stat::read(*pid).is_some_and(|stat| !matches!(stat.state, b'Z' | b'X')));
@@ -78,7 +78,7 @@ fn runs(pid: i32) -> bool {
 
 fn signal_all(pids: &[i32], signal: Signal) {
     for pid in pids {
-        // It may have ended meanwhile: the next pass tells.
+        // The process may have exited meanwhile. The next pass checks.
         let _ = kill(Pid::from_raw(*pid), signal);
     }
 }

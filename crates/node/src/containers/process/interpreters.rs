@@ -1,7 +1,7 @@
-//! Where Python and Node.js are. Each is asked for once, when it is first needed.
+//! Locates Python and Node.js on first use, and caches the result.
 //!
-//! What PATH names may be a shim that takes longer to find the interpreter than that takes to start,
-//! so the interpreter itself is asked where it is.
+//! The program on PATH may be a shim that takes longer than the interpreter's own startup. The interpreter is therefore
+//! asked for its real path.
 
 use std::env;
 use std::io::Read;
@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 
 use crate::containers::Runtime;
 
-/// For one candidate to tell where it is.
+/// Timeout for one candidate to print its path.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
 const ANSWER_POLL: Duration = Duration::from_millis(2);
 const MAX_ANSWER_BYTES: u64 = 16 * 1024;
-/// How long a failure is believed: somebody may be installing what is missing.
+/// How long a failure is cached. The operator may be installing the interpreter.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// The interpreters of this host.
@@ -37,7 +37,7 @@ impl Interpreters {
                     "-c",
                     "import sys; print(sys.version_info[0] * 100 + sys.version_info[1]); print(sys.executable)",
                 ],
-                // contextvars in tasks and threads as the proxy needs them.
+                // The proxy needs this version's support for contextvars in tasks and threads.
                 least: 308,
                 install: "Python 3.8 or newer, e.g. the package `python3`",
             }),
@@ -70,9 +70,9 @@ impl Interpreters {
 #[derive(Debug)]
 struct Family {
     runtime: &'static str,
-    /// Names on PATH, the first that will do is taken.
+    /// Names to search on PATH. The first suitable program is used.
     names: &'static [&'static str],
-    /// Makes it print its version as major · 100 + minor, and its own path, each on a line.
+    /// Arguments that make the interpreter print two lines: its version as major · 100 + minor, and its path.
     question: &'static [&'static str],
     least: u32,
     install: &'static str,
@@ -92,7 +92,7 @@ impl Lookup {
     fn find(&self) -> Result<PathBuf, String> {
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
         match &*found {
-            // An upgrade may have taken it away.
+            // An upgrade may have removed the file.
             Some((_, Ok(path))) if path.is_file() => return Ok(path.clone()),
             Some((at, Err(error))) if at.elapsed() < RETRY_AFTER => return Err(error.clone()),
             _ => {}

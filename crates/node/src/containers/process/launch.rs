@@ -15,14 +15,14 @@ use super::{Isolation, ProcessEngineConfig};
 use crate::containers::folder::Folder;
 use crate::containers::{ContainerSpec, Runtime};
 
-/// What a runtime may allocate over the container's memory: what it reserves and does not touch (mostly
-/// stacks of threads; Node.js has 40 MB of them) is not memory used. Use itself is watched.
+/// How much a runtime may allocate beyond the container's memory limit. This covers reserved but untouched memory,
+/// mostly thread stacks (40 MB in Node.js). The memory watcher limits actual use.
 const DATA_HEADROOM_MB: u64 = 64;
 const PROBE_DEADLINE: Duration = Duration::from_secs(2);
 const PROBE_POLL: Duration = Duration::from_millis(1);
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
-/// The program that is run again for each container, held open.
+/// An open handle to the executable that each container runs.
 #[derive(Debug)]
 pub(super) struct Binary(File);
 
@@ -120,7 +120,7 @@ pub(super) fn start(
 /// The variables by which an interpreter finds the modules that are installed for the agent's user.
 fn module_paths(runtime: Runtime) -> impl Iterator<Item = (&'static str, OsString)> {
     let inherited = |name| Some((name, env::var_os(name)?));
-    // Where `pip install --user` puts them: a container has another HOME.
+    // The target of `pip install --user`. It must be explicit, because a container has a different HOME.
     let user_base = || Some(("PYTHONUSERBASE", env::home_dir()?.join(".local").into()));
     let variables = match runtime {
         Runtime::NodeJs => [inherited("NODE_PATH"), None],

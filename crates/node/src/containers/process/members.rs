@@ -1,7 +1,7 @@
 //! Which processes are in a container, read from /proc.
 //!
-//! A container is named by its PID namespace where it has one, with those that were made within it; else by its
-//! supervisor: its descendants and its session. One pass over /proc answers for any number of containers.
+//! A container with a PID namespace consists of that namespace and those nested in it. Any other container consists of
+//! its supervisor's descendants and session. One pass over /proc serves any number of containers.
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
@@ -10,17 +10,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-/// Numbers that are given anew while they are read could lead in a circle.
+/// Bounds the walk up the process tree, because PID reuse during the walk could create a cycle.
 const MOST_GENERATIONS: usize = 100;
 
 /// What makes a process a member.
 #[derive(Debug, Clone)]
 pub(super) enum Scope {
-    /// The target of its `ns/pid` link, `pid:[4026532000]`. The kernel gives that number to the next
-    /// namespace as soon as this one is gone; the open file keeps it from going.
+    /// The target of a member's `ns/pid` link, such as `pid:[4026532000]`. The open file keeps the namespace alive, so
+    /// that the kernel can't reuse its number.
     Namespace { link: OsString, _held: Arc<File> },
-    /// A descendant of this process, or of its session. Not that process itself. Good until a while after
-    /// it is reaped: its number may then be another's.
+    /// The descendants and the session of this process, excluding the process itself. Valid only until shortly after
+    /// the process is reaped, because its PID may be reused.
     Supervisor(i32),
 }
 
@@ -30,7 +30,7 @@ impl Scope {
         Self::namespace_below(supervisor).unwrap_or(Scope::Supervisor(supervisor))
     }
 
-    /// `None` if its children are in its own namespace.
+    /// `None` if the supervisor's children share its namespace.
     fn namespace_below(supervisor: i32) -> Option<Scope> {
         let own = fs::read_link(format!("/proc/{supervisor}/ns/pid")).ok()?;
         let children = format!("/proc/{supervisor}/ns/pid_for_children");
@@ -84,7 +84,7 @@ pub(super) fn members_of(scopes: &[&Scope]) -> io::Result<Vec<Vec<i32>>> {
     Ok(found)
 }
 
-/// Adds those in other namespaces that descend from a member.
+/// Adds processes in other namespaces that descend from a member.
 fn add_nested(found: &mut [Vec<i32>], elsewhere: HashSet<i32>) {
     let members: HashMap<i32, usize> =
         found.iter().enumerate().flat_map(|(index, pids)| pids.iter().map(move |pid| (*pid, index))).collect();
@@ -112,7 +112,7 @@ pub(super) struct Stat {
 }
 
 impl Stat {
-    /// `None` when it is gone.
+    /// `None` if the process no longer exists.
     pub(super) fn read(pid: i32) -> Option<Stat> {
         Self::parse(&fs::read(format!("/proc/{pid}/stat")).ok()?)
     }
@@ -129,8 +129,8 @@ impl Stat {
     }
 }
 
-/// Memory of all these processes together, in bytes. What they may share (programs, libraries, shared
-/// memory) can't be told apart cheaply: the largest of it counts, once.
+/// The total memory of the processes, in bytes. Shared pages (programs, libraries, shared memory) can't be deduplicated
+/// cheaply, so only the largest shared size counts.
 pub(super) fn used_bytes(pids: &[i32]) -> u64 {
     let sizes = pids.iter().filter_map(|pid| {
         let line = fs::read_to_string(format!("/proc/{pid}/statm")).ok()?;
@@ -146,7 +146,7 @@ pub(super) fn used_bytes(pids: &[i32]) -> u64 {
 fn descendants(supervisor: i32, tree: &[(i32, Stat)]) -> Vec<i32> {
     let mut members: HashSet<i32> = HashSet::from([supervisor]);
     members.extend(tree.iter().filter(|(_, stat)| stat.session == supervisor).map(|(pid, _)| *pid));
-    // Children usually have larger numbers than their parents and come later; where not, once more.
+    // Children usually have larger PIDs than their parents and come later. Repeat to find the others.
     loop {
         let before = members.len();
         for (pid, stat) in tree {
@@ -211,7 +211,7 @@ mod tests {
         let supervisor = outer.id().cast_signed();
         let began = std::time::Instant::now();
         let all = loop {
-            // Its own children's namespace is there a moment after it.
+            // The child namespace appears shortly after the process starts.
             let found = Scope::namespace_below(supervisor).map_or_else(Vec::new, |scope| members(&scope).unwrap());
             let over = outer.try_wait().unwrap().is_some() || began.elapsed().as_secs() > 10;
             if found.len() == 2 || over {

@@ -1,7 +1,7 @@
-//! Ends containers that use more than they may, of memory or of processes.
+//! Kills containers that exceed their memory or process limit.
 //!
-//! The kernel's limit is for each process and counts what is reserved; this counts what all processes of
-//! a container use. One pass over /proc serves all containers, and passes are spaced by what they cost.
+//! The kernel's limit applies per process and counts reserved memory. This watcher sums the actual use of all processes
+//! in a container. One pass over /proc serves all containers, and the interval grows with a pass's cost.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use super::engine::Shared;
 use super::members::{members_of, used_bytes};
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// A pass may take one part in this many of a core: on a host with very many processes passes are rarer.
+/// The watcher uses at most `1 / MAX_SHARE` of a core, so passes are rarer on a host with many processes.
 const MAX_SHARE: u32 = 200;
 
 /// Watches until the engine has no container.

@@ -6,15 +6,15 @@
 //! ```
 //!
 //! - `engine`: the [`Engine`](super::Engine); owns the table of containers and their events.
-//! - `container`: one container as the agent sees it: its life, its calls, its end.
+//! - `container`: one container as the agent sees it: its lifecycle and its calls.
 //! - `launch`: starts its supervisor; `output` reads what it prints.
-//! - `supervisor`: the program between agent and container; owns namespace, limits, and the end of it all.
+//! - `supervisor`: the program between agent and container; owns the namespace, the limits and the teardown.
 //! - `members`, `freeze`: which processes are in a container; stopping, continuing, killing them.
-//! - `memory`: ends containers that use more than they may.
+//! - `memory`: kills containers that exceed their limits.
 //! - `interpreters`: where Python and Node.js are.
 //!
-//! Nothing outlives the agent: when the pipe closes, however that went, the supervisor ends the container
-//! and the proxy exits by itself. What the host does not allow is told by [`Isolation`].
+//! Containers don't outlive the agent. When the pipe closes for any reason, the supervisor kills the container and the
+//! proxy exits. [`Isolation`] describes the limits on hosts that forbid namespaces.
 
 mod container;
 mod engine;
@@ -40,7 +40,7 @@ pub struct ProcessEngineConfig {
     pub binary: PathBuf,
     /// Holds a folder for each container. Made if missing; what is in it is removed at start.
     pub root: PathBuf,
-    /// Holds them while the disk of `root` takes nothing more.
+    /// Replaces `root` while its disk is full or failing.
     pub spare_root: PathBuf,
     pub node_id: String,
     /// Where actions find this node's HTTP API.
@@ -73,21 +73,20 @@ impl ProcessEngineConfig {
     }
 }
 
-/// What keeps the processes of one container together.
+/// The mechanism that confines the processes of one container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Isolation {
-    /// A PID namespace: nothing can leave it, and the kernel ends all of it with its first process.
+    /// A PID namespace. No process can leave it, and the kernel kills all its processes when the first one exits.
     PidNamespace,
-    /// The same, inside a user namespace of its own: where the agent isn't privileged.
+    /// A PID namespace inside a new user namespace, for an unprivileged agent.
     UserAndPidNamespace,
-    /// The supervisor's descendants, found by walking them: orphans come back to it, so that it ends
-    /// daemons too. The limit: if the supervisor itself is killed from outside, processes that left its
-    /// session stay behind.
+    /// The supervisor's process tree. The supervisor is a subreaper, so it also finds and kills daemons. If the
+    /// supervisor itself is killed externally, processes that left its session survive.
     ProcessGroup,
 }
 
 impl Isolation {
-    /// From the strongest.
+    /// Strongest first.
     pub const ALL: [Isolation; 3] = [Isolation::PidNamespace, Isolation::UserAndPidNamespace, Isolation::ProcessGroup];
 
     pub fn as_str(self) -> &'static str {

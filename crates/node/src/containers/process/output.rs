@@ -1,6 +1,6 @@
-//! What a container writes on one of its outputs: read as it comes and, at the end of a run, at once.
+//! Reads one output stream of a container continuously, and drains it at the end of a run.
 //!
-//! All that a run wrote by itself is in the pipe when its answer is here.
+//! When a run's response arrives, everything that the run itself wrote has already reached the pipe.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -12,7 +12,7 @@ use crate::containers::last_lines::LastLines;
 use crate::containers::logs::{LineParser, LogSink, Stream};
 
 const READ_BYTES: usize = 8 * 1024;
-/// A pipe's capacity: the most that can have been in it at any one moment.
+/// A pipe's capacity, and so the most that a drain has to read.
 const PIPE_BYTES: usize = 64 * 1024;
 
 pub(super) struct Output {
@@ -26,7 +26,7 @@ struct State {
 }
 
 impl Output {
-    /// Reads until the last writer is gone, and then lets go of `lines`.
+    /// Reads until the last writer closes the pipe, and then drops `lines`.
     pub(super) fn follow(pipe: OwnedFd, stream: Stream, lines: Arc<LastLines>) -> io::Result<Arc<Self>> {
         let state = State { parser: LineParser::new(stream), chunk: vec![0; READ_BYTES].into_boxed_slice() };
         let output = Arc::new(Self { pipe: pipe::Receiver::from_owned_fd(pipe)?, state: Mutex::new(state) });
@@ -45,12 +45,12 @@ impl Output {
         Ok(output)
     }
 
-    /// Hands on all that is there, an unfinished line included.
+    /// Drains the pipe and forwards all lines, including an unfinished one.
     pub(super) fn finish_lines(&self, lines: &dyn LogSink) {
         let mut state = self.lock();
         let State { parser, chunk } = &mut *state;
         let mut read = 0;
-        // Past the event loop, which may not have heard of it.
+        // Read directly, because the event loop may not have seen yet that the pipe is readable.
         while read < PIPE_BYTES
             && let Ok(bytes @ 1..) = nix::unistd::read(&self.pipe, chunk)
         {

@@ -1,9 +1,10 @@
 //! `__supervise`: the program between an agent and a container.
 //!
-//! It stays outside the container's PID namespace and out of its group, so that stopping the container
-//! does not stop it. It ends the container when its own stdin closes, that is when the agent lets go of
-//! the container or is gone. It has one thread only: a user namespace can't be entered with more, a
-//! thread can't be made after entering a PID namespace, and the proxy's death signal is tied to this one.
+//! The supervisor stays outside the container's PID namespace and process group, so pausing the container does not stop
+//! it. It kills the container when its own stdin closes, which happens when the agent removes the container or exits.
+//!
+//! The supervisor is single-threaded. A multi-threaded process can't enter a user namespace, no thread can be created
+//! after entering a PID namespace, and the proxy's parent-death signal is tied to the spawning thread.
 //!
 //! Arguments: `--isolation NAME --data-mb N --files N --processes N -- ARGUMENTS`; the last are for
 //! `__container`. `--probe NAME` exits with 0 if this host allows that isolation.
@@ -29,16 +30,16 @@ use super::Isolation;
 use super::freeze;
 use super::members::Scope;
 
-/// What the engine runs of its own binary, before any other argument.
+/// The subcommand that runs the supervisor.
 pub(super) const COMMAND: &str = "__supervise";
 const CONTAINER_COMMAND: &str = "__container";
 const OWN_BINARY: &str = "/proc/self/exe";
-/// What threads of an action may reserve for their stacks over the limit on memory, of which they use little: its runtime
-/// raises the limit by so much for each.
+/// How much an action may reserve for thread stacks beyond its memory limit. Stacks stay mostly untouched, so the
+/// runtime raises the soft limit for each thread.
 const STACKS_MB: u64 = 256 * 8;
 /// Exit status of a supervisor that could not start its container.
 const FAILED: u8 = 125;
-/// A container is the first that the kernel takes when the host runs out of memory.
+/// Makes the OOM killer prefer containers when the host runs out of memory.
 const OOM_SCORE: &str = "500";
 const BUSY_ATTEMPTS: u32 = 50;
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
@@ -63,7 +64,7 @@ pub fn supervise(args: impl Iterator<Item = String>) -> ExitCode {
     }
 }
 
-/// Starts a program again that some other thread may be about to finish writing or forking with.
+/// Retries a spawn while the executable is busy. Another thread or its fork may still have the file open for writing.
 pub(super) fn spawn_patiently<C>(mut spawn: impl FnMut() -> io::Result<C>) -> io::Result<C> {
     let mut attempt = 1;
     loop {
@@ -126,8 +127,9 @@ fn run(options: &Options) -> Result<u8, String> {
     prepare(options)?;
     isolate(options.isolation)?;
     if options.isolation == Isolation::UserAndPidNamespace {
-        // Counted for each user namespace, so for this container alone. Elsewhere the kernel counts all
-        // of a user's processes on the host, or for root none: there the engine's watcher counts.
+        // The kernel counts this limit per user namespace, so here it covers only this container. Otherwise it would
+        // cover all of the user's processes, and not apply to root. The engine's watcher enforces the limit in those
+        // cases.
         limit(Resource::RLIMIT_NPROC, options.processes, options.processes)?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -135,7 +137,7 @@ fn run(options: &Options) -> Result<u8, String> {
         .build()
         .map_err(|error| format!("cannot wait for events: {error}"))?;
     runtime.block_on(async {
-        // Before the child is there, so that its end can't be missed.
+        // Subscribe before spawning the child, so that its exit can't be missed.
         let mut children = signal(SignalKind::child()).map_err(|error| format!("cannot watch children: {error}"))?;
         let mut terminated =
             signal(SignalKind::terminate()).map_err(|error| format!("cannot watch SIGTERM: {error}"))?;
@@ -163,13 +165,13 @@ fn run(options: &Options) -> Result<u8, String> {
     })
 }
 
-/// What holds for the supervisor and for all that it starts.
+/// Applies the settings and limits of the supervisor, which its descendants inherit.
 fn prepare(options: &Options) -> Result<(), String> {
     let _ = prctl::set_name(c"embermesh-sup");
-    // Away from the agent's terminal: its Ctrl-C is for the agent. Fails only where it already leads one.
+    // Detach from the agent's terminal and its Ctrl-C. Fails only if this process is already a group leader.
     let _ = setsid();
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
-    // Nothing inside may become another user, whom an unprivileged agent could not stop.
+    // Forbid setuid: an unprivileged agent could not stop another user's process.
     prctl::set_no_new_privs().map_err(|error| format!("cannot give up gaining privileges: {error}"))?;
     if options.isolation == Isolation::ProcessGroup {
         prctl::set_child_subreaper(true).map_err(|error| format!("cannot adopt orphans: {error}"))?;
@@ -195,7 +197,7 @@ fn isolate(isolation: Isolation) -> Result<(), String> {
         Isolation::UserAndPidNamespace => {
             let (user, group) = (getuid(), getgid());
             unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWPID).map_err(|error| failed(&error))?;
-            // Everybody is who they were: files that an action makes belong to the agent's user.
+            // Map the ids to themselves, so that an action's files belong to the agent's user.
             fs::write("/proc/self/setgroups", "deny")
                 .and_then(|()| fs::write("/proc/self/uid_map", format!("{user} {user} 1")))
                 .and_then(|()| fs::write("/proc/self/gid_map", format!("{group} {group} 1")))
@@ -204,7 +206,7 @@ fn isolate(isolation: Isolation) -> Result<(), String> {
     }
 }
 
-/// Tries it for real, in this process, which is thrown away.
+/// Tests an isolation by applying it to this disposable process.
 fn probe(isolation: Isolation) -> Result<(), String> {
     isolate(isolation)?;
     if isolation == Isolation::ProcessGroup {
@@ -226,7 +228,7 @@ fn spawn_container(args: &[String]) -> Result<Child, String> {
     spawn_patiently(|| command.spawn()).map_err(|error| format!("cannot start {CONTAINER_COMMAND}: {error}"))
 }
 
-/// Opened anew, as it is to be non-blocking here and not in the proxy.
+/// Reopens stdin, so that it is non-blocking here and stays blocking in the proxy.
 fn watch_stdin() -> io::Result<pipe::Receiver> {
     pipe::OpenOptions::new().open_receiver("/proc/self/fd/0")
 }
@@ -242,13 +244,13 @@ async fn closed(stdin: &pipe::Receiver) {
     }
 }
 
-/// Kills the first process of a namespace, and the kernel all others; or the first of a group.
+/// Kills the container's first process. In a PID namespace the kernel then kills all others.
 async fn end(child: Pid, exited: impl Future<Output = u8>) -> u8 {
     let _ = kill(child, Signal::SIGKILL);
     tokio::time::timeout(END_DEADLINE, exited).await.unwrap_or(FAILED)
 }
 
-/// Collects whatever ended, orphans that came back included; the child's status if it was among them.
+/// Reaps all exited children, including adopted orphans. Returns the status of `child` if it was among them.
 fn reap(child: Pid) -> Option<u8> {
     let mut found = None;
     loop {
@@ -264,7 +266,7 @@ fn reap(child: Pid) -> Option<u8> {
     }
 }
 
-/// Kills all that is left. Orphans come back to this process, so that none can hide.
+/// Kills all remaining descendants. Orphans are reparented to this process, so none is missed.
 fn sweep() {
     let scope = Scope::Supervisor(getpid().as_raw());
     for _ in 0..SWEEP_PASSES {

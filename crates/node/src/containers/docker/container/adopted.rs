@@ -1,4 +1,4 @@
-//! Containers of earlier lives of the agent, taken into service.
+//! Adopts containers of earlier incarnations of the agent.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,11 +23,11 @@ use crate::containers::folder::Folder;
 use crate::containers::http::{Address, Client, Connecting};
 use crate::containers::{ContainerSpec, EngineError};
 
-/// For a runtime to say what is in it.
+/// Timeout for a runtime's response to `/adopt`.
 const ADOPT: Duration = Duration::from_secs(2);
 
 impl Container {
-    /// One that the engine has already.
+    /// Represents a container that already exists on the engine.
     pub(in crate::containers::docker) fn left(spec: &ContainerSpec, left: &Left, folder: Folder) -> Self {
         Self {
             label: left.label.as_str().into(),
@@ -39,8 +39,8 @@ impl Container {
         }
     }
 
-    /// From here on it is called. Returns how many runs of earlier lives are still in it. One that is paused has none,
-    /// and is asked when it is resumed.
+    /// Takes the container into service. Returns how many runs of earlier incarnations are still active in it. A paused
+    /// container has none, and receives `/adopt` when it is resumed.
     pub(in crate::containers::docker) async fn adopt(
         self: &Arc<Self>,
         engine: &Arc<Shared>,
@@ -50,37 +50,37 @@ impl Container {
         self.connect(engine, id).await?;
         let paused = self.unasked.load(Ordering::Acquire);
         if paused && Freezer::of(&engine.api, id).await.is_some_and(|freezer| freezer.is_thawed()) {
-            // A run may have begun in it.
-            return Err(EngineError::Refused("it is being resumed since before this agent's start".into()));
+            // A run may have started in the container.
+            return Err(EngineError::Refused("the previous agent run was resuming the container".into()));
         }
         if self.stock && !paused && !was_idle {
-            return Err(EngineError::Refused("what runs in an image like this one can't be told".into()));
+            return Err(EngineError::Refused("a custom image can't report whether it is idle".into()));
         }
         let runs = match if paused { Ok(0) } else { self.ask(engine).await } {
-            // A handler that computes may keep its runtime from answering: it is asked again.
+            // A CPU-bound handler may block its runtime. Assume one run, so that the query is repeated.
             Err(EngineError::Timeout(_)) => 1,
             told => told?,
         };
         self.serving.store(true, Ordering::Release);
-        // Nobody was told of an end before this moment.
+        // An exit before `serving` was set produced no event, so check for one here.
         match &*self.ended.borrow() {
             Some(reason) => Err(EngineError::Died(reason.clone())),
             None => Ok(runs),
         }
     }
 
-    /// What could not be asked while it was paused.
+    /// Completes the adoption of a container that was adopted while paused.
     pub(in crate::containers::docker) async fn ask_if_unasked(
         self: &Arc<Self>,
         engine: &Arc<Shared>,
     ) -> Result<(), EngineError> {
         if self.unasked.swap(false, Ordering::AcqRel) && self.ask(engine).await? > 0 {
-            return Err(EngineError::Refused("runs of an earlier life of this agent are in it".into()));
+            return Err(EngineError::Refused("the container still has runs from before the restart".into()));
         }
         Ok(())
     }
 
-    /// Reads its lines from now on, and has it take orders of this epoch only.
+    /// Attaches to the container's output and fences off requests from earlier epochs.
     async fn ask(self: &Arc<Self>, engine: &Arc<Shared>) -> Result<u32, EngineError> {
         let id = self.docker_id().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?;
         let output = engine.api.attach(id).await?.output;
@@ -88,7 +88,7 @@ impl Container {
         self.runs_left().await
     }
 
-    /// How many runs of earlier epochs are in it.
+    /// How many runs of earlier epochs are still active in the container.
     pub(in crate::containers::docker) async fn runs_left(&self) -> Result<u32, EngineError> {
         #[derive(Deserialize)]
         struct Adopted {
@@ -105,13 +105,13 @@ impl Container {
         })
     }
 
-    /// Finds out where it serves.
+    /// Finds the container's address and creates its client.
     pub(super) async fn connect(&self, engine: &Shared, id: &str) -> Result<(), EngineError> {
         let address = match self.stock {
             false => Address::Unix(self.folder.socket()),
             true => Address::Tcp(SocketAddr::new(own_address(engine, self, id).await?, PORT)),
         };
-        // A foreign server may close an idle connection at any moment, and so break a run: each gets a fresh one.
+        // A third-party server may close an idle connection at any time and break a run, so don't pool connections.
         let idle = if self.stock { 0 } else { self.concurrency + 1 };
         let client = Client::new(address, idle, MAX_ANSWER_BYTES);
         let epoch = self.id.parse::<ContainerId>().ok().filter(|_| !self.stock).map(|id| id.epoch.0);
@@ -122,7 +122,7 @@ impl Container {
         self.serve_api().await
     }
 
-    /// Serves the API in its folder until it is removed, if its action may call back.
+    /// Serves the API in the container's folder until removal, if the action may call back.
     async fn serve_api(&self) -> Result<(), EngineError> {
         let Some(api) = self.api.clone() else { return Ok(()) };
         let (folder, removal) = (self.folder.clone(), self.removal.clone());
@@ -134,7 +134,7 @@ impl Container {
         Ok(())
     }
 
-    /// Closes its connections and leaves it alone.
+    /// Closes the connections and leaves the container in place.
     pub(in crate::containers::docker) fn let_go(&self) {
         if let Some(client) = self.client.get() {
             client.close();

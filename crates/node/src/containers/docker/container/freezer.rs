@@ -1,5 +1,5 @@
-//! The kernel's own word on whether a container is frozen, from its control group. Where that can't be read (another
-//! host's engine, an agent in a container), the engine's answer is waited for.
+//! Reads from a container's cgroup whether it is frozen. If the cgroup is unreadable (a remote engine, or an agent
+//! inside a container), callers wait for the engine's response instead.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ pub(super) struct Freezer {
 }
 
 impl Freezer {
-    /// That of the container's first process, if it is one of this host.
+    /// The freezer of the container's first process, if that process is on this host.
     pub(super) async fn of(api: &Api, docker_id: &str) -> Option<Self> {
         Self::of_state(&api.inspect(docker_id).await.ok()?.state?, docker_id)
     }
@@ -36,7 +36,7 @@ impl Freezer {
             Some((parts.next()?, parts.next()?, parts.next().filter(|path| path.contains(docker_id))?))
         });
         let file = |root: &str, path: &str, file| Path::new(root).join(path.trim_start_matches('/')).join(file);
-        // A host with both versions freezes by the first.
+        // A host with both cgroup versions uses the v1 freezer.
         let mut second = None;
         let first = groups.find_map(|(number, controllers, path)| {
             if number == "0" {
@@ -65,14 +65,14 @@ impl Freezer {
         self.says(self.thawed)
     }
 
-    /// Returns once it is not frozen; never, if that can't be read any more.
+    /// Waits until the container is thawed. Never returns if the state has become unreadable.
     pub(super) async fn thawed(&self) {
         while !self.is_thawed() {
             sleep(LOOK_EVERY).await;
         }
     }
 
-    /// A read of some microseconds: the kernel answers from memory.
+    /// Blocks for only microseconds, because the kernel answers from memory.
     fn says(&self, state: &str) -> bool {
         fs::read_to_string(&self.file).is_ok_and(|text| text.lines().any(|line| line == state))
     }

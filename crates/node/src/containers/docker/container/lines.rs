@@ -1,4 +1,4 @@
-//! What a container writes, on its way to records.
+//! Reads a container's output for activation records.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::containers::docker::api::Api;
 use crate::containers::last_lines::LastLines;
 use crate::containers::logs::{END_MARK, LineParser, LogSink, Stream};
 
-/// Between two attempts to read on after the connection broke.
+/// Delay before reattaching after the connection broke.
 const ATTACH_AGAIN: Duration = Duration::from_secs(1);
 
 type Output = Pin<Box<dyn futures::Stream<Item = Result<LogOutput, Error>> + Send>>;
 
-/// Hands on what it writes, until its end. A connection that breaks before is made again; what was written
-/// meanwhile is lost to records, not to the engine's own log.
+/// Forwards the container's output until it exits, and reattaches if the connection breaks. Output written in between
+/// is missing from records, but is in the engine's own log.
 pub(super) async fn read_lines(api: Api, container: Arc<Container>, output: Output) {
     let Some(id) = container.docker_id() else { return };
     let mut output = Some(output);
@@ -35,7 +35,7 @@ pub(super) async fn read_lines(api: Api, container: Arc<Container>, output: Outp
             () = container.removal.cancelled() => return,
             () = sleep(ATTACH_AGAIN) => {}
         }
-        // One that is paused writes nothing, and the engine attaches nobody to it.
+        // A paused container writes nothing, and the engine refuses to attach to it.
         if !container.wants_pause.load(Ordering::Acquire) {
             output = api.attach(id).await.ok().map(|attached| attached.output);
         }
@@ -58,9 +58,9 @@ async fn read_output(lines: Arc<LastLines>, stock: bool, mut output: Output) {
 /// One stream of a container.
 struct Lines {
     parser: LineParser,
-    /// Its runtime is not ours: it writes its end mark wherever the action has left off, be that in a line.
+    /// The runtime is a third party's, and may write its end mark in the middle of a line.
     stock: bool,
-    /// The last bytes, where they may be the beginning of a mark.
+    /// Trailing bytes that may be the start of an end mark.
     held: Vec<u8>,
 }
 
@@ -78,7 +78,7 @@ impl Lines {
         while let Some(at) = rest.windows(END_MARK.len()).position(|found| found == END_MARK.as_bytes()) {
             let (line, marked) = rest.split_at(at);
             self.parser.feed(line, sink);
-            // So the mark has a line of its own.
+            // Put the mark on its own line.
             self.parser.finish(sink);
             let (mark, after) = marked.split_at(END_MARK.len());
             self.parser.feed(mark, sink);

@@ -1,6 +1,6 @@
-//! Pause and resume, ours and what somebody else does of it.
+//! Pauses and resumes containers, and reverts external pauses and resumes.
 //!
-//! `pausing` is held while the engine changes it, so that nobody takes a change that is under way for somebody else's.
+//! The `pausing` lock is held during each engine call, so a change in progress is not mistaken for an external one.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -16,19 +16,20 @@ use crate::containers::EngineError;
 use crate::containers::docker::api::{Api, Failure};
 use crate::containers::docker::engine::Shared;
 
-/// Somebody who pauses or resumes our container more often than this within a minute is not argued with.
+/// Maximum number of external pauses or resumes reverted within a minute. One more ends the container.
 const MOST_CORRECTIONS: usize = 5;
 const MINUTE: Duration = Duration::from_secs(60);
-/// A resume is asked for so often. The pauses are long enough to notice that the engine is away, which does not count.
+/// Maximum attempts to resume. The delay between them is long enough to detect an engine outage, which uses up no
+/// further attempts.
 const MOST_ASKED: u32 = 5;
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
-/// Whether it is paused.
+/// The desired and the known pause state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Pausing {
-    /// As the core wants it.
+    /// The state that the core requested.
     wanted: bool,
-    /// As the engine last said; none after a call of unknown outcome.
+    /// The state that the engine last reported. `None` after a call with an unknown outcome.
     known: Option<bool>,
 }
 
@@ -39,9 +40,9 @@ impl Pausing {
 }
 
 impl Container {
-    /// While the engine can't be asked, a pause is put off: the core counts it as paused and sends it nothing, and
-    /// the monitor brings the engine's state in line as soon as it answers. So a warm container is not lost
-    /// because the engine was away when it fell idle.
+    /// While the engine is unavailable, the pause is deferred. The core treats the container as paused and sends it
+    /// nothing, and the monitor applies the pause once the engine responds. An outage therefore costs no warm
+    /// container.
     pub(in super::super) async fn pause(self: &Arc<Self>, engine: &Shared) -> Result<(), EngineError> {
         let mut pausing = self.pausing.lock().await;
         let id = self.ready_id()?;
@@ -63,14 +64,14 @@ impl Container {
         Ok(())
     }
 
-    /// Returns when it runs again, which the kernel shows some milliseconds before the engine says so: believed only of
-    /// one that the engine has paused for certain, as no freeze of it can be under way. The next change waits for
-    /// the engine's word.
+    /// Returns when the container runs again. The cgroup shows this some milliseconds before the engine responds. The
+    /// cgroup is trusted only after a confirmed pause, when no freeze can be in progress. The next change still waits
+    /// for the engine's response.
     pub(in super::super) async fn resume(self: &Arc<Self>, engine: &Arc<Shared>) -> Result<(), EngineError> {
         let mut pausing = self.pausing.clone().lock_owned().await;
         let id = self.ready_id()?.to_owned();
         self.want(&mut pausing, false);
-        // Its pause was put off, and has not come to be.
+        // The pause was deferred and never applied.
         if pausing.known == Some(false) {
             return Ok(());
         }
@@ -83,7 +84,7 @@ impl Container {
             if outcome.is_ok() {
                 pausing.known = Some(false);
             } else {
-                // Told first, if nobody has seen it run; then what has become of it is looked into.
+                // Return the error to the caller, if it still waits. Reconcile the state in the background.
                 drop(pausing);
                 tokio::spawn(async move { align(&engine, &container).await });
             }
@@ -96,12 +97,12 @@ impl Container {
         }
     }
 
-    /// An engine that is away costs no container: it is asked again when it answers. What waits for the container may
+    /// Retries after an engine outage, so that the container is not lost. Activations that wait for the container may
     /// find a slot elsewhere meanwhile.
     async fn unpause(&self, engine: &Shared, id: &str) -> Result<(), Failure> {
         for _ in 1..MOST_ASKED {
             match self.change(&engine.api, id, false).await {
-                // That it may have been done does not matter.
+                // A retry is safe even if the call took effect.
                 Err(Failure::Unreachable(_) | Failure::Unknown(_)) => sleep(ASK_AGAIN).await,
                 outcome => return outcome,
             }
@@ -113,7 +114,7 @@ impl Container {
         self.change(&engine.api, id, false).await
     }
 
-    /// It is known for its own if it shows the pause that has just come to be.
+    /// Looks up the container's freezer. Accepts it only if it shows the pause that has just completed.
     async fn find_freezer(self: Arc<Self>, api: Api, id: String) {
         if let Some(freezer) = Freezer::of(&api, &id).await.filter(Freezer::is_frozen) {
             let _ = self.freezer.set(freezer);
@@ -127,7 +128,7 @@ impl Container {
 
     async fn change(&self, api: &Api, id: &str, pause: bool) -> Result<(), Failure> {
         match if pause { api.pause(id).await } else { api.unpause(id).await } {
-            // Mostly that it is so already.
+            // Usually the container is already in the requested state.
             Err(Failure::Conflict(text)) | Err(Failure::Refused(text)) => {
                 let state = api.inspect(id).await?.state.unwrap_or_default();
                 let frozen = !pause && Freezer::of_state(&state, id).is_some_and(|freezer| freezer.is_frozen());
@@ -137,17 +138,17 @@ impl Container {
         }
     }
 
-    /// Whether the engine's word about it is nothing to look into: it is what was asked for, as most are. An inspection
-    /// would only slow the call that waits for the change.
+    /// Whether the state that the engine reported is the requested one, as it usually is. Inspecting the container
+    /// would then only delay the call that waits for the change.
     pub(in super::super) fn is_as_wanted(&self, paused: bool) -> bool {
         match self.pausing.try_lock() {
             Ok(pausing) => pausing.wanted == paused && pausing.known == Some(paused),
-            // That change is under way.
+            // A change is in progress.
             Err(_) => self.wants_pause.load(Ordering::Acquire) == paused,
         }
     }
 
-    /// Whether somebody is still to be argued with about its state.
+    /// Counts an external change. Returns whether it may still be reverted.
     fn may_correct(&self) -> bool {
         let mut corrections = self.corrections.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
@@ -157,9 +158,8 @@ impl Container {
     }
 }
 
-/// Looks at what the engine says of it, and brings it to what is wanted of it: a container that somebody else
-/// paused goes on, one that somebody else resumed is paused again. Nothing is sent to it before the
-/// core has resumed it, so both are harmless; only somebody who insists ends it.
+/// Inspects the container and restores the desired pause state. External pauses and resumes are harmless, because no
+/// request is sent before the core has resumed the container. Only repeated external changes end the container.
 pub(in super::super) async fn align(engine: &Arc<Shared>, container: &Arc<Container>) {
     if container.removal.is_cancelled() || container.has_ended() || !container.serving.load(Ordering::Acquire) {
         return;
@@ -169,7 +169,7 @@ pub(in super::super) async fn align(engine: &Arc<Shared>, container: &Arc<Contai
     let state = match engine.api.inspect(id).await {
         Ok(inspected) => inspected.state.unwrap_or_default(),
         Err(Failure::Missing(_)) => return container.died(engine, "it was removed by somebody else"),
-        // The next listing looks again.
+        // The next listing retries.
         Err(_) => return,
     };
     if state.running != Some(true) {
@@ -180,23 +180,23 @@ pub(in super::super) async fn align(engine: &Arc<Shared>, container: &Arc<Contai
         pausing.known = state.paused;
         return;
     }
-    // A pause that was put off, or a change whose outcome nobody told.
+    // The mismatch is this agent's own after a deferred pause or a call with an unknown outcome.
     let own = pausing.known.is_none() || (pause && pausing.known != Some(true));
     if !own {
         if !container.may_correct() {
             return container.died(engine, "somebody else pauses and resumes it again and again");
         }
-        tracing::warn!(container = %container.id, pause, "somebody else changed its state: it is changed back");
+        tracing::warn!(container = %container.id, pause, "reverting an external pause or resume");
     }
     pausing.known = None;
     match container.change(&engine.api, id, pause).await {
         Ok(()) => pausing.known = Some(pause),
-        Err(error) => tracing::warn!(container = %container.id, %error, "its state can't be changed back"),
+        Err(error) => tracing::warn!(container = %container.id, %error, "the pause state can't be restored"),
     }
 }
 
-/// Whether a container is as it was asked to be though the engine refused the change. A daemon that ended in the midst of
-/// a pause has forgotten it; the kernel, by whose word it is `frozen`, has not.
+/// Whether the container is in the requested state although the engine refused the change. `frozen` is the kernel's
+/// view: a daemon that died during a pause forgets the pause, but the cgroup stays frozen.
 fn is_so(state: &ContainerState, pause: bool, frozen: bool) -> bool {
     state.running == Some(true) && state.paused == Some(pause) && (pause || !frozen)
 }

@@ -1,4 +1,4 @@
-//! How a container comes to serve, or what its start leaves behind: nothing.
+//! Starts a container, and cleans up after a failed start.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use crate::containers::docker::images::Image;
 use crate::containers::docker::{network, spec};
 use crate::containers::{ContainerSpec, EngineError};
 
-/// Where images that actions name serve.
+/// The port on which custom images serve.
 pub(super) const PORT: u16 = 8080;
 const READY_POLL: Duration = Duration::from_millis(2);
 
-/// A container's start, to its end: `caller` learns whether it serves. Without a caller it is removed.
+/// Starts the container and sends the result to `caller`. Removes the container if the caller is gone.
 pub(in crate::containers::docker) async fn begin(
     engine: Arc<Shared>,
     container: Arc<Container>,
@@ -40,7 +40,7 @@ pub(in crate::containers::docker) async fn begin(
     let outcome = match outcome {
         Ok(()) => {
             container.serving.store(true, Ordering::Release);
-            // Nobody was told of an end before this moment.
+            // An exit before `serving` was set produced no event, so check for one here.
             let ended = container.ended.borrow().clone();
             match ended {
                 Some(reason) => {
@@ -56,13 +56,13 @@ pub(in crate::containers::docker) async fn begin(
         Err(error) => Some((caller, error)),
     };
     container.removal.cancel();
-    // Calls wait to hear of it, and a removal may take long.
+    // Report the failure first: activations are waiting, and the removal may be slow.
     if let Some((caller, error)) = outcome {
         caller.send(Err(error)).ok();
     }
     if let Err(error) = container.clear(&engine).await {
-        // It stays in the table: the core asks for its removal until that succeeds.
-        tracing::warn!(container = %container.id, %error, "what was left of a start could not be removed yet");
+        // The container stays in the table, and the core retries its removal.
+        tracing::warn!(container = %container.id, %error, "the container of a failed start could not be removed yet");
     }
 }
 
@@ -77,9 +77,10 @@ async fn unless_removed<T>(
     }
 }
 
-/// Creates and starts it. Each call has its own deadline and is not cut short: what was made is known.
+/// Creates and starts the container. Engine calls have their own timeouts and are not cancelled, so that the agent
+/// knows what was created.
 async fn make(engine: &Arc<Shared>, container: &Arc<Container>, spec: &ContainerSpec) -> Result<(), EngineError> {
-    // An image may take minutes to come: that step alone is cut short.
+    // Obtaining an image may take minutes, so this is the only step that can be cancelled.
     let image = unless_removed(container, engine.images.choose(spec)).await?;
     if !container.stock {
         let folder = container.folder.clone();
@@ -125,7 +126,7 @@ async fn create(
     engine.api.create(&engine.owner.name(&spec.id), body).await
 }
 
-/// Where images that actions name may run: its id.
+/// The id of the network for custom images. Fails if the network does not isolate containers.
 async fn isolated_network(engine: &Shared) -> Result<String, EngineError> {
     engine.serves_images()?;
     let network = network::ensure(&engine.api, &engine.config.network).await?;
@@ -137,7 +138,7 @@ async fn isolated_network(engine: &Shared) -> Result<String, EngineError> {
     }
 }
 
-/// The usual reason why a container of ours does not start is an image that isn't meant for it.
+/// Adds the likely cause to a failed start. Usually the image lacks the Embermesh runtime.
 fn explained(failure: Failure, container: &Container, image: &Image) -> EngineError {
     let text = failure.to_string();
     let no_program = ["no such file or directory", "executable file not found", "permission denied"];
@@ -166,7 +167,7 @@ pub(super) async fn own_address(engine: &Shared, container: &Container, id: &str
     let mut addresses = networks.into_values().filter_map(|network| network.ip_address?.parse().ok());
     match addresses.next() {
         Some(address) => Ok(address),
-        // The engine takes the address back as soon as it ends.
+        // The engine releases the address as soon as the container exits.
         None => {
             let state = inspected.state.unwrap_or_default();
             match state.running {
@@ -182,13 +183,13 @@ async fn ended_early(container: &Container, how: String) -> EngineError {
     EngineError::Refused(format!("the container ended while it started: {how}{}", container.last_lines.said()))
 }
 
-/// Until it accepts connections.
+/// Waits until the container accepts connections.
 async fn ready(engine: &Shared, container: &Container) -> Result<(), EngineError> {
     let Some(client) = container.client.get() else { return Err(EngineError::Unknown(container.id.to_string())) };
     let limit = engine.config.start_timeout;
     let mut ended = container.ended.subscribe();
     let accepts = async {
-        // A connect may take a second on a bridge where the address was somebody else's a moment ago.
+        // A connect may take a second if another container on the bridge just had the same address.
         while client.warm_up().await.is_err() {
             sleep(READY_POLL).await;
         }
