@@ -32,7 +32,7 @@ pub struct Container {
     pub slots: u32,
     pub memory_mb: u64,
     state: Lifecycle,
-    /// When it came into its state.
+    /// When the container entered its current state.
     pub since: Time,
     pub created_at: Time,
     leases: BTreeMap<Fence, Lease>,
@@ -50,11 +50,11 @@ pub struct Container {
     pub rounds: Rounds,
     /// Set by a start or a resume, taken by the first run after it.
     pub fresh: Option<Served>,
-    /// When its idle timer comes, so that there is one.
+    /// When the armed idle timer fires. Prevents duplicate timers.
     pub idle_timer: Option<Time>,
-    /// It retires only to make place for the next life of its node.
+    /// The container retires only to be handed over to the node's next epoch.
     pub stays: bool,
-    /// The node's when it was used last. Like all of the keep-alive policy it makes no difference to a model checker.
+    /// The node's eviction clock at the last use. The model checker ignores it, like all keep-alive state.
     pub eviction_clock: u64,
 }
 
@@ -66,7 +66,7 @@ pub struct Lease {
     pub slots: u32,
     /// Runs of the holder in flight on it, ≤ slots.
     pub running: u32,
-    /// Slots for calls that are on their way: no run has begun on them yet.
+    /// Slots whose first run has not arrived yet.
     pub awaited: u32,
     pub granted_at: Time,
     /// The owner accepts runs before this moment and not from it on.
@@ -83,18 +83,18 @@ pub struct Run {
     pub started_at: Time,
     /// Over its time-out: answered as failed, its slot never returns.
     pub overdue: bool,
-    /// That it was the first after a start or a resume.
+    /// Set if this run is the first after a start or a resume.
     pub fresh: Option<Served>,
 }
 
 impl Lease {
-    /// Slots on which runs have ended and none goes on.
+    /// Slots that have been used and are idle now.
     fn idle(&self) -> u32 {
         let running = if on(Mutation::BusyTakenBack) { 0 } else { self.running };
         self.slots.saturating_sub(running + self.awaited)
     }
 
-    /// Down to so many slots, but no fewer than there are runs; how many it loses.
+    /// Shrinks the lease to `keep` slots, but not below its runs in flight. Returns the number of slots freed.
     fn shrink(&mut self, keep: u32) -> u32 {
         let kept = keep.clamp(self.running, self.slots);
         self.awaited = self.awaited.min(kept - self.running);
@@ -102,7 +102,7 @@ impl Lease {
     }
 }
 
-/// What a lease has left, of which its owner took a slot back.
+/// The remainder of a lease after its owner took a slot back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TakenBack {
     pub fence: Fence,
@@ -110,8 +110,8 @@ pub struct TakenBack {
     pub slots: u32,
 }
 
-/// Moments that no step will read again make no difference to a model checker: when it was created, once it has served;
-/// since when it is warm; since when it was idle, while it isn't.
+/// For the model checker, omits timestamps that no step will read again: the creation time once the container has
+/// served, `since` while it is warm, and `idle_since` while it is in use.
 impl Hash for Container {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let Self {
@@ -152,7 +152,7 @@ impl Container {
         }
     }
 
-    /// One that outlived an earlier life of its node.
+    /// A container that survived from an earlier epoch of its node.
     pub fn found(action: ActionId, revision: Revision, slots: u32, memory_mb: u64, now: Time) -> Self {
         Self { state: Lifecycle::Adopting, ..Self::new(action, revision, slots, memory_mb, now) }
     }
@@ -178,13 +178,13 @@ impl Container {
         if self.state == Lifecycle::Warm { self.slots - self.leased - self.outside } else { 0 }
     }
 
-    /// Slots on which nothing runs, whoever has a right to them, but for those whose first run is on its way.
+    /// Slots without a run, leased or not. Excludes leased slots that await their first run.
     pub fn idle(&self) -> u32 {
         let leased = self.leases.values().map(Lease::idle).sum::<u32>();
         if self.state == Lifecycle::Warm { self.free() + leased } else { 0 }
     }
 
-    /// Since when its oldest run goes on, or is on its way.
+    /// Since when the oldest run has been in progress or awaited.
     pub fn busy_since(&self) -> Option<Time> {
         let awaited = self.leases.values().filter(|lease| lease.awaited > 0).map(|lease| lease.granted_at);
         self.runs.values().next().map(|run| run.started_at).into_iter().chain(awaited).min()
@@ -195,7 +195,7 @@ impl Container {
         self.leases.is_empty() && self.runs.is_empty()
     }
 
-    /// No lease, and no run but such as are over their time-out: a retiring container may go.
+    /// Whether a retiring container may be removed: it has no lease, and no run except timed-out ones.
     pub fn may_end(&self) -> bool {
         self.leases.is_empty() && self.runs.values().all(|r| r.overdue)
     }
@@ -273,7 +273,7 @@ impl Container {
         self.leases.get_mut(&fence).is_some_and(|l| !std::mem::replace(&mut l.recalled, true))
     }
 
-    /// Takes a slot on which nothing runs back from the lease that was used longest ago, for somebody who wants it now.
+    /// Takes an idle slot back from the least recently used lease.
     pub fn take_back(&mut self) -> Option<TakenBack> {
         let idle = self.leases.iter().filter(|(_, lease)| lease.idle() > 0);
         let fence = idle.min_by_key(|(fence, lease)| (lease.expires_at, **fence)).map(|(fence, _)| *fence)?;
@@ -303,7 +303,7 @@ impl Container {
         true
     }
 
-    /// Ends a lease whose time has come: its runs keep their slots, outside of it.
+    /// Ends an expired lease. Its runs keep their slots, as runs outside any lease.
     pub fn expire(&mut self, fence: Fence, now: Time) -> Option<Lease> {
         let lease = self.leases.remove(&fence)?;
         self.leased -= lease.slots;
@@ -340,7 +340,7 @@ impl Container {
         Some(ended)
     }
 
-    /// A run is over its time-out: it leaves its lease, and its slot never comes back.
+    /// Marks a run as timed out. The run leaves its lease, and its slot is never freed.
     pub fn overdue(&mut self, run: RunId) -> Option<&Run> {
         let found = self.runs.get_mut(&run)?;
         found.overdue = true;
@@ -400,7 +400,7 @@ impl Container {
         self.runs.insert(id, run);
     }
 
-    /// The lease that a fence means: that one and no other, but for a bug on purpose.
+    /// Returns `fence` itself, unless a planted bug selects another lease.
     fn meant(&self, fence: Fence, holder: (&NodeId, Epoch), any: bool) -> Fence {
         if !any || self.leases.contains_key(&fence) {
             return fence;
@@ -409,7 +409,7 @@ impl Container {
         of_holder.next().map_or(fence, |(other, _)| *other)
     }
 
-    /// A bug on purpose: a lease that is over is there again.
+    /// Planted bug: restores a lease that has ended.
     fn bring_back(&mut self, fence: Fence, (holder, holder_epoch): (&NodeId, Epoch), now: Time) {
         self.leases.entry(fence).or_insert_with(|| {
             self.leased += 1;

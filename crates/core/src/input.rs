@@ -1,4 +1,4 @@
-//! What can happen to a node.
+//! The inputs of a node's state machine.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::time::Micros;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Input {
-    /// Nothing but the time: what is due fires.
+    /// Advances the time and fires due timers.
     Tick,
 
     // From users of this node.
@@ -21,26 +21,26 @@ pub enum Input {
         body_bytes: u64,
         /// Above 0, an earlier attempt may have run: this node knows of it from its journal.
         attempt: u32,
-        /// Its body is kept until `BodyDropped`, not only while it waits.
+        /// The body is journaled: it is kept until `BodyDropped`, not only while queued.
         journaled: bool,
     },
-    /// The journal keeps the body of an activation that this node has accepted before. If it is not under way it will be
-    /// asked for, unless `BodyDropped` comes first.
+    /// The journal holds the body of an activation that this node accepted earlier. If the activation is not in
+    /// progress, the driver will submit it, unless `BodyDropped` comes first.
     BodyKept {
         activation: ActivationId,
         action: ActionId,
         bytes: u64,
     },
-    /// The journal keeps it no more.
+    /// The journal no longer holds the body.
     BodyDropped {
         activation: ActivationId,
     },
-    /// The caller left: what waits is dropped, what runs goes on.
+    /// The caller disconnected. A queued activation is dropped, a running one continues.
     InvokeCancelled {
         activation: ActivationId,
     },
-    /// An operator opens an intent. With `force` the container is retired without asking, if it is to go; if it is to
-    /// be paused, the round has the last word.
+    /// An operator opens an intent. With `force`, a removal retires the container without a round, and a pause opens a
+    /// round that ignores vetoes.
     IntentRequested {
         container: u64,
         kind: IntentKind,
@@ -57,19 +57,19 @@ pub enum Input {
         owner: NodeId,
         fence: Fence,
     },
-    /// Stop accepting work, finish what runs and what the journal keeps, and end all containers; at the deadline
-    /// report what is left, or kill it.
+    /// Stop accepting work, finish running and journaled activations, and remove all containers. At the deadline,
+    /// report or kill the remainder.
     DrainRequested {
         deadline_us: Micros,
         force: bool,
     },
-    /// The same in haste: what the journal keeps and has not begun is left to the next life of this node, and at the
-    /// deadline what is left is killed.
+    /// A fast drain. Journaled activations that have not started are left to the node's next epoch. At the deadline,
+    /// the remainder is killed.
     StopRequested {
         deadline_us: Micros,
     },
-    /// Stop accepting work and let runs and leases end, but keep the containers: the next life of this node adopts
-    /// them. At the deadline report those that are still in use.
+    /// Stop accepting work and let runs and leases end, but keep the containers for the next epoch to adopt. At the
+    /// deadline, report the containers still in use.
     HandOverRequested {
         deadline_us: Micros,
     },
@@ -107,7 +107,7 @@ pub enum Input {
         hash: ActionHash,
         advert: Advert,
     },
-    /// Directly from the owner or through gossip; hearing it twice changes nothing.
+    /// Arrives directly from the owner or through gossip. Duplicates are ignored.
     IntentReceived {
         notice: IntentNotice,
     },
@@ -143,7 +143,7 @@ pub enum Input {
         request: RequestId,
         never_sent: bool,
     },
-    /// It was not sent, and the activation that it carries is taken back: nothing is wrong with the peer.
+    /// The Reserve was not sent and its activation is withdrawn. This is not a failure of the peer.
     ReserveWithdrawn {
         request: RequestId,
     },
@@ -179,18 +179,18 @@ pub enum Input {
     RemoveEnded {
         container: u64,
     },
-    /// The engine has a container of an earlier life of this node that could serve on; `found` is the driver's own
-    /// number for it. `spec` is what it serves, the newest revision.
+    /// The engine found a reusable container from an earlier epoch of this node. `found` is the driver's number for it.
+    /// `spec` is the revision it serves, which is the newest.
     ContainerFound {
         found: u64,
         spec: Arc<ActionSpec>,
     },
-    /// It answers to this epoch, and nothing of an earlier one runs in it.
+    /// The container now belongs to this epoch, and no run of an earlier epoch remains in it.
     ContainerAdopted {
         container: u64,
         paused: bool,
     },
-    /// It ended by itself.
+    /// The container exited unexpectedly.
     ContainerDied {
         container: u64,
     },
@@ -205,15 +205,15 @@ pub enum Input {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RunEnd {
-    /// The container answered, whatever it said.
+    /// The container responded, with success or an error.
     Answered,
-    /// It answered, and is good for no further run.
+    /// The container responded, but can't take another run.
     Spoiled,
-    /// It was not done within the action's time-out: the slot is lost, the container retires.
+    /// The run exceeded the action's timeout. The slot is lost and the container retires.
     TimedOut,
     /// The body provably never reached the container.
     NeverStarted,
-    /// The origin did not hand the body on, and takes the activation back: nothing is wrong with the container.
+    /// The origin withdrew the activation before dispatch. This is not a failure of the container.
     Withdrawn,
     /// The connection broke; the container is not to be trusted any more.
     Lost,
@@ -229,9 +229,9 @@ pub enum RemoteEnd {
     Refused(RunRefusal),
     /// The body provably never left.
     NeverSent,
-    /// It was not handed on, and the activation is taken back: nothing is wrong with the lease.
+    /// The origin withdrew the activation before dispatch. The lease is unaffected.
     Withdrawn,
-    /// It left, and neither answer nor refusal came.
+    /// The body was sent, and neither a response nor a refusal arrived.
     Unknown,
 }
 
@@ -240,9 +240,9 @@ pub enum RemoteEnd {
 pub enum StartFailure {
     /// The engine could not provide it.
     Engine,
-    /// The engine, or who has the code, did not answer: that says nothing of the action.
+    /// The engine or the source of the code did not respond. The action is not at fault.
     Away,
-    /// The engine has too much to do with others: nothing is wrong with this one.
+    /// The engine is overloaded. This container is not at fault.
     Busy,
     /// This host lacks what the action needs; others may have it.
     Unfit,
@@ -250,11 +250,11 @@ pub enum StartFailure {
     Init,
 }
 
-/// A home's word to a node that is about to start a container.
+/// The home's response to a node that is about to start a container.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Advice {
     Start,
-    /// Somebody else is starting one that should do for both.
+    /// Another node is starting a container that should serve both.
     ReserveAt {
         peer: NodeId,
         epoch: Epoch,

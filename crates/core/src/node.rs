@@ -80,14 +80,14 @@ pub struct Node {
     epoch: Epoch,
     now: Time,
     actions: BTreeMap<ActionId, Action>,
-    /// What gossip calls them, by their newest revision: one of many thousands is found without looking at the others.
+    /// Index of `actions` by the gossip hash of their newest revision, to avoid scanning thousands of actions.
     hashes: BTreeMap<ActionHash, BTreeSet<ActionId>>,
     activations: BTreeMap<ActivationId, Activation>,
     queued_bytes: u64,
-    /// Bodies that the journal keeps: they count like those that wait.
+    /// Journaled bodies. They count against `queue_bytes` like queued bodies.
     kept: BTreeMap<ActivationId, Kept>,
     kept_bytes: u64,
-    /// How many of them are still to be asked for.
+    /// Per action, the number of journaled activations that the driver has yet to submit.
     awaited: BTreeMap<ActionId, usize>,
     containers: BTreeMap<u64, Container>,
     held: BTreeMap<LeaseKey, HeldLease>,
@@ -101,7 +101,7 @@ pub struct Node {
     /// Actions that have containers here and found no free advert slot.
     unadvertised: BTreeSet<ActionId>,
     heard: BTreeMap<ContainerId, Heard>,
-    /// The starts that this node was told of as their home.
+    /// Starts announced to this node as their action's home.
     notices: BTreeMap<ActionHash, NoticedStart>,
     starts: FairQueue<StartRequest>,
     memory_used_mb: u64,
@@ -115,7 +115,7 @@ pub struct Node {
     env: Env,
 }
 
-/// Actions served in one step: all that one step touches, several times over.
+/// Limit on actions served in one step: several times what a step can touch.
 const MOST_ROUNDS: usize = 10_000;
 
 type LeaseKey = (NodeId, Fence);
@@ -130,13 +130,13 @@ struct Counters {
     arrival: u64,
 }
 
-/// What wakes the node by itself. A timer that fires early or for nothing is harmless: each looks at the state.
+/// The node's timers. An early or spurious timer is harmless, because each handler checks the state.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Timer {
     GiveUp(ActivationId),
     LeaseEnd(u64, Fence),
     HeldEnd(NodeId, Fence),
-    /// Before `Idle`: of two in one moment the first makes place for the other.
+    /// Ordered before `Idle`: if both are due at once, the closing round makes room for the new one.
     Close(u64),
     Idle(u64),
     WaitEnd(RequestId),
@@ -164,7 +164,7 @@ struct Env {
     dirty: Vec<ActionId>,
     /// A container's state changed: starts that wait may have their turn.
     stage_moved: bool,
-    /// Number of the step, if this node tells its history.
+    /// The step number, if this node records its history.
     step: Option<u64>,
 }
 
@@ -242,13 +242,13 @@ impl Node {
         self
     }
 
-    /// Makes this node tell its history as [`Output::History`], from its first step on.
+    /// Makes this node emit its history as [`Output::History`], from its first step on.
     pub fn with_history(mut self) -> Self {
         self.env.step = Some(0);
         self
     }
 
-    /// One step: fires what is due at `now`, then takes the input. What is to be done is pushed on `out`.
+    /// One step: fires the timers due at `now`, then handles the input. Effects are pushed on `out`.
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         self.now = self.now.max(now);
         std::mem::swap(&mut self.env.out, out);
@@ -257,7 +257,7 @@ impl Node {
         self.take(input);
         self.settle();
         std::mem::swap(&mut self.env.out, out);
-        // With a bug on purpose it is for the checkers to find it.
+        // A planted bug is left for the checkers to find.
         debug_assert!(cfg!(feature = "mutations") || self.check() == Ok(()), "{:?}", self.check());
     }
 
@@ -343,7 +343,7 @@ impl Node {
             Input::StopRequested { deadline_us } => self.handle_stop(deadline_us),
             Input::HandOverRequested { deadline_us } => self.handle_hand_over(deadline_us),
             Input::ActionChanged { spec } => {
-                // Of one that this node has nothing to do with, the registry knows enough.
+                // An action that is not in use on this node needs no state beyond the registry.
                 if self.actions.contains_key(&spec.action) {
                     self.learn_spec(spec);
                 }
@@ -403,10 +403,10 @@ impl Node {
         }
     }
 
-    /// Brings what the input changed to rest: queues are served, starts begin, adverts follow.
+    /// Propagates the input's effects: serves queues, begins starts and updates adverts.
     fn settle(&mut self) {
-        // An action may be touched again while it is served, e.g. when a start is given up: each time something has
-        // ended that does not come back in this step. Should that ever be wrong, the rest waits for the next look.
+        // Serving an action may mark it dirty again, e.g. when a start is abandoned. The loop terminates because each
+        // repeat ends something that can't recur in this step. If the limit is hit anyway, the rest is deferred.
         let mut rounds = 0;
         while let Some(action) = self.next_dirty() {
             rounds += 1;
@@ -479,7 +479,7 @@ impl Node {
         }
     }
 
-    /// Tells what happened, if anybody wants to know.
+    /// Emits a history record, if history is enabled.
     fn record(&mut self, what: impl FnOnce(&Node) -> What) {
         let Some(step) = self.env.step else { return };
         let (at, node, epoch) = (self.now, self.id.clone(), self.epoch);

@@ -1,4 +1,4 @@
-//! What a node wants done. The driver carries each out and reports how it ended as an [`Input`](crate::Input).
+//! The effects that a node requests. The driver executes each and reports the result as an [`Input`](crate::Input).
 
 use std::ops::Deref;
 
@@ -22,18 +22,18 @@ pub enum Output {
     },
     /// Run it on a held lease; ends with `RunAnswered`.
     SendRun(SendRun),
-    /// The activation ends without having run; or, if an earlier attempt of it may have run, this one is put off: whoever
-    /// keeps it asks again.
+    /// The activation ends without having run. If an earlier attempt may have run, this attempt is only deferred, and
+    /// the driver submits it again.
     Refuse {
         activation: ActivationId,
         refusal: Refusal,
         maybe_ran: bool,
     },
-    /// It may or may not have run; nobody will know.
+    /// The activation may or may not have run. Its outcome will stay unknown.
     Indeterminate {
         activation: ActivationId,
     },
-    /// It certainly did not run where it was handed last, and will not: what was noted of that is void.
+    /// The activation did not run at its last target and never will. Discard the journal's note of that dispatch.
     CameBack {
         activation: ActivationId,
     },
@@ -48,7 +48,7 @@ pub enum Output {
         to: NodeId,
         recall: Recall,
     },
-    /// To those named, and into the gossip ring if `gossip`.
+    /// Send the intent to the listed peers, and publish it in the gossip ring if `gossip`.
     SendIntent {
         to: Vec<NodeId>,
         gossip: bool,
@@ -86,12 +86,12 @@ pub enum Output {
         action: ActionId,
         revision: Revision,
     },
-    /// Takes a container over that was found, under this number.
+    /// Adopt a found container under this number.
     AdoptContainer {
         found: u64,
         container: u64,
     },
-    /// Ends one that was found and that is of no use.
+    /// Remove a found container that can't be adopted.
     DiscardFound {
         found: u64,
     },
@@ -118,15 +118,15 @@ pub enum Output {
         container: u64,
         answer: Result<IntentId, IntentProblem>,
     },
-    /// For whoever watches.
+    /// For event subscribers.
     Event(Event),
-    /// For whoever judges; only if [`Node::with_history`](crate::Node::with_history) asked for it.
+    /// For the invariant checker. Emitted only after [`Node::with_history`](crate::Node::with_history).
     History(Box<Record>),
-    /// The drain ended: well, if nothing is left of all that it waited for.
+    /// The drain ended. It succeeded if no work remains.
     Drained(DrainEnd),
 }
 
-/// What a drain has left, and what it has ended by force.
+/// The work that remains after a drain, and the work that the drain aborted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct DrainEnd {
     /// Own containers; those that are idle and to be handed over don't count.
@@ -135,9 +135,9 @@ pub struct DrainEnd {
     pub at_peers: u32,
     /// Own activations that the journal keeps, those at peers included.
     pub owed: u32,
-    /// Runs that it ended with their containers.
+    /// Runs killed together with their containers.
     pub killed: u32,
-    /// Promises that it ended before they had begun.
+    /// Journaled activations aborted before they started.
     pub given_up: u32,
 }
 
@@ -189,12 +189,12 @@ pub struct Attempt {
     pub attempt: u32,
 }
 
-/// How an activation came to its slot.
+/// How an activation got its slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Served {
     /// An own container that was warm.
     Local,
-    /// A lease held since before.
+    /// An existing lease.
     HeldLease,
     /// A lease made for it.
     NewLease,
@@ -213,11 +213,11 @@ pub enum Refusal {
     NoCapacity { retry_after_us: Micros },
     /// This node is draining.
     Draining,
-    /// It was promised, and a drain by force has come to its deadline before it began.
+    /// The activation is journaled, and a forced drain reached its deadline before the activation started.
     GivenUp,
     /// The action was deleted while it waited.
     Deleted,
-    /// Its caller has left, and a peer refused it: it is not tried again.
+    /// The caller disconnected and a peer refused the activation, so it is not retried.
     Cancelled,
     /// Its container could not be started.
     StartFailed,
@@ -261,14 +261,14 @@ pub enum Denial {
     WrongEpoch,
     /// From an older epoch of the holder that is not remembered, or below its `open_from`.
     StaleRequest,
-    /// From an older epoch of the holder: nothing was begun for it, and nothing will be.
+    /// From an older epoch of the holder. The request was never executed and never will be.
     NotTaken,
     StaleRevision,
     UnknownAction,
     NoCapacity,
-    /// It was asked to start a container, and has no room for one at the moment.
+    /// The owner was asked to start a container and has no free memory for one.
     NoRoom,
-    /// The wait is over, and the container that was waited for is still on its way.
+    /// The wait timed out while the awaited container was still coming up.
     StillComing,
     /// The owner's own activations wait for these slots.
     Busy,
@@ -315,7 +315,7 @@ pub enum IntentProblem {
     Held(u64),
 }
 
-/// What an owner tells of an intent.
+/// An owner's announcement of an intent.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct IntentNotice {
     pub container: ContainerId,
@@ -442,7 +442,7 @@ pub enum Event {
         container: u64,
         fence: Fence,
     },
-    /// Nothing ran on it, and somebody else wanted the slot.
+    /// The owner reclaimed an idle slot for another activation or peer.
     LeaseTakenBack {
         holder: NodeId,
         container: u64,
@@ -473,7 +473,7 @@ pub enum Event {
         peer: NodeId,
         hold_us: Micros,
     },
-    /// It named another round, epoch or container.
+    /// The veto named another round, epoch or container.
     VetoIgnored {
         peer: NodeId,
         container: ContainerId,

@@ -1,4 +1,4 @@
-//! What a node has to do with each action: its newest revision, its containers here, and who waits for it.
+//! Per-action state: the newest revision, own containers, and waiting activations and peers.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,12 +11,12 @@ use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, NodeId, Request
 use crate::output::{Denial, Refusal};
 use crate::time::Time;
 
-/// What one node knows and does about one action, while it has anything to do with it.
+/// A node's state for one action, kept while the action is in use there.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Action {
     pub(super) spec: Arc<ActionSpec>,
     pub(super) hash: ActionHash,
-    /// A newer revision says that it is gone.
+    /// A newer revision deleted the action.
     pub(super) deleted: bool,
     /// Own activations that wait, in order of arrival.
     pub(super) queue: BTreeMap<u64, ActivationId>,
@@ -24,7 +24,7 @@ pub(super) struct Action {
     pub(super) held: BTreeSet<LeaseKey>,
     /// Reserves under way.
     pub(super) reserving: BTreeSet<u64>,
-    /// Requests with which own runs are out at peers, as far as is known here.
+    /// Requests whose runs are believed to be in progress at peers.
     pub(super) out: BTreeSet<u64>,
     /// Reserves of peers that wait here, in order of arrival.
     pub(super) waiting: BTreeMap<u64, RequestId>,
@@ -34,7 +34,7 @@ pub(super) struct Action {
     pub(super) starts_queued: u32,
     /// Starts of its containers that failed in a row.
     pub(super) starts_failed: u32,
-    /// The same of those for which nobody answered.
+    /// Consecutive starts for which the engine or the source of the code did not respond.
     pub(super) starts_away: u32,
     /// This host lacks what it needs; after that moment a start is tried again.
     pub(super) unfit_until: Option<Time>,
@@ -44,7 +44,7 @@ pub(super) struct Action {
     pub(super) lead: Option<Lead>,
     /// Until when a peer is not asked again for what it denied.
     pub(super) backoff: BTreeMap<(NodeId, Ask), Time>,
-    /// Peers that asked for it, and when last: who to tell of intents.
+    /// Peers that requested the action, with the time of their last request. They are notified of intents.
     pub(super) askers: BTreeMap<NodeId, Time>,
     pub(super) published: Option<Published>,
     /// Timers that are armed, so that there is one of each.
@@ -113,9 +113,9 @@ impl Node {
                 let published = action.published.take();
                 self.forget_hash(old, &name);
                 self.hashes.entry(new).or_default().insert(name.clone());
-                // They were counted at the old revision's memory.
+                // Queued starts were costed with the old revision's memory.
                 self.drop_queued_starts(&name);
-                // What they refused was the old one.
+                // The denials applied to the old revision.
                 self.for_each_queued(&name, Activation::forget_denials);
                 let Some(action) = self.actions.get(&name) else { return };
                 let outdated: Vec<u64> = action.containers.iter().copied().collect();
@@ -170,12 +170,12 @@ impl Node {
             && state.starts_queued == 0
             && state.published.is_none()
             && state.home == HomeStep::Unasked
-            // One that is bound may yet return to the queue.
+            // A dispatched activation may still return to the queue.
             && !self.activations.values().any(|a| a.action == *action);
         if !unused {
             return;
         }
-        // Its arrivals are the forecast that vetoes rest on: kept as long as one may come from it.
+        // Vetoes rely on the arrival forecast, so keep the state while the forecast can still cause one.
         let forecast_until = self.env.estimates.gap(action).map(|(_, last)| last + 2 * self.env.cfg.max_hold_us);
         match forecast_until.max(state.unfit_until) {
             Some(until) if now < until => {

@@ -1,5 +1,5 @@
-//! Containers that outlived an earlier life of this node. Each is taken over under a number and an epoch of this life,
-//! as one that was made now, or it goes; it takes nothing before the engine says that nothing of before runs in it.
+//! Containers that survived from an earlier epoch of this node. Each is either adopted under a new id or removed. An
+//! adopted container takes no work until the engine confirms that no earlier run remains in it.
 
 use std::sync::Arc;
 

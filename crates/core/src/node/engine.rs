@@ -12,9 +12,9 @@ use crate::time::{Micros, SECOND};
 const MOST_FAILED_STARTS: u32 = 3;
 /// Removals that wait for vetoes at once: as many as gossip has room for.
 const MOST_OPEN_REMOVALS: usize = 8;
-/// For so long a host that lacks what an action needs is not asked again: somebody may install it.
+/// How long a host that lacks an action's runtime tries no start. The runtime may be installed meanwhile.
 const UNFIT_FOR_US: Micros = 10 * SECOND;
-/// For so long no further start is tried after so many failures, if a warm container serves meanwhile.
+/// The backoff after repeated failed starts, while a warm container serves the action.
 const STARTS_REST_US: Micros = 2 * SECOND;
 
 impl Node {
@@ -83,7 +83,8 @@ impl Node {
         self.touch(&name);
     }
 
-    /// Refuses who waits here for a container that does not come, peers as well. What was promised may wait on.
+    /// Refuses own activations and peers that wait for a container that failed to start. Journaled activations keep
+    /// waiting unless `promised_too`.
     fn refuse_all(&mut self, name: &ActionId, refusal: Refusal, promised_too: bool) {
         self.refuse_queue(name, refusal, promised_too);
         self.deny_all_waiting(name, Denial::NoCapacity);
@@ -121,7 +122,7 @@ impl Node {
             let Some(container) = self.containers.get_mut(&number) else { return };
             container.fresh = Some(Served::Resumed);
             let name = container.action.clone();
-            // An engine that was away says nothing of what others take.
+            // Cap the sample: an engine outage says nothing about the usual resume time.
             let start_us = self.actions.get(&name).map_or(took, |a| self.env.estimates.start(&a.spec.image));
             self.env.estimates.resumed(took.min(start_us));
             self.note(Event::ContainerResumed { container: number, action: name.clone() });
@@ -136,7 +137,7 @@ impl Node {
     pub(super) fn handle_remove_ended(&mut self, number: u64) {
         let Some(container) = self.containers.remove(&number) else { return };
         if container.state() != Lifecycle::Removing {
-            // The engine speaks of a removal that was not asked for; the container stays what it is.
+            // The engine reports a removal that was not requested. Leave the container unchanged.
             self.containers.insert(number, container);
             return;
         }
@@ -159,7 +160,7 @@ impl Node {
         let name = container.action.clone();
         self.note(Event::ContainerDied { container: number, action: name });
         if !starting {
-            // A start that fails is told as that, with its cause.
+            // A failed start is reported separately, with its cause.
             self.fail_container(number);
         }
     }
@@ -174,8 +175,8 @@ impl Node {
         true
     }
 
-    /// Ends a container without asking: from here on nothing is granted or started on it, and it goes when its
-    /// last lease and run have ended.
+    /// Retires a container without a round. Nothing more is granted or started on it, and it is removed when its last
+    /// lease and run have ended.
     pub(super) fn retire(&mut self, number: u64) {
         let Some(container) = self.containers.get(&number) else { return };
         match container.state() {
@@ -193,7 +194,7 @@ impl Node {
         }
     }
 
-    /// As [`Node::retire`], of one that takes no runs any more: the node's next life has no use for it either.
+    /// Like [`Node::retire`], for a container that can't take runs any more. It is not handed over to the next epoch.
     pub(super) fn retire_for_good(&mut self, number: u64) {
         if let Some(container) = self.containers.get_mut(&number) {
             container.stays = false;
@@ -226,10 +227,10 @@ impl Node {
         self.touch(&name);
     }
 
-    /// A retiring container goes as soon as nothing holds it.
+    /// Removes a retiring container once no lease or run holds it.
     pub(super) fn end_if_retired(&mut self, number: u64) {
         let retired = self.containers.get(&number).is_some_and(|c| c.state() == Lifecycle::Retiring && c.may_end());
-        // One with a run over its time-out can't serve on; an outdated one has nobody to serve.
+        // A container with a timed-out run or an outdated revision is not handed over.
         let stays = self.hands_over()
             && self.containers.get(&number).is_some_and(|c| c.stays && c.unused())
             && !self.is_outdated(number);
@@ -244,11 +245,11 @@ impl Node {
         }
     }
 
-    /// Comes back when the container's idle time may be over.
+    /// Arms the container's idle timer.
     pub(super) fn arm_idle(&mut self, number: u64) {
         let Some(at) = self.idle_due(number) else { return };
         let Some(container) = self.containers.get_mut(&number) else { return };
-        // One that comes too early looks again: a warm container's runs then move no timer.
+        // A timer that fires early rearms itself, so runs on a warm container need not move the timer.
         if container.idle_timer.is_none_or(|armed| armed > at) {
             container.idle_timer = Some(at);
             self.arm(at, Timer::Idle(number));
@@ -260,7 +261,7 @@ impl Node {
         let Some(container) = self.containers.get_mut(&number) else { return };
         container.idle_timer.take_if(|at| *at <= now);
         if container.idle_timer.is_some() {
-            // That one looks.
+            // The other armed timer will do the check.
             return;
         }
         let Some(at) = self.idle_due(number) else { return };
@@ -271,7 +272,7 @@ impl Node {
             Some(Lifecycle::Paused) => IntentKind::Remove,
             _ => IntentKind::Pause,
         };
-        // Gossip holds so many at once; the others wait for a window to close.
+        // The gossip ring has limited places. Further removals wait for a window to close.
         if kind == IntentKind::Remove && self.open_removals() >= MOST_OPEN_REMOVALS {
             let later = now + self.cfg().window_us;
             if let Some(container) = self.containers.get_mut(&number) {

@@ -1,4 +1,4 @@
-//! The holder's side: leases held at peers, and what became of our requests.
+//! The holder's side: leases held at peers, and the outcomes of this node's requests.
 //!
 //! A holder counts from its *first* send of a request, whichever answer arrives, and stops using the lease at
 //! ttl − margin. It never touches a container: every run goes through the owner.
@@ -28,7 +28,7 @@ pub(super) struct HeldLease {
     /// Nothing is sent on it from this moment on.
     pub(super) expires_at: Time,
     pub(super) recalled: bool,
-    /// Its owner does not know it any more: no answer of a run renews it.
+    /// The owner no longer knows the lease, so no response to a run renews it.
     lost: bool,
     /// No run was sent on it yet but the one it was made for.
     fresh: bool,
@@ -66,7 +66,7 @@ impl Node {
         let Some(lease) = self.held.get_mut(&key) else { return };
         lease.running += 1;
         let needed = lease.running.saturating_add(waiting);
-        // What was used at once since the last run, or is about to be.
+        // Keep the peak use since the last run, or the slots needed now.
         lease.slots = lease.peak.max(needed).min(lease.slots);
         lease.peak = lease.running;
         let served = if std::mem::take(&mut lease.fresh) { Served::NewLease } else { Served::HeldLease };
@@ -102,7 +102,7 @@ impl Node {
             return;
         }
         if fence.epoch != reserve.send.owner_epoch || container.owner != reserve.send.to {
-            // No grant of what was asked for: what that owner did is anybody's guess.
+            // The grant does not match the request, so the outcome at the owner is unknown.
             reserve.tries = MOST_TRIES;
             return self.on_reserve_failed(request, false);
         }
@@ -171,7 +171,7 @@ impl Node {
         }
         let Some(OutRequest::Reserve(reserve)) = self.requests.get(&request.number) else { return };
         if reserve.granted {
-            // A retry was denied, by another epoch: what became of the run that was granted is not known.
+            // Another epoch denied a retry, so the outcome of the granted run is unknown.
             return self.on_run_answered(request, RemoteEnd::Unknown);
         }
         let reserve = reserve.clone();
@@ -179,9 +179,9 @@ impl Node {
         let name = reserve.send.action.clone();
         self.measure_round_trip(&reserve);
         self.forget_reserving(&name, request.number);
-        // Whatever comes next: nothing else may forget the activation that went along.
+        // Handle the attached activation first, so that no later path loses it.
         if let Some(id) = reserve.run {
-            // Neither another epoch nor one that has closed the number can speak for an earlier copy.
+            // Another epoch, or an owner that has closed the number, can't know whether an earlier copy ran.
             if reserve.unsure && matches!(denial, Denial::WrongEpoch | Denial::StaleRequest) {
                 self.indeterminate(id);
             } else {
@@ -278,7 +278,7 @@ impl Node {
                 }
                 self.run_ended(run.send.attempt.activation, &run.lease, &run.send.action, run.sent_at, end, run.unsure);
             }
-            // An end without a grant before it: the grant is not known, so neither is the run.
+            // A run's result arrived without a grant. Treat the outcome as unknown.
             Some(OutRequest::Reserve(_)) => self.on_reserve_failed(request, false),
             None => {}
         }
@@ -308,7 +308,7 @@ impl Node {
                 let over = lease.expires_at <= now;
                 lease.expires_at = lease.expires_at.max((sent_at + renewed_us.min(ttl)) - margin);
                 if over {
-                    // Its timer came while the run was out.
+                    // The expiry timer fired while the run was in flight.
                     let at = lease.expires_at;
                     self.arm(at, Timer::HeldEnd(key.0.clone(), key.1));
                 }
@@ -349,7 +349,7 @@ impl Node {
         self.touch(name);
     }
 
-    /// Nobody will know whether it ran: told as that, or run again if its user allows.
+    /// Handles an unknown outcome: reports it as indeterminate, or retries an idempotent action.
     fn indeterminate(&mut self, id: ActivationId) {
         let Some(activation) = self.activations.get_mut(&id) else { return };
         let idempotent = self.actions.get(&activation.action).is_some_and(|a| a.spec.idempotent);

@@ -11,7 +11,7 @@ use crate::output::{Event, IntentEnd, IntentKind, IntentNotice, IntentProblem, O
 use crate::policy::VetoView;
 use crate::time::{MS, Micros, SECOND, Time};
 
-/// Intents of peers remembered, for people and against answering one twice.
+/// Limit on remembered intents of peers. They are kept for display and to detect duplicates.
 const MOST_HEARD: usize = 256;
 /// An engine call that takes longer is stuck.
 const STUCK_CALL_US: Micros = 10 * SECOND;
@@ -109,8 +109,8 @@ impl Node {
         }
     }
 
-    /// A grant, a run or a resume: the container ages from here on, and an intent on it is cancelled at once; without a run
-    /// that is one more round in vain.
+    /// Records a grant, run or resume. Resets the container's age and cancels any open intent. Without a run, the round
+    /// counts towards the limit of cancelled rounds.
     pub(super) fn note_use(&mut self, number: u64) {
         if let Some(container) = self.containers.get_mut(&number) {
             container.eviction_clock = self.env.eviction_clock;
@@ -122,7 +122,7 @@ impl Node {
         });
     }
 
-    /// The container went another way.
+    /// Ends the round because the container left the state that the intent was for.
     pub(super) fn overtake_intent(&mut self, number: u64) {
         self.end_round(number, IntentEnd::Overtaken, |_, _| {});
     }
@@ -185,7 +185,7 @@ impl Node {
     /// the engine call, with nothing in between.
     fn commit(&mut self, number: u64) {
         if self.engine_calls() >= self.cfg().parallel_starts {
-            // The end of a call brings it back; so does this, should they all be stuck.
+            // The commit is retried when an engine call ends, or by this timer if all calls are stuck.
             return self.arm(self.now + STUCK_CALL_US, Timer::Close(number));
         }
         let Some(container) = self.containers.get(&number) else { return };
@@ -218,7 +218,7 @@ impl Node {
         }
     }
 
-    /// A permit came free: it goes to whoever waits for one, from namespace to namespace in turn.
+    /// Gives free engine permits to waiting commits, round robin between namespaces.
     pub(super) fn resume_commits(&mut self) {
         while self.engine_calls() < self.cfg().parallel_starts
             && let Some(number) = self.next_commit()
@@ -237,12 +237,12 @@ impl Node {
         waiting.min_by_key(|(number, container)| (turn(container), **number)).map(|(number, _)| *number)
     }
 
-    /// On its way out, and not stuck there.
+    /// Whether the container is being removed and the removal is not stuck.
     pub(super) fn is_leaving(&self, container: &Container) -> bool {
         container.state() == Lifecycle::Removing && !self.is_stuck(container)
     }
 
-    /// The engine does not get it removed.
+    /// Whether the container's removal has lasted `STUCK_CALL_US` or more.
     pub(super) fn is_stuck(&self, container: &Container) -> bool {
         container.state() == Lifecycle::Removing && self.now.since(container.since) >= STUCK_CALL_US
     }

@@ -18,9 +18,9 @@ const MOST_NEVER_STARTED: u32 = 3;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Activation {
     pub(super) action: ActionId,
-    /// As they count against `queue_bytes`: none of a body that the journal keeps, which is counted there.
+    /// Bytes counted against `queue_bytes`. Zero for a journaled body, which is counted in `kept`.
     body_bytes: u64,
-    /// It may travel with a Reserve that is perhaps refused.
+    /// The body is small enough to send with a Reserve that may be denied.
     pub(super) has_small_body: bool,
     /// Its place in the queue, which it gets back when an owner refuses it.
     pub(super) seq: u64,
@@ -31,30 +31,30 @@ pub(super) struct Activation {
     pub(super) lost_us: Micros,
     /// Peers that had room and did not start a container while it waited.
     pub(super) failed_starters: BTreeSet<NodeId>,
-    /// When the peer was asked whose start it still waits for.
+    /// When a peer was asked for the start that this activation still awaits.
     pub(super) peer_starts_since: Option<Time>,
     pub(super) attempt: u32,
     pub(super) never_started: u32,
-    /// An earlier attempt may have run: its end is never told as 'has not run'.
+    /// An earlier attempt may have run, so the outcome is never reported as 'has not run'.
     pub(super) maybe_ran: bool,
-    /// While it is queued: when it is refused, or a promise looks around anew.
+    /// While queued: when the activation is refused or, if journaled, asks peers again.
     gives_up_at: Option<Time>,
     /// The caller has left.
     cancelled: bool,
 }
 
-/// What is known of a body that the journal keeps.
+/// Bookkeeping for a journaled body.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Kept {
     bytes: u64,
-    /// The last request that it went with, once that has its answer.
+    /// The last request that carried the body, once that request is answered.
     pub(super) handed: Option<(NodeId, u64)>,
-    /// It is promised and not under way: asked for sooner or later.
+    /// Set while the activation is journaled but not in progress. The driver will submit it later.
     awaited: Option<ActionId>,
 }
 
 impl Kept {
-    /// Its action, while it is promised and not under way.
+    /// The activation's action, while the driver has yet to submit the activation.
     pub(super) fn awaited(&self) -> Option<&ActionId> {
         self.awaited.as_ref()
     }
@@ -94,13 +94,13 @@ impl Node {
         self.env.estimates.arrived(&name, self.now);
         let Some(action) = self.actions.get(&name) else { return };
         if action.deleted {
-            // Asked for before it was deleted, and once more now.
+            // The activation was accepted before its action was deleted, and is being resubmitted.
             return self.turn_away(id, Refusal::Deleted, attempt);
         }
         let queued = action.queue.len();
         let more_bytes = if self.kept.contains_key(&id) { 0 } else { body_bytes };
         let bytes = self.queued_bytes.saturating_add(self.kept_bytes).saturating_add(more_bytes);
-        // Promises may wait for long: half of the room is for others.
+        // Journaled activations may wait long, so they get only half of `queue_bytes`.
         let promised = if journaled { self.kept_bytes.saturating_add(more_bytes) } else { 0 };
         let too_many = bytes > self.cfg().queue_bytes || promised > self.cfg().queue_bytes / 2;
         if queued >= self.cfg().queue_per_action || (more_bytes > 0 && too_many) {
@@ -137,11 +137,11 @@ impl Node {
         self.touch(&name);
     }
 
-    /// It is not even queued.
+    /// Refuses an activation without queueing it.
     fn turn_away(&mut self, id: ActivationId, refusal: Refusal, attempt: u32) {
         let maybe_ran = attempt > 0;
         match refusal {
-            // Nothing will change that.
+            // These refusals are permanent, so a retry can't help.
             Refusal::Deleted | Refusal::GivenUp if maybe_ran => self.emit(Output::Indeterminate { activation: id }),
             refusal => self.emit_refusal(id, refusal, maybe_ran),
         }
@@ -172,7 +172,7 @@ impl Node {
         self.kept_bytes = (self.kept_bytes - before).saturating_add(bytes);
     }
 
-    /// What is kept is still to be asked for, or is under way.
+    /// Marks a journaled activation as awaiting submission (`Some`) or not (`None`).
     fn await_kept(&mut self, id: ActivationId, action: Option<ActionId>) {
         let Some(kept) = self.kept.get_mut(&id) else { return };
         let before = std::mem::replace(&mut kept.awaited, action.clone());
@@ -212,14 +212,14 @@ impl Node {
         }
     }
 
-    /// An own activation has its answer, whatever that says. None if it is a peer's.
+    /// Ends an own activation that got a response, successful or not. Returns `None` for a peer's activation.
     pub(super) fn answered(&mut self, id: ActivationId) -> Option<ActionId> {
         let ended = self.activations.remove(&id)?;
         self.record(|_| What::Ended { activation: id, end: End::Answered });
         Some(ended.action)
     }
 
-    /// Taken back before it was handed on.
+    /// Ends an activation that was withdrawn before dispatch.
     pub(super) fn withdrawn(&mut self, id: ActivationId) {
         if let Some(activation) = self.activations.remove(&id) {
             self.record(|_| What::Ended { activation: id, end: End::Withdrawn });
@@ -285,10 +285,10 @@ impl Node {
             RunEnd::NeverStarted => {
                 let Some(ended) = container.end_run(run, now) else { return };
                 self.requeue_never_started(ended.activation);
-                // It takes no runs any more; those that it has may well end.
+                // The container takes no new runs, but those in flight may still finish.
                 self.retire_for_good(number);
             }
-            // Nobody knows whether it still runs in there: its slot never returns.
+            // The run may still be executing in the container, so its slot is never freed.
             RunEnd::TimedOut | RunEnd::Lost => {
                 let Some(ended) = container.overdue(run) else { return };
                 let (activation, took) = (ended.activation, now.since(ended.started_at));
@@ -303,7 +303,7 @@ impl Node {
         self.end_if_retired(number);
     }
 
-    /// Its container was dead or gone before: only what the run tells of its activation counts.
+    /// Handles the end of a run whose container had already failed or been removed. Only the activation is affected.
     fn voided_run_finished(&mut self, run: RunId, end: RunEnd) {
         let Some(id) = self.voided.remove(&run) else { return };
         match end {
@@ -321,7 +321,7 @@ impl Node {
     pub(super) fn requeue_never_started(&mut self, id: ActivationId) {
         let Some(activation) = self.activations.get_mut(&id) else { return };
         activation.never_started += 1;
-        // Who had the container may start another.
+        // The owner of that container may start another.
         activation.forget_denials();
         if activation.never_started >= MOST_NEVER_STARTED {
             self.refuse(id, Refusal::StartFailed);
@@ -330,7 +330,8 @@ impl Node {
         }
     }
 
-    /// It certainly did not run where it was handed: told, since the journal may have noted that, and asked for anew.
+    /// Requeues an activation that certainly did not run at its target. Notifies the driver, because the journal may
+    /// have noted the dispatch.
     pub(super) fn came_back(&mut self, id: ActivationId) {
         if self.activations.contains_key(&id) {
             self.emit(Output::CameBack { activation: id });
@@ -338,7 +339,7 @@ impl Node {
         }
     }
 
-    /// Back to its old place, unless its caller has left or this node takes no more work.
+    /// Returns an activation to its old queue position, unless its caller has left or this node takes no more work.
     pub(super) fn requeue(&mut self, id: ActivationId) {
         let Some(activation) = self.activations.get(&id) else { return };
         if activation.cancelled {
@@ -355,13 +356,13 @@ impl Node {
         }
     }
 
-    /// How long an activation waits for a slot. Nobody waits for one that was promised.
+    /// How long an activation may wait for a slot. A journaled one has its own limit, because no caller is blocked.
     fn patience_us(&self, id: ActivationId) -> Micros {
         if self.kept.contains_key(&id) { self.cfg().max_promise_wait_us } else { self.cfg().max_queue_wait_us }
     }
 
-    /// Ends an activation that has not run, or of which nobody knows whether it has. Its task is told in any
-    /// case: it waits even when its caller has left.
+    /// Ends an activation that has not run or whose outcome is unknown. Its task is always notified, because the task
+    /// waits even after the caller has left.
     pub(super) fn refuse(&mut self, id: ActivationId, refusal: Refusal) {
         self.dequeue(id);
         let Some(activation) = self.activations.remove(&id) else { return };
@@ -373,7 +374,7 @@ impl Node {
         self.touch(&activation.action);
     }
 
-    /// Refuses all that wait; but for those that were promised, if these may wait on.
+    /// Refuses the action's queued activations. Journaled ones are included only if `promised_too`.
     pub(super) fn refuse_queue(&mut self, name: &ActionId, refusal: Refusal, promised_too: bool) {
         let Some(action) = self.actions.get(name) else { return };
         for id in action.queue.values().copied().collect::<Vec<_>>() {
@@ -383,7 +384,7 @@ impl Node {
         }
     }
 
-    /// Refuses those that have waited since before that moment, and were not promised.
+    /// Refuses the activations that have waited since before `since`, except journaled ones.
     pub(super) fn refuse_waiting_since(&mut self, name: &ActionId, since: Time) {
         let Some(action) = self.actions.get(name) else { return };
         for id in action.queue.values().copied().collect::<Vec<_>>() {

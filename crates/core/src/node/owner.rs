@@ -35,9 +35,9 @@ impl Node {
                 }
                 return self.answer_reserve(&request, answer);
             }
-            // The first copy's answer, when it comes, is for both.
+            // The pending response to the first copy also answers this one.
             Admission::Again(Answer::Waiting) => return,
-            // A number used for another sort of request: a mistake of the holder's.
+            // The request is stale, or the holder wrongly reused its number for another kind of request.
             Admission::Again(_) | Admission::Stale => {
                 return self.answer_reserve(&request, ReserveAnswer::Denied(Denial::StaleRequest));
             }
@@ -67,7 +67,7 @@ impl Node {
         {
             return self.grant(number, &reserve);
         }
-        // Nobody here has to go for a peer: without room it does better to ask another at once.
+        // No container is evicted for a peer. If memory is short, the peer should ask another node at once.
         let (starts, has_room) = (reserve.start && self.may_start(&name), self.has_room(memory_mb));
         if reserve.wait_us > 0 && ((starts && has_room) || (self.worth_waiting(&name) && self.serves_soon(&name, 1))) {
             return self.wait_for_slot(reserve);
@@ -226,13 +226,13 @@ impl Node {
         idle.min_by_key(|(number, c)| (c.free() == 0, c.free(), *number)).map(|(number, _)| number)
     }
 
-    /// The same for a lease: a round with the last word lets none begin.
+    /// Like `idle_container`, for a lease. Skips containers whose open round has the last word.
     pub(super) fn grantable(&self, name: &ActionId) -> Option<u64> {
         self.idle_container(name, |c| !c.intent.as_ref().is_some_and(|intent| intent.last_word))
     }
 
-    /// Sees to it that so many slots are free, as far as nothing runs on them: leases end early for whoever wants a slot
-    /// now. Their holders are told; a run that is faster than the word is refused.
+    /// Takes idle slots back from leases until `wanted` slots are free, if possible. The holders get a recall. A run
+    /// sent before the recall arrives is refused.
     pub(super) fn free_slots(&mut self, number: u64, wanted: u32) {
         while let Some(container) = self.containers.get_mut(&number)
             && container.free() < wanted

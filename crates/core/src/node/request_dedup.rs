@@ -1,13 +1,12 @@
-//! What was answered to which request of which holder: a late or repeated copy gets the same answer and
-//! changes nothing.
+//! Request deduplication: a late or repeated copy of a request gets the stored answer and changes nothing.
 //!
-//! Nothing here is persisted: a request is meant for one owner epoch, and another epoch refuses it. Of a holder's
-//! earlier epochs nothing new is taken, but what was run for them stays known: a holder that was killed asks for that
-//! again, in its next life.
+//! Nothing is persisted, because a request addresses one owner epoch and any other epoch refuses it. New requests from
+//! a holder's earlier epochs are refused. The runs of those epochs stay known, because a holder that crashed asks for
+//! their outcomes after its restart.
 //!
-//! Holders come and go, and each leaves answers. When there are too many, one that is gone is *closed*: of its answers
-//! nothing is known any more, and all numbers that it has used are refused. When too many are closed, the oldest is
-//! forgotten, and with it whoever is as old and not known here: it may be that one.
+//! When there are too many holders, a departed one is *closed*: its answers are dropped, and all request numbers that
+//! it used are refused. When too many are closed, the oldest is *forgotten*. From then on, an unknown holder whose
+//! epoch is no newer is refused, because it may be the forgotten one.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::ids::{Epoch, NodeId, RequestId, RunId};
 use crate::output::{ReserveAnswer, RunRefusal};
 
-/// Holders known, the closed ones included, for each whose answers may be kept.
+/// The limit on known holders, closed ones included, as a multiple of the limit on holders with stored answers.
 const KNOWN_FOR_KEPT: usize = 4;
 /// Earlier epochs of one holder whose runs are remembered.
 const MOST_FORMER: usize = 4;
@@ -30,9 +29,9 @@ pub(super) struct RequestDedup {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 struct Holder {
     epoch: Epoch,
-    /// Runs of earlier epochs, and from which number on all of them are there.
+    /// Runs of earlier epochs, with the request number from which each epoch's list is complete.
     former: BTreeMap<Epoch, Former>,
-    /// The newest epoch of which that is not remembered.
+    /// The newest epoch whose runs are no longer remembered.
     dropped: Epoch,
     open_from: u64,
     answers: BTreeMap<u64, Answer>,
@@ -63,9 +62,9 @@ pub(super) enum Admission {
     /// The first copy.
     New,
     Again(Answer),
-    /// A number that the holder has closed, or of an older epoch of it that nobody remembers.
+    /// The holder has closed this number, or the request is from a forgotten epoch of the holder.
     Stale,
-    /// Of an older epoch of the holder: nothing was begun for it, and nothing will be.
+    /// From an older epoch of the holder. The request was never executed and never will be.
     NotTaken,
     Full,
 }
@@ -77,7 +76,7 @@ impl RequestDedup {
         let one_too_many = self.is_full_for(&request.holder, most_holders);
         let holder = match self.holders.entry(request.holder.clone()) {
             Entry::Occupied(known) => known.into_mut(),
-            // Nothing is kept of one that has closed the only number it tells of.
+            // Store nothing for an unknown holder that may have been forgotten, or whose request is already closed.
             Entry::Vacant(_) if request.epoch <= self.forgotten || request.number < open_from => {
                 return Admission::Stale;
             }
@@ -101,7 +100,7 @@ impl RequestDedup {
             return Admission::Stale;
         }
         if one_too_many {
-            // For good: a later copy of it must not be the first one.
+            // Refuse permanently, so that a later copy is not admitted as new.
             holder.open_from = number.saturating_add(1);
             return Admission::Full;
         }
@@ -121,15 +120,15 @@ impl RequestDedup {
         Admission::New
     }
 
-    /// Whether that holder, of whom no answer is kept, would be one too many.
+    /// Whether `holder` has no stored answers and would exceed the limit.
     pub(super) fn is_full_for(&self, holder: &NodeId, most: usize) -> bool {
         self.holders.len() >= most
             && !self.holders.get(holder).is_some_and(Holder::is_kept)
             && self.holders.values().filter(|holder| holder.is_kept()).count() >= most
     }
 
-    /// For one that asks: closes a holder that is not in use and has nothing under way here, the oldest of them; and
-    /// forgets of the others that are closed what there is no room for.
+    /// Makes room for a requesting holder. Closes the oldest holder that is not in use and has nothing in progress
+    /// here, and forgets other closed holders beyond the limit.
     pub(super) fn make_room(
         &mut self,
         asks: &NodeId,
@@ -167,14 +166,14 @@ impl RequestDedup {
         self.holders.remove(holder);
     }
 
-    /// Whether a newer epoch of the holder, or a closed number, has made this request void meanwhile.
+    /// Whether the request is still valid: the holder has neither restarted nor closed its number.
     pub(super) fn is_open(&self, request: &RequestId) -> bool {
         self.holders.get(&request.holder).is_some_and(|h| h.epoch == request.epoch && request.number >= h.open_from)
     }
 }
 
 impl Holder {
-    /// A newer life of the holder: from here on nothing is begun for an older one.
+    /// Switches to a newer epoch of the holder. No request of an older epoch is executed from now on.
     fn begin(&mut self, epoch: Epoch) {
         let before = std::mem::take(self);
         (self.former, self.dropped, self.epoch) = (before.former, before.dropped, epoch);
@@ -190,12 +189,12 @@ impl Holder {
         }
     }
 
-    /// A request of an older epoch: what was run for it is known, and nothing else was.
+    /// Looks up a request of an older epoch. Such a request may join its run, but never starts one.
     fn admit_former(&self, request: &RequestId) -> Admission {
         match self.former.get(&request.epoch) {
             Some(former) if request.number < former.open_from => Admission::Stale,
             Some(former) => former.answers.get(&request.number).cloned().map_or(Admission::NotTaken, Admission::Again),
-            // An epoch that nothing came of.
+            // No run was started for that epoch.
             None if request.epoch > self.dropped => Admission::NotTaken,
             None => Admission::Stale,
         }
@@ -205,13 +204,13 @@ impl Holder {
         !self.answers.is_empty() || self.former.values().any(|former| !former.answers.is_empty())
     }
 
-    /// Whether it waits for something here, or one of these runs is its.
+    /// Whether the holder has a waiting request here, or one of `runs`.
     fn has_under_way(&self, runs: &BTreeSet<RunId>) -> bool {
         let mut answers = self.answers.values().chain(self.former.values().flat_map(|former| former.answers.values()));
         answers.any(|answer| *answer == Answer::Waiting || answer.run().is_some_and(|run| runs.contains(&run)))
     }
 
-    /// Keeps of it only what is refused from now on: all numbers that it has used, and all earlier epochs.
+    /// Drops the holder's answers. All numbers that it used, and all its earlier epochs, are refused from now on.
     fn close(&mut self) {
         let used = self.answers.last_key_value().map(|(number, _)| *number).max(self.full.map(|(_, last)| last));
         self.open_from = self.open_from.max(used.map_or(0, |number| number.saturating_add(1)));
@@ -221,7 +220,7 @@ impl Holder {
 }
 
 impl Answer {
-    /// The run that it began.
+    /// The run that the request started.
     fn run(&self) -> Option<RunId> {
         match self {
             Answer::Run { run } | Answer::Reserve(ReserveAnswer::Granted { run: Some(run), .. }) => Some(*run),

@@ -10,10 +10,10 @@ use crate::time::{Micros, SECOND, Time};
 /// Sends of one request whose outcome is unknown, the first included.
 pub(super) const MOST_TRIES: u32 = 2;
 
-/// A peer that is well answers a Reserve within that, whatever it may wait besides.
+/// A healthy peer answers a Reserve within this time, plus the wait that the Reserve allows.
 const ANSWERS_WITHIN: Micros = SECOND;
 
-/// A retry's own time, at least.
+/// The minimum timeout of a retry.
 pub(super) const RETRY_AT_LEAST: Micros = SECOND;
 
 /// A request under way at a peer.
@@ -27,13 +27,13 @@ pub(super) enum OutRequest {
 pub(super) struct OutReserve {
     pub(super) send: SendReserve,
     pub(super) run: Option<ActivationId>,
-    /// The grant came; the run that went along is still out.
+    /// The grant has arrived, and the attached run is still in flight.
     pub(super) granted: bool,
     /// The lease that it made.
     pub(super) lease: Option<LeaseKey>,
     pub(super) sent_at: Time,
     pub(super) tries: u32,
-    /// A send of unknown fate came before: only this epoch's own word is proof that it did not run.
+    /// An earlier send has an unknown outcome. Only the addressed owner epoch can confirm that it did not run.
     pub(super) unsure: bool,
     /// Recalls of leases that are not known here: one of them may be overtaking this request's grant.
     pub(super) early_recalls: BTreeSet<Fence>,
@@ -103,7 +103,7 @@ impl OutRequest {
         }
     }
 
-    /// Whose body it carries.
+    /// The activation whose body the request carries.
     pub(super) fn activation(&self) -> Option<ActivationId> {
         match self {
             OutRequest::Reserve(r) => r.run,
@@ -112,7 +112,7 @@ impl OutRequest {
     }
 }
 
-/// How long a retry may take: what the first send left, and enough to fetch an outcome that is there.
+/// The timeout of a retry: the rest of the original timeout, but at least enough to fetch a stored outcome.
 pub(super) fn left(now: Time, reserve: &OutReserve) -> Micros {
     reserve.send.timeout_us.saturating_sub(now.since(reserve.sent_at)).max(RETRY_AT_LEAST)
 }
@@ -163,7 +163,7 @@ impl Node {
         })
     }
 
-    /// Its outcome is known, or given up.
+    /// Closes a request whose outcome is known or no longer awaited.
     pub(super) fn close_request(&mut self, number: u64) {
         let Some(request) = self.take_request(number) else { return };
         let (to, activation) = (request.to().clone(), request.activation());
@@ -178,7 +178,7 @@ impl Node {
         }
     }
 
-    /// It was not sent in the end.
+    /// Drops a request that was never sent.
     pub(super) fn drop_request(&mut self, number: u64) {
         if let Some(request) = self.take_request(number) {
             self.owner_may_forget(request.to(), number);
@@ -193,7 +193,7 @@ impl Node {
         Some(request)
     }
 
-    /// Nobody will ask for the answer to that request any more.
+    /// Lets the owner drop its answer to a request that will not be retried.
     pub(super) fn owner_may_forget(&mut self, to: &NodeId, number: u64) {
         if let Some(peer) = self.peers.get_mut(to) {
             peer.open.remove(&number);

@@ -1,5 +1,5 @@
 //! The start stage that all actions share: permits and memory, by deficit round robin between namespaces.
-//! When memory is short, the containers worth least are asked for by urgent intents.
+//! When memory is short, urgent intents evict the containers worth least.
 
 use super::{Node, Timer};
 use crate::container::{Cause, Container, Lifecycle};
@@ -9,7 +9,7 @@ use crate::output::{Event, IntentKind, Output};
 use crate::policy::KeepView;
 use crate::time::{MS, Micros, SECOND, Time};
 
-/// Containers of an action whose removal began so lately and does not end, before the engine is asked for another one.
+/// An action gets no new start while this many of its removals, begun within `STUCK_LATELY_US`, are stuck.
 const MOST_STUCK: usize = 2;
 const STUCK_LATELY_US: Micros = 60 * SECOND;
 
@@ -42,7 +42,7 @@ impl Node {
     pub(super) fn may_start(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let rests = action.starts_rest_until.is_some_and(|until| self.now < until);
-        // What an engine that hangs makes of starts keeps its memory: it gets one now and then.
+        // Containers that a hung engine can't remove keep their memory, so limit the rate of new starts.
         let lately = |c: &&Container| self.is_stuck(c) && self.now.since(c.since) < STUCK_LATELY_US;
         let stuck = action.containers.iter().filter_map(|n| self.containers.get(n)).filter(lately);
         let rests = rests || stuck.count() >= MOST_STUCK;
@@ -66,7 +66,7 @@ impl Node {
             let (name, asked_at) = (request.action.clone(), request.asked_at);
             let free_mb = self.cfg().memory_mb.saturating_sub(self.memory_used_mb);
             let fits = needed_mb <= free_mb;
-            // For one that a peer asked for nobody here has to go.
+            // No container is evicted for a start that a peer requested.
             let for_a_peer = self.actions.get(&name).is_none_or(|a| a.queue.is_empty());
             let given_up = !self.still_needed(&name) || (for_a_peer && !fits);
             if fits || given_up {
@@ -79,8 +79,8 @@ impl Node {
                 continue;
             }
             let room_comes = self.make_room(needed_mb);
-            // A start that fits passes one that waits for room; but not for so long that this one never gets the
-            // room that is made for it.
+            // A start that fits may overtake one that waits for memory, but only for a limited time. Otherwise the
+            // waiting start might never get the memory freed for it.
             if room_comes && self.now.since(asked_at) >= self.cfg().max_memory_wait_us / 2 {
                 return;
             }
@@ -204,8 +204,8 @@ impl Node {
         });
     }
 
-    /// Opens urgent intents on the containers worth least, until what they hold is enough. Whether enough room is on
-    /// its way.
+    /// Opens urgent intents on the containers worth least until their memory suffices. Returns whether enough memory is
+    /// being freed.
     fn make_room(&mut self, needed_mb: u64) -> bool {
         let limit = self.cfg().memory_mb;
         let leaving: u64 = self
@@ -219,7 +219,7 @@ impl Node {
         victims.sort_unstable();
         let memory = |n: &u64| self.containers.get(n).map_or(0, |c| c.memory_mb);
         if victims.iter().map(|(_, n)| memory(n)).sum::<u64>() < short {
-            // All of them together are not enough: none goes for nothing.
+            // Evicting all candidates would not free enough, so evict none.
             victims.clear();
         }
         for (_, number) in victims {
@@ -232,12 +232,12 @@ impl Node {
                 self.note(Event::Evicting { container: number, needed_mb });
             }
         }
-        // Looked at again soon: runs end, holds pass.
+        // Retry soon, because runs end and veto holds expire.
         self.arm_stage(self.now + 100 * MS);
         short == 0
     }
 
-    /// Containers that may be asked for, with what each is worth: unused, past their first run and their grace.
+    /// Eviction candidates with their worth: unused containers past their first run and their grace.
     fn victims(&self) -> Vec<(u64, u64)> {
         let eligible = self.containers.iter().filter(|(_, c)| {
             let rested = match c.state() {
@@ -245,7 +245,7 @@ impl Node {
                 Lifecycle::Warm => self.now.since(c.idle_since) >= self.cfg().pause_after_us(c.slots),
                 _ => false,
             };
-            // One that nobody needed in the end has had its time too.
+            // A container that never ran becomes eligible once it is as old as the pause grace.
             let used = c.runs_ended > 0 || self.now.since(c.created_at) >= self.cfg().pause_after_us(c.slots);
             rested && used && c.unused() && c.intent.is_none() && self.now >= c.rounds.hold_until
         });

@@ -46,7 +46,7 @@ impl Node {
             if waiting.reserve.revision != action.spec.revision {
                 self.deny_waiting(&request, Denial::StaleRevision);
             } else if !self.answers.is_open(&request) {
-                // Its holder has closed it, or is another life of it now: nobody waits for the answer.
+                // The holder has closed the request or restarted, so it no longer expects a response.
                 self.deny_waiting(&request, Denial::StaleRequest);
             } else if let Some(number) = self.grantable(name) {
                 let Some(waiting) = self.forget_waiting(&request) else { return };
@@ -57,11 +57,11 @@ impl Node {
         }
     }
 
-    /// Makes a start for peers that asked for one and find nothing here.
+    /// Queues a start for peers that requested one and find no slot here.
     pub(super) fn start_for_waiting(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         let asked = action.waiting.values().filter_map(|r| self.waiting.get(r)).any(|w| w.reserve.start);
-        // What was room when it asked may be none now.
+        // Memory that was free when the peer asked may be taken by now.
         if asked && self.has_room(action.spec.memory_mb) && !self.slot_comes(name) && self.still_needed(name) {
             self.request_start(name);
         }
@@ -91,7 +91,7 @@ impl Node {
     pub(super) fn wait_end(&mut self, request: &RequestId) {
         let Some(name) = self.waiting.get(request).map(|waiting| waiting.reserve.action.clone()) else { return };
         self.deny_waiting(request, if self.still_comes(&name) { Denial::StillComing } else { Denial::NoCapacity });
-        // That may have been the last that this node had to do with the action.
+        // The action may now be unused on this node.
         self.touch(&name);
     }
 
@@ -181,7 +181,7 @@ impl Node {
             })
     }
 
-    /// Nothing of what peers wait for here will come.
+    /// Denies all Reserves that wait here for the action.
     pub(super) fn deny_all_waiting(&mut self, name: &ActionId, denial: Denial) {
         let waiting = self.actions.get(name).map_or_else(Vec::new, |a| a.waiting.values().cloned().collect());
         for request in waiting {
