@@ -40,13 +40,14 @@ pub struct Config {
     pub max_wait_us: Micros,
     /// The longest a start waits for memory.
     pub max_memory_wait_us: Micros,
-    /// The longest an activation waits before it is refused: longer than a caller waits for a 202. And one that was
-    /// promised, whose caller has gone.
+    /// The longest an activation waits before it is refused: longer than a caller waits for a 202.
+    /// `max_promise_wait_us` is the limit for a journaled activation.
     pub max_queue_wait_us: Micros,
     pub max_promise_wait_us: Micros,
     /// Memory for containers on this node.
     pub memory_mb: u64,
-    /// It was told of no peer, and knew none before: as long as none comes, nobody else can do what this node can't.
+    /// The node has no configured or previously known peer. Until one joins, work that this node can't run has nowhere
+    /// to go.
     pub alone: bool,
     /// Engine calls of one sort at a time.
     pub parallel_starts: usize,
@@ -60,7 +61,7 @@ pub struct Config {
     pub waiting_per_action: usize,
     /// Actions whose adverts one peer may have here, and this node gossips.
     pub adverts_per_peer: usize,
-    /// Least time between two adverts of one action, but for the one that tells of the first free slots.
+    /// Minimum time between two adverts of one action. An advert of the first free slots is exempt.
     pub advert_interval_us: Micros,
     /// How often a backlog is looked at again.
     pub decide_interval_us: Micros,
@@ -146,12 +147,12 @@ impl Config {
         Ok(())
     }
 
-    /// How long a peer may hold a Reserve: of the lease, which counts from its request on, some has to be left.
+    /// How long a peer may hold a Reserve. The lease counts from the request, so the wait must leave some of the ttl.
     pub fn longest_wait_us(&self) -> Micros {
         self.max_wait_us.min(self.ttl_us / 2)
     }
 
-    /// How soon gossip should have told of a change at a peer.
+    /// The time within which gossip should deliver a change at a peer.
     pub fn news_within_us(&self) -> Micros {
         self.advert_interval_us + 4 * self.gossip_interval_us
     }

@@ -1,12 +1,11 @@
-//! Which nodes keep a copy of what the mesh must not lose. Each node decides it alone; all that see the same nodes decide
-//! the same.
+//! Replica placement. Each node computes it locally, and nodes with the same membership view agree.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use crate::ids::{Fnv, NodeId};
 
-/// Copies of each thing, where there are as many nodes.
+/// The replication factor, given enough nodes.
 pub const COPIES: usize = 3;
 
 /// All of `nodes` in rendezvous order for that key: the first [`COPIES`] are to have a copy. When one goes the next takes
@@ -17,7 +16,7 @@ pub fn in_order<'n>(key: &str, nodes: impl IntoIterator<Item = &'n NodeId>) -> V
     nodes
 }
 
-/// Whether that node is among the first ones, beside those others.
+/// Whether `node` is to keep a copy of `key` in a mesh with `others`.
 pub fn keeps<'n>(node: &NodeId, key: &str, others: impl IntoIterator<Item = &'n NodeId>) -> bool {
     let own = (weight(key, node), node);
     others.into_iter().filter(|other| (weight(key, other), *other) > own).take(COPIES).count() < COPIES

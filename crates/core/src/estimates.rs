@@ -1,5 +1,5 @@
-//! Measured figures: what the cost rule decides by. They are kept apart from the protocol's state, so that a
-//! model can freeze them; nothing safe depends on them.
+//! Measurements that feed the cost rule. They are separate from the protocol state so that a model checker can freeze
+//! them. Safety does not depend on them.
 //!
 //! All averages are exponential with weight 1/8, in fixed point: figures are kept times eight.
 
@@ -83,8 +83,8 @@ impl Estimates {
         self.starts.get(image).and_then(Ewma::value).unwrap_or(FIRST_START)
     }
 
-    /// Until one was measured it counts as cheaper than a start, whatever that costs, and later never as dearer: after a
-    /// few slow ones there would be no other.
+    /// The estimated resume time. It is below `start_us` until measured, and capped at `start_us` afterwards. Without
+    /// the cap, a few slow resumes would prevent all further ones.
     pub fn resume(&self, start_us: Micros) -> Micros {
         self.resume.value().unwrap_or(FIRST_RESUME.min(start_us / 2)).min(start_us)
     }
@@ -98,7 +98,7 @@ impl Estimates {
         self.peers.get(peer)?.rtt.value()
     }
 
-    /// Assumes that a start takes as long, and a resume half of that, as if it had been measured.
+    /// Sets the start estimate to `start_us` and the resume estimate to half of it, as if measured.
     pub fn assuming_start(mut self, image: &str, start_us: Micros) -> Self {
         self.starts.entry(image.into()).or_default().add(start_us);
         self.resume.add(start_us / 2);

@@ -23,7 +23,7 @@ struct Line<T> {
     deficit: u64,
     /// Whether this turn's quantum was added.
     credited: bool,
-    /// How many had passed when one of these did last, or this line began.
+    /// The value of `passes` when this namespace last overtook, or when its line was created.
     passed_at: u64,
 }
 
@@ -66,8 +66,8 @@ impl<T> FairQueue<T> {
         Some(item)
     }
 
-    /// An item that `fits`, out of turn: the oldest such of the namespace that has not passed for longest. It costs that
-    /// no turn.
+    /// Takes an item that `fits` out of turn: the oldest one of the namespace that overtook least recently. The
+    /// namespace keeps its turn.
     pub fn take_fitting(&mut self, fits: impl Fn(u64) -> bool) -> Option<T> {
         let fitting = |name: &Arc<str>| {
             let line = self.namespaces.get(name)?;

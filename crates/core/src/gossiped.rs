@@ -1,5 +1,5 @@
-//! Adverts and intents as texts, the way gossip carries them. What can't be read is `None`, never guessed; what a newer
-//! version adds stands behind the rest, and is left out.
+//! The text encoding of adverts and intents in gossip. Malformed text parses to `None`. Newer versions append their
+//! fields, and the parser ignores those.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ impl fmt::Display for Advert {
     }
 }
 
-/// The owner is whoever gossips it, in its present epoch.
+/// The owner and its epoch are omitted: they are those of the gossiping node.
 impl fmt::Display for IntentNotice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = match self.kind {

@@ -1,4 +1,4 @@
-//! What happened, as the nodes tell it: one append-only history, and the invariants that judge it.
+//! The append-only history that nodes record, and the invariants checked against it.
 //!
 //! A node whose history is on ([`Node::with_history`](crate::Node::with_history)) pushes an
 //! [`Output::History`] for whatever the protocol promises something about: who granted, ran,
@@ -33,12 +33,13 @@ pub struct Record {
     pub at: Time,
     pub node: NodeId,
     pub epoch: Epoch,
-    /// Number of the step in this life of the node, from 1: what one step did is one thing. 0 if it was none of its own.
+    /// The step number within the node's epoch, from 1. Records of one step are atomic. 0 for a record outside any
+    /// step.
     pub step: u64,
     pub what: What,
 }
 
-/// The numbers that a node has promised to keep.
+/// The configured limits that the invariants hold a node to.
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Premises {
@@ -48,13 +49,13 @@ pub struct Premises {
     pub late_after_us: Micros,
     pub max_hold_us: Micros,
     pub memory_mb: u64,
-    /// The longest an activation waits before it is refused; 0 if that was not told.
+    /// The longest an activation waits before it is refused; 0 if not recorded.
     #[cfg_attr(feature = "serde", serde(default))]
     pub max_wait_us: Micros,
-    /// The same of one that was promised.
+    /// The same limit for a journaled activation.
     #[cfg_attr(feature = "serde", serde(default))]
     pub max_promise_wait_us: Micros,
-    /// From the first round on an unused container to the last that can follow it; 0 if that was not told.
+    /// The longest time from the first round on an unused container to the last; 0 if not recorded.
     #[cfg_attr(feature = "serde", serde(default))]
     pub rounds_within_us: Micros,
 }
@@ -63,9 +64,9 @@ pub struct Premises {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum What {
-    /// A life of the node begins; all that an earlier one had is gone.
+    /// A new epoch of the node begins. The state of earlier epochs is gone.
     Began(Premises),
-    /// It ends and leaves its idle containers to the next one.
+    /// The node shuts down and leaves its idle containers to its next epoch.
     HandsOver,
 
     // Own activations.
@@ -74,7 +75,7 @@ pub enum What {
         activation: ActivationId,
         idempotent: bool,
         attempt: u32,
-        /// The action's; 0 if that was not told.
+        /// The action's timeout; 0 if not recorded.
         #[cfg_attr(feature = "serde", serde(default))]
         timeout_us: Micros,
     },
@@ -84,7 +85,7 @@ pub enum What {
         request: RequestId,
         lease: Option<Fence>,
     },
-    /// What was heard of a body that was sent.
+    /// The origin learned the fate of a body that it sent.
     Heard {
         request: RequestId,
         heard: Heard,
@@ -99,12 +100,12 @@ pub enum What {
         owner_epoch: Epoch,
     },
 
-    // What is promised for a 202, told by whoever keeps the journal.
-    /// It is on disk, and its caller is about to hear of it.
+    // Asynchronous activations (202), recorded by the journal.
+    /// The activation is on disk, and its caller is about to get the 202.
     Promised {
         activation: ActivationId,
     },
-    /// The record of what was promised is on its way to the disk, where it takes the promise's place.
+    /// The activation's record is being written to disk, where it replaces the journal entry.
     Recording {
         activation: ActivationId,
     },
@@ -115,18 +116,18 @@ pub enum What {
     TakenOver {
         activation: ActivationId,
     },
-    /// What a life of the node finds promised when it begins. `folder` is that of its data, by a name that no other has.
+    /// The pending activations that the node finds in its journal at startup. `folder` uniquely names its data folder.
     Owes {
         folder: String,
         activations: Vec<ActivationId>,
     },
 
     // Own containers.
-    /// A container that an earlier life has left.
+    /// A container left by an earlier epoch.
     Found {
         container: ContainerId,
     },
-    /// It is taken over, or the engine was told to end it.
+    /// The found container was adopted, or the engine was asked to remove it.
     Settled {
         container: ContainerId,
     },
@@ -135,7 +136,7 @@ pub enum What {
         action: ActionId,
         memory_mb: u64,
     },
-    /// It waits no more.
+    /// A start left the queue.
     StartLeft {
         action: ActionId,
         memory_mb: u64,
@@ -205,12 +206,12 @@ pub enum What {
         fence: Fence,
     },
 
-    // What the container itself sees, told by whoever runs it.
+    // The container's own view, recorded by the driver.
     Entered {
         container: u64,
         run: RunId,
     },
-    /// It has answered.
+    /// The container has responded.
     Left {
         container: u64,
         run: RunId,
@@ -249,7 +250,7 @@ pub enum What {
         peer: NodeId,
         epoch: Epoch,
     },
-    /// This node takes a peer for live in that epoch.
+    /// This node considers a peer live in that epoch.
     PeerUp {
         peer: NodeId,
         epoch: Epoch,
@@ -267,7 +268,7 @@ pub enum What {
 pub enum LeftStage {
     /// Its namespace's turn was used for it, whether it was still needed then or not.
     InTurn,
-    /// It fits, and passes one whose turn it is and that waits for room.
+    /// The start fits in memory and overtakes the one in turn, which waits for memory.
     Passing,
     /// It waited too long, or its action can't be started here any more.
     Dropped,
@@ -285,13 +286,13 @@ pub struct OnLease {
     pub renewed: bool,
 }
 
-/// What an origin hears of a body that it sent.
+/// What an origin learns about a body that it sent.
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Heard {
-    /// The owner it was meant for has spoken: it ran, or it will not.
+    /// The addressed owner responded: the body ran, or never will.
     Settled,
-    /// Somebody else refused: another epoch, or one that has closed the request.
+    /// An inconclusive refusal: from another epoch, or from an owner that has closed the request.
     Refused,
     /// This send provably never left.
     NeverLeft,
@@ -304,17 +305,17 @@ pub enum End {
     Answered,
     /// It has not run and will not.
     Refused,
-    /// Asked for again by whoever keeps it, and not taken now: an earlier attempt may have run.
+    /// The activation was resubmitted and is deferred. An earlier attempt may have run.
     PutOff,
     Indeterminate,
     /// Its caller left while it waited.
     Dropped,
-    /// Taken back before it was handed on; it may be asked for once more.
+    /// Withdrawn before dispatch. The activation may be resubmitted.
     Withdrawn,
 }
 
 impl What {
-    /// What an input tells by itself, before the node has looked at it.
+    /// The record that follows from an input alone, before the node handles it.
     pub(crate) fn of_input(input: &Input) -> Option<What> {
         let heard = |request: &RequestId, heard| Some(What::Heard { request: request.clone(), heard });
         match input {
@@ -345,7 +346,7 @@ impl What {
         }
     }
 
-    /// What an output tells by itself; where more is to be told than it carries, the step does so.
+    /// The record that follows from an output alone. The step itself emits records that need more data.
     pub(crate) fn of_output(output: &Output) -> Option<What> {
         match output {
             Output::SendRun(send) => {

@@ -1,4 +1,4 @@
-//! Names of things, and what orders them.
+//! Identifiers and their ordering.
 
 use std::fmt;
 use std::str::FromStr;
@@ -129,7 +129,7 @@ impl FromStr for IntentId {
     }
 }
 
-/// A text that should name something and doesn't.
+/// A text that is not a valid identifier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is no {what} id: it should look like {form}")]
 pub struct BadId {
@@ -138,7 +138,7 @@ pub struct BadId {
     form: &'static str,
 }
 
-/// (holder, holder epoch, number): makes a Reserve or a Run one thing, however often it arrives.
+/// (holder, holder epoch, number): identifies a Reserve or a Run across retries and duplicates.
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
@@ -206,7 +206,7 @@ pub struct Revision {
     pub node: NodeId,
 }
 
-/// The counter in base 36: it is an epoch, mostly.
+/// Shows the counter in base 36, because it is usually an epoch.
 impl fmt::Display for Revision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", Base36(self.counter), self.node)
@@ -224,7 +224,7 @@ pub struct ActionSpec {
     pub timeout_us: Micros,
     /// Whether a run of unknown outcome may be made again.
     pub idempotent: bool,
-    /// What start and resume estimates are kept by.
+    /// The key for start and resume estimates.
     pub image: Arc<str>,
 }
 

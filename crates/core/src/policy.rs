@@ -48,8 +48,8 @@ impl VetoPolicy for DemandVeto {
     }
 }
 
-/// How much a warm container is worth keeping: the lowest goes first when memory is short, and how long a
-/// paused one is kept when it is not.
+/// Decides how much a warm container is worth, and how long a paused one is kept. When memory is short, the lowest
+/// value is evicted first.
 pub trait KeepAlive: Debug + Send + Sync {
     fn value(&self, view: &KeepView) -> u64;
 
@@ -66,7 +66,7 @@ pub struct KeepView {
     pub memory_mb: u64,
     /// Whether this node counts it as the last warm copy in the mesh.
     pub last_copy: bool,
-    /// The value of the container that had been evicted last when this one was used last: so it ages against others.
+    /// The eviction clock (the value of the last evicted container) at this container's last use. It provides ageing.
     pub clock: u64,
 }
 

@@ -21,7 +21,7 @@ const MOST_VOTE_WEIGHT: usize = 1 << 20;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PairId(pub u128);
 
-/// What a node is to a pair.
+/// A node's role in a pair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     Primary,
@@ -150,7 +150,7 @@ pub enum PairState {
     Abandoned,
 }
 
-/// How far one journal entry has got at the node that owes it. Versions count the entry's changes, from 1.
+/// The replication progress of one journal entry at the node responsible for it. Versions count changes, from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Replica {
     pub activation: ActivationId,

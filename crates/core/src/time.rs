@@ -17,8 +17,7 @@ pub const SECOND: Micros = 1_000_000;
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Time(pub u64);
 
-/// As the one thing here that is written as `i128`: a model checker's hasher can so tell moments from other numbers,
-/// and take them relative to now.
+/// Only timestamps are hashed as `i128`, so a model checker's hasher can recognise them and make them relative to now.
 impl Hash for Time {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_i128(i128::from(self.0));

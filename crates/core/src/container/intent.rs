@@ -36,12 +36,12 @@ pub enum Cause {
     Force,
 }
 
-/// How a window that has closed is to be taken.
+/// The outcome of a closed window.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Closing {
     Commit,
     Vetoed,
-    /// Too late: nobody knows what was said meanwhile.
+    /// The owner noticed the close too late and may have missed vetoes.
     Late,
 }
 
@@ -76,7 +76,7 @@ impl OpenIntent {
     }
 }
 
-/// What earlier rounds left behind.
+/// State carried over from earlier rounds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Rounds {
     last: u32,

@@ -7,11 +7,11 @@ use crate::mutations::{Mutation, on};
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lifecycle {
-    /// The engine makes it.
+    /// The engine is creating the container.
     Starting,
     /// Its runtime loads the action's code.
     Initializing,
-    /// It outlived an earlier life of this node; it takes nothing until what still runs in it has ended.
+    /// The container survived from an earlier epoch. It takes no work until its old runs have ended.
     Adopting,
     /// It takes runs: idle, busy or full.
     Warm,
@@ -19,12 +19,12 @@ pub enum Lifecycle {
     Pausing,
     Paused,
     Resuming,
-    /// It takes nothing new and goes when its last lease and run have ended.
+    /// The container takes no new work, and is removed when its last lease and run have ended.
     Retiring,
     /// The engine removes it; there is no way back.
     Removing,
     Removed,
-    /// It never came up, or its engine can't tell what it is in.
+    /// The container never came up, died, or is in a state that the engine can't determine.
     Failed,
 }
 
@@ -70,7 +70,8 @@ impl Lifecycle {
         if legal { Ok(to) } else { Err(IllegalMove { from: self, to }) }
     }
 
-    /// Whether it has the action's code loaded and stays: one more copy. The engine's work on it changes nothing.
+    /// Whether the container counts as a copy: it has the code loaded and is not ending. Pausing or resuming ones
+    /// count.
     pub fn is_copy(self) -> bool {
         matches!(self, Lifecycle::Warm | Lifecycle::Pausing | Lifecycle::Paused | Lifecycle::Resuming)
     }

@@ -1,4 +1,4 @@
-//! The invariants of docs/protocol.md that a history can tell, one a file.
+//! The invariants of docs/protocol.md that can be checked against a history, one per file.
 
 mod a1_started_at_most_once;
 mod a2_indeterminate_iff_unknown;
@@ -40,29 +40,29 @@ use super::{Glance, Ledger, Record, What};
 
 type Checked = Result<(), String>;
 
-/// How much of a promise records alone can tell; for the rest it takes a [`Glance`] at the nodes.
+/// How much of an invariant can be checked from records alone. The rest needs a [`Glance`] at the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FromRecords {
     All,
     AllBut(&'static str),
-    /// Why they don't.
+    /// With the reason why records don't suffice.
     Nothing(&'static str),
 }
 
-/// One promise. Each check gets what is known before, and says what is wrong.
+/// One invariant. Each check gets the ledger so far and reports a violation.
 #[derive(Debug, Clone, Copy)]
 pub struct Invariant {
     /// As docs/protocol.md calls it.
     pub name: &'static str,
     pub says: &'static str,
-    /// What of it records alone can tell.
+    /// How much of the invariant can be checked from records alone.
     pub told: FromRecords,
-    /// Whether that gives it something to judge: where nothing of the kind happened, it has not been put to the test.
+    /// Whether a record exercises the invariant. A history without such records has not tested it.
     pub about: fn(&What) -> bool,
     pub(super) observe: fn(&Ledger, &Record) -> Checked,
-    /// Where the nodes themselves are at hand, after each step.
+    /// Runs after each step, if the nodes' state is accessible.
     pub(super) look: fn(&Ledger, &Glance<'_>) -> Checked,
-    /// When nothing new was asked for long.
+    /// Runs once the mesh is quiescent.
     pub(super) at_rest: fn(&Ledger, &Glance<'_>) -> Checked,
 }
 
@@ -80,7 +80,7 @@ impl Invariant {
     }
 }
 
-/// In the order in which they are looked at.
+/// All invariants, in the order in which they are checked.
 pub const INVARIANTS: &[Invariant] = &[
     l0_runs_within_slots::INVARIANT,
     l1_owner_table_within_slots::INVARIANT,

@@ -1,4 +1,4 @@
-//! Reads a history record by record and says which invariant does not hold, and the story of it.
+//! Checks a history record by record, and reports violated invariants with the records that led to them.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -9,7 +9,7 @@ use crate::input::Input;
 use crate::node::Node;
 use crate::time::{Micros, Time};
 
-/// Records of the recent past that may be told with a violation.
+/// The most recent records reported with a violation.
 const LONGEST_STORY: usize = 40;
 
 /// An invariant that does not hold.
@@ -38,7 +38,7 @@ impl fmt::Display for Record {
     }
 }
 
-/// The nodes at one moment, where they are at hand.
+/// A snapshot of the nodes, where their state is accessible.
 #[derive(Debug)]
 pub struct Glance<'a> {
     /// Each with what its clock shows.
@@ -56,13 +56,12 @@ pub struct Judge {
 }
 
 impl Judge {
-    /// One that tells with a violation what happened before it.
+    /// A judge that reports the preceding records with each violation.
     pub fn with_story() -> Self {
         Self { tells: true, ..Self::default() }
     }
 
-    /// The same for nodes that may do something so much later than they should: their machine is busy, or stands still.
-    /// Without this they may not be late at all.
+    /// Allows nodes to act up to `late_us` late, as on a busy or stalled machine. The default is no tolerance.
     pub fn allowing(mut self, late_us: Micros) -> Self {
         self.ledger.late_us = late_us;
         self
@@ -81,7 +80,7 @@ impl Judge {
         Ok(())
     }
 
-    /// Everything that this record breaks; it is taken in all the same, so that the rest can be judged.
+    /// Returns all violations of this record. The record is applied anyway, so that checking can continue.
     pub fn observe_all(&mut self, record: &Record) -> Vec<Violation> {
         self.tell(record);
         let broken = INVARIANTS.iter().filter_map(|invariant| {
@@ -107,7 +106,7 @@ impl Judge {
         Ok(())
     }
 
-    /// Nothing new was asked for long enough, and all nodes are up: what should be over must be.
+    /// Checks that all work has ended. Call it when all nodes are up and no request has arrived for long enough.
     pub fn at_rest(&self, glance: &Glance<'_>) -> Result<(), Violation> {
         for invariant in INVARIANTS {
             (invariant.at_rest)(&self.ledger, glance).map_err(|what| self.violation(invariant.name, what))?;

@@ -1,4 +1,4 @@
-//! What the records so far add up to: every owner's table, kept a second time by whoever judges.
+//! The state derived from the records so far: the checker's independent copy of every owner's table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -16,25 +16,25 @@ use crate::time::{Micros, Time};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Ledger {
     pub(super) lives: BTreeMap<NodeId, Life>,
-    /// The last fence of each node, in all its lives.
+    /// The last fence of each node, across all its epochs.
     pub(super) fences: BTreeMap<NodeId, Fence>,
     pub(super) activations: BTreeMap<ActivationId, Activation>,
     /// Containers whose removal has begun.
     pub(super) removed: BTreeSet<ContainerId>,
-    /// What 202s have promised, and the data folder of each node that keeps them.
+    /// Activations accepted with a 202, and the data folder of each node that journals them.
     pub(super) promises: BTreeMap<ActivationId, Promise>,
     pub(super) folders: BTreeMap<NodeId, String>,
     /// Activations with more than one origin: only what enters containers and their records are judged.
     pub(super) taken_over: BTreeSet<ActivationId>,
-    /// Containers of earlier lives of which nothing has become yet.
+    /// Containers of earlier epochs that are neither adopted nor discarded yet.
     pub(super) found: BTreeSet<ContainerId>,
-    /// Whether it is told what enters containers.
+    /// Whether the history records runs entering containers.
     tells_insides: bool,
     /// By how much a node may do something late.
     pub(super) late_us: Micros,
 }
 
-/// What a 202 stands for.
+/// An activation accepted with a 202.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Promise {
     pub(super) node: NodeId,
@@ -49,15 +49,15 @@ pub(super) enum Kept {
     Recorded,
 }
 
-/// One life of a node.
+/// One incarnation (epoch) of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Life {
     pub(super) epoch: Epoch,
     pub(super) premises: Premises,
-    /// Its last step that told anything, and when that was.
+    /// The number and time of the last step that emitted a record.
     pub(super) last: Aside<(u64, Time)>,
     pub(super) containers: BTreeMap<u64, Container>,
-    /// It makes place for its next life: what is paused stays so.
+    /// The node is handing over to its next epoch, so paused containers stay paused.
     pub(super) hands_over: bool,
     pub(super) grants: BTreeMap<RequestId, Fence>,
     /// Which attempt each run is, runs that have ended included.
@@ -66,13 +66,13 @@ pub(super) struct Life {
     outside: BTreeSet<RunId>,
     /// Which attempt's body each request carried.
     pub(super) bodies: BTreeMap<RequestId, Attempt>,
-    /// The newest epoch of each peer that this life was shown.
+    /// The newest epoch of each peer that gossip showed to this incarnation.
     pub(super) shown: BTreeMap<NodeId, Epoch>,
     pub(super) shares: Shares,
 }
 
-/// What a ledger knows beside what it says: two that differ only here are the same to a model checker. (When a step
-/// was made matters to checks between steps alone, which [`Glance`](super::Glance) makes on the nodes as well.)
+/// Auxiliary data that a model checker ignores when it compares ledgers. (The time of a step matters only to checks
+/// between steps, which [`Glance`](super::Glance) also makes on the nodes.)
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Aside<T>(pub(super) T);
 
@@ -101,7 +101,7 @@ pub(super) struct Activation {
     pub(super) ended_in: Option<Epoch>,
     /// Its origin went down before it had an end.
     pub(super) orphaned: bool,
-    /// When it was asked for last, and its action's time-out.
+    /// When the activation was last submitted, and its action's timeout.
     pub(super) asked: Aside<(Time, Micros)>,
 }
 
@@ -117,7 +117,7 @@ impl Ledger {
         outside.filter(|outside| **outside == attempt).count()
     }
 
-    /// The life that a record belongs to.
+    /// The incarnation that a record belongs to.
     pub(super) fn life(&self, record: &Record) -> Option<&Life> {
         self.lives.get(&record.node).filter(|life| life.epoch == record.epoch)
     }
@@ -153,7 +153,7 @@ impl Ledger {
         }
         self.apply_to_promises(record);
         let Some(life) = self.lives.get_mut(node).filter(|life| life.epoch == record.epoch) else { return };
-        // Whoever runs the containers tells of them beside the node's steps.
+        // The driver records container events outside the node's steps.
         if record.step > 0 {
             life.last = Aside((record.step, record.at));
         }
@@ -164,13 +164,13 @@ impl Ledger {
                 activation.origin = Some(node.clone());
                 activation.idempotent = *idempotent;
                 activation.orphaned = false;
-                // It is asked for again: what has not run, or what an earlier life did not get on disk.
+                // A resubmission: the activation has not run, or an earlier epoch did not persist its outcome.
                 let again = activation.ended_in != Some(record.epoch);
                 activation.end.take_if(|end| again || matches!(end, End::Refused | End::PutOff | End::Withdrawn));
-                // That attempt of an earlier life is asked for again only if its owner said that it has not taken it.
+                // An attempt of an earlier epoch is resubmitted only if its owner reported it as not taken.
                 activation.unsettled.remove(attempt);
                 if *attempt > 0 {
-                    // What an earlier life sent or ran, or this one without an answer.
+                    // The previous attempt was sent or run by an earlier epoch, or by this one without a response.
                     let sends = activation.unsettled.entry(attempt - 1).or_default();
                     *sends = (*sends).max(1);
                 }
@@ -187,7 +187,7 @@ impl Ledger {
                 {
                     *sends = if *heard == Heard::Settled { 0 } else { *sends - 1 };
                     if *heard == Heard::Settled {
-                        // What comes of it later, by another copy, says nothing of the next request's body.
+                        // A later response to another copy of this request says nothing about the next request's body.
                         life.bodies.remove(request);
                     }
                 }
@@ -227,7 +227,7 @@ impl Ledger {
         life.apply_to_container(record);
     }
 
-    /// What is told beside the node's steps, before the first one too: it belongs to no life.
+    /// Applies records made outside the node's steps, even before the first. They belong to no incarnation.
     fn apply_to_promises(&mut self, record: &Record) {
         let promises = &mut self.promises;
         let mut keep = |id: &ActivationId, kept| {
@@ -249,12 +249,12 @@ impl Ledger {
                 for activation in activations {
                     keep(activation, Kept::Owed);
                 }
-                // What is not owed any more has its record; or it went with its folder.
+                // An activation that is no longer pending has its record, or was lost with its data folder.
                 let rest =
                     |id: &ActivationId, promise: &Promise| promise.node == record.node && !activations.contains(id);
                 self.promises.retain(|id, promise| !rest(id, promise) || promise.kept == Kept::Recorded);
                 self.folders.insert(record.node.clone(), folder.clone());
-                // Whoever tells of its promises tells of containers, too.
+                // A driver that records its journal also records container events.
                 self.tells_insides = true;
             }
             What::Found { container } => {
@@ -283,7 +283,7 @@ impl Ledger {
         for activation in orphans.filter(|a| a.end.is_none()) {
             activation.orphaned = true;
         }
-        // Who would have handed these over is gone.
+        // The incarnation that would have dispatched these runs is gone.
         let before = self.lives.remove(&record.node).filter(|_| self.tells_insides);
         for run in before.iter().flat_map(|life| life.outside.iter().filter_map(|run| life.attempts.get(run))) {
             never_ran(&mut self.activations, run);

@@ -1,10 +1,10 @@
-//! What each namespace got of the start stage that all share, kept by whoever judges.
+//! The checker's account of each namespace's share of the start stage.
 
 use std::collections::BTreeMap;
 
 use super::LeftStage;
 
-/// The start stage of one life of a node.
+/// The start stage of one epoch of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Shares {
     /// Namespaces whose starts wait.

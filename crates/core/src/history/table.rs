@@ -1,4 +1,4 @@
-//! One container as the records tell of it: its state, its leases and runs, and its rounds.
+//! One container as derived from the records: its state, leases, runs and rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ pub(super) struct Container {
     /// Runs that the container itself has and has not answered.
     pub(super) inside: BTreeSet<RunId>,
     pub(super) round: Option<Round>,
-    /// A round that this step has closed, and has yet to show why.
+    /// A round closed in this step, whose cause has yet to appear in the records.
     pub(super) closing: Option<Closing>,
     /// Rounds cancelled without a run in between, as the owner counts them, and those of them that were in vain.
     pub(super) cancelled: u32,
@@ -260,7 +260,7 @@ impl Container {
 
     pub(super) fn closed(&mut self, end: &IntentEnd, own_waits: bool, at: Time, hands_over: bool) {
         let round = self.round.take();
-        // The engine's time and a stalled owner's count for nobody's patience.
+        // Time spent waiting for the engine or in a stalled owner does not count towards the bound.
         if matches!(end, IntentEnd::Committed | IntentEnd::Late) || round.as_ref().is_some_and(|r| r.awaits_permit) {
             self.rounds_since = Aside(None);
         }

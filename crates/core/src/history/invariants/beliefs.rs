@@ -10,8 +10,8 @@ pub(super) struct Belief {
     pub(super) slots: u32,
 }
 
-/// Leases that holders would use now, with or without a step in between, but for those of which slots were taken back:
-/// the word of that may still be on its way.
+/// Leases that holders would use now, with or without a step in between. Excludes leases of which slots were taken
+/// back, because the recall may still be in flight.
 pub(super) fn beliefs<'a>(ledger: &'a Ledger, glance: &'a Glance<'_>) -> impl Iterator<Item = Belief> + 'a {
     let believed = glance.nodes.iter().flat_map(|(node, clock)| {
         let unexpired = node.held_leases().filter(move |lease| *clock < node.now() + lease.expires_in_us);

@@ -12,7 +12,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     ..Invariant::named("the history is faithful", "what the records add up to is what each node has in its table")
 };
 
-/// Without this, a history could look well and the nodes be ill.
+/// Compares the ledger with the nodes. Otherwise a valid history could hide invalid node state.
 fn look(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
     for (node, _) in &glance.nodes {
         let Some(life) = ledger.lives.get(node.id()).filter(|life| life.epoch == node.epoch()) else { continue };

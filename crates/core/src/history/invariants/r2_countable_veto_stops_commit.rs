@@ -39,7 +39,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
     }
 }
 
-/// Whether a veto names the open round of this life's container, in time, in a round that hears vetoes.
+/// Whether a veto arrives in time and names the open round of a container of this epoch, and that round accepts vetoes.
 pub(super) fn is_countable(before: &Ledger, record: &Record, container: &ContainerId, round: u32) -> bool {
     let own = container.owner == record.node && container.epoch == record.epoch;
     let open = before.container(record, container.number).filter(|_| own).and_then(|c| c.round.as_ref());

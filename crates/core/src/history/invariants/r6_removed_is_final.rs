@@ -25,7 +25,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
     if before.removed.contains(&id) { Err(format!("{id} was removed: {:?}", record.what)) } else { Ok(()) }
 }
 
-/// What a node has in its table is not what it has removed, whatever it was told since.
+/// No input may bring a removed container back into a node's table.
 fn look(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
     for view in glance.nodes.iter().flat_map(|(node, _)| node.containers()) {
         let back = !matches!(view.container.state(), Lifecycle::Removing | Lifecycle::Removed);

@@ -31,7 +31,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
     if let (Some(life), Some(since)) = (before.life(record), container.and_then(|c| c.rounds_since.0))
         && *cause == Cause::Idle
     {
-        // Gossip holds so many removals; others wait for a window to close.
+        // The gossip ring has limited places. Further removals wait for a window to close.
         let (within_us, ahead) = (life.premises.rounds_within_us, life.containers.len() as u64 / OPEN_AT_ONCE);
         let took_us = (record.at + *window_us).since(since);
         if within_us > 0 && took_us > within_us + ahead * window_us + before.late_us {
