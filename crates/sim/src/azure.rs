@@ -1,15 +1,15 @@
-//! The shape of Azure's load of 2019 (Shahrad et al.): 1 % of the actions get 86 % of the calls, 82 % are called less than
-//! once a minute; calls come in bursts; most runs are short and some long. Who plays it says how many actions there are
-//! and how fast it goes.
+//! The shape of Azure's 2019 workload (Shahrad et al.). 1 % of the actions get 86 % of the calls, and 82 % are called
+//! less than once a minute. Calls come in bursts. Most runs are short. The caller sets the number of actions and the
+//! rate.
 
-/// Shares of actions and of calls: the few, those between, the many.
+/// (Share of actions, share of calls) for the hot and the moderately used actions. The rest are rarely called.
 const FEW: (f64, f64) = (0.01, 0.86);
 const BETWEEN: (f64, f64) = (0.17, 0.13);
 /// Coefficients of variation of the time between calls, each with the share of actions up to it.
 const BURSTS: [(f64, f64); 4] = [(0.5, 0.5), (0.85, 2.0), (0.99, 5.0), (1.0, 33.0)];
 const LONGEST_RUN_S: f64 = 30.0;
 
-/// What a shape's numbers are drawn from.
+/// A source of random numbers.
 pub(crate) trait Draw {
     /// Above 0, at most 1.
     fn unit(&mut self) -> f64;
@@ -28,17 +28,17 @@ pub(crate) trait Draw {
 /// How one action is called, and what it needs.
 #[derive(Debug, Clone)]
 pub(crate) struct Shape {
-    /// Of all calls.
+    /// The action's share of all calls.
     pub(crate) share: f64,
     variation: f64,
     pub(crate) memory_mb: f64,
-    /// Of its runs, in seconds, and how much they differ.
+    /// The median run time, in seconds. `sigma` is its spread.
     pub(crate) median_s: f64,
     sigma: f64,
 }
 
 impl Shape {
-    /// Of `count` actions the one that is called most if `rank` is 0.
+    /// Draws the shape of one of `count` actions. Rank 0 is the most called.
     pub(crate) fn draw(rank: usize, count: usize, random: &mut impl Draw) -> Self {
         let few = (count as f64 * FEW.0).ceil() as usize;
         let between = (count as f64 * BETWEEN.0).ceil() as usize;
@@ -58,7 +58,7 @@ impl Shape {
         }
     }
 
-    /// Of its runs.
+    /// The mean run time, in seconds.
     pub(crate) fn mean_s(&self) -> f64 {
         (self.median_s * (self.sigma * self.sigma / 2.0).exp()).min(LONGEST_RUN_S)
     }
@@ -67,7 +67,7 @@ impl Shape {
         random.log_normal(self.median_s, self.sigma).min(LONGEST_RUN_S)
     }
 
-    /// Until its next call, as a part of the mean.
+    /// Draws the time until the next call, as a multiple of the mean.
     pub(crate) fn gap(&self, random: &mut impl Draw) -> f64 {
         let square = self.variation * self.variation;
         if self.variation < 1.0 {

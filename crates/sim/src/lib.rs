@@ -1,10 +1,10 @@
-//! Proofs of the protocol, over production code and never a copy of it. What must hold is judged by the invariants of
-//! [`embermesh_core::history`], the same ones everywhere.
+//! Simulations and model checks of the protocol. All of them run production code, never a copy, and check the same
+//! invariants, those of [`embermesh_core::history`].
 //!
-//! | room | what lives there |
+//! | module | contents |
 //! | --- | --- |
 //! | [`mesh`] | nodes over a network that loses, repeats, delays and reorders: seeded cases |
-//! | [`model`] | a few nodes, and all that can become of them: a checked model |
+//! | [`model`] | a few nodes, in every reachable state: a checked model |
 //! | [`takeover_model`] | an accepted activation whose nodes fail: a checked model |
 //! | [`rules`] | fair shares and keepers, each by itself |
 //! | [`scale`] | hundreds of nodes under load, with a model of their gossip |

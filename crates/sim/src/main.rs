@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use clap::Parser;
 use embermesh_sim::simulator::{Campaign, Mode, Outcome, Summary, play};
 
-/// Failures are alike from here on.
+/// Stop after this many failures: further ones tend to be duplicates.
 const MOST_FAILURES: usize = 20;
 
 /// Plays production nodes in a simulated network, on simulated clocks, disks and container engines. One seed decides
@@ -72,10 +72,10 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether nothing was wrong.
+/// Returns whether all seeds passed.
 fn run(args: &Args) -> Result<bool, String> {
     plant(args.mutation.as_deref())?;
-    // Before anything is played: hours may pass until a time line is to be written.
+    // Check this first: the first timeline may be written only hours later.
     if !args.out.is_dir() {
         return Err(format!("--out {}: there is no such folder, make it first", args.out.display()));
     }
@@ -161,7 +161,7 @@ fn one(args: &Args, campaign: &Campaign, seed: u64) -> Result<bool, String> {
     Ok(fine)
 }
 
-/// Finds the few events that a failure needs, and writes what happens then.
+/// Shrinks a failing plan to the events that the failure needs, and writes its timeline.
 fn make_small(args: &Args, campaign: &Campaign, seed: u64, violation: &str) -> Result<(), String> {
     println!("making seed {seed} small…");
     let failed = |e: io::Error| format!("the seed can't be played again: {e}");
@@ -173,7 +173,7 @@ fn make_small(args: &Args, campaign: &Campaign, seed: u64, violation: &str) -> R
     let time_line = match (path.exists(), last.violation) {
         (true, Some(_)) => path.display().to_string(),
         (true, None) => format!("{}, in which nothing was wrong this time", path.display()),
-        // A process that panics or can't write there tells so, and leaves no file.
+        // A child process that panics or can't write the file reports why, and leaves no file.
         (false, why) => format!("{} was not written: {}", path.display(), why.as_deref().unwrap_or("nobody said why")),
     };
     println!(

@@ -1,11 +1,10 @@
-//! The protocol under fire: nodes over a network that loses, repeats, delays and reorders, with clocks that run
-//! at different rates, nodes that start again and owners that stall. After each step of each node every invariant
-//! of [`embermesh_core::history`] is looked at.
+//! Property test of the protocol. The network loses, duplicates, delays and reorders messages. Clocks drift, nodes
+//! restart and owners stall. Every invariant of [`embermesh_core::history`] is checked after each step of each node.
 //!
 //! | file | what it plays |
 //! | --- | --- |
 //! | `plan` | what a case does, and how cases are drawn |
-//! | `setup` | the numbers, the actions, a policy |
+//! | `setup` | the configuration, the actions, a policy |
 //! | `world` | time, clocks, hosts, the order of events, and the judge |
 //! | `network` | calls between nodes: the half of the driver that sends and answers |
 //! | `gossip` | membership, facts and adverts, late and sometimes stale |
@@ -25,7 +24,7 @@ use embermesh_core::history::Violation;
 use plan::Plan;
 use world::World;
 
-/// What became of one case.
+/// The result of one case.
 #[derive(Debug)]
 pub struct Outcome {
     pub violation: Option<Violation>,
@@ -33,7 +32,7 @@ pub struct Outcome {
     pub seen: BTreeMap<&'static str, u32>,
 }
 
-/// Plays a case, then heals the network, waits, and looks whether all came to rest.
+/// Runs a case, heals the network, waits, and checks that the mesh is quiescent.
 pub fn run(plan: &Plan) -> Outcome {
     let mut world = World::new(&plan.setting);
     for op in &plan.ops {

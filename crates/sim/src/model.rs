@@ -1,18 +1,18 @@
-//! A few nodes, and every order in which things can happen to them.
+//! A model checker that explores every order of events among a few nodes.
 //!
-//! The state holds production [`Node`](embermesh_core::Node)s and calls their `handle`; around them are the messages
-//! under way, the engine's unfinished calls, and how many faults of each kind are left. Time moves from deadline to
-//! deadline, by clocks that run at different rates, and messages may be overtaken by any number of deadlines. Moments
-//! are hashed relative to now, so that the same situation later is the same state.
+//! A state holds production [`Node`](embermesh_core::Node)s and calls their `handle`. It also holds the messages in
+//! flight, the pending engine calls, and the remaining budget for each kind of fault. Time jumps from deadline to
+//! deadline, on clocks that drift. Any number of deadlines may overtake a message. Times are hashed relative to now, so
+//! the same situation at a later time is the same state.
 //!
-//! | file | what lives there |
+//! | file | contents |
 //! | --- | --- |
 //! | `setting` | the configurations: how many nodes and slots, which faults, and what has to be reached |
 //! | `state` | one state, its hash, the judge |
 //! | `network` | messages and calls: the half of the driver that sends and answers |
-//! | `moves` | what can happen next, and how it does |
-//! | `fewer` | which states are spared because they tell nothing new |
-//! | `part` | what states share, and its hash |
+//! | `moves` | transitions |
+//! | `fewer` | state-space reductions |
+//! | `part` | copy-on-write parts of a state |
 //! | `circles` | whether every path ends |
 
 mod circles;
@@ -39,7 +39,7 @@ pub use state::State;
 #[derive(Debug, Clone)]
 pub struct Mesh {
     pub setting: Setting,
-    /// What was reached, in any state.
+    /// The coverage goals reached in any state, a bit for each.
     seen: Arc<AtomicU32>,
 }
 
@@ -50,13 +50,13 @@ pub struct Report {
     pub unique: usize,
     pub depth: usize,
     pub took: Duration,
-    /// All states were looked at.
+    /// All states were explored.
     pub complete: bool,
-    /// What was reached, a bit for each [`Seen`].
+    /// The coverage goals reached, a bit for each [`Seen`].
     pub reached: u32,
-    /// What should have been reached and was not: a run that proves nothing.
+    /// Coverage goals that were missed. If there are any, the run proves nothing.
     pub missing: Vec<Seen>,
-    /// What does not hold, and how it came to that.
+    /// The violated invariant, and the moves that led to it.
     pub violation: Option<(Violation, Vec<Move>)>,
 }
 
@@ -65,7 +65,7 @@ impl Mesh {
         Self { setting, seen: Arc::default() }
     }
 
-    /// Looks at all states, or as many as the time allows, in so many threads.
+    /// Explores all states, or as many as `limit` allows.
     pub fn check(self, limit: Duration, threads: usize) -> Report {
         let begun = Instant::now();
         let (seen, setting) = (self.seen.clone(), self.setting.clone());
@@ -117,7 +117,7 @@ impl Model for Mesh {
             Property::always("every invariant holds, and what is quiet is at rest", |_, state: &State| {
                 state.verdict().is_none()
             }),
-            // Never fulfilled: the search goes on to the end.
+            // Never satisfied, so that the search does not stop early.
             Property::sometimes("the search was given up", |_, _| false),
         ]
     }

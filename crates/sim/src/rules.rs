@@ -1,4 +1,4 @@
-//! Two rules that meshes rarely put to the test, each played by itself.
+//! Isolated checks of two rules that mesh simulations rarely exercise.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use embermesh_core::{ActionId, ActionSpec, ActivationId, Config, Epoch, Input, N
 
 const QUANTUM_MB: u64 = 256;
 
-/// The start stage under namespaces that arrive as they like, one of them greedy, judged as any history is.
+/// Checks the start stage's history under random arrivals from several namespaces, one of them greedy.
 pub fn fair_share(seed: u64) -> Result<(), Violation> {
     let mut random = seed | 1;
     let mut below = |bound: u64| {
@@ -41,8 +41,8 @@ pub fn fair_share(seed: u64) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Of nodes that all have a warm copy and know of each other, exactly one counts its own as the last: or all would go
-/// together when their time is over, or none.
+/// Checks that exactly one node treats its warm container as the last copy, when all have one and know each other.
+/// Otherwise either all copies would be removed together when they expire, or none.
 pub fn one_keeper(nodes: usize) -> Result<(), String> {
     let spec = Arc::new(ActionSpec {
         action: ActionId::new("red", "a"),

@@ -1,19 +1,18 @@
 //! Many nodes: production cores under a load in the shape of Azure's, with a model of how gossip spreads between them.
 //!
-//! Real are the cores (every decision of every node), the texts that go through gossip, and the layout and compression
-//! of chitchat's messages. Modelled are the order in which chitchat's rounds happen, the network (whole, a quarter of a
-//! millisecond one way), and the engine (a third of a second for a start). Neither time for computing nor faults: what
-//! nodes do when things break, the other rooms try.
+//! Production code makes every decision of every node. The gossip values and the layout and compression of chitchat's
+//! messages are real too. The order of chitchat's rounds, the network (lossless, 0.25 ms one way) and the engine (a
+//! third of a second per start) are modelled. CPU time and faults are not simulated; the other modules cover faults.
 //!
 //! One seed decides everything. `cargo run --release -p embermesh-sim --example scale` prints the table of docs/scale.md.
 //!
-//! | file | what lives there |
+//! | file | contents |
 //! | --- | --- |
 //! | `gossip` | one gossip domain: who knows what of whom, and what it costs |
 //! | `pack` | the sizes of chitchat's messages |
 //! | `workload` | actions, their copies and their arrivals |
 //! | `world` | nodes, time, the network and the engine |
-//! | `tally` | what is counted |
+//! | `tally` | statistics |
 //! | [`yardstick`] | the same load on a mesh, on one perfect pool, and on nodes that share nothing |
 //! | [`agents`] | the same three with real agents |
 
@@ -33,38 +32,38 @@ use crate::azure::Draw;
 #[derive(Debug, Clone)]
 pub struct Setting {
     pub nodes: usize,
-    /// Over all nodes, warm at the beginning.
+    /// Warm containers at the start, over all nodes.
     pub containers: usize,
     /// Adverts of one node at a time.
     pub adverts: usize,
     pub load: Load,
     pub sharing: Sharing,
-    /// Before anything is counted, and for how long it is.
+    /// The warm-up before the measurement, which then lasts `seconds`.
     pub warm_up_s: u64,
     pub seconds: u64,
     pub seed: u64,
 }
 
-/// What is called. Clients know nothing of the mesh: a call comes to any node.
+/// The workload. Clients know nothing of the mesh, so a call may arrive at any node.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Load {
-    /// In the shape of Azure's: so many actions, and calls per second over all nodes.
+    /// Azure's shape. `calls_per_s` is the total over all nodes.
     Azure { actions: usize, calls_per_s: u64 },
-    /// One action by one client, which goes on to the next node so long after each answer.
+    /// One client calls one action. After each response it waits `pause_us` and moves to the next node.
     Turns { pause_us: u64 },
     /// One action by two clients at two nodes, each calling again as soon as it has its answer.
     Contention,
-    /// One action at random moments, of which one slot would be busy for that part of the time.
+    /// One action is called at random times. `busy` is the utilisation that a single slot would have.
     Steady { busy: f64 },
     /// The first calls of one action, `calls` at each node, one a millisecond. A container has `slots` slots and takes
     /// `start_us` on average to start.
     Herd { calls: usize, slots: u32, start_us: u64 },
 }
 
-/// Who knows of whose containers.
+/// How nodes share containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sharing {
-    /// What gossip and messages tell.
+    /// Nodes learn of each other's containers through gossip and messages.
     Mesh,
     /// One scheduler sees every container and every queue at once: a single node with the memory and engines of all.
     PerfectPool,
@@ -73,8 +72,8 @@ pub enum Sharing {
 }
 
 impl Setting {
-    /// Ten containers for each call per second, a quarter as many actions, and time enough for idle ones to be paused
-    /// before it is counted.
+    /// One call per second for every ten containers, and one action for every four. The warm-up is long enough for idle
+    /// containers to be paused.
     pub fn new(nodes: usize, containers: usize, seed: u64) -> Self {
         let load = Load::Azure { actions: (containers / 4).max(1), calls_per_s: (containers / 10) as u64 };
         let (adverts, sharing) = (32, Sharing::Mesh);
@@ -82,7 +81,7 @@ impl Setting {
     }
 }
 
-/// Plays it from begin to end.
+/// Runs the simulation to its end.
 pub fn run(setting: &Setting) -> Report {
     world::World::new(setting).play()
 }

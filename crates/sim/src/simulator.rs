@@ -1,14 +1,14 @@
 //! The deterministic simulator: nodes of production code on simulated hosts, and one seed that decides everything.
 //! docs/simulation.md tells what is simulated and what is not.
 //!
-//! | file | what lives there |
+//! | file | contents |
 //! | --- | --- |
-//! | `plan` | what a seed means: nodes, clocks, calls, faults |
-//! | `play` | carries a plan out, and what is demanded at its end |
-//! | `world` | the hosts, time, and what is between them |
+//! | `plan` | the plan drawn from a seed: nodes, clocks, calls, faults |
+//! | `play` | executes a plan and runs the final checks |
+//! | `world` | the hosts, time, and the network |
 //! | `host`, `net`, `engine`, `store` | a node's simulated parts |
-//! | `witness` | what all of them see, and the judge |
-//! | `campaign` | many seeds, each in a process of its own; a failing one is made small |
+//! | `witness` | the trace and the invariant checks |
+//! | `campaign` | many seeds, each in a process of its own; a failing one is shrunk |
 //! | `host_calls` | randomness and time, in the place of libc's |
 
 mod adverts;
@@ -38,19 +38,19 @@ pub use play::{NAMESPACE, play};
 pub use witness::Witness;
 pub use world::{Missed, Pending, World};
 
-/// What became of one plan.
+/// The result of one plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     pub violation: Option<String>,
     pub simulated_ms: u64,
     pub real_ms: u64,
     pub calls: u64,
-    /// What the nodes told of themselves.
+    /// How many history records the nodes emitted.
     pub records: u64,
     /// How often each thing happened.
     pub counts: BTreeMap<String, u64>,
     pub trace_hash: String,
-    /// If it was to be kept.
+    /// The trace, if it was requested.
     #[serde(skip)]
     pub trace: Option<Vec<String>>,
 }

@@ -59,7 +59,7 @@ struct Entry {
     replica: Replica,
     latest: Progress,
     on_disk: Progress,
-    /// This life of the node noted the dispatch, and is to make it.
+    /// This incarnation of the node recorded the dispatch and has yet to make it.
     dispatches: bool,
 }
 
@@ -131,7 +131,7 @@ impl Bounds {
         }
     }
 
-    /// Nothing more happens without a further fault, or a word from a lost node.
+    /// Whether progress needs a further fault or a message from a lost node.
     fn is_stuck(&self, state: &State) -> bool {
         let mut moves = Vec::new();
         self.actions(state, &mut moves);

@@ -1,6 +1,5 @@
-//! The gate: every known bug is planted in the production path, one after the other, and the checkers must see it. That
-//! they do not flag the code as it ships is what the other tests say. Bugs in the driver need a real node:
-//! `crates/node/tests/gate`.
+//! The mutation gate: plants each known bug in production code in turn, and requires the checkers to catch it. The
+//! other tests show that the unchanged code passes. Bugs in the driver need a real node: see `crates/node/tests/gate`.
 //!
 //! `cargo test -p embermesh-sim --features mutations --test gate -- --nocapture` prints the table.
 #![allow(clippy::unwrap_used)]
@@ -16,11 +15,11 @@ use embermesh_sim::takeover_model::Bounds;
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
-/// Seeded cases of the mesh before it counts as blind to a bug.
+/// How many mesh cases are tried before a bug counts as missed.
 const CASES: usize = 300;
-/// Of the model's small configurations so many; the others are the largest and see nothing more.
+/// How many of the model's small configurations are used. The rest are the largest and catch nothing more.
 const CONFIGURATIONS: usize = 12;
-/// What none of them sees: to look at all of them for it takes longer than everything else.
+/// Bugs that no configuration catches. Searching all configurations for them would dominate the run time.
 const BEYOND_THE_MODEL: [Mutation; 6] = [
     Mutation::ReleaseIgnoresFence,
     Mutation::FenceUnchecked,
@@ -29,23 +28,23 @@ const BEYOND_THE_MODEL: [Mutation; 6] = [
     Mutation::StageStarves,
     Mutation::AllAreSpare,
 ];
-/// For one of them.
+/// The time limit for one configuration.
 const LIMIT: Duration = Duration::from_secs(600);
 
-/// What a ring has to say of a bug.
+/// A checker's report of a bug.
 struct Caught {
     by: String,
     after: String,
 }
 
-/// The promises that a bug breaks: a ring that tells of anything else has not caught it.
+/// The invariants that a bug breaks. Reporting any other does not count as catching it.
 fn broken_by(mutation: Mutation) -> &'static [&'static str] {
     match mutation {
         Mutation::CommitWithoutRecheck => &["R1_nothing_begins_on_a_used_container"],
         Mutation::NoGrace | Mutation::CountsFromLastSend => &["L3_holder_stops_before_owner_frees"],
         Mutation::DuplicateTakesTwoSlots => &["L4_one_grant_per_request_id", "A2_indeterminate_iff_unknown"],
         Mutation::RestartForgetsEpoch | Mutation::OldEpochBelieved => &["G2_epoch_never_regresses"],
-        // It runs what its holder may count as certainly not run.
+        // The owner runs an activation that the holder may count as certainly not run.
         Mutation::OldEpochServed => &["A2_indeterminate_iff_unknown"],
         Mutation::RenewsExpired | Mutation::FenceUnchecked => &["L5_no_run_after_expiry"],
         Mutation::ReleaseIgnoresFence => &["L6_release_matches_fence"],
@@ -67,7 +66,7 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
 
 #[test]
 fn each_planted_bug_is_caught_by_name() {
-    // Bugs make nodes panic, too: such cases tell nothing.
+    // Planted bugs also make nodes panic. Such cases are ignored.
     std::panic::set_hook(Box::new(|_| {}));
     let mut blind = Vec::new();
     println!("| planted bug | model | mesh | rules |\n| --- | --- | --- | --- |");
@@ -96,7 +95,7 @@ fn each_planted_bug_is_caught_by_name() {
     assert!(blind.is_empty(), "nothing sees {blind:?}");
 }
 
-/// Each looks for a promise that `counts`.
+/// Selects the invariants whose violation counts as catching the bug.
 type Counts<'a> = &'a dyn Fn(&str) -> bool;
 
 fn by_model(counts: Counts<'_>) -> Option<Caught> {
@@ -113,7 +112,7 @@ fn by_model(counts: Counts<'_>) -> Option<Caught> {
     None
 }
 
-/// A case that is wrong without the bug as well tells nothing of it.
+/// Ignores cases that also fail without the bug.
 fn by_mesh(mutation: Mutation, counts: Counts<'_>) -> Option<Caught> {
     let mut runner = TestRunner::deterministic();
     for case in 1..=CASES {

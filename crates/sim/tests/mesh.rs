@@ -19,7 +19,7 @@ proptest! {
     }
 }
 
-/// Runs that prove nothing must not pass for proof: each way of being served, refused and ended occurs.
+/// Checks coverage: each way of being served, refused and ended must occur.
 #[test]
 fn the_cases_reach_every_part_of_the_protocol() {
     let mut seen = std::collections::BTreeMap::new();

@@ -17,11 +17,11 @@ fn every_state_of_the_small_configurations_keeps_every_invariant() {
     check(small);
 }
 
-/// R5, L7 and A4 come true: what is quiet is at rest, so it is enough that every path comes to where all is quiet. On its
-/// way the search judges every state, too.
+/// Checks R5, L7 and A4. They hold in quiescent states, so it is enough that every path reaches one. The search also
+/// checks the invariants in every state.
 #[test]
 fn every_path_of_the_small_and_the_prompt_configurations_keeps_every_invariant_and_ends_where_all_is_quiet() {
-    // The largest first: nobody waits for one at the end.
+    // Start the largest first, so that none is left running alone at the end.
     let waiting = Mutex::new(Setting::prompt().into_iter().chain(Setting::small()));
     let wrong = Mutex::new(Vec::new());
     let next = || waiting.lock().unwrap().next_back();
@@ -43,7 +43,7 @@ fn every_path_of_the_small_and_the_prompt_configurations_keeps_every_invariant_a
 
 #[test]
 fn states_that_are_spared_would_have_told_nothing_new() {
-    // One fault of most kinds, and two peers; the others take longer and have no rule more.
+    // One fault of most kinds, and two peers. The other configurations take longer and exercise no further rule.
     let small = Setting::small().into_iter().take(8).filter(|setting| setting.faults.lose < 2);
     for setting in small.chain(Setting::prompt().into_iter().take(6)) {
         let name = setting.name;
@@ -86,7 +86,7 @@ fn check(settings: impl Iterator<Item = Setting>) {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// What is wrong with a configuration, or with what was looked at of it.
+/// Checks a configuration. Describes any violation, missed goal or timeout.
 fn wrong_of(setting: Setting, limit: Duration, threads: usize) -> Option<String> {
     let name = setting.name;
     let report = Mesh::new(setting).check(limit, threads);

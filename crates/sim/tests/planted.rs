@@ -1,4 +1,4 @@
-//! Whole nodes with known bugs: the simulator must see them, and make what it sees small.
+//! Whole nodes with planted bugs: the simulator must catch them and shrink the failing plans.
 //!
 //! `cargo test -p embermesh-sim --features mutations --test planted -- --nocapture` prints what was seen after how many
 //! seeds, as a table. Bugs that need rarer orders of events are the gate's (tests/gate.rs).
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use embermesh_sim::simulator::{Campaign, Mode};
 
-/// Seeds before the simulator counts as blind.
+/// How many seeds are tried before a bug counts as missed.
 const SEEDS: u64 = 40;
 
 const SEEN: [&str; 5] =
@@ -57,7 +57,6 @@ fn a_failing_seed_is_made_small_and_still_fails_the_same_way() {
     assert!(campaign.reproduction(*seed, Some(&failure.only)).contains("--only"));
 }
 
-/// What whoever runs the program gets of a bug.
 #[test]
 fn the_program_tells_how_to_play_a_failure_again_and_writes_a_time_line_that_can_be_read() {
     let campaign = campaign(SEEN[0]);

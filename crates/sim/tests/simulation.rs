@@ -12,7 +12,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_embermesh-sim");
 const SAFETY_SEEDS: u64 = 140;
 const LIVENESS_SEEDS: u64 = 60;
 
-/// Runs that prove nothing must not pass for proof: all of it has to have happened in these seeds.
+/// Coverage goals: each of these events must occur in some seed.
 const REACHED: [&str; 66] = [
     "adopted",
     "adopted with runs in it",
@@ -131,7 +131,7 @@ fn all_hold(mode: Mode, seeds: u64) -> Summary {
     summary
 }
 
-/// As a run of an hour has them; it is not played to its end.
+/// An hour-long plan has this many actions. The test does not play all of it.
 #[test]
 fn a_mesh_with_more_actions_than_a_page_of_a_list_has_room_for_is_ready_and_settles() {
     let (mode, length) = (Mode::Liveness, Duration::from_secs(3_600));
@@ -142,8 +142,8 @@ fn a_mesh_with_more_actions_than_a_page_of_a_list_has_room_for_is_ready_and_sett
     assert_eq!(outcome.calls, 3, "each node is called after the faults");
 }
 
-/// The program's own words of runs in which nothing is wrong. The seeds are the same ones each time: what others would
-/// find refuses no change that has nothing to do with it.
+/// Checks the program's output for passing runs. The seeds are fixed, so that a new finding can't fail an unrelated
+/// change.
 #[test]
 fn seeds_are_played_for_a_while_on_as_many_nodes_as_are_asked_for() {
     let said = |arguments: &[&str]| {

@@ -1,4 +1,4 @@
-//! Containers and the runs in them, as a container engine would have them.
+//! A model of a container engine: containers and their runs.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(crate) struct Engine {
 pub(crate) struct Box {
     pub(crate) up: bool,
     pub(crate) dead: bool,
-    /// Runs begun in it and neither answered nor ended with it.
+    /// Runs in progress in this container.
     pub(crate) runs: BTreeMap<RunId, Inside>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) enum EngineEvent {
     },
     Removed(u64),
     Died(u64),
-    /// The container has answered; its node hears of it a little later.
+    /// The container responds. Its node receives the response a little later.
     Answers {
         container: u64,
         run: RunId,
@@ -52,7 +52,7 @@ pub(crate) enum EngineEvent {
         container: u64,
         run: RunId,
     },
-    /// The connection to it breaks.
+    /// The connection to the container breaks.
     Breaks {
         container: u64,
         run: RunId,
@@ -122,7 +122,7 @@ impl World {
         self.engine_after(host, delay, event);
     }
 
-    /// A container ends by itself; its node and its runs' callers hear of it in any order.
+    /// Kills a container. Its node and the callers of its runs are notified in any order.
     pub(crate) fn kill(&mut self, host: usize, nth: usize) {
         let boxes = &mut self.hosts[host].engine.boxes;
         let up: Vec<u64> = boxes.iter().filter(|(_, b)| b.up && !b.dead).map(|(n, _)| *n).collect();
@@ -196,7 +196,7 @@ impl World {
         }
     }
 
-    /// Nobody waits any more for a run that goes on in its container.
+    /// The caller abandons a run, which continues in its container.
     fn given_up(&mut self, host: usize, container: u64, run: RunId, end: RunEnd) {
         let there = self.hosts[host].engine.boxes.get_mut(&container);
         let Some(inside) = there.and_then(|b| b.runs.get_mut(&run)) else { return };

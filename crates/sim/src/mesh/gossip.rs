@@ -1,4 +1,4 @@
-//! Membership, facts and adverts: each node takes over what the others say of themselves, some time later.
+//! A model of gossip: each node receives its peers' membership, facts and adverts after a delay.
 
 use embermesh_core::output::Advert;
 use embermesh_core::time::MS;
@@ -40,7 +40,7 @@ impl World {
         self.hosts[to].gossip_seen.insert(from, (epoch, adverts));
     }
 
-    /// A verdict that is wrong: the next exchange takes it back.
+    /// Makes `observer` wrongly declare `peer` dead. The next exchange corrects that.
     pub(crate) fn suspect(&mut self, observer: usize, peer: usize) {
         if observer == peer {
             return;

@@ -1,9 +1,9 @@
-//! Calls between nodes: the half of the driver that sends requests, carries accepted runs out once, and answers.
+//! Calls between nodes. Models the part of the driver that sends requests, executes accepted runs once, and responds.
 //!
-//! A call carries one request and its answers, in order; its request may be lost, late or arrive twice, its answers
-//! may be lost. What it promises is what a connection promises: the caller is never told a refusal that only a
-//! repeated copy met, in another life of the node or after the request was closed; and nothing of a call that it has
-//! given up.
+//! A call carries one request and its responses, in order. The request may be lost, delayed or duplicated, and
+//! responses may be lost. A call gives the guarantees of a connection. The caller never sees a refusal that only a
+//! duplicate got, from another incarnation of the node or after the request was closed. It also receives nothing on an
+//! abandoned call.
 
 use embermesh_core::input::{RemoteEnd, RunEnd};
 use embermesh_core::message::Granted;
@@ -23,13 +23,13 @@ pub(crate) struct Call {
     from_epoch: Epoch,
     pub(crate) to: usize,
     message: Message,
-    /// Copies that reached the life that it is meant for.
+    /// Copies of the request that reached the intended incarnation.
     reached: u32,
     /// Its connection broke on the way back.
     broken: bool,
-    /// Its last answer, or its failure, was told to the caller.
+    /// The caller has received the final response or the failure.
     done: bool,
-    /// When the answer before arrives.
+    /// When the previous response arrives.
     answered_at: u64,
 }
 
@@ -46,7 +46,7 @@ pub(crate) enum Reply {
     Run(RemoteEnd),
 }
 
-/// A run for a peer, under way or ended: what a repeated request joins.
+/// A running or finished run for a peer. A duplicate request joins it.
 pub(crate) struct PeerRun {
     pub(crate) attempt: Attempt,
     renewed_us: u64,
@@ -84,9 +84,9 @@ impl World {
         }
     }
 
-    /// Now and then a driver can't note where a body goes, and takes the activation back.
+    /// Occasionally the driver fails to record a dispatch and withdraws the activation.
     ///
-    /// `sent`: how often its body was said to leave by now, this time included.
+    /// `sent`: how often the body has been dispatched, including this time.
     fn withdraws(&mut self, id: ActivationId, sent: i32) -> bool {
         let may = self.wanted(id).is_some() && self.unsettled(id) <= sent;
         may && self.chance(20)
@@ -156,7 +156,7 @@ impl World {
         }
     }
 
-    /// A message of one way: lost, late or twice.
+    /// Sends a one-way message, which may be lost, delayed or duplicated.
     fn send(&mut self, from: usize, to: &NodeId, input: Input) {
         let Some(to) = self.host_of(to) else { return };
         for _ in 0..self.copies(from, to) {
@@ -215,7 +215,7 @@ impl World {
         self.after(patience + 50 * MS, Event::Fails { call: id, never_sent: false });
     }
 
-    /// The callee is gone: most callers notice soon, the others by their time-out.
+    /// Fails the calls to a host that went down. Most callers notice soon, and the rest time out.
     pub(crate) fn break_calls_to(&mut self, host: usize) {
         let open: Vec<CallId> =
             self.calls.iter().filter(|(_, c)| c.to == host && c.reached > 0 && !c.done).map(|(id, _)| *id).collect();
@@ -305,7 +305,7 @@ impl World {
         self.note("run joined");
         let Some(joined) = self.hosts[host].runs_for_peers.get_mut(&run) else { return };
         if joined.attempt != attempt {
-            // The judge has its say on it.
+            // The judge checks this case.
             return;
         }
         if let Some(end) = joined.ended {
@@ -317,7 +317,7 @@ impl World {
         }
     }
 
-    /// The container has ended a run: the node is told, then whoever waits for it.
+    /// Reports the end of a run to the node, then to the waiting callers.
     pub(crate) fn run_ends(&mut self, host: usize, container: u64, run: RunId, end: RunEnd) {
         self.deliver(host, Input::RunFinished { container, run, end });
         let Some(peer_run) = self.hosts[host].runs_for_peers.get_mut(&run) else {
@@ -364,11 +364,11 @@ impl World {
     pub(crate) fn reply_arrives(&mut self, id: CallId, reply: Reply) {
         let Some(call) = self.calls.get_mut(&id) else { return };
         let (from, message) = (call.from, call.message.clone());
-        // Nobody listens to a call any more that has failed.
+        // Drop responses to a call that is over.
         if call.done || self.hosts[from].node.is_none() || self.hosts[from].epoch != call.from_epoch {
             return;
         }
-        // A connection delivers once: what a repeated copy is told is not for the caller.
+        // A connection delivers once, so the caller must not see the response to a duplicate.
         let told_a_copy = match reply {
             Reply::Denied(Denial::WrongEpoch) | Reply::Run(RemoteEnd::Refused(RunRefusal::WrongEpoch)) => {
                 call.reached > 0

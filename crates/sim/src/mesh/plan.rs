@@ -8,14 +8,14 @@ use super::setup::ACTIONS;
 /// How the world of a case is set up.
 #[derive(Debug, Clone)]
 pub struct Setting {
-    /// Feeds the network's and the engine's whims.
+    /// Seeds the randomness of the network and the engine.
     pub seed: u64,
     pub nodes: usize,
     /// Clock rates in parts per million off the true one, at most ρ either way; repeated over the nodes.
     pub rates: [i64; 3],
     /// The longest that an owner holds a Reserve.
     pub wait_ms: u64,
-    /// All object to every intent that they hear of.
+    /// Every node vetoes every intent that it receives.
     pub stubborn: bool,
     /// Nothing is lost, late or broken.
     pub calm: bool,
@@ -33,7 +33,7 @@ pub struct Plan {
     pub ops: Vec<Op>,
 }
 
-/// How the body of an activation fares in a container.
+/// What happens to an activation in a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     Answer,
@@ -41,7 +41,7 @@ pub enum Fate {
     TooLong,
     /// The connection breaks.
     Lost,
-    /// The first container does not take it.
+    /// The first container does not accept the run.
     NeverStartsOnce,
 }
 
@@ -73,12 +73,12 @@ pub enum Op {
         b: usize,
         ms: u64,
     },
-    /// Gossip at `observer` takes `peer` for dead.
+    /// Gossip at `observer` declares `peer` dead.
     Suspect {
         observer: usize,
         peer: usize,
     },
-    /// Gossip delivers what was true of the peer's life before.
+    /// Gossip delivers the state of the peer's previous incarnation.
     StaleGossip {
         observer: usize,
         peer: usize,
@@ -93,7 +93,7 @@ pub enum Op {
         pause: bool,
         force: bool,
     },
-    /// An operator objects to an intent that the node heard of.
+    /// An operator vetoes an intent that the node has received.
     VetoHeard {
         node: usize,
     },
@@ -128,7 +128,7 @@ pub enum Op {
     },
 }
 
-/// The same cases each time, so that a change is judged by what it changes; PROPTEST_CASES asks for so many others.
+/// Uses fixed cases, so that results depend only on the code. Set `PROPTEST_CASES` to run that many other cases.
 pub fn config() -> ProptestConfig {
     let config = ProptestConfig { failure_persistence: None, max_shrink_iters: 4_000, ..ProptestConfig::default() };
     match std::env::var_os("PROPTEST_CASES") {

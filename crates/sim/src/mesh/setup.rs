@@ -1,4 +1,4 @@
-//! What every world is made of: the numbers, the actions, a policy.
+//! The configuration, actions and policy that all cases share.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use embermesh_core::{ActionId, ActionSpec, Config, NodeId, Revision};
 
 use super::plan::Setting;
 
-/// A policy that objects to everything for as long as it may.
+/// A policy that vetoes every intent for as long as allowed.
 #[derive(Debug)]
 pub(crate) struct Stubborn;
 
@@ -18,7 +18,7 @@ impl VetoPolicy for Stubborn {
     }
 }
 
-/// Everything shrunk, margins as tight as they may be.
+/// A scaled-down configuration with the tightest allowed margins.
 pub(crate) fn config(setting: &Setting) -> Config {
     Config {
         ttl_us: 500 * MS,
@@ -41,7 +41,7 @@ pub(crate) fn config(setting: &Setting) -> Config {
         parallel_starts: 2,
         small_body_bytes: 1_000,
         answers_per_holder: 8,
-        // One less than ask, so that some are closed.
+        // One fewer than the number of requesters, so that some are closed.
         holders: setting.nodes - 1,
         waiting_per_action: setting.nodes,
         advert_interval_us: 100 * MS,

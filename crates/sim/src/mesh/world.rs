@@ -39,13 +39,13 @@ pub(crate) struct World {
     pub(crate) config: Arc<Config>,
     stubborn: bool,
     revision: u64,
-    /// Requests of a peer from outside.
+    /// Counts the requests from a peer outside the mesh.
     strange: u64,
 }
 
 type AdvertSlots = BTreeMap<usize, (ActionHash, Advert)>;
 
-/// A machine with one node on it, through all its lives.
+/// A machine that runs one node, across restarts.
 pub(crate) struct Host {
     pub(crate) id: NodeId,
     pub(crate) epoch: Epoch,
@@ -58,16 +58,16 @@ pub(crate) struct Host {
     pub(crate) registry: Vec<Arc<ActionSpec>>,
     pub(crate) adverts: AdvertSlots,
     pub(crate) gossip_seen: BTreeMap<usize, (Epoch, AdvertSlots)>,
-    /// Calls whose answer is to come, by request.
+    /// Calls awaiting a response, by request.
     pub(crate) parked: BTreeMap<RequestId, Vec<CallId>>,
     pub(crate) runs_for_peers: BTreeMap<RunId, PeerRun>,
 }
 
-/// Where an activation was accepted, and whether somebody still waits for it.
+/// Where an activation was accepted, and whether its caller still waits.
 struct Origin {
     host: usize,
     action: ActionId,
-    /// With a 202: nobody waits for it, and it is not given up.
+    /// Accepted with a 202: the activation is asynchronous and is never cancelled.
     promised: bool,
     cancelled: bool,
 }
@@ -80,7 +80,7 @@ pub(crate) struct Body {
 }
 
 pub(crate) enum Event {
-    /// Something that reaches whatever life the host is in.
+    /// An input that is delivered to the host's current incarnation, whichever that is.
     Input {
         to: usize,
         input: Input,
@@ -93,7 +93,7 @@ pub(crate) enum Event {
         call: CallId,
         reply: Reply,
     },
-    /// The caller has waited long enough, or the connection broke.
+    /// The call timed out, or its connection broke.
     Fails {
         call: CallId,
         never_sent: bool,
@@ -103,7 +103,7 @@ pub(crate) enum Event {
         epoch: Epoch,
         event: EngineEvent,
     },
-    /// One node takes over what another's gossip says of itself.
+    /// One node receives another's gossip state.
     Pull {
         to: usize,
         from: usize,
@@ -238,7 +238,7 @@ impl World {
         }
     }
 
-    /// The network is whole, stalls pass, and all come back; then time passes until nothing should be left.
+    /// Ends partitions and stalls and restarts all down nodes. Then advances time until the mesh should be quiescent.
     pub(crate) fn heal(&mut self) {
         self.calm = true;
         self.cuts.clear();
@@ -278,7 +278,7 @@ impl World {
         self.now = until;
     }
 
-    /// The journal keeps no body of what has ended.
+    /// Drops the bodies of finished activations, as the journal does.
     fn drop_bodies(&mut self) {
         let ended = |(id, origin): (&ActivationId, &mut Origin)| {
             let host = &self.hosts[origin.host];
@@ -291,7 +291,7 @@ impl World {
     }
 
     fn happen(&mut self, place: u64, event: Event) {
-        // A stalled node takes nothing until it goes on, and then all in order.
+        // A stalled node receives its inputs when it resumes, in order.
         let stalled = match &event {
             Event::Input { to, .. } | Event::Pull { to, .. } => self.hosts[*to].stalled_until,
             Event::Engine { host, .. } => self.hosts[*host].stalled_until,
@@ -333,13 +333,13 @@ impl World {
         }
         let compared = matches!(input, Input::VetoReceived { .. } | Input::ReleaseReceived(_));
         if compared {
-            // What is due fires first, so that the step itself can be compared.
+            // Fire due timers first, so that the comparison shows only this input's effect.
             self.step(host, now, Input::Tick, false);
         }
         self.step(host, now, input, compared);
     }
 
-    /// One step of a node, looked at from all sides.
+    /// Runs one step of a node and checks the invariants.
     fn step(&mut self, host: usize, now: Time, input: Input, compared: bool) {
         let Some(node) = self.hosts[host].node.as_mut() else { return };
         let before = compared.then(|| node.clone());
@@ -359,12 +359,12 @@ impl World {
         self.carry_out(host, outputs);
     }
 
-    /// The action of an activation whose caller is still there.
+    /// The action of an activation that has not been cancelled.
     pub(crate) fn wanted(&self, id: ActivationId) -> Option<&ActionId> {
         self.origins.get(&id).filter(|origin| !origin.cancelled).map(|origin| &origin.action)
     }
 
-    /// Sends of its body of which nothing was heard.
+    /// How many sends of the activation's body have no known outcome.
     pub(crate) fn unsettled(&self, id: ActivationId) -> i32 {
         self.judge.ledger().unsettled_sends(id)
     }
@@ -375,7 +375,7 @@ impl World {
         Glance { nodes: up.collect(), step }
     }
 
-    /// What a container sees, which no step of its node tells.
+    /// Records a container-side event, which no step of the node reports.
     pub(crate) fn tell(&mut self, host: usize, what: What) {
         let here = &self.hosts[host];
         let record = Record { at: self.clock(host), node: here.id.clone(), epoch: here.epoch, step: 0, what };
@@ -384,7 +384,7 @@ impl World {
         }
     }
 
-    /// Notes how often what happened, so that cases which prove nothing are found out.
+    /// Counts outputs by kind, so that tests can detect missing coverage.
     fn count(&mut self, outputs: &[Output]) {
         for output in outputs {
             let what = match output {
@@ -467,7 +467,7 @@ impl World {
         here.stalled_until = 0;
     }
 
-    /// Its leases expire like all others.
+    /// Plays a peer from outside the mesh. Its leases expire like all others.
     fn stranger(&mut self, host: usize, action: usize) {
         self.strange += 2;
         let number = self.strange;
@@ -592,7 +592,7 @@ impl World {
         (self.random >> 3) % bound.max(1)
     }
 
-    /// True so many times in a thousand, never when all is calm.
+    /// True with probability `per_mille` / 1000. Always false while `calm` is set.
     pub(crate) fn chance(&mut self, per_mille: u64) -> bool {
         let drawn = self.below(1_000) < per_mille;
         drawn && !self.calm
@@ -606,7 +606,7 @@ impl World {
         self.violation.get_or_insert(violation);
     }
 
-    /// The remote end of an activation, as its origin's driver takes it.
+    /// Handles the result of a remote run as the origin's driver does.
     pub(crate) fn run_answered(&mut self, host: usize, request: RequestId, attempt: Attempt, end: RemoteEnd) {
         let knows =
             |world: &Self| world.hosts[host].node.as_ref().is_some_and(|n| n.knows_activation(attempt.activation));

@@ -1,8 +1,8 @@
-//! Liveness, without which 'what is quiet is at rest' (A4, L7) says little: every path has an end, and at its end all is
-//! quiet. A search along all paths looks for one that comes back to a state it has been in. It comes by every state, so
-//! it judges each of them as well; one that is not quiet and from which nothing goes on is wrong, too.
+//! The liveness check: every path must end in a quiescent state. Without it A4 and L7, which apply only to quiescent
+//! states, say little.
 //!
-//! Faults and calls are bounded in number, so a path that never ends would have to go round in a circle.
+//! Faults and calls are bounded, so an infinite path must contain a cycle. A depth-first search looks for one. It also
+//! checks the invariants in every state, and reports a state that has no moves but is not quiescent.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -15,21 +15,21 @@ use super::{Mesh, Move, Seen, State};
 /// How the search ended.
 #[derive(Debug, Clone)]
 pub enum Paths {
-    /// All of them end, with all quiet, and every state on them keeps every invariant.
+    /// Every path ends in a quiescent state, and every state satisfies every invariant.
     End {
         states: usize,
-        /// What should have been reached and was not: a search that proves nothing.
+        /// Coverage goals that were missed. If there are any, the search proves nothing.
         missing: Vec<Seen>,
     },
-    /// This one comes back to a state that it has been in.
+    /// This path contains a cycle.
     GoesRound(Vec<Move>),
-    /// This one comes to a state in which something does not hold.
+    /// This path leads to a violation.
     Wrong(Violation, Vec<Move>),
-    /// Not all were looked at in that time.
+    /// The search timed out.
     Unfinished(usize),
 }
 
-/// A state on the path, and what has still to be tried from it.
+/// A state on the path, and its untried moves.
 struct Step {
     state: State,
     fingerprint: u64,
@@ -44,7 +44,7 @@ impl Mesh {
         if let Some(violation) = first.state.verdict() {
             return Paths::Wrong(violation, Vec::new());
         }
-        // True while it is on the path.
+        // The value is true while the state is on the current path.
         let mut on_path = HashMap::from([(first.fingerprint, true)]);
         let mut path = vec![first];
         let mut reached = 0;

@@ -1,16 +1,15 @@
-//! Fewer states, and nothing that can happen left out. `Setting::whole` turns these rules off; a test holds that the
-//! small configurations then reach the same and keep the same.
+//! State-space reductions that lose no behaviour. `Setting::whole` turns them off. A test checks that the small
+//! configurations then reach the same goals and satisfy the same invariants.
 //!
-//! - **What is over is forgotten.** A host that has no activation left to accept and none on its way, and of whose requests
-//!   nothing is under way, *asks no more*: it will never send a request again, nor will a copy of one arrive. So nobody
-//!   will read again what its requests were answered, which runs were its, or when it asked last: owners forget that, and
-//!   the judge forgets its activations, each of which has had its end. Leases, fences, containers and rounds stay.
-//! - **Nobody is told what he has no word on.** One that asks no more and holds no lease objects to no intent, now or
-//!   later (unless it objects to everything): to hear of one changes its memory of intents and nothing else, which nobody
-//!   else can see. So it is told of none, instead of at each moment at which it could be.
-//! - **Mirror images are spared.** Peers that are alike differ in their names only, and each path has a mirror image: what
-//!   rests on names is whose home an action has, which matters to whoever starts containers, and no peer has room for one.
-//!   So one of both is enough, that on which the first of them is the first to accept an activation.
+//! - **Finished requests are forgotten.** A host *asks no more* once it has no activation left to accept, none pending,
+//!   and no request in flight. No request from it, or duplicate of one, will arrive again. So owners forget their
+//!   responses to it, its runs and the time of its last request. The judge forgets its activations, which have all
+//!   ended. Leases, fences, containers and rounds stay.
+//! - **Intents are not sent to hosts that can't veto.** A host that asks no more and holds no lease never vetoes,
+//!   unless its policy vetoes everything. An intent would change only its list of intents, which no other node sees.
+//! - **Symmetric paths are skipped.** Identical peers differ only in name, so each path has a mirror image. Names
+//!   decide only an action's home, which matters for starting containers, and no peer has room for one. So only the
+//!   path on which the first peer accepts an activation first is explored.
 
 use embermesh_core::Input;
 
@@ -18,20 +17,20 @@ use super::network::{Flying, Message};
 use super::setting::Setting;
 use super::state::State;
 
-/// How far a host is with all that it will ever do for itself.
+/// Whether a host may still send requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Asks {
     Still,
     NoMore,
-    /// And has nothing to say.
+    /// The host sends no more requests and no vetoes.
     Silent,
 }
 
-/// Which of the rules there are.
+/// Which reductions are enabled.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Fewer {
     forgets: bool,
-    /// Both peers are the same but for their names.
+    /// The two peers differ only in their names.
     alike: bool,
 }
 
@@ -46,12 +45,12 @@ impl Fewer {
 }
 
 impl State {
-    /// Whether an activation accepted there now is the mirror image of one accepted elsewhere.
+    /// Whether accepting an activation at `host` now is symmetric to accepting it at the other peer.
     pub(super) fn is_mirrored(&self, host: usize) -> bool {
         self.fewer.alike && host == 2 && self.invoked[1] == 0
     }
 
-    /// After each move.
+    /// Drops state that will never be read again. Called after each move.
     pub(super) fn forget_what_is_over(&mut self) {
         if !self.fewer.forgets {
             return;

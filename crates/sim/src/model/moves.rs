@@ -1,4 +1,4 @@
-//! What can happen next, and how it does.
+//! The transitions of the model: which moves are enabled, and their effects.
 
 use embermesh_core::history::What;
 use embermesh_core::input::RunEnd;
@@ -10,9 +10,9 @@ use super::state::{Facts, Host, Op, State};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Move {
-    /// Time goes on to the next deadline of any node, which is met.
+    /// Time advances to the next deadline of any node, which fires.
     Advance,
-    /// The same, but this node sleeps through it.
+    /// Like `Advance`, but this node misses the deadline.
     Stall {
         host: usize,
     },
@@ -30,18 +30,18 @@ pub enum Move {
         host: usize,
         nth: usize,
     },
-    /// A run ends otherwise than with an answer.
+    /// A run ends without a response.
     RunFails {
         host: usize,
         nth: usize,
         end: RunEnd,
     },
-    /// Gossip shows `to` how `from` is.
+    /// Gossip delivers the state of `from` to `to`.
     Pull {
         to: usize,
         from: usize,
     },
-    /// Gossip shows `to` how `from` was in its life before.
+    /// Gossip delivers the state of the previous incarnation of `from` to `to`.
     StalePull {
         to: usize,
         from: usize,
@@ -69,7 +69,7 @@ impl State {
         }
         let hosts = 0..self.hosts.len();
         for (nth, flying) in self.flying.iter().enumerate() {
-            // Of equal messages one stands for all.
+            // Try only one of several identical messages.
             if nth > 0 && (self.flying[nth - 1].key, self.flying[nth - 1].lag) == (flying.key, flying.lag) {
                 continue;
             }
@@ -189,7 +189,7 @@ impl State {
         self.settle();
     }
 
-    /// Whether all that is under way may take until after the next deadline.
+    /// Whether everything in flight may be delayed past the next deadline.
     fn may_wait(&self) -> bool {
         let ops = self.hosts.iter().flat_map(|host| &host.ops);
         let mut ops = ops.map(|((_, op), lag)| (matches!(op, Op::Run(_)), *lag));
@@ -201,9 +201,9 @@ impl State {
         (0..self.hosts.len()).filter_map(|host| self.wake_at(host)).min()
     }
 
-    /// All nodes notice the time, so that their last steps tell them apart no more than they must.
+    /// Advances time on all nodes, so that states don't differ merely in when a node last stepped.
     fn advance(&mut self, sleeps: Option<usize>) {
-        // A node that sleeps through its deadline keeps it; the next moment is that of another, or a while later.
+        // A stalled node's deadline stays pending. Advance to another node's deadline, or else a little past this one.
         let others = (0..self.hosts.len()).filter(|h| Some(*h) != sleeps).filter_map(|host| self.wake_at(host));
         let Some(due) = others.min().or_else(|| Some(self.next_moment()? + 2_000)) else { return };
         self.now = self.now.max(due);
@@ -227,7 +227,7 @@ impl State {
     pub(super) fn invoke(&mut self, host: usize, action: usize) {
         self.invokes[host] -= 1;
         self.invoked[host] += 1;
-        // Named by its origin alone, so that it makes no difference who was first.
+        // The id depends only on the origin, so the order among origins does not matter.
         let activation = ActivationId(16 * host as u128 + u128::from(self.invoked[host]));
         let body_bytes = if self.large { 2_000 } else { 10 };
         self.step(
@@ -279,7 +279,7 @@ impl State {
         self.peer_run_ended(host, run, end == RunEnd::NeverStarted);
     }
 
-    /// Whom gossip has something new to show, and of whom.
+    /// The (receiver, subject) pairs for which gossip has an update.
     pub(super) fn pulls(&self) -> impl Iterator<Item = (usize, usize)> {
         let pairs = (0..self.hosts.len()).flat_map(|to| (0..self.hosts.len()).map(move |from| (to, from)));
         pairs.filter(|(to, from)| {

@@ -1,7 +1,7 @@
-//! Messages under way, and the half of the driver that sends, answers, and carries accepted runs out once.
+//! Messages in flight, and the part of the driver that sends, responds, and executes accepted runs once.
 //!
-//! A call has one request and its answers, in order. A lost part of it fails it; a repeated request is told apart, for
-//! a connection delivers once and what a copy is told is not for the caller.
+//! A call has one request and its responses, in order. Losing any of them fails the call. Duplicate requests are
+//! marked: a connection delivers once, so the caller must not see the response to a duplicate.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(super) struct Flying {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Message {
     OneWay(Input),
-    /// A Reserve or a Run of another host. A `copy` is the same once more, for whose answer nobody listens.
+    /// A Reserve or a Run from another host. A `copy` is a duplicate whose response is discarded.
     Call {
         from: usize,
         request: RequestId,
@@ -41,12 +41,12 @@ pub(super) enum Message {
     },
 }
 
-/// A run for a peer, under way or ended: what a repeated request joins.
+/// A running or finished run for a peer. A duplicate request joins it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct PeerRun {
     pub(super) request: RequestId,
     renewed_us: u64,
-    /// Its caller listens.
+    /// The caller is waiting for the response.
     waits: bool,
     pub(super) ended: Option<RemoteEnd>,
 }
@@ -253,7 +253,7 @@ impl State {
         }
     }
 
-    /// Part of a call is lost, and with it the call; of what wants no answer nobody hears.
+    /// Loses a message. If it belongs to a call, the call fails. A one-way message is lost silently.
     pub(super) fn lose(&mut self, flying: Flying) {
         let (request, input) = match Arc::unwrap_or_clone(flying.message) {
             Message::Call { request, input, .. } | Message::Reply { request, input, .. } => (request, input),
@@ -263,7 +263,7 @@ impl State {
         self.fails(&request, &input, false);
     }
 
-    /// Nobody listens to what is still to come for this request.
+    /// Discards all outstanding responses to this request.
     fn break_off(&mut self, request: &RequestId) {
         self.flying.retain(|f| !matches!(&*f.message, Message::Reply { request: r, .. } if r == request));
         for host in &mut self.hosts {
@@ -299,7 +299,7 @@ impl State {
             self.reached(Seen::RestartWithLease);
         }
         let waiting = runs.into_values().filter(|run| run.waits).map(|run| run.request);
-        // Which of the two a call is, its caller knows: an end without a grant fails a Reserve as well.
+        // One failure serves both kinds of call: an end without a grant also fails a Reserve.
         for request in parked.into_iter().chain(waiting) {
             let failure = Input::RunAnswered { request: request.clone(), end: RemoteEnd::Unknown };
             self.reply(request, failure);

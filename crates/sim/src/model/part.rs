@@ -1,5 +1,5 @@
-//! What states share until one of them changes it: a move touches one node of several, so most of a state is the one
-//! before it. Each part is hashed once, by the state that changed it or saw time go on.
+//! Copy-on-write parts of a state. A move touches one node, so a state shares most parts with its predecessor. A part
+//! is rehashed only when it changes or time advances.
 
 use std::hash::{Hash, Hasher};
 use std::ops::{Deref, DerefMut};
@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use embermesh_core::Time;
 
-/// Older than this is all the same: no number of the configuration is as large.
+/// All ages beyond this hash alike: no configured duration is as long.
 const LONG_AGO: i128 = 16_000;
 
 #[derive(Debug, Clone)]
 pub(super) struct Part<T> {
     shared: Arc<T>,
-    /// Its hash, and the moment that it is relative to.
+    /// The cached hash, and the time that it is relative to.
     print: Option<(u64, Time)>,
 }
 
@@ -26,7 +26,7 @@ impl<T: Hash> Part<T> {
         self.shared.clone()
     }
 
-    /// Hashes it as it is at that moment, unless that was done.
+    /// Hashes the part relative to `now`, unless that hash is cached.
     pub(super) fn settle(&mut self, now: Time) {
         if self.print.is_none_or(|(_, then)| then != now) {
             let mut hasher = Relative { sum: 0, now };
@@ -35,7 +35,7 @@ impl<T: Hash> Part<T> {
         }
     }
 
-    /// 0 unless it is settled.
+    /// The cached hash, or 0 if there is none.
     pub(super) fn print(&self) -> u64 {
         self.print.map_or(0, |(sum, _)| sum)
     }
@@ -49,7 +49,7 @@ impl<T> Deref for Part<T> {
     }
 }
 
-/// The one that changes it has a copy of its own.
+/// Copies on write.
 impl<T: Clone> DerefMut for Part<T> {
     fn deref_mut(&mut self) -> &mut T {
         self.print = None;
@@ -57,7 +57,7 @@ impl<T: Clone> DerefMut for Part<T> {
     }
 }
 
-/// Takes moments relative to now; see `Hash` of [`Time`]. Multiplies to 128 bits and folds, as foldhash does.
+/// Hashes times relative to now; see `Hash` of [`Time`]. Multiplies to 128 bits and folds, as foldhash does.
 struct Relative {
     sum: u64,
     now: Time,

@@ -1,5 +1,5 @@
-//! The configurations. Each is small enough to be looked at completely, and says what it has to reach: one that did
-//! not reach it proves nothing.
+//! The model's configurations. Each is small enough to explore completely and lists its coverage goals. A run that
+//! misses a goal proves nothing.
 
 use std::sync::Arc;
 
@@ -20,14 +20,14 @@ pub struct Setting {
     pub idempotent: bool,
     /// Clock rates in parts per million off the true one.
     pub rates: [i64; 3],
-    /// Peers object to every intent that they hear of.
+    /// Peers veto every intent that they receive.
     pub stubborn: bool,
     /// How many deadlines may pass before a message arrives, a call of the engine ends, and a run ends.
     pub delays: Delays,
-    /// Gossip may show what is new at any moment; otherwise whenever time goes on.
+    /// Gossip may deliver updates at any moment. Otherwise it delivers them whenever time advances.
     pub slow_gossip: bool,
     pub faults: Faults,
-    /// No state is spared that tells nothing new: see `fewer`.
+    /// Disables the state-space reductions of `fewer`.
     pub whole: bool,
     pub expects: &'static [Seen],
 }
@@ -39,10 +39,10 @@ pub struct Delays {
     pub run: u8,
 }
 
-/// How many of each kind may happen.
+/// How many faults of each kind may happen.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Faults {
-    /// A message is lost. If it is a request or an answer, its caller hears that the call failed.
+    /// A message is lost. If it is a request or a response, the caller sees the call fail.
     pub lose: u8,
     /// A message arrives twice.
     pub repeat: u8,
@@ -50,16 +50,16 @@ pub struct Faults {
     pub crash: u8,
     /// A node is not woken by a deadline, until something else reaches it.
     pub stall: u8,
-    /// A run's connection breaks, or its body never reaches the container. (One over its time-out is to the core as one
-    /// whose connection broke.)
+    /// A run's connection breaks, or its body never reaches the container. The core treats a timeout like a broken
+    /// connection.
     pub run: u8,
     /// An operator opens an intent, used or not.
     pub operator: u8,
-    /// Gossip shows a node in its epoch before.
+    /// Gossip shows a node in its previous epoch.
     pub stale: u8,
 }
 
-/// What a configuration may have to reach.
+/// A coverage goal: an event that a configuration may be required to reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Seen {
@@ -67,7 +67,7 @@ pub enum Seen {
     Denied,
     HeldRun,
     Renewed,
-    /// After its holder would have stopped using it, before its owner would have taken it back.
+    /// A lease was renewed after it expired at its holder, but before it expired at its owner.
     RenewedLate,
     Expired,
     TwoHolders,
@@ -114,13 +114,13 @@ const BASE: Setting = Setting {
 };
 
 impl Setting {
-    /// Of what has to be reached, what was not; `reached` has a bit for each [`Seen`].
+    /// The expected goals that were not reached. `reached` has a bit for each [`Seen`].
     pub(super) fn missing(&self, reached: u32) -> Vec<Seen> {
         self.expects.iter().copied().filter(|seen| reached & seen.bit() == 0).collect()
     }
 
-    /// What every change has to pass: less than a minute together. First those in which planted bugs soon show, the two
-    /// largest last.
+    /// Configurations that every change must pass, in under a minute together. Those that expose planted bugs quickly
+    /// come first, and the two largest last.
     pub fn small() -> Vec<Setting> {
         use Seen::*;
         let one = Setting { nodes: 2, invokes: [0, 1, 0], ..BASE };
@@ -221,8 +221,8 @@ impl Setting {
         ]
     }
 
-    /// Two peers, with one slot and with two, and one fault of each kind; or two containers. Messages, engine and runs are
-    /// so quick that no deadline passes meanwhile unless a fault makes it. What every change has to pass as well.
+    /// More configurations that every change must pass: two peers with one or two slots and one fault of each kind, or
+    /// two containers. No deadline passes during a message, engine call or run unless a fault causes it.
     pub fn prompt() -> Vec<Setting> {
         use Seen::*;
         let prompt = Delays { message: 0, engine: 0, run: 0 };
@@ -233,7 +233,7 @@ impl Setting {
         let stall = Faults { stall: 1, ..CALM };
         let operator = Faults { operator: 1, ..CALM };
         let run = Faults { run: 1, ..CALM };
-        // Only who went down has a life before.
+        // Only a node that crashed has a previous incarnation.
         let stale = Faults { crash: 1, stale: 1, ..CALM };
         let stubborn = |setting| Setting { stubborn: true, ..setting };
         let rates = |setting| Setting { rates: [10_000, -10_000, 0], ..setting };
@@ -325,11 +325,11 @@ impl Setting {
         ]
     }
 
-    /// What is looked at by hand, in an hour at most.
+    /// Configurations that are run manually, in an hour at most.
     pub fn large() -> Vec<Setting> {
         use Seen::*;
         let quick = Delays { message: 1, engine: 0, run: 1 };
-        // No deadline passes while something runs: with one, a fault among two peers takes too long.
+        // No deadline passes during a run. Otherwise a fault among two peers takes too long to explore.
         let brief = Delays { run: 0, ..quick };
         let two = |name, slots, faults, expects| Setting { name, slots, faults, expects, delays: brief, ..BASE };
         vec![
@@ -403,7 +403,7 @@ impl Setting {
         })
     }
 
-    /// Shrunk, with margins as tight as they may be.
+    /// A scaled-down configuration with the tightest allowed margins.
     pub(super) fn config(&self, host: usize) -> Config {
         Config {
             ttl_us: 10_000,

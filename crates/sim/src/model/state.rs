@@ -38,11 +38,11 @@ pub struct State {
     pub(super) specs: Arc<[Arc<ActionSpec>]>,
     pub(super) judge: Part<Judge>,
     violation: Option<Violation>,
-    /// What the last move reached.
+    /// The coverage goals that the last move reached.
     seen: u32,
 }
 
-/// A machine with one node on it, through all its lives.
+/// A machine that runs one node, across restarts.
 #[derive(Debug, Clone)]
 pub(super) struct Host {
     pub(super) id: NodeId,
@@ -51,13 +51,13 @@ pub(super) struct Host {
     pub(super) node: Option<Node>,
     rate_ppm: i64,
     blank: Blank,
-    /// Calls of the engine that have not ended, with how many deadlines have passed since.
+    /// Pending engine calls, each with the number of deadlines passed since it began.
     pub(super) ops: BTreeMap<(u64, Op), u8>,
-    /// Calls of peers whose answer is to come.
+    /// Calls from peers that await a response.
     pub(super) parked: BTreeSet<RequestId>,
     pub(super) runs: BTreeMap<RunId, PeerRun>,
     pub(super) shows: BTreeMap<usize, (ActionHash, Advert)>,
-    /// What gossip has shown it of each other host.
+    /// This host's gossip view of each other host.
     pub(super) sees: BTreeMap<usize, Facts>,
 }
 
@@ -71,7 +71,7 @@ impl Host {
     }
 }
 
-/// What a host says of itself.
+/// The state that a host publishes through gossip.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Facts {
     pub(super) epoch: Epoch,
@@ -89,14 +89,14 @@ pub(super) enum Op {
     Run(RunId),
 }
 
-/// What each life of a node begins with.
+/// The initial state of each incarnation of a node.
 #[derive(Debug, Clone)]
 struct Blank {
     config: Arc<embermesh_core::Config>,
     stubborn: bool,
 }
 
-/// Objects to everything for as long as it may.
+/// A policy that vetoes every intent for as long as allowed.
 #[derive(Debug)]
 struct Stubborn;
 
@@ -159,7 +159,7 @@ impl State {
         state
     }
 
-    /// After each move: what is over is dropped, and what has changed is hashed.
+    /// Drops obsolete state and rehashes the changed parts. Called after each move.
     pub(super) fn settle(&mut self) {
         self.forget_what_is_over();
         for host in 0..self.hosts.len() {
@@ -183,11 +183,11 @@ impl State {
         self.step(host, Input::Tick);
     }
 
-    /// One step of a node, looked at from all sides.
+    /// Runs one step of a node and checks the invariants.
     pub(super) fn step(&mut self, host: usize, input: Input) {
         let compared = matches!(input, Input::VetoReceived { .. } | Input::ReleaseReceived(_));
         if compared {
-            // What is due fires first, so that the step itself can be compared.
+            // Fire due timers first, so that the comparison shows only this input's effect.
             self.step(host, Input::Tick);
         }
         let clock = self.clock(host);
@@ -225,7 +225,7 @@ impl State {
         self.carry_out(host, outputs);
     }
 
-    /// What a container sees, which no step of its node tells.
+    /// Records a container-side event, which no step of the node reports.
     pub(super) fn tell(&mut self, host: usize, what: What) {
         let here = &self.hosts[host];
         let record = Record { at: self.clock(host), node: here.id.clone(), epoch: here.epoch, step: 0, what };
@@ -234,7 +234,7 @@ impl State {
         }
     }
 
-    /// What does not hold here, if anything.
+    /// The violation in this state, if any.
     pub(super) fn verdict(&self) -> Option<Violation> {
         if let Some(violation) = &self.violation {
             return Some(violation.clone());
@@ -254,7 +254,7 @@ impl State {
         })
     }
 
-    /// Nothing is on its way and nobody waits for anything.
+    /// Whether the state is quiescent: nothing is in flight or pending.
     pub(super) fn is_quiet(&self) -> bool {
         let quiet = |host: &Part<Host>| {
             host.ops.is_empty() && host.node.as_ref().is_some_and(|node| node.next_deadline().is_none())
@@ -369,7 +369,7 @@ impl State {
     }
 }
 
-/// Two states are the same if the same can become of them: moments count relative to now.
+/// Two states are equal if they have the same futures, so times are hashed relative to now.
 impl Hash for State {
     fn hash<H: Hasher>(&self, state: &mut H) {
         for host in &self.hosts {

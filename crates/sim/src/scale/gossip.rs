@@ -1,11 +1,11 @@
-//! One gossip domain, as chitchat 0.11 spreads what its members publish.
+//! A model of how chitchat 0.11 spreads values in one gossip domain.
 //!
-//! Each member meets three others at random in each round, every 250 ms, at a moment of its own; a meeting is a Syn with
-//! the digest of all members, a SynAck with the other's digest and news, an Ack with the rest of the news. What a
-//! member has heard it passes on from then on, and tells its node at its next look, 50 ms apart. Of several values of
-//! one key only the last goes on. Everybody knows everybody from the beginning, and nobody fails.
+//! Every 250 ms, at its own phase, each member gossips with three random others. An exchange is a Syn with the digest
+//! of all members, a SynAck with the peer's digest and delta, and an Ack with the remaining delta. A member forwards
+//! what it has received, and its node polls for updates every 50 ms. Only the latest value of a key is forwarded. All
+//! members know each other from the start, and none fails.
 //!
-//! The datagrams themselves take no time: a hundredth of what passes between two rounds.
+//! Datagram latency is ignored: it is a hundredth of the gossip interval.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -18,15 +18,15 @@ use super::Random;
 use super::pack::{FRAME_BYTES, Packer, digest_entry_bytes};
 use super::tally::Spread;
 
-/// Between two rounds of a member, and whom it meets in each.
+/// The gossip interval. A member contacts `MEETINGS` peers in each round.
 const ROUND_US: u64 = 250 * MS;
 const MEETINGS: usize = 3;
-/// Between two looks of a node at what has come.
+/// How often a node polls for updates.
 const LOOK_US: u64 = 50 * MS;
 /// In every Syn.
 const CLUSTER: &str = "embermesh";
 
-/// What a value means to whoever reads it.
+/// The meaning of a gossip value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum News {
     Advert(usize, ActionHash, Advert),
@@ -35,11 +35,11 @@ pub enum News {
         room_mb: u64,
     },
     Intent(IntentNotice),
-    /// For bytes alone.
+    /// A value of which only the size matters.
     Other,
 }
 
-/// Something that a member hears of another.
+/// An update about one member, delivered to another.
 #[derive(Debug)]
 pub struct Told {
     pub to: usize,
@@ -86,7 +86,7 @@ struct Value {
     text: Box<str>,
     news: News,
     at: u64,
-    /// Members that have not heard of it.
+    /// How many members have not received the value.
     unheard: u32,
     counted: bool,
 }
@@ -95,10 +95,11 @@ struct Value {
 pub struct Domain {
     names: Vec<String>,
     logs: Vec<Vec<Value>>,
-    /// Versions that a member has of another, and those that its node was told of: `member * members + other`.
+    /// The version that a member has of another, at `member * members + other`. `told` is the version reported to its
+    /// node.
     has: Vec<u32>,
     told: Vec<u32>,
-    /// Members whose news wait for the node's next look.
+    /// Members whose updates await the node's next poll.
     news_of: Vec<Vec<usize>>,
     looks_at: Vec<u64>,
     agenda: BinaryHeap<Reverse<(u64, bool, usize)>>,
@@ -128,7 +129,7 @@ impl Domain {
         }
     }
 
-    /// From now on what is sent and spread counts, or no more.
+    /// Turns the statistics on or off.
     pub fn count(&mut self, counting: bool) {
         self.counting = counting;
     }
@@ -148,7 +149,7 @@ impl Domain {
         self.told[own] = version;
     }
 
-    /// Does what is next; what nodes hear by it.
+    /// Processes the next event and returns the updates that it delivers to nodes.
     pub fn step(&mut self) -> Vec<Told> {
         let Some(Reverse((now, look, member))) = self.agenda.pop() else { return Vec::new() };
         if look {
@@ -161,7 +162,7 @@ impl Domain {
         Vec::new()
     }
 
-    /// Three others, or all there are.
+    /// Picks three other members, or all if there are fewer.
     fn meets(&mut self, member: usize) -> Vec<usize> {
         let members = self.names.len();
         let mut met = Vec::with_capacity(MEETINGS);
@@ -199,8 +200,8 @@ impl Domain {
         self.has[member * members..(member + 1) * members].to_vec()
     }
 
-    /// What a member has and another does not: up to which version of whom, as far as the datagram takes it. Whoever is
-    /// not known at all comes first, then whoever has most news.
+    /// Computes the delta for a peer as (member, version) pairs, limited to one datagram. Members unknown to the peer
+    /// come first, then those with the most updates.
     fn delta(&mut self, of: usize, known: &[u32], beside: usize) -> (Vec<(usize, u32)>, usize) {
         let own = self.digest_of(of);
         let mut stale: Vec<_> = (0..own.len())
@@ -326,7 +327,7 @@ pub fn spread_alone(members: usize, seconds: u64, seed: u64) -> Spread {
     domain.spread
 }
 
-/// As an advert looks, each with a hash of its own.
+/// A realistic advert with a distinct action hash.
 fn advert_text(member: usize, slot: usize, nth: u32) -> String {
     let hash = ActionHash(((member * 31 + slot) as u64 * 0x51_2345_6789) & ((1 << 40) - 1));
     format!("{hash},{}", Advert { warm: 1 + nth % 3, paused: 0, starting: 0, free_bucket: (nth % 4) as u8 })

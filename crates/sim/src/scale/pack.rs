@@ -5,7 +5,7 @@
 
 /// Our header, then chitchat's magic number, version and kind.
 pub(super) const FRAME_BYTES: usize = 13 + 4;
-/// The largest UDP payload over IPv4, which chitchat takes for its own.
+/// The largest UDP payload over IPv4, which chitchat uses as its limit.
 const MAX_DATAGRAM_BYTES: usize = 65_507;
 const BLOCK_BYTES: usize = 16_384;
 /// A block's kind and length.
@@ -29,12 +29,12 @@ pub(super) struct Packer {
 }
 
 impl Packer {
-    /// Beside a digest of that many bytes in the same datagram.
+    /// A packer for a delta that shares its datagram with a digest of `digest_bytes`.
     pub(super) fn beside(digest_bytes: usize) -> Self {
         Self { packed: 0, block: Vec::new(), limit: MAX_DATAGRAM_BYTES.saturating_sub(1 + digest_bytes) }
     }
 
-    /// False if there is no room for it.
+    /// Adds a node's header. Returns false if it does not fit.
     pub(super) fn node(&mut self, name: &str, from_version: u32) -> bool {
         let mut op = vec![0];
         text(&mut op, name);

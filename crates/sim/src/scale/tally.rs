@@ -1,19 +1,19 @@
-//! What is counted, and how it is shown.
+//! The statistics of a simulation, and their formatting.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
-/// What gossip did in one domain while it was counted.
+/// Gossip statistics of one domain during the measurement.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Spread {
     pub nodes: usize,
     pub us: u64,
     pub bytes: u64,
-    /// Of these, digests.
+    /// The bytes spent on digests.
     pub digest_bytes: u64,
     pub datagrams: u64,
     pub largest: usize,
-    /// From a value's publication until every other member was told of it or of a later one.
+    /// The time from a value's publication until every other member had received it or a later one.
     pub took_us: Vec<u64>,
 }
 
@@ -46,12 +46,12 @@ impl Spread {
     }
 }
 
-/// What came of one simulation.
+/// The results of one simulation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     pub nodes: usize,
     pub seconds: u64,
-    /// At the end of it.
+    /// Containers at the end of the simulation.
     pub containers: usize,
     pub spread: Spread,
     /// Values published, over all nodes.
@@ -63,19 +63,19 @@ pub struct Report {
     pub answered: u64,
     pub refused: u64,
     pub indeterminate: u64,
-    /// Arrived where the node had no container of the action that was idle.
+    /// Activations that arrived at a node with no idle container of their action.
     pub none_here: u64,
-    /// How each answered one came to its slot.
+    /// Answered activations, by how they got their slot.
     pub served: BTreeMap<&'static str, u64>,
     /// Containers started, and evicted to make room.
     pub started: u64,
     pub evicted: u64,
-    /// What containers took, over the time that they took it.
+    /// Container memory, integrated over time.
     pub memory_mb_us: u128,
     /// Reserves for a slot that is free at once, and those of them that were denied.
     pub asked: u64,
     pub stale: u64,
-    /// Between nodes, answers included; gossip is not.
+    /// Messages between nodes, including responses and excluding gossip.
     pub messages: u64,
     /// From arrival to the start of the run.
     pub waited_us: Vec<u64>,
@@ -87,7 +87,7 @@ impl Report {
         self.started as f64 / self.answered.max(1) as f64
     }
 
-    /// What it would have been if each node had only its own.
+    /// The share of cold starts if each node could use only its own containers.
     pub fn alone_share(&self) -> f64 {
         self.none_here as f64 / self.arrived.max(1) as f64
     }
@@ -145,7 +145,7 @@ impl Report {
     }
 }
 
-/// What the table has no room for.
+/// Prints the details that the table omits.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let served: Vec<String> = self.served.iter().map(|(how, times)| format!("{how} {times}")).collect();
@@ -164,7 +164,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// The largest of so many in a thousand of the smallest.
+/// The quantile at `per_mille` / 1000.
 pub(super) fn quantile(of: &[u64], per_mille: usize) -> u64 {
     let mut sorted = of.to_vec();
     sorted.sort_unstable();

@@ -11,7 +11,7 @@ use crate::azure::{Draw as _, Shape};
 
 /// How long runs take where one action alone is called.
 const RUNS_US: u64 = 50_000;
-/// By then all nodes know what all others have.
+/// By this time gossip has converged.
 const FIRST_CALL_US: u64 = 2_000_000;
 
 pub(super) struct Action {
@@ -67,7 +67,7 @@ impl Workload {
         let actions: Vec<Action> = (0..count).map(action).collect();
         let mut arrivals = BinaryHeap::new();
         for (nth, action) in actions.iter().enumerate() {
-            // Somewhere in the middle of the first gap, as if it had gone on for ever.
+            // Start at a random point in the first gap, as in a steady state.
             let first = match setting.load {
                 Load::Azure { .. } => (action.gap_us(&mut random) as f64 * random.unit()) as u64,
                 Load::Turns { .. } | Load::Steady { .. } | Load::Contention | Load::Herd { .. } => 0,
@@ -88,8 +88,8 @@ impl Workload {
         }
     }
 
-    /// How many containers of each action there are at the beginning: half as many again as are busy on average, the
-    /// rest in turn.
+    /// The initial number of containers of each action: 1.5 times the mean number busy. The rest are assigned
+    /// round-robin.
     pub(super) fn copies(&self, containers: usize) -> Vec<usize> {
         let mut copies: Vec<usize> = self.actions.iter().map(|a| (a.busy() * 1.5).ceil() as usize).collect();
         let mut left = containers.saturating_sub(copies.iter().sum());
@@ -102,7 +102,7 @@ impl Workload {
         copies
     }
 
-    /// As every node's registry has it.
+    /// The action's spec, which is the same at every node.
     pub(super) fn spec(&self, action: &ActionId) -> Option<Arc<ActionSpec>> {
         let rank: usize = action.name()[1..].parse().ok()?;
         self.actions.get(rank).map(|action| action.spec.clone())
@@ -134,15 +134,15 @@ impl Workload {
         Some(Call { action: nth, node, runs_us })
     }
 
-    /// Each node's memory: a little more than the containers at the beginning take, or than four of each action would
-    /// if there are none. A start beyond that has to evict.
+    /// Each node's memory: a little more than the initial containers need. If there are none, four per action are
+    /// assumed. A start beyond that has to evict.
     pub(super) fn memory_mb(&self, containers: usize) -> u64 {
         let copies = self.copies(if containers > 0 { containers } else { 4 * self.actions.len() });
         let used: u64 = self.actions.iter().zip(copies).map(|(a, n)| a.spec.memory_mb * n as u64).sum();
         used * 115 / 100 / self.nodes as u64 + 1_024
     }
 
-    /// A call has its answer: a client that waited for it goes on.
+    /// Handles a response: a client that waited for it schedules its next call.
     pub(super) fn answered(&mut self, now: u64) {
         match self.load {
             Load::Turns { pause_us } => self.arrivals.push(Reverse((now + pause_us, 0))),

@@ -1,5 +1,5 @@
-//! Nodes, time, the network and the engine: the half of the driver that carries outputs out, over a network that loses
-//! nothing and an engine that never fails.
+//! Nodes, time, the network and the engine. Executes the cores' outputs as the driver does, over a lossless network and
+//! an engine that never fails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use super::tally::{Report, Spread};
 use super::workload::{Call, Workload};
 use super::{Load, Random, Setting, Sharing};
 
-/// How often a node tells how much room it has, and in what steps: as `embermesh-node` does.
+/// How often a node publishes its free memory, and at what granularity. Both match `embermesh-node`.
 const FACTS_EVERY: Micros = 500 * MS;
 const ROOM_STEP_MB: u64 = 128;
-/// The mean of a start; each takes from half of it to one and a half times.
+/// The mean start time. Each start takes 0.5 to 1.5 times as long.
 const START_US: Micros = 300 * MS;
 const EPOCH: Epoch = Epoch(1);
 
@@ -33,13 +33,13 @@ pub(super) struct World<'a> {
     sequence: u64,
     /// Activations under way.
     bodies: BTreeMap<ActivationId, Body>,
-    /// Requests under way, by who asked.
+    /// Requests in flight, by requester.
     asked: BTreeMap<(usize, u64), Asked>,
     activations: u128,
     random: Random,
     /// How long starts take: the n-th takes as long in a mesh as in its perfect pool.
     starts: Random,
-    /// What all containers take, and since when.
+    /// The memory that all containers have used since `memory_since`.
     memory_mb: u64,
     memory_since: u64,
     counting: bool,
@@ -63,7 +63,7 @@ struct Body {
 
 struct Asked {
     attempt: Option<Attempt>,
-    /// It asks for a slot that is free at once.
+    /// The request asks for a slot that is free at once.
     probe: bool,
     served: &'static str,
 }
@@ -79,7 +79,7 @@ enum Event {
     Facts {
         host: usize,
     },
-    /// A run in a container ends; whoever asked for it is told.
+    /// A run ends, and its caller is notified.
     RunEnds {
         host: usize,
         container: u64,
@@ -89,7 +89,7 @@ enum Event {
     },
 }
 
-/// Who waits for the end of a run at a peer.
+/// The caller of a remote run.
 struct Caller {
     request: RequestId,
     renewed_us: Micros,
@@ -171,7 +171,7 @@ impl<'a> World<'a> {
         self.count(true);
         self.go_on_until(until);
         self.count(false);
-        // What has arrived may end; nothing more is counted but that.
+        // Let pending activations finish. Only their results are still counted.
         self.settle(until + 120 * SECOND);
         self.report.spread = Spread { us: until - from, ..self.gossip.spread };
         self.report.containers = self.hosts.iter().map(|host| host.node.containers().count()).sum();
@@ -184,7 +184,7 @@ impl<'a> World<'a> {
         self.gossip.count(counting);
     }
 
-    /// What containers took since that was counted last.
+    /// Adds the memory use since the last call to the report.
     fn count_memory(&mut self) {
         if self.counting {
             self.report.memory_mb_us += u128::from(self.memory_mb) * u128::from(self.now - self.memory_since);
@@ -204,7 +204,7 @@ impl<'a> World<'a> {
         self.now = until;
     }
 
-    /// Without further arrivals, until all that was counted has ended.
+    /// Runs without new arrivals until all measured activations have finished.
     fn settle(&mut self, until: u64) {
         let open = |world: &Self| world.bodies.values().any(|body| body.counted);
         while open(self) {
@@ -224,7 +224,7 @@ impl<'a> World<'a> {
         Some(event.min(self.gossip.next_at())).filter(|at| *at < u64::MAX)
     }
 
-    /// The one thing that is next, calls apart.
+    /// Processes the next event other than a client call.
     fn happen(&mut self, at: u64) {
         if self.gossip.next_at() == at {
             for told in self.gossip.step() {
@@ -278,7 +278,7 @@ impl<'a> World<'a> {
         self.step(host, input);
     }
 
-    /// What gossip tells a node.
+    /// Delivers a gossip update to a node.
     fn told(&mut self, told: Told) {
         let (to, peer) = (told.to, name(told.of));
         let input = match told.news {
@@ -290,7 +290,7 @@ impl<'a> World<'a> {
         self.step(to, input);
     }
 
-    /// A message of a peer, or something of the node's own.
+    /// Delivers a peer's message or a local input to a node.
     fn hear(&mut self, to: usize, input: Input) {
         match &input {
             Input::ReserveGranted { request, .. } => {
@@ -401,7 +401,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Messages that nobody waits for; each is acknowledged.
+    /// Sends one-way messages. Each is acknowledged.
     fn tell_peers(&mut self, host: usize, output: Output) {
         let me = name(host);
         match output {

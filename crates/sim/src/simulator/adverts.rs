@@ -1,15 +1,15 @@
-//! Whether what nodes tell of their containers arrives, looked at while there are any: at rest nobody tells of any.
+//! Checks that adverts reach the peers. The check runs while containers exist, since a quiescent mesh has no adverts.
 
 use std::collections::BTreeMap;
 
 use embermesh_core::history::believes;
 use embermesh_core::{Node, Time};
 
-/// So many looks at an advert are enough for it to be everywhere.
+/// An advert must have reached every peer after this many checks.
 const LOOKS: u32 = 20;
 
-/// Of each node that has told of a container: at how many looks it has, and who did not believe it at the last one;
-/// nobody once all did.
+/// For each node that has advertised a container: in how many checks it did, and which peer lacked the advert in the
+/// last one. The result stays `Ok` once all peers had it.
 #[derive(Debug, Default)]
 pub(super) struct Adverts(BTreeMap<String, (u32, Result<(), String>)>);
 

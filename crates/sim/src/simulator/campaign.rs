@@ -1,5 +1,5 @@
-//! Many seeds, each in a process of its own: tokio draws one process-wide number for each runtime, so that only a fresh
-//! process plays a seed exactly as another did; and a seed that panics or spins takes nobody along.
+//! Runs many seeds, each in its own process. Tokio draws a process-wide number for each runtime, so only a fresh
+//! process replays a seed exactly. A seed that panics or spins also can't affect the others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::{Mode, Options, Outcome, Plan};
 
-/// Runs with fewer events before a failing plan is small enough as it is.
+/// The most runs spent on shrinking a failing plan.
 const MOST_TRIES: u32 = 80;
 /// How seeds are played.
 #[derive(Debug, Clone)]
@@ -25,18 +25,18 @@ pub struct Campaign {
     pub jobs: usize,
     /// Failures after which no more seeds are played.
     pub enough: usize,
-    /// A bug on purpose, in a build that can have one.
+    /// The bug to plant, in a build with the feature `mutations`.
     pub mutation: Option<String>,
 }
 
-/// What came of many seeds.
+/// The results of a campaign.
 #[derive(Debug, Clone, Default)]
 pub struct Summary {
     pub seeds: u64,
     /// In order of seeds.
     pub failures: BTreeMap<u64, String>,
     pub simulated: Duration,
-    /// Of all processes together.
+    /// The run time, summed over all processes.
     pub busy: Duration,
     pub took: Duration,
     pub calls: u64,
@@ -44,19 +44,19 @@ pub struct Summary {
     pub counts: BTreeMap<String, u64>,
 }
 
-/// A plan that fails, made small.
+/// A failing plan after shrinking.
 #[derive(Debug, Clone)]
 pub struct Failure {
     pub seed: u64,
     pub violation: String,
-    /// The numbers of the events that are left, of so many.
+    /// The numbers of the remaining events. The full plan had `of` events.
     pub only: Vec<usize>,
     pub of: usize,
     pub tries: u32,
 }
 
 impl Campaign {
-    /// Plays seeds until there are no more, the time is over, or too many have failed. `tell` hears of each.
+    /// Plays seeds until there are no more, the time is over, or too many have failed. Calls `tell` for each.
     pub fn run(
         &self,
         seeds: impl Iterator<Item = u64> + Send,
@@ -102,12 +102,12 @@ impl Campaign {
         Ok(outcome_of(&output))
     }
 
-    /// What the seed means, or what is left of it.
+    /// The seed's plan, restricted to the events in `only` if given.
     pub fn plan(&self, seed: u64, only: Option<Vec<usize>>) -> Plan {
         Plan::draw(&Options { seed, mode: self.mode, nodes: self.nodes, length: self.length, only })
     }
 
-    /// One line that plays it again.
+    /// The command line that reproduces the run.
     pub fn reproduction(&self, seed: u64, only: Option<&[usize]>) -> String {
         let quoted = |argument: String| if argument.contains(' ') { format!("'{argument}'") } else { argument };
         let arguments: Vec<String> = self.arguments(seed, only).into_iter().map(quoted).collect();
@@ -135,7 +135,7 @@ impl Campaign {
         arguments
     }
 
-    /// Leaves out what the failure does not need: ever smaller parts of the plan, for so many tries.
+    /// Shrinks a failing plan by removing ever smaller chunks of events, in at most `MOST_TRIES` runs.
     pub fn minimise(&self, seed: u64, violation: &str) -> io::Result<Failure> {
         let all: Vec<usize> = self.plan(seed, None).events.iter().map(|(number, _)| *number).collect();
         let mut failure = Failure { seed, violation: violation.to_owned(), only: all.clone(), of: all.len(), tries: 0 };
@@ -184,12 +184,12 @@ impl Summary {
     }
 }
 
-/// What is violated, without by whom.
+/// The kind of a violation, without its details.
 fn kind_of(violation: &str) -> &str {
     violation.split([':', '\n']).next().unwrap_or_default()
 }
 
-/// A process that could not tell its outcome has failed as well.
+/// Parses a child process's outcome. Unreadable output counts as a failure.
 fn outcome_of(output: &Output) -> Outcome {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
         let said = String::from_utf8_lossy(&output.stderr);

@@ -1,6 +1,5 @@
-//! A container engine whose containers are entries of a table. They live in simulated time and outside the agent that
-//! started them: a run goes on when its caller has gone, or its agent. What no container may ever see is told to the
-//! [`Witness`].
+//! A container engine whose containers are entries of a table. They run in simulated time, outside their agent: a run
+//! continues after its caller or agent has gone. Violations that a container observes are reported to the [`Witness`].
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,18 +16,18 @@ use tokio::time::{sleep, timeout};
 use super::random::Random;
 use super::witness::Witness;
 
-/// What waits for a stalled engine looks again so often.
+/// How often a call polls a stalled engine.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 const EVENT_BACKLOG: usize = 256;
-/// How many times as long all takes that a slow engine does.
+/// The slowdown factor of a slow engine.
 const SLOW: u64 = 8;
-/// Percent of containers of an engine that is not well which don't like what they are initialised with.
+/// The percentage of containers that reject their initialisation while the engine is faulty.
 const UNWILLING: u64 = 20;
 
 /// Clones are handles to the same engine.
 #[derive(Debug, Clone)]
 pub struct SimulatedEngine {
-    /// Containers outlive their agent, for its next life to adopt.
+    /// Containers outlive their agent, which adopts them after a restart.
     adopts: bool,
     table: Arc<Mutex<Table>>,
     witness: Arc<Witness>,
@@ -44,26 +43,26 @@ struct Table {
     events: Option<mpsc::Sender<EngineEvent>>,
 }
 
-/// How the engine takes what it is told to do.
+/// The engine's fault mode.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mood {
     #[default]
     Well,
-    /// Nothing gets on.
+    /// No call makes progress.
     Stalled,
-    /// All gets on, late.
+    /// All calls take longer.
     Slow,
-    /// Half of what is asked for is refused.
+    /// Half of the calls are refused.
     Failing,
-    /// Half of what is asked for ends without it being known whether it was done.
+    /// Half of the calls end with an unknown outcome.
     Vague,
 }
 
-/// What becomes of a call that the engine has taken.
+/// The outcome of a call that the engine has accepted.
 #[derive(Debug, Clone, Copy)]
 struct Taken {
     done: bool,
-    /// Its caller hears of it.
+    /// The caller learns the outcome.
     told: bool,
 }
 
@@ -88,7 +87,7 @@ struct Container {
 struct Run {
     ends_at: Duration,
     body: RunBody,
-    /// Nobody, if the connection broke or the caller has gone.
+    /// `None` if the connection broke or the caller has gone.
     caller: Option<oneshot::Sender<Result<Reply, EngineError>>>,
 }
 
@@ -99,10 +98,10 @@ struct RunBody {
     value: Parameters,
 }
 
-/// What a call of the simulation's workload says.
+/// The parameters of a call in the simulated workload.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Parameters {
-    /// Number of the call; 0 is nobody's.
+    /// The number of the call, or 0 if it has none.
     #[serde(default)]
     pub call: u64,
     /// The action that it is meant for.
@@ -122,7 +121,7 @@ pub enum Fate {
     Answers,
     /// The connection breaks, the run goes on.
     Breaks,
-    /// The first container that is asked does not take it.
+    /// The first container does not accept the run.
     UnwillingOnce,
 }
 
@@ -130,7 +129,7 @@ pub enum Fate {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answered {
     pub container: String,
-    /// How many runs were in it when this one began, itself included.
+    /// The number of runs in the container when this one began, including itself.
     pub running: usize,
     pub activation: String,
     pub call: u64,
@@ -162,7 +161,7 @@ impl SimulatedEngine {
         self.table().mood = mood;
     }
 
-    /// Brings the containers to that moment: runs whose time has come answer.
+    /// Advances the containers to `now`, completing the runs that are due.
     pub(super) fn advance(&self, now: Duration) {
         let mut table = self.table();
         table.now = now;
@@ -190,7 +189,7 @@ impl SimulatedEngine {
         }
     }
 
-    /// The agent is gone, without a word.
+    /// Handles a crash of the agent.
     pub(super) fn agent_died(&self) {
         let mut table = self.table();
         table.events = None;
@@ -202,12 +201,12 @@ impl SimulatedEngine {
         }
     }
 
-    /// Nobody will ever ask for these containers again.
+    /// Removes all containers, once no agent will ask for them again.
     pub(super) fn clear(&self) {
         self.table().containers.clear();
     }
 
-    /// Waits while the engine is stalled, and for as long as it takes.
+    /// Waits while the engine is stalled, then for the call's latency.
     async fn take_call(&self, least_ms: u64, most_ms: u64) -> Result<Taken, EngineError> {
         while self.table().mood == Mood::Stalled {
             sleep(LOOK_AGAIN).await;
@@ -238,7 +237,7 @@ impl SimulatedEngine {
         Ok(())
     }
 
-    /// A run enters its container; where its answer will come.
+    /// Starts a run in its container and returns the receiver for the response.
     fn begin(&self, id: &str, body: RunBody) -> Result<oneshot::Receiver<Result<Reply, EngineError>>, EngineError> {
         let mut table = self.table();
         let now = table.now;
@@ -277,7 +276,7 @@ impl SimulatedEngine {
 }
 
 impl Table {
-    /// The container and all that runs in it.
+    /// Ends a container and all its runs.
     fn end(&mut self, id: &str) {
         let Some(container) = self.containers.remove(id) else { return };
         for run in container.runs {
@@ -387,7 +386,7 @@ impl Engine for SimulatedEngine {
         self.agent_died();
     }
 
-    /// Those that never served are of no use.
+    /// Containers that never served can't be adopted.
     async fn found(&self) -> Result<Vec<Found>, EngineError> {
         let mut table = self.table();
         table.containers.retain(|_, container| container.ready);

@@ -1,4 +1,4 @@
-//! One simulated host: a node of production code on simulated parts, in one life after another.
+//! One simulated host. It runs a production node on simulated parts, across restarts.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ use super::witness::Witness;
 
 const MESH_PORT: u16 = 7411;
 const CLUSTER: &str = "simulation";
-/// A node that can't start tries again, so often.
+/// The most attempts to start a node.
 const MOST_STARTS: u32 = 100;
 const NEXT_START: Duration = Duration::from_millis(500);
 /// Jobs that wait for their host's next turn.
@@ -62,7 +62,8 @@ struct Running {
 pub(super) type Job = Box<dyn FnOnce(Node) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
 
 impl Host {
-    /// `folder` is this host's own; nodes join by the first one, and one that will never reach that by a second.
+    /// `folder` belongs to this host alone. Nodes join through the first node, and through a second if they will never
+    /// reach it.
     pub(super) fn new(
         number: usize,
         address: IpAddr,
@@ -102,7 +103,7 @@ impl Host {
         Arc::new(Self { name, engine, air, config, setting: own, witness, state, stop })
     }
 
-    /// What the host does: lives of its node until one ends on purpose.
+    /// The host's main task: restarts the node until it shuts down on purpose.
     pub(super) async fn run(self: Arc<Self>) -> turmoil::Result {
         for _ in 0..MOST_STARTS {
             match self.start().await {
@@ -148,7 +149,7 @@ impl Host {
         Ok((node, queue))
     }
 
-    /// Until somebody tells the node to go, or it goes by itself.
+    /// Runs jobs until the node is asked to shut down or shuts down by itself.
     async fn serve(&self, node: Node, mut jobs: mpsc::Receiver<Job>) {
         loop {
             tokio::select! {
@@ -169,7 +170,7 @@ impl Host {
         self.state().running = None;
     }
 
-    /// The software ends without a word, perhaps with what it wrote last, or with all it ever wrote.
+    /// Handles a crash, which may lose the last writes or the whole disk.
     pub(super) fn crashed(&self, loses: Loses) {
         let mut state = self.state();
         state.running = None;
@@ -185,7 +186,7 @@ impl Host {
         }
     }
 
-    /// Lets go of the node: what a host's end has to wait for.
+    /// Drops the node, so that the host's shutdown does not wait for it.
     pub(super) fn forget_node(&self) {
         let running = self.state().running.take();
         drop(running);
@@ -196,7 +197,7 @@ impl Host {
         self.stop.notify_one();
     }
 
-    /// Its process is stopped, or goes on: the clock jumps by what passed meanwhile.
+    /// Suspends or resumes the process. On resuming, its clock jumps by the time that has passed.
     pub(super) fn set_paused(&self, paused: bool) {
         if let Some(running) = &self.state().running {
             running.clock.stand_still(paused);
@@ -212,7 +213,7 @@ impl Host {
         self.state().running.as_ref().map(|running| running.node.clone())
     }
 
-    /// Has it done on this host; false if nobody is there to do it.
+    /// Queues a job on this host. Returns false if the node is down or the queue is full.
     pub(super) fn send(&self, job: Job) -> bool {
         self.state().running.as_ref().is_some_and(|running| running.jobs.try_send(job).is_ok())
     }
@@ -227,7 +228,7 @@ pub fn name_of(number: usize) -> String {
     format!("n{}", number + 1)
 }
 
-/// What a crash takes along.
+/// The data that a crash loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loses {
     Nothing,
@@ -235,22 +236,23 @@ pub enum Loses {
     Everything,
 }
 
-/// The first node, and another if that one never hears this: a node with a new disk knows no more than these.
+/// The nodes to join through: the first, and another if the link to the first stays cut. A node with a new disk knows
+/// only these.
 fn joins_by(number: usize, setting: &Setting) -> impl Iterator<Item = usize> {
     let unheard = setting.frozen == Some((number, 0));
     let others = (0..setting.nodes.len()).filter(move |node| *node != number);
     others.take(if number == 0 { 0 } else { 1 + usize::from(unheard) })
 }
 
-/// A folder for the data of all hosts of a simulation, gone with it. Its name is not drawn: here all that is drawn is the
-/// seed's, so that all processes would try the same names, and one that found several taken would play otherwise.
+/// A temporary folder for the data of all hosts. Its name is not random, because all randomness here comes from the
+/// seed. Processes would try the same names, and one that had to retry would play the seed differently.
 pub(super) fn folder() -> io::Result<tempfile::TempDir> {
     static FOLDERS: AtomicU32 = AtomicU32::new(0);
     let name = || {
         let number = FOLDERS.fetch_add(1, Ordering::Relaxed);
         format!("embermesh-simulation-{}-{number}", process::id())
     };
-    // Some may be left of a process that was killed.
+    // A killed process may have left folders behind.
     let is_free = |name: &String| !env::temp_dir().join(name).exists();
     let name = iter::repeat_with(name).find(is_free).unwrap_or_default();
     tempfile::Builder::new().prefix(&name).rand_bytes(0).tempdir()

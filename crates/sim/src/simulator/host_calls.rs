@@ -1,9 +1,9 @@
-//! What a simulation must not take from its host: randomness and time.
+//! Replaces the host's randomness and time with simulated ones.
 //!
-//! `HashMap`s, gossip's choice of peers and UUIDs draw from `getrandom`; wall clocks and `std::time::Instant` from
-//! `clock_gettime`. Both are libc functions, and a program's own take their place at link time. On a thread that
-//! simulates they answer from the seed and the simulated time, on all others they ask the kernel. This is the one place
-//! with unsafe code; no build that ships has it.
+//! `HashMap`s, gossip's choice of peers and UUIDs use `getrandom`. Wall clocks and `std::time::Instant` use
+//! `clock_gettime`. This module overrides both libc functions at link time. On a simulation thread they use the seed
+//! and the simulated time. On other threads they call the kernel. This is the only unsafe code, and no shipped build
+//! has it.
 #![allow(unsafe_code)]
 
 use std::cell::Cell;
@@ -14,8 +14,8 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 /// What monotonic clocks show when a simulation begins, and wall clocks: 2026-01-01.
 const MONOTONIC_S: i64 = 1_000_000;
 const WALL_S: i64 = 1_767_225_600;
-/// The metrics' clock compares itself with the host's for up to 200 ms, once in a process, and each seed has one. After
-/// so many looks it is told that they are over.
+/// The metrics' clock calibrates itself for up to 200 ms in each process, and so for each seed. After this many clock
+/// reads, time jumps ahead to end the calibration.
 const LOOKS: u32 = 2_000;
 
 thread_local! {
@@ -27,7 +27,7 @@ thread_local! {
 
 /// Runs a simulation on a fresh thread, whose randomness and time are the seed's.
 pub fn on_a_thread_of_the_seed<T: Send + 'static>(seed: u64, simulation: impl FnOnce() -> T + Send + 'static) -> T {
-    // Here, since it needs clocks that go on meanwhile.
+    // Calibrate the metrics' clock on this thread, because calibration needs running clocks.
     LOOKS_LEFT.set(Some(LOOKS));
     drop(PrometheusBuilder::new().build_recorder());
     LOOKS_LEFT.set(None);
@@ -58,7 +58,7 @@ fn next_byte() -> u8 {
     (x >> 56) as u8
 }
 
-/// Takes libc's place.
+/// Overrides the libc function.
 ///
 /// # Safety
 /// As getrandom(2): `buffer` is valid for `length` bytes.
@@ -75,7 +75,7 @@ unsafe extern "C" fn getrandom(buffer: *mut libc::c_void, length: libc::size_t, 
     length as isize
 }
 
-/// Takes libc's place.
+/// Overrides the libc function.
 ///
 /// # Safety
 /// As clock_gettime(2): `time` points to a timespec.

@@ -1,5 +1,5 @@
-//! The node's seams to TCP and UDP, over turmoil's network. What goes wrong with single datagrams is made here, as
-//! turmoil neither doubles them nor loses them alone.
+//! The node's TCP and UDP interfaces, over turmoil's network. Datagram faults are injected here, because turmoil can't
+//! duplicate datagrams or drop only them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use turmoil::net::{TcpListener, TcpStream, UdpSocket, lookup_host};
 use super::random::Random;
 use super::witness::Witness;
 
-/// Between two errors of a socket that is broken: time has to pass for what is done about it.
+/// The delay between two errors of a broken socket. Simulated time must advance for recovery to run.
 const BROKEN_PAUSE: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
@@ -48,14 +48,14 @@ impl Listener for SimulatedListener {
     }
 }
 
-/// What becomes of datagrams that a node sends.
+/// The faults applied to a node's outgoing datagrams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Weather {
     /// Percent that are lost.
     pub loss: u64,
     /// Percent that come twice.
     pub twice: u64,
-    /// Each is late by up to this: later ones overtake it.
+    /// The largest delay of a datagram. Later datagrams may overtake it.
     pub late_ms: u64,
 }
 
@@ -112,7 +112,7 @@ impl Datagrams for SimulatedDatagrams {
         Ok(Box::new(SimulatedSocket { socket, air: self.clone() }))
     }
 
-    /// Names are those of the simulation's hosts: the real resolver would be asked in real time.
+    /// Resolves the names of simulated hosts. The real resolver would run in real time.
     async fn resolve(&self, host_port: &str) -> io::Result<Vec<SocketAddr>> {
         Ok(lookup_host(host_port).await?.collect())
     }
@@ -132,7 +132,7 @@ impl DatagramSocket for SimulatedSocket {
                 self.socket.send_to(datagram, to).await?;
                 continue;
             }
-            // Gone with its socket, like one that a crash overtakes.
+            // A delayed datagram is lost if its socket closes first, as in a crash.
             let (socket, datagram) = (Arc::downgrade(&self.socket), datagram.to_vec());
             tokio::spawn(async move {
                 sleep(late).await;

@@ -15,10 +15,10 @@ use crate::azure::{Draw as _, Shape};
 
 /// Between two arrivals of the workload.
 const MEAN_GAP_MS: f64 = 150.0;
-/// Runs are so much shorter than the trace's, as leases are than production's.
+/// Run times are the trace's divided by this factor, just as leases are shorter than in production.
 const SHRUNK: f64 = 10.0;
 
-/// What is demanded of a run.
+/// The properties that a run checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Mode {
     /// Faults to the end; nothing that must never happen happens.
@@ -36,7 +36,7 @@ pub struct Options {
     pub nodes: Option<usize>,
     /// How long calls and faults go on.
     pub length: Duration,
-    /// Of the plan's events only those with these numbers.
+    /// Keeps only the events with these numbers.
     pub only: Option<Vec<usize>>,
 }
 
@@ -62,7 +62,7 @@ pub struct Setting {
     pub latency_ms: u64,
     /// Containers outlive their agents.
     pub adopts: bool,
-    /// In liveness mode: what the first of these sends to the second stays lost.
+    /// In liveness mode, the (from, to) link that stays cut.
     pub frozen: Option<(usize, usize)>,
 }
 
@@ -99,14 +99,14 @@ pub enum Op {
         work_ms: u64,
         fate: Fate,
     },
-    /// What one sends to the other is lost.
+    /// Messages from `from` to `to` are lost.
     Cut {
         from: usize,
         to: usize,
         ms: u64,
         part_of: Cuts,
     },
-    /// Nothing arrives for a while, then everything.
+    /// Messages are held back for a while, then all delivered.
     Hold {
         a: usize,
         b: usize,
@@ -128,7 +128,7 @@ pub enum Op {
         loses: Loses,
         down_ms: u64,
     },
-    /// It is told to end, as by a service manager or an operator.
+    /// The node is asked to shut down, as by a service manager or an operator.
     Stop {
         node: usize,
         leaves: bool,
@@ -162,16 +162,16 @@ pub enum Op {
     },
 }
 
-/// What a cut is a part of.
+/// The kind of partition that a cut belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cuts {
     OneWay,
     BothWays,
-    /// One node does not hear the others, is not heard by them, or both.
+    /// One node can't receive (`Deaf`), can't send (`Mute`), or can do neither (`Alone`).
     Deaf,
     Mute,
     Alone,
-    /// Links go one after another, and come back in another order.
+    /// Links are cut one after another, and restored in a different order.
     Swizzled,
 }
 
@@ -179,9 +179,9 @@ pub enum Cuts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Waiting {
     ToTheEnd,
-    /// Then it is to go on without.
+    /// After this time the activation continues asynchronously.
     Until(u64),
-    /// Then the caller hangs up.
+    /// After this time the caller disconnects.
     HangsUp(u64),
     NotAtAll,
 }
@@ -242,8 +242,8 @@ impl NodeSetting {
     }
 }
 
-/// Production's numbers, shrunk: a minute of theirs passes in seconds. Margins are little more than ρ
-/// takes: the simulation's own steps are a millisecond.
+/// Production's settings, scaled down so that a minute becomes seconds. Margins are little more than ρ requires, since
+/// the simulation steps by a millisecond.
 pub(super) fn protocol() -> ProtocolSection {
     let ms = Duration::from_millis;
     ProtocolSection {
@@ -265,7 +265,7 @@ pub(super) fn protocol() -> ProtocolSection {
     }
 }
 
-/// As the trace has it (`azure`), so many of them that between one and three get most calls.
+/// Draws actions in the shape of `azure`. Their number is such that one to three get most calls.
 fn actions(random: &mut Random) -> Vec<ActionSetting> {
     let count = [20, 100, 300][random.index(3)];
     let drawn = (0..count).map(|rank| {
@@ -282,12 +282,12 @@ fn actions(random: &mut Random) -> Vec<ActionSetting> {
     drawn.collect()
 }
 
-/// Arrivals as the trace has them, and now and then a herd at one moment. Actions that nobody calls are left out.
+/// Draws arrivals in the trace's shape, with occasional simultaneous bursts. Drops actions that are never called.
 fn calls(random: &mut Random, setting: &mut Setting, length_ms: u64) -> Vec<Event> {
     let mut arrivals = Vec::new();
     for (rank, action) in setting.actions.iter().enumerate() {
         let mean_ms = MEAN_GAP_MS / action.shape.share;
-        // Somewhere in the first gap, as if it had gone on for ever.
+        // Start at a random point in the first gap, as in a steady state.
         let mut at_ms = (mean_ms * action.shape.gap(random) * random.unit()) as u64;
         while at_ms < length_ms {
             arrivals.push((at_ms, rank));
@@ -313,7 +313,7 @@ fn calls(random: &mut Random, setting: &mut Setting, length_ms: u64) -> Vec<Even
 fn call(random: &mut Random, setting: &Setting, node: usize, action: usize) -> Op {
     let ActionSetting { shape, timeout_ms, .. } = &setting.actions[action];
     let work_ms = (shape.run_s(random) * 1_000.0 / SHRUNK) as u64;
-    // Some are over their time-out.
+    // Some runs exceed their timeout.
     let work_ms = if random.chance(1) { timeout_ms + 700 } else { work_ms.clamp(1, timeout_ms - 100) };
     let fate = match random.below(100) {
         0 => Fate::Breaks,
@@ -332,7 +332,7 @@ fn call(random: &mut Random, setting: &Setting, node: usize, action: usize) -> O
 fn faults(random: &mut Random, setting: &Setting, length_ms: u64) -> Vec<Event> {
     let nodes = setting.nodes.len();
     let mut events = Vec::new();
-    // Some seeds are stormy, some nearly calm.
+    // The fault rate varies by seed.
     let mean_gap_ms = [400.0, 1_000.0, 2_500.0][random.index(3)];
     let mut at_ms = 0;
     loop {
@@ -396,7 +396,7 @@ fn fault(random: &mut Random, nodes: usize, actions: usize) -> Vec<(u64, Op)> {
     }
 }
 
-/// One node alone: for all it sends, all it gets, or both.
+/// Isolates one node: cuts its outgoing traffic, its incoming traffic, or both.
 fn isolated(random: &mut Random, node: usize, nodes: usize, ms: u64) -> Vec<(u64, Op)> {
     let part_of = [Cuts::Deaf, Cuts::Mute, Cuts::Alone, Cuts::Alone][random.index(4)];
     let mut cuts = Vec::new();
@@ -433,7 +433,7 @@ impl Event {
     }
 }
 
-/// What the seed has decided, and no event tells.
+/// Prints the settings drawn from the seed, which no event shows.
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "seed {}, {:?} mode: {}", self.seed, self.mode, self.setting)

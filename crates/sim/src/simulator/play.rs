@@ -1,4 +1,4 @@
-//! Carries a plan out: brings the mesh up, lets calls and faults come, and demands at the end what the mode says.
+//! Executes a plan: starts the mesh, injects calls and faults, and runs the mode's final checks.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,18 +19,18 @@ use super::world::{Missed, World};
 use super::{Outcome, host_calls};
 
 pub const NAMESPACE: &str = "guest";
-/// Joining, and all actions everywhere.
+/// The time allowed for all nodes to join and receive all actions.
 const READY: Duration = Duration::from_secs(20);
-/// The nodes themselves are looked at so often.
+/// How often the nodes' state is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Longer than any call may wait for its end.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Nothing that has failed is tried again later than that (an exchange of actions; a removal sooner).
+/// The longest retry delay, that of an exchange of actions. Removals are retried sooner.
 const NEXT_TRY: Duration = Duration::from_secs(30);
-/// How often the end is looked for.
+/// How often to check whether the mesh has settled.
 const SETTLED_EVERY: Duration = Duration::from_millis(100);
 
-/// What is to be done next, and when; the number keeps those of one moment in order.
+/// Scheduled work by due time. The number orders entries with the same time.
 type Agenda = BTreeMap<(Duration, usize), Due>;
 
 #[derive(Debug)]
@@ -128,7 +128,7 @@ impl Play {
         }
     }
 
-    /// What no event will show.
+    /// Reports the plan's settings, which no event shows, to the witness.
     fn tell_what_is_decided(&self) {
         let witness = self.world.witness();
         self.plan.to_string().split("; ").for_each(|line| witness.say(line));
@@ -173,7 +173,7 @@ impl Play {
         }
     }
 
-    /// Does it, and notes when it is over.
+    /// Executes an event and schedules its end.
     fn event(&mut self, number: usize, op: Op) {
         if let Op::Call { node, action, wait, work_ms, fate } = op {
             let parameters = Parameters {
@@ -225,7 +225,7 @@ impl Play {
         }
     }
 
-    /// How long it lasts; nothing if it is over, or was not possible.
+    /// Starts an operation and returns its duration. `None` if it is already over or was not possible.
     fn begin(&mut self, op: &Op) -> Option<u64> {
         match *op {
             Op::Call { .. } => None,
@@ -265,7 +265,7 @@ impl Play {
                 } else {
                     self.world.host(node).stop();
                 }
-                // It needs its time to end; whatever is left of it then goes with the restart.
+                // Allow time for the shutdown. The restart kills the node if it is still running.
                 let drain = self.plan.setting.protocol.drain_deadline;
                 Some(u64::try_from(drain.as_millis()).unwrap_or(0) + 2_000 + down_ms)
             }
@@ -323,7 +323,7 @@ impl Play {
                 }
             }
             Op::Crash { node, .. } | Op::Stop { node, .. } => self.start_again(node),
-            // What was drained serves again after a restart.
+            // A drained node serves again after a restart.
             Op::Drain { node, .. } => {
                 if !self.down[node] {
                     self.world.crash(node, Loses::Nothing);
@@ -349,7 +349,7 @@ impl Play {
 
     fn start_again(&mut self, node: usize) {
         self.down[node] = false;
-        // What is left of one that had not ended in time.
+        // Kill the node in case it did not shut down in time.
         self.world.crash(node, Loses::Nothing);
         if self.disks[node] > 0 {
             self.world.fill_disk(node, true);
@@ -420,7 +420,7 @@ impl Play {
         self.world.witness().wrongs().map_or(Ok(()), Err)
     }
 
-    /// Whatever was promised is owed or has its record, on disk, at any moment.
+    /// Checks that every accepted asynchronous activation is on disk, either as pending or as a record.
     fn check_promises(&self) {
         let witness = self.world.witness();
         for (id, call, at) in witness.promised() {
@@ -441,7 +441,7 @@ impl Play {
         }
     }
 
-    /// All heals but what is to stay, and each node is called once more: then everything has to come to its end.
+    /// Heals all faults except the permanent one and calls each node once more. All work must then finish.
     fn settle(&mut self) -> Result<(), Missed> {
         self.world.witness().say("all heals");
         for (_, due) in std::mem::take(&mut self.agenda) {
@@ -484,7 +484,7 @@ impl Play {
         }
     }
 
-    /// A call with nothing odd about it, as soon as the node is up. It may be refused, but has to be answered.
+    /// Makes an ordinary call as soon as the node is up. The call may be refused, but must get a response.
     fn call_again(&mut self, node: usize) -> bool {
         if self.is_away(node) {
             return false;
@@ -498,7 +498,7 @@ impl Play {
         true
     }
 
-    /// What has not come true yet.
+    /// Fails with the first liveness condition that does not hold yet.
     fn settled(&self) -> Result<(), String> {
         let all: Vec<usize> = (0..self.world.nodes()).collect();
         if self.world.running() != all {
@@ -532,8 +532,8 @@ impl Play {
     }
 }
 
-/// After the last fault, one after the other: votes are given up, what failed is tried again, a full queue is run down, the last lease is over,
-/// and its container goes after all the pauses and vetoes that there can be.
+/// The time allowed to settle after the last fault. In sequence: votes time out, failed operations are retried, a full
+/// queue drains, the last lease expires, and its container is removed after all possible pauses and vetoes.
 fn settles_within(setting: &Setting) -> Duration {
     let protocol = &setting.protocol;
     let longest_ms = setting.actions.iter().map(|action| action.timeout_ms).max().unwrap_or(0);

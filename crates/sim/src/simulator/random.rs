@@ -1,4 +1,4 @@
-//! Numbers that only a seed decides.
+//! Seeded random numbers.
 
 use crate::azure::Draw;
 

@@ -26,7 +26,7 @@ struct Disk {
     full: bool,
     actions: BTreeMap<Key, ActionEntry>,
     records: BTreeMap<Key, Arc<ActivationRecord>>,
-    /// Records that a crash may take along.
+    /// Records that a crash may lose.
     unsynced: Vec<Key>,
     journal: Vec<Entry>,
     replicated: BTreeMap<RowKey, Bytes>,
@@ -50,7 +50,7 @@ impl SimulatedStore {
         })))
     }
 
-    /// From now on nothing more can be written; or it can.
+    /// Sets whether the disk is full.
     pub(super) fn set_full(&self, full: bool) {
         self.disk().full = full;
     }
@@ -63,7 +63,7 @@ impl SimulatedStore {
         }
     }
 
-    /// Whether the activation is owed, or has its record.
+    /// Whether the activation is pending in the journal or has a record.
     pub(super) fn answers_for(&self, id: ActivationId) -> bool {
         let hex = id.to_string();
         let disk = self.disk();
@@ -72,7 +72,7 @@ impl SimulatedStore {
             || disk.records.keys().any(|(_, known)| *known == hex)
     }
 
-    /// Whether anything is owed.
+    /// Whether any activation is pending.
     pub(super) fn owes(&self) -> bool {
         let disk = self.disk();
         !disk.journal.is_empty() || disk.replicated.keys().any(|(_, activation, _)| *activation != 0)
@@ -223,7 +223,7 @@ impl Store for SimulatedStore {
         Ok(self.disk().journal.clone())
     }
 
-    /// On a full disk some transactions are carried out that nobody hears of.
+    /// On a full disk some transactions commit although they report an error.
     fn commit_journal(&self, steps: &[Step]) -> Result<(), StoreError> {
         let mut disk = self.disk();
         let refused = disk.writable("write the journal");

@@ -1,5 +1,5 @@
-//! Sees all that happens, in the order in which it happens: what the nodes tell of themselves goes to the judge, what
-//! callers and containers see is compared with it, and everything together is the trace.
+//! Observes all events in order and records them as the trace. The nodes' history records go to the judge, and are
+//! compared with what callers and containers observe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -18,9 +18,9 @@ use super::engine::Answered;
 
 /// Nodes stand still for up to 4 s, and their engines stall.
 const LATE_US: Micros = 5 * SECOND;
-/// An activation that may be run again has as many attempts at most.
+/// The most attempts of an activation that may be retried.
 const MOST_RUNS: usize = 3;
-/// Lines of a trace that are kept, the oldest first; beside them what is violated.
+/// A trace keeps only this many lines from its start, plus violations.
 const MOST_LINES: usize = 400_000;
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ struct Seen {
     runs: BTreeMap<String, usize>,
     /// Calls whose first container refused them.
     refused_once: BTreeSet<u64>,
-    /// Activations that were accepted with a promise: the call, and the node.
+    /// Accepted asynchronous activations, each with its call and node.
     promised: BTreeMap<ActivationId, (u64, usize)>,
 }
 
@@ -49,7 +49,7 @@ struct Called {
     at: usize,
     idempotent: bool,
     runs: usize,
-    /// Somebody was told that it did not run.
+    /// The caller was told that the activation did not run.
     refused: bool,
     ended: bool,
     given_up: bool,
@@ -82,7 +82,7 @@ impl Witness {
         self.seen().now = now;
     }
 
-    /// Something that is not a node's: a fault, a call, a container's fate.
+    /// Traces an event from outside the nodes: a fault, a call, or a container event.
     pub(super) fn say(&self, text: &str) {
         self.seen().line(text);
     }
@@ -95,12 +95,12 @@ impl Witness {
         self.seen().wrong(what);
     }
 
-    /// Says what a run comes to.
+    /// Writes the run's violation to the trace.
     pub(super) fn say_violated(&self, what: &str) {
         self.seen().violated(what);
     }
 
-    /// What is wrong, if something is.
+    /// The first violation, if any.
     pub fn wrongs(&self) -> Option<String> {
         self.seen().wrong.clone()
     }
@@ -142,7 +142,7 @@ impl Witness {
         }
     }
 
-    /// A caller hears of its call.
+    /// Records and checks the result that a caller receives.
     pub(super) fn ended(&self, call: u64, at: usize, waited: bool, result: &Result<Invoked, InvokeError>) {
         let mut seen = self.seen();
         let told = match result {
@@ -170,7 +170,7 @@ impl Witness {
             }
             Err(error) => {
                 seen.count(&format!("refused: {}", name_of(error)));
-                // A promise that can't be kept may be on disk all the same.
+                // An asynchronous activation may be on disk even though accepting it failed.
                 let certain = match error {
                     InvokeError::NotKept { .. } | InvokeError::Unconfirmed { .. } | InvokeError::NotPromised { .. } => {
                         false
@@ -193,7 +193,7 @@ impl Witness {
         seen.line(&told);
     }
 
-    /// Promised activations, each with its call and the node that promised.
+    /// Accepted asynchronous activations, each with its call and the node that accepted it.
     pub(super) fn promised(&self) -> Vec<(ActivationId, u64, usize)> {
         self.seen().promised.iter().map(|(id, (call, at))| (*id, *call, *at)).collect()
     }
@@ -203,19 +203,19 @@ impl Witness {
         self.seen().calls.iter().find(|(_, called)| !called.ended && !called.given_up).map(|(call, _)| *call)
     }
 
-    /// Nobody is left to hear how these calls end: those made at a node that goes down, or one whose caller left.
+    /// Stops expecting a response to the matching calls, because their node went down or their caller left.
     pub(super) fn give_up(&self, fits: impl Fn(u64, usize) -> bool) {
         for (call, called) in &mut self.seen().calls {
             called.given_up |= !called.ended && fits(*call, called.at);
         }
     }
 
-    /// A disk is lost: nobody answers any more for the promises that went with it.
+    /// Stops tracking the asynchronous activations that were lost with a disk.
     pub(super) fn forget_promises(&self, is_gone: impl Fn(ActivationId) -> bool) {
         self.seen().promised.retain(|id, _| !is_gone(*id));
     }
 
-    /// Looks at the nodes themselves, each with what its clock shows.
+    /// Checks the invariants on the nodes' state, each at its local time.
     pub(super) fn look(&self, cores: &[(Core, Time)]) {
         let glance = Glance { nodes: cores.iter().map(|(core, now)| (core, *now)).collect(), step: None };
         let mut seen = self.seen();
@@ -223,7 +223,7 @@ impl Witness {
         seen.judged(looked);
     }
 
-    /// What is not over though it should be.
+    /// Checks that no work is left unfinished.
     pub(super) fn at_rest(&self, cores: &[(Core, Time)]) -> Result<(), Violation> {
         let glance = Glance { nodes: cores.iter().map(|(core, now)| (core, *now)).collect(), step: None };
         self.seen().judge.at_rest(&glance)
@@ -271,7 +271,7 @@ impl Seen {
         self.add_line(text, MOST_LINES);
     }
 
-    /// What a trace is read for is in it, however long it is.
+    /// Adds a violation to the trace, even beyond the line limit.
     fn violated(&mut self, what: &str) {
         self.add_line(&format!("VIOLATION {what}"), usize::MAX);
     }
@@ -290,7 +290,7 @@ impl Seen {
         *self.counts.entry(what.to_owned()).or_default() += 1;
     }
 
-    /// The first thing that is wrong is told; what follows from it is not.
+    /// Records only the first violation, since later ones follow from it.
     fn wrong(&mut self, what: String) {
         if self.wrong.is_none() {
             self.violated(&what);
@@ -321,7 +321,7 @@ impl Seen {
     }
 }
 
-/// What is counted of the nodes' own words: a run of many seeds has to reach all of it.
+/// The coverage counter for a history record. A campaign must reach every counter.
 fn told(what: &What) -> Option<&'static str> {
     Some(match what {
         What::Granted { .. } => "lease granted",

@@ -1,5 +1,5 @@
-//! A mesh of simulated hosts, stepped from outside: whoever plays looks at the nodes between two steps, sends them work
-//! as jobs that run on their own host, and breaks what is between them.
+//! A mesh of simulated hosts, stepped by the caller. Between steps the caller can inspect nodes, send jobs to run on
+//! their hosts, and inject faults.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ pub struct World {
     _folder: TempDir,
 }
 
-/// What is wrong between two hosts, by how many faults: they may overlap.
+/// The active faults between two hosts. They are counted because they may overlap.
 #[derive(Debug, Default, Clone, Copy)]
 struct Link {
     held: u32,
@@ -47,15 +47,15 @@ struct Link {
     cut: [u32; 2],
 }
 
-/// What a job will have brought.
+/// The future result of a job.
 #[derive(Debug)]
 pub struct Pending<T>(Arc<Mutex<Option<T>>>);
 
-/// Why a wait ended without what it waited for.
+/// The reason why a wait failed.
 pub type Missed = String;
 
 impl World {
-    /// Starts nodes that all join the first one. On the thread that is to step them.
+    /// Starts nodes that all join the first one. Call this on the thread that will step them.
     pub fn start(seed: u64, setting: &Setting, keeps_trace: bool) -> io::Result<Self> {
         note_panics();
         let folder = host::folder()?;
@@ -92,7 +92,7 @@ impl World {
         self.sim.elapsed()
     }
 
-    /// A millisecond of all hosts and what is between them.
+    /// Advances all hosts and the network by a millisecond.
     pub fn step(&mut self) -> Result<(), Missed> {
         let now = self.sim.elapsed();
         host_calls::set_elapsed(now);
@@ -108,7 +108,7 @@ impl World {
         self.witness.wrongs().map_or(Ok(()), Err)
     }
 
-    /// Steps until the condition holds; how long that took.
+    /// Steps until the condition holds, and returns the time taken.
     pub fn until(
         &mut self,
         what: &str,
@@ -125,7 +125,7 @@ impl World {
         Ok(self.elapsed() - began)
     }
 
-    /// Lets a promised time pass.
+    /// Steps for the given time.
     pub fn pass(&mut self, time: Duration) -> Result<(), Missed> {
         let end = self.elapsed() + time;
         while self.elapsed() < end {
@@ -191,13 +191,13 @@ impl World {
         self.paused[node]
     }
 
-    /// What one sends to the other is lost, or arrives again. Each cut needs its own mending.
+    /// Cuts or restores one direction of a link. Overlapping cuts must each be restored.
     pub fn cut(&mut self, from: usize, to: usize, cut: bool) {
         let way = usize::from(from > to);
         self.change_link(from, to, |link| count(&mut link.cut[way], cut));
     }
 
-    /// Nothing between the two arrives, until all of it does.
+    /// Holds back all messages between two hosts, or releases them.
     pub fn hold(&mut self, a: usize, b: usize, held: bool) {
         self.change_link(a, b, |link| count(&mut link.held, held));
     }
@@ -210,7 +210,7 @@ impl World {
         let link = self.links.entry((low, high)).or_default();
         change(link);
         let (name_low, name_high) = (name_of(low), name_of(high));
-        // Held ones come before what is cut from now on: turmoil knows one state for a link.
+        // Release held messages before applying cuts: turmoil keeps only one state per link.
         self.sim.release(name_low.as_str(), name_high.as_str());
         if link.held > 0 {
             self.sim.hold(name_low.as_str(), name_high.as_str());
@@ -224,7 +224,7 @@ impl World {
         }
     }
 
-    /// Nothing passes between one host and all others any more, or it does again.
+    /// Cuts or restores all links of one host.
     pub fn isolate(&mut self, node: usize, cut: bool) {
         for other in (0..self.hosts.len()).filter(|other| *other != node) {
             self.cut(node, other, cut);
@@ -242,18 +242,17 @@ impl World {
         }
     }
 
-    /// Whether the node's gossip has no socket that works.
+    /// Breaks or repairs the node's gossip sockets.
     pub fn break_gossip(&self, node: usize, broken: bool) {
         self.hosts[node].air.break_down(broken);
     }
 
-    /// Whether nothing more can be written on the node's disk.
+    /// Sets whether the node's disk is full.
     pub fn fill_disk(&self, node: usize, full: bool) {
         self.hosts[node].store().set_full(full);
     }
 
-    /// The process is stopped, as by SIGSTOP, as far as this can be played: nothing it says arrives, it hears nothing,
-    /// and its clock stands still and then jumps.
+    /// Approximates SIGSTOP: no messages pass to or from the node, and its clock stops and later jumps.
     pub(super) fn pause(&mut self, node: usize, paused: bool) {
         if self.paused[node] == paused {
             return;
@@ -265,7 +264,7 @@ impl World {
         }
     }
 
-    /// The host's software ends without a word.
+    /// Crashes the host's process.
     pub fn crash(&mut self, node: usize, loses: Loses) {
         self.pause(node, false);
         if loses == Loses::Everything {
@@ -279,7 +278,7 @@ impl World {
         self.hosts[node].crashed(loses);
     }
 
-    /// The host's software begins again.
+    /// Restarts the host's process.
     pub fn restart(&mut self, node: usize) {
         self.witness.give_up(|_, at| at == node);
         self.hosts[node].forget_node();
@@ -304,7 +303,7 @@ impl World {
             && views.windows(2).all(|pair| pair[0] == pair[1])
     }
 
-    /// Of how many actions that node takes the other to have a container with free slots.
+    /// The number of actions for which `node` believes that `other` has a container with free slots.
     pub fn free_at(&self, node: usize, other: usize) -> usize {
         let of = |node| self.node(node).map(|node| node.look(|core, _| core.clone()));
         let (Some(core), Some(other)) = (of(node), of(other)) else { return 0 };
@@ -318,7 +317,7 @@ impl World {
         members.into_iter().find(|m| m.node_id == name_of(other)).map(|m| m.state)
     }
 
-    /// Live members without what differs by who looks.
+    /// The live members as `node` sees them, without the fields that depend on the observer.
     fn live_seen_by(&self, node: usize) -> Vec<Member> {
         let members = self.node(node).map(|node| node.members().members).unwrap_or_default();
         let live = members.into_iter().filter(|m| m.state == "live");
@@ -345,7 +344,7 @@ impl fmt::Debug for World {
 }
 
 impl Drop for World {
-    /// Nodes first, then their hosts: nothing may be left that a host's end has to wait for.
+    /// Drops the nodes first, so that the hosts' shutdown has nothing to wait for.
     fn drop(&mut self) {
         self.hosts.iter().for_each(|host| host.forget_node());
     }
@@ -355,7 +354,7 @@ fn count(faults: &mut u32, more: bool) {
     *faults = if more { *faults + 1 } else { faults.saturating_sub(1) };
 }
 
-/// A task that spins stops simulated time, and every deadline with it: only real time shows that.
+/// Starts a real-time watchdog. A spinning task stops simulated time, so no simulated deadline can detect it.
 fn watch(steps: Arc<AtomicU64>, seed: u64) {
     thread::spawn(move || {
         let mut seen = u64::MAX;
@@ -363,7 +362,7 @@ fn watch(steps: Arc<AtomicU64>, seed: u64) {
         while Arc::strong_count(&steps) > 1 {
             let now = steps.load(Ordering::Relaxed);
             if now == seen {
-                // Past the test harness, which keeps what tests print until they end.
+                // Bypass the test harness, which captures output until the test ends.
                 let _ = writeln!(io::stderr(), "seed {seed}: no step in {STUCK:?}: a task spins without waiting");
                 std::process::abort();
             }
@@ -374,11 +373,11 @@ fn watch(steps: Arc<AtomicU64>, seed: u64) {
 }
 
 thread_local! {
-    /// On this thread: a simulation's hosts all run on the one that steps it.
+    /// The panic on this thread. All hosts of a simulation run on the thread that steps it.
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// A panic in a spawned task ends nothing but that task: it has to be noted to be seen.
+/// Records panics. A panic in a spawned task ends only that task and would otherwise go unnoticed.
 fn note_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

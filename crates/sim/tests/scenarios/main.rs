@@ -1,5 +1,5 @@
-//! Three nodes of production code in one simulation: what happens to a container that is shared, told step by step.
-//! Waits are on conditions with simulated deadlines; the judge looks at all that the nodes tell.
+//! Scripted scenarios in which three simulated production nodes share a container. Waits are on conditions, with
+//! simulated deadlines. The judge checks all history records.
 #![allow(clippy::unwrap_used)]
 
 mod sequences;
@@ -22,12 +22,12 @@ const NODES: [usize; 3] = [N1, N2, N3];
 const N1: usize = 0;
 const N2: usize = 1;
 const N3: usize = 2;
-/// Joining, a death seen, a view healed.
+/// The time allowed to join, detect a failure or converge.
 const GOSSIP: Duration = Duration::from_secs(20);
 const PROMPT: Duration = Duration::from_secs(3);
-/// What a disk did not take is written once more within that.
+/// A failed disk write is retried within this time.
 const STORED_AGAIN: Duration = Duration::from_secs(6);
-/// An advert is at all peers after this: the owner's least time between two, and gossip.
+/// The time for an advert to reach all peers: the minimum advert interval plus the gossip delay.
 const ADVERT: Duration = Duration::from_millis(1500);
 /// Longer than any activation may take here.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -75,7 +75,7 @@ fn three_nodes_share_a_container_lose_its_owner_and_find_together_again() {
     });
 }
 
-/// From the moment in which its first call is answered to the one in which the last of nine peers may count on it.
+/// Measured from the first response until the last of the nine peers knows of the container.
 #[test]
 fn a_free_container_is_known_to_all_of_ten_nodes_within_600_ms() {
     with_memory(3, [2048; 10], |mut mesh| {
@@ -207,7 +207,7 @@ fn code_that_one_peer_is_slow_to_send_comes_from_another() {
             node.put_action("guest", "coded", change, Some(sent), false).await.unwrap()
         });
         let entry = mesh.end("the action is made", PROMPT, made).unwrap();
-        // All have looked for what they lack by then, and look again only where nodes or actions change.
+        // By then all nodes have tried to fetch what they lack. They retry only when nodes or actions change.
         mesh.pass(PATIENCE).unwrap();
         for at in [N2, N3] {
             let copy = mesh.node(at).unwrap().data_dir().join("code").join(entry.code_hash.as_deref().unwrap());
@@ -252,7 +252,7 @@ fn a_node_whose_disk_is_full_learns_of_changes_and_keeps_them_once_it_can_write(
         mesh.until("the others know it", PROMPT, |mesh| knows(mesh, N2) && knows(mesh, N3)).unwrap();
         mesh.fill_disk(N2, false);
         mesh.pass(STORED_AGAIN).unwrap();
-        // Nobody is left who could tell it again.
+        // Leave no peer that could send the data again.
         mesh.crash(N1, Loses::Everything);
         mesh.crash(N3, Loses::Everything);
         mesh.crash(N2, Loses::LastWrites);
@@ -264,7 +264,7 @@ fn a_node_whose_disk_is_full_learns_of_changes_and_keeps_them_once_it_can_write(
 #[test]
 fn a_node_that_starts_again_finds_its_mesh_although_the_address_it_joins_by_is_silent() {
     with_mesh(6, |mut mesh| {
-        // n1 is what the others join by.
+        // The others join through n1.
         mesh.pass(PROMPT).unwrap();
         mesh.crash(N1, Loses::Everything);
         mesh.crash(N2, Loses::LastWrites);
@@ -275,7 +275,7 @@ fn a_node_that_starts_again_finds_its_mesh_although_the_address_it_joins_by_is_s
     });
 }
 
-/// Plays it in the seed's time, on nodes whose clocks differ within the promised bound.
+/// Runs a scenario in simulated time, on nodes whose clocks drift within the allowed bound.
 fn with_mesh(seed: u64, scenario: impl FnOnce(World) + Send + 'static) {
     with_memory(seed, [2048; 3], scenario);
 }
@@ -396,7 +396,7 @@ fn record(mesh: &mut World, pending: Option<Pending<Ending>>) -> ActivationRecor
     }
 }
 
-/// The record of one that nobody waits for.
+/// The record of an asynchronous activation.
 fn stored(mesh: &mut World, at: usize, id: String) -> ActivationRecord {
     let record = mesh.begin(at, |node| async move {
         loop {
