@@ -58,7 +58,7 @@ fn an_agent_that_dies_by_itself_is_told_with_all_that_was_seen() {
     tool.expect_nothing_left();
 }
 
-/// A run of which one agent is stopped.
+/// Starts a run and waits until it has stopped one agent.
 fn stopped_in_the_middle(tool: &Tool) -> Child {
     let run = until_it_says(tool, SCENARIO, "stop n2", |mut said| {
         std::thread::spawn(move || std::io::copy(&mut said, &mut std::io::sink()));

@@ -1,4 +1,4 @@
-//! The scenarios of docs/chaos.md, as they stand there.
+//! Runs the scenarios of docs/chaos.md verbatim.
 
 use crate::tool::{Tool, verdicts};
 

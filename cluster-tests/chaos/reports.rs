@@ -124,7 +124,7 @@ fn a_report_that_nobody_asked_for_is_kept_if_something_does_not_hold_and_its_pat
     tool.expect_nothing_left();
 }
 
-/// Judges the report with another content of one file, then puts it back.
+/// Replaces one file of the report, expects a violation of `promise`, and restores the file.
 #[track_caller]
 fn violated(tool: &Tool, name: &str, content: &str, promise: &str, said: &str) {
     let report = tool.path("report");

@@ -1,8 +1,8 @@
-//! Runs that are made of a seed.
+//! Runs generated from a seed.
 
 use crate::tool::{Tool, verdicts, without_occasion};
 
-/// Promises that neither histories nor what a run sees can judge.
+/// Invariants that can't be checked from histories or from a run's observations.
 const NOT_TOLD: [&str; 3] =
     ["L1b_beliefs_within_slots", "L3_holder_stops_before_owner_frees", "the history is faithful"];
 

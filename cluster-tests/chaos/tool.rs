@@ -11,7 +11,7 @@ use embermesh::harness::processes::processes_of;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// For what should happen soon, on a machine that is busy with other tests.
+/// The timeout for quick operations. It allows for a machine that is busy with other tests.
 const SOON: Duration = Duration::from_secs(20);
 
 /// At most two runs execute at a time, because their checks have time limits.

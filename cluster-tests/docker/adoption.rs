@@ -1,5 +1,5 @@
-//! Containers that outlive their agent: left behind by a stop or a crash, and taken over by the next start. That it is
-//! the same one is said by the action: the moment at which its process started.
+//! Containers that survive their agent's shutdown or crash and are adopted at its next start. The action reports its
+//! process's start time, which proves that the container is the same.
 
 use serde_json::json;
 
@@ -186,7 +186,7 @@ fn calls_go_on_through_a_rolling_restart_of_all_nodes() {
     assert!(ran.iter().any(|ran| born(ran) == born(&first)), "the container from before serves on");
 }
 
-/// As docs/operations.md says.
+/// Restarts one node as docs/operations.md describes.
 fn restart_in_turn(mesh: &mut DockerMesh, number: usize) {
     mesh.agent(number).halt();
     let seed = mesh[number % 3 + 1].mesh_addr();
@@ -196,7 +196,7 @@ fn restart_in_turn(mesh: &mut DockerMesh, number: usize) {
     mesh.await_all_live();
 }
 
-/// The first node, which knows the second.
+/// Starts the first node again, with the second as its seed.
 fn back(mesh: &mut DockerMesh) {
     let seed = mesh[2].mesh_addr();
     mesh.agent(1).settings.join = vec![seed];

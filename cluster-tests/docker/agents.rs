@@ -1,4 +1,4 @@
-//! Agents that die, stand still or go, on a real engine: their containers outlive them, their promises don't.
+//! Agents that crash, stall or leave, on a real engine. Their containers outlive them, but their leases don't.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::engine::{DockerMesh, born, is_here};
 use crate::support::api::{blocking, container_path, revision_counter};
 use crate::support::{Agent, Settings, at_once, soon, until};
 
-/// What a busy test machine may add: it stands still for seconds at times.
+/// Extra time for a busy test machine, which can stall for seconds.
 const SLACK: Duration = Duration::from_secs(8);
 
 #[test]
@@ -49,7 +49,7 @@ fn an_owner_killed_in_mid_run_leaves_its_caller_in_doubt_and_its_next_life_refus
     if !is_here() {
         return;
     }
-    // Its lease outlives the restart.
+    // The lease's ttl is longer than the restart.
     let mut mesh = scarce("10s");
     let first = mesh[2].run("scarce", &json!({"ms": 0}));
     assert_eq!(first.node(), "n1");
@@ -75,7 +75,7 @@ fn an_owner_killed_in_mid_run_leaves_its_caller_in_doubt_and_its_next_life_refus
     assert_eq!((born(&next), next.number("running")), (born(&first), 1), "the same one, and the old run had ended");
     let leases = mesh[2].held_leases();
     assert!(leases.iter().all(|lease| lease["lease_id"] != held.as_str()), "{held} is void: {leases:?}");
-    // Whoever still believes in it, and says so under the old life's name or the new one's, is refused for that alone.
+    // A run on the old lease is refused, whether it names the old epoch or the new one.
     let number = |id: &str| -> u64 { id.rsplit('-').next().unwrap().trim_start_matches('L').parse().unwrap() };
     let new_epoch = mesh[1].status()["epoch"].as_u64().unwrap();
     assert!(new_epoch > owner_epoch);
@@ -109,7 +109,7 @@ fn an_owner_killed_in_mid_run_leaves_its_caller_in_doubt_and_its_next_life_refus
     assert_eq!(mesh[1].containers()[0]["busy"], 0);
 }
 
-/// As a peer does.
+/// Sends a Run request as a peer would.
 fn send_run(owner: &Agent, request: v1::RunRequest) -> v1::RunReply {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -127,7 +127,7 @@ fn a_veto_stops_a_removal_and_silence_lets_it_commit() {
     let first = mesh[2].run("scarce", &json!({"ms": 0}));
     let state = || mesh.docker.state(first.container());
     let vetoed = soon("a veto comes in time", || {
-        // With a lease: it keeps the container where the veto is too late to be counted.
+        // Take a lease, which keeps the container even if the veto arrives too late.
         assert_eq!(mesh[2].run("scarce", &json!({"ms": 0})).container(), first.container());
         let removal = mesh[1].post(&container_path(first.container(), "remove"), &json!({})).expect(409);
         (removal["outcome"] == "vetoed").then_some(removal)
@@ -136,7 +136,7 @@ fn a_veto_stops_a_removal_and_silence_lets_it_commit() {
     assert_eq!(state().as_deref(), Some("running"));
     let lease = mesh[2].held_leases()[0]["lease_id"].as_str().unwrap().to_owned();
     mesh[2].post(&format!("/mesh/v1/leases/{lease}/release"), &json!({})).expect(204);
-    // Its hold, and what it still forecasts, pass.
+    // Wait until the peer's hold and its demand forecast expire.
     let removed = soon("nobody objects any more", || {
         let answer = mesh[1].post(&container_path(first.container(), "remove"), &json!({}));
         (answer.status == 200).then(|| answer.json())
@@ -199,7 +199,7 @@ fn agents_that_stand_still_for_longer_than_a_lease_lives_wake_and_do_no_harm() {
     let mesh = scarce("1s");
     let first = mesh[1].run("scarce", &json!({"ms": 0}));
     assert_eq!(mesh[2].run("scarce", &json!({"ms": 0})).container(), first.container());
-    // The holder, and then the owner.
+    // Suspend the holder first, then the owner.
     mesh[2].signal(Signal::SIGSTOP);
     until("its leases have ended", || mesh[1].granted_leases().is_empty());
     mesh[2].signal(Signal::SIGCONT);

@@ -1,4 +1,4 @@
-//! A data folder on a disk that is full: containers' folders are on it, too.
+//! A full disk under the data folder, which also holds the containers' folders.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The host's Docker engine as these tests use it: a mesh on it, and a look from outside.
+//! Helpers that run a mesh on the host's Docker engine and inspect its containers.
 
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
@@ -15,13 +15,13 @@ pub(crate) struct DockerMesh {
     pub(crate) docker: Docker,
 }
 
-/// What Docker has of one cluster.
+/// The Docker resources of one cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Docker {
     pub(crate) cluster: String,
 }
 
-/// Whether there is an engine. From then on it is known when it did not answer.
+/// Whether a Docker engine is available. Also starts recording when it is unresponsive.
 #[track_caller]
 pub(crate) fn is_here() -> bool {
     let here = skip::docker_is_here();
@@ -36,7 +36,7 @@ pub(crate) fn relay_at(socket: &Path) -> Relay {
     Relay::start(socket, Path::new(silence::SOCKET)).unwrap()
 }
 
-/// `docker ARGS`, of which something is expected.
+/// Runs `docker ARGS` and panics if it fails.
 #[track_caller]
 pub(crate) fn docker(args: &[&str]) -> String {
     // On a busy machine Docker may need a second try to pause a container.
@@ -46,7 +46,7 @@ pub(crate) fn docker(args: &[&str]) -> String {
     said.unwrap_or_else(|said| panic!("docker {args:?}: {said}"))
 }
 
-/// The same, where it may as well fail: then what it complains of.
+/// Runs `docker ARGS`. A failure returns Docker's error message.
 pub(crate) fn try_docker(args: &[&str]) -> Result<String, String> {
     let output = Command::new("docker").args(args).output().unwrap();
     let said = if output.status.success() { &output.stdout } else { &output.stderr };
@@ -54,7 +54,7 @@ pub(crate) fn try_docker(args: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(said) } else { Err(said) }
 }
 
-/// What a test with Docker needs to be set at each node.
+/// The node settings that every Docker test needs.
 pub(crate) fn settings(settings: Settings) -> Settings {
     // No test has a registry, and none waits for one.
     let network = settings.cluster.clone();
@@ -63,7 +63,7 @@ pub(crate) fn settings(settings: Settings) -> Settings {
         .arg("docker")
         .set("EMBERMESH_DOCKER_PULL", "never")
         .set("EMBERMESH_DOCKER_NETWORK", &network)
-        // Longer than a test, where it doesn't say otherwise.
+        // Longer than any test. Tests that need a pause override it.
         .set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "60s")
 }
 
@@ -73,7 +73,7 @@ impl DockerMesh {
         Self::with(count, |settings| settings)
     }
 
-    /// Only the first node can start containers of more than 128 MB: the others use its.
+    /// Only the first node can start containers of more than 128 MB, so the others use its containers.
     #[track_caller]
     pub(crate) fn where_one_has_room(count: usize) -> Self {
         Self::with(count, |mut node| {
@@ -92,7 +92,7 @@ impl DockerMesh {
     }
 }
 
-/// Which process answered: its container's id may have changed.
+/// The start time of the process that answered. It identifies a container even if the id has changed.
 pub(crate) fn born(ran: &Ran) -> u64 {
     ran.number("started_at_us")
 }
@@ -124,7 +124,7 @@ impl Drop for DockerMesh {
         }
         drop(self.mesh.take());
         let mut left = self.docker.sweep();
-        // An agent that was killed has no say in what it leaves, nor have others while that is on the bridge.
+        // A killed agent can't remove its containers, and the others can't remove the bridge while those use it.
         let bridge = format!("network {}", self.docker.cluster);
         let excused = |name: &str| killed.iter().any(|killed| name.starts_with(killed));
         let on_it = left.iter().any(|name| excused(name));
@@ -158,7 +158,7 @@ impl Docker {
         self.containers().into_iter().find(|(known, _)| *known == name).map(|(_, state)| state)
     }
 
-    /// Removes what is left of the cluster, and names it.
+    /// Removes the cluster's leftovers and returns their names.
     pub(crate) fn sweep(&self) -> Vec<String> {
         let mut left: Vec<String> = self.containers().into_iter().map(|(name, _)| name).collect();
         for name in &left {
@@ -191,7 +191,7 @@ impl Image {
         Self(name.to_owned())
     }
 
-    /// By one of the project's own scripts, with these programs of the host in it as well.
+    /// Builds an image with a script from deploy/images, adding these programs from the host.
     pub(crate) fn build(script: &str, name: &str, programs: &[&str]) -> Self {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/images").join(script);
         let mut command = Command::new(path);

@@ -1,4 +1,4 @@
-//! Images and engines that fail: each is told with its cause, and the node goes on.
+//! Failing images and engines. Each failure is reported with its cause, and the node keeps serving.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -11,10 +11,10 @@ use crate::engine::{DockerMesh, Image, is_here, relay_at};
 use crate::stock::StockImage;
 use crate::support::{Ran, healed, until, within};
 
-/// How long each piece of what is said to a slow engine, or by it, is on its way. A ping that takes 2 s is none.
+/// The delay of each chunk sent to or from a slow engine. A ping times out after 2 s.
 const SLOW: Duration = Duration::from_millis(300);
 
-/// It failed in a way that is not the action's fault, and says why.
+/// Asserts that the activation failed through no fault of the action, with an error that contains `words`.
 #[track_caller]
 fn expect_failure(ran: &Ran, words: &[&str]) {
     assert_eq!(ran.status, 500, "{}", ran.record);
@@ -23,7 +23,8 @@ fn expect_failure(ran: &Ran, words: &[&str]) {
     }
 }
 
-/// An agent that reaches Docker by a relay's socket, what its container said at first, and an action `fresh` that has none.
+/// Starts an agent that reaches Docker through a relay, and also returns its first run. The action `fresh` has no
+/// container yet.
 fn behind_a_relay() -> (TempDir, PathBuf, Relay, DockerMesh, Ran) {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("docker.sock");
@@ -49,7 +50,7 @@ fn images_that_can_not_serve_are_told_and_the_node_goes_on() {
         ("deaf", deaf.name(), ["port 8080", "docker.start_timeout"]),
     ] {
         mesh[1].create(name, &blackbox(image));
-        // Last words that an engine is slow to hand over are left out.
+        // Retry, because the error omits the container's last output if Docker delivers it late.
         let told = |ran: &Ran| words.iter().all(|word| ran.error().contains(word));
         let ran = (0..3).map(|_| mesh[1].invoke(name, &json!({}))).find(told);
         expect_failure(&ran.unwrap_or_else(|| mesh[1].invoke(name, &json!({}))), &words);
@@ -82,7 +83,7 @@ fn an_image_without_a_runtime_in_it_is_told() {
         return;
     }
     let name = format!("embermesh-test-empty:{}", std::process::id());
-    // An archive's end, and nothing before it.
+    // An empty tar archive.
     let image = Image::import(&name, &[0; 1024], &[]);
     let native = format!("{{native = \"{}\"}}", image.0);
     let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_IMAGES", &native));
@@ -117,7 +118,7 @@ fn while_the_engine_is_gone_the_node_says_so_serves_what_runs_and_recovers_by_it
     healed("the node is ready again", |_| mesh[1].get("/readyz").status == 200);
     mesh[1].run("fresh", &json!({}));
     assert_eq!(mesh[1].run("runs", &json!({})).container(), first.container());
-    // It needs the engine for that.
+    // The mesh needs the engine to shut down.
     drop(mesh);
 }
 
@@ -143,7 +144,7 @@ fn while_the_engine_hangs_the_node_says_so_serves_what_runs_and_goes_on_when_it_
     relay.resume();
     assert!(relay.held_bytes() > 0, "nothing was said to the engine meanwhile");
     healed("the node is ready again", |_| mesh[1].get("/readyz").status == 200);
-    // It waited, or was told of the engine; whatever had begun is of use or gone.
+    // The call either waited or got an engine error. Any container that was starting is now usable or removed.
     let waited = waiting.join().unwrap();
     assert!(waited.status == 200 || waited.error().contains("docker.sock"), "{}", waited.record);
     mesh[1].run("fresh", &json!({}));
@@ -167,7 +168,7 @@ fn while_the_engine_is_slow_the_node_says_so_and_is_ready_serves_what_runs_and_s
         let [ready, status] = [mesh[1].get("/readyz").json(), mesh[1].status()];
         [ready, status].iter().all(|told| told["slow"].to_string().contains("Docker engine is slow"))
     });
-    // For as long as some pings take. A machine that stands still meanwhile may make one of them too slow.
+    // The node must stay ready over several pings. Retry, because a stalled machine may make a ping time out.
     let stays_ready = (0..3).any(|_| {
         until("it is ready", || mesh[1].get("/readyz").status == 200);
         let end = Instant::now() + 10 * SLOW;

@@ -1,4 +1,4 @@
-//! People who use `docker` on an agent's containers, and agents that must not touch people's.
+//! Users run `docker` on an agent's containers. Agents must not touch users' containers.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,11 +10,11 @@ use crate::stock::StockImage;
 use crate::support::api::lacked_docker;
 use crate::support::{Mesh, container_path, soon, until};
 
-/// A neighbour that makes an image slows the engine down for no longer.
+/// The longest that another test's image build slows the engine down.
 const BUSY: Duration = Duration::from_secs(60);
 
-/// Meddles, with a container of its own each time, until it was answered in time once: how quick the engine is depends
-/// on who else uses it.
+/// Repeats `meddle`, on a new container each time, until the agent reacts in time once. The engine's speed depends on
+/// its other users.
 #[track_caller]
 fn within_a_second(mut meddle: impl FnMut() -> Duration) {
     let (began, mut took) = (Instant::now(), vec![meddle()]);
@@ -25,7 +25,7 @@ fn within_a_second(mut meddle: impl FnMut() -> Duration) {
     }
 }
 
-/// Whether the first node knows that its container has ended. Docker may be long about the removal.
+/// Whether the first node knows that its container has ended. Docker may still be removing it.
 fn is_over(mesh: &Mesh, container: &str) -> bool {
     mesh[1].containers().iter().all(|known| known["container_id"] != container || known["state"] == "removing")
 }
@@ -67,7 +67,7 @@ fn a_container_that_goes_over_its_memory_is_noticed_within_a_second() {
             let ran = mesh[1].invoke("greedy", &json!({"how": "error"}));
             (!lacked_docker(&ran.record)).then_some(ran)
         });
-        // It is over its limit a moment later; without one it would hang.
+        // The action soon exceeds its memory limit. Without a limit it would hang.
         let called = Instant::now();
         let ran = mesh[1].invoke("greedy", &json!({"how": "memory"}));
         until("the node knows", || is_over(&mesh, first.container()));
@@ -110,7 +110,7 @@ fn a_container_that_somebody_resumes_is_paused_again_and_serves_when_it_is_wante
         let paused = || state().as_deref() == Some("paused");
         until("it is paused, or gone", || paused() || state().is_none());
         if !paused() {
-            // Docker could not freeze it, which happens on a busy machine: then it is removed.
+            // Docker failed to pause the container, as happens on a busy machine. The container is then removed.
             return BUSY;
         }
         docker(&["unpause", &mesh.docker.name(first.container())]);
@@ -134,7 +134,7 @@ fn what_a_killed_agent_left_is_taken_over_by_its_next_start_and_nothing_else_is_
     let left = mesh[1].run("left", &json!({})).container().to_owned();
     let image = StockImage::serving("bystander");
     let bystander = format!("{}-bystander", mesh.docker.cluster);
-    // It looks much like one of ours.
+    // The bystander closely resembles an agent's container.
     let label = format!("embermesh.cluster={}-not", mesh.docker.cluster);
     docker(&["run", "-d", "--name", &bystander, "--label", &label, "--label", "embermesh.node=n1", image.name()]);
     mesh[2].create_builtin("peers", "echo", 1);

@@ -1,4 +1,4 @@
-//! Real agents on a real Docker engine. What is proven is proven by what actions answer, and by what Docker says.
+//! Real agents on a real Docker engine. The evidence comes from the actions' responses and from Docker.
 //!
 //! Without an engine each test says SKIPPED, unless EMBERMESH_REQUIRE_DOCKER is 1.
 #![allow(clippy::unwrap_used)]

@@ -1,5 +1,5 @@
-//! What the built-in action `note` writes down of its runs: into its container's folder, which the host sees as well. So
-//! what ran, where, and how much of it at once is said by the action, whatever became of the answers.
+//! Reads the notes that the built-in action `note` writes to its container's folder, which the host can see. They show
+//! what ran, where and how concurrently, even if responses were lost.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::support::{Agent, Mesh, until};
 
-/// As the container sees it.
+/// The path inside the container.
 const FILE: &str = "/run/embermesh/notes";
 
 /// Each begin and end of a run.
@@ -24,13 +24,13 @@ pub(crate) fn create(mesh: &Mesh, name: &str, slots: u64) {
     }
 }
 
-/// For a run that takes so long.
+/// The parameters for a run of `ms` milliseconds.
 pub(crate) fn params(ms: u64) -> Value {
     json!({"file": FILE, "ms": ms})
 }
 
 impl Notes {
-    /// Of all containers that these agents have, or have left.
+    /// Reads the notes of all containers that these agents have or left behind.
     pub(crate) fn of(agents: &[Agent]) -> Self {
         let folders = agents.iter().filter_map(|agent| fs::read_dir(agent.data_dir().join("containers")).ok());
         let files = folders.flatten().map(|folder| folder.unwrap().path().join("notes"));
@@ -59,7 +59,7 @@ impl Notes {
             assert_eq!(times, 1, "A1_started_at_most_once: {id} ran {times} times");
         }
         let mut lines: Vec<&Value> = self.0.iter().collect();
-        // An end makes room for a begin of the same moment.
+        // At equal times, ends sort before begins.
         lines.sort_by_key(|line| (line["at_us"].as_u64(), line["event"] == "begin"));
         let mut running = BTreeMap::<&str, u64>::new();
         for line in lines {

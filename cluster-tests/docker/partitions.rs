@@ -1,4 +1,4 @@
-//! Links that are cut, with traffic at all nodes: both sides serve, nothing runs twice, and it heals.
+//! Partitions under traffic at all nodes: both sides serve, nothing runs twice, and the mesh recovers.
 
 use serde_json::json;
 
@@ -36,17 +36,16 @@ fn a_link_that_is_cut_one_way_does_no_harm_and_the_action_says_so() {
         return;
     }
     under_traffic(|mesh, traffic| {
-        // What `n2` sends to `n1` gets lost, on whoever's connection.
+        // Traffic from `n2` to `n1` is lost, whichever node opened the connection.
         cut(&mesh[2], "n1", true, false);
         cut(&mesh[1], "n2", false, true);
-        // `n3` still tells each that the other lives: only calls find out.
+        // Gossip through `n3` keeps both nodes live, so only calls notice the cut.
         traffic.goes_on(200);
         all_serve(mesh);
     });
 }
 
-/// Cuts links as `cuts` says while calls are made at all nodes, heals them, and looks at what the calls told and the
-/// action noted.
+/// Runs `cuts` under traffic at all nodes, restores the links, and checks the responses and the action's notes.
 fn under_traffic(cuts: impl FnOnce(&Mesh, &ClosedLoop)) {
     let mesh = DockerMesh::with(3, |node| node.arg("--enable-fault-injection"));
     notes::create(&mesh, ACTION, SLOTS);

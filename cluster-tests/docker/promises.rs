@@ -1,4 +1,5 @@
-//! What a 202 promises, on a real engine: containers outlive their agent, and so do the runs in them.
+//! The guarantees of asynchronous activations (202) on a real engine, where containers and their runs outlive the
+//! agent.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -28,7 +29,7 @@ fn after_a_sigkill_each_accepted_activation_ends_once_and_none_runs_twice() {
     assert_eq!(accepted.len(), COUNT);
     until("some have run", || Notes::of(&mesh.agents).ended() > 5);
     mesh.agent(1).kill();
-    // What had begun goes on, and ends unheard.
+    // Runs in progress finish, but no agent receives their results.
     soon("nothing runs any more", || {
         let notes = Notes::of(&mesh.agents);
         (notes.ended() == notes.begun().len()).then_some(())
@@ -57,7 +58,7 @@ fn after_a_sigkill_each_accepted_activation_ends_once_and_none_runs_twice() {
         assert_eq!(begun.contains_key(id.as_str()), before.begun().contains_key(id.as_str()), "{id} ran again");
     }
     assert!(unknown < COUNT / 2, "{unknown} are indeterminate");
-    // Noted as begun, and killed on the way to the container.
+    // The agent recorded these as dispatched, but was killed before they reached the container.
     assert!(unseen <= SLOTS, "{unseen} of {unknown} indeterminate ones were not running");
 }
 
@@ -70,7 +71,7 @@ fn a_drain_under_load_fails_no_call_and_keeps_every_promise() {
     notes::create(&mesh, "note", 4);
     let (stop, promised, served) = (AtomicBool::new(false), Mutex::new(Vec::new()), Mutex::new(0));
     let stopped = || stop.load(Ordering::Relaxed);
-    // 503 is no failed call if it says when to come back, and somebody else takes it.
+    // A 503 with Retry-After does not count as a failure if another node accepts the call.
     let turned_away = |answer: &Answer| answer.status == 503 && answer.header("retry-after").is_some();
     let promising = || {
         while !stopped() {

@@ -1,5 +1,5 @@
-//! A Docker daemon that ends and comes back while its containers go on (`"live-restore": true`). It is this test's own:
-//! nobody else's may be ended.
+//! A Docker daemon restarts while its containers keep running (`"live-restore": true`). The test starts its own daemon,
+//! because it must not stop a shared one.
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -41,7 +41,7 @@ fn a_docker_daemon_that_restarts_with_live_restore_costs_no_container() {
 
     assert!(own.start(), "it did not come back:\n{}", own.log());
     healed("the node is ready again after the engine's restart", |_| mesh[1].get("/readyz").status == 200);
-    // Long enough for an agent that would try each second to hear what the paused one writes, which Docker refuses.
+    // Docker refuses to attach to a paused container. Wait long enough to catch an agent that retries every second.
     mesh[1].run("fresh", &json!({"ms": 3_000}));
     assert!(own.log().matches("before attach").count() <= 1, "{}", own.log());
     expect_resumed(&mesh, "rested", &rested);
@@ -53,7 +53,7 @@ fn a_docker_daemon_that_restarts_with_live_restore_costs_no_container() {
     assert_eq!(own.docker(&["ps", "-aq"]).as_deref(), Ok(""), "left behind");
 }
 
-/// Returns when the daemon has it on its disk as well: `inspect` waits for that.
+/// Pauses the container. Returns once the daemon has persisted that state, which `inspect` waits for.
 fn pause(mesh: &Mesh, own: &OwnDocker, ran: &Ran) {
     mesh[1].post(&container_path(ran.container(), "pause"), &json!({})).expect(200);
     let name = Docker::of(&mesh.place).name(ran.container());
@@ -76,7 +76,7 @@ struct OwnDocker {
 }
 
 impl OwnDocker {
-    /// `None` where there can't be one.
+    /// `None` if this host can't run a private daemon.
     #[track_caller]
     fn new() -> Option<Self> {
         if !nix::unistd::geteuid().is_root() {
@@ -93,7 +93,7 @@ impl OwnDocker {
         };
         let folder = tempfile::Builder::new().prefix("embermesh-dockerd-").tempdir().unwrap();
         let mut own = Self { folder, holder, daemon: None };
-        // Else it reads the host's.
+        // Without this file the daemon reads the host's configuration.
         fs::write(own.file("daemon.json"), "{}").unwrap();
         if !own.start() {
             skipped(&format!("a Docker daemon of its own does not start:\n{}", own.log()));
@@ -110,12 +110,13 @@ impl OwnDocker {
         fs::read_to_string(self.file("log")).unwrap_or_default()
     }
 
-    /// Of its containers' control groups.
+    /// The name of the parent control group of the daemon's containers.
     fn group(&self) -> String {
         self.folder.path().file_name().unwrap().to_str().unwrap().to_owned()
     }
 
-    /// Whether it answers. Never panics over that, as it is called when a test has failed, too.
+    /// Starts the daemon and returns whether it responds. Does not panic if it doesn't, since cleanup after a failed
+    /// test calls this too.
     fn start(&mut self) -> bool {
         let log = File::options().create(true).append(true).open(self.file("log")).unwrap();
         // Should this process be killed, so is the daemon.
@@ -138,12 +139,12 @@ impl OwnDocker {
         false
     }
 
-    /// Its containers go on.
+    /// Kills the daemon. Its containers keep running.
     fn kill(&mut self) {
         if let Some(mut daemon) = self.daemon.take() {
             let _ = daemon.kill();
             let _ = daemon.wait();
-            // Its containerd ends with it, a moment later: the next daemon would wait for that one.
+            // The daemon's containerd exits a moment later. Remove its pid file, or the next daemon would wait for it.
             let _ = fs::remove_file(self.file("exec/containerd/containerd.pid"));
         }
     }
@@ -154,7 +155,7 @@ impl OwnDocker {
 }
 
 impl Drop for OwnDocker {
-    /// Whatever is left in it, nobody else knows of.
+    /// Removes the daemon's leftovers, which no other cleanup would find.
     fn drop(&mut self) {
         if self.daemon.is_some() || self.start() {
             for id in self.docker(&["ps", "-aq"]).unwrap_or_default().lines() {
@@ -164,7 +165,7 @@ impl Drop for OwnDocker {
         self.kill();
         let _ = self.holder.kill();
         let _ = self.holder.wait();
-        // containerd writes there to its end.
+        // containerd writes to the folder until it exits.
         let deadline = Instant::now() + SOON;
         while Instant::now() < deadline && !processes_of(self.folder.path()).is_empty() {
             thread::sleep(LOOK_EVERY);
@@ -182,12 +183,12 @@ fn asked(folder: &TempDir, args: &[&str]) -> Result<String, String> {
     try_docker(&[&["--host", &host][..], args].concat())
 }
 
-/// A process that does nothing, in namespaces of its own; it ends with this one.
+/// Starts an idle process that keeps new namespaces alive. It exits with this process.
 fn holder() -> Option<Child> {
     let mut command = Command::new("unshare");
     command.args(["--net", "--mount", "sh", "-c", "echo; exec cat"]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
-    // It speaks once it is there.
+    // The child writes a byte once it is in the namespaces.
     if child.stdout.as_mut()?.read_exact(&mut [0]).is_err() {
         let _ = child.wait();
         return None;

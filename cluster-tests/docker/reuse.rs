@@ -11,7 +11,7 @@ fn one_container_serves_three_nodes() {
         return;
     }
     let mesh = DockerMesh::of(3);
-    // A node that stood still for longer than it takes for peers to count as dead starts a container of its own.
+    // Retry, because a node that stalls long enough to declare its peers dead starts its own container.
     let first = (1..=3).find_map(|number| serves_three_nodes(&mesh, &format!("shared-{number}"))).unwrap();
     let own: Vec<_> = mesh.docker.containers();
     assert!(
@@ -21,7 +21,7 @@ fn one_container_serves_three_nodes() {
     assert_eq!(mesh[2].status()["engine"], "docker");
 }
 
-/// What the first node's container said first; none if another one came to be.
+/// Returns the first run in the first node's container, or `None` if another container served a call.
 fn serves_three_nodes(mesh: &DockerMesh, name: &str) -> Option<Ran> {
     mesh[1].create_builtin(name, "echo", 4);
     let first = mesh[1].run(name, &json!({"from": 1}));

@@ -1,4 +1,4 @@
-//! Many containers of an earlier life at once.
+//! An agent restarts and finds many containers from its previous run.
 
 use std::time::{Duration, Instant};
 
@@ -8,15 +8,15 @@ use crate::engine::{DockerMesh, docker, is_here};
 use crate::stock::StockImage;
 use crate::support::{Settings, at_once, until, within};
 
-/// Containers that serve on.
+/// Containers that are adopted.
 const KEPT: usize = 50;
-/// Containers of an action that is no more.
+/// Containers of an action that no longer exists.
 const OF_NO_USE: usize = 10;
-/// After a start all that are kept serve again, on a machine that lets it.
+/// On an idle machine, all adopted containers serve within this time after a start.
 const SETTLED: Duration = Duration::from_secs(3);
-/// Others use this one.
+/// The test retries, because the machine is shared.
 const TRIES: usize = 6;
-/// The engine takes its time to remove one.
+/// The timeout for removals, which are slow in Docker.
 const GONE: Duration = Duration::from_secs(30);
 
 #[test]
@@ -24,7 +24,7 @@ fn fifty_containers_of_a_killed_agent_serve_again_within_three_seconds_of_its_st
     if !is_here() {
         return;
     }
-    // None is paused meanwhile, and a start outwaits a stalled engine.
+    // No container is paused during the test, and the start timeout outlasts a stalled engine.
     let mut mesh = DockerMesh::with(1, |node| {
         Settings { memory: "16GiB".to_owned(), ..node }
             .set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "10m")
@@ -55,7 +55,7 @@ fn fifty_containers_of_a_killed_agent_serve_again_within_three_seconds_of_its_st
     }
 }
 
-/// How long it takes from its start until all that it had serve.
+/// Starts the agent and returns the time until all adopted containers serve.
 fn start_again(mesh: &mut DockerMesh) -> Duration {
     let began = Instant::now();
     mesh.agent(1).restart();
@@ -66,7 +66,7 @@ fn start_again(mesh: &mut DockerMesh) -> Duration {
     began.elapsed()
 }
 
-/// As if the agent had made them: they have its labels, as that one of its containers has them.
+/// Creates obsolete containers that look like the agent's, with labels copied from its container `one`.
 fn leave_some_of_no_use(mesh: &DockerMesh, one: &str, image: &str) {
     let labels = docker(&["inspect", "-f", "{{json .Config.Labels}}", one]);
     let labels: serde_json::Map<String, serde_json::Value> = serde_json::from_str(&labels).unwrap();

@@ -1,8 +1,8 @@
-//! Tests that need an engine, where there is none.
+//! How tests that need Docker behave without it.
 
 use std::process::Command;
 
-/// Runs the test below in a process that finds no engine: whether it passed, and what it said.
+/// Runs the test below in a process that finds no engine. Returns whether it passed, and its output.
 fn without_an_engine(required: Option<&str>) -> (bool, String) {
     let mut tests = Command::new(std::env::current_exe().unwrap());
     tests.args(["--ignored", "--exact", "skipping::needs_an_engine"]);

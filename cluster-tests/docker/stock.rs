@@ -1,5 +1,5 @@
-//! Images that know nothing of Embermesh: they serve OpenWhisk's contract on port 8080. Made of this test program,
-//! which serves it when it is told so.
+//! Images that know nothing of Embermesh and serve OpenWhisk's contract on port 8080. They contain this test program,
+//! which has a mode that serves the contract.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -45,7 +45,7 @@ impl StockImage {
     }
 }
 
-/// No test, but what runs in the images.
+/// Not a test: the entry point inside the images.
 #[test]
 fn inside_of_a_stock_image() {
     match std::env::var(MODE).as_deref() {
@@ -65,7 +65,7 @@ fn serve() {
     let listener = TcpListener::bind("0.0.0.0:8080").unwrap();
     let mut code = Value::Null;
     for stream in listener.incoming() {
-        // The engine may look whether the port is open, and say nothing.
+        // The engine may probe the port without sending a request.
         let _ = answer(stream.unwrap(), &mut code);
     }
 }
@@ -91,7 +91,7 @@ fn answer(stream: TcpStream, code: &mut Value) -> std::io::Result<()> {
         *code = asked["value"]["code"].clone();
         json!({"ok": true})
     } else {
-        // Left open, as many actions do.
+        // Leave the line unterminated, as many actions do.
         print!("a line of {}", asked["activation_id"].as_str().unwrap());
         println!("{END_MARK}");
         eprintln!("{END_MARK}");
@@ -106,7 +106,7 @@ fn answer(stream: TcpStream, code: &mut Value) -> std::io::Result<()> {
     write!(&stream, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{answer}", answer.len())
 }
 
-/// What whoever listens there has to say, if anything; then one datagram to each of the others, in order.
+/// Returns the response from `at`, if any. Also sends one datagram to each of `others` afterwards, in order.
 fn asked_at(at: &str, others: &[Value]) -> Value {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     let told = others.iter().all(|to| socket.send_to(b"rubbish", to.as_str().unwrap()).is_ok());
@@ -135,7 +135,7 @@ fn an_action_on_the_bridge_gets_no_answer_from_an_agent_of_its_host() {
         let there = |port: u16| format!("{gateway}:{port}");
         let of_agent = [mesh[1].settings.api, mesh[1].settings.mesh].map(|own| there(own.port()));
 
-        // What listens there and is no agent is reached.
+        // The container can reach listeners on the host other than the agent.
         let (listener, socket) = (TcpListener::bind("0.0.0.0:0").unwrap(), UdpSocket::bind("0.0.0.0:0").unwrap());
         socket.set_read_timeout(Some(SOON)).unwrap();
         let own = [listener.local_addr(), socket.local_addr()].map(|own| there(own.unwrap().port()));
@@ -149,10 +149,10 @@ fn an_action_on_the_bridge_gets_no_answer_from_an_agent_of_its_host() {
         for at in &of_agent {
             let asked = mesh[1].run("asks", &json!({"ask": at, "tell": [of_agent[1], own[1]]}));
             assert_eq!((asked.text("said"), &asked.result["told"]), ("", &json!(true)), "{at}");
-            // Sent later, to the same host: what was for the agent has been there.
+            // This datagram was sent after the agent's, to the same host, so the agent's has arrived too.
             assert_eq!(socket.recv(&mut [0; 64]).unwrap(), "rubbish".len());
         }
-        // The host's own is read, and is all that was.
+        // The agent reads a datagram from the host itself, and must have read no other.
         socket.send_to(b"rubbish", ("127.0.0.1", mesh[1].settings.mesh.port())).unwrap();
         until("its rubbish is dropped", || dropped() > before);
         assert_eq!(dropped(), before + 1);
@@ -184,7 +184,7 @@ fn an_image_that_the_action_names_serves_all_nodes_with_its_code_and_its_log_lin
         let ran = mesh[1].run("boxed", &json!({"n": 1}));
         let record = mesh[1].record(&ran.activation_id);
         let mut logs: Vec<&str> = record["logs"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
-        // What it printed before it was called may be read only afterwards, and is the run's then.
+        // Output from before the call may be read late, and is then attributed to the run.
         logs.retain(|line| {
             let early = line.ends_with("stdout: ") || line.ends_with("running 1 test");
             let late = before.iter().any(|before| line.ends_with(before));

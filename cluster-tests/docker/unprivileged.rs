@@ -12,7 +12,7 @@ use crate::support::{Place, SOON, Settings, program, skipped, soon, within};
 
 const NOBODY: u32 = 65534;
 
-/// The agent as nobody, who can read neither this build's folder nor root's files.
+/// Starts the agent as the user `nobody`, who can read neither the build folder nor root's files.
 fn spawn(place: &Place, agent: &Settings, env: &[(&str, &str)]) -> Child {
     chown(place.path(), Some(NOBODY), Some(NOBODY)).unwrap();
     let binary = place.file("embermesh");

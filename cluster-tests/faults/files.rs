@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::support::{Agent, Mesh, until};
 
-/// Longer than an API that can't accept was once tried for.
+/// Longer than the time after which earlier versions stopped retrying a failing `accept` on the API.
 const SHORTAGE: Duration = Duration::from_secs(32);
 /// The usual soft limit of a login.
 const USUAL: u64 = 1_024;

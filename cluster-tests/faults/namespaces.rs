@@ -13,7 +13,7 @@ use crate::traffic::Traffic;
 const NODES: usize = 5;
 /// Agents of tests have a ttl of 1 s.
 const LONGER_THAN_A_LEASE: Duration = Duration::from_millis(1_500);
-/// Twelve rounds of gossip until a silent peer is taken for dead, and some.
+/// Longer than the twelve gossip rounds after which a silent peer is declared dead.
 const CUT: Duration = Duration::from_secs(3);
 
 #[test]
@@ -45,13 +45,13 @@ fn bear(network: &Network) {
         network.heal();
         mesh.heals("two sides");
 
-        // One way: nobody hears n3, which hears everybody.
+        // One way: n3 receives from all peers, but its own packets are dropped.
         (1..=NODES).filter(|n| *n != 3).for_each(|n| network.cut(3, n));
         passes(CUT);
         network.heal();
         mesh.heals("a node that nobody hears");
 
-        // A stopped agent outlives its leases, and others' leases of it.
+        // The agent stays stopped until the leases that it holds and those that it granted have expired.
         mesh[4].signal(Signal::SIGSTOP);
         passes(LONGER_THAN_A_LEASE);
         mesh[4].signal(Signal::SIGCONT);
@@ -63,7 +63,7 @@ fn bear(network: &Network) {
         network.heal();
         mesh.heals("lossy links");
 
-        // Cut one way in a circle: everybody hears somebody, nobody can answer them.
+        // One way, in a circle: each node's packets to the next node are dropped.
         (1..=NODES).for_each(|n| network.cut(n, n % NODES + 1));
         passes(CUT);
         network.heal();

@@ -1,4 +1,4 @@
-//! Links that are cut, both ways and one way: both sides serve, nothing runs twice, and it heals.
+//! Two-way and one-way partitions: both sides serve, nothing runs twice, and the mesh recovers.
 
 use crate::support::{Mesh, until};
 use crate::traffic::Traffic;

@@ -51,7 +51,7 @@ done
         Self { ledger, calls: ClosedLoop::new(mesh, &["noted", "counted"], json!({"ms": 5})) }
     }
 
-    /// Calls while `during` goes on, which may wait for [`Traffic::goes_on`].
+    /// Sends calls while `during` runs. `during` may wait with [`Traffic::goes_on`].
     pub(crate) fn run(&self, during: impl FnOnce()) -> Outcome {
         let ran = self.calls.run(during);
         let mut ledger = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! One engine with a cluster, an instance and a folder of its own, and what the host's Docker says of it.
+//! A test fixture: one engine with its own cluster, instance and folder, and helpers that query the host's Docker.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -75,14 +75,14 @@ impl Bench {
         }
     }
 
-    /// Ends the engine; what is left of it on the host.
+    /// Shuts the engine down and returns its leftovers on the host.
     pub(crate) async fn end(self) -> Vec<String> {
         self.engine.shutdown().await;
         let mut left: Vec<String> = self.listed().await.into_iter().filter_map(|container| container.id).collect();
         let filter = HashMap::from([("name", vec![self.config.network.clone()])]);
         let options = ListNetworksOptionsBuilder::new().filters(&filter).build();
         let networks = self.docker.list_networks(Some(options)).await.unwrap();
-        // Docker takes the filter for a part of a name.
+        // Docker matches the filter as a substring.
         let is_own = |name: &String| {
             let rest = name.strip_prefix(&self.config.network);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
@@ -116,7 +116,7 @@ impl Bench {
     ) -> Result<DockerEngine, EngineError> {
         let mut config = self.config.clone();
         config.root = self.folder.path().join("other");
-        // Of two with one instance each would take the other's containers for left over.
+        // Two engines with the same instance would treat each other's containers as leftovers.
         config.instance.push_str("-other");
         change(&mut config);
         connect(config).await
@@ -149,7 +149,7 @@ impl Bench {
     pub(crate) async fn refusal(&self, spec: ContainerSpec) -> String {
         let id = spec.id.clone();
         let outcome = start(&self.engine, spec).await;
-        // It is told before what was made is gone.
+        // The failure is reported before its cleanup has finished.
         self.engine.remove(&id).await.unwrap();
         match outcome {
             Err(EngineError::Refused(why)) => why,
@@ -171,7 +171,7 @@ impl Bench {
         self.run(json!({"do": "echo"})).await
     }
 
-    /// Its containers, as Docker knows them.
+    /// The cluster's containers, as Docker lists them.
     pub(crate) async fn listed(&self) -> Vec<ContainerSummary> {
         let filter = HashMap::from([("label", vec![format!("embermesh.cluster={}", self.config.cluster)])]);
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filter).build();
@@ -202,7 +202,7 @@ impl Bench {
     }
 }
 
-/// Connects, again where the host's Docker takes longer to answer than an agent waits.
+/// Connects, and retries if the host's Docker times out.
 async fn connect(config: DockerEngineConfig) -> Result<DockerEngine, EngineError> {
     for _ in 1..CONNECT_TRIES {
         match DockerEngine::connect(config.clone()).await {
@@ -213,7 +213,7 @@ async fn connect(config: DockerEngineConfig) -> Result<DockerEngine, EngineError
     DockerEngine::connect(config).await
 }
 
-/// Starts a container once nothing else is in its way: after a slow ping an engine refuses all for a moment.
+/// Starts a container once the engine is healthy. After a slow ping the engine briefly refuses requests.
 pub(crate) async fn start(engine: &DockerEngine, spec: ContainerSpec) -> Result<(), EngineError> {
     until("the engine is well", LONG, || async { engine.trouble().is_none() }).await;
     engine.start(spec).await
@@ -226,7 +226,7 @@ pub(crate) async fn death(events: &mut mpsc::Receiver<EngineEvent>, limit: Durat
     reason
 }
 
-/// Waits until something async holds.
+/// Waits until an async condition holds.
 pub(crate) async fn until<F: Future<Output = bool>>(
     what: &str,
     limit: Duration,

@@ -1,4 +1,4 @@
-//! The cases by what they are about, each with an engine of its own.
+//! The cases, grouped by topic. Each has its own engine.
 
 mod interference;
 mod life;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::bench::Bench;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// What is done to containers behind our back is noticed within a second, but for a machine that is busy otherwise.
+/// The time allowed to detect outside changes to a container. A second is enough unless the machine is busy.
 const NOTICED: Duration = Duration::from_secs(5);
 
 type Case = for<'a> fn(&'a Bench) -> Pin<Box<dyn Future<Output = ()> + 'a>>;

@@ -22,7 +22,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::Mutex;
 
-/// Most of what they take is Docker's time.
+/// How many cases run at once. They mostly wait for Docker.
 const AT_ONCE: usize = 2;
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 

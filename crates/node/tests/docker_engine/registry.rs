@@ -1,4 +1,4 @@
-//! A registry on loopback with one image in it, made of this program: so pulls are real ones.
+//! A loopback registry for testing real pulls. It has one image, built from this program.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -26,14 +26,14 @@ pub(crate) struct Registry {
 }
 
 struct Content {
-    /// By the end of their paths.
+    /// Keyed by the end of their paths.
     blobs: HashMap<String, Bytes>,
     manifest: (String, Bytes),
     layer: String,
     layers: AtomicU32,
     manifests: AtomicU32,
     asked: AtomicU32,
-    /// Nothing is served meanwhile.
+    /// While true, requests wait.
     held: watch::Sender<bool>,
 }
 
@@ -91,12 +91,12 @@ impl Registry {
         format!("{}/test/stock:1", self.address)
     }
 
-    /// The same under another name.
+    /// The same image under another name.
     pub(crate) fn other_image(&self) -> String {
         format!("{}/test/other:1", self.address)
     }
 
-    /// Whether calls are kept waiting.
+    /// Holds requests back, or releases them.
     pub(crate) fn hold(&self, held: bool) {
         self.content.held.send_replace(held);
     }
@@ -114,10 +114,10 @@ impl Registry {
     }
 }
 
-/// An engine that had it before would not ask for it again.
+/// Builds a unique layer, because Docker would not pull a layer that it has cached.
 fn unique_layer() -> Vec<u8> {
     let mut archive = executable_archive("/proc/self/exe".as_ref()).unwrap();
-    // What marks an archive's end: another one follows.
+    // Remove the end-of-archive marker to append more entries.
     archive.truncate(archive.len() - 1024);
     let mut rest = tar::Builder::new(archive);
     let text = format!("{:?}", std::time::SystemTime::now());

@@ -1,4 +1,4 @@
-//! What runs in images that are not ours: serves the contract on port 8080, or fails to.
+//! The program in the stand-ins for third-party images. It serves the contract on port 8080, or fails on purpose.
 
 use std::process::ExitCode;
 

@@ -1,6 +1,5 @@
-//! The half of the mutation gate that needs a real node: bugs planted in the driver, one after the other, each of which
-//! the ring that is made for it must see; the code as it ships none may flag. The other half is
-//! `crates/sim/tests/gate.rs`.
+//! The half of the mutation gate that needs a real node. It plants each driver bug in turn, and the check ("ring") for
+//! that bug must catch it. The unchanged code must pass every check. The other half is `crates/sim/tests/gate.rs`.
 //!
 //! `cargo test --workspace --features embermesh-node/mutations,embermesh-sim/mutations --test gate -- --nocapture`
 //! prints both tables.
@@ -36,10 +35,10 @@ use node::{ACTION, Plan, SOON, invoke, put, start, start_as};
 use outliving::Outliving;
 use store::{FailingStore, Fails};
 
-/// How long a node waits for an engine that does not remove what it should.
+/// How long a node waits at shutdown for the engine to remove containers.
 const DRAIN: Duration = Duration::from_millis(300);
 
-/// What a ring has to say of a bug: which promise is broken.
+/// The result of a check. An error names the broken invariant.
 type Verdict = Result<(), String>;
 
 #[test]
@@ -54,7 +53,7 @@ fn each_bug_planted_in_the_driver_is_caught_and_the_code_as_it_ships_is_not_flag
         let caught = runtime.block_on(rings(ring + 1));
         set(None);
         println!("| {mutation:?} | {} |", caught.each_ref().map(|c| c.as_deref().unwrap_or("-")).join(" | "));
-        // Each bug has a ring of its own: one that tells of anything else has not caught it.
+        // A bug counts as caught only by its own check.
         if caught[ring].is_none() {
             blind.push(mutation);
         }
@@ -63,13 +62,13 @@ fn each_bug_planted_in_the_driver_is_caught_and_the_code_as_it_ships_is_not_flag
     assert!(blind.is_empty(), "their own rings don't see {blind:?}");
 }
 
-/// Each ring plays one case, which shows its bug if there is one; in the order of [`Mutation::DRIVER`].
+/// Runs one check for each bug and returns the results in the order of [`Mutation::DRIVER`].
 async fn rings(round: usize) -> [Option<String>; 3] {
     let (journal, copies, restart) = tokio::join!(journal(round), copies(round), restart(round));
     [journal, copies, restart].map(|verdict| verdict.err().map(|promise| format!("{promise} (1 case)")))
 }
 
-/// A node of its own for each ring and round.
+/// A separate node for each check and round.
 struct Rig {
     node: Node,
     engine: EchoEngine,
@@ -79,7 +78,7 @@ struct Rig {
 }
 
 impl Rig {
-    /// With one warm container that has one slot.
+    /// Starts a node with one warm container that has one slot.
     async fn new(ring: &str, round: usize) -> Self {
         let cluster = format!("gate-{}-{ring}-{round}", std::process::id());
         let (folder, engine, store) = (tempfile::tempdir().unwrap(), EchoEngine::default(), FailingStore::new());
@@ -90,7 +89,7 @@ impl Rig {
     }
 }
 
-/// A disk that fails: what was acknowledged all the same has to be on it.
+/// An activation that is acknowledged while the disk fails must still be on the disk.
 async fn journal(round: usize) -> Verdict {
     let rig = Rig::new("journal", round).await;
     rig.store.fail(Fails::Accepted);
@@ -106,7 +105,7 @@ async fn journal(round: usize) -> Verdict {
     }
 }
 
-/// One Reserve with a body arrives twice: its activation runs once, and never beside itself.
+/// A Reserve with a body arrives twice. Its activation must run once, with no concurrent duplicate.
 async fn copies(round: usize) -> Verdict {
     const ACTIVATION: u128 = 0xc0de;
     let rig = Rig::new("copies", round).await;
@@ -131,7 +130,7 @@ async fn copies(round: usize) -> Verdict {
         }),
     };
     let ends = tokio::join!(reserve(&rig.node, message.clone()), reserve(&rig.node, message), async {
-        // Time for the other to arrive.
+        // Give the duplicate time to arrive.
         sleep(Duration::from_millis(100)).await;
         rig.engine.release();
     });
@@ -146,7 +145,7 @@ async fn copies(round: usize) -> Verdict {
     }
 }
 
-/// Sends it and listens to the end of its answer.
+/// Sends a Reserve and reads its whole response.
 async fn reserve(node: &Node, message: v1::ReserveRequest) -> Result<usize, tonic::Status> {
     let channel = Endpoint::from_shared(format!("http://{}", node.mesh_addr())).unwrap().connect().await.unwrap();
     let mut answers = MeshClient::new(channel).reserve(message).await?.into_inner();
@@ -157,7 +156,7 @@ async fn reserve(node: &Node, message: v1::ReserveRequest) -> Result<usize, toni
     Ok(count)
 }
 
-/// A node ends while its engine has still to remove a container of a deleted action; its next life has to.
+/// A node shuts down before a deleted action's container is removed. After a restart it must remove the container.
 async fn restart(round: usize) -> Verdict {
     let cluster = format!("gate-{}-restart-{round}", std::process::id());
     let (folder, engine, store) = (tempfile::tempdir().unwrap(), Outliving::default(), FailingStore::new());
@@ -176,7 +175,7 @@ async fn restart(round: usize) -> Verdict {
     drop(node);
     engine.agent_is_gone();
     assert_eq!(engine.left(), 1, "the ring proves nothing: no container outlived its agent");
-    // Returns when all that was found is settled.
+    // `start` returns once every container found has been adopted or discarded.
     let node = start(&folder, &cluster, Arc::new(engine.next_life()), &store).await;
     let orphans = engine.left();
     node.shutdown().await;

@@ -1,4 +1,4 @@
-//! An engine whose containers outlive the agent, and which removes none of its own agent's in time.
+//! An engine whose containers outlive the agent. Removals of the current agent's containers never finish in time.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,12 +20,12 @@ pub(crate) struct Outliving {
 }
 
 impl Outliving {
-    /// What the agent's next life finds: the same containers.
+    /// The engine as the restarted agent sees it, with the same containers.
     pub(crate) fn next_life(&self) -> Self {
         Self { containers: self.containers.clone(), ..Self::default() }
     }
 
-    /// Whoever still waits for this life's engine may end; nothing comes of it.
+    /// Lets the old agent's pending engine calls return without effect.
     pub(crate) fn agent_is_gone(&self) {
         self.agent_is_gone.store(true, Ordering::Relaxed);
     }

@@ -122,13 +122,13 @@ impl Bench {
         self.folder.path().join("containers").join(&self.id)
     }
 
-    /// Waits for the report of a death and for nothing more to come.
+    /// Waits for the report of a container's death and asserts that no other event follows.
     async fn only_death(&self) -> String {
         let mut events = self.engine.events().unwrap();
         let event = tokio::time::timeout(LONG, events.recv()).await.expect("no report").unwrap();
         let EngineEvent::Died { id, reason } = event;
         assert_eq!(id, self.id);
-        // What comes after its end certainly was not run.
+        // A request after the container's death is refused, so it certainly did not run.
         let later = self.ask(json!({"do": "echo"}), LONG).await;
         assert!(matches!(&later, Err(EngineError::Refused(why)) if why.ends_with(&reason)), "{later:?}");
         self.engine.remove(&self.id).await.unwrap();
@@ -223,7 +223,8 @@ async fn grandchildren_that_left_their_session_stop_continue_and_end_with_it(ben
     assert_eq!(daemons().count(), 0);
 }
 
-/// What a run is told whose container ended. On a machine that stands still just then, its end is seen too late for that.
+/// Asserts that a run failed because its container ended. On a stalled machine the exit may be detected too late for
+/// the error to name the reason.
 fn expect_ended(outcome: &Result<Reply, EngineError>, reason: &str) {
     let told = match outcome {
         Err(EngineError::Died(why)) => why.starts_with(reason),
@@ -255,7 +256,7 @@ async fn a_removed_container_is_not_reported(bench: &Bench) {
     assert!(events.try_recv().is_err());
 }
 
-/// The kernel gives the numbers of what ended to what starts next.
+/// The kernel reuses the ids of a dead container for the next one.
 async fn removing_a_dead_container_leaves_others_alone(bench: &Bench) {
     let mut events = bench.engine.events().unwrap();
     bench.start().await;
@@ -408,7 +409,7 @@ async fn a_container_over_its_memory_is_ended_with_the_reason(bench: &Bench) {
     bench.start().await;
     bench.run(json!({"do": "hogs", "count": 1, "mb": 20})).await;
     let run = bench.ask(json!({"do": "sleep", "ms": 60_000}), LONG);
-    // Each within what one process may allocate, together too much.
+    // Each process stays within the per-process limit, but together they exceed the container's.
     let (outcome, _) = tokio::join!(run, bench.ask(json!({"do": "hogs", "count": 3, "mb": 60}), LONG));
     expect_ended(&outcome, "out of memory: ");
     let reason = bench.only_death().await;
@@ -419,13 +420,13 @@ async fn a_container_over_its_memory_is_ended_with_the_reason(bench: &Bench) {
 async fn a_container_with_too_many_processes_is_ended_with_the_reason(bench: &Bench) {
     bench.start().await;
     if bench.isolation == Isolation::UserAndPidNamespace && !nix::unistd::geteuid().is_root() {
-        // There the kernel refuses the one that is too many: the stand-in panics and closes the connection.
+        // Here the kernel refuses the process that exceeds the limit. The stand-in panics and closes the connection.
         let outcome = bench.ask(json!({"do": "hogs", "count": 100, "mb": 0}), LONG).await;
         let count = processes::inside(&bench.id).len();
         assert!(outcome.is_err() && count <= 60, "{outcome:?}, {count} processes");
         return;
     }
-    // It may end before it has answered.
+    // The container may be killed before it responds.
     let _ = bench.ask(json!({"do": "hogs", "count": 70, "mb": 0}), LONG).await;
     let reason = bench.only_death().await;
     assert!(reason.starts_with("too many processes: ") && reason.ends_with("over the limit of 60"), "{reason}");
@@ -452,7 +453,7 @@ async fn a_second_socket_is_used_only_inside_the_own_folder(bench: &Bench) {
     bench.start().await;
     let init = |file: &str| bench.engine.init(&bench.id, Bytes::from(json!({"socket": file}).to_string()), LONG);
     init("direct").await.unwrap();
-    // Only the second one is left to be called.
+    // Leave only the second socket.
     std::fs::remove_file(bench.container_folder().join("socket")).unwrap();
     bench.run(json!({"do": "echo"})).await;
     let outside = bench.folder.path().join("outside");
@@ -469,7 +470,7 @@ async fn many_runs_at_once_share_a_container(bench: &Bench) {
     assert!(begun.elapsed() < 10 * SECOND, "they waited for each other: {:?}", begun.elapsed());
     assert!(pids.iter().all(|pid| *pid == pids[0]));
     println!("  200 at once in {:?}", begun.elapsed());
-    // On a worker, as requests of the API are.
+    // Run on a worker thread, as API requests do.
     let (engine, id) = (bench.engine.clone(), bench.id.clone());
     let took = tokio::spawn(async move {
         let mut took = Vec::new();

@@ -27,7 +27,7 @@ fn run_tests(args: impl Iterator<Item = String>) -> ExitCode {
     let args: Vec<String> = args.collect();
     let filters: Vec<&String> = args.iter().filter(|arg| !arg.starts_with('-')).collect();
     let mut failed = Vec::new();
-    // Where a container's processes are hidden from others: in a PID namespace, made in one way or another.
+    // `hidden`: some isolation mode put the container's processes in a PID namespace.
     let (mut hidden, mut refused) = (false, false);
     for isolation in Isolation::ALL {
         for (name, case) in cases::ALL {

@@ -1,4 +1,4 @@
-//! What the host sees of a container, found without the engine's help: by its id in the environment.
+//! Finds a container's processes without the engine's help, by the container id in their environment.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ pub(crate) struct Process {
     pub(crate) args: String,
 }
 
-/// All that belong to the container, its supervisor included; zombies have no environment.
+/// The container's processes, including its supervisor. Zombies are omitted, since they have no environment.
 pub(crate) fn of(container: &str) -> Vec<Process> {
     let mark = format!("__EMBERMESH_CONTAINER={container}\0");
     let pids = fs::read_dir("/proc").unwrap().filter_map(|entry| entry.unwrap().file_name().to_str()?.parse().ok());
@@ -26,7 +26,7 @@ pub(crate) fn of(container: &str) -> Vec<Process> {
     .collect()
 }
 
-/// The same without the supervisor.
+/// The container's processes without its supervisor.
 pub(crate) fn inside(container: &str) -> Vec<Process> {
     of(container).into_iter().filter(|process| !process.args.contains("__supervise")).collect()
 }

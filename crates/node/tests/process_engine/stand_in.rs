@@ -40,7 +40,7 @@ pub(crate) fn serve(args: impl Iterator<Item = String>) -> ExitCode {
 /// Boxed, because answering a request may start another listener.
 fn listen(socket: PathBuf) -> Pin<Box<dyn Future<Output = ()> + Send>> {
     Box::pin(async move {
-        // By its open folder: a socket's address has no room for a long path.
+        // Bind through the folder's file descriptor, because a socket address can't hold a long path.
         let folder = File::open(socket.parent().unwrap()).unwrap();
         let early = Path::new("/proc/self/fd").join(folder.as_raw_fd().to_string()).join("early");
         let listener = UnixListener::bind(&early).unwrap();
@@ -102,7 +102,7 @@ async fn act(asked: &Value) -> String {
         }
         "hogs" => {
             for _ in 0..number("count") {
-                // Kept as zombies' parent only: they end with the container.
+                // The children are never waited for. They end with the container.
                 drop(again(&["__hog", &number("mb").to_string()]));
             }
         }
@@ -118,10 +118,10 @@ fn print(lines: &str) {
     }
 }
 
-/// Leaves session, group and parent, and stays; holds no pipe of its parent.
+/// Daemonises: detaches from its session, process group, parent and the parent's pipes, and keeps running.
 pub(crate) fn daemon() -> ExitCode {
     if nix::unistd::setsid().is_ok() && std::env::args().len() == 2 {
-        // Whoever adopts it waits for it.
+        // The process that adopts the child reaps it.
         drop(again(&["__daemon", "stays"]));
         return ExitCode::SUCCESS;
     }

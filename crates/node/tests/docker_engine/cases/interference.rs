@@ -1,4 +1,4 @@
-//! What somebody, or the kernel, does to a container behind our back.
+//! A user or the kernel interferes with a container.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -32,7 +32,7 @@ async fn a_container_that_somebody_kills_is_reported_soon(bench: &Bench) {
     bench.start().await;
     let run = bench.ask(json!({"do": "sleep", "ms": 60_000}), LONG);
     let kill = async {
-        // Not before the run has arrived: it is not told otherwise.
+        // Let the run reach the container first, or the kill is not reported to it.
         bench.echo().await;
         bench.docker.kill_container(&bench.docker_name(), None::<KillContainerOptions>).await.unwrap();
     };
@@ -40,7 +40,7 @@ async fn a_container_that_somebody_kills_is_reported_soon(bench: &Bench) {
     assert!(matches!(&outcome, Err(EngineError::Died(_) | EngineError::Indeterminate(_))), "{outcome:?}");
     let reason = death(&mut events, NOTICED).await;
     assert!(reason.contains("SIGKILL"), "{reason}");
-    // What comes after its end certainly was not run.
+    // A request after the container's death is refused, so it certainly did not run.
     let later = bench.ask(json!({"do": "echo"}), LONG).await;
     assert!(matches!(&later, Err(EngineError::Refused(why)) if why.ends_with(&reason)), "{later:?}");
     bench.engine.remove(&bench.id).await.unwrap();
@@ -73,7 +73,7 @@ async fn a_paused_container_that_somebody_resumes_is_paused_again(bench: &Bench)
     until("it is paused again", LONG, || bench.is_paused()).await;
     bench.engine.resume(&bench.id).await.unwrap();
     bench.echo().await;
-    // The engine says so some time after it runs.
+    // Docker reports the new state some time after the container resumes.
     until("it is resumed", LONG, || async { !bench.is_paused().await }).await;
 }
 

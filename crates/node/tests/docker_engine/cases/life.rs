@@ -1,4 +1,4 @@
-//! What a container is given, and its way from start to removal.
+//! A container's configuration, and its lifecycle from start to removal.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ async fn a_container_starts_runs_pauses_resumes_and_is_removed(bench: &Bench) {
     let began = Instant::now();
     bench.engine.pause(&bench.id).await.unwrap();
     println!("  paused in {:?}", began.elapsed());
-    // One that is put off, while the engine does not answer, comes to be.
+    // A pause may be deferred while Docker is unresponsive, but takes effect eventually.
     until("it is paused", LONG, || bench.is_paused()).await;
     bench.engine.pause(&bench.id).await.unwrap();
     let began = Instant::now();
@@ -51,7 +51,7 @@ async fn a_container_of_ours_has_no_rights_no_network_and_its_limits(bench: &Ben
     let host = inspected.host_config.unwrap();
     expect_limits(&host);
     assert_eq!((host.network_mode.as_deref(), host.readonly_rootfs), (Some("none"), Some(true)));
-    // What is in it counts as the container's memory.
+    // Files in `/tmp` count towards the container's memory.
     assert!(host.tmpfs.unwrap()["/tmp"].split(',').any(|option| option == "size=128m"));
     let config = inspected.config.unwrap();
     assert_eq!(config.user.as_deref(), Some("65532:65532"));
@@ -76,7 +76,7 @@ async fn a_container_of_ours_has_no_rights_no_network_and_its_limits(bench: &Ben
     assert_eq!(bench.run(json!({"do": "connect", "to": "172.17.0.1:22"})).await["connected"], false);
 }
 
-/// Those of `bench.spec()`, whatever runs in it.
+/// Asserts the limits of `bench.spec()`, which are the same for every runtime.
 pub(super) fn expect_limits(host: &HostConfig) {
     assert_eq!((host.memory, host.memory_swap, host.cpu_shares), (Some(128 << 20), Some(128 << 20), Some(512)));
     assert_eq!((host.pids_limit, &host.cap_drop), (Some(256), &Some(vec!["ALL".to_owned()])));

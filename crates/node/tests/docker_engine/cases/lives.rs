@@ -1,4 +1,4 @@
-//! What is there when an agent comes: containers of others, and of its own earlier life.
+//! Containers that an agent finds at startup: foreign ones, and those of its previous run.
 
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::{CreateContainerOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions};
@@ -18,7 +18,7 @@ cases![
     what_an_earlier_life_left_serves_on_under_a_new_id_once_it_is_adopted,
 ];
 
-/// Somebody's container of that name and with those labels, which runs.
+/// Starts a foreign container with this name and these labels.
 async fn foreign(bench: &Bench, name: &str, labels: &[(&str, &str)]) -> String {
     let body = ContainerCreateBody {
         image: Some(bench.image("deaf")),
@@ -59,7 +59,7 @@ async fn containers_of_others_are_left_alone_whatever_they_are_called(bench: &Be
     }
     let engine = bench.other(|config| config.instance.clone_from(&bench.config.instance)).await.unwrap();
     start(&engine, bench.spec()).await.unwrap();
-    // A container that a start left behind goes with the next listing: then all have been looked at.
+    // The next listing removes a container that a start left behind. Its removal shows that all were examined.
     let name = format!("embermesh-{cluster}-n1-1-9");
     let labels = labelled(&cluster, &instance, "n1-1-9");
     let labels: Vec<_> = labels.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();

@@ -1,4 +1,4 @@
-//! Containers on a bridge, and who reaches whom.
+//! Reachability of containers on a bridge.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
@@ -31,14 +31,14 @@ async fn an_image_of_the_users_serves_on_a_bridge_and_reaches_no_neighbour(bench
     start(&bench.engine, ContainerSpec { id: other.as_str().into(), ..bench.stock("serves") }).await.unwrap();
     let name = format!("embermesh-{}-{other}", bench.config.cluster);
     let address = bench.address(&name, &bench.config.network).await;
-    // This host reaches it, its neighbour does not.
+    // The host can reach the container, but a neighbouring container can't.
     tokio::net::TcpStream::connect(format!("{address}:8080")).await.unwrap();
     let asked = bench.run(json!({"do": "connect", "to": format!("{address}:8080")})).await;
     assert_eq!(asked["connected"], false);
     bench.engine.pause(&bench.id).await.unwrap();
     bench.engine.resume(&bench.id).await.unwrap();
     bench.echo().await;
-    // The next one gets its address, and nobody waits for the neighbours to notice.
+    // The next container reuses the address, and must not have to wait for neighbour caches to update.
     let mut slowest = Duration::ZERO;
     for _ in 0..4 {
         bench.engine.remove(&bench.id).await.unwrap();
@@ -90,7 +90,7 @@ async fn connections_to_a_container_are_closed_before_it_is_removed(bench: &Benc
     engine.shutdown().await;
 }
 
-/// Open ones of this host.
+/// Counts this host's established connections to that address and port.
 fn connections_to(address: Ipv4Addr, port: u16) -> usize {
     const ESTABLISHED: &str = "01";
     let to = format!("{:08X}:{port:04X}", u32::from_ne_bytes(address.octets()));
@@ -106,7 +106,7 @@ async fn a_network_that_connects_its_containers_is_refused(bench: &Bench) {
     let engine = bench.other(|config| config.network.clone_from(&name)).await.unwrap();
     let outcome = start(&engine, bench.stock("serves")).await;
     engine.shutdown().await;
-    // Not made by an agent: it stays.
+    // The engine leaves a network that no agent created.
     bench.docker.remove_network(&id).await.unwrap();
     let Err(EngineError::Refused(why)) = outcome else { panic!("not refused: {outcome:?}") };
     assert!(why.contains(&name) && why.contains("docker network rm") && why.contains("enable_icc"), "{why}");

@@ -28,7 +28,7 @@ async fn a_hanging_engine_is_told_and_what_runs_is_served_on(bench: &Bench) {
     let took = until("it is told", LONG, || async { engine.trouble().is_some() }).await;
     println!("  told after {took:?}: {}", engine.trouble().unwrap());
     ask().await.unwrap();
-    // A pause is put off, and a resume has nothing to undo.
+    // The pause is deferred, so the resume has nothing to undo.
     engine.pause(&bench.id).await.unwrap();
     engine.resume(&bench.id).await.unwrap();
     ask().await.unwrap();
@@ -70,7 +70,7 @@ async fn an_engine_that_is_not_there_is_named_with_what_to_try(bench: &Bench) {
     let socket = bench.folder.path().join("none.sock");
     let gone = bench.other(|config| config.socket.clone_from(&socket)).await.unwrap_err().to_string();
     assert!(gone.contains("none.sock") && gone.contains("docker.socket"), "{gone}");
-    // Nobody listens on it any more.
+    // Leave a socket file without a listener.
     drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
     let refused = bench.other(|config| config.socket.clone_from(&socket)).await.unwrap_err().to_string();
     assert!(refused.contains("none.sock") && refused.contains("service docker start"), "{refused}");

@@ -1,4 +1,4 @@
-//! Images that are missing, slow to come, or of no use.
+//! Images that are missing, slow to pull, or unusable.
 
 use std::io::Write as _;
 
@@ -27,7 +27,7 @@ async fn an_image_that_does_not_exist_is_named_with_what_to_try(bench: &Bench) {
     let Err(EngineError::Refused(why)) = start(&never, spec()).await else { panic!("not refused") };
     assert!(why.contains(&image) && why.contains("docker.pull is `never`"), "{why}");
     never.shutdown().await;
-    // One that is there is used without asking anybody, unless that is wanted.
+    // A local image is used without contacting a registry, except with `Pull::Always`.
     let always = bench.other(|config| config.pull = Pull::Always).await.unwrap();
     let Err(EngineError::Refused(why)) = start(&always, bench.stock("serves")).await else { panic!("not refused") };
     assert!(why.contains("can't be pulled"), "{why}");
@@ -47,7 +47,7 @@ async fn a_missing_image_is_pulled_once_and_used_by_all_who_wait(bench: &Bench) 
     bench.echo().await;
     assert_eq!(registry.layers_served(), 1);
     bench.engine.remove("n1-1-9").await.unwrap();
-    // It is here now: nobody is asked again, unless that is wanted.
+    // The image is local now, so only `Pull::Always` contacts the registry again.
     let asked = registry.manifests_served();
     start(&bench.engine, spec("n1-1-9")).await.unwrap();
     assert_eq!(registry.manifests_served(), asked);
@@ -89,7 +89,7 @@ async fn images_that_are_slow_to_come_leave_a_place_to_other_starts(bench: &Benc
 }
 
 async fn a_removed_image_is_made_again_and_a_full_image_store_is_told(bench: &Bench) {
-    // Of another program, so that no other case makes or uses the same one.
+    // Use a different binary, so that no other case builds or uses the same image.
     let binary = bench.folder.path().join("program");
     std::fs::copy("/proc/self/exe", &binary).unwrap();
     std::fs::File::options().append(true).open(&binary).unwrap().write_all(b"another").unwrap();
@@ -115,7 +115,7 @@ async fn a_removed_image_is_made_again_and_a_full_image_store_is_told(bench: &Be
         let full = "the Docker engine refused: write /var/lib/docker/tmp/x: no space left on device";
         assert!(why.contains(&image) && why.contains(full), "{mode:?}: {why}");
         engine.remove(&bench.id).await.unwrap();
-        // One that has to be pulled is told as well.
+        // An image that has to be pulled is reported too.
         let missing =
             ContainerSpec { runtime: Runtime::Image, image: Some("nobody/has-this:9".to_owned()), ..bench.spec() };
         let Err(EngineError::Refused(why)) = start(&engine, missing).await else { panic!("not refused") };
@@ -130,7 +130,7 @@ async fn an_image_without_a_runtime_is_told_as_that(bench: &Bench) {
     let Err(EngineError::Refused(why)) = start(&engine, bench.spec()).await else { panic!("not refused") };
     engine.shutdown().await;
     assert!(why.contains(&bench.image("empty")) && why.contains("no Embermesh runtime"), "{why}");
-    // Of an image that the action names, nothing is expected but a command.
+    // An image that the action names only needs to have a command.
     let why = bench.refusal(bench.stock("empty")).await;
     assert!(why.contains(&bench.image("empty")) && why.contains("ommand"), "{why}");
 }

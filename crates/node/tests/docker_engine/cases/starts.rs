@@ -1,4 +1,4 @@
-//! Starts that fail or are given up.
+//! Starts that fail or are cancelled.
 
 use std::time::{Duration, Instant};
 
