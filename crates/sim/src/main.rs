@@ -19,16 +19,16 @@ const MOST_FAILURES: usize = 20;
 #[command(name = "embermesh-sim", version)]
 #[command(group = clap::ArgGroup::new("what").required(true).multiple(true).args(["seed", "seeds", "minutes"]))]
 struct Args {
-    /// Play this seed, tell what it means, and make it small if it fails.
+    /// Play this seed, print its plan, and shrink the plan if it fails.
     #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "minutes"])]
     seed: Option<u64>,
     /// Play these seeds: from A to before B.
     #[arg(long, value_name = "A..B", value_parser = parse_range)]
     seeds: Option<Range<u64>>,
-    /// Play for so long at most: 60, or 0.5. Seeds that nobody chose, if none are given.
+    /// Time limit in minutes, such as 60 or 0.5. Plays random seeds if none are given.
     #[arg(long, value_name = "M", value_parser = parse_minutes)]
     minutes: Option<Duration>,
-    /// What is demanded: that nothing wrong happens, or also that after the faults everything comes to its end.
+    /// What to check: safety only, or also that all work finishes after the faults end.
     #[arg(long, value_enum, default_value = "safety")]
     mode: Mode,
     /// How many nodes, 2 to 9; the seed decides if not given.
@@ -40,7 +40,7 @@ struct Args {
     /// Seeds at a time; as many as there are cores if not given.
     #[arg(long, value_name = "J")]
     jobs: Option<usize>,
-    /// Of the seed's events only those with these numbers (comma between them), or `none`.
+    /// Keep only the events with these comma-separated numbers, or `none`.
     #[arg(long, value_name = "LIST", requires = "seed", value_parser = parse_numbers)]
     only: Option<Numbers>,
     /// Write all that happens to this file, which must not exist.
@@ -49,7 +49,7 @@ struct Args {
     /// Where the time lines of failing seeds are written.
     #[arg(long, value_name = "DIR", default_value = ".")]
     out: PathBuf,
-    /// A bug on purpose, in a build with the feature `mutations`: to see that it is found.
+    /// Plant this bug to check that it is caught. Needs a build with the feature `mutations`.
     #[arg(long, value_name = "NAME")]
     mutation: Option<String>,
     /// Print the outcome as JSON and nothing else.

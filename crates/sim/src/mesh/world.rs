@@ -238,7 +238,7 @@ impl World {
         }
     }
 
-    /// Ends partitions and stalls and restarts all down nodes. Then advances time until the mesh should be quiescent.
+    /// Heals the network and waits for stalls and restarts to end. Then checks that the mesh is quiescent.
     pub(crate) fn heal(&mut self) {
         self.calm = true;
         self.cuts.clear();

@@ -386,7 +386,7 @@ impl Engine for SimulatedEngine {
         self.agent_died();
     }
 
-    /// Containers that never served can't be adopted.
+    /// Drops the containers that never became ready, and lists the rest.
     async fn found(&self) -> Result<Vec<Found>, EngineError> {
         let mut table = self.table();
         table.containers.retain(|_, container| container.ready);

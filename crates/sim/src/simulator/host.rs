@@ -103,7 +103,7 @@ impl Host {
         Arc::new(Self { name, engine, air, config, setting: own, witness, state, stop })
     }
 
-    /// The host's main task: restarts the node until it shuts down on purpose.
+    /// The host's main task: starts the node, retrying on failure, and serves until it shuts down.
     pub(super) async fn run(self: Arc<Self>) -> turmoil::Result {
         for _ in 0..MOST_STARTS {
             match self.start().await {

@@ -21,9 +21,9 @@ const SHRUNK: f64 = 10.0;
 /// The properties that a run checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Mode {
-    /// Faults to the end; nothing that must never happen happens.
+    /// Faults continue to the end. No safety invariant may be violated.
     Safety,
-    /// Faults, then all heals but perhaps one; what must happen in the end does.
+    /// All faults end, except perhaps one. All work must then finish.
     Liveness,
 }
 
