@@ -17,11 +17,13 @@
 //! | [`estimates`], [`policy`] | measured figures, and the decisions that users may replace |
 //! | [`history`] | what happened, as nodes tell it, and the invariants that judge it |
 //! | [`fair_queue`] | what namespaces share, by deficit round robin |
+//! | [`api_keys`] | API keys and their rights |
 //! | [`copies`] | which nodes keep what the mesh must not lose |
 //! | [`replication`] | which of two nodes goes on with an accepted activation |
 //!
 //! Payloads never enter: the core sees ids, sizes and deadlines.
 
+pub mod api_keys;
 pub mod config;
 pub mod container;
 pub mod copies;

@@ -29,6 +29,7 @@ mod actions;
 mod activation_id;
 mod adoption;
 pub mod api;
+pub mod api_keys;
 pub mod api_types;
 mod async_invoke;
 pub mod blocking;
