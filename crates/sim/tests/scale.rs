@@ -1,4 +1,4 @@
-//! The scale simulation, small: its shape, so that the tables of docs/scale.md can't rot unseen.
+//! The scale simulation, small: its shape, so that the tables of docs/testing.md can't rot unseen.
 
 use embermesh_sim::scale::gossip::spread_alone;
 use embermesh_sim::scale::yardstick::{Compared, Cost, azure, loads};
@@ -27,7 +27,7 @@ fn neighbouring_seeds_give_different_loads() {
     assert_ne!(waits(2), waits(3));
 }
 
-/// Measured of chitchat itself: 240 ms at 10 nodes, 430 ms at 100 (p50, a value known to all; docs/scale.md).
+/// Measured of chitchat itself: 240 ms at 10 nodes, 430 ms at 100 (p50, a value known to all; docs/testing.md).
 #[test]
 fn gossip_takes_as_long_as_it_does_in_chitchat() {
     for (members, median) in [(10, 240.0), (100, 430.0)] {
@@ -50,7 +50,7 @@ fn calls_in_turn_share_one_container_and_wait_for_no_more_than_a_lease() {
     }
 }
 
-/// Holds a row of docs/scale.md to its limits, over fewer seeds.
+/// Holds a row of docs/testing.md to its limits, over fewer seeds.
 fn within(nodes: usize, load: Load, seeds: u64, most_started: f64) -> Compared {
     let compared = Compared::simulated(nodes, load, 60, 1..1 + seeds);
     let row = compared.row(load);
