@@ -7,24 +7,21 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use http_body_util::{BodyExt, Full};
-use hyper::body::{Body, Incoming};
-use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use bytes::Bytes;
+use embermesh_http::server::{Body, Connection, Request};
+use embermesh_http::{BodyError, Response, Stream};
+use http::{Method, StatusCode};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::contract::{
     EPOCH_HEADER, LOG_LINES_HEADER, MAX_INIT_BODY_BYTES, MAX_RUN_BODY_BYTES, NOT_BEGUN_HEADER, SOCKET_HEADER,
 };
+use crate::sdk::catch_panic;
 use crate::server::{Answer, Server};
 use crate::short_name::short_name;
 
@@ -32,8 +29,6 @@ use crate::short_name::short_name;
 const MAX_CONNECTIONS: usize = 1024;
 /// Pause after a failed accept, which mostly means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
-/// The most bytes preallocated for a body's declared length.
-const MAX_TRUSTED_LENGTH: u64 = MAX_INIT_BODY_BYTES as u64;
 
 #[derive(Debug)]
 pub(crate) enum Listener {
@@ -85,17 +80,20 @@ pub(crate) async fn serve(listener: Listener, server: Arc<Server>) -> Infallible
     }
 }
 
-fn spawn<S>(stream: S, server: Arc<Server>, place: OwnedSemaphorePermit)
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
+/// Serves one connection. Nothing watches it during a call, because a caller that hangs up must not end its run.
+fn spawn(stream: impl Stream + 'static, server: Arc<Server>, place: OwnedSemaphorePermit) {
+    let mut connection = Connection::new(stream);
     tokio::spawn(async move {
-        let service = service_fn(move |request| {
-            let server = server.clone();
-            async move { Ok::<_, Infallible>(respond(server, request).await) }
-        });
-        // A connection's failure concerns its caller only.
-        let _ = http1::Builder::new().auto_date_header(false).serve_connection(TokioIo::new(stream), service).await;
+        while let Some(mut request) = connection.next_request().await {
+            let answer = match catch_panic(pin!(answer(&server, &mut request))).await {
+                Ok(Ok(answer) | Err(answer)) => answer,
+                Err(panic) => Answer::error(502, format!("the runtime failed: {panic}")),
+            };
+            if !connection.respond(response(answer)).await {
+                break;
+            }
+        }
+        connection.close().await;
         drop(place);
     });
 }
@@ -107,90 +105,56 @@ enum Call {
     Adopt,
 }
 
-async fn respond(server: Arc<Server>, request: Request<Incoming>) -> Response<Full<Bytes>> {
-    let call = called(&request);
-    let limit = if matches!(call, Ok(Call::Init)) { MAX_INIT_BODY_BYTES } else { MAX_RUN_BODY_BYTES };
-    let epoch = request.headers().get(EPOCH_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
-    let body = read(request.into_body(), limit).await;
-    let (call, body) = match call.and_then(|call| Ok((call, body?))) {
-        Ok(both) => both,
-        Err(answer) => return response(answer),
-    };
-    // In a task of its own: a caller that hangs up must not end the run.
-    let work = tokio::spawn(async move {
-        match call {
-            Call::Run => server.run_by(epoch, body).await,
-            Call::Init => server.init_by(epoch, body).await,
-            Call::Adopt => server.adopt(epoch).await,
-        }
-    });
-    response(match work.await {
-        Ok(answer) => answer,
-        Err(e) => Answer::error(502, format!("the runtime failed: {e}")),
+async fn answer(server: &Server, request: &mut Request) -> Result<Answer, Answer> {
+    let call = called(request)?;
+    let limit = if call == Call::Init { MAX_INIT_BODY_BYTES } else { MAX_RUN_BODY_BYTES };
+    let epoch = request.headers.text(EPOCH_HEADER).and_then(|epoch| epoch.parse().ok());
+    let body = read(&mut request.body, limit).await?;
+    Ok(match call {
+        Call::Run => server.run_by(epoch, body).await,
+        Call::Init => server.init_by(epoch, body).await,
+        Call::Adopt => server.adopt(epoch).await,
     })
 }
 
 /// Routes the request, or returns a 404 or 405 response.
-fn called(request: &Request<Incoming>) -> Result<Call, Answer> {
-    let call = match request.uri().path() {
+fn called(request: &Request) -> Result<Call, Answer> {
+    let call = match request.path() {
         "/run" => Call::Run,
         "/init" => Call::Init,
         "/adopt" => Call::Adopt,
         path => return Err(Answer::error(404, format!("there is nothing at {path}: POST to /init or /run"))),
     };
-    match *request.method() {
+    match request.method {
         Method::POST => Ok(call),
         ref method => Err(Answer::error(405, format!("{method} is not served here: use POST"))),
     }
 }
 
-/// Reads the whole body. The body of a refused request is drained too, so that the client gets the response instead of
-/// a broken connection.
-async fn read(mut body: Incoming, limit: usize) -> Result<Bytes, Answer> {
-    let mut first = Bytes::new();
-    let mut rest = BytesMut::new();
-    let mut length = 0;
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|e| Answer::error(400, format!("the body could not be read: {e}")))?;
-        let Ok(data) = frame.into_data() else { continue };
-        length += data.len();
-        if length > MAX_INIT_BODY_BYTES {
-            break;
+async fn read(body: &mut Body, limit: usize) -> Result<Bytes, Answer> {
+    let mut all = Vec::new();
+    match body.read_to_end(&mut all, limit as u64).await {
+        Ok(()) => Ok(all.into()),
+        Err(BodyError::TooLarge { .. }) => {
+            Err(Answer::error(413, format!("the body is larger than {limit} bytes: send less")))
         }
-        if length > limit {
-            continue;
-        }
-        if first.is_empty() && rest.is_empty() {
-            first = data;
-        } else {
-            if rest.is_empty() {
-                let expected = body.size_hint().upper().unwrap_or(0).min(MAX_TRUSTED_LENGTH) as usize;
-                rest.reserve(length + expected.min(limit));
-                rest.extend_from_slice(&std::mem::take(&mut first));
-            }
-            rest.extend_from_slice(&data);
-        }
-    }
-    match length {
-        _ if length > limit => Err(Answer::error(413, format!("the body is larger than {limit} bytes: send less"))),
-        _ if rest.is_empty() => Ok(first),
-        _ => Ok(rest.freeze()),
+        Err(error) => Err(Answer::error(400, format!("the body could not be read: {error}"))),
     }
 }
 
-fn response(answer: Answer) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(answer.body));
-    *response.status_mut() = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+fn response(answer: Answer) -> Response {
+    let mut response =
+        Response::new(StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY), answer.body);
+    let headers = &mut response.headers;
+    headers.append("content-type", "application/json");
     if let Some(lines) = answer.log_lines {
-        headers.insert(LOG_LINES_HEADER, HeaderValue::from(lines));
+        headers.append_number(LOG_LINES_HEADER, lines.into());
     }
     if answer.not_begun {
-        headers.insert(NOT_BEGUN_HEADER, HeaderValue::from_static("1"));
+        headers.append(NOT_BEGUN_HEADER, "1");
     }
-    if let Some(socket) = answer.socket.as_deref().and_then(|socket| HeaderValue::from_str(socket).ok()) {
-        headers.insert(SOCKET_HEADER, socket);
+    if let Some(socket) = answer.socket {
+        headers.append(SOCKET_HEADER, socket);
     }
     response
 }

@@ -28,7 +28,7 @@ use crate::lines::Lines;
 use crate::server::Server;
 use crate::{Context, proxy};
 
-pub(crate) use handler::{Handler, HandlerTarget, Outcome, too_large};
+pub(crate) use handler::{Handler, HandlerTarget, Outcome, catch_panic, too_large};
 
 const DEFAULT_PORT: u16 = 8080;
 /// Threads for `spawn_blocking`: enough to keep a small host busy, few enough for a small container.

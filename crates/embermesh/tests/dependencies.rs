@@ -50,7 +50,8 @@ fn the_core_depends_on_nothing_that_does_io_or_knows_the_time() {
 fn the_contract_does_not_depend_on_the_core_nor_anything_but_the_node_and_the_binary_on_it() {
     let all = dependencies();
     assert!(!all["embermesh-proto"].contains("embermesh-core"));
-    assert!(!all["embermesh-action"].iter().any(|d| d.starts_with("embermesh-")));
+    assert!(!all["embermesh-action"].iter().any(|d| d.starts_with("embermesh-") && d != "embermesh-http"));
+    assert!(!all["embermesh-http"].iter().any(|d| d.starts_with("embermesh-")));
     assert!(!all["embermesh-node"].contains("embermesh-action"), "the engine and its proxy meet in the binary");
 }
 

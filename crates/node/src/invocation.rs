@@ -1,5 +1,6 @@
 //! The request, result and error types of an invocation, shared by the HTTP API and the node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,7 +33,7 @@ pub enum Wait {
 #[derive(Debug)]
 pub enum Invoked {
     /// The activation ended while the caller waited. Log lines are added to the stored record later.
-    Ended(Box<ActivationRecord>),
+    Ended(Arc<ActivationRecord>),
     /// The activation continues asynchronously. Its record can be fetched later by this id of 32 hex digits.
     Accepted { activation_id: String },
 }

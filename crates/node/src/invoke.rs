@@ -49,7 +49,7 @@ pub(crate) struct Activation {
 pub(crate) type Next = Mine<Assignment, mpsc::Receiver<Assignment>>;
 
 /// The remaining work of a blocking activation.
-pub(crate) type Rest = Detached<Result<ActivationRecord, InvokeError>>;
+pub(crate) type Rest = Detached<Result<Arc<ActivationRecord>, InvokeError>>;
 
 /// Notifies the core if the caller disconnects before the activation ends.
 pub(crate) struct HangUp<'a> {
@@ -130,7 +130,7 @@ impl Node {
             None => return Ok(accepted),
         };
         match (ended, caller.rest.take()) {
-            (Ok(ended), _) => Ok(Invoked::Ended(Box::new(ended?))),
+            (Ok(ended), _) => Ok(Invoked::Ended(ended?)),
             (Err(_), Some(rest)) => {
                 self.promise_rest(activation.clone(), rest).await?;
                 Ok(accepted)
@@ -159,7 +159,7 @@ impl Node {
         self,
         activation: Arc<Activation>,
         first: Next,
-    ) -> Result<ActivationRecord, InvokeError> {
+    ) -> Result<Arc<ActivationRecord>, InvokeError> {
         let mut next = first;
         let ended = loop {
             match self.carry_out_all(&activation, next).await {

@@ -134,7 +134,7 @@ fn read(text: &str, unit_of: impl Fn(&str) -> Option<u64>, one: u64) -> Result<u
         }
     }
     let one = PARTS * u128::from(one);
-    match u64::try_from((sum + one / 2) / one) {
+    match u64::try_from(sum.saturating_add(one / 2) / one) {
         Ok(0) if sum > 0 => Err(Wrong::TooSmall),
         Ok(count) => Ok(count),
         Err(_) => Err(Wrong::TooLarge),

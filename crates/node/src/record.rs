@@ -6,16 +6,16 @@ use std::time::Duration;
 use embermesh_core::history::What;
 use embermesh_core::output::Served;
 use embermesh_core::{ActivationId, Input, NodeId};
-use serde_json::json;
 
 use crate::clock::log_stamp;
 use crate::invoke::Activation;
 use crate::logbook::ContainerLog;
 use crate::node::Node;
 use crate::outcome::Outcome;
-use crate::registry::action::KeyValue;
+use crate::registry::action::Limits;
 use crate::replication::Progress;
 use crate::sequence::{self, Components};
+use crate::store::annotations::{Annotations, RecordedLimits, UsualAnnotations};
 use crate::store::journal::Kept;
 use crate::store::{ActivationRecord, ActivationResponse, ActivationStatus};
 
@@ -74,7 +74,7 @@ impl Ended {
 
 impl Node {
     /// Builds the record. It is stored in the background once its log lines have arrived.
-    pub(crate) fn record(&self, activation: &Arc<Activation>, ended: Ended) -> ActivationRecord {
+    pub(crate) fn record(&self, activation: &Arc<Activation>, mut ended: Ended) -> Arc<ActivationRecord> {
         let entry = &activation.entry;
         let end_ms = ended.started_ms + ended.outcome.took.as_millis() as u64;
         // As in OpenWhisk, the duration includes the part of the initialisation that the activation waited for.
@@ -82,31 +82,24 @@ impl Node {
         let init_ms = ended.init_ms.map(|init_ms| init_ms.min(waited_ms));
         let start_ms = ended.started_ms.saturating_sub(init_ms.unwrap_or(0));
         let waited_ms = waited_ms - init_ms.unwrap_or(0);
-        let mut annotations = vec![
-            annotation("path", json!(format!("{}/{}", entry.namespace, entry.name))),
-            annotation("kind", json!(entry.kind.as_str())),
-            annotation("timeout", json!(ended.outcome.timed_out)),
-            annotation("waitTime", json!(waited_ms)),
-            annotation(
-                "limits",
-                json!({"concurrency": entry.limits.concurrency, "logs": entry.limits.logs,
-                       "memory": entry.limits.memory, "timeout": entry.limits.timeout}),
-            ),
-        ];
-        if let Some(init_ms) = init_ms {
-            annotations.push(annotation("initTime", json!(init_ms)));
-        }
-        if let Some(served) = ended.served {
-            annotations.push(annotation("served", json!(served_name(served))));
-        }
-        if ended.log.is_some() || ended.ran_at.is_some() {
-            let node = ended.ran_at.as_ref().unwrap_or_else(|| self.id());
-            annotations.push(annotation("node", json!(node.as_str())));
-        }
+        let Limits { concurrency, logs, memory, timeout, .. } = entry.limits;
+        let memory = ended.components.as_ref().and_then(|components| components.largest_memory_mb).unwrap_or(memory);
+        let mut annotations = Annotations::new(UsualAnnotations {
+            path: [entry.namespace.as_str(), &entry.name].join("/"),
+            kind: entry.kind.as_str(),
+            timed_out: ended.outcome.timed_out,
+            wait_ms: waited_ms,
+            limits: RecordedLimits { concurrency, logs, memory, timeout },
+            init_ms,
+            served: ended.served.map(served_name),
+            node: ended.ran_at.as_ref().or(ended.log.as_ref().map(|_| self.id())).cloned(),
+        });
         if ended.indeterminate {
-            annotations.push(annotation("indeterminate", json!(true)));
+            annotations.add("indeterminate", true);
         }
-        annotations.extend(activation.binding().map(|binding| annotation("binding", json!(binding))));
+        if let Some(binding) = activation.binding() {
+            annotations.add("binding", binding);
+        }
         let mut record = ActivationRecord {
             activation_id: activation.hex.clone(),
             namespace: activation.topmost().call.namespace.clone(),
@@ -118,9 +111,9 @@ impl Node {
             end_ms,
             duration_ms: end_ms - start_ms,
             publish: false,
-            logs: ended.outcome.start_logs.clone(),
+            logs: std::mem::take(&mut ended.outcome.start_logs),
             annotations,
-            response: ActivationResponse::new(ended.outcome.status, ended.outcome.result.clone()),
+            response: ActivationResponse::new(ended.outcome.status, ended.outcome.result.take()),
         };
         sequence::complete_record(&mut record, activation, ended.components.as_deref());
         let own_lines = ended.outcome.log_lines;
@@ -129,11 +122,12 @@ impl Node {
             (None, Some(log)) => log.was_silent(&activation.hex, own_lines),
             (None, None) => true,
         };
+        let record = Arc::new(record);
         let (node, id, mut stored) = (self.clone(), activation.id, record.clone());
         if activation.keeping.is_promised() {
             self.track(async move {
                 if !no_lines {
-                    node.add_lines(&mut stored, &ended).await;
+                    node.add_lines(Arc::make_mut(&mut stored), &ended).await;
                 }
                 node.end_owed(id, stored).await;
             });
@@ -142,7 +136,7 @@ impl Node {
         } else {
             let announced = self.records().coming().announce(id);
             self.track(async move {
-                node.add_lines(&mut stored, &ended).await;
+                node.add_lines(Arc::make_mut(&mut stored), &ended).await;
                 node.records().record(stored);
                 drop(announced);
             });
@@ -152,14 +146,15 @@ impl Node {
 
     /// Records the failure of a pending activation whose action no longer exists.
     pub(crate) async fn record_failed(&self, kept: &Kept, why: &str, indeterminate: bool) {
-        self.end_owed(kept.id, self.failure_record(kept, why, indeterminate)).await;
+        self.end_owed(kept.id, self.failure_record(kept, why, indeterminate).into()).await;
     }
 
     pub(crate) fn failure_record(&self, kept: &Kept, why: &str, indeterminate: bool) -> ActivationRecord {
         let outcome = Outcome::failed(ActivationStatus::InternalError, why);
-        let mut annotations = vec![annotation("path", json!(format!("{}/{}", kept.namespace, kept.name)))];
+        let mut annotations = Annotations::default();
+        annotations.add("path", format!("{}/{}", kept.namespace, kept.name));
         if indeterminate {
-            annotations.push(annotation("indeterminate", json!(true)));
+            annotations.add("indeterminate", true);
         }
         let end_ms = self.wall_ms().max(kept.accepted_ms);
         ActivationRecord {
@@ -180,9 +175,9 @@ impl Node {
     }
 
     /// Replaces the pending journal entry with the record. The record becomes visible once it is on disk.
-    async fn end_owed(&self, id: ActivationId, record: ActivationRecord) {
+    async fn end_owed(&self, id: ActivationId, record: Arc<ActivationRecord>) {
         if let Some(owed) = self.replication().owed(id) {
-            return owed.set(Progress::Ended(Arc::new(record)));
+            return owed.set(Progress::Ended(record));
         }
         self.record_history(What::Recording { activation: id });
         match self.journal().end(id, record).await {
@@ -219,8 +214,4 @@ fn served_name(served: Served) -> &'static str {
         Served::Resumed => "resumed",
         Served::Cold => "cold",
     }
-}
-
-fn annotation(key: &str, value: serde_json::Value) -> KeyValue {
-    KeyValue::new(key, value)
 }

@@ -23,7 +23,7 @@ use crate::json::Json;
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::record::Ended;
-use crate::registry::action::{KeyValue, Kind, Limits};
+use crate::registry::action::{Kind, Limits};
 use crate::registry::name::EntityName;
 use crate::registry::{MAX_SEQUENCE_ACTIONS, ReferenceError};
 use crate::store::{ActivationRecord, ActivationStatus};
@@ -51,7 +51,7 @@ pub(crate) type Permit = OwnedSemaphorePermit;
 pub(crate) struct Components {
     activation_ids: Vec<String>,
     duration_ms: u64,
-    largest_memory_mb: Option<u64>,
+    pub(crate) largest_memory_mb: Option<u64>,
     /// Why the next component did not run. The result has only OpenWhisk's message.
     failure: Option<String>,
 }
@@ -139,7 +139,7 @@ impl Run<'_> {
                     Ok(record) => {
                         components.add(&record);
                         indeterminate = annotation(&record, "indeterminate").is_some();
-                        (outcome.status, outcome.result) = (record.response.status, record.response.result);
+                        (outcome.status, outcome.result) = (record.response.status, record.response.result.clone());
                     }
                     Err(Failure::Refused(error)) if self.actions == 0 => return Err(error),
                     Err(failure) => (outcome, components.failure) = (failure.outcome(), failure.detail()),
@@ -165,7 +165,7 @@ impl Run<'_> {
         name: &EntityName,
         input: Bytes,
         depth: usize,
-    ) -> Result<ActivationRecord, Failure> {
+    ) -> Result<Arc<ActivationRecord>, Failure> {
         // Nested sequences may have grown since this one was made, and changes at two nodes may have formed a cycle.
         if self.actions >= MAX_SEQUENCE_ACTIONS || depth > MAX_SEQUENCE_ACTIONS {
             return Err(Failure::Reference(ReferenceError::SequenceTooLong));
@@ -196,7 +196,7 @@ impl Run<'_> {
         })
     }
 
-    async fn action(&mut self, component: &Arc<Activation>) -> Result<ActivationRecord, InvokeError> {
+    async fn action(&mut self, component: &Arc<Activation>) -> Result<Arc<ActivationRecord>, InvokeError> {
         let (node, has_begun) = (self.node, self.actions > 0);
         let sequence = component.topmost();
         if sequence.keeping.is_promised() && !node.may_go_on(sequence.id).await {
@@ -253,20 +253,17 @@ impl Components {
 /// Adds the record fields that are specific to sequences and their components.
 pub(crate) fn complete_record(record: &mut ActivationRecord, activation: &Activation, components: Option<&Components>) {
     if activation.cause.is_some() {
-        record.annotations.push(KeyValue::new("causedBy", Json::of("sequence")));
+        record.annotations.add("causedBy", "sequence");
     }
     if activation.entry.kind == Kind::Sequence {
-        record.annotations.push(KeyValue::new("topmost", Json::of(&activation.cause.is_none())));
+        record.annotations.add("topmost", activation.cause.is_none());
     }
     let Some(components) = components else { return };
-    record.annotations.extend(components.failure.iter().map(|detail| KeyValue::new("detail", Json::of(detail))));
+    if let Some(detail) = &components.failure {
+        record.annotations.add("detail", detail);
+    }
     record.logs.clone_from(&components.activation_ids);
     record.duration_ms = components.duration_ms;
-    if let Some(memory) = components.largest_memory_mb
-        && let Some(limits) = record.annotations.iter_mut().find(|annotation| annotation.key == "limits")
-    {
-        limits.value = Json::of(&Limits { memory, ..activation.entry.limits.clone() });
-    }
 }
 
 fn annotation<'a>(record: &'a ActivationRecord, key: &str) -> Option<&'a Json> {

@@ -10,18 +10,15 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::header::HOST;
-use hyper::{Method, Request};
-use hyper_util::rt::TokioIo;
+use embermesh_http::{Headers, client};
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
 
 use super::child::Child;
 use super::{Host, code, init_patience, misfit};
 use crate::contract::{
-    CONCURRENCY_VARIABLE, EPOCH_HEADER, InitRequest, LOG_LINES_HEADER, MAX_RESULT_BYTES, SOCKET_VARIABLE,
-    WATCH_STDIN_VARIABLE,
+    CONCURRENCY_VARIABLE, EPOCH_HEADER, InitRequest, LOG_LINES_HEADER, MAX_RESULT_BYTES, NOT_BEGUN_HEADER,
+    SOCKET_VARIABLE, WATCH_STDIN_VARIABLE,
 };
 use crate::gate;
 use crate::sdk::too_large;
@@ -164,26 +161,19 @@ impl Process {
 }
 
 async fn post(socket: &Path, path: &str, epoch: Option<u64>, body: Bytes) -> io::Result<Answer> {
-    let stream = UnixStream::connect(socket).await?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    let connection = tokio::spawn(connection);
-    let request = Request::builder().method(Method::POST).uri(path).header(HOST, "action");
-    let request = match epoch {
-        Some(epoch) => request.header(EPOCH_HEADER, epoch),
-        None => request,
-    };
-    let request = request.body(Full::new(body)).map_err(io::Error::other)?;
-    let response = sender.send_request(request).await.map_err(io::Error::other)?;
-    let lines = response.headers().get(LOG_LINES_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
-    let status = response.status().as_u16();
-    let body = Limited::new(response.into_body(), MAX_RESULT_BYTES).collect().await;
-    connection.abort();
-    match body {
-        Ok(body) => Ok(Answer { log_lines: lines, ..Answer::new(status, body.to_bytes()) }),
-        Err(error) if error.is::<LengthLimitError>() => {
-            Ok(Answer { log_lines: lines, ..too_large(MAX_RESULT_BYTES + 1) })
-        }
+    let mut connection = client::Connection::new(UnixStream::connect(socket).await?);
+    let mut headers = Headers::default();
+    headers.append("host", "action");
+    if let Some(epoch) = epoch {
+        headers.append_number(EPOCH_HEADER, epoch);
+    }
+    match connection.post(path, &headers, &body, MAX_RESULT_BYTES).await {
+        Ok(response) => Ok(Answer {
+            log_lines: response.headers.text(LOG_LINES_HEADER).and_then(|lines| lines.parse().ok()),
+            not_begun: response.headers.get(NOT_BEGUN_HEADER).is_some(),
+            ..Answer::new(response.status.as_u16(), response.body)
+        }),
+        Err(client::Error::TooLarge) => Ok(too_large(MAX_RESULT_BYTES + 1)),
         Err(error) => Err(io::Error::other(error)),
     }
 }

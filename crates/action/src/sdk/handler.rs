@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
@@ -101,7 +102,7 @@ impl<H: Handler> Target for HandlerTarget<H> {
 
 impl<H: Handler> HandlerTarget<H> {
     async fn answer(&self, context: Context, params: Box<RawValue>) -> Answer {
-        match catch_panic(|| self.handler.call(context.clone(), params)).await {
+        match catch_panic(pin!(async { self.handler.call(context.clone(), params).await })).await {
             Ok(Ok(Outcome::Result(value))) => encode(&value),
             Ok(Ok(Outcome::Raw(bytes))) => Answer::new(200, bytes),
             Ok(Err(ActionError::Application(error))) => encode(&json!({ "error": error })),
@@ -152,10 +153,8 @@ fn kind(value: &Value) -> &'static str {
     }
 }
 
-/// Creates and polls a future, and returns the message of any panic as the error. The future is not polled after a
-/// panic, so it needn't be unwind-safe.
-async fn catch_panic<T>(start: impl FnOnce() -> Task<'static, T>) -> Result<T, String> {
-    let mut future = catch_unwind(AssertUnwindSafe(start)).map_err(message)?;
+/// Drives a future and turns its panic into the message. It is not polled after a panic, so it need not be unwind-safe.
+pub(crate) async fn catch_panic<T>(mut future: Pin<&mut impl Future<Output = T>>) -> Result<T, String> {
     poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
         Ok(poll) => poll.map(Ok),
         Err(panic) => Poll::Ready(Err(message(panic))),

@@ -1,6 +1,6 @@
 //! The routes that describe the API, the namespaces and their limits.
 
-use axum::http::StatusCode;
+use http::StatusCode;
 use serde_json::{Map, Value, json};
 
 use super::Shared;
@@ -14,12 +14,12 @@ const MEGABYTE: u64 = 1 << 20;
 /// Users are not throttled. OpenWhisk's clients expect a number all the same.
 const NO_THROTTLE: i32 = i32::MAX;
 
-pub(super) async fn root(front: Shared, _asked: Request) -> Answer {
+pub(super) async fn root(front: Shared, _request: Request) -> Answer {
     json(StatusCode::OK, &description(front.node.limits()))
 }
 
 /// `wsk property get` shows the build.
-pub(super) async fn version(_front: Shared, _asked: Request) -> Answer {
+pub(super) async fn version(_front: Shared, _request: Request) -> Answer {
     let version = env!("CARGO_PKG_VERSION");
     json(
         StatusCode::OK,
@@ -30,12 +30,12 @@ pub(super) async fn version(_front: Shared, _asked: Request) -> Answer {
     )
 }
 
-pub(super) async fn namespaces(_front: Shared, _asked: Request) -> Answer {
+pub(super) async fn namespaces(_front: Shared, _request: Request) -> Answer {
     json(StatusCode::OK, &[GUEST])
 }
 
-pub(super) async fn limits(front: Shared, asked: Request) -> Answer {
-    asked.namespace()?;
+pub(super) async fn limits(front: Shared, request: Request) -> Answer {
+    request.namespace()?;
     json(StatusCode::OK, &user_limits(front.node.limits()))
 }
 

@@ -27,9 +27,9 @@ const MAX_KIND_CHARS: usize = 100;
 
 /// Parses the body of a PUT. Decoding large code blocks the thread.
 pub(super) fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiError> {
-    let asked: Request<'_> = if body.is_empty() { Request::default() } else { body::parse("the action", body)? };
-    let exec = asked.exec.unwrap_or_default();
-    let limits = asked.limits.unwrap_or_default();
+    let request: Request<'_> = if body.is_empty() { Request::default() } else { body::parse("the action", body)? };
+    let exec = request.exec.unwrap_or_default();
+    let limits = request.limits.unwrap_or_default();
     let kind = exec.kind.as_deref().map(kind).transpose()?;
     let change = ActionChange {
         kind,
@@ -43,13 +43,13 @@ pub(super) fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiErr
             concurrency: limits.concurrency,
             logs: limits.logs,
         },
-        parameters: asked.parameters.map(entities::compact),
-        annotations: asked.annotations.map(|sent| entities::user_annotations(sent, EXEC)),
+        parameters: request.parameters.map(entities::compact),
+        annotations: request.annotations.map(|sent| entities::user_annotations(sent, EXEC)),
         components: exec.components.map(|names| names.iter().map(|name| component(name)).collect()),
         binding: None,
-        publish: asked.publish,
-        version: asked.version.filter(|version| !version.is_empty()),
-        drop_annotations: asked.del_annotations.unwrap_or_default(),
+        publish: request.publish,
+        version: request.version.filter(|version| !version.is_empty()),
+        drop_annotations: request.del_annotations.unwrap_or_default(),
     };
     // Built-in actions ship with the node, and sequences have no code.
     let code = exec.code.filter(|_| !matches!(kind, Some(Kind::Builtin | Kind::Sequence)));
@@ -214,7 +214,7 @@ fn annotations(entry: &ActionEntry) -> Vec<Annotation<'_>> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use axum::http::StatusCode;
+    use http::StatusCode;
     use serde_json::{Value, json};
 
     use super::*;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::StatusCode;
 use bytes::Bytes;
+use http::StatusCode;
 use tokio::time::timeout;
 
 use super::body::Intake;
@@ -23,22 +23,22 @@ const UPLOAD_WAIT: Duration = Duration::from_secs(30);
 /// How long the response to a change waits for code to be fetched from other nodes.
 const CODE_WAIT: Duration = Duration::from_secs(3);
 
-pub(super) async fn list(front: Shared, asked: Request) -> Answer {
-    let actions = front.node.registry().collection(Collection::Actions, asked.namespace()?);
-    entities::list(&asked, "actions", &actions, action_json::summary)
+pub(super) async fn list(front: Shared, request: Request) -> Answer {
+    let actions = front.node.registry().collection(Collection::Actions, request.namespace()?);
+    entities::list(&request, "actions", &actions, action_json::summary)
 }
 
 /// An action with the parameters that it inherits, unless `inherit=false`. `…/actions/{package}/` lists a package.
-pub(super) async fn get(front: Shared, asked: Request) -> Answer {
-    let (with_code, inherit) = (asked.query().flag("code", true)?, asked.query().flag("inherit", true)?);
-    let (namespace, name) = (asked.namespace()?, asked.entity_name()?);
-    if asked.sent_path().ends_with('/')
+pub(super) async fn get(front: Shared, request: Request) -> Answer {
+    let (with_code, inherit) = (request.query().flag("code", true)?, request.query().flag("inherit", true)?);
+    let (namespace, name) = (request.namespace()?, request.entity_name()?);
+    if request.sent_path().ends_with('/')
         && !name.contains('/')
         && front.node.find_action(namespace, &name).await.is_none()
     {
         let package = front.node.resolve_package(namespace, &name).await?;
         let actions = front.node.registry().contents(&package.provider.namespace, &package.provider.name);
-        return entities::list(&asked, "actions", &actions, action_json::summary);
+        return entities::list(&request, "actions", &actions, action_json::summary);
     }
     let target = resolve(&front, namespace, &name).await?;
     let mut entry = target.action.clone();
@@ -54,30 +54,30 @@ pub(super) async fn get(front: Shared, asked: Request) -> Answer {
     }
 }
 
-pub(super) async fn put(front: Shared, mut asked: Request) -> Answer {
-    let with_code = asked.query().flag("code", true)?;
+pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
+    let with_code = request.query().flag("code", true)?;
     // A body of unknown length counts as large.
-    let large = asked.announced_bytes().is_none_or(|bytes| bytes >= LARGE_UPLOAD_BYTES);
+    let large = request.announced_bytes().is_none_or(|bytes| bytes >= LARGE_UPLOAD_BYTES);
     let turn = match large {
         true => {
             Some(timeout(UPLOAD_WAIT, front.uploads.clone().acquire_owned()).await.map_err(|_| ApiError::UploadsBusy)?)
         }
         false => None,
     };
-    let body = asked.read(&intake(&front)).await?;
+    let body = request.read(&intake(&front)).await?;
     let (change, code) = apart_if(body.len() >= LARGE_BYTES, move || action_json::parse(&body)).await?;
     // Hold the permit until the change completes, even if the client disconnects.
     Detached::new(async move {
         let _turn = turn;
-        let entry = entities::put(front.clone(), asked, change, code).await?;
+        let entry = entities::put(front.clone(), request, change, code).await?;
         show_changed(&front, entry, with_code).await
     })
     .await
 }
 
-pub(super) async fn delete(front: Shared, asked: Request) -> Answer {
-    let with_code = asked.query().flag("code", true)?;
-    let (namespace, name) = (asked.namespace()?.to_owned(), asked.entity_name()?);
+pub(super) async fn delete(front: Shared, request: Request) -> Answer {
+    let with_code = request.query().flag("code", true)?;
+    let (namespace, name) = (request.namespace()?.to_owned(), request.entity_name()?);
     let node = front.node.clone();
     let entry = Detached::new(async move { node.delete_action(&namespace, &name).await }).await?;
     show_changed(&front, entry, with_code).await

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use embermesh_core::ActivationId;
+use http::StatusCode;
 use serde_json::json;
 
 use super::error::ApiError;
@@ -15,8 +15,8 @@ use crate::store::{ActivationFilter, ActivationLogs, ActivationRecord};
 
 const ID_DIGITS: usize = 32;
 
-pub(super) async fn list(front: Shared, asked: Request) -> Answer {
-    let (scope, query) = (scope(&asked)?, asked.query());
+pub(super) async fn list(front: Shared, request: Request) -> Answer {
+    let (scope, query) = (scope(&request)?, request.query());
     let filter = filter(query)?;
     let (answer, silent) = match what(query)? {
         What::Count => {
@@ -37,23 +37,23 @@ pub(super) async fn list(front: Shared, asked: Request) -> Answer {
         }
     };
     let mut answer = answer?;
-    unanswered::tell(answer.headers_mut(), &silent);
+    unanswered::add_header(&mut answer.headers, &silent);
     Ok(answer)
 }
 
-pub(super) async fn get(front: Shared, asked: Request) -> Answer {
-    let record = shown(find(&front, asked).await?);
+pub(super) async fn get(front: Shared, request: Request) -> Answer {
+    let record = shown(find(&front, request).await?);
     let about_bytes = record.approximate_bytes() + 512;
     json_large(StatusCode::OK, record, about_bytes).await
 }
 
-pub(super) async fn logs(front: Shared, asked: Request) -> Answer {
-    let record = find(&front, asked).await?;
+pub(super) async fn logs(front: Shared, request: Request) -> Answer {
+    let record = find(&front, request).await?;
     json(StatusCode::OK, &ActivationLogs { logs: &record.logs })
 }
 
-pub(super) async fn result(front: Shared, asked: Request) -> Answer {
-    let record = find(&front, asked).await?;
+pub(super) async fn result(front: Shared, request: Request) -> Answer {
+    let record = find(&front, request).await?;
     json(StatusCode::OK, &record.response)
 }
 
@@ -71,8 +71,8 @@ fn shown(mut record: Arc<ActivationRecord>) -> Arc<ActivationRecord> {
     record
 }
 
-async fn find(front: &Shared, asked: Request) -> Result<Arc<ActivationRecord>, ApiError> {
-    let (scope, id) = (scope(&asked)?, activation_id(asked.path("id")?)?);
+async fn find(front: &Shared, request: Request) -> Result<Arc<ActivationRecord>, ApiError> {
+    let (scope, id) = (scope(&request)?, activation_id(request.path("id")?)?);
     let Gathered { found, unanswered } = front.node.find_record(scope, id).await?;
     match found {
         Sought::Record(record) => Ok(record),
@@ -88,8 +88,8 @@ fn activation_id(text: &str) -> Result<ActivationId, ApiError> {
 }
 
 /// `all_nodes=false` restricts the query to this node's records.
-fn scope(asked: &Request) -> Result<Scope<'_>, ApiError> {
-    Ok(Scope { namespace: asked.namespace()?, all_nodes: asked.query().flag("all_nodes", true)? })
+fn scope(request: &Request) -> Result<Scope<'_>, ApiError> {
+    Ok(Scope { namespace: request.namespace()?, all_nodes: request.query().flag("all_nodes", true)? })
 }
 
 #[derive(Debug, PartialEq, Eq)]

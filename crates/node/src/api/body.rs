@@ -1,10 +1,13 @@
 //! Reads a request body within size and time limits.
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use axum::body::{Body, HttpBody};
-use bytes::{Bytes, BytesMut};
-use http_body_util::BodyExt;
+use bytes::Bytes;
+use embermesh_http::BodyError;
+use embermesh_http::server::Body;
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
@@ -15,8 +18,6 @@ use crate::json;
 const IDLE: Duration = Duration::from_secs(10);
 /// The timeout for the whole body.
 const TOTAL: Duration = Duration::from_secs(120);
-/// The most memory that is preallocated based on `Content-Length`.
-const MAX_RESERVED_BYTES: u64 = 1 << 20;
 
 /// The limits and error texts for reading a body.
 #[derive(Debug, Clone, Copy)]
@@ -41,37 +42,34 @@ impl Intake {
 }
 
 /// Reads a whole JSON body and converts it to UTF-8.
-pub(super) async fn read_json(body: Body, intake: &Intake) -> Result<Bytes, ApiError> {
+pub(super) async fn read_json(body: &mut Body, intake: &Intake) -> Result<Bytes, ApiError> {
     let json = json::decoded(read(body, intake).await?);
     // The conversion to UTF-8 may enlarge the body.
     if json.len() as u64 > intake.max_bytes { Err(intake.too_large(json.len() as u64, false)) } else { Ok(json) }
 }
 
-/// Reads the whole body.
-pub(super) async fn read(body: Body, intake: &Intake) -> Result<Bytes, ApiError> {
-    let announced = body.size_hint().lower();
-    let mut incoming = Incoming { body, intake, received: 0, until: Instant::now() + intake.total };
-    if announced > intake.max_bytes {
-        return Err(intake.too_large(announced, false));
-    }
-    let Some(first) = incoming.next().await? else {
-        return Ok(Bytes::new());
-    };
-    // The first chunk is nearly always the whole body.
-    if incoming.body.is_end_stream() && incoming.received <= intake.max_bytes {
-        return Ok(first);
-    }
-    let expected = announced.min(MAX_RESERVED_BYTES).max(incoming.received);
-    let mut all = BytesMut::with_capacity(usize::try_from(expected).unwrap_or_default());
-    all.extend_from_slice(&first);
-    while incoming.received <= intake.max_bytes {
-        match incoming.next().await? {
-            Some(data) => all.extend_from_slice(&data),
-            None => return Ok(all.freeze()),
+/// The whole body. One that has arrived with its head needs no timer.
+pub(super) async fn read(body: &mut Body, intake: &Intake) -> Result<Bytes, ApiError> {
+    let (what, mut all, mut deadline) = (intake.what, Vec::new(), None);
+    let mut poll =
+        |context: &mut Context<'_>, all: &mut Vec<u8>| pin!(body.read_to_end(all, intake.max_bytes)).poll(context);
+    let mut progress = poll_fn(|context| Poll::Ready(poll(context, &mut all))).await;
+    loop {
+        let received = all.len() as u64;
+        match progress {
+            Poll::Ready(Ok(())) => return Ok(all.into()),
+            Poll::Ready(Err(BodyError::TooLarge { bytes, exact })) => return Err(intake.too_large(bytes, !exact)),
+            Poll::Ready(Err(error)) => return Err(ApiError::BodyBroken { what, received, cause: error.to_string() }),
+            Poll::Pending => {}
         }
+        let more = poll_fn(|context| match poll(context, &mut all) {
+            Poll::Pending if all.len() as u64 == received => Poll::Pending,
+            progress => Poll::Ready(progress),
+        });
+        let now = Instant::now();
+        let wait = intake.idle.min(deadline.get_or_insert(now + intake.total).saturating_duration_since(now));
+        progress = timeout(wait, more).await.map_err(|_| ApiError::BodyLate { what, received, after: wait })?;
     }
-    // The body's full length is unknown.
-    Err(intake.too_large(incoming.received, true))
 }
 
 /// Parses a JSON object as `T`.
@@ -93,61 +91,31 @@ pub(super) fn bad_json(what: &'static str, body: &[u8], error: &serde_json::Erro
     ApiError::BadJson { what, why: json::fault(body, error) }
 }
 
-struct Incoming<'a> {
-    body: Body,
-    intake: &'a Intake,
-    received: u64,
-    until: Instant,
-}
-
-impl Incoming<'_> {
-    /// The next chunk, or `None` at the end of the body.
-    async fn next(&mut self) -> Result<Option<Bytes>, ApiError> {
-        let (what, idle) = (self.intake.what, self.intake.idle);
-        loop {
-            let wait = idle.min(self.until.saturating_duration_since(Instant::now()));
-            let frame = match timeout(wait, self.body.frame()).await {
-                Ok(Some(Ok(frame))) => frame,
-                Ok(Some(Err(error))) => {
-                    return Err(ApiError::BodyBroken { what, received: self.received, cause: error.to_string() });
-                }
-                Ok(None) => return Ok(None),
-                Err(_) => return Err(ApiError::BodyLate { what, received: self.received, after: wait }),
-            };
-            // Trailers are ignored.
-            if let Ok(data) = frame.into_data() {
-                self.received += data.len() as u64;
-                return Ok(Some(data));
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use std::convert::Infallible;
-
-    use axum::http::StatusCode;
-    use futures::{StreamExt, stream};
+    use http::StatusCode;
+    use tokio::io::AsyncWriteExt;
 
     use super::*;
+    use crate::api::router::tests::received;
+
+    const CHUNKED: &str = "POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n";
 
     fn intake(max_bytes: u64) -> Intake {
         let late = Duration::from_millis(20);
         Intake { idle: late, total: late * 50, ..Intake::new("the thing", max_bytes, "send less") }
     }
 
-    fn pieces(pieces: Vec<&'static str>) -> Body {
-        Body::from_stream(stream::iter(pieces).map(Ok::<_, Infallible>))
+    async fn whole(body: &[u8]) -> Body {
+        let head = format!("POST / HTTP/1.1\r\nContent-Length: {}\r\n\r\n", body.len());
+        received([head.as_bytes(), body].concat()).await.0.body
     }
 
-    #[tokio::test]
-    async fn a_body_is_the_same_in_one_piece_and_in_several() {
-        assert_eq!(read(Body::from("{\"a\":1}"), &intake(7)).await.unwrap(), "{\"a\":1}");
-        assert_eq!(read(pieces(vec!["{\"a", "\":", "1}"]), &intake(7)).await.unwrap(), "{\"a\":1}");
-        assert_eq!(read(Body::empty(), &intake(7)).await.unwrap(), "");
+    /// A body whose client sends these chunks and leaves.
+    async fn chunks(chunks: &str) -> Body {
+        received([CHUNKED, chunks].concat()).await.0.body
     }
 
     #[tokio::test]
@@ -155,43 +123,48 @@ mod tests {
         let text = "{\"a\":\"ü\"}";
         let utf16: Vec<u8> = [0xfeff].into_iter().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
         for body in [format!("\u{feff}{text}").into_bytes(), utf16] {
-            assert_eq!(read_json(Body::from(body), &intake(30)).await.unwrap(), text);
+            assert_eq!(read_json(&mut whole(&body).await, &intake(30)).await.unwrap(), text);
         }
     }
 
     #[tokio::test]
     async fn a_body_over_the_limit_is_an_error_with_its_size_and_the_limit() {
-        let announced = (Body::from("12345678"), "the thing has 8 bytes, and 7 are allowed: send less");
-        let not = (pieces(vec!["1234", "56", "78"]), "the thing has at least 8 bytes, and 7 are allowed: send less");
-        for (body, told) in [announced, not] {
-            let error = read(body, &intake(7)).await.unwrap_err();
+        let announced = (whole(b"12345678").await, "the thing has 8 bytes, and 7 are allowed: send less");
+        let not = (
+            chunks("4\r\n1234\r\n4\r\n5678\r\n").await,
+            "the thing has at least 8 bytes, and 7 are allowed: send less",
+        );
+        for (mut body, told) in [announced, not] {
+            let error = read(&mut body, &intake(7)).await.unwrap_err();
             assert_eq!(error.status(), StatusCode::PAYLOAD_TOO_LARGE);
             assert_eq!(error.to_string(), format!("Request larger than allowed: 8 > 7 bytes. ({told})"));
         }
     }
 
-    #[tokio::test]
-    async fn a_body_that_never_ends_is_too_large_without_being_read_for_ever() {
-        let endless = stream::iter(0..).then(async |_| {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-            Ok::<_, Infallible>("12345678")
-        });
-        let error = read(Body::from_stream(endless), &intake(7)).await.unwrap_err();
-        assert!(matches!(error, ApiError::TooLarge { more: true, .. }), "{error}");
+    #[tokio::test(start_paused = true)]
+    async fn a_body_that_trickles_for_ever_becomes_too_large_or_late() {
+        for (max_bytes, status) in [(7, StatusCode::PAYLOAD_TOO_LARGE), (1_000, StatusCode::REQUEST_TIMEOUT)] {
+            let (mut request, mut client) = received(CHUNKED).await;
+            tokio::spawn(async move {
+                while client.write_all(b"1\r\nx\r\n").await.is_ok() {
+                    tokio::time::sleep(Duration::from_millis(15)).await;
+                }
+            });
+            assert_eq!(read(&mut request.body, &intake(max_bytes)).await.unwrap_err().status(), status);
+        }
     }
 
     #[tokio::test]
     async fn a_body_that_never_arrives_is_late() {
-        let stuck = stream::iter(vec![Ok::<_, Infallible>("123")]).chain(stream::pending());
-        let error = read(Body::from_stream(stuck), &intake(7)).await.unwrap_err();
+        let (mut stuck, _client) = received([CHUNKED, "4\r\n123"].concat()).await;
+        let error = read(&mut stuck.body, &intake(7)).await.unwrap_err();
         assert_eq!(error.status(), StatusCode::REQUEST_TIMEOUT);
         assert!(error.to_string().contains("3 bytes"), "{error}");
     }
 
     #[tokio::test]
     async fn a_body_that_breaks_off_is_told_as_that() {
-        let broken = stream::iter(vec![Ok("123"), Err(std::io::Error::other("reset"))]);
-        let error = read(Body::from_stream(broken), &intake(7)).await.unwrap_err();
+        let error = read(&mut chunks("4\r\n123").await, &intake(7)).await.unwrap_err();
         assert!(matches!(error, ApiError::BodyBroken { received: 3, .. }), "{error}");
     }
 

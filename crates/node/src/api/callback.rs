@@ -1,15 +1,12 @@
 //! The API for actions in containers without a network: OpenWhisk's paths on a Unix socket, and none of the mesh's.
 
 use async_trait::async_trait;
-use hyper_util::rt::TokioIo;
-use hyper_util::service::TowerToHyperService;
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
-use tower::ServiceExt;
 
-use super::request::ApiState;
-use super::server::{ACCEPT_PAUSE, http, normalised};
-use super::{openwhisk_routes, with_node};
+use super::router::Router;
+use super::server::{ACCEPT_PAUSE, connection};
+use super::{Front, openwhisk_routes};
 use crate::Node;
 use crate::containers::CallbackApi;
 
@@ -19,13 +16,12 @@ const MAX_CONNECTIONS: usize = 128;
 #[async_trait]
 impl CallbackApi for Node {
     async fn serve(&self, listener: UnixListener) {
-        let router = with_node(openwhisk_routes(), self.clone(), ApiState::new(false));
-        let service = TowerToHyperService::new(router.map_request(normalised));
+        let router = Router::new(openwhisk_routes(), Front::new(self.clone(), false));
         let mut connections = JoinSet::new();
         loop {
             tokio::select! {
                 accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                    Ok((stream, _)) => drop(connections.spawn(http().serve_connection(TokioIo::new(stream), service.clone()))),
+                    Ok((stream, _)) => drop(connections.spawn(connection(stream, router.clone()))),
                     Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
                 },
                 Some(_) = connections.join_next() => {}

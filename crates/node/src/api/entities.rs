@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use bytes::Bytes;
+use http::StatusCode;
 use serde::Serialize;
 use serde_json::json;
 
@@ -19,13 +19,13 @@ pub(super) const METADATA_BODY_BYTES: u64 = MAX_METADATA_BYTES as u64 + (1 << 20
 
 /// One page of `entries`, or with `count=true` their number under the name of the collection.
 pub(super) fn list<'a, T: Serialize>(
-    asked: &Request,
+    request: &Request,
     collection: &str,
     entries: &'a [Arc<ActionEntry>],
     summary: impl Fn(&'a ActionEntry) -> T,
 ) -> Answer {
-    let page = asked.query().page()?;
-    if asked.query().flag("count", false)? {
+    let page = request.query().page()?;
+    if request.query().flag("count", false)? {
         return json(StatusCode::OK, &json!({ collection: entries.len() }));
     }
     let summaries: Vec<T> = entries.iter().skip(page.skip).take(page.limit).map(|entry| summary(entry)).collect();
@@ -36,12 +36,12 @@ pub(super) fn list<'a, T: Serialize>(
 /// change.
 pub(super) async fn put(
     front: Shared,
-    asked: Request,
+    request: Request,
     change: ActionChange,
     code: Option<Bytes>,
 ) -> Result<Arc<ActionEntry>, ApiError> {
-    let overwrite = asked.query().flag("overwrite", false)?;
-    let (namespace, name) = (asked.namespace()?, asked.entity_name()?);
+    let overwrite = request.query().flag("overwrite", false)?;
+    let (namespace, name) = (request.namespace()?, request.entity_name()?);
     Ok(front.node.put_action(namespace, &name, change, code, overwrite).await?)
 }
 

@@ -4,10 +4,9 @@
 
 use std::time::Duration;
 
-use axum::http::header::{CONNECTION, RETRY_AFTER};
-use axum::http::{HeaderValue, StatusCode};
-use axum::response::Response;
 use embermesh_core::NodeId;
+use embermesh_http::Response;
+use http::StatusCode;
 use serde::Serialize;
 
 use super::request::{empty, json};
@@ -32,7 +31,7 @@ pub(super) enum ApiError {
     #[error("there is no `{path}` here: `GET /` names the API's paths")]
     UnknownPath { path: String },
     #[error("{method} does not apply to `{path}`: the header `Allow` lists the supported methods")]
-    WrongMethod { method: String, path: String },
+    WrongMethod { method: String, path: String, allowed: String },
     #[error("the path can't be understood: {reason}")]
     BadPath { reason: String },
     #[error(
@@ -177,15 +176,18 @@ impl ApiError {
         let detail = self.detail().map(|detail| shortened(&detail, MAX_MESSAGE_CHARS).into_owned());
         let body = Body { error: &message, code: transaction, detail, not_ready };
         let mut response = json(self.status(), &body).unwrap_or_else(|_| empty(self.status()));
-        let headers = response.headers_mut();
+        let headers = &mut response.headers;
         if let Some(after) = self.retry_after() {
-            headers.insert(RETRY_AFTER, HeaderValue::from(whole_seconds(after)));
+            headers.append_number("retry-after", whole_seconds(after));
+        }
+        if let Self::WrongMethod { allowed, .. } = self {
+            headers.append("allow", allowed);
         }
         if let Self::NoActivation { unanswered, .. } = self {
-            unanswered::tell(headers, unanswered);
+            unanswered::add_header(headers, unanswered);
         }
         // Close the connection, because the handler will not read the rest of the request body.
-        if matches!(
+        response.close = matches!(
             self,
             Self::TooLarge { .. }
                 | Self::Encoded { .. }
@@ -194,9 +196,7 @@ impl ApiError {
                 | Self::Web(WebError::TooLarge { .. })
                 | Self::ForeignPage { .. }
                 | Self::ForeignHost { .. }
-        ) {
-            headers.insert(CONNECTION, HeaderValue::from_static("close"));
-        }
+        );
         response
     }
 

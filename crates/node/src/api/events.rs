@@ -3,25 +3,41 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::response::IntoResponse;
-use axum::response::sse::{self, KeepAlive, Sse};
+use bytes::Bytes;
+use embermesh_http::{Content, Response};
 use futures::{Stream, StreamExt, stream};
+use http::StatusCode;
+use serde::Serialize;
 use tokio::sync::broadcast::{Receiver, error::RecvError};
+use tokio::time::timeout;
 
 use super::Shared;
-use super::request::{Answer, Request};
+use super::request::{Answer, Request, with_body};
 use crate::api_types::Event;
 use crate::clock::wall_ms;
 
 /// The interval of keep-alive comments, which show both ends and any proxies that the connection is alive.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-pub(super) async fn events(front: Shared, _asked: Request) -> Answer {
+pub(super) async fn events(front: Shared, _request: Request) -> Answer {
     let events = follow(front.node.events(), front.node.id().to_string());
     // An endless stream would block the server's shutdown.
-    let events = events.take_until(front.desk.closing().clone().cancelled_owned());
-    let events = events.map(|event| sse::Event::default().json_data(&*event));
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response())
+    let events = events.take_until(front.state.closing().clone().cancelled_owned());
+    Ok(event_stream(events))
+}
+
+/// A response with each value as one server-sent event.
+fn event_stream(values: impl Stream<Item = impl Serialize + 'static> + Send + 'static) -> Response {
+    let pieces = stream::unfold(values.boxed(), |mut values| async move {
+        let piece = match timeout(KEEP_ALIVE, values.next()).await {
+            Ok(value) => format!("data: {}\n\n", serde_json::to_string(&value?).ok()?).into(),
+            Err(_) => Bytes::from_static(b":\n\n"),
+        };
+        Some((piece, values))
+    });
+    let mut response = with_body(StatusCode::OK, "text/event-stream", "");
+    response.headers.append("cache-control", "no-cache");
+    Response { body: Content::Stream(pieces.boxed()), ..response }
 }
 
 /// Streams the events. Events that a slow reader missed are replaced by one `lagged` event with their count.

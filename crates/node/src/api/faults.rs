@@ -1,6 +1,6 @@
 //! `/mesh/v1/faults`: fault injection, for agents started with `--enable-fault-injection`.
 
-use axum::http::StatusCode;
+use http::StatusCode;
 
 use super::Shared;
 use super::body::{self, Intake};
@@ -9,20 +9,20 @@ use crate::api_types::FaultsRequest;
 
 const MAX_BODY_BYTES: u64 = 64 << 10;
 
-pub(super) async fn shown(front: Shared, _asked: Request) -> Answer {
+pub(super) async fn shown(front: Shared, _request: Request) -> Answer {
     json(StatusCode::OK, &front.node.faults_shown()?)
 }
 
 /// Changes what the request names and leaves the rest as it is.
-pub(super) async fn change(front: Shared, mut asked: Request) -> Answer {
+pub(super) async fn change(front: Shared, mut request: Request) -> Answer {
     let intake = Intake::new("the request", MAX_BODY_BYTES, "send only the documented fields");
-    let bytes = asked.read(&intake).await?;
+    let bytes = request.read(&intake).await?;
     let request: FaultsRequest = body::parse("the request", &bytes)?;
     front.node.change_faults(request)?;
     json(StatusCode::OK, &front.node.faults_shown()?)
 }
 
-pub(super) async fn heal(front: Shared, _asked: Request) -> Answer {
+pub(super) async fn heal(front: Shared, _request: Request) -> Answer {
     front.node.heal_faults()?;
     Ok(empty(StatusCode::NO_CONTENT))
 }

@@ -1,10 +1,11 @@
 //! `POST …/actions/{name}`: the hot path of invocations. Parameters and results pass through as raw bytes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderName, HeaderValue, StatusCode};
-use axum::response::Response;
 use bytes::Bytes;
+use embermesh_http::Response;
+use http::StatusCode;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -15,31 +16,33 @@ use crate::guest::GUEST;
 use crate::invocation::{Call, Invoked, Wait};
 use crate::store::{ActivationRecord, ActivationStatus};
 
-const ACTIVATION_ID: HeaderName = HeaderName::from_static("x-openwhisk-activation-id");
+const ACTIVATION_ID: &str = "x-openwhisk-activation-id";
 /// The maximum and default wait of a blocking invocation.
 pub(super) const MAX_WAIT_MS: u64 = 60_000;
 const PARAMETERS: &str = "the parameters";
 
-pub(super) async fn invoke(front: Shared, mut asked: Request) -> Answer {
-    let query = asked.query();
+pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
+    let query = request.query();
     let blocking = query.flag("blocking", false)?;
     let only_result = query.flag("result", false)?;
     let wait_ms = query.milliseconds("timeout", 1..=MAX_WAIT_MS)?.unwrap_or(MAX_WAIT_MS);
 
     let max_bytes = front.node.limits().payload_max.bytes();
-    let params = asked.read(&Intake::new(PARAMETERS, max_bytes, "pass large data by reference")).await?;
+    let params = request.read(&Intake::new(PARAMETERS, max_bytes, "pass large data by reference")).await?;
     let call = Call {
-        namespace: asked.namespace()?.to_owned(),
-        name: asked.entity_name()?,
+        namespace: request.namespace()?.to_owned(),
+        name: request.entity_name()?,
         params: parameters(params)?,
-        transaction_id: asked.transaction().to_owned(),
+        transaction_id: request.transaction().to_owned(),
         subject: GUEST.to_owned(),
     };
     let wait = if blocking { Wait::For(Duration::from_millis(wait_ms)) } else { Wait::No };
     let target = actions::resolve(&front, &call.namespace, &call.name).await?;
     match front.node.run_call(target, call, wait).await? {
         Invoked::Ended(mut record) => {
-            activations::strip_package(&mut record.name);
+            if !only_result && record.name.contains('/') {
+                activations::strip_package(&mut Arc::make_mut(&mut record).name);
+            }
             ended(&record, only_result)
         }
         Invoked::Accepted { activation_id } => accepted(&activation_id),
@@ -79,9 +82,7 @@ fn accepted(activation_id: &str) -> Answer {
 }
 
 pub(super) fn of_activation(mut response: Response, id: &str) -> Response {
-    if let Ok(id) = HeaderValue::from_str(id) {
-        response.headers_mut().insert(ACTIVATION_ID, id);
-    }
+    response.headers.append(ACTIVATION_ID, id);
     response
 }
 
@@ -101,22 +102,18 @@ impl Serialize for BareResult<'_> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use http_body_util::BodyExt;
-
     use super::*;
+    use crate::api::router::tests::text_of;
     use crate::store::ActivationResponse;
     use crate::store::activation::tests::record;
 
-    async fn shown(answer: Answer) -> (u16, String, String) {
+    fn shown(answer: Answer) -> (u16, String, String) {
         let response = answer.unwrap();
-        let id = response.headers()[&ACTIVATION_ID].to_str().unwrap().to_owned();
-        let status = response.status().as_u16();
-        let body = response.into_body().collect().await.unwrap().to_bytes();
-        (status, id, String::from_utf8(body.to_vec()).unwrap())
+        (response.status.as_u16(), response.headers.text(ACTIVATION_ID).unwrap().to_owned(), text_of(&response))
     }
 
-    #[tokio::test]
-    async fn the_status_tells_how_the_activation_ended() {
+    #[test]
+    fn the_status_tells_how_the_activation_ended() {
         for (status, code) in [
             (ActivationStatus::Success, 200),
             (ActivationStatus::ApplicationError, 502),
@@ -125,29 +122,29 @@ mod tests {
         ] {
             let mut record = record("guest", "hello", 255, 1_000);
             record.response = ActivationResponse::new(status, record.response.result);
-            let (answered, id, body) = shown(ended(&record, false)).await;
+            let (answered, id, body) = shown(ended(&record, false));
             assert_eq!((answered, id.as_str()), (code, record.activation_id.as_str()));
             let back: ActivationRecord = serde_json::from_str(&body).unwrap();
             assert_eq!(back.response.status, status);
-            assert_eq!(shown(ended(&record, true)).await, (code, id, "{\"n\":255}".to_owned()));
+            assert_eq!(shown(ended(&record, true)), (code, id, "{\"n\":255}".to_owned()));
         }
     }
 
-    #[tokio::test]
-    async fn a_result_keeps_its_very_bytes_and_none_is_an_empty_object() {
+    #[test]
+    fn a_result_keeps_its_very_bytes_and_none_is_an_empty_object() {
         let mut record = record("guest", "hello", 1, 1_000);
         let text = "{ \"b\":1.50,  \"a\": [ ] }";
         record.response = ActivationResponse::new(ActivationStatus::Success, Some(serde_json::from_str(text).unwrap()));
-        assert_eq!(shown(ended(&record, true)).await.2, text);
-        assert!(shown(ended(&record, false)).await.2.contains(text));
+        assert_eq!(shown(ended(&record, true)).2, text);
+        assert!(shown(ended(&record, false)).2.contains(text));
         record.response = ActivationResponse::new(ActivationStatus::InternalError, None);
-        assert_eq!(shown(ended(&record, true)).await.2, "{}");
+        assert_eq!(shown(ended(&record, true)).2, "{}");
     }
 
-    #[tokio::test]
-    async fn an_accepted_call_answers_202_and_where_to_look() {
+    #[test]
+    fn an_accepted_call_answers_202_and_where_to_look() {
         let id = "0".repeat(32);
-        let (status, header, body) = shown(accepted(&id)).await;
+        let (status, header, body) = shown(accepted(&id));
         assert_eq!((status, header, body), (202, id.clone(), format!("{{\"activationId\":\"{id}\"}}")));
     }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use axum::http::StatusCode;
 use embermesh_core::output::IntentKind;
+use http::StatusCode;
 use serde::de::DeserializeOwned;
 
 use super::Shared;
@@ -15,24 +15,24 @@ use crate::detached::Detached;
 
 const MAX_BODY_BYTES: u64 = 64 << 10;
 
-pub(super) async fn members(front: Shared, _asked: Request) -> Answer {
+pub(super) async fn members(front: Shared, _request: Request) -> Answer {
     json(StatusCode::OK, &front.node.members())
 }
 
-pub(super) async fn containers(front: Shared, asked: Request) -> Answer {
-    let all_nodes = asked.query().flag("all_nodes", false)?;
+pub(super) async fn containers(front: Shared, request: Request) -> Answer {
+    let all_nodes = request.query().flag("all_nodes", false)?;
     json(StatusCode::OK, &front.node.containers(all_nodes).await)
 }
 
-pub(super) async fn leases(front: Shared, _asked: Request) -> Answer {
+pub(super) async fn leases(front: Shared, _request: Request) -> Answer {
     json(StatusCode::OK, &front.node.leases())
 }
 
-pub(super) async fn intents(front: Shared, _asked: Request) -> Answer {
+pub(super) async fn intents(front: Shared, _request: Request) -> Answer {
     json(StatusCode::OK, &front.node.intents())
 }
 
-pub(super) async fn entities(front: Shared, _asked: Request) -> Answer {
+pub(super) async fn entities(front: Shared, _request: Request) -> Answer {
     let list = move || {
         let entities = front.node.registry().in_creation_order().into_iter().map(|entry| EntityRef {
             collection: entry.kind.collection(),
@@ -44,49 +44,49 @@ pub(super) async fn entities(front: Shared, _asked: Request) -> Answer {
     apart_if(true, list).await
 }
 
-pub(super) async fn status(front: Shared, _asked: Request) -> Answer {
+pub(super) async fn status(front: Shared, _request: Request) -> Answer {
     json(StatusCode::OK, &front.node.status())
 }
 
-pub(super) async fn pause(front: Shared, asked: Request) -> Answer {
-    open_intent(front, asked, IntentKind::Pause).await
+pub(super) async fn pause(front: Shared, request: Request) -> Answer {
+    open_intent(front, request, IntentKind::Pause).await
 }
 
-pub(super) async fn remove(front: Shared, asked: Request) -> Answer {
-    open_intent(front, asked, IntentKind::Remove).await
+pub(super) async fn remove(front: Shared, request: Request) -> Answer {
+    open_intent(front, request, IntentKind::Remove).await
 }
 
-pub(super) async fn veto(front: Shared, mut asked: Request) -> Answer {
-    let request: VetoRequest = body(&mut asked).await?;
-    front.node.veto(asked.path("id")?, request.hold_ms.map(Duration::from_millis)).await?;
+pub(super) async fn veto(front: Shared, mut request: Request) -> Answer {
+    let options: VetoRequest = body(&mut request).await?;
+    front.node.veto(request.path("id")?, options.hold_ms.map(Duration::from_millis)).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn release(front: Shared, mut asked: Request) -> Answer {
-    nothing(&mut asked).await?;
-    front.node.release(asked.path("id")?).await?;
+pub(super) async fn release(front: Shared, mut request: Request) -> Answer {
+    nothing(&mut request).await?;
+    front.node.release(request.path("id")?).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn drain(front: Shared, mut asked: Request) -> Answer {
-    let request: DrainRequest = body(&mut asked).await?;
-    let deadline = request.deadline_ms.map(Duration::from_millis);
+pub(super) async fn drain(front: Shared, mut request: Request) -> Answer {
+    let options: DrainRequest = body(&mut request).await?;
+    let deadline = options.deadline_ms.map(Duration::from_millis);
     let node = front.node.clone();
     // The drain continues if the client disconnects.
-    let outcome = Detached::new(async move { node.drain(deadline, request.force).await }).await?;
+    let outcome = Detached::new(async move { node.drain(deadline, options.force).await }).await?;
     json(if outcome.drained { StatusCode::OK } else { StatusCode::CONFLICT }, &outcome)
 }
 
-pub(super) async fn leave(front: Shared, mut asked: Request) -> Answer {
-    let request: LeaveRequest = body(&mut asked).await?;
-    front.node.leave(request.force);
+pub(super) async fn leave(front: Shared, mut request: Request) -> Answer {
+    let options: LeaveRequest = body(&mut request).await?;
+    front.node.leave(options.force);
     Ok(empty(StatusCode::ACCEPTED))
 }
 
-async fn open_intent(front: Shared, mut asked: Request, kind: IntentKind) -> Answer {
-    let request: IntentRequest = body(&mut asked).await?;
-    let (node, id) = (front.node.clone(), asked.path("id")?.to_owned());
-    let outcome = Detached::new(async move { node.open_intent(&id, kind, request.force).await }).await?;
+async fn open_intent(front: Shared, mut request: Request, kind: IntentKind) -> Answer {
+    let options: IntentRequest = body(&mut request).await?;
+    let (node, id) = (front.node.clone(), request.path("id")?.to_owned());
+    let outcome = Detached::new(async move { node.open_intent(&id, kind, options.force).await }).await?;
     json(intent_status(&outcome), &outcome)
 }
 
@@ -98,16 +98,16 @@ fn intent_status(outcome: &IntentOutcome) -> StatusCode {
 }
 
 /// Reads the body of a request that takes no fields. An unread body would close the client's connection.
-async fn nothing(asked: &mut Request) -> Result<(), ApiError> {
+async fn nothing(request: &mut Request) -> Result<(), ApiError> {
     #[derive(Default, serde::Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Nothing {}
-    body::<Nothing>(asked).await.map(|_| ())
+    body::<Nothing>(request).await.map(|_| ())
 }
 
 /// Parses the request body. An empty body yields the defaults.
-async fn body<T: DeserializeOwned + Default>(asked: &mut Request) -> Result<T, ApiError> {
-    let bytes = asked.read(&Intake::new("the request", MAX_BODY_BYTES, "send only the documented fields")).await?;
+async fn body<T: DeserializeOwned + Default>(request: &mut Request) -> Result<T, ApiError> {
+    let bytes = request.read(&Intake::new("the request", MAX_BODY_BYTES, "send only the documented fields")).await?;
     if bytes.is_empty() { Ok(T::default()) } else { body::parse("the request", &bytes) }
 }
 

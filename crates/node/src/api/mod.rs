@@ -2,7 +2,7 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `request` | common request handling: transaction id, headers, error responses |
+//! | `router`, `request` | from a request to its handler; transaction ids and common headers |
 //! | `body`, `query`, `error` | input validation and errors |
 //! | `invoke` | the hot path of invocations |
 //! | `actions`, `action_json` | actions and their JSON format |
@@ -16,7 +16,7 @@
 //! | `faults` | fault injection |
 //! | `health` | `/livez`, `/readyz`, `/metrics` |
 //! | `callback` | OpenWhisk's paths for actions in containers without a network |
-//! | `server`, `hang_up` | connections and disconnect detection |
+//! | `server` | connections, their bounds and their end |
 //!
 //! There is no authentication yet. The REST API ignores the `Authorization` header, every caller is `guest`, and the
 //! namespace `_` means `guest`. Agents therefore bind to loopback by default. A loopback listener also rejects requests
@@ -27,8 +27,7 @@ use std::future::Future;
 use std::io;
 use std::sync::Arc;
 
-use axum::Router;
-use axum::routing::MethodFilter;
+use http::Method;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
@@ -44,32 +43,31 @@ mod entities;
 mod error;
 mod events;
 mod faults;
-mod hang_up;
 mod health;
 mod invoke;
 mod mesh;
 mod packages;
 mod query;
 mod request;
+mod router;
 mod server;
 mod unanswered;
 mod unsupported;
 mod web;
 
-use request::{ApiState, HasDesk, no_such_method, no_such_path, on};
+use request::ApiState;
+use router::{Route, Router, route};
 
-const GET: MethodFilter = MethodFilter::GET;
-const PUT: MethodFilter = MethodFilter::PUT;
-const POST: MethodFilter = MethodFilter::POST;
-const DELETE: MethodFilter = MethodFilter::DELETE;
+const GET: &[Method] = &[Method::GET, Method::HEAD];
+const PUT: &[Method] = &[Method::PUT];
+const POST: &[Method] = &[Method::POST];
+const DELETE: &[Method] = &[Method::DELETE];
+const REST: &[Method] = &[Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
+const WEB: &[Method] =
+    &[Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE, Method::PATCH, Method::OPTIONS];
 
 /// The limit on concurrent large uploads. Each holds several copies of its code in memory.
 const LARGE_UPLOADS: usize = 2;
-
-/// All routes of a node. Cross-site requests are not rejected, because that check depends on the listener's address.
-pub fn router(node: Node) -> Router {
-    routes(node, ApiState::new(false))
-}
 
 /// Serves the API until `shutdown`, then gives in-flight requests a few seconds to finish.
 pub async fn serve(
@@ -77,88 +75,84 @@ pub async fn serve(
     node: Node,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    let desk = ApiState::new(listener.local_addr()?.ip().is_loopback());
-    let closing = desk.closing().clone();
-    let asked = node.clone();
-    server::run(listener, routes(node, desk), move |from| asked.engine().is_own_container(from), closing, shutdown)
-        .await;
+    let front = Front::new(node.clone(), listener.local_addr()?.ip().is_loopback());
+    let router = Router::new(openwhisk_routes().into_iter().chain(mesh_routes()), front);
+    server::run(listener, router, move |from| node.engine().is_own_container(from), shutdown).await;
     Ok(())
 }
 
-/// The state shared by all handlers.
+/// What every handler has.
 struct Front {
     node: Node,
-    desk: ApiState,
+    state: ApiState,
     uploads: Arc<Semaphore>,
 }
 
 type Shared = Arc<Front>;
 
-impl HasDesk for Shared {
-    fn desk(&self) -> &ApiState {
-        &self.desk
+impl Front {
+    fn new(node: Node, local_pages_only: bool) -> Self {
+        Self { node, state: ApiState::new(local_pages_only), uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)) }
     }
 }
 
-fn routes(node: Node, desk: ApiState) -> Router {
-    let mesh = Router::new()
-        .route("/mesh/v1/members", on(GET, mesh::members))
-        .route("/mesh/v1/containers", on(GET, mesh::containers))
-        .route("/mesh/v1/containers/{id}/pause", on(POST, mesh::pause))
-        .route("/mesh/v1/containers/{id}/remove", on(POST, mesh::remove))
-        .route("/mesh/v1/leases", on(GET, mesh::leases))
-        .route("/mesh/v1/leases/{id}/release", on(POST, mesh::release))
-        .route("/mesh/v1/intents", on(GET, mesh::intents))
-        .route("/mesh/v1/intents/{id}/veto", on(POST, mesh::veto))
-        .route("/mesh/v1/entities", on(GET, mesh::entities))
-        .route("/mesh/v1/status", on(GET, mesh::status))
-        .route("/mesh/v1/drain", on(POST, mesh::drain))
-        .route("/mesh/v1/leave", on(POST, mesh::leave))
-        .route(
-            "/mesh/v1/faults",
-            on(GET, faults::shown).merge(on(POST, faults::change)).merge(on(DELETE, faults::heal)),
-        )
-        .route("/mesh/v1/events", on(GET, events::events));
-    let probes = Router::new()
-        .route("/livez", on(GET, health::livez))
-        .route("/readyz", on(GET, health::readyz))
-        .route("/metrics", on(GET, health::metrics));
-    with_node(openwhisk_routes().merge(mesh).merge(probes), node, desk)
+impl AsRef<ApiState> for Front {
+    fn as_ref(&self) -> &ApiState {
+        &self.state
+    }
 }
 
-fn openwhisk_routes() -> Router<Shared> {
-    let action = on(GET, actions::get)
-        .merge(on(PUT, actions::put))
-        .merge(on(DELETE, actions::delete))
-        .merge(on(POST, invoke::invoke));
-    let package = on(GET, packages::get).merge(on(PUT, packages::put)).merge(on(DELETE, packages::delete));
-    let any = GET.or(PUT).or(DELETE).or(POST);
-    let web = any.or(MethodFilter::PATCH).or(MethodFilter::HEAD).or(MethodFilter::OPTIONS);
-    Router::new()
-        .route("/", on(GET, about::root))
-        .route("/api/v1", on(GET, about::version))
-        .route("/api/v1/", on(GET, about::version))
-        .route("/api/v1/namespaces", on(GET, about::namespaces))
-        .route("/api/v1/namespaces/{namespace}/limits", on(GET, about::limits))
-        .route("/api/v1/web/{*path}", axum::routing::on(web, web::serve))
-        .route("/api/v1/namespaces/{namespace}/packages", on(GET, packages::list))
-        .route("/api/v1/namespaces/{namespace}/packages/{name}", package)
-        .route("/api/v1/namespaces/{namespace}/triggers", on(GET, unsupported::list_triggers))
-        .route("/api/v1/namespaces/{namespace}/triggers/{*name}", on(any, unsupported::trigger))
-        .route("/api/v1/namespaces/{namespace}/rules", on(GET, unsupported::list_rules))
-        .route("/api/v1/namespaces/{namespace}/rules/{*name}", on(any, unsupported::rule))
-        .route("/api/v1/namespaces/{namespace}/actions", on(GET, actions::list))
-        .route("/api/v1/namespaces/{namespace}/actions/{name}", action.clone())
-        .route("/api/v1/namespaces/{namespace}/actions/{package}/{name}", action)
-        .route("/api/v1/namespaces/{namespace}/activations", on(GET, activations::list))
-        .route("/api/v1/namespaces/{namespace}/activations/{id}", on(GET, activations::get))
-        .route("/api/v1/namespaces/{namespace}/activations/{id}/logs", on(GET, activations::logs))
-        .route("/api/v1/namespaces/{namespace}/activations/{id}/result", on(GET, activations::result))
+fn mesh_routes() -> Vec<Route<Front>> {
+    vec![
+        route(GET, "/mesh/v1/members", mesh::members),
+        route(GET, "/mesh/v1/containers", mesh::containers),
+        route(POST, "/mesh/v1/containers/{id}/pause", mesh::pause),
+        route(POST, "/mesh/v1/containers/{id}/remove", mesh::remove),
+        route(GET, "/mesh/v1/leases", mesh::leases),
+        route(POST, "/mesh/v1/leases/{id}/release", mesh::release),
+        route(GET, "/mesh/v1/intents", mesh::intents),
+        route(POST, "/mesh/v1/intents/{id}/veto", mesh::veto),
+        route(GET, "/mesh/v1/entities", mesh::entities),
+        route(GET, "/mesh/v1/status", mesh::status),
+        route(POST, "/mesh/v1/drain", mesh::drain),
+        route(POST, "/mesh/v1/leave", mesh::leave),
+        route(GET, "/mesh/v1/faults", faults::shown),
+        route(POST, "/mesh/v1/faults", faults::change),
+        route(DELETE, "/mesh/v1/faults", faults::heal),
+        route(GET, "/mesh/v1/events", events::events),
+        route(GET, "/livez", health::livez),
+        route(GET, "/readyz", health::readyz),
+        route(GET, "/metrics", health::metrics),
+    ]
 }
 
-fn with_node(routes: Router<Shared>, node: Node, desk: ApiState) -> Router {
-    routes
-        .fallback(no_such_path::<Shared>)
-        .method_not_allowed_fallback(no_such_method::<Shared>)
-        .with_state(Arc::new(Front { node, desk, uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)) }))
+fn openwhisk_routes() -> Vec<Route<Front>> {
+    vec![
+        route(GET, "/", about::root),
+        route(GET, "/api/v1", about::version),
+        route(GET, "/api/v1/namespaces", about::namespaces),
+        route(GET, "/api/v1/namespaces/{namespace}/limits", about::limits),
+        route(WEB, "/api/v1/web/{*path}", web::serve).cross_site(),
+        route(GET, "/api/v1/namespaces/{namespace}/packages", packages::list),
+        route(GET, "/api/v1/namespaces/{namespace}/packages/{name}", packages::get),
+        route(PUT, "/api/v1/namespaces/{namespace}/packages/{name}", packages::put),
+        route(DELETE, "/api/v1/namespaces/{namespace}/packages/{name}", packages::delete),
+        route(GET, "/api/v1/namespaces/{namespace}/triggers", unsupported::list_triggers),
+        route(REST, "/api/v1/namespaces/{namespace}/triggers/{*name}", unsupported::trigger),
+        route(GET, "/api/v1/namespaces/{namespace}/rules", unsupported::list_rules),
+        route(REST, "/api/v1/namespaces/{namespace}/rules/{*name}", unsupported::rule),
+        route(GET, "/api/v1/namespaces/{namespace}/actions", actions::list),
+        route(GET, "/api/v1/namespaces/{namespace}/actions/{name}", actions::get),
+        route(PUT, "/api/v1/namespaces/{namespace}/actions/{name}", actions::put),
+        route(DELETE, "/api/v1/namespaces/{namespace}/actions/{name}", actions::delete),
+        route(POST, "/api/v1/namespaces/{namespace}/actions/{name}", invoke::invoke),
+        route(GET, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", actions::get),
+        route(PUT, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", actions::put),
+        route(DELETE, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", actions::delete),
+        route(POST, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", invoke::invoke),
+        route(GET, "/api/v1/namespaces/{namespace}/activations", activations::list),
+        route(GET, "/api/v1/namespaces/{namespace}/activations/{id}", activations::get),
+        route(GET, "/api/v1/namespaces/{namespace}/activations/{id}/logs", activations::logs),
+        route(GET, "/api/v1/namespaces/{namespace}/activations/{id}/result", activations::result),
+    ]
 }

@@ -1,6 +1,6 @@
 //! `…/packages`: create, update, get, list and delete packages and bindings.
 
-use axum::http::StatusCode;
+use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -20,19 +20,19 @@ const WHAT: &str = "the package";
 /// The annotation that names a binding's package.
 const BINDING: &str = "binding";
 
-pub(super) async fn list(front: Shared, asked: Request) -> Answer {
-    let packages = front.node.registry().collection(Collection::Packages, asked.namespace()?);
-    entities::list(&asked, "packages", &packages, summary)
+pub(super) async fn list(front: Shared, request: Request) -> Answer {
+    let packages = front.node.registry().collection(Collection::Packages, request.namespace()?);
+    entities::list(&request, "packages", &packages, summary)
 }
 
 /// A binding is shown with the actions and parameters of its package. `inherit=false` shows the entity as it was put.
-pub(super) async fn get(front: Shared, asked: Request) -> Answer {
-    let (namespace, name) = (asked.namespace()?, asked.path("name")?);
+pub(super) async fn get(front: Shared, request: Request) -> Answer {
+    let (namespace, name) = (request.namespace()?, request.path("name")?);
     let missing = |error| match error {
         RegistryError::NotFound { namespace, name, .. } => ApiError::NoPackage { namespace, name },
         other => other.into(),
     };
-    if !asked.query().flag("inherit", true)? {
+    if !request.query().flag("inherit", true)? {
         let entry = front.node.find_entry(Collection::Packages, namespace, name).await.map_err(missing)?;
         return json(StatusCode::OK, &whole(&entry));
     }
@@ -47,16 +47,16 @@ pub(super) async fn get(front: Shared, asked: Request) -> Answer {
     json(StatusCode::OK, &shown)
 }
 
-pub(super) async fn put(front: Shared, mut asked: Request) -> Answer {
-    let body = asked.read(&Intake::new(WHAT, METADATA_BODY_BYTES, "pass large values with each invocation")).await?;
+pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
+    let body = request.read(&Intake::new(WHAT, METADATA_BODY_BYTES, "pass large values with each invocation")).await?;
     let change = parse(&body)?;
-    let entry = Detached::new(entities::put(front, asked, change, None)).await?;
+    let entry = Detached::new(entities::put(front, request, change, None)).await?;
     json(StatusCode::OK, &whole(&entry))
 }
 
-pub(super) async fn delete(front: Shared, asked: Request) -> Answer {
-    let force = asked.query().flag("force", false)?;
-    let (namespace, name) = (asked.namespace()?.to_owned(), asked.entity_name()?);
+pub(super) async fn delete(front: Shared, request: Request) -> Answer {
+    let force = request.query().flag("force", false)?;
+    let (namespace, name) = (request.namespace()?.to_owned(), request.entity_name()?);
     let entry = Detached::new(async move { front.node.delete_package(&namespace, &name, force).await }).await?;
     json(StatusCode::OK, &whole(&entry))
 }

@@ -6,40 +6,26 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::Router;
-use hyper::Uri;
-use hyper::body::Incoming;
-use hyper::header::{CONNECTION, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use embermesh_http::Stream;
+use embermesh_http::server::Connection;
 use socket2::{SockFilter, SockRef};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
-use tower::Service;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::hang_up::Watched;
-use super::request::SentUri;
+use super::request::ApiState;
+use super::router::Router;
 
 /// Further connections wait in the listener's backlog.
 const MAX_CONNECTIONS: usize = 4096;
 /// The timeout from one response until the next request's headers are complete.
 const IDLE: Duration = Duration::from_secs(75);
-/// The buffer limit for a request's headers, and for one read of its body.
-const MAX_BUFFER_BYTES: usize = 64 << 10;
 /// The grace period at shutdown for requests still in transit. They get a response, even if it is a refusal.
 const LAST_CALLS: Duration = Duration::from_millis(250);
 /// How long shutdown waits for in-flight requests.
 const CLOSING: Duration = Duration::from_secs(5);
-/// The time and size limits for discarding the rest of a rejected request.
-const REST_TIME: Duration = Duration::from_secs(5);
-const REST_BYTES: u64 = 128 << 20;
 /// The retry delay after a failed accept. The likely cause is a lack of file descriptors.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// A BPF filter that blocks new connections. It loads the TCP flags byte and drops the packet if SYN is set.
@@ -50,24 +36,22 @@ const NO_NEW_CONNECTIONS: [SockFilter; 4] = [
     SockFilter::new(0x06, 0, 0, u32::MAX),
 ];
 
-/// Serves clients that are not `barred` until `shutdown`. Then stops accepting, cancels `closing`, and waits briefly
+/// Serves clients that are not `barred` until `shutdown`. Then stops accepting, closes the state, and waits briefly
 /// for in-flight requests.
-pub(super) async fn run(
+pub(super) async fn run<S: AsRef<ApiState> + Send + Sync + 'static>(
     listener: TcpListener,
-    router: Router,
+    router: Arc<Router<S>>,
     barred: impl Fn(IpAddr) -> bool + Send + Sync,
-    closing: CancellationToken,
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    let mut connections = Connections { router, barred, closing, last_calls: Arc::default(), all: JoinSet::new() };
+    let mut connections = Connections { router, barred, all: JoinSet::new() };
     tokio::select! {
         () = shutdown => {}
         never = connections.accept(&listener) => match never {},
     }
-    connections.last_calls.store(true, Ordering::Relaxed);
+    connections.router.state().closing().cancel();
     connections.take_in_the_rest(listener);
-    let Connections { closing, all: mut connections, .. } = connections;
-    closing.cancel();
+    let mut connections = connections.all;
     let all_ended = async { while connections.join_next().await.is_some() {} };
     if timeout(CLOSING, all_ended).await.is_err() {
         tracing::warn!(connections = connections.len(), "shutdown timed out; aborting in-flight requests");
@@ -75,17 +59,14 @@ pub(super) async fn run(
     }
 }
 
-struct Connections<B> {
-    router: Router,
+struct Connections<S, B> {
+    router: Arc<Router<S>>,
     /// Selects the client addresses whose connections are closed without a response.
     barred: B,
-    closing: CancellationToken,
-    /// Set at shutdown. Each response then closes its connection.
-    last_calls: Arc<AtomicBool>,
     all: JoinSet<()>,
 }
 
-impl<B: Fn(IpAddr) -> bool> Connections<B> {
+impl<S: AsRef<ApiState> + Send + Sync + 'static, B: Fn(IpAddr) -> bool> Connections<S, B> {
     async fn accept(&mut self, listener: &TcpListener) -> Infallible {
         let mut fails = false;
         loop {
@@ -126,99 +107,50 @@ impl<B: Fn(IpAddr) -> bool> Connections<B> {
     }
 
     fn take(&mut self, stream: TcpStream, from: SocketAddr) {
-        let Self { router, barred, closing, last_calls, .. } = self;
-        if barred(from.ip()) {
+        if (self.barred)(from.ip()) {
             tracing::debug!(%from, "a container called the API: it gets no answer");
             return;
         }
-        self.all.spawn(connection(stream, router.clone(), closing.clone(), last_calls.clone()));
-    }
-}
-
-async fn connection(stream: TcpStream, router: Router, closing: CancellationToken, last_calls: Arc<AtomicBool>) {
-    if stream.set_nodelay(true).is_err() {
-        // The connection is already closed.
-        return;
-    }
-    let stream = Watched::new(stream);
-    if answer_calls(&stream, router, &closing, &last_calls).await {
-        tokio::select! {
-            () = read_the_rest(stream.into_stream()) => {}
-            () = closed(&closing) => {}
+        // This fails only if the client has left already.
+        if stream.set_nodelay(true).is_ok() {
+            self.all.spawn(connection(stream, self.router.clone()));
         }
     }
 }
 
-/// Returns when shutdown has begun and the `LAST_CALLS` grace period has passed.
-async fn closed(closing: &CancellationToken) {
-    closing.cancelled().await;
-    sleep(LAST_CALLS).await;
-}
-
-/// Serves requests until the connection ends. Returns false if server shutdown or `hung_up` ended it.
-async fn answer_calls(stream: &Watched, router: Router, closing: &CancellationToken, last_calls: &AtomicBool) -> bool {
-    let service = service_fn(move |request: hyper::Request<Incoming>| {
-        let answer = router.clone().call(normalised(request));
-        async move {
-            let mut answer = stream.answering(answer).await?;
-            if last_calls.load(Ordering::Relaxed) {
-                answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-            }
-            Ok::<_, Infallible>(answer)
-        }
+/// Answers the requests of one connection. The handler of a client that has left is dropped.
+pub(super) async fn connection<S: AsRef<ApiState>>(stream: impl Stream + 'static, router: Arc<Router<S>>) {
+    let mut connection = Connection::new(stream);
+    // A token of its own, so that connections share no lock.
+    let closing = router.state().closing().child_token();
+    let mut closed = pin!(async {
+        closing.cancelled().await;
+        sleep(LAST_CALLS).await;
     });
-    // Allow half-closed connections. `hung_up` detects clients that have really disconnected.
-    let mut connection = pin!(http().half_close(true).serve_connection(TokioIo::new(stream), service));
-    // Connection errors need no handling: an abandoned request is cancelled when its future is dropped.
-    tokio::select! {
-        biased;
-        _ = connection.as_mut() => true,
-        () = closed(closing) => {
-            connection.as_mut().graceful_shutdown();
-            let _ = connection.await;
-            false
+    let mut idle = pin!(sleep(IDLE));
+    loop {
+        let request = tokio::select! {
+            biased;
+            request = connection.next_request() => request,
+            () = &mut idle => return,
+            () = &mut closed => return,
+        };
+        let Some(request) = request else { break };
+        let mut response = tokio::select! {
+            biased;
+            response = router.answer(request) => response,
+            () = connection.hung_up() => return,
+        };
+        response.add_date();
+        response.close |= closing.is_cancelled();
+        if !connection.respond(response).await {
+            break;
         }
-        () = stream.hung_up() => false,
+        idle.as_mut().reset(Instant::now() + IDLE);
     }
-}
-
-/// A connection builder with the common timeout and buffer limit.
-pub(super) fn http() -> http1::Builder {
-    let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(IDLE).max_buf_size(MAX_BUFFER_BYTES);
-    builder
-}
-
-/// The request with its path as the router expects it.
-pub(super) fn normalised(mut request: hyper::Request<Incoming>) -> hyper::Request<Incoming> {
-    if let Some(plain) = without_empty_parts(request.uri()) {
-        let sent = std::mem::replace(request.uri_mut(), plain);
-        request.extensions_mut().insert(SentUri(sent));
-    }
-    request
-}
-
-/// Removes redundant slashes, or returns `None` if there are none. A base URL with a trailing slash yields `//api/v1/`.
-fn without_empty_parts(uri: &Uri) -> Option<Uri> {
-    let path = uri.path();
-    if path.len() <= 1 || !(path.ends_with('/') || path.contains("//")) {
-        return None;
-    }
-    let mut plain: String = path.split('/').filter(|part| !part.is_empty()).flat_map(|part| ["/", part]).collect();
-    if plain.is_empty() {
-        plain.push('/');
-    }
-    if let Some(query) = uri.query() {
-        plain = format!("{plain}?{query}");
-    }
-    plain.parse().ok()
-}
-
-/// Discards remaining input before closing. A request may be rejected before its body has arrived. With an immediate
-/// close, a client that is still sending would see a reset instead of the response.
-async fn read_the_rest(mut stream: TcpStream) {
-    if stream.shutdown().await.is_ok() {
-        let _ = timeout(REST_TIME, tokio::io::copy(&mut stream.take(REST_BYTES), &mut tokio::io::sink())).await;
+    tokio::select! {
+        () = connection.close() => {}
+        () = closed => {}
     }
 }
 
@@ -231,11 +163,16 @@ fn concerns_one_connection(error: &io::Error) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use axum::routing::get;
+    use http::StatusCode;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::sync::oneshot;
     use tokio::task::JoinHandle;
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
+    use crate::api::GET;
+    use crate::api::router::tests::routes;
+    use crate::api::router::{Route, route};
 
     const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -246,17 +183,28 @@ mod tests {
         task: JoinHandle<()>,
     }
 
-    async fn start(router: Router) -> Server {
-        start_barring(router, |_| false).await
+    fn get<F>(path: &'static str, text: impl FnOnce() -> F + Clone + Send + Sync + 'static) -> Route<ApiState>
+    where
+        F: Future<Output = &'static str> + Send + 'static,
+    {
+        route(GET, path, move |_, _| {
+            let text = text.clone()();
+            async { Ok(embermesh_http::Response::new(StatusCode::OK, text.await)) }
+        })
     }
 
-    async fn start_barring(router: Router, barred: fn(IpAddr) -> bool) -> Server {
+    async fn start(routes: Vec<Route<ApiState>>) -> Server {
+        start_barring(routes, |_| false).await
+    }
+
+    async fn start_barring(routes: Vec<Route<ApiState>>, barred: fn(IpAddr) -> bool) -> Server {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel();
-        let closing = CancellationToken::new();
+        let router = Router::new(routes, ApiState::new(true));
+        let closing = router.state().closing().clone();
         let shutdown = async { stopped.await.unwrap_or(()) };
-        let task = tokio::spawn(run(listener, router, barred, closing.clone(), shutdown));
+        let task = tokio::spawn(run(listener, router, barred, shutdown));
         Server { address, stop, closing, task }
     }
 
@@ -281,7 +229,7 @@ mod tests {
             goes.cancelled().await;
             "done"
         };
-        let server = start(Router::new().route("/", get(slow))).await;
+        let server = start(vec![get("/", slow)]).await;
         let idle = TcpStream::connect(server.address).await.unwrap();
         let busy = say(server.address, "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
         timeout(DEADLINE, wait.cancelled()).await.unwrap();
@@ -298,7 +246,7 @@ mod tests {
     /// The runtime has one thread, so the new connection is still in the backlog at shutdown.
     #[tokio::test]
     async fn calls_that_are_on_their_way_as_the_server_ends_are_answered() {
-        let server = start(Router::new().route("/", get(async || "ok"))).await;
+        let server = start(vec![get("/", async || "ok")]).await;
         let mut kept = say(server.address, "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
         let mut answer = [0; 1024];
         assert!(timeout(DEADLINE, kept.read(&mut answer)).await.unwrap().unwrap() > 0);
@@ -320,7 +268,7 @@ mod tests {
     #[tokio::test]
     async fn who_is_barred_is_hung_up_on_and_others_are_served() {
         const BARRED: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 2));
-        let server = start_barring(Router::new().route("/", get(async || "ok")), |from| from == BARRED).await;
+        let server = start_barring(vec![get("/", async || "ok")], |from| from == BARRED).await;
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::new(BARRED, 0)).unwrap();
         // The client sends nothing, because a close with unread data would cause a reset.
@@ -338,7 +286,7 @@ mod tests {
             sleep(Duration::from_millis(1_600)).await;
             "slow"
         };
-        let server = start(Router::new().route("/", get(async || "ok")).route("/slow", get(slow))).await;
+        let server = start(vec![get("/", async || "ok"), get("/slow", slow)]).await;
         let call = |path: &str| format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
         for calls in [vec!["/"], vec!["/", "/slow", "/"]] {
             let said: String = calls.iter().map(|path| call(path)).collect();
@@ -371,8 +319,9 @@ mod tests {
             let _guard = guard.lock().unwrap().take();
             began_too.cancel();
             begins.cancelled().await;
+            "never"
         };
-        let server = start(Router::new().route("/", get(stuck))).await;
+        let server = start(vec![get("/", stuck)]).await;
         let client = say(server.address, "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
         timeout(DEADLINE, began.cancelled()).await.unwrap();
         drop(client);
@@ -383,8 +332,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_sends_too_much_still_reads_why_that_is_refused() {
-        use crate::api::request::{ApiState, tests::router};
-        let server = start(router(ApiState::new(true))).await;
+        let server = start(routes()).await;
         let head = "POST /_/x HTTP/1.1\r\nHost: localhost\r\nContent-Length: 8388608\r\n";
         let whole = say(server.address, &format!("{head}\r\n{}", "x".repeat(8 << 20))).await;
         let asking = say(server.address, &format!("{head}Expect: 100-continue\r\n\r\n")).await;
@@ -399,8 +347,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_is_refused_before_it_has_sent_all_still_reads_why() {
-        use crate::api::request::{ApiState, tests::router};
-        let server = start(router(ApiState::new(true))).await;
+        let server = start(routes()).await;
         let foreign = "POST /_/x HTTP/1.1\r\nOrigin: https://example.org";
         for (call, status) in [
             ("POST /nowhere/at/all HTTP/1.1", "404"),
@@ -417,24 +364,9 @@ mod tests {
         timeout(DEADLINE, server.task).await.unwrap().unwrap();
     }
 
-    #[test]
-    fn slashes_that_say_nothing_are_left_out_of_a_path() {
-        for (asked, plain) in [
-            ("/api/v1/namespaces/?limit=1//", Some("/api/v1/namespaces?limit=1//")),
-            ("//api//v1", Some("/api/v1")),
-            ("//", Some("/")),
-            ("/", None),
-            ("/api/v1?a=//", None),
-            ("/a%2F%2Fb", None),
-        ] {
-            let uri = Uri::builder().path_and_query(asked).build().unwrap();
-            assert_eq!(without_empty_parts(&uri).map(|uri| uri.to_string()).as_deref(), plain, "{asked}");
-        }
-    }
-
     #[tokio::test]
     async fn connections_are_kept_and_answers_leave_at_once() {
-        let server = start(Router::new().route("/", get(async || "ok"))).await;
+        let server = start(vec![get("/", async || "ok")]).await;
         let mut stream = TcpStream::connect(server.address).await.unwrap();
         for _ in 0..3 {
             stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();

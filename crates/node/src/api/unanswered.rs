@@ -1,18 +1,16 @@
 //! Reports the nodes that did not respond to a mesh-wide query.
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use embermesh_core::NodeId;
+use embermesh_http::Headers;
 
-pub(super) const UNANSWERED: HeaderName = HeaderName::from_static("x-embermesh-unanswered");
+const UNANSWERED: &str = "x-embermesh-unanswered";
 /// Further nodes are only counted, because clients limit header sizes.
 const MOST_NAMED: usize = 50;
 
 /// Adds the header that lists `nodes`, unless the list is empty.
-pub(super) fn tell(headers: &mut HeaderMap, nodes: &[NodeId]) {
-    if !nodes.is_empty()
-        && let Ok(names) = HeaderValue::from_str(&names(nodes))
-    {
-        headers.insert(UNANSWERED, names);
+pub(super) fn add_header(headers: &mut Headers, nodes: &[NodeId]) {
+    if !nodes.is_empty() {
+        headers.append(UNANSWERED, names(nodes));
     }
 }
 
@@ -32,9 +30,9 @@ mod tests {
     fn silent_nodes_are_named_and_very_many_are_counted() {
         let nodes: Vec<_> = (0..600).map(|n| NodeId::new(&format!("a-node-with-a-long-name-{n}"))).collect();
         let shown = |nodes: &[NodeId]| {
-            let mut headers = HeaderMap::new();
-            tell(&mut headers, nodes);
-            headers.get(UNANSWERED).map(|names| names.to_str().unwrap_or_default().to_owned())
+            let mut headers = Headers::default();
+            add_header(&mut headers, nodes);
+            headers.text(UNANSWERED).map(str::to_owned)
         };
         assert_eq!(shown(&[]), None);
         assert_eq!(shown(&["n3", "n4"].map(NodeId::new)).as_deref(), Some("n3,n4"));

@@ -1,26 +1,26 @@
 //! The parts of OpenWhisk's API that Embermesh lacks. Their lists are empty, since `wsk list` asks for them, and every
 //! other call is refused with the feature's name.
 
-use axum::http::{Method, StatusCode};
+use http::{Method, StatusCode};
 
 use super::error::ApiError;
 use super::request::{Answer, Request};
 use super::{Shared, action_json, entities};
 
-pub(super) async fn list_triggers(_front: Shared, asked: Request) -> Answer {
-    entities::list(&asked, "triggers", &[], action_json::summary)
+pub(super) async fn list_triggers(_front: Shared, request: Request) -> Answer {
+    entities::list(&request, "triggers", &[], action_json::summary)
 }
 
-pub(super) async fn list_rules(_front: Shared, asked: Request) -> Answer {
-    entities::list(&asked, "rules", &[], action_json::summary)
+pub(super) async fn list_rules(_front: Shared, request: Request) -> Answer {
+    entities::list(&request, "rules", &[], action_json::summary)
 }
 
-pub(super) async fn trigger(_front: Shared, asked: Request) -> Answer {
-    Err(refusal(&asked, "triggers and feeds"))
+pub(super) async fn trigger(_front: Shared, request: Request) -> Answer {
+    Err(refusal(&request, "triggers and feeds"))
 }
 
-pub(super) async fn rule(_front: Shared, asked: Request) -> Answer {
-    Err(refusal(&asked, "rules"))
+pub(super) async fn rule(_front: Shared, request: Request) -> Answer {
+    Err(refusal(&request, "rules"))
 }
 
 /// The refusal for a missing action that OpenWhisk's clients call to set up a feed or an API route.
@@ -34,7 +34,7 @@ pub(super) fn system_action(namespace: &str, name: &str) -> Option<ApiError> {
 }
 
 /// Clients that clean up expect a 404 for an entity that does not exist.
-fn refusal(asked: &Request, feature: &'static str) -> ApiError {
-    let status = if asked.method() == Method::PUT { StatusCode::BAD_REQUEST } else { StatusCode::NOT_FOUND };
+fn refusal(request: &Request, feature: &'static str) -> ApiError {
+    let status = if request.method() == Method::PUT { StatusCode::BAD_REQUEST } else { StatusCode::NOT_FOUND };
     ApiError::Unsupported { feature, status }
 }

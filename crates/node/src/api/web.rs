@@ -5,19 +5,15 @@
 
 use std::time::Duration;
 
-use axum::extract::State;
-use axum::http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    ACCESS_CONTROL_REQUEST_HEADERS, CONTENT_SECURITY_POLICY, CONTENT_TYPE,
-};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
-use axum::response::Response;
 use bytes::Bytes;
+use embermesh_http::Headers;
+use http::{Method, StatusCode};
 
 use super::body::Intake;
 use super::error::ApiError;
 use super::invoke::{MAX_WAIT_MS, of_activation};
-use super::request::{ANY_ORIGIN, Answer, Request, empty};
+use super::request::{Answer, Request, empty};
+use super::router::refusal;
 use super::{Shared, unsupported};
 use crate::guest::GUEST;
 use crate::invocation::{Call, Invoked, Wait};
@@ -34,43 +30,44 @@ mod url;
 pub(super) use error::WebError;
 use url::WebUrl;
 
-const METHODS: HeaderValue = HeaderValue::from_static("OPTIONS, GET, DELETE, POST, PUT, HEAD, PATCH");
-const HEADERS: HeaderValue =
-    HeaderValue::from_static("Authorization, Origin, X-Requested-With, Content-Type, Accept, User-Agent");
+const POLICY: &str = "content-security-policy";
+const METHODS: &str = "OPTIONS, GET, DELETE, POST, PUT, HEAD, PATCH";
+const HEADERS: &str = "Authorization, Origin, X-Requested-With, Content-Type, Accept, User-Agent";
 /// A policy that allows a page's usual features but denies it the API's origin.
-const SANDBOX: HeaderValue = HeaderValue::from_static(
-    "sandbox allow-scripts allow-forms allow-modals allow-popups allow-popups-to-escape-sandbox allow-downloads",
-);
+const SANDBOX: &str =
+    "sandbox allow-scripts allow-forms allow-modals allow-popups allow-popups-to-escape-sandbox allow-downloads";
 
-pub(super) async fn serve(State(front): State<Shared>, mut asked: Request) -> Response {
-    let (answer, default_cors) = match exported(&front, asked.sent_path()).await {
+pub(super) async fn serve(front: Shared, mut request: Request) -> Answer {
+    let (answer, default_cors) = match exported(&front, request.sent_path()).await {
         Ok((url, target)) if target.action.has_flag(CUSTOM_OPTIONS) => {
-            (run(&front, &mut asked, url, target).await, false)
+            (run(&front, &mut request, url, target).await, false)
         }
-        Ok(_) if asked.method() == Method::OPTIONS => (Ok(empty(StatusCode::OK)), true),
-        Ok((url, target)) => (run(&front, &mut asked, url, target).await, true),
+        Ok(_) if request.method() == Method::OPTIONS => (Ok(empty(StatusCode::OK)), true),
+        Ok((url, target)) => (run(&front, &mut request, url, target).await, true),
         Err(error) => (Err(error), true),
     };
-    let mut response = asked.respond(answer);
-    let headers = response.headers_mut();
+    let mut response = answer.unwrap_or_else(|error| refusal(&error, request.transaction()));
+    let headers = &mut response.headers;
     if default_cors {
-        add_cors(headers, asked.headers());
+        add_cors(headers, request.headers());
     }
     // Without the sandbox, a script injected into the page (through its query, say) could use the whole API.
-    if headers.get(CONTENT_TYPE).is_some_and(media::may_run_scripts) && front.desk.trusts_page_of(&asked) {
+    if headers.get("content-type").is_some_and(media::may_run_scripts) && front.state.trusts_page_of(&request) {
         sandbox(headers);
     }
-    response
+    Ok(response)
 }
 
 /// Adds the sandbox policy unless the action set its own `sandbox` directive. The action's other policies stay in
 /// force, because browsers apply all of them.
-fn sandbox(headers: &mut HeaderMap) {
-    let policies = headers.get_all(CONTENT_SECURITY_POLICY).iter().filter_map(|policy| policy.to_str().ok());
-    let mut directives =
-        policies.flat_map(|policy| policy.split([';', ','])).filter_map(|text| text.split_whitespace().next());
-    if !directives.any(|name| name.eq_ignore_ascii_case("sandbox")) {
-        headers.append(CONTENT_SECURITY_POLICY, SANDBOX);
+fn sandbox(headers: &mut Headers) {
+    let policies = headers.get_all(POLICY).filter_map(|policy| str::from_utf8(policy).ok());
+    let has_sandbox = policies
+        .flat_map(|policy| policy.split([';', ',']))
+        .filter_map(|text| text.split_whitespace().next())
+        .any(|name| name.eq_ignore_ascii_case("sandbox"));
+    if !has_sandbox {
+        headers.append(POLICY, SANDBOX);
     }
 }
 
@@ -83,19 +80,19 @@ async fn exported(front: &Shared, path: &str) -> Result<(WebUrl, Target), ApiErr
     }
 }
 
-async fn run(front: &Shared, asked: &mut Request, url: WebUrl, target: Target) -> Answer {
+async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target) -> Answer {
     // The guest's key is public, so it counts only from callers that may use the REST API anyway.
-    let user = auth::user(asked.headers()).filter(|_| front.desk.admits(asked));
+    let user = auth::user(request.headers()).filter(|_| front.state.admits(request));
     // A browser sends no credentials with a preflight.
-    if asked.method() != Method::OPTIONS {
-        auth::check(&target.action, asked.headers(), user)?;
+    if request.method() != Method::OPTIONS {
+        auth::check(&target.action, request.headers(), user)?;
     }
-    let body = read_body(front, asked).await?;
+    let body = read_body(front, request).await?;
     let http = argument::Http {
-        method: asked.method(),
-        headers: asked.headers(),
+        method: request.method(),
+        headers: &request.headers().to_map(),
         path: &url.rest,
-        query: asked.query().as_str(),
+        query: request.query().as_str(),
         body,
         user,
     };
@@ -103,34 +100,40 @@ async fn run(front: &Shared, asked: &mut Request, url: WebUrl, target: Target) -
         params: if target.action.has_flag(RAW_HTTP) { http.raw() } else { http.parsed()? },
         namespace: url.namespace,
         name: url.name,
-        transaction_id: asked.transaction().to_owned(),
+        transaction_id: request.transaction().to_owned(),
         subject: GUEST.to_owned(),
     };
     let wait = Wait::For(Duration::from_millis(MAX_WAIT_MS));
     let (response, activation_id) = match front.node.run_call(target, call, wait).await? {
         Invoked::Ended(record) => {
-            (response::of(&record.response, url.extension, asked.headers()), record.activation_id)
+            (response::of(&record.response, url.extension, request.headers()), record.activation_id.clone())
         }
         Invoked::Accepted { activation_id } => (Err(WebError::NotReady), activation_id),
     };
-    let response = response.unwrap_or_else(|error| ApiError::from(error).response(asked.transaction()));
+    let response = response.unwrap_or_else(|error| ApiError::from(error).response(request.transaction()));
     Ok(of_activation(response, &activation_id))
 }
 
-async fn read_body(front: &Shared, asked: &mut Request) -> Result<Bytes, ApiError> {
+async fn read_body(front: &Shared, request: &mut Request) -> Result<Bytes, ApiError> {
     let intake = Intake::new(argument::BODY, front.node.limits().payload_max.bytes(), "Pass large data by reference.");
-    asked.read_bytes(&intake).await.map_err(|error| match error {
+    request.read_bytes(&intake).await.map_err(|error| match error {
         ApiError::TooLarge { bytes, limit, advice, .. } => WebError::TooLarge { bytes, limit, advice }.into(),
         other => other,
     })
 }
 
 /// Allows every site. A header that the action has set stays, since browsers refuse two of them.
-fn add_cors(response: &mut HeaderMap, request: &HeaderMap) {
-    response.entry(ACCESS_CONTROL_ALLOW_ORIGIN).or_insert(ANY_ORIGIN);
-    response.entry(ACCESS_CONTROL_ALLOW_METHODS).or_insert(METHODS);
-    let wanted = request.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
-    response.entry(ACCESS_CONTROL_ALLOW_HEADERS).or_insert(wanted.unwrap_or(HEADERS));
+fn add_cors(response: &mut Headers, request: &Headers) {
+    let wanted = request.text("access-control-request-headers").unwrap_or(HEADERS);
+    for (name, value) in [
+        ("access-control-allow-origin", "*"),
+        ("access-control-allow-methods", METHODS),
+        ("access-control-allow-headers", wanted),
+    ] {
+        if response.get(name).is_none() {
+            response.append(name, value);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -144,9 +147,10 @@ mod tests {
             ("img-src sandbox", true),
             ("img-src *; Sandbox allow-same-origin", false),
         ] {
-            let mut headers = HeaderMap::from_iter([(CONTENT_SECURITY_POLICY, HeaderValue::from_static(own))]);
+            let mut headers = Headers::default();
+            headers.append(POLICY, own);
             sandbox(&mut headers);
-            assert_eq!(headers.values().any(|policy| *policy == SANDBOX), is_added, "{own}");
+            assert_eq!(headers.get_all(POLICY).any(|policy| policy == SANDBOX.as_bytes()), is_added, "{own}");
         }
     }
 }

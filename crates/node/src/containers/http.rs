@@ -8,28 +8,20 @@
 
 use std::fmt;
 use std::fs::File;
-use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::body::{Body, Incoming};
-use hyper::client::conn::{TrySendError, http1};
-use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
-use hyper::{Method, Request, Response, Uri};
-use hyper_util::rt::TokioIo;
+use embermesh_http::client::{self, Connection};
+use embermesh_http::{Headers, Response};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
 use super::Reply;
@@ -95,8 +87,8 @@ impl fmt::Display for Address {
 /// A client for one container, with a bounded LIFO connection pool.
 pub struct Client {
     state: Mutex<State>,
-    /// The agent's epoch, sent with each request. An adopted container rejects requests from older epochs.
-    epoch: Option<HeaderValue>,
+    /// The same for every request.
+    headers: Headers,
     max_idle: usize,
     max_answer_bytes: usize,
 }
@@ -111,18 +103,22 @@ impl Client {
     /// Creates a client. Nothing needs to listen at `address` yet.
     pub fn new(address: Address, max_idle: usize, max_answer_bytes: usize) -> Self {
         let state = State { address: Arc::new(address), idle: Vec::new(), open: true };
-        Self { state: Mutex::new(state), epoch: None, max_idle, max_answer_bytes }
+        let mut headers = Headers::default();
+        headers.append("host", "localhost");
+        headers.append("content-type", "application/json");
+        Self { state: Mutex::new(state), headers, max_idle, max_answer_bytes }
     }
 
-    /// Makes the client send the agent's epoch with each request.
-    pub fn of_epoch(self, epoch: u64) -> Self {
-        Self { epoch: Some(HeaderValue::from(epoch)), ..self }
+    /// Sends the agent's epoch with each call: a container that a newer agent has adopted refuses older ones.
+    pub fn of_epoch(mut self, epoch: u64) -> Self {
+        self.headers.append_number(EPOCH, epoch);
+        self
     }
 
     /// Opens a connection for the first call to use; the error says why nothing accepts one.
     pub async fn warm_up(&self) -> io::Result<()> {
         let address = self.lock().address.clone();
-        let connection = Connection::open(&address).await?;
+        let connection = open(&address).await?;
         self.check_in(connection, &address);
         Ok(())
     }
@@ -166,30 +162,26 @@ impl Client {
         connecting: Connecting,
         sent: &AtomicBool,
     ) -> Result<Answer, CallError> {
-        let mut request = request(path, body);
-        if let Some(epoch) = &self.epoch {
-            request.headers_mut().insert(EPOCH, epoch.clone());
-        }
         // Each retry consumes an idle connection, so the loop ends with a fresh one at the latest.
         loop {
             let (address, idle) = self.check_out();
             let fresh = idle.is_none();
             let mut connection = match idle {
                 Some(connection) => connection,
-                None => connect(&address, connecting).await?,
+                None => Box::pin(connect(&address, connecting)).await?,
             };
             sent.store(true, Ordering::Relaxed);
-            match connection.exchange(request, self.max_answer_bytes).await {
-                Ok(answer) => {
-                    self.check_in(connection, &address);
-                    return Ok(answer);
+            match connection.post(path, &self.headers, &body, self.max_answer_bytes).await {
+                Ok(response) => {
+                    if !response.close {
+                        self.check_in(connection, &address);
+                    }
+                    return answer(response);
                 }
-                Err(Failure::Unsent(_, returned)) if !fresh => {
-                    sent.store(false, Ordering::Relaxed);
-                    request = *returned;
-                }
-                Err(Failure::Unsent(why, _)) => return Err(CallError::NotSent(why)),
-                Err(Failure::Call(error)) => return Err(error),
+                Err(client::Error::NotSent(_)) if !fresh => sent.store(false, Ordering::Relaxed),
+                Err(client::Error::NotSent(why)) => return Err(CallError::NotSent(why.to_string())),
+                Err(client::Error::Lost(why)) => return Err(CallError::Lost(why.to_string())),
+                Err(client::Error::TooLarge) => return Err(CallError::TooLarge { limit: self.max_answer_bytes }),
             }
         }
     }
@@ -204,10 +196,9 @@ impl Client {
         (state.address.clone(), None)
     }
 
-    fn check_in(&self, mut connection: Connection, address: &Arc<Address>) {
-        let usable = connection.is_usable();
+    fn check_in(&self, connection: Connection, address: &Arc<Address>) {
         let mut state = self.lock();
-        if usable && state.open && state.idle.len() < self.max_idle && Arc::ptr_eq(address, &state.address) {
+        if state.open && state.idle.len() < self.max_idle && Arc::ptr_eq(address, &state.address) {
             state.idle.push(connection);
         }
     }
@@ -224,21 +215,13 @@ impl fmt::Debug for Client {
     }
 }
 
-/// A connection's transport.
-trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
-
-type Stream = Box<dyn Wire>;
-
-impl Wire for UnixStream {}
-impl Wire for TcpStream {}
-
-async fn open_stream(address: &Address) -> io::Result<Stream> {
+async fn open(address: &Address) -> io::Result<Connection> {
     Ok(match address {
-        Address::Unix(path) => Box::new(open_unix(path).await?),
+        Address::Unix(path) => Connection::new(open_unix(path).await?),
         Address::Tcp(address) => {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
-            Box::new(stream)
+            Connection::new(stream)
         }
     })
 }
@@ -256,7 +239,7 @@ async fn open_unix(path: &Path) -> io::Result<UnixStream> {
 
 async fn connect(address: &Address, connecting: Connecting) -> Result<Connection, CallError> {
     loop {
-        let error = match Connection::open(address).await {
+        let error = match open(address).await {
             Ok(connection) => return Ok(connection),
             Err(error) => error,
         };
@@ -279,96 +262,14 @@ fn passes(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock || matches!(number, Some(Errno::EMFILE | Errno::ENFILE))
 }
 
-type Payload = Full<Bytes>;
-
-struct Connection {
-    sender: http1::SendRequest<Payload>,
-    driver: Pin<Box<http1::Connection<TokioIo<Stream>, Payload>>>,
-}
-
-enum Failure {
-    Unsent(String, Box<Request<Payload>>),
-    Call(CallError),
-}
-
-impl Connection {
-    async fn open(address: &Address) -> io::Result<Self> {
-        let stream = open_stream(address).await?;
-        let (sender, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        Ok(Self { sender, driver: Box::pin(driver) })
-    }
-
-    /// Whether another request can be sent. Also unregisters the previous caller's waker.
-    fn is_usable(&mut self) -> bool {
-        let mut nobody = Context::from_waker(Waker::noop());
-        self.driver.as_mut().poll(&mut nobody).is_pending() && self.sender.is_ready()
-    }
-
-    async fn exchange(&mut self, request: Request<Payload>, limit: usize) -> Result<Answer, Failure> {
-        // A connection that was opened just now wants one poll before it takes a request.
-        if !self.is_usable() {
-            return Err(Failure::Unsent("it was closed at once".to_owned(), Box::new(request)));
-        }
-        let sent = self.sender.try_send_request(request);
-        let mut answer =
-            pin!(async move { read(sent.await.map_err(unsent_or_lost)?, limit).await.map_err(Failure::Call) });
-        let driver = &mut self.driver;
-        poll_fn(|context| {
-            if let Poll::Ready(outcome) = answer.as_mut().poll(context) {
-                return Poll::Ready(outcome);
-            }
-            let ended = driver.as_mut().poll(context);
-            // Either the driver has just handed over (a part of) the answer, or it never will.
-            match (answer.as_mut().poll(context), ended) {
-                (Poll::Ready(outcome), _) => Poll::Ready(outcome),
-                (Poll::Pending, Poll::Pending) => Poll::Pending,
-                (Poll::Pending, Poll::Ready(ended)) => {
-                    let why = ended.err().map_or_else(|| "closed".to_owned(), |error| error.to_string());
-                    Poll::Ready(Err(Failure::Call(CallError::Lost(why))))
-                }
-            }
-        })
-        .await
-    }
-}
-
-fn unsent_or_lost(mut error: TrySendError<Request<Payload>>) -> Failure {
-    match error.take_message() {
-        Some(request) => Failure::Unsent(error.error().to_string(), Box::new(request)),
-        None => Failure::Call(CallError::Lost(error.error().to_string())),
-    }
-}
-
-fn request(path: &'static str, body: Bytes) -> Request<Payload> {
-    let mut request = Request::new(Full::new(body));
-    *request.method_mut() = Method::POST;
-    *request.uri_mut() = Uri::from_static(path);
-    let headers = request.headers_mut();
-    headers.insert(HOST, HeaderValue::from_static("localhost"));
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    request
-}
-
-async fn read(response: Response<Incoming>, limit: usize) -> Result<Answer, CallError> {
-    let (head, body) = response.into_parts();
-    if body.size_hint().lower() > limit as u64 {
-        return Err(CallError::TooLarge { limit });
-    }
-    let body = Limited::new(body, limit).collect().await.map_err(|error| {
-        if error.is::<LengthLimitError>() { CallError::TooLarge { limit } } else { CallError::Lost(error.to_string()) }
-    })?;
-    let body = body.to_bytes();
-    if head.headers.contains_key(NOT_BEGUN) {
+fn answer(Response { status, headers, body, .. }: Response<Bytes>) -> Result<Answer, CallError> {
+    if headers.get(NOT_BEGUN).is_some() {
         return Err(CallError::NotBegun(String::from_utf8_lossy(&body).into_owned()));
     }
-    let text = |name| head.headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    let log_lines = headers.text(LOG_LINES).and_then(|lines| lines.parse().ok());
     Ok(Answer {
-        socket: text(SOCKET).map(PathBuf::from),
-        reply: Reply {
-            status: head.status.as_u16(),
-            log_lines: text(LOG_LINES).and_then(|lines| lines.parse().ok()),
-            body,
-        },
+        socket: headers.text(SOCKET).map(PathBuf::from),
+        reply: Reply { status: status.as_u16(), log_lines, body },
     })
 }
 

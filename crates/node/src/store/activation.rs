@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::annotations::Annotations;
 use crate::registry::action::KeyValue;
 
 /// An activation that has ended. Times are Unix time in milliseconds.
@@ -32,7 +33,7 @@ pub struct ActivationRecord {
     #[serde(default)]
     pub logs: Vec<String>,
     #[serde(default)]
-    pub annotations: Vec<KeyValue>,
+    pub annotations: Annotations,
     pub response: ActivationResponse,
 }
 
@@ -128,7 +129,7 @@ impl ActivationRecord {
             end_ms: Some(self.end_ms),
             duration_ms: Some(self.duration_ms),
             publish: self.publish,
-            annotations: self.annotations.clone(),
+            annotations: self.annotations.to_vec(),
             status_code: Some(self.response.status.code()),
             unfinished: None,
         }
@@ -182,7 +183,7 @@ pub(crate) mod tests {
             duration_ms: 5,
             publish: false,
             logs: vec!["a line".to_owned()],
-            annotations: Vec::new(),
+            annotations: Annotations::default(),
             response: ActivationResponse::new(ActivationStatus::Success, Some(result)),
         }
     }

@@ -258,9 +258,9 @@ impl Journal {
     pub fn end(
         &self,
         id: ActivationId,
-        record: ActivationRecord,
+        record: Arc<ActivationRecord>,
     ) -> impl Future<Output = Result<(), JournalError>> + Send + use<> {
-        self.step(Step::Ended(id, Arc::new(record)))
+        self.step(Step::Ended(id, record))
     }
 
     /// Queues the writes at once. Like [`Journal::end`], waits for a failing disk to recover. A stalled disk is

@@ -13,6 +13,7 @@ use std::time::Duration;
 use crate::registry::action::ActionEntry;
 
 pub mod activation;
+pub mod annotations;
 pub mod code;
 pub mod coming;
 pub mod copies;

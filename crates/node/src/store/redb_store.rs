@@ -1,15 +1,10 @@
 //! The [`Store`] on redb.
 //!
-//! Records are numbered in order of arrival. That is roughly their order by age, and it keeps writes at the end of the
-//! tree. Two indexes by start time make the cost of a list proportional to its length.
-//!
 //! ```text
-//! meta        schema, next_record, record_bytes, ran_ms
+//! meta        schema, first_record, next_record, record_bytes, ran_ms
 //! actions     (namespace, name)               -> ActionEntry, JSON
-//! records     number                          -> ActivationRecord, JSON
-//! by_id       (namespace, id)                 -> number
-//! by_time     (namespace, start, number)
-//! by_name     (namespace, name, start, number)
+//! blocks      first record number             -> activation records (`record_log`)
+//! block_ids, block_starts, periods            -> their indexes (`record_index`)
 //! journal     activation id                   -> what is needed to run it (`journal::Kept`)
 //! started     activation id                   -> where it was dispatched (`journal::Started`)
 //! ages        total agent uptime              -> the next record's number then (`retention`)
@@ -17,16 +12,13 @@
 //! record_folders  number                      -> the data folders that have a copy of the record
 //! ```
 
-use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use redb::backends::InMemoryBackend;
-use redb::{
-    Database, DatabaseError, Durability, ReadTransaction, ReadableTable, StorageBackend, StorageError, Table,
-    TableDefinition, WriteTransaction,
-};
+use redb::{Database, DatabaseError, Durability, ReadableTable, StorageBackend, StorageError, TableDefinition};
 use serde::de::DeserializeOwned;
 
 use super::activation::{ActivationRecord, ActivationStatus, ActivationSummary};
@@ -36,26 +28,24 @@ use crate::registry::action::ActionEntry;
 
 mod copies;
 mod journal;
+mod migration;
 mod opened;
+mod record_index;
+mod record_log;
 mod retention;
 
 use opened::{Opened, Reading, Writing};
+use record_log::{LogReader, LogWriter};
 
-/// Schema 2 added the journal.
-const SCHEMA: u64 = 2;
+/// Schema 2 added the journal, and schema 3 the record log.
+const SCHEMA: u64 = 3;
 /// redb's own default is a gigabyte.
 const CACHE_BYTES: usize = 8 << 20;
 
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
 const ACTIONS: TableDefinition<'_, (&str, &str), &[u8]> = TableDefinition::new("actions");
-const RECORDS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("records");
-const BY_ID: TableDefinition<'_, (&str, &str), u64> = TableDefinition::new("by_id");
-const BY_TIME: TableDefinition<'_, (&str, u64, u64), ()> = TableDefinition::new("by_time");
-const BY_NAME: TableDefinition<'_, (&str, &str, u64, u64), ()> = TableDefinition::new("by_name");
 
 const META_SCHEMA: &str = "schema";
-const META_NEXT: &str = "next_record";
-const META_BYTES: &str = "record_bytes";
 
 /// The database in one file, or in memory.
 #[derive(Debug)]
@@ -69,11 +59,13 @@ impl RedbStore {
         Self::open_with_progress(path.as_ref(), |_| ())
     }
 
-    /// Like `open`. If the file needs a full repair after a crash, `progress` is called with values from 0 to 1.
+    /// Like `open`. A repair after a crash and a migration each report their progress, from 0 to 1.
     pub fn open_with_progress(path: &Path, progress: impl Fn(f64) + 'static) -> Result<Self, StoreError> {
-        let store = Self { opened: Opened::file(path, progress)? };
+        let progress = Rc::new(progress);
+        let of_repair = progress.clone();
+        let store = Self { opened: Opened::file(path, move |part| of_repair(part))? };
         // redb panics on some kinds of corruption.
-        match catch_unwind(AssertUnwindSafe(|| store.prepare(path))) {
+        match catch_unwind(AssertUnwindSafe(|| store.prepare(path, &*progress))) {
             Ok(prepared) => prepared.map(|()| store),
             Err(_) => {
                 Err(StoreError::Corrupt { path: path.to_owned(), reason: "its pages contradict each other".to_owned() })
@@ -93,7 +85,7 @@ impl RedbStore {
             .create_with_backend(backend)
             .map_err(|error| open_error(&path, error))?;
         let store = Self { opened: Opened::new(database, None) };
-        store.prepare(&path)?;
+        store.prepare(&path, &|_| ())?;
         Ok(store)
     }
 
@@ -103,7 +95,7 @@ impl RedbStore {
     }
 
     /// Checks the schema, and makes all tables so that readers find them.
-    fn prepare(&self, path: &Path) -> Result<(), StoreError> {
+    fn prepare(&self, path: &Path, progress: &dyn Fn(f64)) -> Result<(), StoreError> {
         let transaction = self.begin_write("prepare its tables")?;
         let found = {
             let mut meta = transaction.open_table(META).map_err(failed("open its tables"))?;
@@ -118,9 +110,12 @@ impl RedbStore {
             return Err(StoreError::NewerSchema { path: path.to_owned(), found, known: SCHEMA });
         }
         transaction.open_table(ACTIONS).map_err(failed("open its tables"))?;
-        RecordTables::open(&transaction)?;
+        transaction.open_table(copies::RECORD_FOLDERS).map_err(failed("open its tables"))?;
+        LogWriter::open(&transaction).map_err(failed("open its tables"))?;
         journal::Tables::open(&transaction)?;
-        transaction.commit("prepare its tables")
+        let must_migrate = migration::is_due(&transaction).map_err(failed("open its tables"))?;
+        transaction.commit("prepare its tables")?;
+        if must_migrate { migration::run(self, progress) } else { Ok(()) }
     }
 
     fn begin_write(&self, what: &'static str) -> Result<Writing<'_>, StoreError> {
@@ -131,38 +126,12 @@ impl RedbStore {
         self.opened.begin_read(what)
     }
 
-    /// Calls `each` with the number of every matching record, in order, until it returns false.
-    fn for_each_match(
+    fn read_log<T>(
         &self,
-        transaction: &ReadTransaction,
-        namespace: &str,
-        filter: &ActivationFilter,
-        mut each: impl FnMut(u64) -> Result<bool, StoreError>,
-    ) -> Result<(), StoreError> {
-        const WHAT: &str = "list activations";
-        let since = filter.since_ms.unwrap_or(0);
-        let upto = filter.upto_ms.unwrap_or(u64::MAX);
-        if since > upto {
-            return Ok(());
-        }
-        let mut visit = |number: Result<u64, StorageError>| each(number.map_err(failed(WHAT))?);
-        match &filter.name {
-            Some(name) => {
-                let range: RangeInclusive<_> =
-                    (namespace, name.as_str(), since, 0)..=(namespace, name.as_str(), upto, u64::MAX);
-                let table = transaction.open_table(BY_NAME).map_err(failed(WHAT))?;
-                let mut keys =
-                    table.range(range).map_err(failed(WHAT))?.map(|entry| entry.map(|(key, _)| key.value().3));
-                walk(&mut keys, filter, &mut visit)
-            }
-            None => {
-                let range: RangeInclusive<_> = (namespace, since, 0)..=(namespace, upto, u64::MAX);
-                let table = transaction.open_table(BY_TIME).map_err(failed(WHAT))?;
-                let mut keys =
-                    table.range(range).map_err(failed(WHAT))?.map(|entry| entry.map(|(key, _)| key.value().2));
-                walk(&mut keys, filter, &mut visit)
-            }
-        }
+        what: &'static str,
+        read: impl FnOnce(LogReader<'_>) -> Result<T, redb::Error>,
+    ) -> Result<T, StoreError> {
+        LogReader::open(&*self.begin_read(what)?).and_then(read).map_err(failed(what))
     }
 
     /// Reads the matching records as `T`, up to the filter's limit or `max_bytes` in total.
@@ -172,26 +141,19 @@ impl RedbStore {
         filter: &ActivationFilter,
         max_bytes: usize,
     ) -> Result<Vec<T>, StoreError> {
-        const WHAT: &str = "list activations";
-        let transaction = self.begin_read(WHAT)?;
-        let records = transaction.open_table(RECORDS).map_err(failed(WHAT))?;
-        let mut found = Vec::new();
-        let mut bytes = 0;
-        if filter.limit == 0 {
-            return Ok(found);
-        }
-        self.for_each_match(&transaction, namespace, filter, |number| {
-            if let Some(content) = records.get(number).map_err(failed(WHAT))? {
-                let content = content.value();
-                bytes += content.len();
-                if bytes > max_bytes && !found.is_empty() {
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        self.read_log("list activations", |log| {
+            log.for_each_match(namespace, filter, |number| {
+                let json = log.json(number)?;
+                bytes += json.len();
+                if filter.limit == 0 || (bytes > max_bytes && !found.is_empty()) {
                     return Ok(false);
                 }
-                found.push(decode(content, || format!("activation record {number}"))?);
-            }
-            Ok(found.len() < filter.limit)
+                found.push(decode(&json, || format!("activation record {number}")));
+                Ok(found.len() < filter.limit)
+            })
         })?;
-        Ok(found)
+        found.into_iter().collect()
     }
 }
 
@@ -231,13 +193,8 @@ impl Store for RedbStore {
         const WHAT: &str = "write activation records";
         let mut transaction = self.begin_write(WHAT)?;
         transaction.set_durability(Durability::None).map_err(failed(WHAT))?;
-        {
-            let mut tables = RecordTables::open(&transaction)?;
-            for record in records {
-                let content = serde_json::to_vec(&**record).map_err(failed(WHAT))?;
-                tables.append(record, &content).map_err(failed(WHAT))?;
-            }
-        }
+        let records: Vec<_> = records.iter().map(Arc::as_ref).collect();
+        LogWriter::open(&transaction).and_then(|mut log| log.append(&records)).map_err(failed(WHAT))?;
         transaction.commit(WHAT)
     }
 
@@ -251,15 +208,10 @@ impl Store for RedbStore {
     }
 
     fn activation(&self, namespace: &str, id: &str) -> Result<Option<ActivationRecord>, StoreError> {
-        const WHAT: &str = "read an activation record";
-        let transaction = self.begin_read(WHAT)?;
-        let numbers = transaction.open_table(BY_ID).map_err(failed(WHAT))?;
-        let Some(number) = numbers.get((namespace, id)).map_err(failed(WHAT))?.map(|number| number.value()) else {
-            return Ok(None);
-        };
-        let records = transaction.open_table(RECORDS).map_err(failed(WHAT))?;
-        let content = records.get(number).map_err(failed(WHAT))?;
-        content.map(|content| decode(content.value(), || format!("activation record {id}"))).transpose()
+        let read = |log: LogReader<'_>| log.find(namespace, id)?.map(|number| log.json(number)).transpose();
+        let json = self.read_log("read an activation record", read)?;
+        let record = json.map(|json| decode::<ActivationRecord>(&json, || format!("activation record {id}")));
+        Ok(record.transpose()?.filter(|record| record.namespace == namespace && record.activation_id == id))
     }
 
     fn list_activations(
@@ -276,13 +228,7 @@ impl Store for RedbStore {
     }
 
     fn count_activations(&self, namespace: &str, filter: &ActivationFilter) -> Result<u64, StoreError> {
-        let transaction = self.begin_read("count activations")?;
-        let mut count = 0;
-        self.for_each_match(&transaction, namespace, filter, |_| {
-            count += 1;
-            Ok(true)
-        })?;
-        Ok(count)
+        self.count(namespace, filter, &|_| true)
     }
 
     fn prune(&self, passed_ms: u64, retention: Retention) -> Result<Pruned, StoreError> {
@@ -299,52 +245,6 @@ impl Store for RedbStore {
 
     fn commit_journal(&self, steps: &[Step]) -> Result<(), StoreError> {
         journal::commit(self, steps)
-    }
-}
-
-/// The tables that a record is in, open for writing.
-struct RecordTables<'t> {
-    meta: Table<'t, &'static str, u64>,
-    records: Table<'t, u64, &'static [u8]>,
-    by_id: Table<'t, (&'static str, &'static str), u64>,
-    by_time: Table<'t, (&'static str, u64, u64), ()>,
-    by_name: Table<'t, (&'static str, &'static str, u64, u64), ()>,
-    folders: Table<'t, u64, Vec<u64>>,
-}
-
-impl<'t> RecordTables<'t> {
-    fn open(transaction: &'t WriteTransaction) -> Result<Self, StoreError> {
-        const WHAT: &str = "open its tables";
-        Ok(Self {
-            meta: transaction.open_table(META).map_err(failed(WHAT))?,
-            records: transaction.open_table(RECORDS).map_err(failed(WHAT))?,
-            by_id: transaction.open_table(BY_ID).map_err(failed(WHAT))?,
-            by_time: transaction.open_table(BY_TIME).map_err(failed(WHAT))?,
-            by_name: transaction.open_table(BY_NAME).map_err(failed(WHAT))?,
-            folders: transaction.open_table(copies::RECORD_FOLDERS).map_err(failed(WHAT))?,
-        })
-    }
-
-    /// Returns the record's number.
-    fn append(&mut self, record: &ActivationRecord, content: &[u8]) -> Result<u64, StorageError> {
-        let (namespace, name) = (record.namespace.as_str(), record.name.as_str());
-        let id = (namespace, record.activation_id.as_str());
-        if let Some(number) = self.by_id.get(id)? {
-            return Ok(number.value());
-        }
-        let number = self.figure(META_NEXT)?;
-        self.meta.insert(META_NEXT, number + 1)?;
-        let bytes = self.figure(META_BYTES)?;
-        self.meta.insert(META_BYTES, bytes.saturating_add(content.len() as u64))?;
-        self.records.insert(number, content)?;
-        self.by_id.insert(id, number)?;
-        self.by_time.insert((namespace, record.start_ms, number), ())?;
-        self.by_name.insert((namespace, name, record.start_ms, number), ())?;
-        Ok(number)
-    }
-
-    fn figure(&self, key: &str) -> Result<u64, StorageError> {
-        Ok(self.meta.get(key)?.map_or(0, |figure| figure.value()))
     }
 }
 
@@ -391,21 +291,9 @@ impl Stored {
     }
 }
 
-/// Visits record numbers in the filter's direction, after skipping `filter.skip` of them.
-fn walk(
-    numbers: &mut dyn DoubleEndedIterator<Item = Result<u64, StorageError>>,
-    filter: &ActivationFilter,
-    visit: &mut dyn FnMut(Result<u64, StorageError>) -> Result<bool, StoreError>,
-) -> Result<(), StoreError> {
-    let mut skip = filter.skip;
-    while let Some(number) = if filter.descending { numbers.next_back() } else { numbers.next() } {
-        if skip > 0 && number.is_ok() {
-            skip -= 1;
-        } else if !visit(number)? {
-            break;
-        }
-    }
-    Ok(())
+/// A number in the `meta` table; 0 if it was never written.
+fn figure(meta: &impl ReadableTable<&'static str, u64>, key: &str) -> Result<u64, StorageError> {
+    Ok(meta.get(key)?.map_or(0, |figure| figure.value()))
 }
 
 fn decode<T: DeserializeOwned>(content: &[u8], what: impl FnOnce() -> String) -> Result<T, StoreError> {
@@ -433,3 +321,6 @@ fn open_error(path: &Path, error: DatabaseError) -> StoreError {
         other => StoreError::Open { path, reason: other.to_string() },
     }
 }
+
+#[cfg(test)]
+mod tests;

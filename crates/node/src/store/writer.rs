@@ -4,7 +4,7 @@
 //! batches, in order. Queued and recently written records are served from memory. When the store can't keep up or
 //! fails, records are dropped and counted: an activation's response never depends on its record.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
@@ -49,7 +49,7 @@ pub struct WriterOptions {
 impl WriterOptions {
     pub fn new(retention: Retention) -> Self {
         Self {
-            batch_records: 256,
+            batch_records: 1_024,
             batch_delay: Duration::from_millis(50),
             queue_records: 20_000,
             queue_bytes: 64 << 20,
@@ -100,8 +100,6 @@ struct State {
     /// Written (or given up), oldest first.
     recent: VecDeque<Arc<ActivationRecord>>,
     recent_bytes: usize,
-    /// Index of `queue` and `recent` by activation id.
-    by_id: HashMap<String, Arc<ActivationRecord>>,
     /// Counts of records that have entered and left the queue. A flush waits until `left` catches up with `entered`.
     entered: u64,
     left: u64,
@@ -145,12 +143,11 @@ impl RecordWriter {
     }
 
     /// Queues the record. Never waits for the store.
-    pub fn record(&self, record: ActivationRecord) {
+    pub fn record(&self, record: impl Into<Arc<ActivationRecord>>) {
         let options = &self.shared.options;
+        let record = record.into();
         let bytes = record.approximate_bytes();
-        let record = Arc::new(record);
         let mut state = self.shared.lock();
-        state.by_id.insert(record.activation_id.clone(), Arc::clone(&record));
         if options.blocking == Blocking::Inline {
             match self.shared.store.append_activations(std::slice::from_ref(&record)) {
                 Ok(()) => state.written += 1,
@@ -181,7 +178,7 @@ impl RecordWriter {
 
     /// The record of that activation, written or not. May read the disk: call it where blocking is allowed.
     pub fn get(&self, namespace: &str, id: &str) -> Result<Option<Arc<ActivationRecord>>, StoreError> {
-        let recent = self.shared.lock().by_id.get(id).filter(|record| record.namespace == namespace).cloned();
+        let recent = self.shared.lock().find(namespace, id).cloned();
         match recent {
             Some(record) => Ok(Some(record)),
             None => Ok(self.shared.store.activation(namespace, id)?.map(Arc::new)),
@@ -289,6 +286,14 @@ impl Shared {
 }
 
 impl State {
+    /// Searches, because an index would cost every activation more than it saves the few that are looked up.
+    fn find(&self, namespace: &str, id: &str) -> Option<&Arc<ActivationRecord>> {
+        self.recent
+            .iter()
+            .chain(&self.queue)
+            .rfind(|record| record.activation_id == id && record.namespace == namespace)
+    }
+
     /// Keeps a record that left the queue, and forgets the oldest ones beyond the bounds.
     fn remember(&mut self, record: Arc<ActivationRecord>, options: &WriterOptions) {
         self.recent_bytes += record.approximate_bytes();
@@ -298,10 +303,6 @@ impl State {
                 break;
             };
             self.recent_bytes = self.recent_bytes.saturating_sub(oldest.approximate_bytes());
-            // Keep the index entry if it belongs to a later record with the same id.
-            if self.by_id.get(&oldest.activation_id).is_some_and(|known| Arc::ptr_eq(known, &oldest)) {
-                self.by_id.remove(&oldest.activation_id);
-            }
         }
     }
 
@@ -443,6 +444,8 @@ impl Thread {
             Ok(()) => {
                 self.forget_unsynced();
                 self.shared.lock().synced = left;
+                // Under load the size limit would be far exceeded by the next regular pruning.
+                self.pruned_at = None;
             }
             Err(error) => {
                 let given_up = match self.unsynced_bytes >= self.shared.options.queue_bytes {

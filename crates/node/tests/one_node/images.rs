@@ -30,7 +30,7 @@ async fn call(node: &Node, params: Value, wait: Wait) -> Invoked {
 
 async fn ended(node: &Node, params: Value) -> ActivationRecord {
     match call(node, params, Wait::For(SOON)).await {
-        Invoked::Ended(record) => *record,
+        Invoked::Ended(record) => (*record).clone(),
         other @ Invoked::Accepted { .. } => panic!("{other:?}"),
     }
 }

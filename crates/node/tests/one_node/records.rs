@@ -19,7 +19,7 @@ async fn a_record_can_be_read_and_is_listed_as_soon_as_its_call_is_answered() {
         } else {
             rig.record(&answer.activation_id).await.map(|record| record.activation_id)
         };
-        assert_eq!(known, Some(answer.activation_id), "listed: {listed}");
+        assert_eq!(known, Some(answer.activation_id.clone()), "listed: {listed}");
     }
     rig.end().await;
 }

@@ -391,7 +391,7 @@ fn answer(mesh: &mut World, pending: Option<Pending<Ending>>) -> Answer {
 
 fn record(mesh: &mut World, pending: Option<Pending<Ending>>) -> ActivationRecord {
     match mesh.end("the activation ends", PATIENCE, pending).unwrap() {
-        Ok(Invoked::Ended(record)) => *record,
+        Ok(Invoked::Ended(record)) => (*record).clone(),
         other => panic!("the activation did not end with a record: {other:?}"),
     }
 }

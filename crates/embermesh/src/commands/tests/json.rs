@@ -53,7 +53,7 @@ fn record() -> ActivationRecord {
         duration_ms: 12,
         publish: false,
         logs: vec!["2025-01-01T00:00:00.001Z       stdout: hello".to_owned()],
-        annotations: vec![pair("path", "guest/hello"), pair("waitTime", 51)],
+        annotations: vec![pair("path", "guest/hello"), pair("waitTime", 51)].into(),
         response: ActivationResponse::new(ActivationStatus::Success, Some(result)),
     }
 }

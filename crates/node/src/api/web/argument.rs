@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use axum::http::header::{CONTENT_TYPE, COOKIE};
-use axum::http::{HeaderMap, Method};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use http::header::{CONTENT_TYPE, COOKIE};
+use http::{HeaderMap, Method};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 

@@ -1,6 +1,6 @@
 //! Errors of web actions, with OpenWhisk's messages. They are public, so they reveal nothing of the action's result.
 
-use axum::http::StatusCode;
+use http::StatusCode;
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::api) enum WebError {

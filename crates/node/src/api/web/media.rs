@@ -1,7 +1,6 @@
 //! Media types: which are JSON, text or binary, and which a caller accepts.
 
-use axum::http::header::ACCEPT;
-use axum::http::{HeaderMap, HeaderValue};
+use embermesh_http::Headers;
 use mime::Mime;
 
 /// How a body of some media type is written in JSON.
@@ -26,8 +25,8 @@ impl Class {
     }
 }
 
-pub(super) fn parse(content_type: &HeaderValue) -> Option<Mime> {
-    match content_type.to_str().ok()?.trim() {
+pub(super) fn parse(content_type: impl AsRef<[u8]>) -> Option<Mime> {
+    match str::from_utf8(content_type.as_ref()).ok()?.trim() {
         // The usual type needs no allocation.
         "application/json" => Some(mime::APPLICATION_JSON),
         other => other.parse().ok(),
@@ -35,19 +34,20 @@ pub(super) fn parse(content_type: &HeaderValue) -> Option<Mime> {
 }
 
 /// Whether a browser runs the scripts in a document of this type.
-pub(super) fn may_run_scripts(content_type: &HeaderValue) -> bool {
+pub(super) fn may_run_scripts(content_type: &[u8]) -> bool {
     parse(content_type).is_some_and(|media_type| {
         matches!(media_type.suffix().unwrap_or(media_type.subtype()).as_str(), "html" | "xml" | "xsl")
     })
 }
 
 /// Whether the request's `Accept` allows the type. The most specific range decides; without a valid one all types do.
-pub(super) fn is_accepted(request: &HeaderMap, content_type: &HeaderValue) -> bool {
-    if request.get(ACCEPT).is_none_or(|accept| accept == "*/*") {
+pub(super) fn is_accepted(request: &Headers, content_type: &[u8]) -> bool {
+    if request.text("accept").is_none_or(|accept| accept == "*/*") {
         return true;
     }
     let Some(offered) = parse(content_type) else { return true };
-    let ranges = request.get_all(ACCEPT).iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
+    let ranges =
+        request.get_all("accept").filter_map(|line| str::from_utf8(line).ok()).flat_map(|line| line.split(','));
     let ranges: Vec<Mime> = ranges.filter_map(|range| range.trim().parse().ok()).collect();
     let specificity = |range: &Mime| match (range.type_(), range.subtype()) {
         (mime::STAR, _) => Some(0),
@@ -73,12 +73,9 @@ mod tests {
             ("*/*, text/plain;q=0", false),
             ("application/json", false),
         ] {
-            let request = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]);
-            assert_eq!(
-                is_accepted(&request, &HeaderValue::from_static("text/plain; charset=UTF-8")),
-                accepted,
-                "{accept}"
-            );
+            let mut request = Headers::default();
+            request.append("accept", accept);
+            assert_eq!(is_accepted(&request, b"text/plain; charset=UTF-8"), accepted, "{accept}");
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Converts a web action's result to an HTTP response.
 
-use axum::http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, TRAILER, TRANSFER_ENCODING, UPGRADE};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::prelude::BASE64_STANDARD;
+use embermesh_http::{Headers, Response};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde::{Deserialize, Deserializer};
 
 use super::WebError;
@@ -15,11 +15,19 @@ use crate::api::request::{JSON, empty, with_body};
 use crate::json::{self, Json};
 use crate::store::{ActivationResponse, ActivationStatus};
 
-const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=UTF-8");
-const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=UTF-8");
-const SVG: HeaderValue = HeaderValue::from_static("image/svg+xml");
-/// The server frames the response: these headers of an action are dropped.
-static FRAMING: [HeaderName; 5] = [CONNECTION, CONTENT_LENGTH, TRAILER, TRANSFER_ENCODING, UPGRADE];
+const HTML: &str = "text/html; charset=UTF-8";
+const TEXT: &str = "text/plain; charset=UTF-8";
+const SVG: &str = "image/svg+xml";
+/// The server sets these headers itself, so an action's are dropped.
+const RESERVED: [&str; 7] = [
+    "connection",
+    "content-length",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+    "x-openwhisk-activation-id",
+    "x-request-id",
+];
 const MAX_HEADERS: usize = 1000;
 const BASE64_ANY_PADDING: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
@@ -53,7 +61,7 @@ fn nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Json>, 
 }
 
 /// The response for an activation that has ended. An application error is translated like a result, by its `error`.
-pub(super) fn of(ended: &ActivationResponse, extension: Extension, request: &HeaderMap) -> Result<Response, WebError> {
+pub(super) fn of(ended: &ActivationResponse, extension: Extension, request: &Headers) -> Result<Response, WebError> {
     let result = ended.result.as_ref().map_or("{}", |result| result.get());
     let response = match ended.status {
         ActivationStatus::Success => translate(result, extension)?,
@@ -62,9 +70,9 @@ pub(super) fn of(ended: &ActivationResponse, extension: Extension, request: &Hea
         }
         ActivationStatus::DeveloperError | ActivationStatus::InternalError => return Err(WebError::ActionFailed),
     };
-    match response.headers().get(CONTENT_TYPE) {
-        Some(offered) if response.status().is_success() && !media::is_accepted(request, offered) => {
-            Err(WebError::NotAcceptable(String::from_utf8_lossy(offered.as_bytes()).into_owned()))
+    match response.headers.get("content-type") {
+        Some(offered) if response.status.is_success() && !media::is_accepted(request, offered) => {
+            Err(WebError::NotAcceptable(String::from_utf8_lossy(offered).into_owned()))
         }
         _ => Ok(response),
     }
@@ -113,7 +121,7 @@ fn http(result: Members) -> Result<Response, WebError> {
         }
         None => empty(status.unwrap_or(StatusCode::NO_CONTENT)),
     };
-    response.headers_mut().extend(headers);
+    response.headers.extend(&headers);
     Ok(response)
 }
 
@@ -137,7 +145,7 @@ fn headers(object: &Json) -> Option<HeaderMap> {
             if value.get() == "null" || value.get().starts_with(['[', '{']) || headers.len() >= MAX_HEADERS {
                 return None;
             }
-            if !FRAMING.contains(&name) {
+            if !RESERVED.contains(&name.as_str()) {
                 headers.append(&name, HeaderValue::try_from(value.to_text()).ok()?);
             }
         }
@@ -149,7 +157,8 @@ fn headers(object: &Json) -> Option<HeaderMap> {
 fn content(body: &Json, declared: Option<HeaderValue>) -> Result<(HeaderValue, Vec<u8>), WebError> {
     let string = if body.get().starts_with('"') { body.text() } else { None };
     let Some(declared) = declared else {
-        return Ok(string.map_or_else(|| (JSON, body.get().into()), |string| (HTML, string.into())));
+        let (content_type, bytes) = string.map_or_else(|| (JSON, body.get().into()), |string| (HTML, string.into()));
+        return Ok((HeaderValue::from_static(content_type), bytes));
     };
     let media_type = media::parse(&declared).ok_or(WebError::UnknownContentType)?;
     let bytes = match (Class::of(&media_type), string) {

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

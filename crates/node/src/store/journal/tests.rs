@@ -166,7 +166,7 @@ async fn what_is_promised_is_there_after_a_restart_until_its_record_takes_its_pl
     assert_eq!(entries, expected.map(|(id, started)| Entry { kept: kept(id), started }));
     assert_eq!(journal.owed(), 4);
     for id in 1..=4 {
-        in_time(journal.end(ActivationId(id.into()), record("guest", "hello", id, 5))).await.unwrap();
+        in_time(journal.end(ActivationId(id.into()), record("guest", "hello", id, 5).into())).await.unwrap();
         assert!(store.activation("guest", &format!("{id:032x}")).unwrap().is_some());
     }
     in_time(journal.emptied()).await;
@@ -178,8 +178,8 @@ async fn a_second_end_of_an_activation_changes_nothing() {
     let store = Flaky::new();
     let journal = start(&store);
     in_time(journal.accept(kept(1), None)).await.unwrap();
-    in_time(journal.end(ActivationId(1), record("guest", "first", 1, 5))).await.unwrap();
-    in_time(journal.end(ActivationId(1), record("guest", "second", 1, 9))).await.unwrap();
+    in_time(journal.end(ActivationId(1), record("guest", "first", 1, 5).into())).await.unwrap();
+    in_time(journal.end(ActivationId(1), record("guest", "second", 1, 9).into())).await.unwrap();
     assert_eq!(store.activation("guest", &format!("{:032x}", 1)).unwrap().unwrap().name, "first");
     assert_eq!(store.count_activations("guest", &ActivationFilter::default()).unwrap(), 1);
 }
@@ -246,7 +246,7 @@ async fn a_disk_that_fails_stops_promises_and_ends_wait_until_it_works_again() {
     assert!(journal.trouble().unwrap().contains("no space left"));
     let tries = store.tries.load(Ordering::SeqCst);
     assert!(in_time(journal.started(ActivationId(1), here(1))).await.is_err(), "refused without a try of its own");
-    let ended = tokio::spawn(journal.end(ActivationId(1), record("guest", "hello", 1, 5)));
+    let ended = tokio::spawn(journal.end(ActivationId(1), record("guest", "hello", 1, 5).into()));
     eventually(|| store.tries.load(Ordering::SeqCst) > tries + 2);
     assert!(!ended.is_finished() && store.activation("guest", &format!("{:032x}", 1)).unwrap().is_none());
     store.refuse.store(false, Ordering::SeqCst);
@@ -275,7 +275,7 @@ async fn an_end_whose_transaction_failed_but_reached_the_disk_is_still_one_end()
     let journal = start(&store);
     in_time(journal.accept(kept(1), None)).await.unwrap();
     store.lie.store(true, Ordering::SeqCst);
-    let ended = tokio::spawn(journal.end(ActivationId(1), record("guest", "hello", 1, 5)));
+    let ended = tokio::spawn(journal.end(ActivationId(1), record("guest", "hello", 1, 5).into()));
     eventually(|| journal.trouble().is_some());
     store.refuse.store(false, Ordering::SeqCst);
     in_time(ended).await.unwrap().unwrap();
@@ -291,7 +291,7 @@ async fn one_that_promises_no_more_still_ends_what_it_owes() {
     journal.promise_no_more();
     assert_eq!(in_time(journal.accept(kept(2), None)).await, Err(JournalError::Closed));
     in_time(journal.started(ActivationId(1), here(0))).await.unwrap();
-    in_time(journal.end(ActivationId(1), record("guest", "hello", 1, 5))).await.unwrap();
+    in_time(journal.end(ActivationId(1), record("guest", "hello", 1, 5).into())).await.unwrap();
     in_time(journal.emptied()).await;
 }
 
@@ -332,7 +332,7 @@ async fn closing_while_the_disk_fails_says_that_something_is_lost_and_leaves_it_
     let journal = start(&store);
     in_time(journal.accept(kept(1), None)).await.unwrap();
     store.refuse.store(true, Ordering::SeqCst);
-    let ended = tokio::spawn(journal.end(ActivationId(1), record("guest", "hello", 1, 5)));
+    let ended = tokio::spawn(journal.end(ActivationId(1), record("guest", "hello", 1, 5).into()));
     eventually(|| journal.trouble().is_some());
     assert!(!journal.close(DEADLINE).await);
     assert!(in_time(ended).await.unwrap().is_err());

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use embermesh_core::copies::{FolderId, add_folders};
-use redb::{ReadTransaction, ReadableTable, ReadableTableMetadata, StorageError, Table, TableDefinition};
+use redb::{ReadableTable, StorageError, Table, TableDefinition, WriteTransaction};
 
-use super::{META, META_BYTES, META_NEXT, RECORDS, RecordTables, RedbStore, decode, failed};
+use super::record_log::{LogReader, LogWriter};
+use super::{RedbStore, decode, failed};
 use crate::store::copies::{Among, Choose, CopyStore, RecordCopy, RowKey, Scanned, Writes};
-use crate::store::{ActivationFilter, StoreError};
+use crate::store::{ActivationFilter, ActivationRecord, StoreError};
 
 pub(super) const REPLICATED: TableDefinition<'_, RowKey, &[u8]> = TableDefinition::new("replicated");
 pub(super) const RECORD_FOLDERS: TableDefinition<'_, u64, Vec<u64>> = TableDefinition::new("record_folders");
@@ -30,13 +31,24 @@ pub(super) fn write_rows(table: &mut Table<'_, RowKey, &'static [u8]>, writes: &
     Ok(())
 }
 
-pub(super) fn write_record(tables: &mut RecordTables<'_>, copy: &RecordCopy) -> Result<(), StoreError> {
-    let content = serde_json::to_vec(&*copy.record).map_err(failed(WRITE))?;
-    let number = tables.append(&copy.record, &content).map_err(failed(WRITE))?;
-    let mut folders = folders_of(&tables.folders, number)?;
-    add_folders(&mut folders, &copy.folders);
-    let folders: Vec<u64> = folders.iter().map(|folder| folder.0).collect();
-    tables.folders.insert(number, folders).map(drop).map_err(failed(WRITE))
+/// Appends records to the log, each with the data folders that have a copy, if it is a copied one.
+pub(super) fn write_records(
+    transaction: &WriteTransaction,
+    records: &[&ActivationRecord],
+    copied_to: &[Option<&[FolderId]>],
+) -> Result<(), redb::Error> {
+    let numbers = LogWriter::open(transaction)?.append(records)?;
+    if copied_to.iter().all(Option::is_none) {
+        return Ok(());
+    }
+    let mut table = transaction.open_table(RECORD_FOLDERS)?;
+    for (number, more) in numbers.into_iter().zip(copied_to) {
+        let Some(more) = more else { continue };
+        let mut folders = folders_of(&table, number)?;
+        add_folders(&mut folders, more);
+        table.insert(number, folders.iter().map(|folder| folder.0).collect::<Vec<_>>())?;
+    }
+    Ok(())
 }
 
 impl CopyStore for RedbStore {
@@ -50,27 +62,24 @@ impl CopyStore for RedbStore {
 
     fn scan(&self, from: u64, among: Among, choose: Choose<'_>) -> Result<Scanned, StoreError> {
         let transaction = self.begin_read(READ)?;
-        let records = transaction.open_table(RECORDS).map_err(failed(READ))?;
+        let log = LogReader::open(&transaction).map_err(failed(READ))?;
         let table = transaction.open_table(RECORD_FOLDERS).map_err(failed(READ))?;
         let numbers: &mut dyn Iterator<Item = Result<u64, StorageError>> = match among {
-            Among::Newest { bytes } => &mut records
-                .range(from.max(first_of_newest(&transaction, bytes).map_err(failed(READ))?)..)
-                .map_err(failed(READ))?
-                .map(|row| Ok(row?.0.value())),
+            Among::Newest { bytes } => &mut (from.max(first_of_newest(&log, bytes))..log.numbers.end).map(Ok),
             Among::CopiedRecords => &mut table.range(from..).map_err(failed(READ))?.map(|row| Ok(row?.0.value())),
         };
         let (mut scanned, mut bytes) = (Scanned { next: from, ..Scanned::default() }, 0);
         for (seen, number) in numbers.enumerate() {
             let number = number.map_err(failed(READ))?;
-            let folders = folders_of(&table, number)?;
-            let content = if choose(&folders) { records.get(number).map_err(failed(READ))? } else { None };
-            bytes += content.as_ref().map_or(0, |content| content.value().len());
+            let folders = folders_of(&table, number).map_err(failed(READ))?;
+            let content = if choose(&folders) { Some(log.json(number).map_err(failed(READ))?) } else { None };
+            bytes += content.as_ref().map_or(0, Vec::len);
             if seen == SCAN_RECORDS || bytes > SCAN_BYTES && !scanned.records.is_empty() {
                 scanned.has_more = true;
                 break;
             }
             if let Some(content) = content {
-                let record = decode(content.value(), || format!("activation record {number}"))?;
+                let record = decode(&content, || format!("activation record {number}"))?;
                 scanned.records.push(RecordCopy { record, folders });
             }
             scanned.next = number + 1;
@@ -82,24 +91,25 @@ impl CopyStore for RedbStore {
         let transaction = self.begin_read(READ)?;
         let table = transaction.open_table(RECORD_FOLDERS).map_err(failed(READ))?;
         let mut count = 0;
-        self.for_each_match(&transaction, namespace, filter, |number| {
+        let each = |number| {
             count += u64::from(choose(&folders_of(&table, number)?));
             Ok(true)
-        })?;
+        };
+        LogReader::open(&transaction)
+            .and_then(|log| log.for_each_match(namespace, filter, each))
+            .map_err(failed(READ))?;
         Ok(count)
     }
 }
 
-/// Estimates the record number at which the newest `bytes` of records begin, from the mean record size.
-fn first_of_newest(transaction: &ReadTransaction, bytes: u64) -> Result<u64, redb::Error> {
-    let meta = transaction.open_table(META)?;
-    let figure = |key| meta.get(key).map(|figure| figure.map_or(0, |figure| figure.value()));
-    let mean = figure(META_BYTES)? / transaction.open_table(RECORDS)?.len()?.max(1);
-    Ok(figure(META_NEXT)?.saturating_sub(bytes / mean.max(1)))
+/// The number from which on the records have `bytes` together, going by their mean size.
+fn first_of_newest(log: &LogReader<'_>, bytes: u64) -> u64 {
+    let mean = log.bytes / log.numbers.end.saturating_sub(log.numbers.start).max(1);
+    log.numbers.end.saturating_sub(bytes / mean.max(1)).max(log.numbers.start)
 }
 
-fn folders_of(table: &impl ReadableTable<u64, Vec<u64>>, number: u64) -> Result<Vec<FolderId>, StoreError> {
-    let folders = table.get(number).map_err(failed(READ))?.map(|folders| folders.value());
+fn folders_of(table: &impl ReadableTable<u64, Vec<u64>>, number: u64) -> Result<Vec<FolderId>, StorageError> {
+    let folders = table.get(number)?.map(|folders| folders.value());
     Ok(folders.unwrap_or_default().into_iter().map(FolderId).collect())
 }
 

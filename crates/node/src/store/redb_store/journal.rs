@@ -8,7 +8,7 @@ use bytes::Bytes;
 use embermesh_core::ActivationId;
 use redb::{ReadableTable, StorageError, Table, TableDefinition, WriteTransaction};
 
-use super::{META, RecordTables, RedbStore, copies, failed};
+use super::{META, RedbStore, copies, failed};
 use crate::store::StoreError;
 use crate::store::copies::RowKey;
 use crate::store::journal::{Entry, Kept, Request, Started, Step};
@@ -87,7 +87,7 @@ pub(super) fn commit(store: &RedbStore, steps: &[Step]) -> Result<(), StoreError
     let transaction = store.begin_write(WRITE)?;
     {
         let mut tables = Tables::open(&transaction)?;
-        let mut records = None;
+        let (mut records, mut copied_to) = (Vec::new(), Vec::new());
         for step in steps {
             match step {
                 Step::Accepted(kept, started) => {
@@ -99,18 +99,22 @@ pub(super) fn commit(store: &RedbStore, steps: &[Step]) -> Result<(), StoreError
                 Step::Started(id, started) => tables.start(*id, started).map_err(failed(WRITE))?,
                 Step::CameBack(id, attempt) => tables.came_back(*id, *attempt).map_err(failed(WRITE))?,
                 Step::Ended(id, record) => {
-                    let content = serde_json::to_vec(&**record).map_err(failed(WRITE))?;
-                    open_once(&mut records, &transaction)?.append(record, &content).map_err(failed(WRITE))?;
+                    records.push(&**record);
+                    copied_to.push(None);
                     tables.forget(*id).map_err(failed(WRITE))?;
                 }
                 Step::Copies(writes) => {
                     copies::write_rows(&mut tables.replicated, writes)?;
                     for copy in &writes.records {
-                        copies::write_record(open_once(&mut records, &transaction)?, copy)?;
+                        records.push(&*copy.record);
+                        copied_to.push(Some(&copy.folders[..]));
                     }
                 }
                 Step::Forgotten(id) => tables.forget(*id).map_err(failed(WRITE))?,
             }
+        }
+        if !records.is_empty() {
+            copies::write_records(&transaction, &records, &copied_to).map_err(failed(WRITE))?;
         }
     }
     if steps.is_empty() {
@@ -119,17 +123,6 @@ pub(super) fn commit(store: &RedbStore, steps: &[Step]) -> Result<(), StoreError
         meta.insert(META_PROBES, probes.wrapping_add(1)).map_err(failed(WRITE))?;
     }
     transaction.commit(WRITE)
-}
-
-/// Opens the record tables on first use, so that transactions without a record avoid the cost.
-fn open_once<'r, 't>(
-    records: &'r mut Option<RecordTables<'t>>,
-    transaction: &'t WriteTransaction,
-) -> Result<&'r mut RecordTables<'t>, StoreError> {
-    Ok(match records {
-        Some(open) => open,
-        None => records.insert(RecordTables::open(transaction)?),
-    })
 }
 
 pub(super) fn load(store: &RedbStore) -> Result<Vec<Entry>, StoreError> {

@@ -4,10 +4,11 @@
 //! in total agent uptime on this store, by the monotonic clock. Periodic checkpoints map the uptime to the next record
 //! number. All records with a lower number are older than the checkpoint.
 
-use redb::{Durability, ReadableTable, StorageError, TableDefinition};
-use serde::Deserialize;
+use redb::{Durability, ReadableTable, TableDefinition};
 
-use super::{META, META_BYTES, META_NEXT, RecordTables, RedbStore, decode, failed};
+use super::copies::RECORD_FOLDERS;
+use super::record_log::{LogWriter, META_FIRST, META_NEXT};
+use super::{META, RedbStore, failed, figure};
 use crate::store::{Pruned, Retention, StoreError};
 
 /// Checkpoints: total uptime in ms, and the next record number at that time.
@@ -16,26 +17,17 @@ const META_RAN: &str = "ran_ms";
 /// Checkpoints per retention period. A record may expire late by one checkpoint interval.
 const NOTES: u64 = 32;
 
-const BATCH: usize = 1_000;
+/// Blocks that one transaction removes.
+const BATCH: usize = 64;
 /// One call removes at most this many batches. The next call continues.
 const MAX_BATCHES: usize = 10;
 const WHAT: &str = "remove old activation records";
-
-/// The fields needed to remove a record from the indexes.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Keys {
-    activation_id: String,
-    namespace: String,
-    name: String,
-    start: u64,
-}
 
 pub(super) fn ran_ms(store: &RedbStore) -> Result<u64, StoreError> {
     const WHAT: &str = "read how long it has been in use";
     let transaction = store.begin_read(WHAT)?;
     let meta = transaction.open_table(META).map_err(failed(WHAT))?;
-    Ok(meta.get(META_RAN).map_err(failed(WHAT))?.map_or(0, |ran_ms| ran_ms.value()))
+    figure(&meta, META_RAN).map_err(failed(WHAT))
 }
 
 pub(super) fn prune(store: &RedbStore, passed_ms: u64, retention: Retention) -> Result<Pruned, StoreError> {
@@ -46,7 +38,7 @@ pub(super) fn prune(store: &RedbStore, passed_ms: u64, retention: Retention) -> 
         let batch = prune_batch(store, first_kept, retention.max_bytes)?;
         total.records += batch.records;
         total.bytes += batch.bytes;
-        total.goes_on = batch.records == BATCH as u64;
+        total.goes_on = batch.goes_on;
         if !total.goes_on {
             break;
         }
@@ -60,9 +52,9 @@ fn count_time(store: &RedbStore, passed_ms: u64, max_age_ms: u64) -> Result<u64,
     transaction.set_durability(Durability::None).map_err(failed(WHAT))?;
     let counted = || -> Result<u64, redb::Error> {
         let mut meta = transaction.open_table(META)?;
-        let ran_ms = meta.get(META_RAN)?.map_or(0, |ran_ms| ran_ms.value()).saturating_add(passed_ms);
+        let ran_ms = figure(&meta, META_RAN)?.saturating_add(passed_ms);
         meta.insert(META_RAN, ran_ms)?;
-        let next = meta.get(META_NEXT)?.map_or(0, |next| next.value());
+        let next = figure(&meta, META_NEXT)?;
         let mut ages = transaction.open_table(AGES)?;
         let noted_ms = ages.last()?.map(|(noted_ms, _)| noted_ms.value());
         if noted_ms.is_none_or(|noted_ms| ran_ms.saturating_sub(noted_ms) > max_age_ms / NOTES) {
@@ -84,49 +76,20 @@ fn count_time(store: &RedbStore, passed_ms: u64, max_age_ms: u64) -> Result<u64,
 fn prune_batch(store: &RedbStore, first_kept: u64, max_bytes: u64) -> Result<Pruned, StoreError> {
     let mut transaction = store.begin_write(WHAT)?;
     transaction.set_durability(Durability::None).map_err(failed(WHAT))?;
-    let mut removed = Pruned::default();
-    {
-        let mut tables = RecordTables::open(&transaction)?;
-        let mut bytes = tables.figure(META_BYTES).map_err(failed(WHAT))?;
-        for _ in 0..BATCH {
-            let Some((number, keys, size)) = oldest(&tables)? else {
-                break;
-            };
-            if number >= first_kept && bytes <= max_bytes {
-                break;
-            }
-            remove(&mut tables, number, &keys).map_err(failed(WHAT))?;
-            bytes = bytes.saturating_sub(size);
-            removed.records += 1;
-            removed.bytes += size;
+    let remove = || -> Result<Pruned, redb::Error> {
+        let mut log = LogWriter::open(&transaction)?;
+        let removed = log.truncate(first_kept, max_bytes, BATCH)?;
+        let (mut folders, first) = (transaction.open_table(RECORD_FOLDERS)?, figure(&log.meta, META_FIRST)?);
+        while folders.first()?.is_some_and(|(number, _)| number.value() < first) {
+            folders.pop_first()?;
         }
-        if removed.records > 0 {
-            tables.meta.insert(META_BYTES, bytes).map_err(failed(WHAT))?;
-        }
-    }
+        Ok(removed)
+    };
+    let removed = remove().map_err(failed(WHAT))?;
     if removed.records == 0 {
         transaction.abort(WHAT)?;
     } else {
         transaction.commit(WHAT)?;
     }
     Ok(removed)
-}
-
-fn oldest(tables: &RecordTables<'_>) -> Result<Option<(u64, Keys, u64)>, StoreError> {
-    let Some((number, content)) = tables.records.first().map_err(failed(WHAT))? else {
-        return Ok(None);
-    };
-    let number = number.value();
-    let keys = decode(content.value(), || format!("activation record {number}"))?;
-    Ok(Some((number, keys, content.value().len() as u64)))
-}
-
-fn remove(tables: &mut RecordTables<'_>, number: u64, keys: &Keys) -> Result<(), StorageError> {
-    let (namespace, name) = (keys.namespace.as_str(), keys.name.as_str());
-    tables.records.remove(number)?;
-    tables.folders.remove(number)?;
-    tables.by_id.remove((namespace, keys.activation_id.as_str()))?;
-    tables.by_time.remove((namespace, keys.start, number))?;
-    tables.by_name.remove((namespace, name, keys.start, number))?;
-    Ok(())
 }

@@ -250,7 +250,7 @@ fn memory_holds_a_bounded_number_of_recent_records() {
     }
     assert!(writer.flush(DEADLINE));
     let state = writer.shared.lock();
-    assert_eq!((state.recent.len(), state.by_id.len()), (5, 5));
+    assert_eq!(state.recent.len(), 5);
     let bytes: usize = state.recent.iter().map(|r| r.approximate_bytes()).sum();
     assert_eq!(state.recent_bytes, bytes);
     drop(state);

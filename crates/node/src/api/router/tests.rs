@@ -1,43 +1,53 @@
 #![allow(clippy::unwrap_used)]
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
-use http_body_util::BodyExt;
+use embermesh_http::{Content, Headers};
+use http::HeaderMap;
 use serde_json::{Value, json as object};
-use tower::ServiceExt;
+use tokio::io::{AsyncWriteExt, DuplexStream};
 
 use super::*;
+use crate::api::body::{self, Intake};
+use crate::api::request::{JSON, json, with_body};
+use crate::api::{GET, POST};
 use crate::invocation::InvokeError;
 
-impl HasDesk for Arc<ApiState> {
-    fn desk(&self) -> &ApiState {
+impl AsRef<Self> for ApiState {
+    fn as_ref(&self) -> &Self {
         self
     }
 }
 
-/// A router with the common request handling and test routes, without a node.
-pub(in crate::api) fn router(desk: ApiState) -> Router {
-    async fn named(_: Arc<ApiState>, asked: Request) -> Answer {
-        let named = object!({"namespace": asked.namespace()?, "name": asked.path("name")?, "id": asked.transaction()});
+/// The request that these bytes begin, and the client's end of its connection.
+pub(in crate::api) async fn received(bytes: impl AsRef<[u8]>) -> (server::Request, DuplexStream) {
+    let (mut client, stream) = tokio::io::duplex(1 << 16);
+    client.write_all(bytes.as_ref()).await.unwrap();
+    (server::Connection::new(stream).next_request().await.unwrap(), client)
+}
+
+pub(in crate::api) fn text_of(response: &Response) -> String {
+    let Content::Full(body) = &response.body else { panic!("{response:?}") };
+    String::from_utf8(body.to_vec()).unwrap()
+}
+
+/// Routes that need no node.
+pub(in crate::api) fn routes() -> Vec<Route<ApiState>> {
+    async fn named(_: Arc<ApiState>, request: Request) -> Answer {
+        let named =
+            object!({"namespace": request.namespace()?, "name": request.path("name")?, "id": request.transaction()});
         json(StatusCode::OK, &named)
     }
     async fn busy(_: Arc<ApiState>, _: Request) -> Answer {
         let retry_after = Duration::from_millis(1_200);
         Err(InvokeError::QueueFull { name: "hello".to_owned(), retry_after }.into())
     }
-    async fn echo(_: Arc<ApiState>, mut asked: Request) -> Answer {
-        let body = asked.read(&Intake::new("the parameters", 7, "send less")).await?;
+    async fn echo(_: Arc<ApiState>, mut request: Request) -> Answer {
+        let body = request.read(&Intake::new("the parameters", 7, "send less")).await?;
         body::check_object("the parameters", &body)?;
         Ok(with_body(StatusCode::OK, JSON, body))
     }
-    Router::new()
-        .route("/{namespace}/{name}", on(MethodFilter::GET, named).merge(on(MethodFilter::POST, echo)))
-        .route("/busy", on(MethodFilter::POST, busy))
-        .fallback(no_such_path::<Arc<ApiState>>)
-        .method_not_allowed_fallback(no_such_method::<Arc<ApiState>>)
-        .with_state(Arc::new(desk))
+    vec![route(GET, "/{namespace}/{name}", named), route(POST, "/{namespace}/{name}", echo), route(POST, "/busy", busy)]
 }
 
 async fn call(
@@ -46,14 +56,19 @@ async fn call(
     headers: &[(&str, &str)],
     body: &'static str,
 ) -> (StatusCode, HeaderMap, String) {
-    let mut request = axum::http::Request::builder().method(method).uri(path);
-    for (name, value) in headers {
-        request = request.header(*name, *value);
+    let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+    let sent = format!("{method} {path} HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());
+    let response = Router::new(routes(), ApiState::new(true)).answer(received(sent).await.0).await;
+    (response.status, response.headers.to_map(), text_of(&response))
+}
+
+#[test]
+fn redundant_slashes_are_left_out_of_a_path() {
+    for (sent, plain) in
+        [("/api/v1/", "/api/v1"), ("//api//v1", "/api/v1"), ("//", "/"), ("/", "/"), ("/a%2F%2Fb", "/a%2F%2Fb")]
+    {
+        assert_eq!(without_empty_parts(sent), plain);
     }
-    let response = router(ApiState::new(true)).oneshot(request.body(Body::from(body)).unwrap()).await.unwrap();
-    let (status, headers) = (response.status(), response.headers().clone());
-    let body = response.into_body().collect().await.unwrap().to_bytes();
-    (status, headers, String::from_utf8(body.to_vec()).unwrap())
 }
 
 #[tokio::test]
@@ -71,7 +86,7 @@ async fn every_refusal_has_an_error_and_the_transaction_id_as_its_code() {
         let json: Value = serde_json::from_str(&text).unwrap();
         assert!(json["error"].as_str().unwrap().contains(words), "{method} {path}: {text}");
         assert_eq!(json["code"], "tid-1");
-        assert_eq!((&headers["x-request-id"], &headers["content-type"]), (&"tid-1".parse().unwrap(), &JSON));
+        assert_eq!([&headers["x-request-id"], &headers["content-type"]], ["tid-1", JSON]);
         assert_eq!(headers["access-control-allow-origin"], "*");
     }
 }
@@ -132,8 +147,8 @@ async fn a_callers_transaction_id_is_kept_if_it_is_one_and_replaced_if_not() {
         let id = headers["x-request-id"].to_str().unwrap();
         assert!(id.len() == 32 && id.bytes().all(|b| b.is_ascii_hexdigit()), "{bad}: {id}");
     }
-    let desk = ApiState::new(false);
-    assert_ne!(desk.transaction(&HeaderMap::new()), desk.transaction(&HeaderMap::new()));
+    let state = ApiState::new(false);
+    assert_ne!(state.transaction(&Headers::default()), state.transaction(&Headers::default()));
 }
 
 #[tokio::test]
@@ -171,7 +186,6 @@ async fn a_page_of_another_site_is_refused_and_one_of_this_host_is_not() {
         let (answered, _, text) = call("GET", "/_/x", &[("host", host)], "").await;
         assert_eq!(answered.as_u16(), status, "{host}: {text}");
     }
-    let request = axum::http::Request::get("/_/x").header("origin", "https://example.org").body(Body::empty()).unwrap();
-    let response = router(ApiState::new(false)).oneshot(request).await.unwrap();
-    assert_eq!(response.status(), StatusCode::OK);
+    let (request, _) = received("GET /_/x HTTP/1.1\r\nOrigin: https://example.org\r\n\r\n").await;
+    assert_eq!(Router::new(routes(), ApiState::new(false)).answer(request).await.status, StatusCode::OK);
 }

@@ -1,0 +1,16 @@
+//! HTTP/1.1 for the warm path: the node's API server, its client to containers, and the server in a container.
+//!
+//! `httparse` parses heads and chunk sizes; this crate frames messages as RFC 9112 says. The task that uses a
+//! connection drives it, so a small message costs one read or one write and wakes no other task.
+
+pub mod client;
+mod framing;
+mod headers;
+mod response;
+pub mod server;
+mod wire;
+
+pub use framing::BodyError;
+pub use headers::Headers;
+pub use response::{Content, Response};
+pub use wire::Stream;

@@ -1,0 +1,63 @@
+//! A response, as a server sends it and a client receives it.
+
+use std::cell::RefCell;
+use std::fmt;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use futures_core::stream::BoxStream;
+use http::StatusCode;
+
+use crate::Headers;
+
+#[derive(Debug)]
+pub struct Response<B = Content> {
+    pub status: StatusCode,
+    /// A server adds `Content-Length`, `Transfer-Encoding` and `Connection` itself.
+    pub headers: Headers,
+    pub body: B,
+    /// The connection ends after this response.
+    pub close: bool,
+}
+
+/// The body that a server sends.
+pub enum Content {
+    Full(Bytes),
+    /// Each piece is sent when it comes.
+    Stream(BoxStream<'static, Bytes>),
+}
+
+impl Response {
+    pub fn new(status: StatusCode, body: impl Into<Bytes>) -> Self {
+        Self { status, headers: Headers::with_capacity(512, 8), body: Content::Full(body.into()), close: false }
+    }
+
+    /// Adds `Date`, unless the response has it.
+    pub fn add_date(&mut self) {
+        thread_local! {
+            static LAST: RefCell<(u64, String)> = const { RefCell::new((0, String::new())) };
+        }
+        let now = SystemTime::now();
+        let (None, Ok(since_epoch)) = (self.headers.get("date"), now.duration_since(UNIX_EPOCH)) else { return };
+        LAST.with_borrow_mut(|(second, date)| {
+            if std::mem::replace(second, since_epoch.as_secs()) != *second {
+                *date = httpdate::fmt_http_date(now);
+            }
+            self.headers.append("date", date);
+        });
+    }
+}
+
+impl fmt::Debug for Content {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Full(bytes) => bytes.fmt(f),
+            Self::Stream(_) => f.write_str("Stream"),
+        }
+    }
+}
+
+/// Whether a response with that status never has a body.
+pub(crate) fn is_bodiless(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 100..200 | 204 | 304)
+}

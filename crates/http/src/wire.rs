@@ -1,0 +1,141 @@
+//! A byte stream with a buffer in each direction.
+
+use std::fmt;
+use std::future::Future;
+use std::io;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+
+/// The bound of the input buffer, and so of a head, a chunk's first line and trailers.
+pub(crate) const MAX_INPUT_BYTES: usize = 64 << 10;
+const FIRST_INPUT_BYTES: usize = 2 << 10;
+/// A body up to this size is copied behind its head, so that both leave in one write.
+const MAX_COPIED_BYTES: usize = 16 << 10;
+
+/// What a connection runs on.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+pub(crate) struct Wire {
+    pub(crate) stream: Box<dyn Stream>,
+    input: Vec<u8>,
+    consumed: usize,
+    output: Vec<u8>,
+    /// How much of `output` has left.
+    pub(crate) written: usize,
+    /// A large body, which follows `output`.
+    tail: Bytes,
+}
+
+impl Wire {
+    pub(crate) fn new(stream: Box<dyn Stream>) -> Self {
+        let input = Vec::with_capacity(FIRST_INPUT_BYTES);
+        Self { stream, input, consumed: 0, output: Vec::new(), written: 0, tail: Bytes::new() }
+    }
+
+    /// What has been read and not consumed.
+    #[inline]
+    pub(crate) fn input(&self) -> &[u8] {
+        &self.input[self.consumed..]
+    }
+
+    #[inline]
+    pub(crate) fn consume(&mut self, bytes: usize) {
+        self.consumed += bytes;
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.input().len() >= MAX_INPUT_BYTES
+    }
+
+    /// Reads more input and returns how much: 0 at the end of the stream.
+    pub(crate) fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if self.is_full() {
+            return Poll::Ready(Err(malformed("a head or a line is longer than 64 KiB")));
+        }
+        let was_filled = self.input.len() == self.input.capacity();
+        self.input.drain(..std::mem::take(&mut self.consumed));
+        if was_filled {
+            self.input.reserve_exact((2 * self.input.capacity()).min(MAX_INPUT_BYTES) - self.input.len());
+        }
+        pin!(self.stream.read_buf(&mut self.input)).poll(context)
+    }
+
+    /// Reads until parsing again may succeed. Waiting for the end of a line keeps the work on a trickle linear.
+    pub(crate) fn poll_line(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        loop {
+            let before = self.input().len();
+            if ready!(self.poll_fill(context))? == 0 {
+                return Poll::Ready(Err(cut_short()));
+            }
+            if before == 0 || self.input()[before..].contains(&b'\n') {
+                return Poll::Ready(Ok(()));
+            }
+        }
+    }
+
+    /// Skips the empty lines that may precede a head.
+    pub(crate) fn skip_empty_lines(&mut self) {
+        self.consume(self.input().iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count());
+    }
+
+    #[inline]
+    pub(crate) fn queue(&mut self, bytes: &[u8]) {
+        self.output.extend_from_slice(bytes);
+    }
+
+    pub(crate) fn queue_length(&mut self, bytes: usize) {
+        self.queue(b"content-length: ");
+        self.queue(itoa::Buffer::new().format(bytes).as_bytes());
+        self.queue(b"\r\n");
+    }
+
+    /// Queues the last part of a message.
+    pub(crate) fn queue_body(&mut self, body: &Bytes) {
+        if body.len() <= MAX_COPIED_BYTES { self.queue(body) } else { self.tail = body.clone() }
+    }
+
+    pub(crate) fn unwritten(&self) -> usize {
+        self.output.len() - self.written + self.tail.len()
+    }
+
+    /// Writes all that is queued.
+    pub(crate) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.unwritten() > 0 {
+            let head = &self.output[self.written..];
+            match ready!(
+                Pin::new(&mut self.stream).poll_write(context, if head.is_empty() { &self.tail } else { head })
+            )? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                bytes if !head.is_empty() => self.written += bytes,
+                bytes if bytes < self.tail.len() => self.tail.advance(bytes),
+                _ => self.tail = Bytes::new(),
+            }
+        }
+        ready!(Pin::new(&mut self.stream).poll_flush(context))?;
+        self.output.clear();
+        self.output.shrink_to(4 * MAX_COPIED_BYTES);
+        self.written = 0;
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl fmt::Debug for Wire {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Wire").field("unread", &self.input().len()).field("unwritten", &self.unwritten()).finish()
+    }
+}
+
+#[cold]
+pub(crate) fn malformed(why: impl fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why.to_string())
+}
+
+#[cold]
+pub(crate) fn cut_short() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed before the message was complete")
+}

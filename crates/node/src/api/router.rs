@@ -1,0 +1,131 @@
+//! The route table: finds the handler of a request, and does what all routes share around it.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use embermesh_http::{Response, server};
+use futures::future::BoxFuture;
+use http::{Method, StatusCode};
+
+use super::error::ApiError;
+use super::request::{Answer, ApiState, PathParameters, Request, empty};
+
+const METHODS: &str = "GET, DELETE, POST, PUT, HEAD";
+const HEADERS: &str = "Authorization, Origin, X-Requested-With, Content-Type, Accept, User-Agent, X-Request-ID";
+
+type Handler<S> = Box<dyn Fn(Arc<S>, Request) -> BoxFuture<'static, Answer> + Send + Sync>;
+
+/// One line of the route table.
+pub(super) struct Route<S> {
+    methods: &'static [Method],
+    /// A path with `{parameters}`, the last of which may be `{*the_rest}`.
+    pattern: &'static str,
+    handler: Handler<S>,
+    is_cross_site: bool,
+}
+
+/// The routes of one pattern.
+struct Resource<S> {
+    parameters: Vec<&'static str>,
+    routes: Vec<Route<S>>,
+}
+
+pub(super) struct Router<S> {
+    resources: matchit::Router<Resource<S>>,
+    shared: Arc<S>,
+}
+
+pub(super) fn route<S, F>(
+    methods: &'static [Method],
+    pattern: &'static str,
+    handler: impl Fn(Arc<S>, Request) -> F + Send + Sync + 'static,
+) -> Route<S>
+where
+    F: Future<Output = Answer> + Send + 'static,
+{
+    let handler: Handler<S> = Box::new(move |shared, request| Box::pin(handler(shared, request)));
+    Route { methods, pattern, handler, is_cross_site: false }
+}
+
+impl<S> Route<S> {
+    /// Pages of other sites may call this route, and its handler sets the CORS headers.
+    pub(super) fn cross_site(self) -> Self {
+        Self { is_cross_site: true, ..self }
+    }
+}
+
+impl<S: AsRef<ApiState>> Router<S> {
+    pub(super) fn new(routes: impl IntoIterator<Item = Route<S>>, shared: S) -> Arc<Self> {
+        let mut by_pattern = BTreeMap::<_, Vec<_>>::new();
+        routes.into_iter().for_each(|route| by_pattern.entry(route.pattern).or_default().push(route));
+        let mut resources = matchit::Router::new();
+        for (pattern, routes) in by_pattern {
+            let parameters = pattern.split('/').filter(|part| part.starts_with('{'));
+            let parameters = parameters.map(|part| part.trim_matches(['{', '*', '}'])).collect();
+            resources.insert(pattern, Resource { parameters, routes }).expect("the route table has no conflicts");
+        }
+        Arc::new(Self { resources, shared: Arc::new(shared) })
+    }
+
+    pub(super) fn state(&self) -> &ApiState {
+        (*self.shared).as_ref()
+    }
+
+    pub(super) async fn answer(&self, http: server::Request) -> Response {
+        let transaction = self.state().transaction(&http.headers);
+        let (answer, is_cross_site) = match self.find(&http) {
+            Ok((route, path)) => {
+                let request = Request::new(http, path, transaction.clone());
+                ((route.handler)(self.shared.clone(), request).await, route.is_cross_site)
+            }
+            // A browser's preflight.
+            Err(_) if http.method == Method::OPTIONS => (Ok(empty(StatusCode::OK)), false),
+            Err(refused) => (Err(refused), false),
+        };
+        let mut response = answer.unwrap_or_else(|error| refusal(&error, &transaction));
+        response.headers.append("x-request-id", transaction.as_bytes());
+        if !is_cross_site {
+            response.headers.append("access-control-allow-origin", "*");
+            response.headers.append("access-control-allow-methods", METHODS);
+            response.headers.append("access-control-allow-headers", HEADERS);
+        }
+        response
+    }
+
+    fn find(&self, http: &server::Request) -> Result<(&Route<S>, PathParameters), ApiError> {
+        let path = without_empty_parts(http.path());
+        let found = self.resources.at(&path).map_err(|_| ApiError::UnknownPath { path: path.to_string() })?;
+        let Resource { parameters, routes } = found.value;
+        let Some(route) = routes.iter().find(|route| route.methods.contains(&http.method)) else {
+            let allowed: Vec<_> = routes.iter().flat_map(|route| route.methods).map(Method::as_str).collect();
+            let (method, path) = (http.method.to_string(), path.to_string());
+            return Err(ApiError::WrongMethod { method, path, allowed: allowed.join(",") });
+        };
+        if !route.is_cross_site {
+            self.state().check_page(&http.headers)?;
+        }
+        let values = found.params.iter().map(|(_, value)| value);
+        Ok((route, PathParameters::decode(parameters.iter().copied().zip(values))))
+    }
+}
+
+/// The response for an error. A fault of this node is logged; overload and shutdown are not faults.
+pub(super) fn refusal(error: &ApiError, transaction: &str) -> Response {
+    if error.status().is_server_error() && error.status() != StatusCode::SERVICE_UNAVAILABLE {
+        tracing::warn!(transaction, status = error.status().as_u16(), %error, "call refused");
+    }
+    error.response(transaction)
+}
+
+/// Removes redundant slashes. Clients send `//api/v1/` when their base address ends with a slash.
+fn without_empty_parts(path: &str) -> Cow<'_, str> {
+    if !path.ends_with('/') && !path.contains("//") {
+        return path.into();
+    }
+    let parts: Vec<_> = path.split('/').filter(|part| !part.is_empty()).collect();
+    format!("/{}", parts.join("/")).into()
+}
+
+#[cfg(test)]
+pub(super) mod tests;
