@@ -13,6 +13,7 @@ mod starts;
 mod support;
 
 use serde_json::json;
+use support::expect_words;
 
 use support::Mesh;
 
@@ -25,12 +26,4 @@ fn expect_it_serves(mesh: &Mesh) {
     assert_eq!(mesh[1].run(name, &json!({"n": 7})).result["echo"], json!({"n": 7}));
     let log = mesh[1].log();
     assert!(!log.contains("panicked"), "{log}");
-}
-
-/// Fails unless all of the words are in the text.
-#[track_caller]
-fn expect_words(text: &str, words: &[&str]) {
-    for word in words {
-        assert!(text.contains(word), "no `{word}` in: {text}");
-    }
 }

@@ -14,6 +14,7 @@ mod disks;
 mod endings;
 mod failures;
 mod forming;
+mod host;
 mod idle;
 mod intents;
 mod journal;

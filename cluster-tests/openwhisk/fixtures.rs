@@ -4,6 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
+pub(crate) use crate::support::expect_words;
 use crate::support::{Api, Mesh, skipped};
 
 /// A path in the caller's namespace.
@@ -72,11 +73,4 @@ pub(crate) fn has_interpreters() -> bool {
 
 pub(crate) fn node_with_interpreters() -> Option<Mesh> {
     has_interpreters().then(|| Mesh::of(1))
-}
-
-#[track_caller]
-pub(crate) fn expect_words(text: &str, words: &[&str]) {
-    for word in words {
-        assert!(text.contains(word), "no `{word}` in: {text}");
-    }
 }

@@ -23,7 +23,7 @@ pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_embermesh");
 /// A start can fail because another process took the port, or because Docker was slow.
 pub(crate) const START_TRIES: u32 = 8;
 /// The protocol's times for tests, where a test doesn't say otherwise.
-const TIMES: [(&str, &str); 4] = [
+pub(super) const TIMES: [(&str, &str); 4] = [
     ("EMBERMESH_GOSSIP_INTERVAL", "100ms"),
     ("EMBERMESH_PROTOCOL_WINDOW", "300ms"),
     ("EMBERMESH_PROTOCOL_TTL", "1s"),

@@ -9,6 +9,7 @@ pub(crate) mod clients;
 pub(crate) mod closed_loop;
 pub(crate) mod disk;
 pub(crate) mod gate;
+pub(crate) mod hosts;
 pub(crate) mod mesh;
 pub(crate) mod network;
 pub(crate) mod place;
@@ -25,6 +26,7 @@ pub(crate) use api::{Answer, Api, Ran, container_path};
 pub(crate) use clients::Clients;
 pub(crate) use embermesh::harness::processes::state;
 pub(crate) use gate::Gate;
+pub(crate) use hosts::{Host, Hosts};
 pub(crate) use mesh::{Mesh, Plan, healed};
 pub(crate) use network::Network;
 pub(crate) use place::Place;
@@ -78,4 +80,12 @@ pub(crate) fn at_once<T: Send>(count: usize, call: impl Fn(usize) -> T + Sync) -
 /// Counts the distinct values.
 pub(crate) fn distinct<T: Ord>(all: impl IntoIterator<Item = T>) -> usize {
     all.into_iter().collect::<std::collections::BTreeSet<_>>().len()
+}
+
+/// Fails unless all of the words are in the text.
+#[track_caller]
+pub(crate) fn expect_words(text: &str, words: &[&str]) {
+    for word in words {
+        assert!(text.contains(word), "no `{word}` in: {text}");
+    }
 }

@@ -12,8 +12,8 @@ use super::{Place, Settings, until};
 
 /// The subnet of the nodes. It excludes the bridge, from which the test makes its calls.
 pub(crate) const PEERS: &str = "10.9.0.0/28";
-const MESH_PORT: u16 = 7411;
-const API_PORT: u16 = 3233;
+pub(super) const MESH_PORT: u16 = 7411;
+pub(super) const API_PORT: u16 = 3233;
 /// The required programs and their packages.
 const TOOLS: [(&str, &str); 4] =
     [("ip", "iproute2"), ("iptables", "iptables"), ("nsenter", "util-linux"), ("unshare", "util-linux")];
@@ -28,18 +28,7 @@ pub(crate) struct Network {
 impl Network {
     /// Moves the calling thread into a new namespace permanently. An error names what this host lacks.
     pub(crate) fn new(nodes: usize) -> Result<Self, String> {
-        if !geteuid().is_root() {
-            return Err("network namespaces need root".to_owned());
-        }
-        for (tool, package) in TOOLS {
-            let ran = Command::new(tool).arg("-V").stdout(Stdio::null()).stderr(Stdio::null()).status();
-            ran.map_err(|error| format!("`{tool}` can't be run ({error}): install {package}"))?;
-        }
-        unshare(CloneFlags::CLONE_NEWNET).map_err(|error| format!("network namespaces can't be made: {error}"))?;
-        ip("link set lo up");
-        ip("link add hub type bridge");
-        ip("addr add 10.9.0.254/24 dev hub");
-        ip("link set hub up");
+        enter_hub("10.9.0.254/24")?;
         let network = Self { holders: (0..nodes).map(|_| holder()).collect() };
         for n in 1..=nodes {
             ip(&format!("link add v{n} type veth peer name eth0 netns {}", network.holder(n)));
@@ -92,6 +81,23 @@ impl Drop for Network {
     }
 }
 
+/// Moves the calling thread into a new network namespace with the bridge `hub` at `address`.
+pub(super) fn enter_hub(address: &str) -> Result<(), String> {
+    if !geteuid().is_root() {
+        return Err("network namespaces need root".to_owned());
+    }
+    for (tool, package) in TOOLS {
+        let ran = Command::new(tool).arg("-V").stdout(Stdio::null()).stderr(Stdio::null()).status();
+        ran.map_err(|error| format!("`{tool}` can't be run ({error}): install {package}"))?;
+    }
+    unshare(CloneFlags::CLONE_NEWNET).map_err(|error| format!("network namespaces can't be made: {error}"))?;
+    ip("link set lo up");
+    ip("link add hub type bridge");
+    ip(&format!("addr add {address} dev hub"));
+    ip("link set hub up");
+    Ok(())
+}
+
 pub(crate) fn host(n: usize) -> String {
     format!("10.9.0.{n}")
 }
@@ -115,7 +121,7 @@ fn holder() -> Child {
 }
 
 #[track_caller]
-fn ip(line: &str) {
+pub(crate) fn ip(line: &str) {
     let status = Command::new("ip").args(line.split(' ')).status().unwrap();
     assert!(status.success(), "ip {line}");
 }

@@ -1,6 +1,5 @@
 //! `embermesh agent`: configures one node, runs it and shuts it down.
 
-use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -16,29 +15,44 @@ use embermesh_node::containers::process::{ProcessEngine, ProcessEngineConfig};
 use embermesh_node::data_dir::DataDir;
 use embermesh_node::faults::Faults;
 use embermesh_node::gossip::UdpDatagrams;
+use embermesh_node::local_nodes::Registration;
 use embermesh_node::net::HostNet;
 use embermesh_node::{Leaving, Node, Parts, StartError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{AgentArgs, LogFormat};
 use crate::log;
 use crate::open_store::open_store;
 use crate::output::with_causes;
-use crate::service;
+use crate::signals::StopSignals;
+use crate::{host_node, service, settings};
 
 /// Exit code for an invalid command line or configuration.
 const USAGE: u8 = 2;
 const OWN_PROGRAM: &str = "/proc/self/exe";
 /// Exit code when another agent has this node's id, whether it was already running or started later.
 const REPLACED: u8 = 4;
+const NOT_REGISTERED: &str = "the node can't register on this host: check for space in /run and the temporary folder";
 
 pub(crate) fn run(args: AgentArgs) -> ExitCode {
+    if args.new_session {
+        // Fails only for the leader of a process group, which a spawned child is not.
+        nix::unistd::setsid().ok();
+    }
+    run_with(&args, || {
+        let config = settings::resolve(&args)?;
+        config.validate()?;
+        Ok(config)
+    })
+}
+
+/// Runs a node until it ends. `configure` is called once the log is set up.
+pub(crate) fn run_with(args: &AgentArgs, configure: impl FnOnce() -> anyhow::Result<NodeConfig>) -> ExitCode {
     if let Err(error) = log::to_stderr(args.log_format.unwrap_or(LogFormat::Text)) {
         eprintln!("error: {error}");
         return ExitCode::from(USAGE);
     }
-    let config = match configuration(&args, std::env::vars_os()) {
+    let config = match configure() {
         Ok(config) => config,
         Err(error) => {
             eprintln!("error: {}", with_causes(&error));
@@ -54,7 +68,7 @@ pub(crate) fn run(args: AgentArgs) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let ended = runtime.block_on(serve(config, &args));
+    let ended = runtime.block_on(serve(config, args));
     runtime.shutdown_timeout(Duration::from_secs(2));
     match ended {
         Ok(code) => code,
@@ -76,12 +90,10 @@ fn allow_all_files() {
 
 async fn serve(config: NodeConfig, args: &AgentArgs) -> anyhow::Result<ExitCode> {
     // Install the handlers first, so that a signal during startup is not lost.
-    let mut terminate = signal(SignalKind::terminate()).context("SIGTERM can't be watched")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("SIGINT can't be watched")?;
-    let node = tokio::select! {
-        node = start(config, args) => node?,
-        _ = terminate.recv() => return Ok(ExitCode::SUCCESS),
-        _ = interrupt.recv() => return Ok(ExitCode::SUCCESS),
+    let mut signals = StopSignals::watch().context("signals can't be watched")?;
+    let (node, _registration) = tokio::select! {
+        started = start(config, args) => started?,
+        () = signals.first() => return Ok(ExitCode::SUCCESS),
     };
     tracing::info!(
         node = %node.id(), epoch = node.epoch().0, mesh = %node.mesh_addr(), api = %node.api_addr(),
@@ -91,16 +103,14 @@ async fn serve(config: NodeConfig, args: &AgentArgs) -> anyhow::Result<ExitCode>
     let why = tokio::select! {
         () = service::watchdog(node.clone()) => None,
         why = node.left() => Some(why),
-        _ = terminate.recv() => None,
-        _ = interrupt.recv() => None,
+        () = signals.first() => None,
         () = stdin_closes(args.until_stdin_closes) => None,
     };
     tracing::info!(?why, "the node is shutting down; a second signal ends it at once");
     service::stopping();
     tokio::select! {
         () = node.shutdown() => {}
-        _ = terminate.recv() => tracing::warn!("ended at once"),
-        _ = interrupt.recv() => tracing::warn!("ended at once"),
+        () = signals.second() => tracing::warn!("ended at once"),
     }
     match why {
         Some(Leaving::Replaced { by_epoch, at }) => {
@@ -129,7 +139,7 @@ async fn stdin_closes(watched: bool) {
     }
 }
 
-async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<Node> {
+async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node, Registration)> {
     // Hold both reservations at once, so that the ports differ.
     let ports = [&mut config.listen.api, &mut config.listen.mesh].map(|address| {
         let port = chosen_port(*address);
@@ -144,6 +154,8 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<Node>
         );
     }
     let data_dir = DataDir::open(&config.node.data_dir, &config.node.id, &config.node.cluster)?;
+    let mut registration = Registration::new(&mut config).await.context(NOT_REGISTERED)?;
+    log_memory_shares();
     let store = open_store(data_dir.store_file()).await?;
     let engine: Arc<dyn Engine> = match config.engine.kind {
         EngineKind::Process => Arc::new(process_engine(&config, &data_dir)?),
@@ -162,7 +174,18 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<Node>
         history: None,
     };
     drop(ports);
-    Ok(Node::start(config, parts).await?)
+    let node = Node::start(config, parts).await?;
+    registration.mark_serving().context(NOT_REGISTERED)?;
+    Ok((node, registration))
+}
+
+fn log_memory_shares() {
+    let shares = host_node::memory_shares();
+    match shares.mend {
+        Some(mend) => tracing::warn!("the host can run out of memory: {}: {mend}", shares.summary),
+        None if shares.nodes > 1 => tracing::info!("{} agents share this host: {}", shares.nodes, shares.summary),
+        None => {}
+    }
 }
 
 /// Reserves a free port if `address` has port 0. The reservation lasts until the listener is dropped.
@@ -225,66 +248,10 @@ async fn docker_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Resul
     Ok(engine)
 }
 
-/// Builds the configuration. The order of precedence is flag, environment, file, default.
-fn configuration(args: &AgentArgs, env: impl Iterator<Item = (OsString, OsString)>) -> anyhow::Result<NodeConfig> {
-    // An empty `EMBERMESH_CONFIG` counts as unset.
-    let file = args.config.as_deref().filter(|file| !file.as_os_str().is_empty());
-    let mut config = NodeConfig::load(file, env)?;
-    if let Some(id) = &args.node_id {
-        config.node.id.clone_from(id);
-    }
-    if let Some(data_dir) = &args.data_dir {
-        config.node.data_dir.clone_from(data_dir);
-    }
-    if let Some(cluster) = &args.cluster {
-        config.node.cluster.clone_from(cluster);
-    }
-    if args.threads.is_some() {
-        config.node.threads = args.threads;
-    }
-    if let Some(history) = &args.history {
-        config.node.history = Some(history.clone());
-    }
-    if let Some(mesh) = args.mesh {
-        config.listen.mesh = mesh;
-    }
-    if let Some(api) = &args.api {
-        config.listen.api = api.parse().with_context(|| format!("--api `{api}` is no address"))?;
-    }
-    if let Some(advertise) = args.advertise {
-        config.listen.advertise = Some(advertise);
-    }
-    if args.memory.is_some() {
-        config.engine.memory = args.memory;
-    }
-    if let Some(engine) = args.engine {
-        config.engine.kind = engine;
-    }
-    config.join.extend(args.join.iter().cloned());
-    config.listen.insecure |= args.insecure;
-    config.expand_paths()?;
-    config.validate()?;
-    Ok(config)
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-
-    #[test]
-    fn a_flag_may_name_a_folder_by_the_home_folder_that_no_shell_put_in() {
-        let args = AgentArgs {
-            node_id: Some("n1".to_owned()),
-            data_dir: Some("~/there-is-no-such-folder".into()),
-            history: Some("$HOME/n1.history".into()),
-            ..AgentArgs::default()
-        };
-        let node = configuration(&args, std::iter::empty()).unwrap().node;
-        let home = std::env::home_dir().unwrap();
-        assert_eq!(node.data_dir, home.join("there-is-no-such-folder"));
-        assert_eq!(node.history, Some(home.join("n1.history")));
-    }
 
     #[test]
     fn a_port_that_the_host_is_to_choose_is_known_before_the_api_listens() {

@@ -17,13 +17,13 @@ use embermesh_core::ContainerId;
 use embermesh_core::ids::{IntentId, LeaseId};
 
 pub(crate) use action::{ActionCommand, ActivationCommand, InvokeArgs};
-pub(crate) use agent::{AgentArgs, DemoArgs, LogFormat};
+pub(crate) use agent::{AgentArgs, DemoArgs, LaunchArgs, LogFormat};
 pub(crate) use backup::{ExportArgs, ImportArgs};
 pub(crate) use chaos::{ChaosCommand, ChaosRunArgs, CheckArgs, Fault, InjectArgs};
 
 const EXAMPLES: &str = "\
 Start a node, then talk to it from another terminal:
-  embermesh agent --node-id n1 --data-dir ./n1
+  embermesh agent
   embermesh action create hello hello.py
   embermesh invoke hello -p name Ada
 
@@ -88,7 +88,7 @@ impl Command {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Node and output")]
 pub(crate) struct TargetArgs {
-    /// The node's HTTP API [env: EMBERMESH_API] [default: http://127.0.0.1:3233]
+    /// The node's HTTP API [env: EMBERMESH_API] [default: the node on this host]
     // `commands` resolves the environment variable and the default. clap would also apply them to the agent's `--api`,
     // which is a listen address.
     #[arg(long, global = true, value_name = "URL")]

@@ -9,11 +9,17 @@ mod client;
 mod commands;
 mod demo;
 pub mod harness;
+mod host_node;
+mod interfaces;
+#[expect(dead_code, reason = "until `init` and `join` land")]
+mod launch;
 pub mod local_mesh;
 mod log;
 mod open_store;
 mod output;
 mod service;
+mod settings;
+mod signals;
 
 use std::process::ExitCode;
 

@@ -17,8 +17,10 @@ use uuid::Uuid;
 mod durable;
 mod lock;
 
-pub(crate) use durable::{DurableFile, write_durably};
+pub(crate) use durable::DurableFile;
+pub use durable::write_durably;
 use lock::{LockError, LockFile};
+pub(crate) use lock::{check_owner, own_folder, runtime_dirs};
 
 /// The layout that this version writes; a folder with a larger number is left alone.
 const FORMAT: u32 = 1;
@@ -93,10 +95,17 @@ struct Identity {
 /// Removes the files that a killed agent left on this host outside its data folder. Does nothing while the agent runs.
 pub fn clear_host(folder: &Path, node_id: &str, cluster: &str) {
     let Ok(lock) = lock::take_for_host(&lock::runtime_dirs(), node_id, cluster, folder) else { return };
+    // Listing the nodes removes the entries of dead ones.
+    crate::local_nodes::running();
     let identity = read_identity(folder).ok().flatten();
     if let Some(instance) = identity.and_then(|identity| Uuid::parse_str(&identity.instance).ok()) {
         fs::remove_dir_all(spare_containers_dir(&lock, instance)).ok();
     }
+}
+
+/// The node id and the cluster that a folder belongs to. `None` if it is new or unreadable.
+pub fn owner(folder: &Path) -> Option<(String, String)> {
+    read_identity(folder).ok()?.map(|identity| (identity.node_id, identity.cluster))
 }
 
 fn spare_containers_dir(host_lock: &LockFile, instance: Uuid) -> PathBuf {

@@ -51,6 +51,7 @@ mod invoke;
 pub mod json;
 mod known_peers;
 mod local_containers;
+pub mod local_nodes;
 mod logbook;
 mod metrics;
 pub mod net;

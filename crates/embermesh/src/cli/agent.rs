@@ -14,19 +14,20 @@ use super::values;
 /// in that order.
 #[derive(Debug, Clone, Default, Args)]
 #[command(after_help = "\
-Until peers and users authenticate, both addresses must be on loopback, unless --insecure is
-given.
+Needs no option. A node that `init` or `join` made starts with the settings saved in its data
+folder. Any other node is open to all callers, and so stays on loopback unless --insecure is given.
 
 Examples, two nodes on one machine:
-  embermesh agent --node-id n1 --data-dir ./n1 --mesh 127.0.0.1:7411 --api 127.0.0.1:3233
+  embermesh agent
   embermesh agent --node-id n2 --data-dir ./n2 --mesh 127.0.0.1:7412 --api 127.0.0.1:3234 \\
-      --join 127.0.0.1:7411")]
+      --join 127.0.0.1")]
 pub(crate) struct AgentArgs {
-    /// This node's name in the mesh: short, unique, the same at every start
+    /// This node's unique name in the mesh [default: the one in the data folder, else the host's name]
     #[arg(long, value_name = "NAME")]
     pub(crate) node_id: Option<String>,
 
-    /// Folder of this node alone; made when it does not exist
+    /// This node's folder, created if missing [default: /var/lib/embermesh for root, else
+    /// ~/.local/state/embermesh]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
 
@@ -52,7 +53,7 @@ pub(crate) struct AgentArgs {
     pub(crate) engine: Option<EngineKind>,
 
     /// Memory that containers may take together, e.g. 4GiB or 512MiB [default: three quarters
-    /// of the host's]
+    /// of what the host's other agents leave]
     #[arg(long, value_name = "SIZE", value_parser = str::parse::<ByteSize>)]
     pub(crate) memory: Option<ByteSize>,
 
@@ -74,8 +75,7 @@ pub(crate) struct AgentArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
 
-    /// Allow addresses off loopback, although neither peers nor users authenticate yet: whoever reaches
-    /// them can run code on this machine
+    /// Allow an open mesh off loopback: whoever reaches its addresses can run code on this machine
     #[arg(long)]
     pub(crate) insecure: bool,
 
@@ -92,9 +92,26 @@ pub(crate) struct AgentArgs {
     #[arg(long, hide = true)]
     pub(crate) until_stdin_closes: bool,
 
+    /// Detach from the terminal: for agents that `init` and `join` start
+    #[arg(long, hide = true)]
+    pub(crate) new_session: bool,
+
     /// How log lines are written [default: text]
     #[arg(long, value_enum, ignore_case = true, value_name = "FORMAT")]
     pub(crate) log_format: Option<LogFormat>,
+}
+
+// The options that `init` and `join` share.
+#[derive(Debug, Clone, Args)]
+#[command(mut_arg("mesh", |arg| arg.help("Address for the peers, UDP and TCP [default: this host's, port 7411]")))]
+#[command(mut_arg("api", |arg| arg.help("Address of the API for users [default: that of --mesh, port 3233]")))]
+pub(crate) struct LaunchArgs {
+    /// Run the node in this process instead of as a service, e.g. in a container
+    #[arg(long)]
+    pub(crate) foreground: bool,
+
+    #[command(flatten)]
+    pub(crate) agent: AgentArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

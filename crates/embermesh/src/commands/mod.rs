@@ -90,7 +90,10 @@ fn client(target: &TargetArgs, environment: Option<String>) -> Result<Client, Co
     let (source, url) = match (&target.api, environment) {
         (Some(url), _) => ("--api", url.clone()),
         (None, Some(url)) => ("EMBERMESH_API", url),
-        (None, None) => ("the default", DEFAULT_API.to_owned()),
+        (None, None) => match crate::host_node::find().map_err(CommandError::Usage)? {
+            Some(node) => ("this host's node", node.api.to_string()),
+            None => ("the default", DEFAULT_API.to_owned()),
+        },
     };
     let base: BaseUrl = url.parse().map_err(|e| CommandError::Usage(format!("{source}: {e}")))?;
     Ok(Client::new(base, target.request_timeout))

@@ -40,6 +40,15 @@ pub fn host_and_port(text: &str, usual_port: u16) -> Result<String, String> {
     }
 }
 
+/// The address at which this host reaches a listener: loopback stands in for "all addresses".
+pub fn connectable(listener: SocketAddr) -> SocketAddr {
+    match listener.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => ([127, 0, 0, 1], listener.port()).into(),
+        IpAddr::V6(ip) if ip.is_unspecified() => (Ipv6Addr::LOCALHOST, listener.port()).into(),
+        _ => listener,
+    }
+}
+
 enum Host<'a> {
     Ip(IpAddr),
     Name(&'a str),

@@ -6,6 +6,11 @@ use std::num::NonZero;
 use std::path::PathBuf;
 use std::thread;
 
+use super::validate::NAME_MAX;
+
+pub const SYSTEM_DATA_DIR: &str = "/var/lib/embermesh";
+/// An agent counts on this much even if the others leave less, so that it can run an action of any default size.
+const LEAST_REST_BYTES: u64 = 1 << 30;
 /// The memory assumed when neither the kernel nor a cgroup reports a size.
 const FALLBACK_BYTES: u64 = 4 << 30;
 
@@ -14,11 +19,41 @@ pub(super) fn cores() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get)
 }
 
-/// Memory that this process may use: the host's, or its cgroup's limit where that is less.
-pub(super) fn memory_bytes() -> u64 {
-    let host = fs::read_to_string("/proc/meminfo").ok().and_then(|text| total_of(&text));
+/// The memory that this process may use when other agents have `taken` bytes, within its cgroup's limit.
+pub(super) fn memory_bytes(taken: u64) -> u64 {
+    let host = physical_memory_bytes();
     let group = fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|text| text.trim().parse().ok());
-    host.into_iter().chain(group).min().unwrap_or(FALLBACK_BYTES)
+    host.saturating_sub(taken).max(LEAST_REST_BYTES).min(host).min(group.unwrap_or(u64::MAX))
+}
+
+pub fn physical_memory_bytes() -> u64 {
+    fs::read_to_string("/proc/meminfo").ok().and_then(|text| total_of(&text)).unwrap_or(FALLBACK_BYTES)
+}
+
+/// `$XDG_STATE_HOME/embermesh`, else [`SYSTEM_DATA_DIR`] for root, else `~/.local/state/embermesh`.
+pub fn standard_data_dir() -> Option<PathBuf> {
+    match env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|state| state.is_absolute()) {
+        Some(state) => Some(state.join("embermesh")),
+        None if nix::unistd::geteuid().is_root() => Some(SYSTEM_DATA_DIR.into()),
+        None => env::home_dir().map(|home| home.join(".local/state/embermesh")),
+    }
+}
+
+/// A node id made of the host's name. Empty if the name has no letter or digit.
+pub fn node_id() -> String {
+    id_of(&nix::unistd::gethostname().unwrap_or_default().to_string_lossy())
+}
+
+fn id_of(host_name: &str) -> String {
+    // The domain is dropped, unless the name is an IP address.
+    let label = host_name.split('.').next().filter(|label| label.parse::<u8>().is_err()).unwrap_or(host_name);
+    let id = label.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let id = id.trim_matches('-');
+    if id.len() <= NAME_MAX {
+        return id.to_owned();
+    }
+    // Long names often differ only at their end.
+    format!("{}-{}", &id[..NAME_MAX - 9], &blake3::hash(id.as_bytes()).to_hex()[..8])
 }
 
 /// The Docker socket from `DOCKER_HOST`, or the default. An address that is not a path is rejected later.
@@ -63,6 +98,15 @@ mod tests {
 
     #[test]
     fn this_host_has_memory() {
-        assert!(memory_bytes() > 64 << 20);
+        assert!(memory_bytes(0) > 64 << 20);
+    }
+
+    #[test]
+    fn any_host_name_gives_a_valid_id_and_long_names_stay_distinct() {
+        for (name, id) in [("Web_1.example.org", "web-1"), ("10.0.0.7", "10-0-0-7"), ("(none)", "none"), ("", "")] {
+            assert_eq!(id_of(name), id);
+        }
+        let [a, b] = ["a", "b"].map(|end| id_of(&format!("production-default-pool-4f2a9c1e-{end}")));
+        assert!(a != b && a.len() == NAME_MAX, "{a} {b}");
     }
 }

@@ -42,10 +42,19 @@ pub enum ConfigError {
 impl NodeConfig {
     /// Loads the defaults, overridden by the file and then the environment. The caller applies flags, then validates.
     pub fn load(path: Option<&Path>, env: impl Iterator<Item = (OsString, OsString)>) -> Result<Self, ConfigError> {
-        let mut table = match path {
-            Some(path) => read_file(path)?,
-            None => Table::new(),
-        };
+        Self::default().overlay(path, env)
+    }
+
+    /// Like [`NodeConfig::load`], with this configuration in place of the defaults.
+    pub fn overlay(
+        &self,
+        path: Option<&Path>,
+        env: impl Iterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, ConfigError> {
+        let mut table = Table::try_from(self).map_err(|error| ConfigError::Invalid(vec![error.to_string()]))?;
+        if let Some(path) = path {
+            table = read_file(path, table)?;
+        }
         for (name, text) in env {
             // A name that is not UTF-8 can't be an Embermesh variable.
             let Ok(name) = name.into_string() else { continue };
@@ -65,7 +74,7 @@ impl NodeConfig {
     }
 }
 
-fn read_file(path: &Path) -> Result<Table, ConfigError> {
+fn read_file(path: &Path, mut table: Table) -> Result<Table, ConfigError> {
     let text = text::read(path).map_err(|source| match source.kind() {
         io::ErrorKind::InvalidData => ConfigError::NoText { path: path.to_owned(), source },
         _ => ConfigError::Unreadable { path: path.to_owned(), source },
@@ -78,7 +87,6 @@ fn read_file(path: &Path) -> Result<Table, ConfigError> {
     let unfit = |error: toml::de::Error| wrong(&error, plain(&error));
     let document = DeTable::parse(&text).map_err(|error| wrong(&error, syntax(&text, &error)))?;
     check_keys(path, &text, document.get_ref())?;
-    let mut table = Table::new();
     for (name, value) in document.get_ref() {
         let name = name.get_ref().as_ref();
         match value.get_ref() {

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use self::address::{API_PORT, MESH_PORT};
 
 pub mod address;
-mod host;
+pub mod host;
 mod keys;
 mod load;
 pub mod path;
@@ -48,9 +48,10 @@ pub struct NodeConfig {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeSection {
-    /// Short and stable: up to 32 of `a-z`, `0-9` and `-`. No default.
+    /// Short and stable: up to 32 of `a-z`, `0-9` and `-`. The agent defaults to [`host::node_id`].
     pub id: String,
-    /// Identity, actions, code and activation records; created when missing. No default.
+    /// Identity, actions, code and activation records; created when missing. The agent defaults to
+    /// [`host::standard_data_dir`].
     pub data_dir: PathBuf,
     /// Nodes with a different cluster name are ignored. Default `embermesh`.
     pub cluster: String,
@@ -306,7 +307,12 @@ impl ListenSection {
 impl EngineSection {
     /// The configured memory for containers, else three quarters of the memory that this process may use.
     pub fn memory_or_share(&self) -> ByteSize {
-        self.memory.unwrap_or_else(|| ByteSize(host::memory_bytes() / 4 * 3))
+        self.memory_beside(0)
+    }
+
+    /// The same on a host where other agents have `taken_mb`: three quarters of the rest.
+    pub(crate) fn memory_beside(&self, taken_mb: u64) -> ByteSize {
+        self.memory.unwrap_or_else(|| ByteSize(host::memory_bytes(ByteSize::mib(taken_mb).bytes()) / 4 * 3))
     }
 }
 

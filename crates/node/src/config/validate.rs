@@ -11,7 +11,7 @@ use super::{
 use crate::gossip::{INTERVALS, MAX_SEEDS};
 use crate::store::MAX_CODE_BYTES;
 
-const NAME_MAX: usize = 32;
+pub(super) const NAME_MAX: usize = 32;
 /// More than the core count of any host.
 const THREADS_MAX: usize = 1024;
 /// OpenWhisk's minimum action timeout.

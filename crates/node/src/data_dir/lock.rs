@@ -87,7 +87,7 @@ pub(super) fn holder_text(folder: Option<&Path>) -> String {
 }
 
 /// Where host-wide locks may live, best first: agents of one user agree on the first they can write.
-pub(super) fn runtime_dirs() -> Vec<PathBuf> {
+pub(crate) fn runtime_dirs() -> Vec<PathBuf> {
     let user = nix::unistd::geteuid();
     vec![PathBuf::from("/run/embermesh"), std::env::temp_dir().join(format!("embermesh-{user}"))]
 }
@@ -139,10 +139,14 @@ pub(super) fn try_on_host(runtime_dirs: &[PathBuf], name: &str) -> io::Result<Op
     Err(failure)
 }
 
-/// Creates the folder if it is missing. Under a world-writable parent (`/tmp`), only this user may own and write it.
-/// Otherwise another user could trick the agent into removing unrelated files.
-fn own_folder(dir: &Path) -> io::Result<()> {
+/// Creates the folder if it is missing, and checks its owner.
+pub(crate) fn own_folder(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    check_owner(dir)
+}
+
+/// A folder in a public place (`/tmp`) must be this user's alone. Otherwise others could plant files in it.
+pub(crate) fn check_owner(dir: &Path) -> io::Result<()> {
     let parent = dir.parent().unwrap_or(dir);
     if fs::metadata(parent)?.mode() & 0o002 == 0 {
         return Ok(());

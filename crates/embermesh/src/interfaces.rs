@@ -1,0 +1,65 @@
+//! This host's network addresses, and the choice of one for a node.
+
+use std::fs;
+use std::net::{IpAddr, ToSocketAddrs as _, UdpSocket};
+
+use anyhow::Context as _;
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+
+#[derive(Debug)]
+pub(crate) struct Interface {
+    pub(crate) name: String,
+    pub(crate) ip: IpAddr,
+}
+
+/// The addresses that other hosts might reach, best first: by default route, then IPv4 before IPv6.
+pub(crate) fn external() -> Vec<Interface> {
+    let up = getifaddrs().into_iter().flatten().filter(|found| found.flags.contains(InterfaceFlags::IFF_UP));
+    let mut all: Vec<_> = up
+        .filter_map(|found| {
+            let address = found.address?;
+            let ip: IpAddr = match (address.as_sockaddr_in(), address.as_sockaddr_in6()) {
+                (Some(v4), _) if !v4.ip().is_link_local() => v4.ip().into(),
+                (_, Some(v6)) if !v6.ip().is_unicast_link_local() => v6.ip().into(),
+                _ => return None,
+            };
+            (!ip.is_loopback()).then_some(Interface { name: found.interface_name, ip })
+        })
+        .collect();
+    all.sort_by_cached_key(|interface| (!has_default_route(interface), interface.is_dockers(), interface.ip.is_ipv6()));
+    all
+}
+
+impl Interface {
+    pub(crate) fn is_dockers(&self) -> bool {
+        self.name.starts_with("docker") || self.name.starts_with("br-")
+    }
+}
+
+/// This host's address on the route to `peer` (`host:port`). Sends nothing to the peer.
+pub(crate) fn towards(peer: &str) -> anyhow::Result<IpAddr> {
+    let mut addresses =
+        peer.to_socket_addrs().with_context(|| format!("`{peer}` can't be resolved: check the name"))?;
+    let source = addresses.find_map(|address| {
+        let domain = socket2::Domain::for_address(address);
+        let socket = socket2::Socket::new(domain, socket2::Type::DGRAM, None).ok()?;
+        socket.connect(&address.into()).ok()?;
+        socket.local_addr().ok()?.as_socket()
+    });
+    Ok(source.with_context(|| format!("this host has no route to {peer}: check the address and `ip route`"))?.ip())
+}
+
+/// Whether a node on this host can listen at `ip`.
+pub(crate) fn is_own(ip: IpAddr) -> bool {
+    ip.is_unspecified() || UdpSocket::bind((ip, 0)).is_ok()
+}
+
+fn has_default_route(interface: &Interface) -> bool {
+    // The columns of the interface and of the mask or prefix length.
+    let (file, name, mask) = if interface.ip.is_ipv4() { ("route", 0, 7) } else { ("ipv6_route", 9, 1) };
+    fs::read_to_string(format!("/proc/net/{file}")).unwrap_or_default().lines().any(|route| {
+        let column = |number| route.split_whitespace().nth(number);
+        column(name) == Some(&interface.name) && column(mask).is_some_and(|mask| mask.bytes().all(|b| b == b'0'))
+    })
+}

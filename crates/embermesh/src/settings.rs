@@ -1,0 +1,130 @@
+//! Assembles a node's configuration. Precedence: flag, environment, `--config`, the settings saved in the data folder,
+//! default.
+
+use std::env;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{self, Path, PathBuf};
+
+use anyhow::Context as _;
+use embermesh_node::config::{NodeConfig, host};
+use embermesh_node::data_dir::{self, write_durably};
+use toml::{Table, Value};
+
+use crate::cli::AgentArgs;
+
+/// The file in which `init` and `join` save the node's settings.
+pub(crate) fn saved_file(data_dir: &Path) -> PathBuf {
+    data_dir.join("agent.toml")
+}
+
+/// The complete configuration, not yet validated.
+pub(crate) fn resolve(args: &AgentArgs) -> anyhow::Result<NodeConfig> {
+    resolve_from(args, |_| {})
+}
+
+/// Like [`resolve`]. `adjust` may change the defaults and saved settings before the user's are applied.
+pub(crate) fn resolve_from(args: &AgentArgs, adjust: impl FnOnce(&mut NodeConfig)) -> anyhow::Result<NodeConfig> {
+    let mut base = NodeConfig::default();
+    base.node.data_dir = host::standard_data_dir().unwrap_or_default();
+    let folder = given_over(&base, args)?.node.data_dir;
+    // A node keeps its id when the host gets another name.
+    match data_dir::owner(&folder) {
+        Some(owner) => (base.node.id, base.node.cluster) = owner,
+        None => base.node.id = host::node_id(),
+    }
+    let saved = saved_file(&folder);
+    if saved.exists() {
+        base = base.overlay(Some(&saved), std::iter::empty())?;
+    }
+    adjust(&mut base);
+    given_over(&base, args)
+}
+
+/// Saves the settings that differ from the defaults, so that `embermesh agent` starts the same node again.
+pub(crate) fn save(config: &NodeConfig) -> anyhow::Result<()> {
+    let mut config = config.clone();
+    config.node.history = config.node.history.map(path::absolute).transpose()?;
+    // The folder may be moved.
+    let file = saved_file(&std::mem::take(&mut config.node.data_dir));
+    let mut defaults = NodeConfig::default();
+    // These are always saved: their defaults depend on the environment and on the command.
+    (defaults.docker.socket, defaults.listen.mesh, defaults.listen.api) = (PathBuf::new(), UNSET, UNSET);
+    let mut table = Table::try_from(config)?;
+    remove_equal(&mut table, &Table::try_from(defaults)?);
+    let text = format!("# This node's settings. Restart the agent after a change.\n{table}");
+    write_durably(&file, text.as_bytes()).with_context(|| format!("{} can't be written", file.display()))
+}
+
+/// Stands for an address that nobody has chosen. No node can listen there.
+pub(crate) const UNSET: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::BROADCAST), 0);
+
+fn remove_equal(table: &mut Table, defaults: &Table) {
+    table.retain(|key, value| match (value, defaults.get(key)) {
+        (Value::Table(section), Some(Value::Table(defaults))) => {
+            remove_equal(section, defaults);
+            !section.is_empty()
+        }
+        (value, default) => Some(&*value) != default,
+    });
+}
+
+/// Applies `--config`, the environment and the flags.
+fn given_over(base: &NodeConfig, args: &AgentArgs) -> anyhow::Result<NodeConfig> {
+    let args = args.clone();
+    // An empty `EMBERMESH_CONFIG` names no file.
+    let file = args.config.as_deref().filter(|file| !file.as_os_str().is_empty());
+    let mut config = base.overlay(file, env::vars_os())?;
+    config.node.id = args.node_id.unwrap_or(config.node.id);
+    config.node.data_dir = args.data_dir.unwrap_or(config.node.data_dir);
+    config.node.cluster = args.cluster.unwrap_or(config.node.cluster);
+    config.node.threads = args.threads.or(config.node.threads);
+    config.node.history = args.history.or(config.node.history);
+    config.listen.mesh = args.mesh.unwrap_or(config.listen.mesh);
+    if let Some(api) = args.api {
+        config.listen.api = api.parse().with_context(|| format!("--api `{api}` is no address"))?;
+    }
+    config.listen.advertise = args.advertise.or(config.listen.advertise);
+    config.listen.insecure |= args.insecure;
+    config.engine.memory = args.memory.or(config.engine.memory);
+    config.engine.kind = args.engine.unwrap_or(config.engine.kind);
+    for seed in args.join {
+        if !config.join.contains(&seed) {
+            config.join.push(seed);
+        }
+    }
+    config.expand_paths()?;
+    Ok(config)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_flag_may_name_a_folder_by_the_home_folder_that_no_shell_put_in() {
+        let args = AgentArgs {
+            data_dir: Some("~/there-is-no-such-folder".into()),
+            history: Some("$HOME/n1.history".into()),
+            ..AgentArgs::default()
+        };
+        let node = resolve(&args).unwrap().node;
+        let home = env::home_dir().unwrap();
+        assert_eq!(node.data_dir, home.join("there-is-no-such-folder"));
+        assert_eq!(node.history, Some(home.join("n1.history")));
+    }
+
+    #[test]
+    fn saved_settings_are_read_again_and_flags_override_them() {
+        let folder = tempfile::tempdir().unwrap();
+        let bare = AgentArgs { data_dir: Some(folder.path().to_owned()), ..AgentArgs::default() };
+        let args = AgentArgs { threads: Some(3), join: vec!["127.0.0.1:1".to_owned()], ..bare.clone() };
+        let first = resolve(&args).unwrap();
+        save(&first).unwrap();
+        assert_eq!(resolve(&bare).unwrap(), first);
+        let changed = resolve(&AgentArgs { threads: Some(5), ..args }).unwrap();
+        assert_eq!((changed.node.threads, changed.join), (Some(5), first.join));
+        let saved = std::fs::read_to_string(saved_file(folder.path())).unwrap();
+        assert!(!saved.contains("[protocol]"), "an upgrade may change the defaults: {saved}");
+    }
+}
