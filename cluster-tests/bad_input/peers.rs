@@ -318,6 +318,7 @@ fn reserve(holder_epoch: u64, number: u64, owner_epoch: u64, slots: u32, wait_us
         wait_us,
         start: false,
         run: None,
+        mandate: String::new(),
     }
 }
 
@@ -336,6 +337,7 @@ fn run(holder_epoch: u64, number: u64, owner_epoch: u64, container_epoch: u64, c
             body: b"{\"forged\": true}".as_slice().into(),
             transaction_id: "forged".into(),
         }),
+        mandate: String::new(),
     }
 }
 

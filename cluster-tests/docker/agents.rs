@@ -101,6 +101,7 @@ fn an_owner_killed_in_mid_run_leaves_its_caller_in_doubt_and_its_next_life_refus
                 body: b"{}".as_slice().into(),
                 transaction_id: "old".into(),
             }),
+            mandate: String::new(),
         };
         let reply = send_run(&mesh[1], request);
         let wrong_epoch = v1::run_reply::End::Refusal(v1::RunRefusal::WrongEpoch.into());

@@ -4,7 +4,12 @@ use std::{env, error::Error, fs, path::PathBuf};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let root = PathBuf::from("../../proto");
-    let files = ["embermesh/v1/mesh.proto", "embermesh/v1/replication.proto", "embermesh/v1/bench.proto"];
+    let files = [
+        "embermesh/v1/mesh.proto",
+        "embermesh/v1/replication.proto",
+        "embermesh/v1/trust.proto",
+        "embermesh/v1/bench.proto",
+    ];
     for file in files {
         println!("cargo:rerun-if-changed={}", root.join(file).display());
     }

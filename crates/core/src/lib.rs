@@ -18,6 +18,7 @@
 //! | [`history`] | what happened, as nodes tell it, and the invariants that judge it |
 //! | [`fair_queue`] | what namespaces share, by deficit round robin |
 //! | [`api_keys`] | API keys and their rights |
+//! | [`trust`] | members, tokens and replay windows of a secured mesh |
 //! | [`copies`] | which nodes keep what the mesh must not lose |
 //! | [`replication`] | which of two nodes goes on with an accepted activation |
 //!
@@ -40,6 +41,7 @@ pub mod output;
 pub mod policy;
 pub mod replication;
 pub mod time;
+pub mod trust;
 
 pub use config::Config;
 pub use ids::{

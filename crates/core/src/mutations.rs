@@ -56,6 +56,14 @@ pub enum Mutation {
     DispatchBeforeCopy,
     /// A primary that lost the vote also drops entries that never reached the backup.
     LoserDropsUncopied,
+    /// A message is accepted although it names another node than its caller's certificate.
+    WrongCertificate,
+    /// A sealed datagram is accepted a second time.
+    DatagramReplayed,
+    /// A join token admits more nodes than it was made for.
+    TokenUsedTwice,
+    /// An ejected node counts as a member.
+    EjectedServed,
 }
 
 impl Mutation {

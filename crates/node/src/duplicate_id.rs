@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_core::NodeId;
 use embermesh_proto::v1;
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -20,6 +21,7 @@ use crate::net::Net;
 use crate::peers::client_on;
 use crate::rpc::channel::Channel;
 use crate::rpc::cluster;
+use crate::trust::{Dialer, is_secured};
 
 /// The timeout for resolving a seed's name.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -75,10 +77,12 @@ async fn identify_all(
     net: &Arc<dyn Net>,
     addresses: impl Iterator<Item = SocketAddr>,
 ) -> Vec<(SocketAddr, v1::IdentifyReply)> {
+    // A TLS handshake needs the answer of a node that may be busy.
+    let connect = if is_secured(&config.node.data_dir) { 2 * CONNECT } else { CONNECT };
     let asked = addresses.take(MOST_ASKED).map(|at| async move {
         let request = v1::IdentifyRequest { node_id: config.node.id.clone() };
         let channel = Channel::new(net.clone(), at, cluster::header_value(&config.node.cluster));
-        timeout(CONNECT, channel.open()).await.ok()?.ok()?;
+        timeout(connect, channel.open()).await.ok()?.ok()?;
         let reply = timeout(ANSWER, client_on(channel, at).identify(request)).await.ok()?.ok()?.into_inner();
         (reply.cluster == config.node.cluster).then_some((at, reply))
     });
@@ -86,7 +90,7 @@ async fn identify_all(
 }
 
 /// The addresses of the seeds, followed by those of previously known peers.
-async fn addresses(config: &NodeConfig, datagrams: &dyn Datagrams) -> Vec<SocketAddr> {
+pub(crate) async fn addresses(config: &NodeConfig, datagrams: &dyn Datagrams) -> Vec<SocketAddr> {
     let found = join_all(config.join.iter().map(|seed| async move {
         match seed.parse::<SocketAddr>() {
             Ok(address) => vec![address],
@@ -108,6 +112,12 @@ async fn addresses(config: &NodeConfig, datagrams: &dyn Datagrams) -> Vec<Socket
 
 fn own_addresses(config: &NodeConfig) -> [SocketAddr; 2] {
     [config.listen.mesh, config.listen.advertise.unwrap_or(config.listen.mesh)]
+}
+
+/// Whether the agent at that address has a certificate for this node's id, and that epoch.
+pub(crate) async fn is_confirmed_twin(config: &NodeConfig, dialer: &Dialer, at: SocketAddr, epoch: u64) -> bool {
+    let net = dialer.to(Some(&NodeId::new(&config.node.id)));
+    identify_all(config, &net, [at].into_iter()).await.iter().any(|(_, reply)| reply.known_epoch == epoch)
 }
 
 #[cfg(test)]

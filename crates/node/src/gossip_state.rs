@@ -2,17 +2,20 @@
 //! to `i/7` for a ring of intents, and `r` for the registry's digest. The core's `gossiped` module encodes adverts and
 //! intents. Malformed values are dropped and counted.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use embermesh_core::output::IntentNotice;
 use embermesh_core::{Epoch, Input, NodeId, gossiped};
 
+use crate::duplicate_id::is_confirmed_twin;
 use crate::gossip::{Gossip, GossipError, GossipEvent, STATE_KEY, STATE_LEFT};
 use crate::node::Node;
 use crate::peers::About;
 
 const INTENT_SLOTS: u64 = 8;
+const TWIN_CHECKS: u32 = 30;
 /// Free memory is rounded down to this step, so that not every container start causes a gossip update.
 const ROOM_STEP_MB: u64 = 128;
 
@@ -69,6 +72,35 @@ impl Node {
         }
     }
 
+    /// Gossips the digest of the trust state under `t`.
+    pub(crate) fn publish_trust(&self, digest: &str) {
+        self.publish("t", digest);
+    }
+
+    /// An ejected peer counts as one that has left.
+    pub(crate) fn on_ejected(&self, node: &str) {
+        let peer = NodeId::new(node);
+        if let Some(epoch) = self.peers().epoch(&peer) {
+            tracing::warn!(peer = %peer, "a peer was ejected");
+            self.on_entry(peer, epoch, STATE_KEY, STATE_LEFT);
+        }
+    }
+
+    /// In a secured mesh a duplicate has to show its certificate: the gossip key alone must not stop a node.
+    fn check_twin(&self, node_id: String, epoch: u64, at: SocketAddr) {
+        let Some(trust) = self.trust().cloned() else { return self.on_twin(&node_id, epoch, at) };
+        let node = self.clone();
+        self.until_stopped(async move {
+            for _ in 0..TWIN_CHECKS {
+                if is_confirmed_twin(node.config(), trust.dialer(), at, epoch).await {
+                    return node.on_twin(&node_id, epoch, at);
+                }
+                tokio::time::sleep(4 * node.config().gossip.interval).await;
+            }
+            tracing::warn!(%at, "gossip reports another agent with this node's id, which shows no certificate for it");
+        });
+    }
+
     fn publish(&self, key: &str, value: &str) {
         match self.gossip(|gossip: &Gossip| gossip.set(key, value)) {
             // Gossip is closed during shutdown, when updates no longer matter.
@@ -100,7 +132,7 @@ impl Node {
                     tracing::debug!(peer = %peer, key, value, "dropped a malformed gossip value");
                 }
             }
-            GossipEvent::Twin { node_id, epoch, advertise } => self.on_twin(&node_id, epoch, advertise),
+            GossipEvent::Twin { node_id, epoch, advertise } => self.check_twin(node_id, epoch, advertise),
         }
     }
 
@@ -119,6 +151,8 @@ impl Node {
             let (draining, room_mb) = facts(value)?;
             self.peers().change(&peer, epoch, |p| p.draining = draining);
             self.step(Input::PeerFacts { peer, epoch, draining, room_mb });
+        } else if key == "t" {
+            self.peers().change(&peer, epoch, |p| p.trust_digest = Some(value.to_owned()));
         } else if key == "r" {
             let digest = u64::from_str_radix(value, 16).ok()?;
             self.on_actions_told(peer, epoch, digest);

@@ -10,6 +10,7 @@
 //! | `record`, `records`, `activation_id` | activation records and mesh-wide queries for them |
 //! | `local_containers`, `adoption`, [`containers`] | own containers; those from before a restart; the engines that run them |
 //! | `rpc`, `peers`, [`net`] | gRPC between peers, over a TCP seam |
+//! | [`trust`] | a secured mesh: identities, mutual TLS, sealed gossip |
 //! | `container_filter` | drops mesh traffic from the node's own containers |
 //! | [`gossip`], `gossip_state`, `known_peers` | membership and slowly changing facts, over a datagram seam; finding the mesh again |
 //! | [`registry`], `actions` | actions known to every node |
@@ -74,6 +75,7 @@ mod status;
 pub mod store;
 mod target;
 pub mod text;
+pub mod trust;
 
 pub use actions::ActionError;
 pub use duplicate_id::Taken;

@@ -9,6 +9,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, 
 use embermesh_core::output::{Event, IntentEnd, Served};
 
 use crate::api_types;
+use crate::trust::metrics::{REASONS, TrustMetrics};
 
 const META: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
 
@@ -35,6 +36,7 @@ pub(crate) struct Metrics {
     pub(crate) wait_seconds: Samples,
     cold_start_seconds: Samples,
     pub(crate) gauges: Gauges,
+    pub(crate) trust: TrustMetrics,
 }
 
 /// Metrics that are set at each scrape.
@@ -160,6 +162,12 @@ impl Metrics {
                 core_entered: r.register_counter(&key("embermesh_core_entered_total", "", ""), &META),
                 records_dropped: r.register_counter(&key("embermesh_records_dropped_total", "", ""), &META),
             },
+            trust: TrustMetrics {
+                refusals: REASONS
+                    .map(|why| r.register_counter(&key("embermesh_peer_refusals_total", "reason", why), &META)),
+                certificate_expiry: r
+                    .register_gauge(&key("embermesh_certificate_expiry_timestamp_seconds", "", ""), &META),
+            },
             handle: recorder.handle(),
         }
     }
@@ -238,7 +246,7 @@ fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static st
     Both { shown: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
 }
 
-const COUNTERS: [(&str, &str); 15] = [
+const COUNTERS: [(&str, &str); 16] = [
     ("embermesh_activations_total", "Activations accepted here, by how each was served."),
     ("embermesh_cold_starts_total", "Containers started that became warm."),
     ("embermesh_leases_total", "Leases asked of this node, by outcome."),
@@ -249,6 +257,7 @@ const COUNTERS: [(&str, &str); 15] = [
         "embermesh_grpc_malformed_total",
         "Calls of peers that could not be read, or were meant for another cluster, and actions that they told of.",
     ),
+    ("embermesh_peer_refusals_total", "Connections, messages and datagrams that a secured mesh port refused."),
     ("embermesh_gossip_bytes_total", "Gossip, in bytes."),
     (
         "embermesh_gossip_dropped_total",

@@ -10,6 +10,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::server::Connected;
 
+use crate::trust::Caller;
+
 /// A byte stream between two nodes.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -68,11 +70,14 @@ impl Listener for TcpListener {
 }
 
 /// Adapts a connection for tonic's server.
-pub(crate) struct Accepted(pub(crate) Box<dyn Stream>);
+pub(crate) struct Accepted(pub(crate) Box<dyn Stream>, pub(crate) Caller);
 
 impl Connected for Accepted {
-    type ConnectInfo = ();
-    fn connect_info(&self) {}
+    type ConnectInfo = Caller;
+
+    fn connect_info(&self) -> Caller {
+        self.1.clone()
+    }
 }
 
 impl AsyncRead for Accepted {

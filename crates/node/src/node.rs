@@ -46,6 +46,9 @@ use crate::sequence::Sequences;
 use crate::specs::Specs;
 use crate::store::journal::JournalOptions;
 use crate::store::{CodeError, CodeStore, Journal, RecordWriter, Store, StoreError, WriterOptions};
+use crate::trust::sealed::SealedDatagrams;
+use crate::trust::upkeep::{self, Upkeep};
+use crate::trust::{Dialer, Keyring, Trust, TrustError};
 
 /// How many events a slow subscriber may lag behind.
 const EVENT_BACKLOG: usize = 1024;
@@ -86,7 +89,8 @@ struct Inner {
     mark: Mark,
     journal: Journal,
     replication: Replication,
-    peers: Peers,
+    peers: Arc<Peers>,
+    trust: Option<Arc<Trust>>,
     gossip: OnceLock<Gossip>,
     logbook: Arc<LogBook>,
     owned: OwnedTable,
@@ -155,6 +159,8 @@ pub enum StartError {
     #[error(transparent)]
     Taken(#[from] Taken),
     #[error(transparent)]
+    Trust(#[from] TrustError),
+    #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
     Code(#[from] CodeError),
@@ -190,7 +196,15 @@ impl Node {
         let listen = |what, at| move |source| StartError::Listen { what, at, source };
         let api_listener = net.listen_api(config.listen.api).await.map_err(listen("the API", config.listen.api))?;
         let api = api_listener.as_ref().map_or(Ok(config.listen.api), TcpListener::local_addr)?;
-        let known = duplicate_id::ask(&config, &net, datagrams.as_ref()).await?;
+        let metrics = Metrics::new();
+        let keyring = Keyring::load(&config, &data_dir, clock.clone(), blocking, metrics.trust.clone())?;
+        let peers = Arc::new(Peers::new(Dialer::new(net.clone(), keyring.clone()), &config.node.cluster));
+        let trust = keyring.clone().map(|keyring| Arc::new(Trust::new(keyring, peers.clone())));
+        if let Some(trust) = &trust {
+            datagrams = Arc::new(SealedDatagrams { inner: datagrams, keyring: trust.keyring().clone() });
+            upkeep::catch_up(trust, duplicate_id::addresses(&config, datagrams.as_ref()).await).await;
+        }
+        let known = duplicate_id::ask(&config, &peers.dialer().to(None), datagrams.as_ref()).await?;
         // Listen only after the id check. Otherwise nodes that start together would connect to each other and wait for
         // responses that none can send yet.
         let mesh_listener =
@@ -198,7 +212,8 @@ impl Node {
         let epoch = Epoch(data_dir.next_epoch(clock.wall_us(), known)?);
         let id = NodeId::new(&config.node.id);
         let registry =
-            Registry::load(store.clone(), config.node.id.clone(), epoch.0, RegistryLimits::from(&config.limits))?;
+            Registry::load(store.clone(), config.node.id.clone(), epoch.0, RegistryLimits::from(&config.limits))?
+                .with_keyring(keyring);
         let codes = CodeStore::with_limit(data_dir.code_dir(), config.limits.code_max.bytes())?;
         match codes.forget_unused(&registry.code_in_use(), store.ran_ms()?, UNUSED_CODE) {
             Ok(0) => {}
@@ -241,7 +256,8 @@ impl Node {
             mark: Mark::of(&id),
             journal,
             replication: Replication::new(votes),
-            peers: Peers::new(net, &config.node.cluster),
+            peers,
+            trust,
             gossip: OnceLock::new(),
             logbook: Arc::new(LogBook::new(config.limits.timeout_max)),
             owned: OwnedTable::default(),
@@ -250,7 +266,7 @@ impl Node {
             specs: Specs::default(),
             publisher: Publisher::default(),
             storing: Arc::default(),
-            metrics: Metrics::new(),
+            metrics,
             events: broadcast::channel(EVENT_BACKLOG).0,
             core_events: broadcast::channel(EVENT_BACKLOG).0,
             drained: watch::channel(None).0,
@@ -271,7 +287,10 @@ impl Node {
         node.until_stopped(node.clone().watch_engine());
         node.adopt_found().await;
         node.serve(mesh_listener, api_listener);
-        node.join_mesh(datagrams).await?;
+        node.join_mesh(datagrams.clone()).await?;
+        if let Some(trust) = node.trust().cloned() {
+            node.until_stopped(Box::pin(Upkeep { node: node.clone(), trust, datagrams }.run()));
+        }
         node.recover(owed);
         Ok(node)
     }
@@ -454,6 +473,15 @@ impl Node {
 
     pub fn config(&self) -> &NodeConfig {
         &self.0.config
+    }
+
+    /// `None` in an open mesh.
+    pub fn trust(&self) -> Option<&Arc<Trust>> {
+        self.0.trust.as_ref()
+    }
+
+    pub(crate) fn keyring(&self) -> Option<&Keyring> {
+        self.trust().map(|trust| trust.keyring().as_ref())
     }
 
     pub fn limits(&self) -> &LimitsSection {

@@ -17,6 +17,7 @@ use crate::actions::exchange::Exchange;
 use crate::net::Net;
 use crate::rpc::channel::{CallError, Channel};
 use crate::rpc::cluster;
+use crate::trust::Dialer;
 
 pub(crate) type Client = MeshClient<Channel>;
 
@@ -50,6 +51,8 @@ pub(crate) struct Peer {
     pub(crate) draining: bool,
     pub(crate) about: About,
     pub(crate) exchange: Exchange,
+    /// The digest of its trust state, in a secured mesh.
+    pub(crate) trust_digest: Option<String>,
     /// The peer's version does not support queries for activation records.
     pub(crate) tells_no_records: bool,
     /// When the peer went down or left. Cleared when it returns.
@@ -80,15 +83,15 @@ pub(crate) struct RecordKeepers {
 
 #[derive(Debug)]
 pub(crate) struct Peers {
-    net: Arc<dyn Net>,
+    dialer: Dialer,
     cluster: HeaderValue,
     table: Mutex<BTreeMap<NodeId, Peer>>,
     own: OnceLock<Client>,
 }
 
 impl Peers {
-    pub(crate) fn new(net: Arc<dyn Net>, cluster: &str) -> Self {
-        Self { net, cluster: cluster::header_value(cluster), table: Mutex::default(), own: OnceLock::new() }
+    pub(crate) fn new(dialer: Dialer, cluster: &str) -> Self {
+        Self { dialer, cluster: cluster::header_value(cluster), table: Mutex::default(), own: OnceLock::new() }
     }
 
     /// Evicts a dead peer if the table is full and `id` is new. Returns the evicted peer.
@@ -125,9 +128,10 @@ impl Peers {
             draining: false,
             about: About::default(),
             exchange: Exchange::default(),
+            trust_digest: None,
             tells_no_records: false,
             gone_since: None,
-            client: connect(self.net.clone(), mesh, self.cluster.clone()),
+            client: connect(self.dialer.to(Some(id)), mesh, self.cluster.clone()),
         };
         table.insert(id.clone(), peer);
         true
@@ -198,12 +202,20 @@ impl Peers {
     }
 
     /// A client of this node itself: a backup may take over an activation that runs in one of its own containers.
-    pub(crate) fn own_client(&self, mesh: SocketAddr) -> Client {
-        self.own.get_or_init(|| connect(self.net.clone(), mesh, self.cluster.clone())).clone()
+    pub(crate) fn own_client(&self, id: &NodeId, mesh: SocketAddr) -> Client {
+        self.own.get_or_init(|| connect(self.dialer.to(Some(id)), mesh, self.cluster.clone())).clone()
     }
 
     pub(crate) fn live_addresses(&self) -> Vec<SocketAddr> {
-        self.lock().values().filter(|p| p.live).map(|p| p.mesh).collect()
+        self.addresses(|peer| peer.live)
+    }
+
+    pub(crate) fn addresses(&self, choose: impl Fn(&Peer) -> bool) -> Vec<SocketAddr> {
+        self.lock().values().filter(|p| choose(p)).map(|p| p.mesh).collect()
+    }
+
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.dialer
     }
 
     /// Tries to begin a registry exchange with the peer. Returns the peer's epoch on success.
@@ -258,7 +270,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_dead_peer_is_forgotten_for_a_new_one_and_a_live_one_never() {
-        let peers = Peers::new(Arc::new(HostNet), "c");
+        let peers = Peers::new(Dialer::new(Arc::new(HostNet), None), "c");
         let (epoch, mesh) = (Epoch(1), SocketAddr::from(([127, 0, 0, 1], 1)));
         let id = |n: usize| NodeId::new(&format!("n{n}"));
         for n in 0..MOST_PEERS {
@@ -275,7 +287,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn records_of_nodes_that_are_gone_are_missed_for_as_long_as_they_may_come_back() {
-        let peers = Peers::new(Arc::new(HostNet), "c");
+        let peers = Peers::new(Dialer::new(Arc::new(HostNet), None), "c");
         let (epoch, mesh) = (Epoch(1), SocketAddr::from(([127, 0, 0, 1], 1)));
         let [live, old, dead, left] = ["live", "old", "dead", "left"].map(NodeId::new);
         for id in [&live, &old, &dead, &left] {

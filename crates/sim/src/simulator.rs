@@ -6,7 +6,7 @@
 //! | `plan` | the plan drawn from a seed: nodes, clocks, calls, faults |
 //! | `play` | executes a plan and runs the final checks |
 //! | `world` | the hosts, time, and the network |
-//! | `host`, `net`, `engine`, `store` | a node's simulated parts |
+//! | `host`, `enrol`, `net`, `engine`, `store` | a node's simulated parts |
 //! | `witness` | the trace and the invariant checks |
 //! | `campaign` | many seeds, each in a process of its own; a failing one is shrunk |
 //! | `host_calls` | randomness and time, in the place of libc's |
@@ -14,6 +14,7 @@
 mod adverts;
 mod campaign;
 mod engine;
+mod enrol;
 mod host;
 mod host_calls;
 mod net;
@@ -32,7 +33,7 @@ pub use campaign::{Campaign, Failure, Summary};
 pub use engine::{Answered, Fate, Mood, Parameters, SimulatedEngine};
 pub use host::{Loses, name_of};
 pub use host_calls::on_a_thread_of_the_seed;
-pub use net::Weather;
+pub use net::{SimulatedNet, Weather};
 pub use plan::{ActionSetting, Cuts, Event, Mode, NodeSetting, Op, Options, Plan, Setting, Waiting};
 pub use play::{NAMESPACE, play};
 pub use witness::Witness;

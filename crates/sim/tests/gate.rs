@@ -61,6 +61,10 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         }
         Mutation::LoserDropsUncopied => &["A5_accepted_has_one_outcome"],
         Mutation::PromisedBeforeDisk | Mutation::JoinedRunsAgain | Mutation::RemovalForgotten => &[],
+        Mutation::WrongCertificate
+        | Mutation::DatagramReplayed
+        | Mutation::TokenUsedTwice
+        | Mutation::EjectedServed => &[],
     }
 }
 

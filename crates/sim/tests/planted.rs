@@ -4,10 +4,14 @@
 //! seeds, as a table. Bugs that need rarer orders of events are the gate's (tests/gate.rs).
 #![allow(clippy::unwrap_used)]
 
+#[path = "scenarios/trust_rules.rs"]
+mod trust_rules;
+
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use embermesh_core::mutations::{Mutation, set};
 use embermesh_sim::simulator::{Campaign, Mode};
 
 /// How many seeds are tried before a bug counts as missed.
@@ -84,4 +88,20 @@ fn the_program_tells_how_to_play_a_failure_again_and_writes_a_time_line_that_can
     assert!(lines.len() < 3_000, "{} lines", lines.len());
     let longest = lines.iter().map(|line| line.len()).max();
     assert!(longest < Some(600), "a line of {longest:?} bytes");
+}
+
+/// The other tests here plant their bugs in child processes, so this one has the switch to itself.
+#[test]
+fn each_rule_of_a_secured_mesh_sees_its_planted_bug() {
+    let see = |mutation, story: fn() -> trust_rules::Verdict, expected| {
+        set(Some(mutation));
+        let broken = story().expect_err("the bug was not seen");
+        println!("| {mutation:?} | {broken} |");
+        assert!(broken.contains(expected));
+    };
+    see(Mutation::WrongCertificate, trust_rules::a_member_speaks_only_for_itself, "Reserve as n3");
+    see(Mutation::DatagramReplayed, trust_rules::a_datagram_is_accepted_once, "reached gossip");
+    see(Mutation::TokenUsedTwice, trust_rules::a_token_admits_one_node, "Ok(()), Ok(())");
+    see(Mutation::EjectedServed, trust_rules::an_ejected_node_is_not_served, "still served");
+    set(None);
 }

@@ -270,7 +270,7 @@ fn registry_status(error: &RegistryError) -> StatusCode {
         | RegistryError::BadAnnotation { .. } => StatusCode::BAD_REQUEST,
         RegistryError::CodeTooLarge { .. } | RegistryError::MetadataTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
         RegistryError::Full { .. } => StatusCode::INSUFFICIENT_STORAGE,
-        RegistryError::Store(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        RegistryError::Store(_) | RegistryError::Unsigned { .. } => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }
 

@@ -23,6 +23,7 @@ mod values;
 
 pub use keys::nearest;
 pub use load::ConfigError;
+pub(crate) use validate::is_name;
 pub use values::ByteSize;
 pub(crate) use values::as_truth;
 

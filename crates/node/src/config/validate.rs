@@ -26,7 +26,7 @@ impl NodeConfig {
     pub fn validate(&self) -> Result<(), ConfigError> {
         let mut problems = Problems(Vec::new());
         problems.of_node(&self.node);
-        problems.of_listen(&self.listen);
+        problems.of_listen(&self.listen, crate::trust::is_secured(&self.node.data_dir));
         for address in &self.join {
             problems.unless(address::host_and_port(address, MESH_PORT).as_ref() == Ok(address), || {
                 format!("join: `{address}` is not HOST:PORT: give the mesh address of a node, such as 127.0.0.1:7411")
@@ -131,13 +131,13 @@ impl Problems {
         });
     }
 
-    fn of_listen(&mut self, listen: &ListenSection) {
+    fn of_listen(&mut self, listen: &ListenSection, is_secured: bool) {
         let mut bind = |key: &str, address: SocketAddr| {
-            self.unless(listen.insecure || address.ip().is_loopback(), || {
+            self.unless(is_secured || listen.insecure || address.ip().is_loopback(), || {
                 format!(
                     "listen.{key} {address} is reachable from other hosts, and neither peers nor users are authenticated: \
-                     everyone who reaches it can run code on this host. Bind to loopback, or accept that with --insecure \
-                     on a network where you trust every host"
+                     everyone who reaches it can run code on this host. Secure the node with `embermesh init` or `join`. \
+                     Or bind to loopback, or accept that with --insecure on a network where you trust every host"
                 )
             });
         };
@@ -272,7 +272,7 @@ impl Problems {
 }
 
 /// `[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?`: fits in container names, host names and file names.
-fn is_name(text: &str) -> bool {
+pub(crate) fn is_name(text: &str) -> bool {
     let plain = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let bytes = text.as_bytes();
     bytes.len() <= NAME_MAX

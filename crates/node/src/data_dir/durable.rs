@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -22,12 +23,17 @@ pub(crate) struct DurableFile {
 
 impl DurableFile {
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
+        Self::with_mode(path, 0o666)
+    }
+
+    pub(crate) fn with_mode(path: &Path, mode: u32) -> io::Result<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let name = path.file_name().ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
         // Unique, as two threads may write the same file at once.
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let temporary = folder(path).join(format!("{}.{}-{number}.tmp", name.to_string_lossy(), std::process::id()));
-        Ok(Self { file: File::create(&temporary)?, temporary, path: path.to_owned() })
+        let file = File::options().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
+        Ok(Self { file, temporary, path: path.to_owned() })
     }
 
     /// Syncs the file and renames it to its final name.

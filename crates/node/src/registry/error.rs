@@ -52,6 +52,8 @@ pub enum RegistryError {
     BadInitParameter { key: String, reason: &'static str },
     #[error("`{}` is no version: write three numbers, as in 1.0.2", .version.escape_debug())]
     BadVersion { version: String },
+    #[error("revision {revision} of `{name}` lacks its author's signature: update the action")]
+    Unsigned { name: String, revision: String },
     #[error(transparent)]
     Reference(#[from] ReferenceError),
     #[error(transparent)]

@@ -9,9 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 
 use crate::config::LimitsSection;
 use crate::store::{Store, StoreError};
+use crate::trust::Keyring;
 
 pub mod action;
 pub mod annotations;
+mod authorship;
 mod change;
 mod error;
 mod inventory;
@@ -37,6 +39,7 @@ pub struct Registry {
     /// Serialises changes. Held from reading the current entry until the new one is visible.
     change: Mutex<()>,
     known: RwLock<Known>,
+    keyring: Option<Arc<Keyring>>,
 }
 
 /// This node's limits on the actions that users register.
@@ -89,7 +92,20 @@ impl Registry {
         for entry in store.load_actions()? {
             known.put(Arc::new(entry));
         }
-        Ok(Self { store, node_id: node_id.into(), epoch, limits, change: Mutex::new(()), known: RwLock::new(known) })
+        Ok(Self {
+            store,
+            node_id: node_id.into(),
+            epoch,
+            limits,
+            change: Mutex::new(()),
+            known: RwLock::new(known),
+            keyring: None,
+        })
+    }
+
+    /// With a keyring, own revisions are signed and those of peers are verified.
+    pub(crate) fn with_keyring(self, keyring: Option<Arc<Keyring>>) -> Self {
+        Self { keyring, ..self }
     }
 
     /// The entry of any collection, unless it is deleted.
@@ -209,7 +225,7 @@ impl Registry {
     /// Does no disk I/O: [`Registry::store_taken`] persists the entries.
     pub fn merge(&self, entries: Vec<ActionEntry>) -> Merged {
         let mut merged = Merged::default();
-        let check = |entry: ActionEntry| change::check_shape(&entry).map(|()| entry);
+        let check = |entry: ActionEntry| change::check_shape(&entry).and_then(|()| self.verified(entry));
         // Validate before taking the lock, which every invocation needs briefly.
         let checked: Vec<_> = entries.into_iter().map(check).collect();
         let mut known = self.write_known();
@@ -308,7 +324,7 @@ impl Registry {
         if let Some(live) = live {
             check_collection(live, change.collection())?;
         }
-        let entry = Arc::new(change.apply((namespace, name), live, revision, now_ms)?);
+        let entry = self.signed(change.apply((namespace, name), live, revision, now_ms)?)?;
         change::check_entry(&entry, &self.limits)?;
         self.check_references(&entry, live)?;
         let entries = self.read().size;
@@ -320,7 +336,7 @@ impl Registry {
     }
 
     fn tombstone(&self, last: &ActionEntry, now_ms: u64) -> Result<Arc<ActionEntry>, RegistryError> {
-        Ok(Arc::new(ActionEntry {
+        self.signed(ActionEntry {
             revision: self.revision_after(Some(last))?,
             deleted: true,
             main: String::new(),
@@ -334,7 +350,7 @@ impl Registry {
             annotations: Vec::new(),
             updated_ms: now_ms,
             ..last.clone()
-        }))
+        })
     }
 
     fn select(&self, namespace: &str, wanted: impl Fn(&ActionEntry) -> bool) -> Vec<Arc<ActionEntry>> {

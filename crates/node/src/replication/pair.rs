@@ -16,7 +16,6 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
-use uuid::Uuid;
 
 use super::{Member, Pair, wire};
 use crate::node::Node;
@@ -95,7 +94,8 @@ impl Node {
         let is_rested = |backup: &Member| failed_at(backup).is_none_or(|at| at.elapsed() >= settings.heartbeat());
         let link = members.next().filter(is_rested).map(|backup| {
             let primary = Member { node: self.id().clone(), folder: self.folder() };
-            let pair = Pair { id: PairId(Uuid::now_v7().as_u128()), primary, backup, witness: members.next() };
+            let mut pair = Pair { id: PairId::default(), primary, backup, witness: members.next() };
+            pair.id = wire::new_id(&pair);
             if pair.witness.is_none() && !pairing.lacked_witness {
                 tracing::warn!(
                     backup = %pair.backup.node,

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Link, Progress, wire};
 use crate::node::Node;
+use crate::rpc::peer_authorization::add_mandate;
 use crate::store::ActivationRecord;
 use crate::store::copies::{RecordCopy, Writes};
 use crate::store::journal::{JournalError, Kept, PATIENCE, Started};
@@ -211,10 +212,17 @@ impl Replicator {
     }
 
     fn change(&self, progress: &Progress) -> v1::JournalChange {
+        let mut progress = wire::progress_message(progress);
+        if let Some(keyring) = self.node.keyring()
+            && let Some(v1::journal_progress::State::Dispatched(dispatch)) = &mut progress.state
+            && let Some(request) = &mut dispatch.request
+        {
+            add_mandate(keyring, request);
+        }
         v1::JournalChange {
             activation_id: self.kept.id.0.to_be_bytes().to_vec(),
             call: (self.replica.copied == 0).then(|| wire::call_message(&self.kept)),
-            progress: Some(wire::progress_message(progress)),
+            progress: Some(progress),
         }
     }
 

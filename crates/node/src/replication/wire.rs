@@ -10,10 +10,12 @@ use embermesh_proto::v1;
 use embermesh_proto::v1::journal_dispatch::Request as RequestMessage;
 use embermesh_proto::v1::journal_progress::State;
 use embermesh_proto::v1::vote::Winner;
+use prost::Message as _;
 use tonic::Status;
+use uuid::Uuid;
 
 use super::{Member, Pair, Progress};
-use crate::clock::log_stamp;
+use crate::clock::{log_stamp, wall_ms};
 use crate::peers::MAX_MESSAGE_BYTES;
 use crate::rpc::convert::{activation_id, bad, missing, node_id};
 use crate::store::ActivationRecord;
@@ -21,6 +23,26 @@ use crate::store::journal::{Kept, Request, Started};
 
 /// Leaves room in a message for the rest of a batch.
 const MOST_RECORD_BYTES: usize = MAX_MESSAGE_BYTES / 4 * 3;
+
+/// A UUID of version 8: the time, random bits, and a hash of both and of the pair's members.
+pub(super) fn new_id(pair: &Pair) -> PairId {
+    let mut id = uuid::Builder::from_custom_bytes(Uuid::new_v4().into_bytes()).into_uuid().into_bytes();
+    id[..6].copy_from_slice(&wall_ms().to_be_bytes()[2..]);
+    PairId(u128::from_be_bytes(with_members_hash(id, &pair_message(pair))))
+}
+
+/// Whether the pair's id was made for these members. The ids of older nodes have another version, and fit any.
+pub(crate) fn is_id_of_members(pair: &v1::Pair) -> bool {
+    let fits = |id: Uuid| id.get_version_num() != 8 || with_members_hash(id.into_bytes(), pair) == id.into_bytes();
+    Uuid::from_slice(&pair.id).is_ok_and(fits)
+}
+
+fn with_members_hash(mut id: [u8; 16], pair: &v1::Pair) -> [u8; 16] {
+    let (head, hash) = id.split_at_mut(9);
+    let members = v1::Pair { id: head.to_vec(), ..pair.clone() }.encode_to_vec();
+    hash.copy_from_slice(&blake3::hash(&members).as_bytes()[..hash.len()]);
+    id
+}
 
 pub(super) fn pair_message(pair: &Pair) -> v1::Pair {
     let member = |member: &Member| v1::PairMember { node: member.node.to_string(), folder: member.folder.0 };

@@ -138,6 +138,7 @@ pub(crate) fn reserve(message: v1::ReserveRequest) -> Result<(Reserve, Option<v1
 
 pub(crate) fn reserve_message(send: &Reserve, run: Option<v1::Activation>) -> v1::ReserveRequest {
     v1::ReserveRequest {
+        mandate: String::new(),
         request: Some(request_message(&send.request)),
         owner_epoch: send.owner_epoch.0,
         open_from: send.open_from,
@@ -189,6 +190,7 @@ pub(crate) fn run(message: v1::RunRequest) -> Result<(Run, v1::Activation), Stat
 
 pub(crate) fn run_message(send: &Run, run: v1::Activation) -> v1::RunRequest {
     v1::RunRequest {
+        mandate: String::new(),
         request: Some(request_message(&send.request)),
         owner_epoch: send.owner_epoch.0,
         open_from: send.open_from,

@@ -4,6 +4,7 @@
 pub(crate) mod channel;
 pub(crate) mod cluster;
 pub(crate) mod convert;
+pub(crate) mod peer_authorization;
 pub(crate) mod recover_run;
 pub(crate) mod server;
 

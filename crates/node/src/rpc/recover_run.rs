@@ -95,7 +95,7 @@ impl Node {
     /// Waits for the owner at this epoch and returns its client. Returns `None` on a newer epoch or a timeout.
     async fn owner_at(&self, owner: &NodeId, epoch: Epoch) -> Option<Client> {
         if owner == self.id() {
-            return (epoch == self.epoch()).then(|| self.peers().own_client(self.mesh_addr()));
+            return (epoch == self.epoch()).then(|| self.peers().own_client(owner, self.mesh_addr()));
         }
         let until = Instant::now() + OWNER_PATIENCE;
         loop {

@@ -3,6 +3,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,17 +20,19 @@ use tonic::service::InterceptorLayer;
 use tonic::{Request, Response, Status};
 use tower::util::MapResponseLayer;
 
+use super::peer_authorization::{Sender, authorized};
 use super::{cluster, convert, result_message};
 use crate::detached::Detached;
 use crate::driver::Mine;
 use crate::logbook::ContainerLog;
-use crate::net::{Accepted, Listener};
+use crate::net::{self, Accepted, Listener};
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::peers::MAX_MESSAGE_BYTES;
 use crate::records::Pieces;
 use crate::registry::wire;
 use crate::store::code;
+use crate::trust::{Caller, acceptor};
 
 /// Limits on the outcomes cached for late duplicate requests, by count and by size.
 const MOST_OUTCOMES: usize = 4096;
@@ -101,6 +104,10 @@ pub(crate) async fn serve(
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(embermesh_proto::DESCRIPTORS)
         .build_v1();
+    let connections = match node.trust() {
+        Some(trust) => acceptor::authenticated(trust.clone(), incoming(listener).boxed()),
+        None => incoming(listener).map(|(stream, from)| Accepted(stream, Caller::Plaintext(from.ip()))).boxed(),
+    };
     let counting = node.clone();
     let count_malformed = MapResponseLayer::new(move |response: http::Response<_>| {
         if is_malformed(response.headers()) {
@@ -125,7 +132,7 @@ pub(crate) async fn serve(
         Ok(reflection) => router = router.add_service(reflection),
         Err(error) => tracing::warn!(%error, "no gRPC reflection"),
     }
-    router.serve_with_incoming_shutdown(incoming(listener), shutdown).await
+    router.serve_with_incoming_shutdown(connections.map(io::Result::Ok), shutdown).await
 }
 
 /// Whether a request was rejected for an invalid field, an undecodable or oversized message, an unknown method or a
@@ -137,11 +144,11 @@ fn is_malformed(headers: &http::HeaderMap) -> bool {
 }
 
 /// The stream of accepted connections. A failed accept (too many open files, say) is retried after a pause.
-fn incoming(listener: Box<dyn Listener>) -> impl Stream<Item = Result<Accepted, io::Error>> {
+fn incoming(listener: Box<dyn Listener>) -> impl Stream<Item = (Box<dyn net::Stream>, SocketAddr)> {
     stream::unfold(listener, |mut listener| async move {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => return Some((Ok(Accepted(stream)), listener)),
+                Ok(connection) => return Some((connection, listener)),
                 Err(error) => {
                     tracing::warn!(%error, "a peer's connection could not be accepted");
                     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -155,6 +162,12 @@ struct Service {
     node: Node,
 }
 
+impl Service {
+    fn authorized<M: Sender>(&self, request: Request<M>) -> Result<M, Status> {
+        authorized(self.node.keyring(), request)
+    }
+}
+
 type Reply<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
@@ -164,7 +177,7 @@ impl Mesh for Service {
     type RecordsStream = Pieces;
 
     async fn reserve(&self, request: Request<v1::ReserveRequest>) -> Reply<Self::ReserveStream> {
-        let (reserve, body) = convert::reserve(request.into_inner())?;
+        let (reserve, body) = convert::reserve(self.authorized(request)?)?;
         let (id, run) = (reserve.request.clone(), reserve.run);
         let node = self.node.clone();
         let entry = node.known_at_least(&reserve.action, &reserve.revision, &id.holder).await;
@@ -182,7 +195,7 @@ impl Mesh for Service {
     }
 
     async fn run(&self, request: Request<v1::RunRequest>) -> Reply<v1::RunReply> {
-        let (run, activation) = convert::run(request.into_inner())?;
+        let (run, activation) = convert::run(self.authorized(request)?)?;
         let attempt = run.attempt;
         let input = Input::RunReceived(run);
         let node = self.node.clone();
@@ -204,24 +217,24 @@ impl Mesh for Service {
     }
 
     async fn release(&self, request: Request<v1::ReleaseRequest>) -> Reply<v1::Ack> {
-        self.node.step(Input::ReleaseReceived(convert::release(request.into_inner())?));
+        self.node.step(Input::ReleaseReceived(convert::release(self.authorized(request)?)?));
         Ok(Response::new(v1::Ack {}))
     }
 
     async fn recall(&self, request: Request<v1::RecallRequest>) -> Reply<v1::Ack> {
-        self.node.step(Input::RecallReceived(convert::recall(request.get_ref())?));
+        self.node.step(Input::RecallReceived(convert::recall(&self.authorized(request)?)?));
         Ok(Response::new(v1::Ack {}))
     }
 
     async fn intent(&self, request: Request<v1::IntentRequest>) -> Reply<v1::Ack> {
-        if let Some(notice) = convert::intent(request.into_inner())? {
+        if let Some(notice) = convert::intent(self.authorized(request)?)? {
             self.node.step(Input::IntentReceived { notice });
         }
         Ok(Response::new(v1::Ack {}))
     }
 
     async fn veto(&self, request: Request<v1::VetoRequest>) -> Reply<v1::Ack> {
-        let message = request.into_inner();
+        let message = self.authorized(request)?;
         self.node.step(Input::VetoReceived {
             from: convert::node_id(&message.from, "from")?,
             container: convert::container(message.container)?,
@@ -232,7 +245,7 @@ impl Mesh for Service {
     }
 
     async fn notice(&self, request: Request<v1::NoticeRequest>) -> Reply<v1::NoticeReply> {
-        let input = Input::NoticeReceived(convert::notice(request.get_ref())?);
+        let input = Input::NoticeReceived(convert::notice(&self.authorized(request)?)?);
         let advice = self.node.step_and_pick(input, |output| match output {
             Output::AnswerNotice { advice, .. } => Some(advice.clone()),
             _ => None,
@@ -269,7 +282,7 @@ impl Mesh for Service {
     }
 
     async fn keep_code(&self, request: Request<v1::KeepCodeRequest>) -> Reply<v1::Ack> {
-        let v1::KeepCodeRequest { hash, from } = request.into_inner();
+        let v1::KeepCodeRequest { hash, from } = self.authorized(request)?;
         if !code::is_hash(&hash) {
             return Err(Status::invalid_argument("`hash` is no code hash"));
         }
@@ -288,19 +301,19 @@ impl Mesh for Service {
     }
 
     async fn keep_records(&self, request: Request<v1::KeepRecordsRequest>) -> Reply<v1::KeepRecordsReply> {
-        self.node.on_keep_records(request.into_inner()).await.map(Response::new)
+        self.node.on_keep_records(self.authorized(request)?).await.map(Response::new)
     }
 
     async fn standby(&self, request: Request<v1::StandbyRequest>) -> Reply<v1::StandbyReply> {
-        self.node.on_standby(request.into_inner()).map(Response::new)
+        self.node.on_standby(self.authorized(request)?).map(Response::new)
     }
 
     async fn copy_journal(&self, request: Request<v1::CopyJournalRequest>) -> Reply<v1::Ack> {
-        self.node.on_copy_journal(request.into_inner()).await.map(|()| Response::new(v1::Ack {}))
+        self.node.on_copy_journal(self.authorized(request)?).await.map(|()| Response::new(v1::Ack {}))
     }
 
     async fn claim(&self, request: Request<v1::ClaimRequest>) -> Reply<v1::Vote> {
-        self.node.on_claim(request.into_inner()).await.map(Response::new)
+        self.node.on_claim(self.authorized(request)?).await.map(Response::new)
     }
 
     async fn inspect(&self, request: Request<v1::InspectRequest>) -> Reply<v1::InspectReply> {

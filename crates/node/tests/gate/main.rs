@@ -128,6 +128,7 @@ async fn copies(round: usize) -> Verdict {
             body: br#"{"held": true}"#.to_vec().into(),
             transaction_id: "t".to_owned(),
         }),
+        mandate: String::new(),
     };
     let ends = tokio::join!(reserve(&rig.node, message.clone()), reserve(&rig.node, message), async {
         // Give the duplicate time to arrive.

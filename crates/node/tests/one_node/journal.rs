@@ -242,6 +242,7 @@ async fn what_a_peer_is_known_not_to_have_run_is_noted_so_before_it_is_asked_for
         }),
         keep: 0,
         run: None,
+        mandate: String::new(),
     };
     let request = Some(Request::Run(Bytes::from(request.encode_to_vec())));
     let started = Started { owner: "n1".to_owned(), epoch: rig.node.epoch().0, attempt: 0, request };

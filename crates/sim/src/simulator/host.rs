@@ -12,11 +12,13 @@ use embermesh_node::blocking::Blocking;
 use embermesh_node::clock::Clock;
 use embermesh_node::config::{ByteSize, EngineSection, GossipSection, ListenSection, NodeConfig, NodeSection};
 use embermesh_node::data_dir::DataDir;
+use embermesh_node::trust::enrol::Enrolment;
 use embermesh_node::{Node, Parts};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
 
 use super::engine::SimulatedEngine;
+use super::enrol::Operator;
 use super::net::{SimulatedDatagrams, SimulatedNet};
 use super::plan::{NodeSetting, Setting};
 use super::random::Random;
@@ -37,7 +39,8 @@ pub(super) struct Host {
     pub(super) engine: SimulatedEngine,
     pub(super) air: SimulatedDatagrams,
     config: NodeConfig,
-    setting: NodeSetting,
+    /// Set in a secured mesh.
+    operator: Option<Arc<Operator>>,
     witness: Arc<Witness>,
     state: Mutex<State>,
     stop: Notify,
@@ -45,6 +48,7 @@ pub(super) struct Host {
 
 #[derive(Debug)]
 struct State {
+    setting: NodeSetting,
     store: Arc<SimulatedStore>,
     running: Option<Running>,
     /// Data folders so far.
@@ -71,6 +75,7 @@ impl Host {
         seed: u64,
         setting: &Setting,
         witness: Arc<Witness>,
+        operator: Option<Arc<Operator>>,
     ) -> Arc<Self> {
         let name = name_of(number);
         let mut random = Random::new(seed, &name);
@@ -98,9 +103,9 @@ impl Host {
         };
         let air = SimulatedDatagrams::new(Random::new(random.next(), "air"), witness.clone());
         let store = SimulatedStore::new(Random::new(random.next(), "disk"));
-        let state = State { store, running: None, folders: 0, random };
+        let state = State { setting: own, store, running: None, folders: 0, random };
         let (state, stop) = (Mutex::new(state), Notify::new());
-        Arc::new(Self { name, engine, air, config, setting: own, witness, state, stop })
+        Arc::new(Self { name, engine, air, config, operator, witness, state, stop })
     }
 
     /// The host's main task: starts the node, retrying on failure, and serves until it shuts down.
@@ -119,7 +124,8 @@ impl Host {
     }
 
     async fn start(&self) -> Result<(Node, mpsc::Receiver<Job>), Box<dyn std::error::Error>> {
-        let clock = Clock::with_drift(self.setting.drift_ppm).with_wall_off(self.setting.wall_off_us());
+        let setting = self.state().setting;
+        let clock = Clock::with_drift(setting.drift_ppm).with_wall_off(setting.wall_off_us());
         let (store, folder) = {
             let state = self.state();
             (state.store.clone(), self.config.node.data_dir.join(state.folders.to_string()))
@@ -132,6 +138,12 @@ impl Host {
         config.validate()?;
         let locks = self.config.node.data_dir.join("locks");
         let data_dir = DataDir::open_with(&folder, &config.node.id, &config.node.cluster, &[locks])?;
+        if let Some(operator) = &self.operator {
+            let lost_disk = self.state().folders > 0;
+            operator
+                .enrol(Enrolment { config: &config, folder: &data_dir, now_ms: clock.wall_us() / 1000 }, lost_disk)
+                .await?;
+        }
         let parts = Parts {
             engine: Arc::new(self.engine.clone()),
             store,
@@ -144,6 +156,9 @@ impl Host {
             history: Some(self.witness.clone()),
         };
         let node = Node::start(config, parts).await?;
+        if let Some(operator) = &self.operator {
+            operator.back_up(&node);
+        }
         let (jobs, queue) = mpsc::channel(MOST_JOBS);
         self.state().running = Some(Running { node: node.clone(), clock, jobs });
         Ok((node, queue))
@@ -203,6 +218,10 @@ impl Host {
             running.clock.stand_still(paused);
             running.node.clock_changed();
         }
+    }
+
+    pub(super) fn shift_wall_clock(&self, seconds: i64) {
+        self.state().setting.wall_off_s += seconds;
     }
 
     pub(super) fn store(&self) -> Arc<SimulatedStore> {

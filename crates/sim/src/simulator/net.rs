@@ -20,7 +20,7 @@ use super::witness::Witness;
 const BROKEN_PAUSE: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
-pub(super) struct SimulatedNet;
+pub struct SimulatedNet;
 
 #[async_trait]
 impl Net for SimulatedNet {
@@ -71,16 +71,22 @@ pub(super) struct SimulatedDatagrams {
 struct Air {
     weather: Weather,
     random: Random,
+    /// The datagrams sent since a recording began.
+    recorded: Option<Vec<Vec<u8>>>,
 }
 
 impl SimulatedDatagrams {
     pub(super) fn new(random: Random, witness: Arc<Witness>) -> Self {
-        let air = Arc::new(Mutex::new(Air { weather: Weather::default(), random }));
+        let air = Arc::new(Mutex::new(Air { weather: Weather::default(), random, recorded: None }));
         Self { air, broken: watch::Sender::new(false), witness }
     }
 
     pub(super) fn set(&self, weather: Weather) {
         self.air.lock().unwrap_or_else(PoisonError::into_inner).weather = weather;
+    }
+
+    pub(super) fn record(&self) -> Vec<Vec<u8>> {
+        self.air.lock().unwrap_or_else(PoisonError::into_inner).recorded.replace(Vec::new()).unwrap_or_default()
     }
 
     pub(super) fn break_down(&self, broken: bool) {
@@ -94,7 +100,7 @@ impl SimulatedDatagrams {
     /// How late each copy of the next datagram is.
     fn copies(&self) -> Vec<Duration> {
         let mut air = self.air.lock().unwrap_or_else(PoisonError::into_inner);
-        let Air { weather, random } = &mut *air;
+        let Air { weather, random, .. } = &mut *air;
         if *weather == Weather::default() {
             return vec![Duration::ZERO];
         }
@@ -127,6 +133,9 @@ struct SimulatedSocket {
 impl DatagramSocket for SimulatedSocket {
     async fn send_to(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
         self.air.check()?;
+        if let Some(recorded) = &mut self.air.air.lock().unwrap_or_else(PoisonError::into_inner).recorded {
+            recorded.push(datagram.to_vec());
+        }
         for late in self.air.copies() {
             if late.is_zero() {
                 self.socket.send_to(datagram, to).await?;

@@ -62,6 +62,8 @@ pub struct Setting {
     pub latency_ms: u64,
     /// Containers outlive their agents.
     pub adopts: bool,
+    /// Nodes join with a token, call each other over TLS and seal their gossip.
+    pub secured: bool,
     /// In liveness mode, the (from, to) link that stays cut.
     pub frozen: Option<(usize, usize)>,
 }
@@ -223,6 +225,7 @@ impl Setting {
             actions: actions(random),
             latency_ms: random.within(1, 8),
             adopts: random.chance(50),
+            secured: options.seed % 5 == 2,
             frozen,
         }
     }
@@ -445,6 +448,7 @@ impl fmt::Display for Setting {
         write!(f, "{} nodes, messages up to {} ms", self.nodes.len(), self.latency_ms)?;
         write!(f, ", containers {} their agents", if self.adopts { "outlive" } else { "end with" })?;
         write!(f, ", journal.copies = {}", self.journal.copies)?;
+        write!(f, ", {}", if self.secured { "secured" } else { "open" })?;
         if let Some((from, to)) = self.frozen {
             write!(f, ", {} to {} stays cut", name_of(from), name_of(to))?;
         }

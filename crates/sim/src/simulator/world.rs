@@ -18,6 +18,7 @@ use tempfile::TempDir;
 use turmoil::Sim;
 
 use super::engine::SimulatedEngine;
+use super::enrol::Operator;
 use super::host::{self, Host, Job, Loses, name_of};
 use super::host_calls;
 use super::net::Weather;
@@ -70,10 +71,12 @@ impl World {
             .udp_capacity(4096)
             .build();
         let mut hosts = Vec::new();
+        let operator = setting.secured.then(Arc::<Operator>::default);
         for number in 0..setting.nodes.len() {
             let name = name_of(number);
             let own = folder.path().join(&name);
-            let host = Host::new(number, sim.lookup(name.as_str()), own, seed, setting, witness.clone());
+            let host =
+                Host::new(number, sim.lookup(name.as_str()), own, seed, setting, witness.clone(), operator.clone());
             hosts.push(host.clone());
             sim.host(name, move || host.clone().run());
         }
@@ -177,6 +180,16 @@ impl World {
     /// The activation's record on each disk that has one.
     pub fn records_of(&self, activation: &str) -> Vec<ActivationRecord> {
         self.hosts.iter().filter_map(|host| host.store().activation(NAMESPACE, activation).ok()?).collect()
+    }
+
+    /// Begins to record the datagrams that the node sends, and returns the previous recording.
+    pub fn record_gossip(&self, node: usize) -> Vec<Vec<u8>> {
+        self.hosts[node].air.record()
+    }
+
+    /// Moves the host's wall clock, from its node's next start on.
+    pub fn shift_wall_clock(&self, node: usize, seconds: i64) {
+        self.hosts[node].shift_wall_clock(seconds);
     }
 
     pub fn nodes(&self) -> usize {

@@ -4,6 +4,8 @@
 
 mod sequences;
 mod takeover;
+mod trust;
+mod trust_rules;
 
 use std::time::Duration;
 
@@ -302,6 +304,7 @@ fn with_journal<const N: usize>(
             actions: Vec::new(),
             latency_ms: 4,
             adopts: false,
+            secured: false,
             frozen: None,
         };
         let mut mesh = World::start(seed, &setting, false).unwrap();

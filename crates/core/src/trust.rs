@@ -1,0 +1,76 @@
+//! The rules of a secured mesh: who is a member, and how two nodes merge what they know of that.
+//!
+//! Keys, signatures and certificates are opaque text here. The node does the cryptography.
+
+mod handshakes;
+mod membership;
+mod replay;
+#[cfg(test)]
+mod tests;
+mod tokens;
+
+use std::sync::Arc;
+
+pub use handshakes::HandshakeBudget;
+pub use membership::{Authority, Fact, Identity, Membership, Presented, Standing, Verify};
+pub use replay::{BootId, Freshness, ReplayWindows};
+pub use tokens::{JoinRefusal, TokenRecord, Tokens};
+
+use crate::api_keys::ApiKeys;
+
+/// The state that all members replicate.
+#[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct TrustState {
+    pub membership: Membership,
+    pub gossip_key: GossipKey,
+    /// Raised to make every node renew its certificate.
+    pub renewals: u64,
+    pub api_keys: Arc<ApiKeys>,
+}
+
+/// The key that seals gossip. Of two, the greater one wins, in the order of the fields.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct GossipKey {
+    /// The ejections that its maker knew of. No rotation by a node that missed an ejection can undo it.
+    pub ejections: usize,
+    pub generation: u64,
+    pub secret: [u8; 32],
+}
+
+impl std::fmt::Debug for GossipKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("GossipKey").field("generation", &self.generation).finish_non_exhaustive()
+    }
+}
+
+impl TrustState {
+    /// Merges the states of peers. Memberships come first, so nothing unsigned is taken from a peer that any of the
+    /// others knows to be ejected.
+    pub fn merge(&mut self, states: &[(Presented, Self)], verify: Verify) {
+        for (_, theirs) in states {
+            self.membership.merge(&theirs.membership, verify);
+        }
+        for (_, theirs) in states.iter().filter(|(sender, _)| self.membership.includes(sender)) {
+            if theirs.gossip_key > self.gossip_key && theirs.gossip_key.ejections <= self.membership.ejections() {
+                self.gossip_key = theirs.gossip_key.clone();
+            }
+            self.renewals = self.renewals.max(theirs.renewals);
+            Arc::make_mut(&mut self.api_keys).merge(&theirs.api_keys);
+        }
+    }
+
+    /// Whether an ejected node may know the gossip key.
+    pub fn gossip_key_is_exposed(&self) -> bool {
+        self.gossip_key.ejections < self.membership.ejections()
+    }
+
+    pub fn rotate(&mut self, secret: [u8; 32]) {
+        self.gossip_key = GossipKey {
+            ejections: self.membership.ejections(),
+            generation: self.gossip_key.generation.wrapping_add(1),
+            secret,
+        };
+    }
+}

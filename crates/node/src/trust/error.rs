@@ -1,0 +1,62 @@
+//! Why an operation of a secured mesh fails.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use embermesh_core::trust::{JoinRefusal, Tokens};
+
+#[derive(Debug, thiserror::Error)]
+pub enum TrustError {
+    #[error("this node is part of an open mesh: stop it, and secure it with `embermesh init`")]
+    NotSecured,
+    #[error("this node is no issuer: use one of these nodes instead: {0}")]
+    NoIssuer(String),
+    #[error("the mesh has no member `{0}`: `embermesh trust status` lists the members")]
+    NoMember(String),
+    #[error("this node has no token `{0}`: `embermesh token list` shows its tokens")]
+    NoToken(String),
+    #[error("a token needs at least one use, and a lifetime above zero")]
+    UselessToken,
+    #[error("this node has {} usable tokens, which is its limit: revoke some", Tokens::MOST)]
+    TooManyTokens,
+    #[error("a node can't eject itself: run this at another issuer, which `embermesh trust add-issuer NODE` makes")]
+    EjectsItself,
+    #[error("the mesh still accepts nodes without a certificate: run `embermesh trust seal` first")]
+    StillOpen,
+    #[error("the data folder belongs to another mesh: choose a new one with --data-dir")]
+    OtherMesh,
+    #[error("the CA of this backup was replaced when an issuer was ejected: use a newer backup")]
+    ObsoleteBackup,
+    #[error("this node was ejected from the mesh: stop it, and run `embermesh join` with a new token")]
+    Ejected,
+    #[error("the mesh does not know this node's certificate: run `embermesh join` with a new token")]
+    Stranger,
+    #[error("this node's certificate has expired or is from an unknown CA: check the clocks, and that an issuer is up")]
+    Lapsed,
+    #[error(transparent)]
+    Token(#[from] JoinRefusal),
+    #[error("{at} refuses: {reason}")]
+    Refused { at: SocketAddr, reason: String },
+    #[error("{at} can't be trusted: {reason}")]
+    Untrusted { at: SocketAddr, reason: String },
+    #[error(
+        "no node of a secured mesh answers at {at} ({cause}): check the address, that its node runs, and that firewalls \
+         let TCP port {} through", at.port()
+    )]
+    Unreachable { at: SocketAddr, cause: io::Error },
+    #[error("{path}: {cause}: check the disk and the permissions")]
+    Disk { path: PathBuf, cause: io::Error },
+    #[error("{path} can't be used ({reason}): remove its folder, eject this node and join again")]
+    Damaged { path: PathBuf, reason: String },
+    #[error("a key, certificate or trust state can't be made or read: {0}")]
+    Crypto(String),
+    #[error("the node is shutting down: ask again when it is back")]
+    ShuttingDown,
+}
+
+impl TrustError {
+    pub(super) fn crypto(cause: impl ToString) -> Self {
+        Self::Crypto(cause.to_string())
+    }
+}

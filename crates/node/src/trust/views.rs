@@ -1,0 +1,117 @@
+//! The JSON of `/mesh/v1/trust`, which the command line shares.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+
+use embermesh_core::trust::TrustState;
+use serde::{Deserialize, Serialize};
+
+use super::certificates::PrivateKey;
+use super::credentials::Credentials;
+use super::{CaPin, Keyring, TrustError, Unconfirmed};
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct TrustView {
+    pub ca_pin: String,
+    /// The mesh is being secured in place, and still accepts plaintext.
+    pub open: bool,
+    /// Peers refuse this node as ejected.
+    pub ejected: bool,
+    pub gossip_key_id: String,
+    pub certificate_serial: String,
+    pub certificate_expires_ms: u64,
+    pub nodes: Vec<NodeView>,
+    /// The usable tokens that this node has made.
+    pub tokens: Vec<TokenView>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct NodeView {
+    pub node_id: String,
+    pub instance: String,
+    /// `member`, `issuer` or `ejected`.
+    pub role: String,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct TokenView {
+    pub id: String,
+    pub uses_left: usize,
+    pub expires_ms: u64,
+}
+
+impl TrustView {
+    pub(super) fn of(keyring: &Keyring) -> Self {
+        let current = keyring.current();
+        let membership = current.membership();
+        let nodes = membership.admitted().map(|(identity, _)| {
+            let role = match &identity.key {
+                key if membership.is_ejected(key) => "ejected",
+                key if membership.is_issuer(key) => "issuer",
+                _ => "member",
+            };
+            NodeView { node_id: identity.node.clone(), instance: identity.instance.clone(), role: role.to_owned() }
+        });
+        let tokens = current.credentials.tokens.usable(membership, keyring.clock.wall_ms()).map(|(id, token)| {
+            let uses_left = token.uses.saturating_sub(token.joined.len());
+            TokenView { id: id.clone(), uses_left, expires_ms: token.expires_ms }
+        });
+        Self {
+            ca_pin: CaPin::of(membership.authority()).to_string(),
+            open: membership.is_open(),
+            ejected: keyring.is_ejected.load(Ordering::Relaxed),
+            gossip_key_id: hex::encode(current.cipher.id),
+            certificate_serial: current.leaf.serial.clone(),
+            certificate_expires_ms: current.leaf.expires_ms,
+            nodes: nodes.collect(),
+            tokens: tokens.collect(),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct NewToken {
+    pub id: String,
+    pub token: String,
+    /// The mesh address of the node that redeems it.
+    pub address: SocketAddr,
+    pub uses: usize,
+    pub expires_ms: u64,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodeRequest {
+    pub node_id: String,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RotateRequest {
+    pub certificates: bool,
+}
+
+/// The answer to a change of the trust state.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Changed {
+    pub unconfirmed: Unconfirmed,
+    /// The pin of the new CA, if the change replaced it.
+    pub new_ca_pin: Option<String>,
+}
+
+/// The mesh's identity. Its holder can become an issuer.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(tag = "format", rename = "embermesh-identity-1")]
+pub struct Backup {
+    pub cluster: String,
+    /// Where the members were.
+    pub peers: Vec<SocketAddr>,
+    pub(super) authority_key: PrivateKey,
+    pub(super) state: TrustState,
+}
+
+impl Backup {
+    pub(super) fn of(own: &Credentials, peers: Vec<SocketAddr>) -> Result<Self, TrustError> {
+        Ok(Self { cluster: own.cluster.clone(), peers, authority_key: own.ca_key()?, state: own.state.clone() })
+    }
+}
