@@ -6,6 +6,7 @@ pub(crate) mod backup;
 pub(crate) mod chaos;
 pub(crate) mod package;
 mod pairs;
+pub(crate) mod trust;
 pub(crate) mod values;
 
 use std::ffi::OsString;
@@ -113,6 +114,9 @@ pub(crate) enum Format {
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum Command {
+    #[command(flatten)]
+    Enrol(trust::EnrolCommand),
+
     /// Run a node of the mesh
     Agent(AgentArgs),
 
@@ -178,6 +182,9 @@ pub(crate) enum OperatorCommand {
 
     /// Create the actions and packages of a backup
     Import(ImportArgs),
+
+    #[command(flatten)]
+    Security(trust::SecurityCommand),
 
     /// Empty the node: refuse new work, finish accepted activations, then remove all containers
     Drain(DrainArgs),

@@ -8,15 +8,16 @@ mod cli;
 mod client;
 mod commands;
 mod demo;
+mod enrol;
 pub mod harness;
 mod host_node;
 mod interfaces;
-#[expect(dead_code, reason = "until `init` and `join` land")]
 mod launch;
 pub mod local_mesh;
 mod log;
 mod open_store;
 mod output;
+mod secret_file;
 mod service;
 mod settings;
 mod signals;
@@ -54,6 +55,7 @@ pub fn main() -> ExitCode {
         eprintln!("note: {remark}");
     }
     match cli.command {
+        Command::Enrol(command) => enrol::run(&command, cli.target.format),
         Command::Agent(args) => agent::run(args),
         Command::Demo(args) => demo::run(args),
         Command::Operator(command) => match tokio::runtime::Builder::new_current_thread().enable_all().build() {

@@ -19,6 +19,7 @@ mod parameters;
 mod poll;
 #[cfg(test)]
 mod tests;
+mod trust;
 mod watch;
 
 use std::io;
@@ -76,6 +77,7 @@ async fn dispatch(client: &Client, command: OperatorCommand, output: &mut Output
         OperatorCommand::Remove(args) => intent::open(client, "remove", &args, output).await,
         OperatorCommand::Veto(args) => intent::veto(client, &args, output).await,
         OperatorCommand::Release(args) => intent::release(client, &args, output).await,
+        OperatorCommand::Security(command) => trust::run(client, command, output).await,
         OperatorCommand::Export(args) => backup::export(client, &args, output).await,
         OperatorCommand::Import(args) => backup::import(client, &args, output).await,
         OperatorCommand::Drain(args) => node::drain(client, &args, output).await,

@@ -18,6 +18,7 @@ use crate::registry::action::UnknownKind;
 use crate::registry::{ReferenceError, RegistryError};
 use crate::store::{CodeError, StoreError};
 use crate::text::shortened;
+use crate::trust::TrustError;
 use crate::{ActionError, OperatorError};
 
 /// The `Retry-After` values for errors that carry no estimate of their own.
@@ -93,6 +94,8 @@ pub(super) enum ApiError {
     #[error(transparent)]
     Operator(#[from] OperatorError),
     #[error(transparent)]
+    Trust(#[from] TrustError),
+    #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
     Records(#[from] RecordsError),
@@ -163,6 +166,7 @@ impl ApiError {
             Self::Invoke(InvokeError::Cancelled) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Action(error) => action_status(error),
             Self::Operator(error) => operator_status(error),
+            Self::Trust(error) => super::trust::status_of(error),
             Self::Store(_) | Self::Records(RecordsError::Store(_)) | Self::Unwritable(_) | Self::Vanished => {
                 StatusCode::INTERNAL_SERVER_ERROR
             }

@@ -13,6 +13,7 @@
 //! | `activations`, `unanswered` | records of the whole mesh; which nodes did not answer |
 //! | `about` | namespaces, limits and the API's description |
 //! | `mesh`, `events` | mesh state, operator commands and the event stream |
+//! | `trust` | tokens, issuers, ejection and rotation |
 //! | `faults` | fault injection |
 //! | `health` | `/livez`, `/readyz`, `/metrics` |
 //! | `callback` | OpenWhisk's paths for actions in containers without a network |
@@ -51,6 +52,7 @@ mod query;
 mod request;
 mod router;
 mod server;
+mod trust;
 mod unanswered;
 mod unsupported;
 mod web;
@@ -119,6 +121,14 @@ fn mesh_routes() -> Vec<Route<Front>> {
         route(GET, "/mesh/v1/faults", faults::shown),
         route(POST, "/mesh/v1/faults", faults::change),
         route(DELETE, "/mesh/v1/faults", faults::heal),
+        route(GET, "/mesh/v1/trust", trust::view),
+        route(POST, "/mesh/v1/trust/rotate", trust::rotate),
+        route(POST, "/mesh/v1/trust/seal", trust::seal),
+        route(POST, "/mesh/v1/trust/tokens", trust::create_token),
+        route(DELETE, "/mesh/v1/trust/tokens/{id}", trust::revoke_token),
+        route(POST, "/mesh/v1/trust/issuers", trust::add_issuer),
+        route(POST, "/mesh/v1/trust/eject", trust::eject),
+        route(GET, "/mesh/v1/trust/backup", trust::backup),
         route(GET, "/mesh/v1/events", events::events),
         route(GET, "/livez", health::livez),
         route(GET, "/readyz", health::readyz),

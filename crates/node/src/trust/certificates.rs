@@ -23,6 +23,7 @@ use super::tls::PROVIDER;
 use super::{TrustError, random};
 use crate::config::{NodeConfig, is_name};
 
+static ALGORITHM: &SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const LIFETIME_MS: u64 = 365 * DAY_MS;
 /// A certificate is valid this long before it is made, for users whose clock is behind the issuer's.
@@ -40,7 +41,7 @@ pub(super) struct PrivateKey(Arc<KeyPair>);
 
 impl PrivateKey {
     pub(super) fn generate() -> Result<Self, TrustError> {
-        Ok(Self(Arc::new(KeyPair::generate().map_err(TrustError::crypto)?)))
+        Ok(Self(Arc::new(KeyPair::generate_for(ALGORITHM).map_err(TrustError::crypto)?)))
     }
 
     pub(super) fn public(&self) -> String {
@@ -85,7 +86,7 @@ impl PublicKeyData for PublicKey {
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
-        &rcgen::PKCS_ECDSA_P256_SHA256
+        ALGORITHM
     }
 }
 

@@ -1,0 +1,95 @@
+//! `init` and `join`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use crate::capture::Capture;
+use crate::load::{CREATE, Caller, PAYLOAD, under_load};
+use crate::{Hosts, all_live, join, trust_of, until};
+
+#[test]
+fn two_lines_make_a_mesh_and_a_host_that_was_not_invited_can_do_nothing() {
+    let Some(hosts) = Hosts::new(3) else { return };
+    let [first, second, stranger] = hosts.all() else { unreachable!() };
+    let printed = first.ok(&["init"]);
+    second.sh(printed.lines().find(|line| line.contains("embermesh join 10.9.0.1 EMBER1-")).unwrap());
+    fs::write(first.home.join("hello.py"), "import socket\ndef main(args): return {'at': socket.gethostname()}")
+        .unwrap();
+    first.ok(&["action", "create", "hello", "hello.py"]);
+    assert!(second.ok(&["invoke", "hello"]).contains("host2"));
+
+    stranger.start_with("embermesh agent --insecure --mesh 10.9.0.3:7411 --join 10.9.0.1");
+    let mut node = Caller::on(first);
+    until("the stranger is refused", || node.refusals("plaintext") > 0 && node.refusals("datagram_unsealed") > 0);
+    stranger.fails(3, &["invoke", "hello"]);
+    assert_eq!((first.member_state("host3"), stranger.member_state("host1")), (None, None));
+    let mode = first.data_dir().join("trust/credentials.json").metadata().unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
+}
+
+#[test]
+fn containers_run_the_same_line_at_each_start_in_any_order() {
+    let Some(hosts) = Hosts::new(3) else { return };
+    let [first, second, third] = hosts.all() else { unreachable!() };
+    let init = "embermesh init --foreground --uses 2 --token-file ../token";
+    let by_file = "embermesh join 10.9.0.1 --foreground --token-file ../token --wait 1m";
+    let by_variable = "EMBERMESH_TOKEN=$(cat ../token) embermesh join 10.9.0.1 --foreground";
+    std::thread::scope(|scope| {
+        scope.spawn(|| second.start_with(by_file));
+        until("the joiner waits", || second.log().contains("waiting"));
+        first.start_with(init);
+    });
+    let token = fs::read_to_string(hosts.place.file("token")).unwrap();
+    assert!(third.fails(2, &["join", "10.9.0.1"]).contains("EMBERMESH_TOKEN"));
+    assert!(third.fails(2, &["join", "10.9.0.1", &token[..100]]).contains(&format!("{} characters", token.len())));
+    assert!(third.fails(5, &["join", "10.9.0.1:7", &token]).contains("TCP port 7"));
+    let namesake = ["join", "10.9.0.1", &token, "--node-id", "host2", "--data-dir", "other"];
+    assert!(third.fails(6, &namesake).contains("has a member `host2`"));
+    third.start_with(by_variable);
+    let before = trust_of(first);
+    hosts.all().iter().for_each(|host| host.stop());
+    for (host, line) in [(third, by_variable), (second, by_file), (first, init)] {
+        host.start_with(line);
+    }
+    all_live(hosts.all());
+    assert_eq!(trust_of(first), before);
+    assert!(!first.log().contains(&token));
+}
+
+#[test]
+fn an_open_mesh_is_secured_node_by_node_while_it_serves() {
+    let Some(hosts) = Hosts::new(3) else { return };
+    let [first, second, third] = hosts.all() else { unreachable!() };
+    let Some(capture) = Capture::start(&hosts) else { return };
+    for host in hosts.all() {
+        let (mesh, api) = (host.mesh_addr(), host.api_addr());
+        host.start_with(&format!("embermesh agent --insecure --mesh {mesh} --api {api} --join 10.9.0.1"));
+    }
+    all_live(hosts.all());
+    first.ok(&CREATE);
+    Caller::on(first).lease_from(third);
+    let open = capture.finish(&hosts);
+    assert!(open.shows(PAYLOAD) && open.shows("host2"), "a capture shows what is not encrypted");
+    let record = first.json(&["invoke", crate::load::ACTION]);
+    until("the first node has saved its peers", || first.data_dir().join("peers").exists());
+    assert!(first.fails(1, &["init"]).contains("stop that agent first"));
+
+    under_load([second, third], || {
+        first.stop();
+        first.ok(&["init"]);
+        all_live(hosts.all());
+    });
+    for (moving, other) in [(second, third), (third, second)] {
+        assert_eq!(trust_of(first)["open"], true);
+        under_load([first, other], || {
+            moving.stop();
+            join(first, moving);
+            all_live(hosts.all());
+        });
+    }
+    until("the mesh seals itself", || hosts.all().iter().all(|host| trust_of(host)["open"] == false));
+    let capture = Capture::start(&hosts).unwrap();
+    under_load(hosts.all(), || drop(second.ok(&["activation", "get", record["activationId"].as_str().unwrap()])));
+    let sealed = capture.finish(&hosts);
+    assert!(!sealed.shows(PAYLOAD) && !sealed.shows("host2"));
+}

@@ -1,0 +1,39 @@
+//! Secured meshes on hosts in network namespaces, made with the commands that users type.
+#![allow(clippy::unwrap_used)]
+
+mod capture;
+mod figures;
+mod joining;
+mod load;
+mod maintenance;
+mod strangers;
+#[allow(dead_code, unused_imports, reason = "each target uses its own part of it")]
+#[path = "../support/mod.rs"]
+mod support;
+
+use serde_json::Value;
+
+use support::hosts::{Host, Hosts};
+use support::until;
+
+/// Makes a mesh whose issuer is the first host. Returns the JSON that `init` printed.
+fn secured(hosts: &[Host]) -> Value {
+    let made = hosts[0].json(&["init"]);
+    hosts[1..].iter().for_each(|host| join(&hosts[0], host));
+    all_live(hosts);
+    made
+}
+
+fn join(issuer: &Host, host: &Host) {
+    host.sh(&issuer.ok(&["token"]));
+}
+
+fn all_live(hosts: &[Host]) {
+    for host in hosts {
+        hosts.iter().for_each(|other| host.wait_for_member(&other.name, "live"));
+    }
+}
+
+fn trust_of(host: &Host) -> Value {
+    host.json(&["trust", "status"])
+}

@@ -1,0 +1,117 @@
+//! `token`, `eject`, `rotate`, `backup` and `trust`.
+
+use std::path::Path;
+
+use embermesh_node::trust::views::{Changed, NewToken, NodeRequest, RotateRequest, TrustView};
+use embermesh_node::trust::{Token, TokenTerms};
+use hyper::Method;
+use serde_json::json;
+
+use super::{CommandError, Exit};
+use crate::cli::trust::{SecurityCommand, TokenCommand, TrustCommand};
+use crate::client::{Client, encoded};
+use crate::enrol::join_line;
+use crate::output::{Output, details, table, utc};
+use crate::secret_file::SecretFile;
+
+const TRUST: &str = "/mesh/v1/trust";
+
+pub(super) async fn run(
+    client: &Client,
+    command: SecurityCommand,
+    output: &mut Output<'_>,
+) -> Result<Exit, CommandError> {
+    let (path, done, body) = match command {
+        SecurityCommand::Token { command, create } => {
+            return token(client, command.unwrap_or(TokenCommand::Create(create)), output).await;
+        }
+        SecurityCommand::Backup { file, overwrite } => return backup(client, &file, overwrite, output).await,
+        SecurityCommand::Trust(TrustCommand::Status) => return status(client, output).await,
+        SecurityCommand::Eject { node_id } => {
+            ("eject", format!("{node_id} is ejected"), json!(NodeRequest { node_id }))
+        }
+        SecurityCommand::Rotate { certificates } => {
+            let also = if certificates { ", and all nodes renew their certificates" } else { "" };
+            ("rotate", format!("the gossip key has changed{also}"), json!(RotateRequest { certificates }))
+        }
+        SecurityCommand::Trust(TrustCommand::AddIssuer { node_id }) => {
+            ("issuers", format!("{node_id} is an issuer"), json!(NodeRequest { node_id }))
+        }
+        SecurityCommand::Trust(TrustCommand::Seal) => ("seal", "the mesh refuses plaintext".to_owned(), json!({})),
+    };
+    let answer = client.post(&format!("{TRUST}/{path}"), &body).await?.ok()?;
+    let Changed { unconfirmed, new_ca_pin } = answer.parse()?;
+    output.answer(&answer.body, || done)?;
+    if !unconfirmed.is_empty() {
+        output.remark(&format!("note: not yet confirmed by {}; nodes catch up by themselves", unconfirmed.join(", ")));
+    }
+    if let Some(pin) = new_ca_pin {
+        output.remark(&format!(
+            "note: the node was an issuer, so the mesh has a new CA. Earlier tokens and backups are void, and clients \
+             need the new trust/ca.pem or its pin: {pin}"
+        ));
+    }
+    Ok(Exit::Ok)
+}
+
+async fn token(client: &Client, command: TokenCommand, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    match command {
+        TokenCommand::Create(args) => {
+            let answer = client.post(&format!("{TRUST}/tokens"), &TokenTerms::from(args.terms)).await?.ok()?;
+            let NewToken { token, address, uses, expires_ms, .. } = answer.parse()?;
+            output.answer(&answer.body, || if args.quiet { token } else { join_line(address, &token) })?;
+            if !args.quiet {
+                output.remark(&format!("note: the token admits {uses} node(s) until {}", utc(expires_ms)));
+            }
+        }
+        TokenCommand::List => {
+            let TrustView { tokens, .. } = client.get(TRUST).await?.ok()?.parse()?;
+            let rows =
+                tokens.iter().map(|token| vec![token.id.clone(), token.uses_left.to_string(), utc(token.expires_ms)]);
+            output.answer(json!({"tokens": tokens}).to_string().as_bytes(), || {
+                table(&["ID", "USES LEFT", "EXPIRES"], rows)
+            })?;
+        }
+        TokenCommand::Revoke { id } => {
+            let id = id.parse().map_or(id, |token: Token| token.id());
+            let path = format!("{TRUST}/tokens/{}", encoded(&id));
+            let answer = client.send(Method::DELETE, &path, None::<&()>, client.deadline()).await?.ok()?;
+            output.answer(&answer.body, || format!("token {id} is revoked"))?;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+async fn status(client: &Client, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let answer = client.get(TRUST).await?.ok()?;
+    let view: TrustView = answer.parse()?;
+    let state = match (view.ejected, view.open) {
+        (true, _) => "this node was ejected",
+        (_, true) => "open until all nodes have joined",
+        _ => "secured",
+    };
+    let about = details([
+        ("mesh", state.to_owned()),
+        ("CA pin", view.ca_pin),
+        ("gossip key id", view.gossip_key_id),
+        ("certificate until", utc(view.certificate_expires_ms)),
+    ]);
+    let rows = view.nodes.into_iter().map(|node| vec![node.node_id, node.role, node.instance]);
+    output.answer(&answer.body, || format!("{about}\n\n{}", table(&["NODE", "ROLE", "INSTANCE"], rows)))?;
+    Ok(Exit::Ok)
+}
+
+async fn backup(client: &Client, file: &Path, overwrite: bool, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let answer = client.get(&format!("{TRUST}/backup")).await?.ok()?;
+    if file == Path::new("-") {
+        output.line(&String::from_utf8_lossy(&answer.body))?;
+    } else if file.exists() && !overwrite {
+        return Err(CommandError::Conflict(format!("{} exists: replace it with --overwrite", file.display())));
+    } else {
+        let written = SecretFile::prepare(file).and_then(|file| file.write(&answer.body));
+        written.map_err(|error| CommandError::Input(format!("{} can't be written: {error}", file.display())))?;
+    }
+    output
+        .remark("note: the backup holds the CA's private key, unencrypted. Keep it off this host, and keep it secret");
+    Ok(Exit::Ok)
+}

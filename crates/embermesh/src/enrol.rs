@@ -1,0 +1,229 @@
+//! `init`, `join` and `restore`: each gives the data folder its credentials, and then starts the node.
+
+use std::io::{self, Write as _};
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use anyhow::{Context as _, anyhow, ensure};
+use embermesh_node::clock::wall_ms;
+use embermesh_node::config::NodeConfig;
+use embermesh_node::config::address::MESH_PORT;
+use embermesh_node::data_dir::DataDir;
+use embermesh_node::local_nodes::running_on;
+use embermesh_node::net::HostNet;
+use embermesh_node::trust::enrol::{Enrolment, cluster_of, enrolled};
+use embermesh_node::trust::views::Backup;
+use embermesh_node::trust::{Token, TrustError, is_secured};
+use embermesh_node::{api_keys, text};
+use serde_json::{Value, json};
+
+use crate::cli::trust::{EnrolCommand, InitArgs, JoinArgs, RestoreArgs};
+use crate::cli::{Format, LaunchArgs};
+use crate::commands::Exit;
+use crate::output::{utc, with_causes};
+use crate::secret_file::SecretFile;
+use crate::{launch, settings};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Addresses of a backup's members that the restored node joins by.
+const MOST_SEEDS: usize = 16;
+
+/// A node that can start, and what to tell its user.
+struct Ready {
+    config: NodeConfig,
+    text: String,
+    json: Value,
+}
+
+impl Ready {
+    fn new(config: NodeConfig, news: &str) -> Self {
+        let (node_id, cluster) = (&config.node.id, &config.node.cluster);
+        let json = json!({"node_id": node_id, "cluster": cluster, "address": config.listen.advertised()});
+        Self { text: format!("Node {node_id} {news} the mesh `{cluster}`."), json, config }
+    }
+}
+
+/// A mistake that no retry mends.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Usage(String);
+
+pub(crate) fn run(command: &EnrolCommand, format: Format) -> ExitCode {
+    let (ready, launch) = match command {
+        EnrolCommand::Init(args) => (init(args), &args.launch),
+        EnrolCommand::Join(args) => (join(args), &args.launch),
+        EnrolCommand::Restore(args) => (restore(args), &args.launch),
+    };
+    ready.and_then(|ready| start(ready, launch, format)).unwrap_or_else(|error| {
+        eprintln!("error: {}", with_causes(&error));
+        exit_of(&error).into()
+    })
+}
+
+/// The command with which a host joins at that address.
+pub(crate) fn join_line(address: SocketAddr, token: &str) -> String {
+    match address {
+        _ if address.port() == MESH_PORT => format!("embermesh join {} {token}", address.ip()),
+        SocketAddr::V4(_) => format!("embermesh join {address} {token}"),
+        SocketAddr::V6(_) => format!("embermesh join '{address}' {token}"),
+    }
+}
+
+fn exit_of(error: &anyhow::Error) -> Exit {
+    match error.downcast_ref() {
+        Some(TrustError::Unreachable { .. }) => Exit::Unavailable,
+        Some(TrustError::Refused { .. } | TrustError::Untrusted { .. }) => Exit::NotAuthorised,
+        _ if error.is::<Usage>() => Exit::Usage,
+        _ => Exit::Failure,
+    }
+}
+
+fn start(Ready { config, text, json }: Ready, args: &LaunchArgs, format: Format) -> anyhow::Result<ExitCode> {
+    // Printed first: the API key is shown only once, even if the node does not start.
+    writeln!(io::stdout(), "{}", if format == Format::Json { json.to_string() } else { text }).ok();
+    if enrolled(&config.node.data_dir)?.is_some_and(|folder| folder.is_open) {
+        eprintln!(
+            "note: the mesh stays open to anybody until all its nodes have joined, or until `embermesh trust seal`"
+        );
+    }
+    if args.foreground {
+        return Ok(launch::foreground(config, args));
+    }
+    let notice = launch::background(&config)?;
+    match format {
+        Format::Json => eprintln!("{notice}"),
+        Format::Table => drop(writeln!(io::stdout(), "{notice}")),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn init(args: &InitArgs) -> anyhow::Result<Ready> {
+    let config = launch::configure(&args.launch, None)?;
+    if is_secured(&config.node.data_dir) {
+        let mut ready = Ready::new(config, "is already a member of");
+        ready.text += " `embermesh token` invites another host.";
+        return Ok(ready);
+    }
+    let folder = open_folder(&config)?;
+    let prepare = |path| SecretFile::prepare(path).with_context(|| format!("{} can't be written", path.display()));
+    let token_file = args.token_file.as_deref().map(prepare).transpose()?;
+    let (keys, api_key) = api_keys::first(&config.node.id, wall_ms())?;
+    let token = Enrolment { config: &config, folder: &folder, now_ms: wall_ms() }.init(keys, args.terms.into())?;
+    let ca_pin = enrolled(folder.path())?.context("the new credentials are gone")?.ca_pin.to_string();
+    let mut ready = Ready::new(config, "has made");
+    let line = match token_file {
+        Some(file) => {
+            file.write(token.token.as_bytes()).context("the token was not saved: `embermesh token` makes another")?;
+            join_line(token.address, "--token-file FILE")
+        }
+        None => {
+            ready.json["token"] = json!(token.token);
+            join_line(token.address, &token.token)
+        }
+    };
+    ready.text += &format!(
+        " To add a host, run this there before {}:\n\n  {line}\n\n\
+         The token admits {} node(s); `embermesh token` makes more.\n\
+         Commands on a member's host need no key. Other clients need this one, which is shown only now:\n\n  \
+         API key: {api_key}\n  CA pin:  {ca_pin}\n",
+        utc(token.expires_ms),
+        token.uses
+    );
+    (ready.json["api_key"], ready.json["ca_pin"]) = (json!(api_key), json!(ca_pin));
+    Ok(ready)
+}
+
+fn join(args: &JoinArgs) -> anyhow::Result<Ready> {
+    let data_dir = settings::resolve(&args.launch.agent)?.node.data_dir;
+    if let Some(folder) = enrolled(&data_dir)? {
+        // A member starts without its token or its issuer. A new token may be meant to end an ejection.
+        if read_token(args).is_ok_and(|token| Some(token.id()) != folder.joined_with) {
+            ensure!(
+                running_on(&data_dir).is_none(),
+                "this host's node has joined a mesh already, and runs: to use a new token, stop it with `embermesh leave`"
+            );
+            match join_once(args) {
+                Err(error) if args.launch.foreground || exit_of(&error) != Exit::NotAuthorised => {
+                    eprintln!("note: the new token was not used: {}", with_causes(&error));
+                }
+                outcome => return outcome,
+            }
+        }
+        return Ok(Ready::new(launch::configure(&args.launch, Some(&args.issuer))?, "is already a member of"));
+    }
+    let (began, mut told) = (Instant::now(), String::new());
+    loop {
+        let may_pass = |error: &anyhow::Error| matches!(exit_of(error), Exit::Unavailable | Exit::Failure);
+        match join_once(args) {
+            Err(error) if may_pass(&error) && began.elapsed() < args.wait.unwrap_or_default() => {
+                if std::mem::replace(&mut told, with_causes(&error)) != told {
+                    eprintln!("waiting: {told}");
+                }
+                thread::sleep(RETRY_PAUSE);
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+fn join_once(args: &JoinArgs) -> anyhow::Result<Ready> {
+    let token = read_token(args)?;
+    let mut config = launch::configure(&args.launch, Some(&args.issuer))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut failure = anyhow!("{} has no address", args.issuer);
+    for at in args.issuer.to_socket_addrs().with_context(|| format!("{} can't be resolved", args.issuer))? {
+        match runtime.block_on(cluster_of(&HostNet, at, &token)) {
+            Ok(cluster) => {
+                config.node.cluster = cluster;
+                let enrolment = Enrolment { config: &config, folder: &open_folder(&config)?, now_ms: wall_ms() };
+                runtime.block_on(enrolment.join(&HostNet, at, &token))?;
+                return Ok(Ready::new(config, "has joined"));
+            }
+            Err(error) => failure = error.into(),
+        }
+    }
+    Err(failure)
+}
+
+fn read_token(args: &JoinArgs) -> anyhow::Result<Token> {
+    let missing = || Usage("no token: give it after the address, in EMBERMESH_TOKEN or with --token-file".to_owned());
+    let given = match &args.token_file {
+        Some(path) => read_text(path)?,
+        None => args.token.clone().ok_or_else(missing)?,
+    };
+    Ok(text::unquoted(given.trim()).parse().map_err(|why: &str| Usage(why.to_owned()))?)
+}
+
+fn restore(args: &RestoreArgs) -> anyhow::Result<Ready> {
+    let backup: Backup = serde_json::from_str(&read_text(&args.file)?).with_context(|| {
+        format!("{} is not from `embermesh backup` (`import` reads the files of `export`)", args.file.display())
+    })?;
+    let mut config = launch::configure(&args.launch, None)?;
+    config.node.cluster.clone_from(&backup.cluster);
+    if config.join.is_empty() {
+        config.join = backup.peers.iter().take(MOST_SEEDS).map(SocketAddr::to_string).collect();
+    }
+    Enrolment { config: &config, folder: &open_folder(&config)?, now_ms: wall_ms() }.restore(backup)?;
+    let mut ready = Ready::new(config, "is now an issuer of");
+    ready.text += " If an issuer is lost, eject it and make a new backup.";
+    Ok(ready)
+}
+
+fn read_text(path: &Path) -> anyhow::Result<String> {
+    let read = fs::read(path).and_then(|bytes| text::decode(bytes).map_err(io::Error::other));
+    let text = read.with_context(|| format!("{} can't be read", path.display()))?;
+    ensure!(!text.trim().is_empty(), "{} is empty", path.display());
+    Ok(text)
+}
+
+/// Validates the settings first, so that no token is spent on a node that can't start.
+fn open_folder(config: &NodeConfig) -> anyhow::Result<DataDir> {
+    let mut checked = config.clone();
+    // The folder is not secured yet, but will be before anything listens.
+    checked.listen.insecure = true;
+    checked.validate().map_err(|error| Usage(error.to_string()))?;
+    Ok(DataDir::open(&config.node.data_dir, &config.node.id, &config.node.cluster)?)
+}

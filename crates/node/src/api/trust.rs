@@ -1,0 +1,78 @@
+//! `/mesh/v1/trust`: tokens, issuers, ejection, rotation and the backup of a secured mesh.
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use serde::de::DeserializeOwned;
+
+use super::Shared;
+use super::body::{self, Intake};
+use super::error::ApiError;
+use super::request::{Answer, Request, json};
+use crate::trust::views::{Changed, NodeRequest, RotateRequest};
+use crate::trust::{Trust, TrustError, Unconfirmed};
+
+const MAX_BODY_BYTES: u64 = 4 << 10;
+
+pub(super) async fn view(front: Shared, _request: Request) -> Answer {
+    json(StatusCode::OK, &secured(&front)?.view())
+}
+
+pub(super) async fn backup(front: Shared, _request: Request) -> Answer {
+    json(StatusCode::OK, &secured(&front)?.backup()?)
+}
+
+pub(super) async fn create_token(front: Shared, request: Request) -> Answer {
+    json(StatusCode::OK, &secured(&front)?.create_token(read(request).await?).await?)
+}
+
+pub(super) async fn revoke_token(front: Shared, request: Request) -> Answer {
+    let id = request.path("id")?.to_owned();
+    secured(&front)?.revoke_token(id).await?;
+    changed(Vec::new())
+}
+
+pub(super) async fn eject(front: Shared, request: Request) -> Answer {
+    let (trust, NodeRequest { node_id }) = (secured(&front)?, read(request).await?);
+    let before = trust.ca_pin();
+    let unconfirmed = trust.eject(node_id).await?;
+    let new_ca_pin = Some(trust.ca_pin()).filter(|pin| *pin != before).map(|pin| pin.to_string());
+    json(StatusCode::OK, &Changed { unconfirmed, new_ca_pin })
+}
+
+pub(super) async fn rotate(front: Shared, request: Request) -> Answer {
+    let RotateRequest { certificates } = read(request).await?;
+    changed(secured(&front)?.rotate(certificates).await?)
+}
+
+pub(super) async fn add_issuer(front: Shared, request: Request) -> Answer {
+    let NodeRequest { node_id } = read(request).await?;
+    changed(secured(&front)?.add_issuer(node_id).await?)
+}
+
+pub(super) async fn seal(front: Shared, _request: Request) -> Answer {
+    changed(secured(&front)?.seal().await?)
+}
+
+pub(super) fn status_of(error: &TrustError) -> StatusCode {
+    match error {
+        TrustError::NoMember(_) | TrustError::NoToken(_) => StatusCode::NOT_FOUND,
+        TrustError::UselessToken => StatusCode::BAD_REQUEST,
+        TrustError::Disk { .. } | TrustError::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
+        TrustError::Crypto(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        _ => StatusCode::CONFLICT,
+    }
+}
+
+pub(super) fn secured(front: &Shared) -> Result<Arc<Trust>, ApiError> {
+    front.node.trust().cloned().ok_or(TrustError::NotSecured.into())
+}
+
+fn changed(unconfirmed: Unconfirmed) -> Answer {
+    json(StatusCode::OK, &Changed { unconfirmed, new_ca_pin: None })
+}
+
+async fn read<T: DeserializeOwned>(mut request: Request) -> Result<T, ApiError> {
+    let intake = Intake::new("the request", MAX_BODY_BYTES, "send only the documented fields");
+    body::parse("the request", &request.read(&intake).await?)
+}
