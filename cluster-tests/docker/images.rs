@@ -1,9 +1,15 @@
 //! The runtime images that deploy/images makes.
 
-use serde_json::json;
+use embermesh_node::api_keys;
+use embermesh_node::clock::wall_ms;
+use embermesh_node::config::NodeConfig;
+use embermesh_node::data_dir::DataDir;
+use embermesh_node::trust::TokenTerms;
+use embermesh_node::trust::enrol::Enrolment;
+use serde_json::{Value, json};
 
 use crate::engine::{DockerMesh, Image, is_here};
-use crate::support::{skipped, soon, until};
+use crate::support::{Agent, skipped, soon, until};
 
 #[test]
 fn python_and_nodejs_actions_run_in_images_made_of_this_hosts_interpreters() {
@@ -35,7 +41,7 @@ fn python_and_nodejs_actions_run_in_images_made_of_this_hosts_interpreters() {
 }
 
 #[test]
-fn an_action_with_an_api_key_calls_back_without_a_network_also_after_its_adoption() {
+fn an_action_with_an_api_key_calls_back_without_a_network_also_after_its_adoption_and_in_a_secured_mesh() {
     if !installed("/usr/lib/python3/dist-packages/requests") {
         return skipped("the image is made with the package python3-requests");
     }
@@ -48,7 +54,9 @@ fn an_action_with_an_api_key_calls_back_without_a_network_also_after_its_adoptio
     let source = "
 import os, requests
 def main(args):
-    status = lambda path: requests.get(os.environ['__OW_API_HOST'] + path).status_code
+    status = lambda path, key=None: requests.get(os.environ['__OW_API_HOST'] + path, auth=key).status_code
+    if 'path' in args:
+        return {'without': status(args['path']), 'with': status(args['path'], tuple(os.environ['__OW_API_KEY'].split(':')))}
     return {'at': os.environ['__EMBERMESH_CONTAINER'], 'api': status('/api/v1/'), 'mesh': status('/mesh/v1/status')}
 ";
     for (name, has_key) in [("keyed", true), ("plain", false)] {
@@ -62,6 +70,36 @@ def main(args):
     until("it is adopted", || mesh[1].containers()[0]["state"] != "adopting");
     assert_eq!(mesh[1].run("keyed", &json!({})).result, first.result);
     assert!(mesh[1].invoke("plain", &json!({})).error().contains("Connection refused"));
+
+    restart_secured(mesh.agent(1));
+    for (namespace, status) in [("_", 200), ("other", 403)] {
+        let ran = mesh[1].cli(&[
+            "invoke",
+            "keyed",
+            "--result",
+            "-p",
+            &format!("path=/api/v1/namespaces/{namespace}/actions"),
+        ]);
+        assert_eq!(
+            serde_json::from_slice::<Value>(&ran.stdout).ok(),
+            Some(json!({"without": 401, "with": status})),
+            "{ran:?}"
+        );
+    }
+}
+
+fn restart_secured(agent: &mut Agent) {
+    agent.halt();
+    let mut config = NodeConfig::default();
+    (config.node.id, config.node.cluster) = (agent.id().to_owned(), agent.settings.cluster.clone());
+    let folder = DataDir::open(agent.data_dir(), &config.node.id, &config.node.cluster).unwrap();
+    let (keys, _) = api_keys::first(agent.id(), wall_ms()).unwrap();
+    Enrolment { config: &config, folder: &folder, now_ms: wall_ms() }
+        .init(keys, TokenTerms { uses: 1, ttl_ms: 1 })
+        .unwrap();
+    drop(folder);
+    *agent = agent.settings.spawn();
+    until("the secured node serves", || agent.cli(&["members"]).status.success());
 }
 
 #[test]

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::copies::tells_its_node;
 use crate::support::api::action_path;
-use crate::support::{Agent, Mesh};
+use crate::support::{Agent, Mesh, until};
 
 const SPACES: &str = "/api/v1/namespaces";
 
@@ -84,6 +84,36 @@ fn lost_code_fails_an_export_and_comes_back_from_the_last_backup() {
     says(&mesh[1], &["export", "--skip-unavailable"], 0, "guest/kept is left out");
     says(&mesh[1], &["import", &file, "--overwrite"], 0, "imported 1,");
     mesh[1].run("kept", &json!({}));
+}
+
+#[test]
+fn an_overwrite_resets_a_newer_main_and_refuses_to_keep_a_binding_for_a_package() {
+    let mesh = Mesh::of(1);
+    let (node, file) = (&mesh[1], mesh.place.file("backup").display().to_string());
+    node.create("plain", &json!({"exec": {"kind": "builtin:1"}}));
+    says(node, &["package", "create", "tools"], 0, "");
+    says(node, &["export", &file], 0, "exported 2");
+    for line in [
+        "action update plain builtin:sleep",
+        "package delete tools",
+        "package create other",
+        "package bind other tools",
+    ] {
+        says(node, &line.split(' ').collect::<Vec<_>>(), 0, "");
+    }
+    says(node, &["import", &file, "--overwrite"], 1, "a binding has this name");
+    assert_eq!(shown(node, "guest/actions/plain")["exec"]["main"], Value::Null);
+}
+
+#[test]
+fn an_empty_node_that_has_not_heard_from_its_mesh_exports_nothing() {
+    let mut mesh = Mesh::of(2);
+    let file = mesh.place.file("backup").display().to_string();
+    until("the peer confirms that the mesh is empty", || mesh[2].cli(&["export", &file]).status.success());
+    mesh.agent(2).stop();
+    mesh.agent(1).stop();
+    mesh.agent(2).restart();
+    says(&mesh[2], &["export", &file, "--overwrite"], 4, "has not heard from its mesh");
 }
 
 #[track_caller]

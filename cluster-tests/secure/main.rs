@@ -4,6 +4,7 @@
 mod capture;
 mod figures;
 mod joining;
+mod keys;
 mod load;
 mod maintenance;
 mod strangers;

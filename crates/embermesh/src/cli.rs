@@ -4,6 +4,7 @@ pub(crate) mod action;
 pub(crate) mod agent;
 pub(crate) mod backup;
 pub(crate) mod chaos;
+pub(crate) mod key;
 pub(crate) mod package;
 mod pairs;
 pub(crate) mod trust;
@@ -95,6 +96,14 @@ pub(crate) struct TargetArgs {
     #[arg(long, global = true, value_name = "URL")]
     pub(crate) api: Option<String>,
 
+    /// The API key; not needed on a node's own host. Other users can see options, so prefer [env: EMBERMESH_AUTH]
+    #[arg(long, global = true, value_name = "UUID:SECRET")]
+    pub(crate) auth: Option<String>,
+
+    /// The CA to trust: the mesh's pin, or a PEM file [env: EMBERMESH_CA] [default: this host's CAs]
+    #[arg(long, global = true, value_name = "PIN|FILE")]
+    pub(crate) ca: Option<String>,
+
     /// How to print the answer: a table, or the API's JSON unchanged
     #[arg(short = 'o', long = "output", global = true, value_enum, ignore_case = true, value_name = "FORMAT")]
     #[arg(default_value_t = Format::Table, hide_possible_values = false)]
@@ -176,6 +185,10 @@ pub(crate) enum OperatorCommand {
 
     /// Give a lease back before it runs out
     Release(ReleaseArgs),
+
+    /// Create, list and revoke API keys
+    #[command(subcommand)]
+    Key(key::KeyCommand),
 
     /// Write a backup of all actions and packages, with their parameters and code
     Export(ExportArgs),

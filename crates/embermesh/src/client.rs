@@ -1,12 +1,15 @@
 //! A small HTTP/1.1 client for a node's JSON API. Every request has a timeout, and every error carries its cause. The
 //! client is independent of the commands and prints nothing.
 
+mod connector;
+pub(crate) mod credentials;
 pub(crate) mod error;
 mod sse;
 #[cfg(test)]
 pub(crate) mod test_server;
 
 use std::fmt;
+use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -14,7 +17,7 @@ use bytes::Bytes;
 use embermesh_node::config::address::{self, API_PORT};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderMap, RETRY_AFTER};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -23,6 +26,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
+use connector::Connector;
+use credentials::Credentials;
 pub(crate) use error::ClientError;
 pub(crate) use sse::EventStream;
 
@@ -42,27 +47,33 @@ const MAX_ANSWER_BYTES: usize = 80 << 20;
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     base: BaseUrl,
-    http: legacy::Client<HttpConnector, Full<Bytes>>,
+    http: legacy::Client<Connector, Full<Bytes>>,
+    authorization: Option<HeaderValue>,
     deadline: Duration,
 }
 
 impl Client {
     /// `deadline` is the default request timeout, measured from connecting to the last byte of the response.
     pub(crate) fn new(base: BaseUrl, deadline: Duration) -> Self {
-        Self::keeping(base, deadline, KEPT_IDLE)
+        Self::with_credentials(base, deadline, Credentials::default())
+    }
+
+    pub(crate) fn with_credentials(base: BaseUrl, deadline: Duration, credentials: Credentials) -> Self {
+        Self::keeping(base, deadline, KEPT_IDLE, credentials)
     }
 
     /// Like `new`, with a custom idle timeout for pooled connections.
-    fn keeping(base: BaseUrl, deadline: Duration, idle: Duration) -> Self {
+    fn keeping(base: BaseUrl, deadline: Duration, idle: Duration, credentials: Credentials) -> Self {
         let mut connector = HttpConnector::new();
+        connector.enforce_http(false);
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
         connector.set_keepalive(Some(KEEPALIVE));
         let http = legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(idle)
-            .build(connector);
-        Self { base, http, deadline }
+            .build(Connector { tcp: connector, tls: credentials.tls.into() });
+        Self { base, http, authorization: credentials.authorization, deadline }
     }
 
     /// The URL of a path at this node.
@@ -133,6 +144,9 @@ impl Client {
         let not_sent = |e: &dyn fmt::Display| ClientError::NotSent(format!("{method} {path} can't be written: {e}"));
         let mut builder =
             Request::builder().method(method.clone()).uri(format!("{}{path}", self.base)).header(ACCEPT, accept);
+        if let Some(key) = &self.authorization {
+            builder = builder.header(AUTHORIZATION, key);
+        }
         let body = match body {
             Some(body) => {
                 builder = builder.header(CONTENT_TYPE, "application/json");
@@ -190,6 +204,36 @@ impl Answer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BaseUrl(String);
 
+impl BaseUrl {
+    pub(crate) fn has_tls(&self) -> bool {
+        self.uri().scheme_str() == Some("https")
+    }
+
+    pub(crate) fn with_tls(self) -> Self {
+        Self(self.0.replacen("http://", "https://", 1))
+    }
+
+    pub(crate) fn with_address(self, address: SocketAddr) -> Self {
+        Self(format!("{}://{address}", if self.has_tls() { "https" } else { "http" }))
+    }
+
+    pub(crate) fn port(&self) -> u16 {
+        self.uri().port_u16().unwrap_or(if self.has_tls() { 443 } else { 80 })
+    }
+
+    /// The host, unless it is a name that has to be looked up.
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
+        match self.uri().host()? {
+            "localhost" => Some([127, 0, 0, 1].into()),
+            host => host.trim_matches(['[', ']']).parse().ok(),
+        }
+    }
+
+    fn uri(&self) -> Uri {
+        self.0.parse().unwrap_or_default()
+    }
+}
+
 impl FromStr for BaseUrl {
     type Err = String;
 
@@ -206,9 +250,8 @@ impl FromStr for BaseUrl {
         };
         let uri: Uri = full.parse().map_err(|e: hyper::http::uri::InvalidUri| wrong(&e.to_string()))?;
         match uri.scheme_str() {
-            Some("http") => {}
-            Some("https") => return Err(wrong("https is not supported yet")),
-            _ => return Err(wrong("it must begin with http://")),
+            Some("http" | "https") => {}
+            _ => return Err(wrong("it must begin with http:// or https://")),
         }
         if uri.host().is_none_or(str::is_empty) {
             return Err(wrong("it names no host"));

@@ -43,7 +43,11 @@ pub(crate) fn resolve_from(args: &AgentArgs, adjust: impl FnOnce(&mut NodeConfig
 /// Saves the settings that differ from the defaults, so that `embermesh agent` starts the same node again.
 pub(crate) fn save(config: &NodeConfig) -> anyhow::Result<()> {
     let mut config = config.clone();
-    config.node.history = config.node.history.map(path::absolute).transpose()?;
+    for file in
+        [&mut config.node.history, &mut config.listen.tls_cert, &mut config.listen.tls_key].into_iter().flatten()
+    {
+        *file = path::absolute(&*file)?;
+    }
     // The folder may be moved.
     let file = saved_file(&std::mem::take(&mut config.node.data_dir));
     let mut defaults = NodeConfig::default();

@@ -1,4 +1,9 @@
-//! Makes API keys. A key is written `uuid:secret`, and the mesh keeps only the hash of the secret.
+//! Makes and checks API keys. A key is written `uuid:secret`, and the mesh keeps only the hash of the secret.
+
+mod action_keys;
+mod authenticator;
+pub mod host_key;
+pub mod views;
 
 use std::io;
 
@@ -8,6 +13,9 @@ use ring::rand::{SystemRandom, generate};
 use uuid::Uuid;
 
 use crate::guest::GUEST;
+
+pub(crate) use action_keys::ActionKey;
+pub(crate) use authenticator::{Authenticator, Caller, KeyKind};
 
 /// A key as its holder has it. It has no `Debug`, to keep it out of logs.
 pub(crate) struct PlainKey {
@@ -23,7 +31,12 @@ impl PlainKey {
     }
 
     fn new(id: Uuid, secret: [u8; 32]) -> Self {
-        Self { id: id.to_string(), secret: blake3::Hash::from(secret).to_string() }
+        Self { id: id.to_string(), secret: hex::encode(secret) }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (id, secret) = text.split_once(':')?;
+        Some(Self::new(id.parse().ok()?, hex::FromHex::from_hex(secret).ok()?))
     }
 
     pub(crate) fn text(&self) -> String {

@@ -143,6 +143,9 @@ pub struct IntentOutcome {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Entities {
     pub entities: Vec<EntityRef>,
+    /// The list is empty, and no peer has confirmed that: the node may not have reached its mesh yet.
+    #[serde(default)]
+    pub unconfirmed: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

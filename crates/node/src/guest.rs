@@ -1,4 +1,4 @@
-//! The one user that exists while nobody authenticates.
+//! The one user of an open mesh.
 
 /// The subject of every call, and the namespace that `_` means.
 pub(crate) const GUEST: &str = "guest";

@@ -6,7 +6,8 @@
 //! | `driver` | executes the core's outputs and feeds the results back |
 //! | `invoke` | the path of an activation at its origin |
 //! | `target`, `parameters`, `sequence` | which action a name means; its parameters; actions that run other actions |
-//! | `runtime_request`, `guest` | the bodies of `/init` and `/run`; the one user and its API key |
+//! | `runtime_request`, `guest` | the bodies of `/init` and `/run`; the one user of an open mesh |
+//! | [`api_keys`] | the keys of users, the host and actions |
 //! | `record`, `records`, `activation_id` | activation records and mesh-wide queries for them |
 //! | `local_containers`, `adoption`, [`containers`] | own containers; those from before a restart; the engines that run them |
 //! | `rpc`, `peers`, [`net`] | gRPC between peers, over a TCP seam |

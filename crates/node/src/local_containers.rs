@@ -10,6 +10,7 @@ use embermesh_core::input::{RunEnd, StartFailure};
 use embermesh_core::{ActionId, ActivationId, ContainerId, Input, Revision, RunId};
 use tokio::time::{Instant, timeout};
 
+use crate::api_keys::ActionKey;
 use crate::containers::{ContainerSpec, EngineError, EngineEvent, Reply, Runtime};
 use crate::logbook::{ContainerLog, Unmarked};
 use crate::node::Node;
@@ -133,7 +134,9 @@ impl Node {
         let began = Instant::now();
         let longest = Duration::from_millis(entry.limits.timeout).max(INIT_AT_LEAST);
         let deadline_ms = self.wall_ms() + u64::try_from(longest.as_millis()).unwrap_or(u64::MAX / 2);
-        let body = self.prepare_init(entry.clone(), code, deadline_ms).await?;
+        let key = ActionKey::of(&entry, self.authenticator());
+        let body =
+            self.prepare_init(entry.clone(), code, key.as_ref().map(|key| key.text.clone()), deadline_ms).await?;
         let reply = self.engine().init(&id, body, longest).await.map_err(|e| match e {
             EngineError::Timeout(limit) => {
                 (StartFailure::Init, format!("Initialization did not answer within {} ms", limit.as_millis()))
@@ -157,13 +160,14 @@ impl Node {
         &self,
         action: Arc<ActionEntry>,
         code: Option<Bytes>,
+        api_key: Option<String>,
         deadline_ms: u64,
     ) -> Result<Bytes, (StartFailure, String)> {
         let package = match name::split(&action.name).0 {
             Some(package) => self.find_entry(Collection::Packages, &action.namespace, package).await.ok(),
             None => None,
         };
-        let encode = move || init_body(&action, package.as_deref(), code.as_deref(), deadline_ms);
+        let encode = move || init_body(&action, package.as_deref(), code.as_deref(), api_key.as_deref(), deadline_ms);
         self.blocking_work().run(encode).await.map_err(|_| (StartFailure::Engine, "this node is going down".to_owned()))
     }
 
@@ -270,7 +274,9 @@ impl Node {
         let hex = activation.to_string();
         owned.log.run_begins(&hex);
         let deadline_ms = self.wall_ms() + u64::try_from(limit.as_millis()).unwrap_or(u64::MAX / 2);
-        let body = run_body(&owned.entry, params, &hex, transaction_id, deadline_ms);
+        let key = ActionKey::of(&owned.entry, self.authenticator());
+        let body =
+            run_body(&owned.entry, params, &hex, transaction_id, key.as_ref().map(|key| &*key.text), deadline_ms);
         let began = Instant::now();
         self.record_history(What::Entered { container, run });
         let answer = self.engine().run(&owned.id, body, limit).await;

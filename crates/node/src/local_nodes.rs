@@ -27,6 +27,7 @@ pub struct LocalNode {
     pub mesh: SocketAddr,
     /// The address at which this host reaches the API.
     pub api: SocketAddr,
+    pub api_on_all_addresses: bool,
     pub engine: EngineKind,
     pub memory_mb: u64,
     /// In the agent's own PID namespace.
@@ -56,6 +57,7 @@ impl Registration {
             data_dir: config.node.data_dir.canonicalize()?,
             mesh: config.listen.mesh,
             api: connectable(config.listen.api),
+            api_on_all_addresses: config.listen.api.ip().is_unspecified(),
             engine: config.engine.kind,
             memory_mb: memory.as_mb(),
             pid: std::process::id(),

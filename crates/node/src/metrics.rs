@@ -8,6 +8,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, 
 
 use embermesh_core::output::{Event, IntentEnd, Served};
 
+use crate::api::Refusals;
 use crate::api_types;
 use crate::trust::metrics::{REASONS, TrustMetrics};
 
@@ -37,6 +38,7 @@ pub(crate) struct Metrics {
     cold_start_seconds: Samples,
     pub(crate) gauges: Gauges,
     pub(crate) trust: TrustMetrics,
+    pub(crate) api_refusals: Refusals,
 }
 
 /// Metrics that are set at each scrape.
@@ -162,6 +164,9 @@ impl Metrics {
                 core_entered: r.register_counter(&key("embermesh_core_entered_total", "", ""), &META),
                 records_dropped: r.register_counter(&key("embermesh_records_dropped_total", "", ""), &META),
             },
+            api_refusals: Refusals::new(|why| {
+                r.register_counter(&key("embermesh_api_refusals_total", "reason", why), &META)
+            }),
             trust: TrustMetrics {
                 refusals: REASONS
                     .map(|why| r.register_counter(&key("embermesh_peer_refusals_total", "reason", why), &META)),
@@ -246,7 +251,8 @@ fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static st
     Both { shown: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
 }
 
-const COUNTERS: [(&str, &str); 16] = [
+const COUNTERS: [(&str, &str); 17] = [
+    ("embermesh_api_refusals_total", "Requests and connections that a secured API refused."),
     ("embermesh_activations_total", "Activations accepted here, by how each was served."),
     ("embermesh_cold_starts_total", "Containers started that became warm."),
     ("embermesh_leases_total", "Leases asked of this node, by outcome."),

@@ -19,6 +19,9 @@ use tokio_util::task::TaskTracker;
 
 use crate::actions::copies::Intake;
 use crate::activation_id::Mark;
+use crate::api::{ApiCertificate, CertificateError};
+use crate::api_keys::Authenticator;
+use crate::api_keys::host_key::HostKeyError;
 use crate::api_types;
 use crate::blocking::Blocking;
 use crate::clock::Clock;
@@ -91,6 +94,7 @@ struct Inner {
     replication: Replication,
     peers: Arc<Peers>,
     trust: Option<Arc<Trust>>,
+    authenticator: Option<Arc<Authenticator>>,
     gossip: OnceLock<Gossip>,
     logbook: Arc<LogBook>,
     owned: OwnedTable,
@@ -161,6 +165,10 @@ pub enum StartError {
     #[error(transparent)]
     Trust(#[from] TrustError),
     #[error(transparent)]
+    HostKey(#[from] HostKeyError),
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
     Code(#[from] CodeError),
@@ -200,6 +208,8 @@ impl Node {
         let keyring = Keyring::load(&config, &data_dir, clock.clone(), blocking, metrics.trust.clone())?;
         let peers = Arc::new(Peers::new(Dialer::new(net.clone(), keyring.clone()), &config.node.cluster));
         let trust = keyring.clone().map(|keyring| Arc::new(Trust::new(keyring, peers.clone())));
+        let authenticator = trust.clone().map(|trust| Authenticator::new(trust, data_dir.path())).transpose()?;
+        let certificate = ApiCertificate::load(&config.listen, trust.as_ref()).await?;
         if let Some(trust) = &trust {
             datagrams = Arc::new(SealedDatagrams { inner: datagrams, keyring: trust.keyring().clone() });
             upkeep::catch_up(trust, duplicate_id::addresses(&config, datagrams.as_ref()).await).await;
@@ -258,6 +268,7 @@ impl Node {
             replication: Replication::new(votes),
             peers,
             trust,
+            authenticator,
             gossip: OnceLock::new(),
             logbook: Arc::new(LogBook::new(config.limits.timeout_max)),
             owned: OwnedTable::default(),
@@ -286,7 +297,7 @@ impl Node {
         node.until_stopped(node.clone().run_timer());
         node.until_stopped(node.clone().watch_engine());
         node.adopt_found().await;
-        node.serve(mesh_listener, api_listener);
+        node.serve(mesh_listener, api_listener, certificate);
         node.join_mesh(datagrams.clone()).await?;
         if let Some(trust) = node.trust().cloned() {
             node.until_stopped(Box::pin(Upkeep { node: node.clone(), trust, datagrams }.run()));
@@ -295,7 +306,12 @@ impl Node {
         Ok(node)
     }
 
-    fn serve(&self, mesh: Box<dyn crate::net::Listener>, api: Option<TcpListener>) {
+    fn serve(
+        &self,
+        mesh: Box<dyn crate::net::Listener>,
+        api: Option<TcpListener>,
+        certificate: Option<ApiCertificate>,
+    ) {
         let stop = self.0.stop.clone();
         let node = self.clone();
         let ended = stop.clone().cancelled_owned();
@@ -308,7 +324,7 @@ impl Node {
             let node = self.clone();
             let ended = stop.clone().cancelled_owned();
             self.0.tasks.spawn(async move {
-                if let Err(error) = crate::api::serve(api, node, ended).await {
+                if let Err(error) = crate::api::serve(api, certificate, node, ended).await {
                     tracing::error!(%error, "the API is no longer served");
                 }
             });
@@ -478,6 +494,11 @@ impl Node {
     /// `None` in an open mesh.
     pub fn trust(&self) -> Option<&Arc<Trust>> {
         self.0.trust.as_ref()
+    }
+
+    /// `None` in an open mesh.
+    pub(crate) fn authenticator(&self) -> Option<&Arc<Authenticator>> {
+        self.0.authenticator.as_ref()
     }
 
     pub(crate) fn keyring(&self) -> Option<&Keyring> {

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
 use crate::json::ObjectWriter;
+use crate::parameters;
 use crate::registry::action::{ActionEntry, Kind};
 use crate::registry::name;
-use crate::{guest, parameters};
 
 #[derive(Serialize)]
 struct Init<'a> {
@@ -42,6 +42,7 @@ pub(crate) fn init_body(
     action: &ActionEntry,
     package: Option<&ActionEntry>,
     code: Option<&[u8]>,
+    api_key: Option<&str>,
     deadline_ms: u64,
 ) -> Bytes {
     let mut body = ObjectWriter::with_capacity(code.map_or(0, <[u8]>::len) / 3 * 4 + 4096);
@@ -56,7 +57,7 @@ pub(crate) fn init_body(
         main: if action.main.is_empty() && action.kind == Kind::Blackbox { "main" } else { &action.main },
         binary: matches!(code, Code::Base64(_)),
         code,
-        env: environment(action, package, deadline_ms),
+        env: environment(action, package, api_key, deadline_ms),
     };
     body.member("value", &init);
     body.finish()
@@ -65,6 +66,7 @@ pub(crate) fn init_body(
 fn environment<'a>(
     action: &'a ActionEntry,
     package: Option<&'a ActionEntry>,
+    api_key: Option<&str>,
     deadline_ms: u64,
 ) -> BTreeMap<&'a str, String> {
     let bound = parameters::overlay(package.into_iter().chain([action]).flat_map(|entry| &entry.parameters));
@@ -76,8 +78,8 @@ fn environment<'a>(
         ("__OW_ACTION_VERSION", action.version.clone()),
         ("__OW_DEADLINE", deadline_ms.to_string()),
     ]);
-    if action.gets_api_key() {
-        env.insert("__OW_API_KEY", guest::API_KEY.to_owned());
+    if let Some(key) = api_key {
+        env.insert("__OW_API_KEY", key.to_owned());
     }
     env
 }
@@ -88,6 +90,7 @@ pub(crate) fn run_body(
     params: &Bytes,
     activation: &str,
     transaction_id: &str,
+    api_key: Option<&str>,
     deadline_ms: u64,
 ) -> Bytes {
     let params = parameters::with_defaults(&entry.parameters, params);
@@ -103,8 +106,8 @@ pub(crate) fn run_body(
     text(",\"activation_id\":", activation);
     text(",\"transaction_id\":", transaction_id);
     text(",\"deadline\":", &deadline_ms.to_string());
-    if entry.gets_api_key() {
-        text(",\"api_key\":", guest::API_KEY);
+    if let Some(key) = api_key {
+        text(",\"api_key\":", key);
     }
     body.extend_from_slice(b",\"value\":");
     body.extend_from_slice(&params);
@@ -128,7 +131,8 @@ mod tests {
                 "kind": kind, "limits": {"memory": 256, "timeout": 1, "concurrency": 1, "logs": 1}, "updated_ms": 1,
             });
             let body: Value =
-                serde_json::from_slice(&init_body(&serde_json::from_value(entry).unwrap(), None, None, 1)).unwrap();
+                serde_json::from_slice(&init_body(&serde_json::from_value(entry).unwrap(), None, None, None, 1))
+                    .unwrap();
             assert_eq!(body["value"]["main"], told, "{kind}");
         }
     }

@@ -42,6 +42,7 @@ pub use credentials::is_secured;
 pub use dialer::Dialer;
 pub use error::TrustError;
 pub(crate) use keyring::Keyring;
+pub use tls::PROVIDER;
 pub use token::{CaPin, Token, TokenTerms};
 
 use crate::peers::{Peer, Peers};

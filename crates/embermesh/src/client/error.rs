@@ -17,6 +17,12 @@ const EXCERPT_CHARS: usize = 200;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ClientError {
+    /// The TLS handshake failed, so nothing was sent.
+    Tls {
+        base: String,
+        cause: String,
+        is_untrusted: bool,
+    },
     /// No connection: nothing was sent.
     Connect {
         base: String,
@@ -78,6 +84,13 @@ impl ClientError {
         let base = base.to_owned();
         let chain = chain(error);
         if error.is_connect() {
+            if let Some(tls) = chain.iter().find_map(|e| tls_error(*e)) {
+                let (cause, is_untrusted) = match tls {
+                    rustls::Error::General(pin_mismatch) => (pin_mismatch.clone(), true),
+                    other => (other.to_string(), matches!(other, rustls::Error::InvalidCertificate(_))),
+                };
+                return Self::Tls { base, cause, is_untrusted };
+            }
             let refused = chain.iter().any(|e| io_kind(*e) == Some(io::ErrorKind::ConnectionRefused));
             return Self::Connect { base, cause: deepest(&chain), refused };
         }
@@ -105,7 +118,8 @@ impl ClientError {
 
     pub(crate) fn exit(&self) -> Exit {
         match self {
-            Self::Connect { .. } | Self::Deadline { .. } | Self::Broken { .. } => Exit::Unavailable,
+            Self::Tls { is_untrusted: true, .. } => Exit::NotAuthorised,
+            Self::Tls { .. } | Self::Connect { .. } | Self::Deadline { .. } | Self::Broken { .. } => Exit::Unavailable,
             Self::Api { status, .. } => match status.as_u16() {
                 404 => Exit::NotFound,
                 409 => Exit::Conflict,
@@ -123,6 +137,13 @@ impl ClientError {
             Self::Connect { base, .. } => Some(format!(
                 "is an agent running at {base}? start one with `embermesh agent`, or set --api / EMBERMESH_API"
             )),
+            Self::Tls { is_untrusted: true, .. } => Some(
+                "set --ca / EMBERMESH_CA to the pin that `embermesh trust status` shows on a member's host".to_owned(),
+            ),
+            Self::Tls { .. } => Some("an open mesh serves no TLS: write its address with http://".to_owned()),
+            Self::Api { status: StatusCode::UNAUTHORIZED, .. } => {
+                Some("set --auth / EMBERMESH_AUTH; on a node's own host, the agent's user needs neither".to_owned())
+            }
             Self::Deadline { .. } => {
                 Some("the request may have taken effect; --request-timeout waits longer".to_owned())
             }
@@ -152,6 +173,7 @@ impl ClientError {
 impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Tls { base, cause, .. } => write!(f, "no TLS connection to {base}: {cause}"),
             Self::Connect { base, cause, .. } => write!(f, "no connection to {base}: {cause}"),
             Self::Deadline { base, after } => {
                 write!(f, "no answer from {base} within {}", human_duration(*after))
@@ -177,6 +199,11 @@ fn chain<'a>(error: &'a (dyn Error + 'static)) -> Vec<&'a (dyn Error + 'static)>
 /// The root cause. The outer errors only say `client error (Connect)` or similar.
 fn deepest(chain: &[&(dyn Error + 'static)]) -> String {
     chain.last().map_or_else(String::new, ToString::to_string)
+}
+
+/// `source` skips the error that an `io::Error` wraps.
+fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    error.downcast_ref().or_else(|| tls_error(error.downcast_ref::<io::Error>()?.get_ref()?))
 }
 
 fn io_kind(error: &(dyn Error + 'static)) -> Option<io::ErrorKind> {

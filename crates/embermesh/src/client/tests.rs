@@ -28,7 +28,7 @@ async fn raw_server(answer: &'static [u8]) -> (Client, tokio::task::JoinHandle<(
 async fn a_connection_that_was_idle_for_too_long_is_not_used_again() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let base = listener.local_addr().unwrap().to_string().parse().unwrap();
-    let client = Client::keeping(base, LONG, Duration::from_nanos(1));
+    let client = Client::keeping(base, LONG, Duration::from_nanos(1), Credentials::default());
     let calls = tokio::spawn(async move {
         for _ in 0..2 {
             client.get("/").await.unwrap();
@@ -172,7 +172,7 @@ fn an_api_address_needs_no_scheme_but_a_host() {
     for (text, read) in [("localhost", "localhost"), (" 10.0.0.1/ ", "10.0.0.1"), ("::1", "[::1]")] {
         assert_eq!(base(text).unwrap(), format!("http://{read}:3233"), "{text}");
     }
-    for wrong in ["", "https://n1:3233", "ftp://n1", "http://", "http://n1:x", "http://n1/?a=b", ":3233", "n1:x"] {
+    for wrong in ["", "ftp://n1", "http://", "http://n1:x", "http://n1/?a=b", ":3233", "n1:x"] {
         assert!(base(wrong).unwrap_err().contains("127.0.0.1:3233"), "{wrong}");
     }
 }

@@ -154,7 +154,12 @@ async fn get(client: &Client, args: &GetArgs, output: &mut Output<'_>) -> Result
     let answer = answer.hint_on(StatusCode::NOT_FOUND, no_action_hint)?;
     let action: Action = answer.parse()?;
     if args.url {
-        output.line(&client.url(&action.web_path(&args.name).unwrap_or_else(|| path(&args.name))))?;
+        let mut name = args.name.clone();
+        // The URL of a web action has no `_`.
+        if name.namespace == "_" && action.web_path(&name).is_some() {
+            [name.namespace] = client.get("/api/v1/namespaces").await?.parse()?;
+        }
+        output.line(&client.url(&action.web_path(&name).unwrap_or_else(|| path(&args.name))))?;
     } else {
         output.answer(&answer.body, || action_details(&action))?;
     }
@@ -286,10 +291,8 @@ impl Action {
     /// The path of a web action. Uses the requested name, which may refer to a binding.
     fn web_path(&self, asked: &ActionName) -> Option<String> {
         self.annotation(WEB_EXPORT).filter(|exported| exported.get() == "true")?;
-        // Web action URLs don't accept `_` as the namespace.
-        let namespace = if asked.namespace == "_" { "guest" } else { &asked.namespace };
         let (package, name) = asked.name.split_once('/').unwrap_or((DEFAULT_PACKAGE, &asked.name));
-        Some(format!("/api/v1/web/{}", [namespace, package, name].map(encoded).join("/")))
+        Some(format!("/api/v1/web/{}", [&asked.namespace, package, name].map(encoded).join("/")))
     }
 
     fn kind(&self) -> &str {

@@ -2,6 +2,7 @@
 
 mod file;
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
@@ -10,6 +11,7 @@ use embermesh_node::api_types::{Entities, EntityRef};
 use embermesh_node::config::path;
 use embermesh_node::json::Json;
 use embermesh_node::registry::action::KeyValue;
+use embermesh_node::registry::name::EntityName;
 use hyper::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::json;
@@ -103,9 +105,12 @@ async fn write_backup(
     to: impl Write,
     output: &mut Output<'_>,
 ) -> Result<usize, CommandError> {
-    let listed = client.get("/mesh/v1/entities").await;
-    let listed: Entities =
-        listed.hint_on(StatusCode::NOT_FOUND, || "ask a node of this version".to_owned())?.parse()?;
+    let listed = list(client).await?;
+    if listed.unconfirmed && !args.skip_unavailable {
+        let why = "this node knows no actions and has not heard from its mesh: ask another node, or export nothing with --skip-unavailable";
+        return Err(CommandError::Conflict(why.to_owned()));
+    }
+    let mut missing = BTreeMap::new();
     let (mut to, mut entities) = (BufWriter::new(to), 0);
     Line::EmbermeshBackup { format: FORMAT }.write(&mut to)?;
     for id in listed.entities {
@@ -114,17 +119,21 @@ async fn write_backup(
                 Line::Entity { id, body }.write(&mut to)?;
                 entities += 1;
             }
-            // A 404 means that the entity was deleted after the listing.
-            Err(error)
-                if error.status().is_some_and(|status| status == StatusCode::NOT_FOUND || args.skip_unavailable) =>
-            {
-                output.remark(&format!("{id} is left out: {error}"));
-            }
-            Err(error) => {
-                return Err(CommandError::Hinted(
-                    error,
-                    format!("try again, or leave {id} out with --skip-unavailable"),
-                ));
+            Err(error) => match error.status() {
+                Some(StatusCode::NOT_FOUND | StatusCode::SERVICE_UNAVAILABLE) if args.skip_unavailable => {
+                    output.remark(&format!("{id} is left out: {error}"));
+                }
+                Some(StatusCode::NOT_FOUND) => drop(missing.insert(id.to_string(), error)),
+                Some(StatusCode::SERVICE_UNAVAILABLE) => return Err(unavailable(&id, error)),
+                _ => return Err(error.into()),
+            },
+        }
+    }
+    // Only an entity that is no longer listed was deleted meanwhile.
+    if !missing.is_empty() {
+        for id in list(client).await?.entities {
+            if let Some(error) = missing.remove(&id.to_string()) {
+                return Err(unavailable(&id, error));
             }
         }
     }
@@ -142,6 +151,17 @@ async fn restore(client: &Client, id: &EntityRef, mut body: Body, overwrite: boo
         Err(error) if error.status().is_some() => fetch(client, id, false).await.ok(),
         Err(error) => return Err(error),
     };
+    if present.as_ref().is_some_and(is_binding) && !is_binding(&body) {
+        let error = "a binding has this name, and an update would keep it a binding: delete it first".to_owned();
+        return Err(ClientError::Api { status: StatusCode::CONFLICT, error, code: None, retry_after: None });
+    }
+    // An update without `main` may keep the present one.
+    if present.is_some()
+        && let Some(mut exec) = body.get("exec").and_then(Json::read::<Body>)
+    {
+        exec.entry("main".to_owned()).or_insert_with(|| Json::of(""));
+        body.insert("exec".to_owned(), Json::of(&exec));
+    }
     // An update keeps the annotations that it does not name.
     if let Some(annotations) = present.and_then(|present| present.get("annotations")?.read::<Vec<KeyValue>>()) {
         let keys: Vec<_> = annotations.into_iter().map(|annotation| annotation.key).collect();
@@ -150,6 +170,19 @@ async fn restore(client: &Client, id: &EntityRef, mut body: Body, overwrite: boo
     let path = format!("{}?overwrite={overwrite}&code=false", path_of(id));
     client.send(Method::PUT, &path, Some(&body), 2 * client.deadline()).await?.ok()?;
     Ok(true)
+}
+
+async fn list(client: &Client) -> Result<Entities, CommandError> {
+    let listed = client.get("/mesh/v1/entities").await;
+    Ok(listed.hint_on(StatusCode::NOT_FOUND, || "ask a node of this version".to_owned())?.parse()?)
+}
+
+fn unavailable(id: &EntityRef, error: ClientError) -> CommandError {
+    CommandError::Hinted(error, format!("try again, or leave {id} out with --skip-unavailable"))
+}
+
+fn is_binding(body: &Body) -> bool {
+    body.get("binding").and_then(Json::read::<EntityName>).is_some()
 }
 
 async fn fetch(client: &Client, id: &EntityRef, with_code: bool) -> Result<Body, ClientError> {

@@ -6,10 +6,12 @@ mod backup;
 mod chaos;
 mod check;
 mod code;
+mod connect;
 mod error;
 mod folder;
 mod intent;
 mod invoke;
+mod key;
 mod kind;
 mod mesh;
 mod metadata;
@@ -25,29 +27,28 @@ mod watch;
 use std::io;
 use std::process::ExitCode;
 
-use embermesh_node::text;
-
 use crate::cli::{OperatorCommand, TargetArgs};
-use crate::client::{BaseUrl, Client, DEFAULT_API};
+use crate::client::Client;
 use crate::output::Output;
 
+use connect::{Environment, client};
 pub(crate) use error::{CommandError, Exit};
 
 /// Runs a command against the target node, prints its result or error, and returns the exit code.
 pub(crate) async fn run(target: &TargetArgs, command: OperatorCommand) -> ExitCode {
     let (mut answers, mut remarks) = (io::stdout(), io::stderr());
     let mut output = Output::new(target.format, &mut answers, &mut remarks);
-    let environment = std::env::var("EMBERMESH_API").ok();
+    let environment = Environment::of_process();
     run_with(target, environment, command, &mut output).await.into()
 }
 
 async fn run_with(
     target: &TargetArgs,
-    environment: Option<String>,
+    environment: Environment,
     command: OperatorCommand,
     output: &mut Output<'_>,
 ) -> Exit {
-    let result = match client(target, environment) {
+    let result = match client(target, &environment) {
         // Boxed, because the combined future of all commands is too large for a stack frame.
         Ok(client) => Box::pin(dispatch(&client, command, output)).await,
         Err(e) => Err(e),
@@ -78,25 +79,11 @@ async fn dispatch(client: &Client, command: OperatorCommand, output: &mut Output
         OperatorCommand::Veto(args) => intent::veto(client, &args, output).await,
         OperatorCommand::Release(args) => intent::release(client, &args, output).await,
         OperatorCommand::Security(command) => trust::run(client, command, output).await,
+        OperatorCommand::Key(command) => key::run(client, command, output).await,
         OperatorCommand::Export(args) => backup::export(client, &args, output).await,
         OperatorCommand::Import(args) => backup::import(client, &args, output).await,
         OperatorCommand::Drain(args) => node::drain(client, &args, output).await,
         OperatorCommand::Leave { force } => node::leave(client, force, output).await,
         OperatorCommand::Chaos(command) => chaos::run(client, command, output).await,
     }
-}
-
-/// Takes the URL from `--api`, the environment or the default, in that order. An empty variable counts as unset.
-fn client(target: &TargetArgs, environment: Option<String>) -> Result<Client, CommandError> {
-    let environment = environment.map(|url| text::unquoted(&url).to_owned()).filter(|url| !url.is_empty());
-    let (source, url) = match (&target.api, environment) {
-        (Some(url), _) => ("--api", url.clone()),
-        (None, Some(url)) => ("EMBERMESH_API", url),
-        (None, None) => match crate::host_node::find().map_err(CommandError::Usage)? {
-            Some(node) => ("this host's node", node.api.to_string()),
-            None => ("the default", DEFAULT_API.to_owned()),
-        },
-    };
-    let base: BaseUrl = url.parse().map_err(|e| CommandError::Usage(format!("{source}: {e}")))?;
-    Ok(Client::new(base, target.request_timeout))
 }

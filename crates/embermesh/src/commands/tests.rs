@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod backup;
 mod calls;
 mod json;
 mod views;
@@ -30,7 +31,13 @@ async fn run_words(api: &str, words: &[&str]) -> Ran {
     let Command::Operator(command) = cli.command else { panic!("{words:?} is no operator's command") };
     let (mut answers, mut remarks) = (Vec::new(), Vec::new());
     let mut output = Output::new(cli.target.format, &mut answers, &mut remarks);
-    let exit = run_with(&cli.target, Some(api.to_owned()), command, &mut output).await;
+    let exit = run_with(
+        &cli.target,
+        Environment { api: Some(api.to_owned()), ..Environment::default() },
+        command,
+        &mut output,
+    )
+    .await;
     Ran { exit, answers: String::from_utf8(answers).unwrap(), remarks: String::from_utf8(remarks).unwrap() }
 }
 
@@ -78,6 +85,12 @@ async fn a_reader_that_has_gone_is_no_error() {
     let Command::Operator(command) = cli.command else { panic!() };
     let (mut answers, mut remarks) = (Gone, Vec::new());
     let mut output = Output::new(cli.target.format, &mut answers, &mut remarks);
-    let exit = run_with(&cli.target, Some(server.url.clone()), command, &mut output).await;
+    let exit = run_with(
+        &cli.target,
+        Environment { api: Some(server.url.clone()), ..Environment::default() },
+        command,
+        &mut output,
+    )
+    .await;
     assert_eq!((exit, remarks.as_slice()), (Exit::Ok, b"".as_slice()));
 }

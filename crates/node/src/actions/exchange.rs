@@ -43,6 +43,11 @@ struct Differing {
 }
 
 impl Exchange {
+    /// Whether the peer has reported this digest.
+    pub(crate) fn agrees(&self, own: u64) -> bool {
+        self.theirs == Some(own)
+    }
+
     /// Records the peer's digest. Returns whether to start an exchange.
     pub(crate) fn told(&mut self, theirs: u64, own: u64) -> bool {
         let news = self.theirs.replace(theirs) != Some(theirs);

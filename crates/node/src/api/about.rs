@@ -6,7 +6,6 @@ use serde_json::{Map, Value, json};
 use super::Shared;
 use super::request::{Answer, Request, json};
 use crate::config::LimitsSection;
-use crate::guest::GUEST;
 use crate::registry::MAX_SEQUENCE_ACTIONS;
 use crate::registry::action::Kind;
 
@@ -30,12 +29,11 @@ pub(super) async fn version(_front: Shared, _request: Request) -> Answer {
     )
 }
 
-pub(super) async fn namespaces(_front: Shared, _request: Request) -> Answer {
-    json(StatusCode::OK, &[GUEST])
+pub(super) async fn namespaces(_front: Shared, request: Request) -> Answer {
+    json(StatusCode::OK, &[&request.grant()?.namespace])
 }
 
-pub(super) async fn limits(front: Shared, request: Request) -> Answer {
-    request.namespace()?;
+pub(super) async fn limits(front: Shared, _request: Request) -> Answer {
     json(StatusCode::OK, &user_limits(front.node.limits()))
 }
 

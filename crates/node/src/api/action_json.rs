@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use super::error::ApiError;
 use super::request::real_namespace;
 use super::{body, entities};
-use crate::guest::GUEST;
 use crate::json::Json;
 use crate::registry::action::{ActionEntry, KeyValue, Kind, Limits, UnknownKind};
 use crate::registry::annotations::PROVIDE_API_KEY;
@@ -26,7 +25,7 @@ const COMPONENTS: &str = "_actions";
 const MAX_KIND_CHARS: usize = 100;
 
 /// Parses the body of a PUT. Decoding large code blocks the thread.
-pub(super) fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiError> {
+pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, Option<Bytes>), ApiError> {
     let request: Request<'_> = if body.is_empty() { Request::default() } else { body::parse("the action", body)? };
     let exec = request.exec.unwrap_or_default();
     let limits = request.limits.unwrap_or_default();
@@ -45,7 +44,7 @@ pub(super) fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiErr
         },
         parameters: request.parameters.map(entities::compact),
         annotations: request.annotations.map(|sent| entities::user_annotations(sent, EXEC)),
-        components: exec.components.map(|names| names.iter().map(|name| component(name)).collect()),
+        components: exec.components.map(|names| names.iter().map(|name| component(name, own_namespace)).collect()),
         binding: None,
         publish: request.publish,
         version: request.version.filter(|version| !version.is_empty()),
@@ -58,14 +57,14 @@ pub(super) fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiErr
 }
 
 /// Reads `/namespace/[package/]action`, or `[package/]action` of the caller's namespace. The registry checks the parts.
-fn component(text: &str) -> EntityName {
+fn component(text: &str, own: &str) -> EntityName {
     // As in OpenWhisk, the leading slash is optional if the namespace can't be mistaken for a package.
     let has_namespace =
-        |first: &str, rest: &str| text.starts_with('/') || real_namespace(first) == GUEST || rest.contains('/');
+        |first: &str, rest: &str| text.starts_with('/') || real_namespace(first, own) == own || rest.contains('/');
     let path = text.strip_prefix('/').unwrap_or(text);
     match path.split_once('/') {
-        Some((first, rest)) if has_namespace(first, rest) => EntityName::new(real_namespace(first), rest),
-        _ => EntityName::new(GUEST, path),
+        Some((first, rest)) if has_namespace(first, rest) => EntityName::new(real_namespace(first, own), rest),
+        _ => EntityName::new(own, path),
     }
 }
 
@@ -242,6 +241,10 @@ mod tests {
             updated_ms: 1_735_689_600_000,
             further: crate::registry::action::Further::new(),
         }
+    }
+
+    fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiError> {
+        super::parse(body, "guest")
     }
 
     fn parsed(body: &Value) -> (ActionChange, Option<Bytes>) {

@@ -37,10 +37,13 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
         && front.node.find_action(namespace, &name).await.is_none()
     {
         let package = front.node.resolve_package(namespace, &name).await?;
+        request.grant()?.check_namespace(&package.provider.namespace)?;
         let actions = front.node.registry().contents(&package.provider.namespace, &package.provider.name);
         return entities::list(&request, "actions", &actions, action_json::summary);
     }
     let target = resolve(&front, namespace, &name).await?;
+    // A binding may lead into another namespace.
+    request.grant()?.check_namespace(&target.action.namespace)?;
     let mut entry = target.action.clone();
     if inherit {
         Arc::make_mut(&mut entry).parameters = target.parameters().into_iter().cloned().collect();
@@ -65,7 +68,9 @@ pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
         false => None,
     };
     let body = request.read(&intake(&front)).await?;
-    let (change, code) = apart_if(body.len() >= LARGE_BYTES, move || action_json::parse(&body)).await?;
+    let grant = request.caller()?.grant.clone();
+    let (change, code) =
+        apart_if(body.len() >= LARGE_BYTES, move || action_json::parse(&body, &grant.namespace)).await?;
     // Hold the permit until the change completes, even if the client disconnects.
     Detached::new(async move {
         let _turn = turn;

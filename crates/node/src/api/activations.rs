@@ -76,6 +76,8 @@ async fn find(front: &Shared, request: Request) -> Result<Arc<ActivationRecord>,
     let Gathered { found, unanswered } = front.node.find_record(scope, id).await?;
     match found {
         Sought::Record(record) => Ok(record),
+        // An unfinished activation may be another namespace's.
+        _ if !request.grant()?.administers() => Err(ApiError::NoRecord { id: id.to_string(), unanswered }),
         Sought::Unfinished { at } => Err(ApiError::NotEnded { id: id.to_string(), at }),
         Sought::Unknown => Err(ApiError::NoActivation { id: id.to_string(), unanswered }),
     }

@@ -1,9 +1,11 @@
 //! The API for actions in containers without a network: OpenWhisk's paths on a Unix socket, and none of the mesh's.
 
 use async_trait::async_trait;
+use embermesh_http::server::Connection;
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
 
+use super::acceptor::Client;
 use super::router::Router;
 use super::server::{ACCEPT_PAUSE, connection};
 use super::{Front, openwhisk_routes};
@@ -21,7 +23,7 @@ impl CallbackApi for Node {
         loop {
             tokio::select! {
                 accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                    Ok((stream, _)) => drop(connections.spawn(connection(stream, router.clone()))),
+                    Ok((stream, _)) => drop(connections.spawn(connection(Connection::new(stream), Client::default(), router.clone()))),
                     Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
                 },
                 Some(_) = connections.join_next() => {}

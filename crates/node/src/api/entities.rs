@@ -42,6 +42,10 @@ pub(super) async fn put(
 ) -> Result<Arc<ActionEntry>, ApiError> {
     let overwrite = request.query().flag("overwrite", false)?;
     let (namespace, name) = (request.namespace()?, request.entity_name()?);
+    // Checked before the registry, whose errors would tell what another namespace has.
+    for reference in change.components.iter().flatten().chain(&change.binding) {
+        request.grant()?.check_namespace(&reference.namespace)?;
+    }
     Ok(front.node.put_action(namespace, &name, change, code, overwrite).await?)
 }
 

@@ -9,6 +9,7 @@ use embermesh_http::Response;
 use http::StatusCode;
 use serde::Serialize;
 
+use super::access::AccessError;
 use super::request::{empty, json};
 use super::unanswered;
 use super::web::WebError;
@@ -85,6 +86,12 @@ pub(super) enum ApiError {
     CodeUnavailable { namespace: String, name: String },
     #[error("not ready: {}", .0.join("; "))]
     NotReady(Vec<String>),
+    #[error(
+        "The requested resource does not exist. The activation `{id}` has no record in this namespace: it has not ended, or the id is wrong"
+    )]
+    NoRecord { id: String, unanswered: Vec<NodeId> },
+    #[error(transparent)]
+    Access(#[from] AccessError),
     #[error(transparent)]
     Invoke(#[from] InvokeError),
     #[error(transparent)]
@@ -129,10 +136,12 @@ impl ApiError {
         match self {
             Self::UnknownPath { .. }
             | Self::NoActivation { .. }
+            | Self::NoRecord { .. }
             | Self::NotEnded { .. }
             | Self::NoPackage { .. }
             | Self::Invoke(InvokeError::NotFound { .. } | InvokeError::Deleted { .. }) => StatusCode::NOT_FOUND,
             Self::Unsupported { status, .. } => *status,
+            Self::Access(error) => error.status(),
             Self::Web(error) => error.status(),
             Self::WrongMethod { .. } => StatusCode::METHOD_NOT_ALLOWED,
             Self::ForeignPage { .. } | Self::ForeignHost { .. } => StatusCode::FORBIDDEN,
@@ -187,7 +196,7 @@ impl ApiError {
         if let Self::WrongMethod { allowed, .. } = self {
             headers.append("allow", allowed);
         }
-        if let Self::NoActivation { unanswered, .. } = self {
+        if let Self::NoActivation { unanswered, .. } | Self::NoRecord { unanswered, .. } = self {
             unanswered::add_header(headers, unanswered);
         }
         // Close the connection, because the handler will not read the rest of the request body.
@@ -201,6 +210,9 @@ impl ApiError {
                 | Self::ForeignPage { .. }
                 | Self::ForeignHost { .. }
         );
+        if let Self::Access(error) = self {
+            error.complete(&mut response);
+        }
         response
     }
 
@@ -210,6 +222,7 @@ impl ApiError {
             Self::Invoke(InvokeError::ProtectedParameter { key }) => {
                 Some(format!("`{key}` can't be set by a caller: leave it out."))
             }
+            Self::Access(error) => Some(error.detail()),
             Self::Web(error) => Some(error.detail()),
             _ => None,
         }

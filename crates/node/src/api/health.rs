@@ -1,5 +1,6 @@
 //! Health probes and Prometheus metrics.
 
+use embermesh_core::api_keys::Grant;
 use http::StatusCode;
 use serde_json::json;
 
@@ -15,13 +16,16 @@ pub(super) async fn livez(_front: Shared, _request: Request) -> Answer {
 }
 
 /// Reports whether this node is ready for requests.
-pub(super) async fn readyz(front: Shared, _request: Request) -> Answer {
+pub(super) async fn readyz(front: Shared, request: Request) -> Answer {
     let not_ready = front.node.not_ready();
+    // The reasons may name files and addresses.
+    let administers = request.grant().is_ok_and(Grant::administers);
     if !not_ready.is_empty() {
-        return Err(ApiError::NotReady(not_ready));
+        let hidden = || vec!["`embermesh status` tells an administrator why".to_owned()];
+        return Err(ApiError::NotReady(if administers { not_ready } else { hidden() }));
     }
     let mut told = json!({ "ready": true, "not_ready": not_ready });
-    if let Some(slow) = front.node.engine().slow() {
+    if let Some(slow) = front.node.engine().slow().filter(|_| administers) {
         told["slow"] = slow.into();
     }
     json(StatusCode::OK, &told)

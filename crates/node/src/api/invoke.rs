@@ -12,11 +12,10 @@ use serde_json::value::RawValue;
 use super::body::{self, Intake};
 use super::request::{Answer, Request, json, json_sized};
 use super::{Shared, actions, activations};
-use crate::guest::GUEST;
 use crate::invocation::{Call, Invoked, Wait};
 use crate::store::{ActivationRecord, ActivationStatus};
 
-const ACTIVATION_ID: &str = "x-openwhisk-activation-id";
+pub(super) const ACTIVATION_ID: &str = "x-openwhisk-activation-id";
 /// The maximum and default wait of a blocking invocation.
 pub(super) const MAX_WAIT_MS: u64 = 60_000;
 const PARAMETERS: &str = "the parameters";
@@ -34,7 +33,7 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
         name: request.entity_name()?,
         params: parameters(params)?,
         transaction_id: request.transaction().to_owned(),
-        subject: GUEST.to_owned(),
+        subject: request.grant()?.namespace.clone(),
     };
     let wait = if blocking { Wait::For(Duration::from_millis(wait_ms)) } else { Wait::No };
     let target = actions::resolve(&front, &call.namespace, &call.name).await?;

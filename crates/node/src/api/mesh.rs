@@ -12,6 +12,7 @@ use super::error::ApiError;
 use super::request::{Answer, Request, apart_if, empty, json};
 use crate::api_types::{DrainRequest, Entities, EntityRef, IntentOutcome, IntentRequest, LeaveRequest, VetoRequest};
 use crate::detached::Detached;
+use crate::known_peers::is_alone;
 
 const MAX_BODY_BYTES: u64 = 64 << 10;
 
@@ -34,12 +35,15 @@ pub(super) async fn intents(front: Shared, _request: Request) -> Answer {
 
 pub(super) async fn entities(front: Shared, _request: Request) -> Answer {
     let list = move || {
+        let digest = front.node.registry().digest();
+        let is_confirmed = front.node.peers().all().iter().any(|(_, peer)| peer.exchange.agrees(digest));
         let entities = front.node.registry().in_creation_order().into_iter().map(|entry| EntityRef {
             collection: entry.kind.collection(),
             namespace: entry.namespace.clone(),
             name: entry.name.clone(),
         });
-        json(StatusCode::OK, &Entities { entities: entities.collect() })
+        let unconfirmed = entities.len() == 0 && !is_confirmed && !is_alone(front.node.config());
+        json(StatusCode::OK, &Entities { entities: entities.collect(), unconfirmed })
     };
     apart_if(true, list).await
 }

@@ -17,12 +17,13 @@
 //! | `faults` | fault injection |
 //! | `health` | `/livez`, `/readyz`, `/metrics` |
 //! | `callback` | OpenWhisk's paths for actions in containers without a network |
+//! | `access`, `keys` | what each route demands of an API key; the routes that manage keys |
+//! | `acceptor`, `certificate`, `strangers` | TLS, and the bounds on connections without a key |
 //! | `server` | connections, their bounds and their end |
 //!
-//! There is no authentication yet. The REST API ignores the `Authorization` header, every caller is `guest`, and the
-//! namespace `_` means `guest`. Agents therefore bind to loopback by default. A loopback listener also rejects requests
-//! from web pages of other sites (see `request::ApiState`), because a local browser can reach the port. Only web
-//! actions are open to such pages.
+//! In an open mesh every caller is `guest` and may do everything. A loopback listener then rejects requests from web
+//! pages of other sites (see `request::ApiState`), because a local browser can reach the port. Only web actions are
+//! open to such pages.
 
 use std::future::Future;
 use std::io;
@@ -35,30 +36,42 @@ use tokio::sync::Semaphore;
 use crate::Node;
 
 mod about;
+mod acceptor;
+mod access;
 pub mod action_json;
 mod actions;
 mod activations;
 mod body;
 mod callback;
+mod certificate;
 mod entities;
 mod error;
 mod events;
 mod faults;
 mod health;
 mod invoke;
+mod keys;
 mod mesh;
 mod packages;
 mod query;
 mod request;
 mod router;
 mod server;
+mod strangers;
 mod trust;
 mod unanswered;
 mod unsupported;
 mod web;
 
+use acceptor::Acceptor;
+use access::Access::{Administer, AnyKey, Host, Invoke, Public, Write};
+use access::Guard;
+pub(crate) use access::Refusals;
+pub(crate) use certificate::ApiCertificate;
+pub use certificate::CertificateError;
 use request::ApiState;
 use router::{Route, Router, route};
+use strangers::Strangers;
 
 const GET: &[Method] = &[Method::GET, Method::HEAD];
 const PUT: &[Method] = &[Method::PUT];
@@ -72,14 +85,22 @@ const WEB: &[Method] =
 const LARGE_UPLOADS: usize = 2;
 
 /// Serves the API until `shutdown`, then gives in-flight requests a few seconds to finish.
-pub async fn serve(
+pub(crate) async fn serve(
     listener: TcpListener,
+    certificate: Option<ApiCertificate>,
     node: Node,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let front = Front::new(node.clone(), listener.local_addr()?.ip().is_loopback());
     let router = Router::new(openwhisk_routes().into_iter().chain(mesh_routes()), front);
-    server::run(listener, router, move |from| node.engine().is_own_container(from), shutdown).await;
+    let acceptor = certificate.map(|certificate| {
+        let strangers = Strangers::new(server::MAX_CONNECTIONS / 2);
+        Arc::new(Acceptor { certificate, strangers, refusals: node.metrics().api_refusals.clone() })
+    });
+    if let Some(acceptor) = acceptor.clone() {
+        node.until_stopped(async move { acceptor.certificate.follow_files().await });
+    }
+    server::run(listener, acceptor, router, move |from| node.engine().is_own_container(from), shutdown).await;
     Ok(())
 }
 
@@ -94,7 +115,13 @@ type Shared = Arc<Front>;
 
 impl Front {
     fn new(node: Node, local_pages_only: bool) -> Self {
-        Self { node, state: ApiState::new(local_pages_only), uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)) }
+        let state = match node.authenticator().cloned() {
+            Some(authenticator) => {
+                ApiState::secured(Guard { authenticator, refusals: node.metrics().api_refusals.clone() })
+            }
+            None => ApiState::new(local_pages_only),
+        };
+        Self { node, state, uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)) }
     }
 }
 
@@ -106,63 +133,67 @@ impl AsRef<ApiState> for Front {
 
 fn mesh_routes() -> Vec<Route<Front>> {
     vec![
-        route(GET, "/mesh/v1/members", mesh::members),
-        route(GET, "/mesh/v1/containers", mesh::containers),
-        route(POST, "/mesh/v1/containers/{id}/pause", mesh::pause),
-        route(POST, "/mesh/v1/containers/{id}/remove", mesh::remove),
-        route(GET, "/mesh/v1/leases", mesh::leases),
-        route(POST, "/mesh/v1/leases/{id}/release", mesh::release),
-        route(GET, "/mesh/v1/intents", mesh::intents),
-        route(POST, "/mesh/v1/intents/{id}/veto", mesh::veto),
-        route(GET, "/mesh/v1/entities", mesh::entities),
-        route(GET, "/mesh/v1/status", mesh::status),
-        route(POST, "/mesh/v1/drain", mesh::drain),
-        route(POST, "/mesh/v1/leave", mesh::leave),
-        route(GET, "/mesh/v1/faults", faults::shown),
-        route(POST, "/mesh/v1/faults", faults::change),
-        route(DELETE, "/mesh/v1/faults", faults::heal),
-        route(GET, "/mesh/v1/trust", trust::view),
-        route(POST, "/mesh/v1/trust/rotate", trust::rotate),
-        route(POST, "/mesh/v1/trust/seal", trust::seal),
-        route(POST, "/mesh/v1/trust/tokens", trust::create_token),
-        route(DELETE, "/mesh/v1/trust/tokens/{id}", trust::revoke_token),
-        route(POST, "/mesh/v1/trust/issuers", trust::add_issuer),
-        route(POST, "/mesh/v1/trust/eject", trust::eject),
-        route(GET, "/mesh/v1/trust/backup", trust::backup),
-        route(GET, "/mesh/v1/events", events::events),
-        route(GET, "/livez", health::livez),
-        route(GET, "/readyz", health::readyz),
-        route(GET, "/metrics", health::metrics),
+        route(GET, "/mesh/v1/members", Administer, mesh::members),
+        route(GET, "/mesh/v1/containers", Administer, mesh::containers),
+        route(POST, "/mesh/v1/containers/{id}/pause", Administer, mesh::pause),
+        route(POST, "/mesh/v1/containers/{id}/remove", Administer, mesh::remove),
+        route(GET, "/mesh/v1/leases", Administer, mesh::leases),
+        route(POST, "/mesh/v1/leases/{id}/release", Administer, mesh::release),
+        route(GET, "/mesh/v1/intents", Administer, mesh::intents),
+        route(POST, "/mesh/v1/intents/{id}/veto", Administer, mesh::veto),
+        route(GET, "/mesh/v1/entities", Administer, mesh::entities),
+        route(GET, "/mesh/v1/status", Administer, mesh::status),
+        route(POST, "/mesh/v1/drain", Administer, mesh::drain),
+        route(POST, "/mesh/v1/leave", Administer, mesh::leave),
+        route(GET, "/mesh/v1/faults", Administer, faults::shown),
+        route(POST, "/mesh/v1/faults", Administer, faults::change),
+        route(DELETE, "/mesh/v1/faults", Administer, faults::heal),
+        route(GET, "/mesh/v1/trust", Administer, trust::view),
+        route(POST, "/mesh/v1/trust/rotate", Administer, trust::rotate),
+        route(POST, "/mesh/v1/trust/seal", Administer, trust::seal),
+        route(POST, "/mesh/v1/trust/tokens", Host, trust::create_token),
+        route(DELETE, "/mesh/v1/trust/tokens/{id}", Host, trust::revoke_token),
+        route(POST, "/mesh/v1/trust/issuers", Host, trust::add_issuer),
+        route(POST, "/mesh/v1/trust/eject", Host, trust::eject),
+        route(GET, "/mesh/v1/trust/backup", Host, trust::backup),
+        route(GET, "/mesh/v1/events", Administer, events::events),
+        route(GET, "/mesh/v1/keys", Administer, keys::list),
+        route(POST, "/mesh/v1/keys", Administer, keys::create),
+        route(DELETE, "/mesh/v1/keys/{id}", Administer, keys::revoke),
+        route(GET, "/ca.pem", Public, keys::ca),
+        route(GET, "/livez", Public, health::livez),
+        route(GET, "/readyz", Public, health::readyz),
+        route(GET, "/metrics", AnyKey, health::metrics),
     ]
 }
 
 fn openwhisk_routes() -> Vec<Route<Front>> {
     vec![
-        route(GET, "/", about::root),
-        route(GET, "/api/v1", about::version),
-        route(GET, "/api/v1/namespaces", about::namespaces),
-        route(GET, "/api/v1/namespaces/{namespace}/limits", about::limits),
-        route(WEB, "/api/v1/web/{*path}", web::serve).cross_site(),
-        route(GET, "/api/v1/namespaces/{namespace}/packages", packages::list),
-        route(GET, "/api/v1/namespaces/{namespace}/packages/{name}", packages::get),
-        route(PUT, "/api/v1/namespaces/{namespace}/packages/{name}", packages::put),
-        route(DELETE, "/api/v1/namespaces/{namespace}/packages/{name}", packages::delete),
-        route(GET, "/api/v1/namespaces/{namespace}/triggers", unsupported::list_triggers),
-        route(REST, "/api/v1/namespaces/{namespace}/triggers/{*name}", unsupported::trigger),
-        route(GET, "/api/v1/namespaces/{namespace}/rules", unsupported::list_rules),
-        route(REST, "/api/v1/namespaces/{namespace}/rules/{*name}", unsupported::rule),
-        route(GET, "/api/v1/namespaces/{namespace}/actions", actions::list),
-        route(GET, "/api/v1/namespaces/{namespace}/actions/{name}", actions::get),
-        route(PUT, "/api/v1/namespaces/{namespace}/actions/{name}", actions::put),
-        route(DELETE, "/api/v1/namespaces/{namespace}/actions/{name}", actions::delete),
-        route(POST, "/api/v1/namespaces/{namespace}/actions/{name}", invoke::invoke),
-        route(GET, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", actions::get),
-        route(PUT, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", actions::put),
-        route(DELETE, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", actions::delete),
-        route(POST, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", invoke::invoke),
-        route(GET, "/api/v1/namespaces/{namespace}/activations", activations::list),
-        route(GET, "/api/v1/namespaces/{namespace}/activations/{id}", activations::get),
-        route(GET, "/api/v1/namespaces/{namespace}/activations/{id}/logs", activations::logs),
-        route(GET, "/api/v1/namespaces/{namespace}/activations/{id}/result", activations::result),
+        route(GET, "/", Public, about::root),
+        route(GET, "/api/v1", Public, about::version),
+        route(GET, "/api/v1/namespaces", AnyKey, about::namespaces),
+        route(GET, "/api/v1/namespaces/{namespace}/limits", AnyKey, about::limits),
+        route(WEB, "/api/v1/web/{*path}", Public, web::serve).cross_site(),
+        route(GET, "/api/v1/namespaces/{namespace}/packages", AnyKey, packages::list),
+        route(GET, "/api/v1/namespaces/{namespace}/packages/{name}", Write, packages::get),
+        route(PUT, "/api/v1/namespaces/{namespace}/packages/{name}", Write, packages::put),
+        route(DELETE, "/api/v1/namespaces/{namespace}/packages/{name}", Write, packages::delete),
+        route(GET, "/api/v1/namespaces/{namespace}/triggers", AnyKey, unsupported::list_triggers),
+        route(REST, "/api/v1/namespaces/{namespace}/triggers/{*name}", Write, unsupported::trigger),
+        route(GET, "/api/v1/namespaces/{namespace}/rules", AnyKey, unsupported::list_rules),
+        route(REST, "/api/v1/namespaces/{namespace}/rules/{*name}", Write, unsupported::rule),
+        route(GET, "/api/v1/namespaces/{namespace}/actions", AnyKey, actions::list),
+        route(GET, "/api/v1/namespaces/{namespace}/actions/{name}", Write, actions::get),
+        route(PUT, "/api/v1/namespaces/{namespace}/actions/{name}", Write, actions::put),
+        route(DELETE, "/api/v1/namespaces/{namespace}/actions/{name}", Write, actions::delete),
+        route(POST, "/api/v1/namespaces/{namespace}/actions/{name}", Invoke, invoke::invoke),
+        route(GET, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", Write, actions::get),
+        route(PUT, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", Write, actions::put),
+        route(DELETE, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", Write, actions::delete),
+        route(POST, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", Invoke, invoke::invoke),
+        route(GET, "/api/v1/namespaces/{namespace}/activations", AnyKey, activations::list),
+        route(GET, "/api/v1/namespaces/{namespace}/activations/{id}", AnyKey, activations::get),
+        route(GET, "/api/v1/namespaces/{namespace}/activations/{id}/logs", AnyKey, activations::logs),
+        route(GET, "/api/v1/namespaces/{namespace}/activations/{id}/result", AnyKey, activations::result),
     ]
 }

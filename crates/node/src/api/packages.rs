@@ -37,6 +37,7 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
         return json(StatusCode::OK, &whole(&entry));
     }
     let package = front.node.resolve_package(namespace, name).await.map_err(missing)?;
+    request.grant()?.check_namespace(&package.provider.namespace)?;
     let contents = front.node.registry().contents(&package.provider.namespace, &package.provider.name);
     let shown = Package {
         parameters: Some(package.parameters()),
@@ -49,7 +50,7 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
 
 pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
     let body = request.read(&Intake::new(WHAT, METADATA_BODY_BYTES, "pass large values with each invocation")).await?;
-    let change = parse(&body)?;
+    let change = parse(&body, &request.grant()?.namespace)?;
     let entry = Detached::new(entities::put(front, request, change, None)).await?;
     json(StatusCode::OK, &whole(&entry))
 }
@@ -90,15 +91,16 @@ struct PackageBody {
     version: Option<String>,
 }
 
-fn parse(body: &[u8]) -> Result<ActionChange, ApiError> {
+fn parse(body: &[u8], own_namespace: &str) -> Result<ActionChange, ApiError> {
     let sent: PackageBody = if body.is_empty() { PackageBody::default() } else { body::parse(WHAT, body)? };
     let binding = sent.binding.map(Json::compact).filter(|binding| !matches!(binding.get(), "{}" | "false"));
     let binding =
         binding.map(|binding| body::parse::<EntityName>("the binding", binding.get().as_bytes())).transpose()?;
     Ok(ActionChange {
         kind: Some(Kind::Package),
-        binding: binding
-            .map(|bound| EntityName::new(real_namespace(bound.namespace.trim_start_matches('/')), &bound.name)),
+        binding: binding.map(|bound| {
+            EntityName::new(real_namespace(bound.namespace.trim_start_matches('/'), own_namespace), &bound.name)
+        }),
         parameters: sent.parameters.map(entities::compact),
         annotations: sent.annotations.map(|sent| entities::user_annotations(sent, BINDING)),
         publish: sent.publish,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use embermesh_core::api_keys::Grant;
 use embermesh_http::{Headers, Response, server};
 use http::{Method, StatusCode, Uri};
 use percent_encoding::percent_decode_str;
@@ -14,10 +15,11 @@ use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use super::access::{AccessError, Guard};
 use super::body::{self, Intake};
 use super::error::ApiError;
 use super::query::Query;
-use crate::guest::GUEST;
+use crate::api_keys::Caller;
 
 /// A handler's result.
 pub(super) type Answer = Result<Response, ApiError>;
@@ -37,6 +39,8 @@ pub(super) struct ApiState {
     /// after DNS rebinding. Command-line tools and OpenWhisk's clients send no `Origin`.
     local_pages_only: bool,
     closing: CancellationToken,
+    /// `None` in an open mesh.
+    pub(super) guard: Option<Guard>,
 }
 
 /// A request with decoded path parameters and an unread body.
@@ -45,6 +49,8 @@ pub(super) struct Request {
     http: server::Request,
     path: PathParameters,
     transaction: Arc<str>,
+    /// `None` without a valid key.
+    pub(super) caller: Option<Caller>,
 }
 
 /// The decoded parameters of a path, by the names that its route gives them.
@@ -75,7 +81,12 @@ impl PathParameters {
 impl ApiState {
     pub(super) fn new(local_pages_only: bool) -> Self {
         let (_, run) = Uuid::new_v4().as_u64_pair();
-        Self { run, calls: AtomicU64::new(0), local_pages_only, closing: CancellationToken::new() }
+        Self { run, calls: AtomicU64::new(0), local_pages_only, closing: CancellationToken::new(), guard: None }
+    }
+
+    /// Pages of other sites need a key like everybody else, so they are not told apart.
+    pub(super) fn secured(guard: Guard) -> Self {
+        Self { guard: Some(guard), ..Self::new(false) }
     }
 
     /// Cancelled when the server shuts down, to close endless response streams.
@@ -119,8 +130,25 @@ impl ApiState {
 }
 
 impl Request {
-    pub(super) fn new(http: server::Request, path: PathParameters, transaction: Arc<str>) -> Self {
-        Self { http, path, transaction }
+    pub(super) fn new(
+        http: server::Request,
+        path: PathParameters,
+        transaction: Arc<str>,
+        caller: Option<Caller>,
+    ) -> Self {
+        Self { http, path, transaction, caller }
+    }
+
+    pub(super) fn caller(&self) -> Result<&Caller, ApiError> {
+        self.caller.as_ref().ok_or_else(|| AccessError::unauthenticated(self.headers()).into())
+    }
+
+    pub(super) fn grant(&self) -> Result<&Grant, ApiError> {
+        Ok(&self.caller()?.grant)
+    }
+
+    pub(super) fn has_namespace(&self) -> bool {
+        self.path.places.iter().any(|(name, _)| *name == "namespace")
     }
 
     pub(super) fn transaction(&self) -> &str {
@@ -133,7 +161,7 @@ impl Request {
     }
 
     pub(super) fn namespace(&self) -> Result<&str, ApiError> {
-        Ok(real_namespace(self.path("namespace")?))
+        Ok(real_namespace(self.path("namespace")?, &self.grant()?.namespace))
     }
 
     /// The name of the entity in the path, as the registry has it: `name` or `package/name`.
@@ -189,8 +217,8 @@ impl Request {
 }
 
 /// Resolves `_` to the caller's namespace.
-pub(super) fn real_namespace(namespace: &str) -> &str {
-    if namespace == "_" { GUEST } else { namespace }
+pub(super) fn real_namespace<'a>(namespace: &'a str, own: &'a str) -> &'a str {
+    if namespace == "_" { own } else { namespace }
 }
 
 /// A JSON response.

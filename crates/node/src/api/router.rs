@@ -8,8 +8,11 @@ use embermesh_http::{Response, server};
 use futures::future::BoxFuture;
 use http::{Method, StatusCode};
 
+use super::acceptor::Client;
+use super::access::{Access, AccessError};
 use super::error::ApiError;
 use super::request::{Answer, ApiState, PathParameters, Request, empty};
+use crate::api_keys::Caller;
 
 const METHODS: &str = "GET, DELETE, POST, PUT, HEAD";
 const HEADERS: &str = "Authorization, Origin, X-Requested-With, Content-Type, Accept, User-Agent, X-Request-ID";
@@ -18,9 +21,10 @@ type Handler<S> = Box<dyn Fn(Arc<S>, Request) -> BoxFuture<'static, Answer> + Se
 
 /// One line of the route table.
 pub(super) struct Route<S> {
-    methods: &'static [Method],
+    pub(super) methods: &'static [Method],
     /// A path with `{parameters}`, the last of which may be `{*the_rest}`.
-    pattern: &'static str,
+    pub(super) pattern: &'static str,
+    pub(super) access: Access,
     handler: Handler<S>,
     is_cross_site: bool,
 }
@@ -39,13 +43,14 @@ pub(super) struct Router<S> {
 pub(super) fn route<S, F>(
     methods: &'static [Method],
     pattern: &'static str,
+    access: Access,
     handler: impl Fn(Arc<S>, Request) -> F + Send + Sync + 'static,
 ) -> Route<S>
 where
     F: Future<Output = Answer> + Send + 'static,
 {
     let handler: Handler<S> = Box::new(move |shared, request| Box::pin(handler(shared, request)));
-    Route { methods, pattern, handler, is_cross_site: false }
+    Route { methods, pattern, access, handler, is_cross_site: false }
 }
 
 impl<S> Route<S> {
@@ -72,18 +77,24 @@ impl<S: AsRef<ApiState>> Router<S> {
         (*self.shared).as_ref()
     }
 
-    pub(super) async fn answer(&self, http: server::Request) -> Response {
+    pub(super) async fn answer(&self, http: server::Request, client: &mut Client) -> Response {
         let transaction = self.state().transaction(&http.headers);
-        let (answer, is_cross_site) = match self.find(&http) {
-            Ok((route, path)) => {
-                let request = Request::new(http, path, transaction.clone());
-                ((route.handler)(self.shared.clone(), request).await, route.is_cross_site)
+        let is_preflight = http.method == Method::OPTIONS;
+        let (answer, key, is_cross_site) = match self.admit(http, client, transaction.clone()) {
+            Ok((route, request)) => {
+                let key = request.caller.as_ref().map(|caller| caller.kind);
+                ((route.handler)(self.shared.clone(), request).await, key, route.is_cross_site)
             }
-            // A browser's preflight.
-            Err(_) if http.method == Method::OPTIONS => (Ok(empty(StatusCode::OK)), false),
-            Err(refused) => (Err(refused), false),
+            Err(_) if is_preflight && !client.is_exposed() => (Ok(empty(StatusCode::OK)), None, false),
+            Err(refused) => (Err(refused), None, false),
         };
+        if let (Some(guard), Err(ApiError::Access(error))) = (&self.state().guard, &answer) {
+            guard.refusals.count(error);
+        }
         let mut response = answer.unwrap_or_else(|error| refusal(&error, &transaction));
+        if let (Some(guard), Some(key)) = (&self.state().guard, key) {
+            response.body = guard.until_revoked(key, response.body);
+        }
         response.headers.append("x-request-id", transaction.as_bytes());
         if !is_cross_site {
             response.headers.append("access-control-allow-origin", "*");
@@ -91,6 +102,27 @@ impl<S: AsRef<ApiState>> Router<S> {
             response.headers.append("access-control-allow-headers", HEADERS);
         }
         response
+    }
+
+    /// Every request passes here before its handler runs and its body is read.
+    fn admit(
+        &self,
+        http: server::Request,
+        client: &mut Client,
+        transaction: Arc<str>,
+    ) -> Result<(&Route<S>, Request), ApiError> {
+        let caller = match &self.state().guard {
+            None => Some(Caller::host()),
+            Some(_) if client.is_exposed() => return Err(AccessError::Plaintext.into()),
+            Some(guard) => guard.identify(&http.headers, !client.is_remote),
+        };
+        if let Some(mut user) = client.stranger.take_if(|_| caller.is_some()) {
+            user.refund();
+        }
+        let (route, path) = self.find(&http)?;
+        let request = Request::new(http, path, transaction, caller);
+        route.access.check(&request)?;
+        Ok((route, request))
     }
 
     fn find(&self, http: &server::Request) -> Result<(&Route<S>, PathParameters), ApiError> {

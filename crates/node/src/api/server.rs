@@ -8,18 +8,20 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_http::Stream;
 use embermesh_http::server::Connection;
 use socket2::{SockFilter, SockRef};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
+use super::acceptor::{Acceptor, Client};
 use super::request::ApiState;
 use super::router::Router;
+use super::strangers::Stranger;
 
 /// Further connections wait in the listener's backlog.
-const MAX_CONNECTIONS: usize = 4096;
+pub(super) const MAX_CONNECTIONS: usize = 4096;
 /// The timeout from one response until the next request's headers are complete.
 const IDLE: Duration = Duration::from_secs(75);
 /// The grace period at shutdown for requests still in transit. They get a response, even if it is a refusal.
@@ -40,11 +42,12 @@ const NO_NEW_CONNECTIONS: [SockFilter; 4] = [
 /// for in-flight requests.
 pub(super) async fn run<S: AsRef<ApiState> + Send + Sync + 'static>(
     listener: TcpListener,
+    acceptor: Option<Arc<Acceptor>>,
     router: Arc<Router<S>>,
     barred: impl Fn(IpAddr) -> bool + Send + Sync,
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    let mut connections = Connections { router, barred, all: JoinSet::new() };
+    let mut connections = Connections { acceptor, router, barred, all: JoinSet::new() };
     tokio::select! {
         () = shutdown => {}
         never = connections.accept(&listener) => match never {},
@@ -60,6 +63,8 @@ pub(super) async fn run<S: AsRef<ApiState> + Send + Sync + 'static>(
 }
 
 struct Connections<S, B> {
+    /// `None` in an open mesh.
+    acceptor: Option<Arc<Acceptor>>,
     router: Arc<Router<S>>,
     /// Selects the client addresses whose connections are closed without a response.
     barred: B,
@@ -112,21 +117,56 @@ impl<S: AsRef<ApiState> + Send + Sync + 'static, B: Fn(IpAddr) -> bool> Connecti
             return;
         }
         // This fails only if the client has left already.
-        if stream.set_nodelay(true).is_ok() {
-            self.all.spawn(connection(stream, self.router.clone()));
+        if stream.set_nodelay(true).is_err() {
+            return;
         }
+        let router = self.router.clone();
+        match &self.acceptor {
+            Some(acceptor) => {
+                self.all.spawn(secured(stream, acceptor.strangers.admit(from.ip()), acceptor.clone(), router))
+            }
+            None => self.all.spawn(connection(Connection::new(stream), Client::default(), router)),
+        };
     }
 }
 
+/// Serves a connection of a secured node, unless it is evicted before it has shown a key.
+async fn secured<S: AsRef<ApiState>>(
+    stream: TcpStream,
+    stranger: Stranger,
+    acceptor: Arc<Acceptor>,
+    router: Arc<Router<S>>,
+) {
+    let evicted = stranger.evicted.clone();
+    let serve = async {
+        let opened = tokio::select! {
+            opened = timeout(IDLE, acceptor.open(stream, stranger)) => opened,
+            () = closed(router.state().closing()) => return,
+        };
+        if let Ok(Ok((opened, client))) = opened {
+            connection(opened, client, router).await;
+        }
+    };
+    if evicted.run_until_cancelled(serve).await.is_none() {
+        acceptor.refusals.evicted.increment(1);
+    }
+}
+
+/// Waits until the server shuts down and the last requests have had their time.
+async fn closed(closing: &CancellationToken) {
+    closing.cancelled().await;
+    sleep(LAST_CALLS).await;
+}
+
 /// Answers the requests of one connection. The handler of a client that has left is dropped.
-pub(super) async fn connection<S: AsRef<ApiState>>(stream: impl Stream + 'static, router: Arc<Router<S>>) {
-    let mut connection = Connection::new(stream);
+pub(super) async fn connection<S: AsRef<ApiState>>(
+    mut connection: Connection,
+    mut client: Client,
+    router: Arc<Router<S>>,
+) {
     // A token of its own, so that connections share no lock.
     let closing = router.state().closing().child_token();
-    let mut closed = pin!(async {
-        closing.cancelled().await;
-        sleep(LAST_CALLS).await;
-    });
+    let mut closed = pin!(closed(&closing));
     let mut idle = pin!(sleep(IDLE));
     loop {
         let request = tokio::select! {
@@ -138,15 +178,23 @@ pub(super) async fn connection<S: AsRef<ApiState>>(stream: impl Stream + 'static
         let Some(request) = request else { break };
         let mut response = tokio::select! {
             biased;
-            response = router.answer(request) => response,
+            response = router.answer(request, &mut client) => response,
             () = connection.hung_up() => return,
         };
         response.add_date();
         response.close |= closing.is_cancelled();
+        let owes_turn = client.owes_turn(&response);
         if !connection.respond(response).await {
             break;
         }
         idle.as_mut().reset(Instant::now() + IDLE);
+        if owes_turn && let Some(stranger) = &mut client.stranger {
+            tokio::select! {
+                () = stranger.take_turn() => {}
+                () = &mut idle => return,
+                () = closing.cancelled() => {}
+            }
+        }
     }
     tokio::select! {
         () = connection.close() => {}
@@ -167,12 +215,11 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::sync::oneshot;
     use tokio::task::JoinHandle;
-    use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::api::GET;
     use crate::api::router::tests::routes;
     use crate::api::router::{Route, route};
+    use crate::api::{GET, Public};
 
     const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -187,7 +234,7 @@ mod tests {
     where
         F: Future<Output = &'static str> + Send + 'static,
     {
-        route(GET, path, move |_, _| {
+        route(GET, path, Public, move |_, _| {
             let text = text.clone()();
             async { Ok(embermesh_http::Response::new(StatusCode::OK, text.await)) }
         })
@@ -204,7 +251,7 @@ mod tests {
         let router = Router::new(routes, ApiState::new(true));
         let closing = router.state().closing().clone();
         let shutdown = async { stopped.await.unwrap_or(()) };
-        let task = tokio::spawn(run(listener, router, barred, shutdown));
+        let task = tokio::spawn(run(listener, None, router, barred, shutdown));
         Server { address, stop, closing, task }
     }
 

@@ -72,7 +72,7 @@ fn changed(unconfirmed: Unconfirmed) -> Answer {
     json(StatusCode::OK, &Changed { unconfirmed, new_ca_pin: None })
 }
 
-async fn read<T: DeserializeOwned>(mut request: Request) -> Result<T, ApiError> {
+pub(super) async fn read<T: DeserializeOwned>(mut request: Request) -> Result<T, ApiError> {
     let intake = Intake::new("the request", MAX_BODY_BYTES, "send only the documented fields");
     body::parse("the request", &request.read(&intake).await?)
 }

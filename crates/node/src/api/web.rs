@@ -9,6 +9,7 @@ use bytes::Bytes;
 use embermesh_http::Headers;
 use http::{Method, StatusCode};
 
+use super::access::AccessError;
 use super::body::Intake;
 use super::error::ApiError;
 use super::invoke::{MAX_WAIT_MS, of_activation};
@@ -81,27 +82,35 @@ async fn exported(front: &Shared, path: &str) -> Result<(WebUrl, Target), ApiErr
 }
 
 async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target) -> Answer {
-    // The guest's key is public, so it counts only from callers that may use the REST API anyway.
-    let user = auth::user(request.headers()).filter(|_| front.state.admits(request));
+    let (guard, user) = (front.state.guard.as_ref(), auth::user(&front.state, request, &url.namespace));
     // A browser sends no credentials with a preflight.
     if request.method() != Method::OPTIONS {
-        auth::check(&target.action, request.headers(), user)?;
+        auth::check(&target.action, request.headers(), user.as_deref()).inspect_err(|_| {
+            if let Some(guard) = guard {
+                guard.refusals.count(&AccessError::unauthenticated(request.headers()));
+            }
+        })?;
     }
     let body = read_body(front, request).await?;
+    let mut headers = request.headers().to_map();
+    // The action's author must not learn the caller's key. Other credentials are the action's own business.
+    if guard.is_some() && request.caller.is_some() {
+        headers.remove("authorization");
+    }
     let http = argument::Http {
         method: request.method(),
-        headers: &request.headers().to_map(),
+        headers: &headers,
         path: &url.rest,
         query: request.query().as_str(),
         body,
-        user,
+        user: user.as_deref(),
     };
     let call = Call {
         params: if target.action.has_flag(RAW_HTTP) { http.raw() } else { http.parsed()? },
         namespace: url.namespace,
         name: url.name,
         transaction_id: request.transaction().to_owned(),
-        subject: GUEST.to_owned(),
+        subject: user.unwrap_or_else(|| GUEST.to_owned()),
     };
     let wait = Wait::For(Duration::from_millis(MAX_WAIT_MS));
     let (response, activation_id) = match front.node.run_call(target, call, wait).await? {

@@ -15,8 +15,15 @@ use crate::text;
 
 const PREFIX: &str = "EMBERMESH_";
 /// Variables of the command line, not of the configuration.
-const OTHER_VARIABLES: [&str; 6] =
-    ["EMBERMESH_API", "EMBERMESH_AUTH", "EMBERMESH_CONFIG", "EMBERMESH_LOG", "EMBERMESH_OUTPUT", "EMBERMESH_TOKEN"];
+const OTHER_VARIABLES: [&str; 7] = [
+    "EMBERMESH_API",
+    "EMBERMESH_AUTH",
+    "EMBERMESH_CA",
+    "EMBERMESH_CONFIG",
+    "EMBERMESH_LOG",
+    "EMBERMESH_OUTPUT",
+    "EMBERMESH_TOKEN",
+];
 
 /// Why the configuration could not be loaded or is invalid.
 #[derive(Debug, thiserror::Error)]

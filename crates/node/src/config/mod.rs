@@ -83,6 +83,12 @@ pub struct ListenSection {
     /// Allows binding to non-loopback addresses although peers and users are not authenticated. Default false.
     #[serde(deserialize_with = "values::truth")]
     pub insecure: bool,
+    /// A PEM chain that a secured API serves instead of the node's own certificate. Default none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_cert: Option<PathBuf>,
+    /// The PEM key of `tls_cert`. Default none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_key: Option<PathBuf>,
 }
 
 /// The container engine and its resource limits.
@@ -278,9 +284,14 @@ impl NodeConfig {
             // Accept the `unix://` form of `DOCKER_HOST`. Stripping the prefix also strips the leading slash.
             self.docker.socket = Path::new("/").join(socket);
         }
-        let history = self.node.history.iter_mut().map(|path| ("node.history", path));
+        let optional = [
+            ("node.history", &mut self.node.history),
+            ("listen.tls_cert", &mut self.listen.tls_cert),
+            ("listen.tls_key", &mut self.listen.tls_key),
+        ];
+        let set = optional.into_iter().filter_map(|(key, path)| Some((key, path.as_mut()?)));
         let others = [("node.data_dir", &mut self.node.data_dir), ("docker.socket", &mut self.docker.socket)];
-        for (key, path) in history.chain(others) {
+        for (key, path) in set.chain(others) {
             *path = path::expand(path).map_err(|why| ConfigError::Invalid(vec![format!("{key} {why}")]))?;
         }
         Ok(())
@@ -337,6 +348,8 @@ impl Default for ListenSection {
             api: SocketAddr::from(([127, 0, 0, 1], API_PORT)),
             advertise: None,
             insecure: false,
+            tls_cert: None,
+            tls_key: None,
         }
     }
 }

@@ -143,6 +143,9 @@ impl Problems {
         };
         bind("mesh", listen.mesh);
         bind("api", listen.api);
+        self.unless(listen.tls_cert.is_some() == listen.tls_key.is_some(), || {
+            "only one of listen.tls_cert and listen.tls_key is set: set both, or neither".to_owned()
+        });
         self.unless(listen.mesh != listen.api || listen.mesh.port() == 0, || {
             format!("listen.mesh and listen.api are both {}: give them different ports", listen.mesh)
         });

@@ -25,7 +25,7 @@ pub(super) const TRUST: &[u8] = b"trust/1";
 
 /// Passed to every configuration, so that a second provider in the build does no harm.
 #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds with a C compiler alone")]
-pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
 pub(super) fn peer_server(own: Arc<CertifiedKey>) -> Result<Arc<ServerConfig>, TrustError> {

@@ -47,7 +47,11 @@ pub(in crate::api) fn routes() -> Vec<Route<ApiState>> {
         body::check_object("the parameters", &body)?;
         Ok(with_body(StatusCode::OK, JSON, body))
     }
-    vec![route(GET, "/{namespace}/{name}", named), route(POST, "/{namespace}/{name}", echo), route(POST, "/busy", busy)]
+    vec![
+        route(GET, "/{namespace}/{name}", Access::AnyKey, named),
+        route(POST, "/{namespace}/{name}", Access::AnyKey, echo),
+        route(POST, "/busy", Access::AnyKey, busy),
+    ]
 }
 
 async fn call(
@@ -58,7 +62,8 @@ async fn call(
 ) -> (StatusCode, HeaderMap, String) {
     let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     let sent = format!("{method} {path} HTTP/1.1\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());
-    let response = Router::new(routes(), ApiState::new(true)).answer(received(sent).await.0).await;
+    let response =
+        Router::new(routes(), ApiState::new(true)).answer(received(sent).await.0, &mut Client::default()).await;
     (response.status, response.headers.to_map(), text_of(&response))
 }
 
@@ -187,5 +192,8 @@ async fn a_page_of_another_site_is_refused_and_one_of_this_host_is_not() {
         assert_eq!(answered.as_u16(), status, "{host}: {text}");
     }
     let (request, _) = received("GET /_/x HTTP/1.1\r\nOrigin: https://example.org\r\n\r\n").await;
-    assert_eq!(Router::new(routes(), ApiState::new(false)).answer(request).await.status, StatusCode::OK);
+    assert_eq!(
+        Router::new(routes(), ApiState::new(false)).answer(request, &mut Client::default()).await.status,
+        StatusCode::OK
+    );
 }

@@ -1,21 +1,26 @@
 //! Who may call a web action: the annotation `require-whisk-auth`.
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
+use embermesh_core::api_keys::Right;
 use embermesh_http::Headers;
 
 use super::WebError;
-use crate::guest::{API_KEY, GUEST};
+use crate::api::access::{KEY_BYTES, sent_key};
+use crate::api::request::{ApiState, Request};
+use crate::guest::API_KEY;
 use crate::registry::action::ActionEntry;
 use crate::registry::annotations::REQUIRE_AUTH;
 
 const SECRET_HEADER: &str = "x-require-whisk-auth";
 
-/// The namespace of the API key that the caller sent, if the key is valid.
-pub(super) fn user(headers: &Headers) -> Option<&'static str> {
-    let (scheme, encoded) = headers.text("authorization")?.split_once(' ')?;
-    let key = BASE64_STANDARD.decode(encoded.trim()).ok()?;
-    (scheme.eq_ignore_ascii_case("basic") && is_same_secret(&key, API_KEY)).then_some(GUEST)
+/// The namespace of the caller's API key, if that key may invoke the actions of `namespace`.
+pub(super) fn user(state: &ApiState, request: &Request, namespace: &str) -> Option<String> {
+    let grant = &request.caller.as_ref()?.grant;
+    let may_invoke = match state.guard {
+        Some(_) => grant.check_right(Right::Invoke).and(grant.check_namespace(namespace)).is_ok(),
+        // The guest's key is public, so it counts only from callers that may use the REST API anyway.
+        None => sent_key(request.headers(), &mut [0; KEY_BYTES]) == Some(API_KEY) && state.admits(request),
+    };
+    may_invoke.then(|| grant.namespace.clone())
 }
 
 /// Enforces the annotation. `true` requires a valid API key. A string or number is the secret that the caller must

@@ -1,0 +1,65 @@
+//! A key stays in its namespace.
+
+use serde_json::{Value, json};
+
+use super::{OWN, Site};
+
+const BANK: &str = "embermesh package create vault -p pin=s3cret; embermesh action create vault/open builtin:echo";
+
+#[test]
+fn no_path_reference_or_activation_id_leads_into_another_namespace() {
+    let Some(site) = Site::new(1) else { return };
+    let (bank, shop) = (site.key("bank"), site.key("shop"));
+    site.shell(&bank, BANK);
+    site.shell(&bank, "embermesh package bind vault safe; embermesh action create all --sequence safe/open");
+    let record: Value = serde_json::from_str(&site.shell(&bank, "embermesh invoke all -o json")).unwrap();
+    assert_eq!([&record["namespace"], &record["subject"]], ["bank", "bank"]);
+    let id = record["activationId"].as_str().unwrap();
+
+    let records = ["", "/logs", "/result"].map(|part| format!("activations/{id}{part}"));
+    let named = records.iter().map(String::as_str).chain(["actions/vault/open", "actions/vault/", "packages/vault"]);
+    let lists = ["actions", "packages", "activations?docs=true"];
+    for path in named.chain(lists) {
+        site.expect(200, &bank, &format!("GET {OWN}/{path}"));
+        site.expect(403, &shop, &format!("GET /api/v1/namespaces/b%61nk/{path}"));
+        let (status, own) = site.call_at(1, &shop, &format!("GET {OWN}/{path}"), &Value::Null);
+        assert!(if lists.contains(&path) { own == "[]" } else { status == 404 }, "{path}: {own}");
+    }
+    for method in ["POST", "PUT", "DELETE"] {
+        site.expect(403, &shop, &format!("{method} /api/v1/namespaces/bank/actions/all"));
+    }
+    site.expect(404, &shop, &format!("POST {OWN}/actions/..%2Fbank%2Fall"));
+    site.expect(403, &shop, "GET /mesh/v1/events");
+
+    let sequence = |name| ("actions", json!({"exec": {"kind": "sequence", "components": [name]}}));
+    let binding = |namespace| ("packages", json!({"binding": {"namespace": namespace, "name": "vault"}}));
+    let sequences = ["/bank/all", "bank/vault/open", "/bank/missing"].map(sequence);
+    for (collection, body) in sequences.into_iter().chain(["bank", "/bank"].map(binding)) {
+        assert_eq!(site.call_at(1, &shop, &format!("PUT {OWN}/{collection}/link"), &body).0, 403, "{body}");
+    }
+
+    site.shell(&bank, "embermesh action create slow builtin:sleep");
+    let running = site.shell(&bank, "embermesh invoke slow -p ms=30000 --async");
+    let error = |id: &str| {
+        let answer = site.expect(404, &shop, &format!("GET {OWN}/activations/{id}")).replace(id, "ID");
+        serde_json::from_str::<Value>(&answer).unwrap()["error"].take()
+    };
+    assert_eq!(error(running.trim()), error(&"f".repeat(32)));
+    assert_eq!(site.expect(200, &shop, &format!("GET {OWN}/activations?unfinished=true")), "[]");
+}
+
+#[test]
+fn an_administrators_binding_lets_a_namespace_invoke_a_package_but_not_read_or_change_it() {
+    let Some(site) = Site::new(1) else { return };
+    let shop = site.key("shop");
+    site.shell(&site.key("bank"), BANK);
+    site.node().ok(&["package", "bind", "/bank/vault", "/shop/lent"]);
+    site.shell(&shop, "embermesh invoke lent/open");
+    for path in ["packages/lent", "actions/lent/", "actions/lent/open", "actions/lent/open?inherit=false"] {
+        site.expect(403, &shop, &format!("GET {OWN}/{path}"));
+    }
+    site.expect(400, &shop, &format!("PUT {OWN}/actions/lent/open?overwrite=true"));
+    site.expect(400, &shop, &format!("DELETE {OWN}/actions/lent/open"));
+    assert!(!site.expect(200, &shop, &format!("DELETE {OWN}/packages/lent?force=true")).contains("s3cret"));
+    site.node().ok(&["invoke", "/bank/vault/open"]);
+}

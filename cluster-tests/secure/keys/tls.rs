@@ -1,0 +1,79 @@
+//! TLS for users, and connections without a key.
+
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+use super::{Site, curl};
+use crate::{Hosts, until};
+
+#[test]
+fn another_machine_needs_tls_and_trusts_the_mesh_by_pin_or_file() {
+    let Some(site) = Hosts::ipv6(2).map(Site::secure) else { return };
+    let (user, api) = (site.user(), site.node().api_addr().to_string());
+    let (status, text) = curl(user, &["-u", &site.admin, &format!("http://{api}/mesh/v1/status")]);
+    assert!(status == 400 && text.contains("https://"), "{status} {text}");
+    assert_eq!(site.refusals("plaintext"), 1);
+    assert_eq!(curl(user, &["--tls-max", "1.2", "--cacert", "ca.pem", &format!("https://{api}/livez")]).0, 200);
+
+    let members = ["members", "--api", &api, "--auth", &site.admin];
+    let (with_ca, other_pin) = (|ca| [&members[..], &["--ca", ca]].concat(), "0".repeat(64));
+    user.ok(&with_ca(&site.pin));
+    user.ok(&with_ca("ca.pem"));
+    user.sh(&format!("SSL_CERT_FILE=ca.pem embermesh {}", members.join(" ")));
+    assert!(user.fails(6, &members).contains("--ca"));
+    assert!(user.fails(6, &with_ca(&other_pin)).contains("another mesh"));
+    assert!(user.fails(2, &with_ca("missing.pem")).contains("missing.pem"));
+    assert!(user.fails(6, &["members", "--api", &api, "--ca", &site.pin]).contains("EMBERMESH_AUTH"));
+    until("both handshakes are counted", || site.refusals("handshake") == 2);
+}
+
+#[test]
+fn a_command_sends_no_key_over_a_network_in_plain_text() {
+    let Some(hosts) = Hosts::new(1) else { return };
+    let listener = TcpListener::bind("10.9.0.254:3233").unwrap();
+    let args = ["members", "--api", "http://10.9.0.254:3233", "--auth", "id:secret", "--request-timeout", "1s"];
+    hosts.host(1).fails(5, &args);
+    listener.set_nonblocking(true).unwrap();
+    let mut sent = String::new();
+    listener.accept().unwrap().0.read_to_string(&mut sent).unwrap();
+    assert!(sent.starts_with("GET /mesh") && !sent.contains("authorization"), "{sent}");
+}
+
+#[test]
+fn the_operators_certificate_is_served_and_renewed_without_a_restart() {
+    let Some(site) = Site::new(1) else { return };
+    let node = site.node();
+    node.sh("for name in old new; do openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=$name \
+             -addext subjectAltName=IP:10.9.0.1 -keyout $name.key -out $name.pem; done; cp old.pem api.pem; cp new.key api.key");
+    node.stop();
+    let agent = "EMBERMESH_LISTEN_TLS_CERT=api.pem EMBERMESH_LISTEN_TLS_KEY=api.key embermesh agent";
+    assert!(node.sh(&format!("! timeout 30 env {agent} 2>&1")).contains("api.pem can't be used"));
+    node.sh("cp old.key api.key");
+    node.start_with(agent);
+    let serves = |certificate| curl(node, &["--cacert", certificate, "https://10.9.0.1:3233/livez"]).0 == 200;
+    assert!(node.json(&["key", "create"])["ca_pin"].is_null());
+    node.sh("cp new.pem api.pem");
+    until("half a renewal is reported", || node.log().contains("keeps its previous certificate"));
+    assert!(serves("old.pem") && !serves("new.pem"));
+    node.sh("cp new.key api.key");
+    until("the new certificate is served", || serves("new.pem"));
+}
+
+#[test]
+fn a_user_gets_in_while_more_connections_stall_than_the_server_holds() {
+    const STALLED: u64 = 4_200;
+    let Some(site) = Site::new(1) else { return };
+    let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files).unwrap();
+    let beginnings: [&[u8]; 3] = [b"", b"GET / HT", &[22, 3, 1]];
+    let stall = |(_, beginning)| {
+        let mut stream = TcpStream::connect(site.node().api_addr()).unwrap();
+        stream.write_all(beginning).unwrap();
+        stream
+    };
+    let _stalled: Vec<_> = (0..STALLED).zip(beginnings.into_iter().cycle()).map(stall).collect();
+    site.shell(&site.admin, "embermesh action create hello builtin:echo; embermesh invoke hello");
+    until("the surplus is closed", || site.refusals("evicted") + site.refusals("handshake") >= STALLED - 2_048);
+}

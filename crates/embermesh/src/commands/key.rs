@@ -1,0 +1,71 @@
+//! `embermesh key`: the API keys of a secured mesh.
+
+use embermesh_node::api_keys::views::{CreatedKey, KeyList, KeyRequest, KeyView, RevokedKey};
+use hyper::Method;
+use serde_json::json;
+
+use super::{CommandError, Exit};
+use crate::cli::key::KeyCommand;
+use crate::client::{Client, encoded};
+use crate::output::{Output, table, utc};
+
+const KEYS: &str = "/mesh/v1/keys";
+
+pub(super) async fn run(client: &Client, command: KeyCommand, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    match command {
+        KeyCommand::Create { namespace, rights, read_only, comment } => {
+            let rights = rights.into_iter().filter(|_| !read_only).collect();
+            create(client, &KeyRequest { namespace, rights, comment: comment.unwrap_or_default() }, output).await
+        }
+        KeyCommand::List => list(client, output).await,
+        KeyCommand::Revoke { id } => revoke(client, id.split_once(':').map_or(&id, |(id, _secret)| id), output).await,
+        KeyCommand::Ca => {
+            let answer = client.get("/ca.pem").await?;
+            let pem = String::from_utf8_lossy(&answer.body);
+            output.answer(json!({"ca": pem}).to_string().as_bytes(), || pem.trim_end().to_owned())?;
+            Ok(Exit::Ok)
+        }
+    }
+}
+
+/// Only the key goes to standard output, for `KEY=$(embermesh key create)`.
+async fn create(client: &Client, request: &KeyRequest, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let answer = client.post(KEYS, request).await?;
+    let CreatedKey { view, key, ca_pin, unconfirmed } = answer.parse()?;
+    output.answer(&answer.body, || key)?;
+    output.remark(&format!("This key of `{}` ({}) is shown only now. To use it:", view.namespace, rights(&view)));
+    let ca = ca_pin.map(|pin| format!(" EMBERMESH_CA={pin}")).unwrap_or_default();
+    output.remark(&format!("  export EMBERMESH_API=HOST EMBERMESH_AUTH=KEY{ca}"));
+    if !unconfirmed.is_empty() {
+        output.remark(&format!("note: {} did not confirm the key, and will learn it later", unconfirmed.join(", ")));
+    }
+    Ok(Exit::Ok)
+}
+
+async fn list(client: &Client, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let answer = client.get(KEYS).await?;
+    let rows = answer.parse::<KeyList>()?.keys.into_iter().map(|key| {
+        let rights = rights(&key);
+        vec![key.id, key.namespace, rights, utc(key.created_at_ms), key.node_id, key.comment]
+    });
+    output.answer(&answer.body, || table(&["ID", "NAMESPACE", "RIGHTS", "CREATED", "NODE", "COMMENT"], rows))?;
+    Ok(Exit::Ok)
+}
+
+async fn revoke(client: &Client, id: &str, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let path = format!("{KEYS}/{}", encoded(id));
+    let answer = client.send(Method::DELETE, &path, None::<&()>, client.deadline()).await?.ok()?;
+    let RevokedKey { id, unconfirmed } = answer.parse()?;
+    output.answer(&answer.body, || format!("revoked key {id}"))?;
+    if unconfirmed.is_empty() {
+        return Ok(Exit::Ok);
+    }
+    let nodes = unconfirmed.join(", ");
+    output.remark(&format!("{nodes} did not confirm, and may still accept the key: repeat this command to check"));
+    Ok(Exit::Unavailable)
+}
+
+fn rights(key: &KeyView) -> String {
+    let names: Vec<_> = key.rights.iter().map(|right| right.as_str()).collect();
+    if names.is_empty() { "read-only".to_owned() } else { names.join(",") }
+}

@@ -1,0 +1,81 @@
+//! How a connection to a secured node begins. One port serves TLS to everybody, and plain HTTP to this host.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_http::Response;
+use embermesh_http::server::Connection;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use super::access::Refusals;
+use super::certificate::ApiCertificate;
+use super::invoke::ACTIVATION_ID;
+use super::strangers::{Stranger, Strangers};
+
+/// Includes the wait for a turn.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first byte of a TLS handshake. No HTTP method begins with it.
+const TLS_HANDSHAKE: u8 = 22;
+
+#[derive(Debug)]
+pub(super) struct Acceptor {
+    pub(super) certificate: ApiCertificate,
+    pub(super) strangers: Arc<Strangers>,
+    pub(super) refusals: Refusals,
+}
+
+/// What is known of a connection's other end. The default is a client on this host, or any client of an open node.
+#[derive(Debug, Default)]
+pub(super) struct Client {
+    pub(super) is_remote: bool,
+    has_tls: bool,
+    /// Held until the client shows a valid key.
+    pub(super) stranger: Option<Stranger>,
+}
+
+impl Client {
+    /// Whether a network can read the connection.
+    pub(super) fn is_exposed(&self) -> bool {
+        self.is_remote && !self.has_tls
+    }
+
+    /// Whether the next request has to wait for a turn after this response. The callers of web actions are users.
+    pub(super) fn owes_turn(&mut self, response: &Response) -> bool {
+        let Some(stranger) = &mut self.stranger else { return false };
+        let ran_action = response.headers.get(ACTIVATION_ID).is_some();
+        if ran_action {
+            stranger.refund();
+        }
+        !ran_action
+    }
+}
+
+impl Acceptor {
+    /// Waits for the first byte, and completes a TLS handshake if the client begins one.
+    pub(super) async fn open(&self, stream: TcpStream, mut stranger: Stranger) -> io::Result<(Connection, Client)> {
+        let is_remote = is_remote(stream.peer_addr()?.ip(), stream.local_addr()?.ip());
+        let mut first = [0];
+        stream.peek(&mut first).await?;
+        let has_tls = first == [TLS_HANDSHAKE];
+        let connection = if has_tls {
+            let handshake = Box::pin(async {
+                stranger.take_turn().await;
+                TlsAcceptor::from(self.certificate.config()).accept(stream).await
+            });
+            let shaken = timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|late| Err(late.into()));
+            Connection::new(shaken.inspect_err(|_| self.refusals.handshake.increment(1))?)
+        } else {
+            Connection::new(stream)
+        };
+        Ok((connection, Client { is_remote, has_tls, stranger: Some(stranger) }))
+    }
+}
+
+/// A process that calls an address of its own host has that address as its source, and uses the loopback device.
+fn is_remote(from: IpAddr, to: IpAddr) -> bool {
+    !from.to_canonical().is_loopback() && from != to
+}

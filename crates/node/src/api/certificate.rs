@@ -1,0 +1,96 @@
+//! The certificate that a secured node shows to users: its own, or the operator's.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::config::ListenSection;
+use crate::trust::{PROVIDER, Trust};
+
+/// How soon a renewed certificate is served.
+const RELOAD_EVERY: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(crate) enum ApiCertificate {
+    Mesh(Arc<Trust>),
+    Operator { files: [PathBuf; 2], current: watch::Sender<Arc<ServerConfig>> },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CertificateError {
+    #[error("listen.tls_cert is set, but an open node serves no TLS: secure it with `embermesh init` or `join`")]
+    OpenMesh,
+    #[error(
+        "{} can't be used ({cause}): listen.tls_cert names a PEM chain that begins with the server's certificate, and listen.tls_key its unencrypted key",
+        path.display()
+    )]
+    Unusable { path: PathBuf, cause: String },
+}
+
+impl ApiCertificate {
+    /// `None` in an open mesh.
+    pub(crate) async fn load(
+        listen: &ListenSection,
+        trust: Option<&Arc<Trust>>,
+    ) -> Result<Option<Self>, CertificateError> {
+        let Some(files) = listen.tls_cert.clone().zip(listen.tls_key.clone()).map(Into::into) else {
+            return Ok(trust.cloned().map(Self::Mesh));
+        };
+        trust.ok_or(CertificateError::OpenMesh)?;
+        let config = parse(&files, &read(&files).await?)?;
+        Ok(Some(Self::Operator { files, current: watch::Sender::new(config) }))
+    }
+
+    pub(super) fn config(&self) -> Arc<ServerConfig> {
+        match self {
+            Self::Mesh(trust) => trust.api_tls(),
+            Self::Operator { current, .. } => current.borrow().clone(),
+        }
+    }
+
+    /// Reloads the operator's files whenever they change.
+    pub(super) async fn follow_files(&self) {
+        let Self::Operator { files, current } = self else { return };
+        let mut seen = None;
+        loop {
+            sleep(RELOAD_EVERY).await;
+            let contents = read(files).await;
+            if seen.replace(contents.clone()) == seen {
+                continue;
+            }
+            match contents.and_then(|contents| parse(files, &contents)) {
+                Ok(config) => drop(current.send_replace(config)),
+                Err(error) => tracing::warn!(%error, "the API keeps its previous certificate"),
+            }
+        }
+    }
+}
+
+async fn read([chain, key]: &[PathBuf; 2]) -> Result<[Vec<u8>; 2], CertificateError> {
+    let chain = tokio::fs::read(chain).await.map_err(|error| unusable(chain, error))?;
+    Ok([chain, tokio::fs::read(key).await.map_err(|error| unusable(key, error))?])
+}
+
+fn parse(
+    [chain_file, key_file]: &[PathBuf; 2],
+    [chain, key]: &[Vec<u8>; 2],
+) -> Result<Arc<ServerConfig>, CertificateError> {
+    let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>();
+    let chain =
+        chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(|| unusable(chain_file, "no valid PEM chain"))?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| unusable(key_file, error))?;
+    let builder = ServerConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions();
+    let config = builder.and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
+    config.map(Arc::new).map_err(|error| unusable(chain_file, error))
+}
+
+fn unusable(path: &Path, cause: impl Display) -> CertificateError {
+    CertificateError::Unusable { path: path.to_owned(), cause: cause.to_string() }
+}

@@ -1,0 +1,72 @@
+//! `/mesh/v1/keys`, and `/ca.pem` for the clients that use the keys.
+
+use std::sync::Arc;
+
+use embermesh_core::api_keys::{ApiKeys, Grant, KeyError};
+use http::StatusCode;
+
+use super::Shared;
+use super::error::ApiError;
+use super::request::{Answer, Request, json, real_namespace, with_body};
+use super::trust::{read, secured};
+use crate::OperatorError;
+use crate::api_keys::views::{CreatedKey, KeyList, KeyRequest, KeyView, RevokedKey};
+use crate::api_keys::{KeyKind, PlainKey};
+use crate::detached::Detached;
+use crate::registry::check_name;
+use crate::trust::{Trust, Unconfirmed};
+
+const MAX_COMMENT_BYTES: usize = 100;
+
+pub(super) async fn list(front: Shared, _request: Request) -> Answer {
+    let mut keys: Vec<_> = secured(&front)?.api_keys().iter().map(|(id, key)| KeyView::of(id, key)).collect();
+    keys.sort_by_key(|key| key.created_at_ms);
+    json(StatusCode::OK, &KeyList { keys })
+}
+
+pub(super) async fn create(front: Shared, request: Request) -> Answer {
+    let (trust, creator) = (secured(&front)?, request.caller()?.clone());
+    let KeyRequest { namespace, rights, comment } = read(request).await?;
+    check_name("namespace", &namespace)?;
+    if comment.len() > MAX_COMMENT_BYTES {
+        let why = format!("the comment has {} bytes: shorten it to {MAX_COMMENT_BYTES}", comment.len());
+        return Err(OperatorError::BadRequest(why).into());
+    }
+    let grant = Grant::new(real_namespace(&namespace, &creator.grant.namespace), rights);
+    let plain = PlainKey::random().map_err(|error| OperatorError::Unavailable(error.to_string()))?;
+    let (id, key) = (plain.id.clone(), plain.hashed(grant, comment, front.node.id().as_str(), front.node.wall_ms()));
+    let view = KeyView::of(&id, &key);
+    let ca_pin = front.node.config().listen.tls_cert.is_none().then(|| trust.ca_pin().to_string());
+    // The body may have come slowly. A key that was revoked meanwhile must not leave a successor.
+    let add = move |keys: &mut ApiKeys| match creator.kind {
+        KeyKind::User(own) if keys.get(&own.to_string()).is_none() => Err(KeyError::Unknown(own.to_string())),
+        _ => keys.add(id, key),
+    };
+    let unconfirmed = change(trust, add).await?;
+    tracing::info!(id = view.id, namespace = view.namespace, rights = ?view.rights, by = ?creator.kind, "an API key was created");
+    json(StatusCode::OK, &CreatedKey { view, key: plain.text(), ca_pin, unconfirmed })
+}
+
+pub(super) async fn revoke(front: Shared, request: Request) -> Answer {
+    let (id, by) = (request.path("id")?.to_owned(), request.caller()?.kind);
+    let revoked = id.clone();
+    let unconfirmed = change(secured(&front)?, move |keys| keys.revoke(&revoked)).await?;
+    tracing::info!(id, ?by, "an API key was revoked");
+    json(StatusCode::OK, &RevokedKey { id, unconfirmed })
+}
+
+pub(super) async fn ca(front: Shared, _request: Request) -> Answer {
+    Ok(with_body(StatusCode::OK, "application/x-pem-file", secured(&front)?.ca_pem()))
+}
+
+/// Detached, so that the peers get the change even if the client hangs up.
+async fn change(
+    trust: Arc<Trust>,
+    change: impl FnOnce(&mut ApiKeys) -> Result<(), KeyError> + Send + 'static,
+) -> Result<Unconfirmed, ApiError> {
+    match Detached::new(async move { trust.change_api_keys(change).await }).await? {
+        (Ok(()), unconfirmed) => Ok(unconfirmed),
+        (Err(error @ KeyError::Unknown(_)), _) => Err(OperatorError::NotFound(error.to_string()).into()),
+        (Err(error), _) => Err(OperatorError::Conflict(error.to_string()).into()),
+    }
+}
