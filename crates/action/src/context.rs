@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::contract::RunRequest;
+use crate::contract::{RunRequest, Text};
 use crate::gate::Gate;
 use crate::lines::{ActivationLog, Stream};
 
@@ -18,11 +18,9 @@ pub struct Context(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    activation_id: String,
-    namespace: String,
-    action_name: String,
-    action_version: String,
-    transaction_id: String,
+    /// Activation id, namespace, action name, version and transaction id in one allocation, and where each begins.
+    texts: String,
+    starts: [usize; 6],
     deadline_ms: u64,
     env: Arc<BTreeMap<String, String>>,
     gate: Arc<Gate>,
@@ -41,40 +39,37 @@ impl Context {
             .as_str()
             .parse()
             .unwrap_or_else(|_| u64::try_from((since_epoch() + DEFAULT_TIMEOUT).as_millis()).unwrap_or(u64::MAX));
-        Self(Arc::new(Inner {
-            activation_id: request.activation_id.as_str().to_owned(),
-            namespace: request.namespace.as_str().to_owned(),
-            action_name: request.action_name.as_str().to_owned(),
-            action_version: request.action_version.as_str().to_owned(),
-            transaction_id: request.transaction_id.as_str().to_owned(),
-            deadline_ms,
-            env,
-            gate,
-            log,
-        }))
+        let RunRequest { activation_id, namespace, action_name, action_version, transaction_id, .. } = request;
+        let texts = [activation_id, namespace, action_name, action_version, transaction_id].map(Text::as_str);
+        let starts = std::array::from_fn(|index| texts[..index].iter().map(|text| text.len()).sum());
+        Self(Arc::new(Inner { texts: texts.concat(), starts, deadline_ms, env, gate, log }))
+    }
+
+    fn text(&self, index: usize) -> &str {
+        &self.0.texts[self.0.starts[index]..self.0.starts[index + 1]]
     }
 
     /// 32 lower-case hex digits.
     pub fn activation_id(&self) -> &str {
-        &self.0.activation_id
+        self.text(0)
     }
 
     pub fn namespace(&self) -> &str {
-        &self.0.namespace
+        self.text(1)
     }
 
     /// `/namespace/[package/]name`.
     pub fn action_name(&self) -> &str {
-        &self.0.action_name
+        self.text(2)
     }
 
     /// The version users see, e.g. `0.0.1`.
     pub fn action_version(&self) -> &str {
-        &self.0.action_version
+        self.text(3)
     }
 
     pub fn transaction_id(&self) -> &str {
-        &self.0.transaction_id
+        self.text(4)
     }
 
     /// When the run should be over, in Unix milliseconds. 60 s from its start if the caller gave none.

@@ -152,10 +152,7 @@ impl Estimates {
             let oldest = self.actions.iter().min_by_key(|(_, f)| f.touched).map(|(a, _)| a.clone());
             oldest.and_then(|a| self.actions.remove(&a));
         }
-        if !self.actions.contains_key(action) {
-            self.actions.insert(action.clone(), ActionFigures::default());
-        }
-        let figures = self.actions.get_mut(action)?;
+        let figures = self.actions.entry(action.clone()).or_default();
         figures.touched = self.clock;
         Some(figures)
     }

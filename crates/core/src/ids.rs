@@ -1,5 +1,6 @@
 //! Identifiers and their ordering.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -168,21 +169,43 @@ impl fmt::Debug for ActivationId {
     }
 }
 
-/// A registered action's namespace and name.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ActionId(Arc<(Box<str>, Box<str>)>);
+/// A registered action's namespace and name. The order is stable but not alphabetical: it compares a hash first, so that
+/// a search among thousands of actions reads no name.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct ActionId {
+    hash: u64,
+    names: Arc<(Box<str>, Box<str>)>,
+}
 
 impl ActionId {
     pub fn new(namespace: &str, name: &str) -> Self {
-        Self(Arc::new((namespace.into(), name.into())))
+        let mut hash = Fnv::default();
+        [namespace, "/", name].iter().for_each(|part| hash.add(part.as_bytes()));
+        Self { hash: hash.mixed(), names: Arc::new((namespace.into(), name.into())) }
     }
 
     pub fn namespace(&self) -> &str {
-        &self.0.0
+        &self.names.0
     }
 
     pub fn name(&self) -> &str {
-        &self.0.1
+        &self.names.1
+    }
+}
+
+impl Ord for ActionId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        match self.hash.cmp(&other.hash) {
+            Ordering::Equal if !Arc::ptr_eq(&self.names, &other.names) => self.names.cmp(&other.names),
+            order => order,
+        }
+    }
+}
+
+impl PartialOrd for ActionId {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 

@@ -82,7 +82,7 @@ pub(crate) fn run_with(args: &AgentArgs, configure: impl FnOnce() -> anyhow::Res
 
 /// Raises the open-file limit to the hard limit. Each client, run and container needs a file descriptor, and the soft
 /// limit is often only 1024.
-fn allow_all_files() {
+pub(crate) fn allow_all_files() {
     if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
         setrlimit(Resource::RLIMIT_NOFILE, most, most).ok();
     }

@@ -3,6 +3,7 @@
 pub(crate) mod action;
 pub(crate) mod agent;
 pub(crate) mod backup;
+pub(crate) mod bench;
 pub(crate) mod chaos;
 pub(crate) mod key;
 pub(crate) mod package;
@@ -131,6 +132,9 @@ pub(crate) enum Command {
 
     /// Start a mesh of three nodes on this machine and show what it does
     Demo(DemoArgs),
+
+    /// Measure latency and throughput on a temporary mesh on this machine
+    Bench(bench::BenchArgs),
 
     #[command(flatten)]
     Operator(OperatorCommand),

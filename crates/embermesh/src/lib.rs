@@ -3,6 +3,7 @@
 //! The public modules exist for the cluster tests. They are not a stable API.
 
 mod agent;
+mod bench;
 pub mod chaos;
 mod cli;
 mod client;
@@ -18,6 +19,7 @@ mod log;
 mod open_store;
 mod output;
 mod secret_file;
+mod samples;
 mod service;
 mod settings;
 mod signals;
@@ -46,6 +48,7 @@ pub fn main() -> ExitCode {
             };
         }
         Some(docker::NEIGHBOUR) => return docker::neighbour(),
+        Some("__proxy") => return bench::bare_proxy::serve(args),
         Some("__echo") => return demo::echo::serve(),
         Some(chaos::HOLD) => return chaos::hold(args),
         _ => {}
@@ -57,6 +60,7 @@ pub fn main() -> ExitCode {
     match cli.command {
         Command::Enrol(command) => enrol::run(&command, cli.target.format),
         Command::Agent(args) => agent::run(args),
+        Command::Bench(args) => bench::run(&cli.target, &args),
         Command::Demo(args) => demo::run(args),
         Command::Operator(command) => match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime.block_on(commands::run(&cli.target, command)),

@@ -1,6 +1,8 @@
 //! A temporary mesh on this machine. The agents are child processes, on loopback by default, with all files in one
 //! temporary folder.
 
+pub(crate) mod requests;
+
 use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -68,6 +70,8 @@ pub struct LocalNode {
     pub(crate) client: Client,
     pub data_dir: PathBuf,
     pub(crate) mesh: SocketAddr,
+    /// This agent's `--memory`.
+    pub(crate) memory: String,
     /// Further arguments for this agent alone.
     pub args: Vec<OsString>,
     /// Environment variables for this agent alone.
@@ -94,7 +98,18 @@ impl LocalMesh {
             let (mesh, api) = free_addresses()?;
             let (client, data_dir) = (client_of(api)?, folder.path().join(&id));
             let (args, env) = (Vec::new(), Vec::new());
-            nodes.push(LocalNode { data_dir, id, api, client, mesh, args, env, namespace: None, child: None });
+            nodes.push(LocalNode {
+                data_dir,
+                id,
+                api,
+                client,
+                mesh,
+                memory: setup.memory.clone(),
+                args,
+                env,
+                namespace: None,
+                child: None,
+            });
         }
         let path = folder.path().to_owned();
         Ok(Self { nodes, docker: setup.docker, cluster, setup, path, folder: Some(folder) })
@@ -139,7 +154,7 @@ impl LocalMesh {
         AgentCommand {
             id: &node.id,
             cluster: &self.cluster,
-            memory: &self.setup.memory,
+            memory: &node.memory,
             data_dir: &node.data_dir,
             history: self.history_file(at).as_deref(),
             mesh: node.mesh,

@@ -32,6 +32,11 @@ impl Mark {
     }
 }
 
+/// The id's 32 hex digits, several times faster than its `Display`.
+pub(crate) fn hex(id: ActivationId) -> String {
+    Uuid::from_u128(id.0).simple().encode_lower(&mut Uuid::encode_buffer()).to_owned()
+}
+
 /// Unix time in milliseconds, by the clock of the node that made the id.
 pub(crate) fn made_ms(id: ActivationId) -> u64 {
     (id.0 >> TIME_SHIFT) as u64

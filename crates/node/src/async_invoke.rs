@@ -259,7 +259,7 @@ impl Node {
             _ => {
                 if !keeping.handed().is_some_and(|before| before.is(&handed)) {
                     keeping.attempt.store(handed.attempt(), Ordering::Relaxed);
-                    let noted = self.journal_dispatch(activation.id, handed.started(self)).await;
+                    let noted = Box::pin(self.journal_dispatch(activation.id, handed.started(self))).await;
                     if let Err(error) = noted {
                         // The failed write may have reached the disk, or may still do so.
                         self.note_back(activation);

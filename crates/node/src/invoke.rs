@@ -16,7 +16,9 @@ use embermesh_proto::v1;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
+use tracing::Instrument;
 
+use crate::activation_id::hex;
 use crate::async_invoke::{After, Handed, Keeping};
 use crate::detached::Detached;
 use crate::driver::{Assignment, Mine};
@@ -71,16 +73,7 @@ impl Activation {
         arrived_ms: u64,
         keeping: Keeping,
     ) -> Arc<Self> {
-        Arc::new(Self {
-            id,
-            hex: id.to_string(),
-            entry,
-            call,
-            arrived: Instant::now(),
-            arrived_ms,
-            keeping,
-            cause: None,
-        })
+        Arc::new(Self { id, hex: hex(id), entry, call, arrived: Instant::now(), arrived_ms, keeping, cause: None })
     }
 
     /// `namespace/binding`, if the action was called through one.
@@ -114,10 +107,10 @@ impl Node {
         call.params = target.with_inherited(call.params);
         let id = self.mark().new_id();
         let activation = Activation::new(id, target.action, call, self.wall_ms(), Keeping::default());
-        let accepted = Invoked::Accepted { activation_id: activation.hex.clone() };
+        let accepted = || Invoked::Accepted { activation_id: activation.hex.clone() };
         let Wait::For(longest) = wait else {
-            self.accept(activation).await?;
-            return Ok(accepted);
+            self.accept(activation.clone()).await?;
+            return Ok(accepted());
         };
         let (node, own) = (self.clone(), activation.clone());
         let run = Detached::new(async move {
@@ -127,15 +120,15 @@ impl Node {
         let mut caller = HangUp { node: self.clone(), activation: &activation, rest: Some(run) };
         let ended = match caller.rest.as_mut() {
             Some(run) => timeout(longest, run).await,
-            None => return Ok(accepted),
+            None => return Ok(accepted()),
         };
         match (ended, caller.rest.take()) {
             (Ok(ended), _) => Ok(Invoked::Ended(ended?)),
             (Err(_), Some(rest)) => {
                 self.promise_rest(activation.clone(), rest).await?;
-                Ok(accepted)
+                Ok(accepted())
             }
-            (Err(_), None) => Ok(accepted),
+            (Err(_), None) => Ok(accepted()),
         }
     }
 
@@ -161,16 +154,19 @@ impl Node {
         first: Next,
     ) -> Result<Arc<ActivationRecord>, InvokeError> {
         let mut next = first;
+        let Call { namespace, name, transaction_id, .. } = &activation.call;
+        let span = tracing::debug_span!("activation", id = activation.hex, namespace, name, transaction_id);
         let ended = loop {
-            match self.carry_out_all(&activation, next).await {
+            match self.carry_out_all(&activation, next).instrument(span.clone()).await {
                 Ok(ended) => break ended,
-                Err(error) => match self.after(&activation, error).await {
+                Err(error) => match Box::pin(self.after(&activation, error)).await {
                     After::Again(again) => next = again,
                     After::Ended(ended) => break *ended,
                     After::Gone(error) => return Err(error),
                 },
             }
         };
+        tracing::debug!(parent: &span, status = ?ended.outcome.status, served = ?ended.served, "activation ended");
         self.metrics().invoke_seconds.record(activation.arrived.elapsed());
         if let Some(served) = ended.served {
             self.metrics().served(served);
@@ -196,13 +192,14 @@ impl Node {
                 self.withdraw(assignment);
                 return Err(error);
             }
+            // The large futures are boxed, because every call pays for the size of this one.
             let step = match assignment {
                 Assignment::Local { run, container, served, .. } => {
                     self.run_local(activation, run, container, served).await
                 }
-                Assignment::Leased(send) => self.run_leased(activation, send).await,
-                Assignment::Reserve(send) => self.reserve_and_run(activation, send).await,
-                Assignment::Sequence(permit) => return self.run_sequence(activation, permit).await,
+                Assignment::Leased(send) => Box::pin(self.run_leased(activation, send)).await,
+                Assignment::Reserve(send) => Box::pin(self.reserve_and_run(activation, send)).await,
+                Assignment::Sequence(permit) => return Box::pin(self.run_sequence(activation, permit)).await,
                 Assignment::Refused(refusal) => match self.refused(activation, refusal) {
                     Ok(ended) => Step::Ended(ended),
                     Err(error) => {

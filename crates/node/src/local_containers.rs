@@ -271,7 +271,7 @@ impl Node {
         let Some(owned) = owned else { return (None, RunEnd::NeverStarted) };
         let limit = Duration::from_millis(owned.entry.limits.timeout);
         let payload_bytes = self.payload_bytes();
-        let hex = activation.to_string();
+        let hex = crate::activation_id::hex(activation);
         owned.log.run_begins(&hex);
         let deadline_ms = self.wall_ms() + u64::try_from(limit.as_millis()).unwrap_or(u64::MAX / 2);
         let key = ActionKey::of(&owned.entry, self.authenticator());

@@ -321,7 +321,8 @@ impl ContainerState {
     /// Stops attributing lines to the activation.
     fn close(&mut self, activation: &str) {
         self.running.take_if(|running| running == activation);
-        if let Some(at) = self.ran.iter().rposition(|ran| ran == activation) {
+        // The oldest run usually ends first.
+        if let Some(at) = self.ran.iter().position(|ran| ran == activation) {
             self.ran.remove(at);
         }
     }

@@ -101,7 +101,7 @@ pub(crate) fn run_body(
         serde_json::to_writer(&mut body, value).ok();
     };
     text("{\"namespace\":", &entry.namespace);
-    text(",\"action_name\":", &format!("/{}/{}", entry.namespace, entry.name));
+    text(",\"action_name\":", &["/", &entry.namespace, "/", &entry.name].concat());
     text(",\"action_version\":", &entry.version);
     text(",\"activation_id\":", activation);
     text(",\"transaction_id\":", transaction_id);

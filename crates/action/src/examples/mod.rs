@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
@@ -91,15 +92,18 @@ impl Bedroom {
     /// Sleeps for `time`, or until the number of runs sleeping at once has reached `until`.
     async fn sleep(&self, time: Duration, until: Option<u32>) {
         let asleep = self.asleep.fetch_add(1, Ordering::Relaxed) + 1;
-        self.most.send_if_modified(|most| std::mem::replace(most, asleep.max(*most)) < asleep);
-        let mut most = self.most.subscribe();
-        tokio::select! {
-            () = tokio::time::sleep(time) => {}
-            _ = most.wait_for(|most| until.is_some_and(|until| *most >= until)) => {}
+        // Without a sleeper that waits for others, the channel is left alone.
+        let most = until.map(|until| (until, self.most.subscribe()));
+        if self.most.receiver_count() > 0 {
+            self.most.send_if_modified(|most| std::mem::replace(most, asleep.max(*most)) < asleep);
+        }
+        match most {
+            Some((until, mut most)) => drop(tokio::time::timeout(time, most.wait_for(|most| *most >= until)).await),
+            None => tokio::time::sleep(time).await,
         }
         if self.asleep.fetch_sub(1, Ordering::Relaxed) == 1 {
-            // Reset the barrier for the next runs.
-            self.most.send_replace(0);
+            // The next sleepers wait for one another anew.
+            self.most.send_if_modified(|most| std::mem::take(most) > 0);
         }
     }
 }
@@ -135,22 +139,18 @@ impl Handler for Examples {
             let params: Value = serde_json::from_str(written.get()).unwrap_or_default();
             write_log(&context, &params);
             match example {
-                Example::Echo => {
-                    let proof = Value::Object(proof(&place, &context)).to_string();
-                    let fields = proof.trim_end_matches('}');
-                    Ok(Outcome::Raw(format!("{fields},\"echo\":{written}}}").into()))
-                }
+                Example::Echo => answer(&Proof { echo: Some(&written), ..Proof::new(&place, &context) }),
                 Example::Sleep => {
                     let ms = number(&params, "ms", 0);
                     let until = Some(number(&params, "until", 0)).filter(|until| *until > 0);
                     bedroom.sleep(Duration::from_millis(ms), until.map(|n| u32::try_from(n).unwrap_or(u32::MAX))).await;
-                    Ok(with_proof(&place, &context, json!({ "slept_ms": ms })))
+                    answer(&Proof { slept_ms: Some(ms), ..Proof::new(&place, &context) })
                 }
                 Example::Cpu => {
                     let ms = number(&params, "ms", 10);
                     // Off the server's thread, which has other runs to serve.
                     let rounds = tokio::task::spawn_blocking(move || burn(Duration::from_millis(ms))).await?;
-                    Ok(with_proof(&place, &context, json!({ "busy_ms": ms, "rounds": rounds })))
+                    answer(&Proof { busy_ms: Some(ms), rounds: Some(rounds), ..Proof::new(&place, &context) })
                 }
                 Example::Note => note::note(&place, &context, &params).await,
                 Example::Fail => fail::fail(&params, proof(&place, &context)).await,
@@ -159,24 +159,50 @@ impl Handler for Examples {
     }
 }
 
-fn with_proof(place: &Place, context: &Context, result: Value) -> Outcome {
-    let mut fields = proof(place, context);
-    if let Value::Object(result) = result {
-        fields.extend(result);
-    }
-    Outcome::Result(Value::Object(fields))
+/// Where a run took place, and what it did.
+#[derive(Default, Serialize)]
+struct Proof<'a> {
+    activation_id: &'a str,
+    container: &'a str,
+    node: &'a str,
+    peak: u32,
+    pid: u32,
+    running: u32,
+    started_at_us: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    echo: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    slept_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    busy_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rounds: Option<u64>,
 }
 
+impl<'a> Proof<'a> {
+    fn new(place: &'a Place, context: &'a Context) -> Self {
+        Self {
+            activation_id: context.activation_id(),
+            container: &place.container,
+            node: &place.node,
+            peak: context.peak(),
+            pid: place.pid,
+            running: context.running(),
+            started_at_us: place.started_at_us,
+            ..Self::default()
+        }
+    }
+}
+
+fn answer(proof: &Proof<'_>) -> Result<Outcome, ActionError> {
+    let mut json = Vec::with_capacity(256);
+    serde_json::to_writer(&mut json, proof)?;
+    Ok(Outcome::Raw(json.into()))
+}
+
+/// The proof's fields, for actions that add their own.
 fn proof(place: &Place, context: &Context) -> Map<String, Value> {
-    let mut fields = Map::new();
-    fields.insert("container".to_owned(), place.container.as_str().into());
-    fields.insert("node".to_owned(), place.node.as_str().into());
-    fields.insert("pid".to_owned(), place.pid.into());
-    fields.insert("running".to_owned(), context.running().into());
-    fields.insert("peak".to_owned(), context.peak().into());
-    fields.insert("activation_id".to_owned(), context.activation_id().into());
-    fields.insert("started_at_us".to_owned(), place.started_at_us.into());
-    fields
+    json!(Proof::new(place, context)).as_object().cloned().unwrap_or_default()
 }
 
 fn write_log(context: &Context, params: &Value) {

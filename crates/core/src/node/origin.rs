@@ -132,8 +132,13 @@ impl Node {
         };
         self.activations.insert(id, activation);
         self.await_kept(id, None);
-        self.enqueue(id);
-        self.serve_queue(&name);
+        // A warm call needs neither a place in the queue nor a timer.
+        if let Some(number) = self.idle_container(&name, |_| queued == 0) {
+            self.bind_local(id, number);
+        } else {
+            self.enqueue(id);
+            self.serve_queue(&name);
+        }
         self.touch(&name);
     }
 

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::figures::Samples;
+use crate::samples::Samples;
 
 const BODY_BYTES: usize = 1024;
 const WARM_UP: usize = 100;

@@ -1,50 +1,8 @@
 //! What the demo measures, and how it is shown.
 
-use std::time::Duration;
-
-use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// A histogram of durations.
-#[derive(Debug, Clone)]
-pub(super) struct Samples(Histogram<u64>);
-
-impl Default for Samples {
-    fn default() -> Self {
-        // An auto-resizing histogram with three significant digits is always valid.
-        Self(Histogram::new(3).unwrap_or_else(|_| unreachable!("three significant digits are allowed")))
-    }
-}
-
-impl Samples {
-    pub(super) fn add(&mut self, took: Duration) {
-        // The histogram grows as needed; only a duration of centuries would not fit.
-        self.0.record(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX)).ok();
-    }
-
-    pub(super) fn len(&self) -> u64 {
-        self.0.len()
-    }
-
-    pub(super) fn in_us(&self) -> Quantiles {
-        self.scaled(1e3)
-    }
-
-    pub(super) fn in_ms(&self) -> Quantiles {
-        self.scaled(1e6)
-    }
-
-    fn scaled(&self, nanos: f64) -> Quantiles {
-        let at = |quantile| (self.0.value_at_quantile(quantile) as f64 / nanos * 10.0).round() / 10.0;
-        Quantiles { p50: at(0.5), p99: at(0.99) }
-    }
-}
-
-#[derive(Debug, Clone, Copy, Default, Serialize)]
-pub(super) struct Quantiles {
-    pub(super) p50: f64,
-    pub(super) p99: f64,
-}
+use crate::samples::Quantiles;
 
 /// The output of `--json`. The counts are based on the actions' responses.
 #[derive(Debug, Clone, Default, Serialize)]

@@ -2,9 +2,8 @@
 
 pub(crate) mod echo;
 mod figures;
-mod mesh;
 mod replay;
-mod steps;
+pub(crate) mod steps;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -15,10 +14,11 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::DemoArgs;
-use crate::local_mesh::LocalMesh;
+use crate::local_mesh::{LocalMesh, Setup};
 use crate::output::{human_ms, table, with_causes};
 
-use figures::{Figures, Quantiles};
+use crate::samples::Quantiles;
+use figures::Figures;
 
 pub(crate) fn run(args: DemoArgs) -> ExitCode {
     // A single thread keeps the client's cross-thread wakeups out of the measurements.
@@ -44,7 +44,7 @@ async fn show(args: &DemoArgs) -> anyhow::Result<()> {
     let progress = Progress { quiet: args.json };
     let step = progress.begin("start", &format!("{} agents on loopback, joined by gossip", args.nodes));
     let mut mesh = tokio::select! {
-        started = mesh::start(args.nodes, args.docker, args.keep) => started?,
+        started = start(args) => started?,
         _ = interrupt.recv() => bail!("interrupted"),
         _ = terminate.recv() => bail!("terminated"),
     };
@@ -74,6 +74,14 @@ async fn show(args: &DemoArgs) -> anyhow::Result<()> {
     stopped?;
     figures.took_ms = took_ms();
     print_figures(args, &figures)
+}
+
+/// Starts the agents and waits until the mesh has formed.
+async fn start(&DemoArgs { nodes, docker, keep: kept, .. }: &DemoArgs) -> anyhow::Result<LocalMesh> {
+    let memory = "4GiB".to_owned();
+    let mut mesh = LocalMesh::new(Setup { name: "demo", nodes, docker, memory, kept, ..Setup::default() }).await?;
+    mesh.start().await?;
+    Ok(mesh)
 }
 
 async fn all_steps(mesh: &mut LocalMesh, figures: &mut Figures, progress: &Progress) -> anyhow::Result<()> {
@@ -158,7 +166,7 @@ fn print_figures(args: &DemoArgs, figures: &Figures) -> anyhow::Result<()> {
     print(&format!("\n{times}\n{turns}\n{facts}"))
 }
 
-fn print(text: &str) -> anyhow::Result<()> {
+pub(crate) fn print(text: &str) -> anyhow::Result<()> {
     match writeln!(std::io::stdout(), "{text}") {
         // The reader closed the pipe.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),

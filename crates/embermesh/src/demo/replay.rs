@@ -14,10 +14,10 @@ use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
-use super::figures::Samples;
 use super::print;
 use crate::cli::DemoArgs;
 use crate::local_mesh::{LocalMesh, Setup};
+use crate::samples::Samples;
 
 /// How often the agents' containers are counted. An idle container lives far longer.
 const COUNT_EVERY: Duration = Duration::from_millis(250);

@@ -9,9 +9,10 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::figures::{Burst, Figures, Samples, Turns};
-use super::mesh::{Ran, containers};
+use super::figures::{Burst, Figures, Turns};
+use crate::local_mesh::requests::{Ran, containers};
 use crate::local_mesh::{LocalMesh, LocalNode};
+use crate::samples::Samples;
 
 const SAMPLES: usize = 300;
 /// The number of consecutive samples of one call type.
@@ -72,7 +73,6 @@ async fn call_everywhere(mesh: &LocalMesh, calls: &mut Vec<Ran>) -> anyhow::Resu
 /// Compares the latencies of local warm calls, remote calls on new and held leases, and cold starts.
 pub(super) async fn latencies(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let (first, _) = split(mesh)?;
-    let params = json!({});
     let [local, held, fresh, echo] = tried(mesh, "warm", || warm_samples(mesh)).await?;
     let mut cold = Samples::default();
     let mut bare = Samples::default();
@@ -84,10 +84,7 @@ pub(super) async fn latencies(mesh: &LocalMesh, figures: &mut Figures) -> anyhow
         if let Some(yardstick) = &mut yardstick {
             bare.add(yardstick.create_and_start().await?);
         }
-        let name = format!("cold-{n}");
-        first.create(&name, "echo", 1).await?;
-        take(&mut cold, first.invoke(&name, &params).await?, "cold")?;
-        first.delete(&name).await?;
+        cold_sample(first, n, &mut cold).await?;
     }
     figures.samples = local.len().min(held.len()).min(fresh.len());
     figures.cold_samples = cold.len();
@@ -107,9 +104,17 @@ pub(super) async fn latencies(mesh: &LocalMesh, figures: &mut Figures) -> anyhow
     ))
 }
 
+/// Samples the first call of the `n`th new action.
+pub(crate) async fn cold_sample(node: &LocalNode, n: usize, samples: &mut Samples) -> anyhow::Result<()> {
+    let name = format!("cold-{n}");
+    node.create(&name, "echo", 1).await?;
+    take(samples, node.invoke(&name, &json!({})).await?, "cold")?;
+    node.delete(&name).await
+}
+
 /// Samples calls to one container of the first node: local, on a held lease and on a new lease. Also samples a bare
 /// gRPC echo.
-async fn warm_samples(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> {
+pub(crate) async fn warm_samples(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> {
     let (first, others) = split(mesh)?;
     let Some(second) = others.first() else { bail!("there is no second node") };
     let params = json!({});

@@ -140,7 +140,7 @@ impl Client {
     /// Sends `body` to `path` once. Dropping the future closes the connection it used, nothing else.
     pub async fn post(
         &self,
-        path: &'static str,
+        path: &str,
         body: Bytes,
         timeout: Duration,
         connecting: Connecting,
@@ -157,7 +157,7 @@ impl Client {
 
     async fn exchange(
         &self,
-        path: &'static str,
+        path: &str,
         body: Bytes,
         connecting: Connecting,
         sent: &AtomicBool,

@@ -1,4 +1,4 @@
-//! The API requests that the demo sends to its mesh.
+//! The API requests that the demo and the benchmarks send to their mesh.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -10,62 +10,54 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::local_mesh::{DEADLINE, LocalMesh, LocalNode, POLL, Setup};
+use super::{DEADLINE, LocalNode, POLL};
 
 /// A built-in action's report of where it ran.
 #[derive(Debug, Clone, Deserialize)]
-pub(super) struct Proof {
-    pub(super) container: String,
-    pub(super) pid: u64,
+pub(crate) struct Proof {
+    pub(crate) container: String,
+    pub(crate) pid: u64,
     /// The number of runs in the container when this run ended, including this run.
-    pub(super) running: u64,
+    pub(crate) running: u64,
 }
 
 /// One activation as its caller saw it.
 #[derive(Debug, Clone)]
-pub(super) struct Ran {
-    pub(super) proof: Proof,
+pub(crate) struct Ran {
+    pub(crate) proof: Proof,
     /// How the activation got its slot, according to its record.
-    pub(super) served: String,
-    pub(super) took: Duration,
+    pub(crate) served: String,
+    pub(crate) took: Duration,
 }
 
 impl Ran {
     /// Fails unless `container` served the activation.
-    pub(super) fn by(self, container: &str) -> anyhow::Result<Self> {
+    pub(crate) fn by(self, container: &str) -> anyhow::Result<Self> {
         ensure!(self.proof.container == container, "{} answered instead of {container}", self.proof.container);
         Ok(self)
     }
 }
 
-/// Starts the demo's agents and waits until the mesh has formed. With `kept`, the agents may outlive the demo.
-pub(super) async fn start(nodes: u32, docker: bool, kept: bool) -> anyhow::Result<LocalMesh> {
-    let memory = "4GiB".to_owned();
-    let mut mesh = LocalMesh::new(Setup { name: "demo", nodes, docker, memory, kept, ..Setup::default() }).await?;
-    mesh.start().await?;
-    Ok(mesh)
-}
-
 impl LocalNode {
-    pub(super) async fn create(&self, name: &str, main: &str, concurrency: u32) -> anyhow::Result<()> {
+    pub(crate) async fn create(&self, name: &str, main: &str, concurrency: u32) -> anyhow::Result<()> {
         self.create_with(name, main, &json!({"concurrency": concurrency, "memory": 128})).await
     }
 
-    pub(super) async fn create_with(&self, name: &str, main: &str, limits: &Value) -> anyhow::Result<()> {
+    pub(crate) async fn create_with(&self, name: &str, main: &str, limits: &Value) -> anyhow::Result<()> {
         let body = json!({"exec": {"kind": "builtin:1", "main": main}, "limits": limits});
         let path = format!("/api/v1/namespaces/_/actions/{name}?overwrite=true");
         self.client.send(Method::PUT, &path, Some(&body), DEADLINE).await?.ok()?;
         Ok(())
     }
 
-    pub(super) async fn delete(&self, name: &str) -> anyhow::Result<()> {
+    pub(crate) async fn delete(&self, name: &str) -> anyhow::Result<()> {
         let path = format!("/api/v1/namespaces/_/actions/{name}");
         self.client.send(Method::DELETE, &path, None::<&()>, DEADLINE).await?.ok()?;
         Ok(())
     }
 
     /// Invokes and waits; anything but a success is an error.
-    pub(super) async fn invoke(&self, name: &str, params: &Value) -> anyhow::Result<Ran> {
+    pub(crate) async fn invoke(&self, name: &str, params: &Value) -> anyhow::Result<Ran> {
         let path = format!("/api/v1/namespaces/_/actions/{name}?blocking=true");
         let began = Instant::now();
         let answer = self.client.send(Method::POST, &path, Some(params), DEADLINE).await?;
@@ -78,12 +70,12 @@ impl LocalNode {
         Ok(Ran { proof, served: served.unwrap_or_default().to_owned(), took })
     }
 
-    pub(super) async fn leases(&self) -> anyhow::Result<Leases> {
+    pub(crate) async fn leases(&self) -> anyhow::Result<Leases> {
         Ok(self.client.get("/mesh/v1/leases").await?.parse()?)
     }
 
     /// Releases this node's leases for an action.
-    pub(super) async fn release(&self, action: &str) -> anyhow::Result<()> {
+    pub(crate) async fn release(&self, action: &str) -> anyhow::Result<()> {
         for lease in self.leases().await?.held.iter().filter(|l| l.action == action) {
             let path = format!("/mesh/v1/leases/{}/release", lease.lease_id);
             self.client.send(Method::POST, &path, None::<&()>, DEADLINE).await?.ok()?;
@@ -92,20 +84,20 @@ impl LocalNode {
     }
 
     /// Pauses a container and waits until the pause has taken effect.
-    pub(super) async fn pause(&self, container: &str) -> anyhow::Result<()> {
+    pub(crate) async fn pause(&self, container: &str) -> anyhow::Result<()> {
         self.client.post(&format!("/mesh/v1/containers/{container}/pause"), &json!({})).await?;
         let paused = |c: &Container| c.container_id == container && c.state == "paused";
         self.until(|all| all.iter().any(paused)).await.with_context(|| format!("{container} was not paused"))
     }
 
     /// Counts this node's containers of an action, in any state.
-    pub(super) async fn containers_of(&self, action: &str) -> anyhow::Result<u64> {
+    pub(crate) async fn containers_of(&self, action: &str) -> anyhow::Result<u64> {
         let all = self.client.get("/mesh/v1/containers").await?.parse::<Containers>()?.containers;
         Ok(all.iter().filter(|c| c.action == action).count() as u64)
     }
 
     /// Waits until the containers of a deleted action are gone.
-    pub(super) async fn rid_of(&self, action: &str) -> anyhow::Result<()> {
+    pub(crate) async fn rid_of(&self, action: &str) -> anyhow::Result<()> {
         let gone = self.until(|all| all.iter().all(|c| c.action != action)).await;
         gone.with_context(|| format!("containers of {action} were not removed"))
     }
@@ -119,14 +111,14 @@ impl LocalNode {
         Ok(())
     }
 
-    pub(super) async fn remove(&self, container: &str) -> anyhow::Result<IntentOutcome> {
+    pub(crate) async fn remove(&self, container: &str) -> anyhow::Result<IntentOutcome> {
         let path = format!("/mesh/v1/containers/{container}/remove");
         // A 409 also carries an outcome: the container was not removed.
         Ok(self.client.send(Method::POST, &path, Some(&json!({})), DEADLINE).await?.parse()?)
     }
 
     /// Waits until this node knows the action.
-    pub(super) async fn knows(&self, name: &str) -> anyhow::Result<()> {
+    pub(crate) async fn knows(&self, name: &str) -> anyhow::Result<()> {
         let began = Instant::now();
         let path = format!("/api/v1/namespaces/_/actions/{name}?code=false");
         while self.client.get(&path).await.is_err() {
@@ -140,6 +132,6 @@ impl LocalNode {
 }
 
 /// Counts the distinct containers that served the activations.
-pub(super) fn containers<'a>(ran: impl IntoIterator<Item = &'a Ran>) -> u64 {
+pub(crate) fn containers<'a>(ran: impl IntoIterator<Item = &'a Ran>) -> u64 {
     ran.into_iter().map(|r| r.proof.container.as_str()).collect::<HashSet<_>>().len() as u64
 }

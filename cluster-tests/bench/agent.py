@@ -1,0 +1,67 @@
+"""An agent with one warm function, for the benchmarks in this folder."""
+
+import json
+import socket
+import subprocess
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from http.client import HTTPConnection
+from pathlib import Path
+
+ACTION = "/api/v1/namespaces/_/actions/noop"
+BLOCKING = ACTION + "?blocking=true&result=true"
+PATIENCE_S = 120
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return int(listener.getsockname()[1])
+
+
+@contextmanager
+def serving(command: Sequence[str], port: int) -> Iterator[None]:
+    """Runs a server, from the moment that it accepts connections."""
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as server:
+        try:
+            deadline = time.monotonic() + PATIENCE_S
+            while not accepts(port):
+                if server.poll() is not None or time.monotonic() > deadline:
+                    raise SystemExit(f"error: `{' '.join(command)}` does not listen on port {port}")
+                time.sleep(0.05)
+            yield
+        finally:
+            server.terminate()
+            try:
+                server.wait(PATIENCE_S)
+            finally:
+                server.kill()
+
+
+def accepts(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def call(api: HTTPConnection, method: str, path: str, body: object) -> None:
+    """Sends head and body in one write, so that the server reads every call in the same way."""
+    text = json.dumps(body)
+    head = f"{method} {path} HTTP/1.1\r\nHost: 127.0.0.1:{api.port}\r\nContent-Length: {len(text)}\r\n\r\n"
+    api.send((head + text).encode())
+    response = api.response_class(api.sock)
+    response.begin()
+    answer = response.read().decode()
+    if response.status != 200:
+        raise SystemExit(f"error: {method} {path} was answered with {response.status}: {answer}")
+
+
+@contextmanager
+def warm_agent(program: Sequence[str], data: Path) -> Iterator[HTTPConnection]:
+    port = free_port()
+    options = ["--node-id", f"bench-{port}", "--data-dir", str(data), "--memory", "256MiB"]
+    addresses = ["--api", f"127.0.0.1:{port}", "--mesh", f"127.0.0.1:{free_port()}"]
+    with serving(["env", "EMBERMESH_LOG=warn", *program, "agent", *options, *addresses], port):
+        api = HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
+        call(api, "PUT", ACTION, {"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"concurrency": 500}})
+        call(api, "POST", BLOCKING, {})
+        yield api

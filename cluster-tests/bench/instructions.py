@@ -1,0 +1,41 @@
+#!/usr/bin/env python3
+"""Counts the instructions of one warm call in the agent with callgrind, and fails above a bound.
+
+Only the task that serves the call is counted, so neither the machine's load nor background work changes the figure.
+"""
+
+import argparse
+import tempfile
+from pathlib import Path
+
+from agent import BLOCKING, call, warm_agent
+
+TASK = "embermesh_node::api::server::connection::{{closure}}"
+FEW, MANY = 100, 1124
+
+
+def count(program: str, calls: int) -> int:
+    with tempfile.TemporaryDirectory() as folder:
+        profile = Path(folder, "profile")
+        callgrind = ["valgrind", "-q", "--tool=callgrind", f"--toggle-collect={TASK}", f"--callgrind-out-file={profile}"]
+        with warm_agent([*callgrind, program], Path(folder, "data")) as api:
+            for _ in range(calls):
+                call(api, "POST", BLOCKING, {})
+        return int(profile.read_text().rpartition("totals:")[2])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("program", help="the embermesh binary")
+    parser.add_argument("bound", type=int, help="instructions per call")
+    args = parser.parse_args()
+    per_call = (count(args.program, MANY) - count(args.program, FEW)) // (MANY - FEW)
+    print(f"{per_call} instructions per warm call; the bound is {args.bound}")
+    if per_call > args.bound:
+        raise SystemExit("error: the warm path has become heavier: make it lighter, or raise the bound and say why")
+    if per_call < args.bound // 2:
+        raise SystemExit(f"error: that is less than half the bound: lower it, or check that {TASK} still serves calls")
+
+
+if __name__ == "__main__":
+    main()

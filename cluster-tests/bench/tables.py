@@ -1,0 +1,121 @@
+#!/usr/bin/env python3
+"""Makes the tables of docs/performance.md in one run. Needs wrk and nginx, and a machine that does nothing else."""
+
+import argparse
+import getpass
+import json
+import shutil
+import subprocess
+import tempfile
+from collections import defaultdict
+from collections.abc import Iterable
+from pathlib import Path
+from statistics import median
+
+from agent import ACTION, BLOCKING, free_port, serving, warm_agent
+
+NGINX = """
+daemon off; master_process off; user {user}; pid {folder}/nginx.pid; error_log stderr;
+events {{ worker_connections 2048; }}
+http {{
+    access_log off; keepalive_requests 100000000;
+    upstream action {{ server unix:{socket}; keepalive 600; keepalive_requests 100000000; }}
+    server {{
+        listen 127.0.0.1:{port};
+        location / {{ proxy_pass http://action; proxy_http_version 1.1; proxy_set_header Connection ""; }}
+    }}
+}}
+"""
+WRK = """
+wrk.method, wrk.body = "POST", [[{body}]]
+function done(summary, latency)
+    local rate = (summary.requests - summary.errors.status) / summary.duration * 1e6
+    print(latency:percentile(50), latency:percentile(99), rate)
+end
+"""
+# What an agent sends to a container, so that the function does the same work behind every proxy.
+RUN = {
+    "namespace": "guest",
+    "action_name": "/guest/noop",
+    "action_version": "0.0.1",
+    "activation_id": "0" * 32,
+    "transaction_id": "0" * 32,
+    "deadline": "9999999999999",
+    "value": {},
+}
+
+
+def wrk(folder: Path, url: str, connections: int, seconds: int) -> list[float]:
+    """p50 and p99 in µs, and successful calls a second."""
+    script = folder / "post.lua"
+    script.write_text(WRK.format(body=json.dumps(RUN if url.endswith("/run") else {}, separators=(",", ":"))))
+    command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "-s", str(script), url]
+    return [float(figure) for figure in subprocess.check_output(command, text=True).splitlines()[-1].split()]
+
+
+def print_table(headings: list[str], rows: Iterable[list[str]]) -> None:
+    for row in [headings, ["---"] * len(headings), *rows]:
+        print("|", " | ".join(row), "|")
+    print(flush=True)
+
+
+def beside_proxies(program: str, folder: Path, rounds: int, seconds: int) -> None:
+    runs: dict[tuple[str, int], list[list[float]]] = defaultdict(list)
+    with warm_agent([program], folder / "data") as api:
+        socket = next(folder.glob("data/containers/*/socket"))
+        nginx, bare, config = free_port(), free_port(), folder / "nginx.conf"
+        config.write_text(NGINX.format(user=getpass.getuser(), folder=folder, socket=socket, port=nginx))
+        targets = {"nginx": f"{nginx}/run", "bare proxy": f"{bare}/run", "Embermesh": f"{api.port}{BLOCKING}"}
+        with (
+            serving(["nginx", "-c", str(config)], nginx),
+            serving([program, "__proxy", f"127.0.0.1:{bare}", str(socket)], bare),
+        ):
+            for connections in [1, 64] * rounds:
+                for name, target in targets.items():
+                    runs[name, connections].append(wrk(folder, f"http://127.0.0.1:{target}", connections, seconds))
+        durable = median(wrk(folder, f"http://127.0.0.1:{api.port}{ACTION}", 64, seconds)[2] for _ in range(rounds))
+
+    def row(label: str, connections: int, figure: int) -> list[str]:
+        values = [median(run[figure] for run in runs[name, connections]) for name in targets]
+        return [label, *(f"{value:,.0f}" for value in values), f"{values[-1] / values[0]:.2f}"]
+
+    rows = [
+        row("1 connection, p50 in µs", 1, 0),
+        row("1 connection, p99 in µs", 1, 1),
+        row("64 connections, calls a second", 64, 2),
+        row("64 connections, p99 in µs", 64, 1),
+        ["64 connections, durable 202s a second", "", "", f"{durable:,.0f}", ""],
+    ]
+    print_table(["warm no-op", *targets, "Embermesh / nginx"], rows)
+
+
+def by_functions(program: str, scenario: str, counts: list[int], rounds: int, seconds: int) -> None:
+    functions = ",".join(str(count) for count in counts for _ in range(rounds))
+    command = [program, "bench", scenario, "--json", "--duration", f"{seconds}s", "--functions", functions]
+    rows = json.loads(subprocess.check_output(command))["rows"]
+
+    def rate(name: str, count: int) -> str:
+        return f"{median(row['per_second'] for row in rows if (row['name'], row['functions']) == (name, count)):,.0f}"
+
+    names = dict.fromkeys(row["name"] for row in rows)
+    headings = [f"`bench {scenario}`, calls a second; functions:", *(f"{count:,}" for count in counts)]
+    print_table(headings, ([name, *(rate(name, count) for count in counts)] for name in names))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("program", help="a release build of embermesh")
+    parser.add_argument("--rounds", type=int, default=5, help="each figure is the median of so many (default: 5)")
+    parser.add_argument("--seconds", type=int, default=2, choices=range(1, 21), metavar="1..20", help="default: 2")
+    args = parser.parse_args()
+    for needed in ("wrk", "nginx", args.program):
+        if not shutil.which(needed):
+            parser.error(f"`{needed}` was not found: install or build it")
+    with tempfile.TemporaryDirectory() as folder:
+        beside_proxies(args.program, Path(folder), args.rounds, args.seconds)
+    by_functions(args.program, "tps", [1, 10, 100, 1000], args.rounds, args.seconds)
+    by_functions(args.program, "lease", [1, 16], args.rounds, args.seconds)
+
+
+if __name__ == "__main__":
+    main()

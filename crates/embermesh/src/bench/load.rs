@@ -1,0 +1,111 @@
+//! The load generator: a closed loop, or an open one without coordinated omission.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use embermesh_node::containers::http::{Address, Client, Connecting};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, sleep_until};
+
+use crate::local_mesh::DEADLINE;
+use crate::samples::Samples;
+
+/// One request, and where it is sent.
+pub(super) struct Target {
+    pub(super) client: Rc<Client>,
+    pub(super) path: String,
+    pub(super) body: Bytes,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Load {
+    pub(super) connections: u32,
+    pub(super) duration: Duration,
+    /// Calls a second in an open loop.
+    pub(super) rate: Option<u32>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Measured {
+    /// Of the calls that succeeded.
+    pub(super) latencies: Samples,
+    pub(super) per_second: f64,
+    pub(super) failed: u64,
+    pub(super) first_failure: Option<String>,
+}
+
+pub(super) fn client(address: Address) -> Rc<Client> {
+    Rc::new(Client::new(address, usize::MAX, 1 << 20))
+}
+
+impl Target {
+    async fn call(&self) -> Result<(), String> {
+        let answer = self.client.post(&self.path, self.body.clone(), DEADLINE, Connecting::Once).await;
+        match answer.map_err(|error| error.to_string())?.reply {
+            reply if reply.status < 300 => Ok(()),
+            reply => Err(format!("{} {}", reply.status, String::from_utf8_lossy(&reply.body))),
+        }
+    }
+}
+
+impl Load {
+    /// Calls the targets in turn, after a warm-up that opens the connections.
+    pub(super) async fn measure(self, targets: &[Target]) -> Measured {
+        let call = async |number: u64| targets[number as usize % targets.len()].call().await;
+        Self { duration: (self.duration / 3).min(Duration::from_secs(1)), ..self }.drive(&call).await;
+        self.drive(&call).await
+    }
+
+    async fn drive(self, call: &impl AsyncFn(u64) -> Result<(), String>) -> Measured {
+        let (start, next, measured) = (Instant::now(), Cell::new(0), RefCell::new(Measured::default()));
+        let connection = async |_| {
+            loop {
+                let (number, now) = (next.replace(next.get() + 1), Instant::now());
+                let mut due = self.rate.map_or(now, |rate| start + Duration::from_secs(number) / rate);
+                if due.max(now) - start >= self.duration {
+                    return;
+                }
+                if due > now {
+                    // The lateness of the timer is the generator's own. The wait for a free connection is not.
+                    sleep_until(due).await;
+                    due = Instant::now();
+                }
+                match call(number).await {
+                    Ok(()) => measured.borrow_mut().latencies.add(due.elapsed()),
+                    Err(why) => {
+                        measured.borrow_mut().failed += 1;
+                        measured.borrow_mut().first_failure.get_or_insert(why);
+                    }
+                }
+            }
+        };
+        // All connections share one task, whose budget would hold most of them back.
+        unconstrained((0..self.connections).map(&connection).collect::<FuturesUnordered<_>>().count()).await;
+        let measured = measured.take();
+        let seconds = start.elapsed().max(self.duration).as_secs_f64();
+        Measured { per_second: (measured.latencies.len() as f64 / seconds).round(), ..measured }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_delays_one_call_of_a_closed_loop_and_all_that_were_due_in_an_open_one() {
+        let stalls_once = async |number| {
+            tokio::time::sleep(Duration::from_millis(if number == 0 { 2_000 } else { 1 })).await;
+            if number == 1 { Err("refused".to_owned()) } else { Ok(()) }
+        };
+        let closed = Load { connections: 1, duration: Duration::from_secs(10), rate: None };
+        let open = Load { rate: Some(100), ..closed }.drive(&stalls_once).await;
+        let closed = closed.drive(&stalls_once).await;
+        assert_eq!((closed.per_second, closed.latencies.in_ms().p90), (800.0, 1.0));
+        assert_eq!((open.per_second, open.failed, open.first_failure.as_deref()), (100.0, 1, Some("refused")));
+        assert!(open.latencies.in_ms().p90 > 1_000.0);
+    }
+}

@@ -1,0 +1,61 @@
+//! `embermesh bench`: measures a temporary mesh on this machine, each figure beside its limit.
+
+pub(crate) mod bare_proxy;
+mod load;
+mod report;
+mod scenarios;
+
+use std::process::ExitCode;
+
+use anyhow::{Context as _, anyhow};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::cli::bench::{BenchArgs, Scenario};
+use crate::cli::{Format, TargetArgs};
+use crate::demo::print;
+use crate::output::with_causes;
+use report::Report;
+
+pub(crate) fn run(target: &TargetArgs, args: &BenchArgs) -> ExitCode {
+    if let Some(mistake) = mistake(target, args) {
+        eprintln!("error: {mistake}");
+        return ExitCode::from(2);
+    }
+    crate::agent::allow_all_files();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let report =
+        runtime.context("the async runtime can't be started").and_then(|runtime| runtime.block_on(measure(args)));
+    let as_json = args.json || target.format == Format::Json;
+    match report
+        .and_then(|report| print(&if as_json { serde_json::to_string_pretty(&report)? } else { report.table() }))
+    {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: the benchmark failed: {}", with_causes(&error));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn mistake(target: &TargetArgs, args: &BenchArgs) -> Option<String> {
+    if let Some(api) = &target.api {
+        return Some(format!("`bench` starts a mesh of its own and does not call {api}: leave out --api"));
+    }
+    let shapes_load = args.rate.is_some() || !args.connections.is_empty() || !args.functions.is_empty();
+    (args.scenario == Scenario::Reuse && shapes_load).then(|| {
+        "`reuse` makes single calls: leave out --rate, --connections and --functions, or use `lease`".to_owned()
+    })
+}
+
+async fn measure(args: &BenchArgs) -> anyhow::Result<Report> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut mesh = scenarios::mesh_for(args.scenario).await?;
+    let rows = tokio::select! {
+        rows = Box::pin(scenarios::run(&mut mesh, args)) => rows,
+        _ = interrupt.recv() => Err(anyhow!("interrupted")),
+        _ = terminate.recv() => Err(anyhow!("terminated")),
+    };
+    // Containers end with their agent, and no record is worth a hand-over.
+    mesh.abort().await;
+    Ok(Report { scenario: args.scenario, rate: args.rate, rows: rows? })
+}
