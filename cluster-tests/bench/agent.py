@@ -60,7 +60,9 @@ def warm_agent(program: Sequence[str], data: Path) -> Iterator[HTTPConnection]:
     port = free_port()
     options = ["--node-id", f"bench-{port}", "--data-dir", str(data), "--memory", "256MiB"]
     addresses = ["--api", f"127.0.0.1:{port}", "--mesh", f"127.0.0.1:{free_port()}"]
-    with serving(["env", "EMBERMESH_LOG=warn", *program, "agent", *options, *addresses], port):
+    # One thread, as the proxies have.
+    environment = ["env", "EMBERMESH_LOG=warn", "EMBERMESH_NODE_THREADS=1"]
+    with serving([*environment, *program, "agent", *options, *addresses], port):
         api = HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
         call(api, "PUT", ACTION, {"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"concurrency": 500}})
         call(api, "POST", BLOCKING, {})

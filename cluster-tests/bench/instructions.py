@@ -11,14 +11,14 @@ from pathlib import Path
 from agent import BLOCKING, call, warm_agent
 
 TASK = "embermesh_node::api::server::connection::{{closure}}"
-FEW, MANY = 100, 1124
+FEW, MANY = 50, 550
 
 
 def count(program: str, calls: int) -> int:
     with tempfile.TemporaryDirectory() as folder:
         profile = Path(folder, "profile")
-        callgrind = ["valgrind", "-q", "--tool=callgrind", f"--toggle-collect={TASK}", f"--callgrind-out-file={profile}"]
-        with warm_agent([*callgrind, program], Path(folder, "data")) as api:
+        callgrind = ["valgrind", "--tool=callgrind", f"--toggle-collect={TASK}", f"--callgrind-out-file={profile}"]
+        with warm_agent([*callgrind, f"--log-file={folder}/log", program], Path(folder, "data")) as api:
             for _ in range(calls):
                 call(api, "POST", BLOCKING, {})
         return int(profile.read_text().rpartition("totals:")[2])

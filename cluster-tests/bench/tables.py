@@ -29,6 +29,8 @@ http {{
 WRK = """
 wrk.method, wrk.body = "POST", [[{body}]]
 function done(summary, latency)
+    local failed = summary.errors.status + summary.errors.read + summary.errors.timeout
+    if failed > 0 then io.stderr:write("warning: ", failed, " calls of ", wrk.path, " failed\\n") end
     local rate = (summary.requests - summary.errors.status) / summary.duration * 1e6
     print(latency:percentile(50), latency:percentile(99), rate)
 end
@@ -93,6 +95,8 @@ def by_functions(program: str, scenario: str, counts: list[int], rounds: int, se
     functions = ",".join(str(count) for count in counts for _ in range(rounds))
     command = [program, "bench", scenario, "--json", "--duration", f"{seconds}s", "--functions", functions]
     rows = json.loads(subprocess.check_output(command))["rows"]
+    if failures := {row["first_failure"] for row in rows if row["failed"]}:
+        print("warning: calls failed:", *failures)
 
     def rate(name: str, count: int) -> str:
         return f"{median(row['per_second'] for row in rows if (row['name'], row['functions']) == (name, count)):,.0f}"
@@ -111,7 +115,8 @@ def main() -> None:
     for needed in ("wrk", "nginx", args.program):
         if not shutil.which(needed):
             parser.error(f"`{needed}` was not found: install or build it")
-    with tempfile.TemporaryDirectory() as folder:
+    # /tmp may be in memory, where nothing is durable.
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
         beside_proxies(args.program, Path(folder), args.rounds, args.seconds)
     by_functions(args.program, "tps", [1, 10, 100, 1000], args.rounds, args.seconds)
     by_functions(args.program, "lease", [1, 16], args.rounds, args.seconds)

@@ -29,7 +29,7 @@ pub(crate) async fn open_store(path: PathBuf) -> anyhow::Result<RedbStore> {
         }
         let seconds = began.elapsed().as_secs();
         let status = match *repaired.borrow() {
-            Some(part) => format!("repairing the store after a crash: {:.0} % after {seconds} s", part * 100.0),
+            Some(part) => format!("repairing or migrating the store: {:.0} % after {seconds} s", part * 100.0),
             None => format!("opening the store: waiting for the disk for {seconds} s"),
         };
         tracing::warn!("{status}");

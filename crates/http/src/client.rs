@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -12,7 +12,7 @@ use httparse::{ParserConfig, Status};
 use crate::framing::{Decoder, Framing};
 use crate::headers::MAX_FIELDS;
 use crate::response::is_bodiless;
-use crate::wire::{Wire, malformed};
+use crate::wire::{Wire, malformed, without_waiting};
 use crate::{BodyError, Headers, Response, Stream};
 
 /// Why a request has no response.
@@ -44,7 +44,7 @@ impl Connection {
     pub fn is_usable(&mut self) -> bool {
         self.is_idle = self.is_idle
             && self.wire.input().is_empty()
-            && self.wire.poll_fill(&mut Context::from_waker(Waker::noop())).is_pending();
+            && without_waiting(|context| self.wire.poll_fill(context)).is_pending();
         self.is_idle
     }
 
@@ -77,7 +77,10 @@ impl Connection {
             }
             let (status, headers, mut framing) = match head.take() {
                 Some(head) => head,
-                None => ready!(poll_head(context, wire)).map_err(Error::Lost)?,
+                None => {
+                    let failure = if is_writing && wire.written == 0 { Error::NotSent } else { Error::Lost };
+                    ready!(poll_head(context, wire)).map_err(failure)?
+                }
             };
             match framing.body.poll_to_end(context, wire, &mut body, limit as u64) {
                 Poll::Ready(Ok(())) => Poll::Ready(Ok((status, headers, framing))),

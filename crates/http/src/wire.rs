@@ -1,13 +1,14 @@
 //! A byte stream with a buffer in each direction.
 
 use std::fmt;
-use std::future::Future;
+use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::task::coop::unconstrained;
 
 /// The bound of the input buffer, and so of a head, a chunk's first line and trailers.
 pub(crate) const MAX_INPUT_BYTES: usize = 64 << 10;
@@ -128,6 +129,11 @@ impl fmt::Debug for Wire {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Wire").field("unread", &self.input().len()).field("unwritten", &self.unwritten()).finish()
     }
+}
+
+/// Polls once. `Pending` then means that nothing has arrived, and never that the task has used up its budget.
+pub(crate) fn without_waiting<T>(poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+    pin!(unconstrained(poll_fn(poll))).poll(&mut Context::from_waker(Waker::noop()))
 }
 
 #[cold]

@@ -125,7 +125,7 @@ impl Node {
         match (ended, caller.rest.take()) {
             (Ok(ended), _) => Ok(Invoked::Ended(ended?)),
             (Err(_), Some(rest)) => {
-                self.promise_rest(activation.clone(), rest).await?;
+                Box::pin(self.promise_rest(activation.clone(), rest)).await?;
                 Ok(accepted())
             }
             (Err(_), None) => Ok(accepted()),
@@ -265,7 +265,7 @@ impl Node {
     async fn run_leased(&self, activation: &Activation, send: SendRun) -> Step {
         let started_ms = self.wall_ms();
         let waited = activation.arrived.elapsed();
-        let message = self.activation_message(activation, send.attempt.attempt);
+        let message = || self.activation_message(activation, send.attempt.attempt);
         let answer = self.call_run(&send, message).await;
         let request = send.request.clone();
         match answer {

@@ -36,6 +36,7 @@ pub mod api_types;
 mod async_invoke;
 pub mod blocking;
 pub mod clock;
+mod cohort;
 pub mod config;
 mod container_filter;
 pub mod containers;

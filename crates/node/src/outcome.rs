@@ -95,21 +95,14 @@ impl Outcome {
     }
 
     fn of_result(body: &Bytes) -> Self {
-        let mut status = ActivationStatus::Success;
-        let valid = match body.trim_ascii_start().first() {
-            Some(b'[') => Ok(()),
-            // Any `error` member counts, even `null`, as in OpenWhisk.
-            Some(b'{') => json::each_name(body, |name| {
-                if name == b"error" {
-                    status = ActivationStatus::ApplicationError;
-                }
-            })
-            .map_err(Some),
-            _ => Err(None),
-        };
-        match valid.and_then(|()| raw(body).map_err(Some)) {
+        let is_collection = matches!(body.trim_ascii_start().first(), Some(b'[' | b'{'));
+        match if is_collection { raw(body).map_err(Some) } else { Err(None) } {
             Ok(result) => Self {
-                status,
+                status: if has_error(result.get()) {
+                    ActivationStatus::ApplicationError
+                } else {
+                    ActivationStatus::Success
+                },
                 result: Some(result),
                 took: Duration::ZERO,
                 log_lines: None,
@@ -162,6 +155,16 @@ fn memory_advice(error: &EngineError, memory_mb: u64) -> String {
         }
         _ => String::new(),
     }
+}
+
+/// Whether a result has the member `error`. Even `null` counts, as in OpenWhisk.
+fn has_error(result: &str) -> bool {
+    let mut found = false;
+    // Most results can't hold that name, plain or escaped, and need no second parse.
+    if result.contains("\"error\"") || result.contains("\\u") {
+        json::each_name(result.as_bytes(), |name| found |= name == b"error").ok();
+    }
+    found
 }
 
 fn raw(body: &Bytes) -> Result<Box<RawValue>, serde_json::Error> {

@@ -17,6 +17,7 @@ use crate::actions::exchange::Exchange;
 use crate::net::Net;
 use crate::rpc::channel::{CallError, Channel};
 use crate::rpc::cluster;
+use crate::rpc::run_batch::RunBatcher;
 use crate::trust::Dialer;
 
 pub(crate) type Client = MeshClient<Channel>;
@@ -58,6 +59,7 @@ pub(crate) struct Peer {
     /// When the peer went down or left. Cleared when it returns.
     gone_since: Option<Instant>,
     client: Client,
+    run_batcher: Arc<RunBatcher>,
 }
 
 impl Peer {
@@ -120,6 +122,7 @@ impl Peers {
                 return true;
             }
         }
+        let client = connect(self.dialer.to(Some(id)), mesh, self.cluster.clone());
         let peer = Peer {
             epoch,
             mesh,
@@ -131,7 +134,8 @@ impl Peers {
             trust_digest: None,
             tells_no_records: false,
             gone_since: None,
-            client: connect(self.dialer.to(Some(id)), mesh, self.cluster.clone()),
+            run_batcher: RunBatcher::new(client.clone()),
+            client,
         };
         table.insert(id.clone(), peer);
         true
@@ -149,6 +153,10 @@ impl Peers {
 
     pub(crate) fn client(&self, id: &NodeId) -> Option<Client> {
         self.lock().get(id).map(|p| p.client.clone())
+    }
+
+    pub(crate) fn run_batcher(&self, id: &NodeId) -> Option<Arc<RunBatcher>> {
+        self.lock().get(id).map(|p| p.run_batcher.clone())
     }
 
     pub(crate) fn epoch(&self, id: &NodeId) -> Option<Epoch> {

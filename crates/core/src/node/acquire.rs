@@ -46,6 +46,10 @@ pub(super) fn overdue_after(start_us: Micros) -> Micros {
 impl Node {
     /// Serves one action: queues first, then peers that wait, then looks for more slots.
     pub(super) fn serve(&mut self, name: &ActionId) {
+        let is_at_rest = |a: &Action| a.queue.is_empty() && a.waiting.is_empty() && a.saturated_since.is_none();
+        if self.actions.get(name).is_none_or(is_at_rest) {
+            return;
+        }
         self.serve_queue(name);
         self.serve_waiting(name);
         self.shorten_line(name);

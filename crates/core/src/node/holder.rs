@@ -38,8 +38,17 @@ impl Node {
     /// A held lease that has a free slot now.
     pub(super) fn usable_lease(&self, name: &ActionId) -> Option<LeaseKey> {
         let action = self.actions.get(name)?;
-        let free = |key: &&LeaseKey| self.held.get(key).is_some_and(|l| l.running < l.slots);
-        let usable = action.held.iter().filter(|key| self.serves(key, action)).filter(free);
+        // The first usable lease at each owner is enough, because the choice is between owners.
+        let mut owner = None;
+        let usable = action.held.iter().filter(|&key| {
+            let is_usable = owner != Some(&key.0)
+                && self.held.get(key).is_some_and(|l| l.running < l.slots)
+                && self.serves(key, action);
+            if is_usable {
+                owner = Some(&key.0);
+            }
+            is_usable
+        });
         usable.min_by_key(|key| self.env.estimates.rtt(&key.0)).cloned()
     }
 

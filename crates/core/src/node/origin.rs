@@ -344,7 +344,7 @@ impl Node {
         }
     }
 
-    /// Returns an activation to its old queue position, unless its caller has left or this node takes no more work.
+    /// Returns an activation to its old queue position, or refuses it if it may wait no longer.
     pub(super) fn requeue(&mut self, id: ActivationId) {
         let Some(activation) = self.activations.get(&id) else { return };
         if activation.cancelled {

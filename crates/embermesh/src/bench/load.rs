@@ -56,7 +56,7 @@ impl Load {
     /// Calls the targets in turn, after a warm-up that opens the connections.
     pub(super) async fn measure(self, targets: &[Target]) -> Measured {
         let call = async |number: u64| targets[number as usize % targets.len()].call().await;
-        Self { duration: (self.duration / 3).min(Duration::from_secs(1)), ..self }.drive(&call).await;
+        Self { duration: (self.duration / 3).min(Duration::from_secs(1)), rate: None, ..self }.drive(&call).await;
         self.drive(&call).await
     }
 
@@ -66,7 +66,8 @@ impl Load {
             loop {
                 let (number, now) = (next.replace(next.get() + 1), Instant::now());
                 let mut due = self.rate.map_or(now, |rate| start + Duration::from_secs(number) / rate);
-                if due.max(now) - start >= self.duration {
+                // An open loop catches up with the calls that were due, for a while.
+                if due - start >= self.duration || now - start >= self.duration + DEADLINE {
                     return;
                 }
                 if due > now {
@@ -85,9 +86,14 @@ impl Load {
         };
         // All connections share one task, whose budget would hold most of them back.
         unconstrained((0..self.connections).map(&connection).collect::<FuturesUnordered<_>>().count()).await;
-        let measured = measured.take();
+        let mut measured = measured.take();
+        let offered = (f64::from(self.rate.unwrap_or(0)) * self.duration.as_secs_f64()) as u64;
+        if let unsent @ 1.. = offered.saturating_sub(measured.latencies.len() + measured.failed) {
+            measured.failed += unsent;
+            measured.first_failure.get_or_insert_with(|| "no connection became free: lower --rate".to_owned());
+        }
         let seconds = start.elapsed().max(self.duration).as_secs_f64();
-        Measured { per_second: (measured.latencies.len() as f64 / seconds).round(), ..measured }
+        Measured { per_second: measured.latencies.len() as f64 / seconds, ..measured }
     }
 }
 
@@ -104,8 +110,10 @@ mod tests {
         let closed = Load { connections: 1, duration: Duration::from_secs(10), rate: None };
         let open = Load { rate: Some(100), ..closed }.drive(&stalls_once).await;
         let closed = closed.drive(&stalls_once).await;
-        assert_eq!((closed.per_second, closed.latencies.in_ms().p90), (800.0, 1.0));
-        assert_eq!((open.per_second, open.failed, open.first_failure.as_deref()), (100.0, 1, Some("refused")));
+        assert_eq!((closed.per_second.round(), closed.latencies.in_ms().p90), (800.0, 1.0));
+        assert_eq!((open.per_second.round(), open.failed, open.first_failure.as_deref()), (100.0, 1, Some("refused")));
         assert!(open.latencies.in_ms().p90 > 1_000.0);
+        let ends_stalled = Load { connections: 1, duration: Duration::from_secs(1), rate: Some(100) };
+        assert_eq!(ends_stalled.drive(&stalls_once).await.latencies.len(), 99);
     }
 }

@@ -62,7 +62,7 @@ impl Row {
             Some(Limit::Latency { p50_us, of }) => format!("{:.2} × {} ({of})", p50 / p50_us, time(p50_us)),
             None => String::new(),
         };
-        let rate = self.per_second.map(|rate| rate.to_string()).unwrap_or_default();
+        let rate = self.per_second.map(|rate| format!("{rate:.0}")).unwrap_or_default();
         let (functions, connections) = (self.functions.to_string(), self.connections.to_string());
         vec![self.name.to_owned(), functions, connections, rate, time(p50), time(p99), time(p999), limit]
     }

@@ -40,7 +40,7 @@ pub(super) async fn run(mesh: &mut LocalMesh, args: &BenchArgs) -> anyhow::Resul
         Scenario::Tps => (20, &[1, 10, 100, 1_000], &[500]),
         Scenario::Durable => (0, &[1], &[64]),
         Scenario::Lease => (0, &[1, 16], &[64]),
-        Scenario::Reuse => return reuse(mesh, args).await,
+        Scenario::Reuse => return reuse(mesh).await,
     };
     let or = |given: &[u32], default: &[u32]| if given.is_empty() { default } else { given }.to_vec();
     let (mut functions, mut rows) = (Functions { owner: &mesh.nodes[0], wait_ms, containers: Vec::new() }, Vec::new());
@@ -73,16 +73,20 @@ pub(super) async fn run(mesh: &mut LocalMesh, args: &BenchArgs) -> anyhow::Resul
 
 /// A closed loop on a function that takes no time has none: its limit is measured.
 fn arithmetic_limit(load: Load, wait_ms: u32) -> Option<Limit> {
-    let by_wait = (1_000 * load.connections).checked_div(wait_ms).map(|limit| (limit, "connections / wait"));
-    let (per_second, of) = by_wait.into_iter().chain(load.rate.map(|rate| (rate, "offered"))).min()?;
-    Some(Limit::Rate { per_second: per_second.into(), of })
+    let by_wait = (wait_ms > 0).then(|| (1e3 * f64::from(load.connections) / f64::from(wait_ms), "connections / wait"));
+    let offered = load.rate.map(|rate| (f64::from(rate), "offered"));
+    let (per_second, of) = by_wait.into_iter().chain(offered).min_by(|a, b| a.0.total_cmp(&b.0))?;
+    Some(Limit::Rate { per_second, of })
 }
 
-async fn reuse(mesh: &LocalMesh, args: &BenchArgs) -> anyhow::Result<Vec<Row>> {
-    let mut functions = Functions { owner: &mesh.nodes[0], wait_ms: 0, containers: Vec::new() };
-    functions.start(1).await?;
-    let direct = Load { connections: 1, duration: args.duration, rate: None }.measure(&functions.directly(1)).await;
+async fn reuse(mesh: &LocalMesh) -> anyhow::Result<Vec<Row>> {
     let [local, held, new, echo] = warm_samples(mesh).await?;
+    let mut probe = Samples::default();
+    for _ in 0..local.len() {
+        let began = Instant::now();
+        mesh.nodes[0].client.get("/livez").await?;
+        probe.add(began.elapsed());
+    }
     let (mut cold, mut process) = (Samples::default(), Samples::default());
     for n in 0..COLD_SAMPLES {
         cold_sample(&mesh.nodes[0], n, &mut cold).await?;
@@ -94,7 +98,7 @@ async fn reuse(mesh: &LocalMesh, args: &BenchArgs) -> anyhow::Result<Vec<Row>> {
         |parts: &[&Samples], of| Some(Limit::Latency { p50_us: parts.iter().map(|part| part.in_us().p50).sum(), of });
     let remote = sum(&[&local, &echo], "local + a bare gRPC echo");
     Ok(vec![
-        Row::of_calls("local", &local, sum(&[&direct.latencies; 2], "two direct calls")),
+        Row::of_calls("local", &local, sum(&[&probe; 2], "two HTTP round trips")),
         Row::of_calls("held lease", &held, remote),
         Row::of_calls("new lease", &new, remote),
         Row::of_calls("cold", &cold, sum(&[&process; 2], "two process starts")),

@@ -73,7 +73,7 @@ async fn call_everywhere(mesh: &LocalMesh, calls: &mut Vec<Ran>) -> anyhow::Resu
 /// Compares the latencies of local warm calls, remote calls on new and held leases, and cold starts.
 pub(super) async fn latencies(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let (first, _) = split(mesh)?;
-    let [local, held, fresh, echo] = tried(mesh, "warm", || warm_samples(mesh)).await?;
+    let [local, held, fresh, echo] = warm_samples(mesh).await?;
     let mut cold = Samples::default();
     let mut bare = Samples::default();
     let mut yardstick = match mesh.docker {
@@ -115,6 +115,10 @@ pub(crate) async fn cold_sample(node: &LocalNode, n: usize, samples: &mut Sample
 /// Samples calls to one container of the first node: local, on a held lease and on a new lease. Also samples a bare
 /// gRPC echo.
 pub(crate) async fn warm_samples(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> {
+    tried(mesh, "warm", || sample_one_container(mesh)).await
+}
+
+async fn sample_one_container(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> {
     let (first, others) = split(mesh)?;
     let Some(second) = others.first() else { bail!("there is no second node") };
     let params = json!({});

@@ -42,14 +42,20 @@ impl Connection {
 }
 
 impl State {
+    /// Reads ahead. The rest of the body and the requests that follow stay in the buffer.
     fn poll_half_closed(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The handler notices an end within the body. Requests that follow stay in the buffer.
-        while self.exchange.framing.body == Decoder::DONE {
-            if self.wire.is_full() || ready!(self.wire.poll_fill(context))? == 0 {
+        let is_body_read = self.exchange.framing.body == Decoder::DONE;
+        while !self.wire.is_full() {
+            if ready!(self.wire.poll_fill(context))? == 0 {
+                self.exchange.framing.expects_continue = false;
                 return Poll::Ready(Ok(()));
             }
+            if !is_body_read {
+                // The handler may be waiting for these bytes.
+                context.waker().wake_by_ref();
+            }
         }
-        Poll::Pending
+        if is_body_read { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
     fn send_ahead_if_due(&mut self, since_close: Duration) {

@@ -33,10 +33,13 @@ impl<'a> Query<'a> {
 
     /// The parameter's value, the last if it comes several times; empty if it has none.
     pub(super) fn text(&self, name: &'static str) -> Result<Option<Cow<'a, str>>, ApiError> {
-        let mut pairs = self.0.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        let Some((_, value)) = pairs.rfind(|(key, _)| *key == name) else {
-            return Ok(None);
-        };
+        let mut pairs = self.0.as_bytes().rsplit(|byte| *byte == b'&');
+        let value = pairs.find_map(|pair| match pair.strip_prefix(name.as_bytes())? {
+            [] => Some(""),
+            [b'=', value @ ..] => str::from_utf8(value).ok(),
+            _ => None,
+        });
+        let Some(value) = value else { return Ok(None) };
         decoded(value).map(Some).ok_or_else(|| bad(name, value, "UTF-8 text with `%` written as `%25`".to_owned()))
     }
 
@@ -44,6 +47,9 @@ impl<'a> Query<'a> {
         let Some(value) = self.text(name)? else {
             return Ok(default);
         };
+        if value == "true" {
+            return Ok(true);
+        }
         as_truth(&value).ok_or_else(|| bad(name, &value, "true or false".to_owned()))
     }
 

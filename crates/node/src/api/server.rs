@@ -19,6 +19,7 @@ use super::acceptor::{Acceptor, Client};
 use super::request::ApiState;
 use super::router::Router;
 use super::strangers::Stranger;
+use crate::cohort::Cohort;
 
 /// Further connections wait in the listener's backlog.
 pub(super) const MAX_CONNECTIONS: usize = 4096;
@@ -164,6 +165,7 @@ pub(super) async fn connection<S: AsRef<ApiState>>(
     mut client: Client,
     router: Arc<Router<S>>,
 ) {
+    static REQUESTS: Cohort = Cohort::new();
     // A token of its own, so that connections share no lock.
     let closing = router.state().closing().child_token();
     let mut closed = pin!(closed(&closing));
@@ -176,11 +178,14 @@ pub(super) async fn connection<S: AsRef<ApiState>>(
             () = &mut closed => return,
         };
         let Some(request) = request else { break };
+        let member = REQUESTS.join();
         let mut response = tokio::select! {
             biased;
             response = router.answer(request, &mut client) => response,
             () = connection.hung_up() => return,
         };
+        member.let_others_catch_up().await;
+        drop(member);
         response.add_date();
         response.close |= closing.is_cancelled();
         let owes_turn = client.owes_turn(&response);

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use super::EngineError;
 use super::http::{Answer, CallError, Client, Connecting};
+use crate::cohort::Cohort;
 
 /// A result of 1 MB plus its envelope.
 pub(super) const MAX_ANSWER_BYTES: usize = (1 << 20) + 64 * 1024;
@@ -26,6 +27,9 @@ pub(super) async fn post(
     deadline: Duration,
     connecting: Connecting,
 ) -> Result<Answer, EngineError> {
+    static CALLS: Cohort = Cohort::new();
+    let member = CALLS.join();
+    member.let_others_catch_up().await;
     let mut ended = ended.subscribe();
     let died_before = |reason: String| match path {
         // The activation certainly did not start, so it may run elsewhere.
@@ -39,7 +43,7 @@ pub(super) async fn post(
     let outcome = tokio::select! {
         biased;
         outcome = &mut call => outcome,
-        reason = end_of(&mut ended) => match timeout(LAST_ANSWER, call).await {
+        reason = end_of(&mut ended) => match Box::pin(timeout(LAST_ANSWER, call)).await {
             Ok(outcome) => outcome,
             Err(_) => return Err(EngineError::Died(reason)),
         },
@@ -50,7 +54,7 @@ pub(super) async fn post(
         Err(CallError::TooLarge { limit }) => Err(EngineError::TooLarge { limit }),
         Err(error @ CallError::NotBegun(_)) => Err(EngineError::Refused(error.to_string())),
         Err(error @ (CallError::NotSent(_) | CallError::Lost(_))) => {
-            match timeout(END_NOTICE, end_of(&mut ended)).await {
+            match Box::pin(timeout(END_NOTICE, end_of(&mut ended))).await {
                 Ok(reason) if matches!(error, CallError::NotSent(_)) => Err(died_before(reason)),
                 Ok(reason) => Err(EngineError::Died(reason)),
                 Err(_) if matches!(error, CallError::NotSent(_)) => Err(EngineError::Refused(error.to_string())),

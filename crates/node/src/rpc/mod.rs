@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod convert;
 pub(crate) mod peer_authorization;
 pub(crate) mod recover_run;
+pub(crate) mod run_batch;
 pub(crate) mod server;
 
 use std::time::Duration;
@@ -45,21 +46,18 @@ impl Node {
     }
 
     /// Runs on a held lease.
-    pub(crate) async fn call_run(&self, send: &SendRun, run: v1::Activation) -> Result<Answered, RemoteEnd> {
-        let Some(mut client) = self.peers().client(&send.to) else { return Err(RemoteEnd::NeverSent) };
+    pub(crate) async fn call_run(
+        &self,
+        send: &SendRun,
+        run: impl Fn() -> v1::Activation,
+    ) -> Result<Answered, RemoteEnd> {
+        let owner = self.peers().run_batcher(&send.to).ok_or(RemoteEnd::NeverSent)?;
         let longest = self.run_patience(Duration::from_micros(send.timeout_us));
-        let message = convert::run_message(send, run);
-        match timeout(longest, client.run(Request::new(message))).await {
-            Ok(Ok(reply)) => {
-                let end = run_end(reply.into_inner());
-                if matches!(end, Err(RemoteEnd::Refused(RunRefusal::StaleRevision))) {
-                    self.spawn_exchange(send.to.clone());
-                }
-                end
-            }
-            Ok(Err(status)) if never_sent(&status) => Err(RemoteEnd::NeverSent),
-            Ok(Err(_)) | Err(_) => Err(RemoteEnd::Unknown),
+        let end = run_end(owner.run(|| convert::run_message(send, run()), longest).await?);
+        if matches!(end, Err(RemoteEnd::Refused(RunRefusal::StaleRevision))) {
+            self.spawn_exchange(send.to.clone());
         }
+        end
     }
 
     /// Sends a Reserve that carries an activation, and passes the grant to the core as soon as it arrives. Returns the

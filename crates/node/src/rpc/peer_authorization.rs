@@ -98,6 +98,12 @@ impl Sender for v1::RunRequest {
     }
 }
 
+impl Sender for v1::RunBatchRequest {
+    fn is_from(&self, caller: &Identity) -> bool {
+        self.runs.iter().all(|run| run.is_from(caller))
+    }
+}
+
 impl Sender for v1::ReleaseRequest {
     fn is_from(&self, caller: &Identity) -> bool {
         self.holder == caller.node

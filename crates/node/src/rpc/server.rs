@@ -8,20 +8,23 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use embermesh_core::message::Run;
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::{Attempt, Output, ReserveAnswer, RunAnswer};
 use embermesh_core::{Epoch, Input, RunId};
 use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_server::{Mesh, MeshServer};
 use futures::stream::{self, Stream, StreamExt};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tonic::codegen::http;
 use tonic::service::InterceptorLayer;
 use tonic::{Request, Response, Status};
 use tower::util::MapResponseLayer;
 
 use super::peer_authorization::{Sender, authorized};
+use super::run_batch::MAX_RUNS;
 use super::{cluster, convert, result_message};
+use crate::activation_id::hex;
 use crate::detached::Detached;
 use crate::driver::Mine;
 use crate::logbook::ContainerLog;
@@ -174,6 +177,7 @@ type Reply<T> = Result<Response<T>, Status>;
 impl Mesh for Service {
     type ReserveStream = Pin<Box<dyn Stream<Item = Result<v1::ReserveReply, Status>> + Send>>;
     type FetchCodeStream = Pin<Box<dyn Stream<Item = Result<v1::CodeChunk, Status>> + Send>>;
+    type RunBatchStream = Pin<Box<dyn Stream<Item = Result<v1::RunBatchReply, Status>> + Send>>;
     type RecordsStream = Pieces;
 
     async fn reserve(&self, request: Request<v1::ReserveRequest>) -> Reply<Self::ReserveStream> {
@@ -196,24 +200,33 @@ impl Mesh for Service {
 
     async fn run(&self, request: Request<v1::RunRequest>) -> Reply<v1::RunReply> {
         let (run, activation) = convert::run(self.authorized(request)?)?;
-        let attempt = run.attempt;
-        let input = Input::RunReceived(run);
-        let node = self.node.clone();
-        let pick = |output: &Output| match output {
-            Output::AnswerRun { answer, .. } => Some(answer.clone()),
-            _ => None,
-        };
-        let run = Detached::new(async move {
-            match node.step_and_pick(input, pick) {
-                Some(RunAnswer::Accepted { run, container, renewed_us }) => {
-                    node.run_for_peer(run, container, attempt, activation, renewed_us).await
-                }
-                Some(RunAnswer::Joined { run, .. }) => node.join_run(run).await,
-                Some(RunAnswer::Refused(refusal)) => Ok(convert::refusal_message(refusal)),
-                None => Err(not_answered("request")),
+        Ok(Response::new(Detached::new(self.node.clone().answer_run(run, activation)).await?))
+    }
+
+    async fn run_batch(&self, request: Request<v1::RunBatchRequest>) -> Reply<Self::RunBatchStream> {
+        let runs = self.authorized(request)?.runs;
+        if !(1..=MAX_RUNS).contains(&runs.len()) {
+            return Err(Status::invalid_argument(format!("`runs` has {} entries: send 1 to {MAX_RUNS}", runs.len())));
+        }
+        let runs = runs.into_iter().map(convert::run).collect::<Result<Vec<_>, _>>()?;
+        let (sender, replies) = mpsc::channel(runs.len());
+        for ((run, activation), index) in runs.into_iter().zip(0..) {
+            let (node, sender) = (self.node.clone(), sender.clone());
+            // A task for each, so that a run ends and frees its slot even if the holder reads no replies.
+            tokio::spawn(async move {
+                sender.try_send(v1::RunBatchReply { index, reply: node.answer_run(run, activation).await.ok() }).ok();
+            });
+        }
+        // After the first reply the other runs get a turn, so that those that end together leave in one write.
+        let together = stream::unfold(replies, |mut replies| async move {
+            let must_wait = replies.is_empty();
+            let reply = replies.recv().await?;
+            if must_wait {
+                tokio::task::yield_now().await;
             }
+            Some((Ok(reply), replies))
         });
-        Ok(Response::new(run.await?))
+        Ok(Response::new(together.boxed()))
     }
 
     async fn release(&self, request: Request<v1::ReleaseRequest>) -> Reply<v1::Ack> {
@@ -346,6 +359,23 @@ impl Mesh for Service {
 }
 
 impl Node {
+    /// Handles one copy of a Run, to the end of the run.
+    async fn answer_run(self, run: Run, activation: v1::Activation) -> Result<v1::RunReply, Status> {
+        let attempt = run.attempt;
+        let pick = |output: &Output| match output {
+            Output::AnswerRun { answer, .. } => Some(answer.clone()),
+            _ => None,
+        };
+        match self.step_and_pick(Input::RunReceived(run), pick) {
+            Some(RunAnswer::Accepted { run, container, renewed_us }) => {
+                self.run_for_peer(run, container, attempt, activation, renewed_us).await
+            }
+            Some(RunAnswer::Joined { run, .. }) => self.join_run(run).await,
+            Some(RunAnswer::Refused(refusal)) => Ok(convert::refusal_message(refusal)),
+            None => Err(not_answered("request")),
+        }
+    }
+
     /// The response stream of a Reserve: the denial or grant, then the outcome of the attached run, if any.
     fn reserve_replies(
         &self,
@@ -390,7 +420,7 @@ impl Node {
         let (mut outcome, run_end) =
             self.run_in(owned.as_ref(), place, attempt.activation, &body.body, &body.transaction_id).await;
         if let (Some(outcome), Some(owned)) = (&mut outcome, owned) {
-            self.leave_lines(&attempt.activation.to_string(), &owned.log, outcome);
+            self.leave_lines(&hex(attempt.activation), &owned.log, outcome);
         }
         self.step(Input::RunFinished { container, run, end: run_end });
         let reply = match &outcome {

@@ -1,7 +1,7 @@
 //! Moves the records of schemas 1 and 2, which had a row each, into the record log. They keep their numbers and bytes.
 //!
-//! Each transaction copies a part, and the last one drops the old tables, so an interrupted migration goes on at the next
-//! start.
+//! Each transaction moves a part. An interrupted migration therefore goes on at the next start, and the log can use the
+//! space that the rows leave.
 
 use redb::{Error, ReadableTable, TableDefinition, TableHandle, WriteTransaction};
 use serde::Deserialize;
@@ -12,7 +12,7 @@ use super::{RedbStore, failed, figure};
 use crate::store::StoreError;
 
 const OLD_RECORDS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("records");
-const OLD_TABLES: [&str; 4] = ["records", "by_id", "by_time", "by_name"];
+const OLD_INDEXES: [&str; 3] = ["by_id", "by_time", "by_name"];
 const TRANSACTION_BYTES: u64 = 16 << 20;
 const WHAT: &str = "migrate its activation records";
 
@@ -31,10 +31,13 @@ pub(super) fn is_due(transaction: &WriteTransaction) -> Result<bool, Error> {
 
 /// Reports its progress from 0 to 1.
 pub(super) fn run(store: &RedbStore, progress: &dyn Fn(f64)) -> Result<(), StoreError> {
+    let transaction = store.begin_write(WHAT)?;
+    drop_old_indexes(&transaction).map_err(failed(WHAT))?;
+    transaction.commit(WHAT)?;
     loop {
         let transaction = store.begin_write(WHAT)?;
-        let Some(done) = copy_part(&transaction).map_err(failed(WHAT))? else {
-            drop_old_tables(&transaction).map_err(failed(WHAT))?;
+        let Some(done) = move_part(&transaction).map_err(failed(WHAT))? else {
+            transaction.delete_table(OLD_RECORDS).map_err(failed(WHAT))?;
             return transaction.commit(WHAT);
         };
         transaction.commit(WHAT)?;
@@ -43,21 +46,19 @@ pub(super) fn run(store: &RedbStore, progress: &dyn Fn(f64)) -> Result<(), Store
     }
 }
 
-/// Returns the share that is copied, or `None` when that is all.
-fn copy_part(transaction: &WriteTransaction) -> Result<Option<f64>, Error> {
-    let (old, mut log) = (transaction.open_table(OLD_RECORDS)?, LogWriter::open(transaction)?);
+/// Returns the share that is moved, or `None` when that is all.
+fn move_part(transaction: &WriteTransaction) -> Result<Option<f64>, Error> {
+    let (mut old, mut log) = (transaction.open_table(OLD_RECORDS)?, LogWriter::open(transaction)?);
     let next = figure(&log.meta, META_NEXT)?;
-    let first = old.first()?.map_or(next, |(number, _)| number.value());
+    let first = log.first_block()?.or(old.first()?.map(|(number, _)| number.value())).unwrap_or(next);
     log.meta.insert(META_FIRST, first)?;
     let (mut block, mut bytes) = (Block::default(), 0);
-    for row in old.range(log.end()?.unwrap_or(first)..)? {
-        let (number, json) = row?;
+    while bytes < TRANSACTION_BYTES
+        && let Some((number, json)) = old.pop_first()?
+    {
         if block.is_full() || number.value() != block.next_number() {
             bytes += log.store(&mut block)?;
             block.first = number.value();
-        }
-        if bytes >= TRANSACTION_BYTES {
-            return Ok(Some((block.first - first) as f64 / next.saturating_sub(first) as f64));
         }
         // One damaged record must not keep the node from starting. It is kept, in no namespace.
         let OldRecord { activation_id, namespace, name, start } =
@@ -66,11 +67,11 @@ fn copy_part(transaction: &WriteTransaction) -> Result<Option<f64>, Error> {
         block.end_record(Keys::new(&activation_id, &namespace, &name, start));
     }
     log.store(&mut block)?;
-    Ok(None)
+    Ok(old.first()?.map(|_| (block.first - first) as f64 / next.saturating_sub(first) as f64))
 }
 
-fn drop_old_tables(transaction: &WriteTransaction) -> Result<(), Error> {
-    for table in transaction.list_tables()?.filter(|table| OLD_TABLES.contains(&table.name())) {
+fn drop_old_indexes(transaction: &WriteTransaction) -> Result<(), Error> {
+    for table in transaction.list_tables()?.filter(|table| OLD_INDEXES.contains(&table.name())) {
         transaction.delete_table(table)?;
     }
     Ok(())

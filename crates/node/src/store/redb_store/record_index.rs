@@ -178,12 +178,13 @@ pub(super) fn for_each_match(
     if since > upto {
         return Ok(());
     }
-    let wanted = filter.name.as_ref().map_or_else(|| hash(namespace), |action| action_key(namespace, action));
+    let action = filter.name.as_ref().map(|action| action_key(namespace, action));
+    let namespace = hash(namespace);
     let (periods, by_start) = (transaction.open_table(PERIODS)?, transaction.open_table(BY_START)?);
     let (mut to_skip, mut matches) = (filter.skip, Vec::new());
     for period in directed(periods.range(since >> PERIOD_BITS..=upto >> PERIOD_BITS)?, filter) {
         let (period, names) = period?;
-        if names.value().binary_search(&wanted).is_err() {
+        if names.value().binary_search(&action.unwrap_or(namespace)).is_err() {
             continue;
         }
         let mut rows = directed(by_start.range(rows_of(period.value(), since, upto))?, filter).peekable();
@@ -192,7 +193,7 @@ pub(super) fn for_each_match(
             for mut entry in row.value().chunks_exact(START_ENTRY_BYTES) {
                 let start_ms = span << SPAN_BITS | u64::from(entry.get_u8());
                 let (names, number) = ([entry.get_u64(), entry.get_u64()], block + u64::from(entry.get_u16()));
-                if names[usize::from(filter.name.is_some())] == wanted
+                if names == [namespace, action.unwrap_or(names[1])]
                     && (since..=upto).contains(&start_ms)
                     && number >= first
                 {

@@ -103,9 +103,8 @@ impl<'t> LogWriter<'t> {
         Ok(bytes)
     }
 
-    /// The number behind the last block, if there is one.
-    pub(super) fn end(&self) -> Result<Option<u64>, Error> {
-        Ok(self.blocks.last()?.map(|(first, row)| first.value() + row.value().0.len() as u64))
+    pub(super) fn first_block(&self) -> Result<Option<u64>, Error> {
+        Ok(self.blocks.first()?.map(|(first, _)| first.value()))
     }
 
     /// Removes the records below `first_kept`, and the oldest beyond `max_bytes`, from at most `max_blocks` blocks.
