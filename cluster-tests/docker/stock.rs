@@ -106,7 +106,7 @@ fn answer(stream: TcpStream, code: &mut Value) -> std::io::Result<()> {
     write!(&stream, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{answer}", answer.len())
 }
 
-/// Returns the response from `at`, if any. Also sends one datagram to each of `others` afterwards, in order.
+/// Sends one datagram to each of `others`, in order. Then sends a request to `at` and returns the response, if any.
 fn asked_at(at: &str, others: &[Value]) -> Value {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     let told = others.iter().all(|to| socket.send_to(b"rubbish", to.as_str().unwrap()).is_ok());
@@ -149,7 +149,7 @@ fn an_action_on_the_bridge_gets_no_answer_from_an_agent_of_its_host() {
         for at in &of_agent {
             let asked = mesh[1].run("asks", &json!({"ask": at, "tell": [of_agent[1], own[1]]}));
             assert_eq!((asked.text("said"), &asked.result["told"]), ("", &json!(true)), "{at}");
-            // This datagram was sent after the agent's, to the same host, so the agent's has arrived too.
+            // This datagram was sent after the one for the agent, to the same host, so that one has reached the host.
             assert_eq!(socket.recv(&mut [0; 64]).unwrap(), "rubbish".len());
         }
         // The agent reads a datagram from the host itself, and must have read no other.

@@ -273,7 +273,7 @@ impl Container {
         self.leases.get_mut(&fence).is_some_and(|l| !std::mem::replace(&mut l.recalled, true))
     }
 
-    /// Takes an idle slot back from the least recently used lease.
+    /// Takes an idle slot back from the least recently granted or renewed lease, for a request that needs it now.
     pub fn take_back(&mut self) -> Option<TakenBack> {
         let idle = self.leases.iter().filter(|(_, lease)| lease.idle() > 0);
         let fence = idle.min_by_key(|(fence, lease)| (lease.expires_at, **fence)).map(|(fence, _)| *fence)?;

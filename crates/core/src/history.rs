@@ -55,7 +55,7 @@ pub struct Premises {
     /// The same limit for a journaled activation.
     #[cfg_attr(feature = "serde", serde(default))]
     pub max_promise_wait_us: Micros,
-    /// The longest time from the first round on an unused container to the last; 0 if not recorded.
+    /// The time limit from opening the first round on an unused container to closing the last; 0 if not recorded.
     #[cfg_attr(feature = "serde", serde(default))]
     pub rounds_within_us: Micros,
 }
@@ -85,7 +85,7 @@ pub enum What {
         request: RequestId,
         lease: Option<Fence>,
     },
-    /// The origin learned the fate of a body that it sent.
+    /// The origin got a response to a send of a body, or learned that the send never left.
     Heard {
         request: RequestId,
         heard: Heard,
@@ -127,7 +127,7 @@ pub enum What {
     Found {
         container: ContainerId,
     },
-    /// The found container was adopted, or the engine was asked to remove it.
+    /// The engine is about to be asked to adopt the found container, or to remove it.
     Settled {
         container: ContainerId,
     },

@@ -48,8 +48,8 @@ impl VetoPolicy for DemandVeto {
     }
 }
 
-/// Decides how much a warm container is worth, and how long a paused one is kept. When memory is short, the lowest
-/// value is evicted first.
+/// Decides how much a warm container is worth, and how long a paused one is kept while memory suffices. When memory is
+/// short, the lowest value is evicted first.
 pub trait KeepAlive: Debug + Send + Sync {
     fn value(&self, view: &KeepView) -> u64;
 

@@ -1,6 +1,6 @@
 //! The shape of Azure's 2019 workload (Shahrad et al.). 1 % of the actions get 86 % of the calls, and 82 % are called
-//! less than once a minute. Calls come in bursts. Most runs are short. The caller sets the number of actions and the
-//! rate.
+//! less than once a minute. Calls come in bursts. Most runs are short, and some are long. The caller sets the number of
+//! actions and the rate.
 
 /// (Share of actions, share of calls) for the hot and the moderately used actions. The rest are rarely called.
 const FEW: (f64, f64) = (0.01, 0.86);

@@ -25,7 +25,7 @@ struct Args {
     /// Play these seeds: from A to before B.
     #[arg(long, value_name = "A..B", value_parser = parse_range)]
     seeds: Option<Range<u64>>,
-    /// Time limit in minutes, such as 60 or 0.5. Plays random seeds if none are given.
+    /// Time limit in minutes, such as 60 or 0.5. If no seeds are given, the first is derived from the current time.
     #[arg(long, value_name = "M", value_parser = parse_minutes)]
     minutes: Option<Duration>,
     /// What to check: safety only, or also that all work finishes after the faults end.

@@ -4,7 +4,8 @@
 //! messages are real too. The order of chitchat's rounds, the network (lossless, 0.25 ms one way) and the engine (a
 //! third of a second per start) are modelled. CPU time and faults are not simulated; the other modules cover faults.
 //!
-//! One seed decides everything. `cargo run --release -p embermesh-sim --example scale` prints figures for docs/testing.md.
+//! One seed decides everything. `cargo run --release -p embermesh-sim --example scale` prints figures for
+//! docs/testing.md.
 //!
 //! | file | contents |
 //! | --- | --- |

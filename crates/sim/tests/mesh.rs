@@ -19,7 +19,7 @@ proptest! {
     }
 }
 
-/// Checks coverage: each way of being served, refused and ended must occur.
+/// Each way of being served, refused and ended must occur. Otherwise the cases could pass and prove nothing.
 #[test]
 fn the_cases_reach_every_part_of_the_protocol() {
     let mut seen = std::collections::BTreeMap::new();

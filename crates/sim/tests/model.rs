@@ -17,8 +17,8 @@ fn every_state_of_the_small_configurations_keeps_every_invariant() {
     check(small);
 }
 
-/// Checks R5, L7 and A4. They hold in quiescent states, so it is enough that every path reaches one. The search also
-/// checks the invariants in every state.
+/// Checks the liveness of R5, L7 and A4. Each quiescent state is checked for unfinished work, so it is enough that
+/// every path reaches one. The search also checks the invariants in every state.
 #[test]
 fn every_path_of_the_small_and_the_prompt_configurations_keeps_every_invariant_and_ends_where_all_is_quiet() {
     // Start the largest first, so that none is left running alone at the end.

@@ -12,7 +12,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_embermesh-sim");
 const SAFETY_SEEDS: u64 = 140;
 const LIVENESS_SEEDS: u64 = 60;
 
-/// Coverage goals: each of these events must occur in some seed.
+/// Coverage goals: each of these events must occur in some seed. Otherwise the seeds could pass and prove nothing.
 const REACHED: [&str; 66] = [
     "adopted",
     "adopted with runs in it",

@@ -62,7 +62,7 @@ pub struct Invariant {
     pub(super) observe: fn(&Ledger, &Record) -> Checked,
     /// Runs after each step, if the nodes' state is accessible.
     pub(super) look: fn(&Ledger, &Glance<'_>) -> Checked,
-    /// Runs once the mesh is quiescent.
+    /// Runs when no request has arrived for so long that all work should have ended.
     pub(super) at_rest: fn(&Ledger, &Glance<'_>) -> Checked,
 }
 

@@ -9,7 +9,7 @@ use crate::input::Input;
 use crate::node::Node;
 use crate::time::{Micros, Time};
 
-/// The most recent records reported with a violation.
+/// The limit on recent records that are reported with a violation.
 const LONGEST_STORY: usize = 40;
 
 /// An invariant that does not hold.

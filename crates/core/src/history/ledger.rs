@@ -164,7 +164,7 @@ impl Ledger {
                 activation.origin = Some(node.clone());
                 activation.idempotent = *idempotent;
                 activation.orphaned = false;
-                // A resubmission: the activation has not run, or an earlier epoch did not persist its outcome.
+                // A resubmission: the last submission did not run, or an earlier epoch did not persist its outcome.
                 let again = activation.ended_in != Some(record.epoch);
                 activation.end.take_if(|end| again || matches!(end, End::Refused | End::PutOff | End::Withdrawn));
                 // An attempt of an earlier epoch is resubmitted only if its owner reported it as not taken.

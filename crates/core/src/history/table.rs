@@ -260,7 +260,7 @@ impl Container {
 
     pub(super) fn closed(&mut self, end: &IntentEnd, own_waits: bool, at: Time, hands_over: bool) {
         let round = self.round.take();
-        // Time spent waiting for the engine or in a stalled owner does not count towards the bound.
+        // Time spent waiting for the engine or in a stalled owner must not count towards R7's bound, so restart it.
         if matches!(end, IntentEnd::Committed | IntentEnd::Late) || round.as_ref().is_some_and(|r| r.awaits_permit) {
             self.rounds_since = Aside(None);
         }

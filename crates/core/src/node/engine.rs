@@ -12,7 +12,7 @@ use crate::time::{Micros, SECOND};
 const MOST_FAILED_STARTS: u32 = 3;
 /// Removals that wait for vetoes at once: as many as gossip has room for.
 const MOST_OPEN_REMOVALS: usize = 8;
-/// How long a host that lacks an action's runtime tries no start. The runtime may be installed meanwhile.
+/// How long no start is tried on a host that lacks what the action needs. It may be installed meanwhile.
 const UNFIT_FOR_US: Micros = 10 * SECOND;
 /// The backoff after repeated failed starts, while a warm container serves the action.
 const STARTS_REST_US: Micros = 2 * SECOND;
@@ -175,8 +175,8 @@ impl Node {
         true
     }
 
-    /// Retires a container without a round. Nothing more is granted or started on it, and it is removed when its last
-    /// lease and run have ended.
+    /// Retires a warm or paused container without a round. Nothing more is granted or started on it, and it is removed
+    /// when its last lease and run have ended.
     pub(super) fn retire(&mut self, number: u64) {
         let Some(container) = self.containers.get(&number) else { return };
         match container.state() {
@@ -227,10 +227,10 @@ impl Node {
         self.touch(&name);
     }
 
-    /// Removes a retiring container once no lease or run holds it.
+    /// Removes a retiring container once no lease or run holds it, unless it is to be handed over.
     pub(super) fn end_if_retired(&mut self, number: u64) {
         let retired = self.containers.get(&number).is_some_and(|c| c.state() == Lifecycle::Retiring && c.may_end());
-        // A container with a timed-out run or an outdated revision is not handed over.
+        // Hand over neither a container with a timed-out run, which can't serve again, nor an outdated one.
         let stays = self.hands_over()
             && self.containers.get(&number).is_some_and(|c| c.stays && c.unused())
             && !self.is_outdated(number);

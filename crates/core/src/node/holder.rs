@@ -75,7 +75,7 @@ impl Node {
         let Some(lease) = self.held.get_mut(&key) else { return };
         lease.running += 1;
         let needed = lease.running.saturating_add(waiting);
-        // Keep the peak use since the last run, or the slots needed now.
+        // Keep the peak use since the last send or the slots needed now, whichever is more.
         lease.slots = lease.peak.max(needed).min(lease.slots);
         lease.peak = lease.running;
         let served = if std::mem::take(&mut lease.fresh) { Served::NewLease } else { Served::HeldLease };

@@ -109,8 +109,8 @@ impl Node {
         }
     }
 
-    /// Records a grant, run or resume. Resets the container's age and cancels any open intent. Without a run, the round
-    /// counts towards the limit of cancelled rounds.
+    /// Records a grant, run or resume. Resets the container's age for eviction and cancels any open intent. Without a
+    /// run, the round counts towards the limit of cancelled rounds.
     pub(super) fn note_use(&mut self, number: u64) {
         if let Some(container) = self.containers.get_mut(&number) {
             container.eviction_clock = self.env.eviction_clock;
@@ -122,7 +122,7 @@ impl Node {
         });
     }
 
-    /// Ends the round because the container left the state that the intent was for.
+    /// Ends the round because the container retires, is handed over, or is in a state that the intent does not fit.
     pub(super) fn overtake_intent(&mut self, number: u64) {
         self.end_round(number, IntentEnd::Overtaken, |_, _| {});
     }

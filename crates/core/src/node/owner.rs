@@ -226,13 +226,13 @@ impl Node {
         idle.min_by_key(|(number, c)| (c.free() == 0, c.free(), *number)).map(|(number, _)| number)
     }
 
-    /// Like `idle_container`, for a lease. Skips containers whose open round has the last word.
+    /// Like `idle_container`, for a lease. A container whose open round has the last word allows no new lease.
     pub(super) fn grantable(&self, name: &ActionId) -> Option<u64> {
         self.idle_container(name, |c| !c.intent.as_ref().is_some_and(|intent| intent.last_word))
     }
 
     /// Takes idle slots back from leases until `wanted` slots are free, if possible. The holders get a recall. A run
-    /// sent before the recall arrives is refused.
+    /// that was sent for such a slot before the recall arrived is refused.
     pub(super) fn free_slots(&mut self, number: u64, wanted: u32) {
         while let Some(container) = self.containers.get_mut(&number)
             && container.free() < wanted

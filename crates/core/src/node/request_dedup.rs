@@ -1,8 +1,8 @@
 //! Request deduplication: a late or repeated copy of a request gets the stored answer and changes nothing.
 //!
 //! Nothing is persisted, because a request addresses one owner epoch and any other epoch refuses it. New requests from
-//! a holder's earlier epochs are refused. The runs of those epochs stay known, because a holder that crashed asks for
-//! their outcomes after its restart.
+//! a holder's earlier epochs are refused. The runs of its last `MOST_FORMER` earlier epochs stay known, because a
+//! holder that crashed asks for their outcomes after its restart.
 //!
 //! When there are too many holders, a departed one is *closed*: its answers are dropped, and all request numbers that
 //! it used are refused. When too many are closed, the oldest is *forgotten*. From then on, an unknown holder whose
@@ -64,7 +64,7 @@ pub(super) enum Admission {
     Again(Answer),
     /// The holder has closed this number, or the request is from a forgotten epoch of the holder.
     Stale,
-    /// From an older epoch of the holder. The request was never executed and never will be.
+    /// From an older epoch of the holder. No run was started for the request, and none will be.
     NotTaken,
     Full,
 }

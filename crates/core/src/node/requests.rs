@@ -193,7 +193,7 @@ impl Node {
         Some(request)
     }
 
-    /// Lets the owner drop its answer to a request that will not be retried.
+    /// Lets the owner drop its answer to a request, once neither a retry nor a recovery after a crash can need it.
     pub(super) fn owner_may_forget(&mut self, to: &NodeId, number: u64) {
         if let Some(peer) = self.peers.get_mut(to) {
             peer.open.remove(&number);

@@ -79,8 +79,8 @@ impl Node {
                 continue;
             }
             let room_comes = self.make_room(needed_mb);
-            // A start that fits may overtake one that waits for memory, but only for a limited time. Otherwise the
-            // waiting start might never get the memory freed for it.
+            // A start that fits may overtake one that waits for memory. While enough memory is being freed, that is
+            // allowed only for a limited time, or the waiting start might never get it.
             if room_comes && self.now.since(asked_at) >= self.cfg().max_memory_wait_us / 2 {
                 return;
             }
@@ -237,7 +237,7 @@ impl Node {
         short == 0
     }
 
-    /// Eviction candidates with their worth: unused containers past their first run and their grace.
+    /// Eviction candidates with their worth: unused containers past their grace, with no open intent or veto hold.
     fn victims(&self) -> Vec<(u64, u64)> {
         let eligible = self.containers.iter().filter(|(_, c)| {
             let rested = match c.state() {

@@ -202,7 +202,7 @@ impl Bench {
     }
 }
 
-/// Connects, and retries if the host's Docker times out.
+/// Connects, and retries if the host's Docker takes longer to respond than an agent waits.
 async fn connect(config: DockerEngineConfig) -> Result<DockerEngine, EngineError> {
     for _ in 1..CONNECT_TRIES {
         match DockerEngine::connect(config.clone()).await {

@@ -25,7 +25,7 @@ impl Outliving {
         Self { containers: self.containers.clone(), ..Self::default() }
     }
 
-    /// Lets the old agent's pending engine calls return without effect.
+    /// Makes the old agent's removals succeed without effect, so that it stops retrying them.
     pub(crate) fn agent_is_gone(&self) {
         self.agent_is_gone.store(true, Ordering::Relaxed);
     }

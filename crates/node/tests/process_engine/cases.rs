@@ -256,7 +256,7 @@ async fn a_removed_container_is_not_reported(bench: &Bench) {
     assert!(events.try_recv().is_err());
 }
 
-/// The kernel reuses the ids of a dead container for the next one.
+/// The kernel may reuse a dead container's ids for processes that start later.
 async fn removing_a_dead_container_leaves_others_alone(bench: &Bench) {
     let mut events = bench.engine.events().unwrap();
     bench.start().await;

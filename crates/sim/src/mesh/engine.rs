@@ -196,7 +196,7 @@ impl World {
         }
     }
 
-    /// The caller abandons a run, which continues in its container.
+    /// Reports a run as timed out or lost. The run continues in its container.
     fn given_up(&mut self, host: usize, container: u64, run: RunId, end: RunEnd) {
         let there = self.hosts[host].engine.boxes.get_mut(&container);
         let Some(inside) = there.and_then(|b| b.runs.get_mut(&run)) else { return };

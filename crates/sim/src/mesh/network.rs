@@ -368,7 +368,7 @@ impl World {
         if call.done || self.hosts[from].node.is_none() || self.hosts[from].epoch != call.from_epoch {
             return;
         }
-        // A connection delivers once, so the caller must not see the response to a duplicate.
+        // A connection delivers once, so the caller must not see a refusal that only a duplicate got.
         let told_a_copy = match reply {
             Reply::Denied(Denial::WrongEpoch) | Reply::Run(RemoteEnd::Refused(RunRefusal::WrongEpoch)) => {
                 call.reached > 0

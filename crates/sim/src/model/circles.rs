@@ -1,5 +1,5 @@
-//! The liveness check: every path must end in a quiescent state. Without it A4 and L7, which apply only to quiescent
-//! states, say little.
+//! The liveness check: every path must end in a quiescent state. Without it the `at_rest` checks of A4 and L7, which
+//! run only in quiescent states, say little.
 //!
 //! Faults and calls are bounded, so an infinite path must contain a cycle. A depth-first search looks for one. It also
 //! checks the invariants in every state, and reports a state that has no moves but is not quiescent.

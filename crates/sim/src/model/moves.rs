@@ -201,7 +201,7 @@ impl State {
         (0..self.hosts.len()).filter_map(|host| self.wake_at(host)).min()
     }
 
-    /// Advances time on all nodes, so that states don't differ merely in when a node last stepped.
+    /// Ticks all nodes except `sleeps`, so that states don't differ merely in when a node last stepped.
     fn advance(&mut self, sleeps: Option<usize>) {
         // A stalled node's deadline stays pending. Advance to another node's deadline, or else a little past this one.
         let others = (0..self.hosts.len()).filter(|h| Some(*h) != sleeps).filter_map(|host| self.wake_at(host));

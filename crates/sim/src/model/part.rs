@@ -1,4 +1,4 @@
-//! Copy-on-write parts of a state. A move touches one node, so a state shares most parts with its predecessor. A part
+//! Copy-on-write parts of a state. Most moves touch one node, so a state shares most parts with its predecessor. A part
 //! is rehashed only when it changes or time advances.
 
 use std::hash::{Hash, Hasher};

@@ -89,7 +89,7 @@ pub(super) enum Op {
     Run(RunId),
 }
 
-/// The initial state of each incarnation of a node.
+/// The configuration and veto policy with which each incarnation of a node starts.
 #[derive(Debug, Clone)]
 struct Blank {
     config: Arc<embermesh_core::Config>,

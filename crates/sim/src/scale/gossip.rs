@@ -86,7 +86,7 @@ struct Value {
     text: Box<str>,
     news: News,
     at: u64,
-    /// How many members have not received the value.
+    /// How many other nodes have polled neither this value nor a later one.
     unheard: u32,
     counted: bool,
 }

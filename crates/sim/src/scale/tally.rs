@@ -13,7 +13,7 @@ pub struct Spread {
     pub digest_bytes: u64,
     pub datagrams: u64,
     pub largest: usize,
-    /// The time from a value's publication until every other member had received it or a later one.
+    /// The time from a value's publication until every other node had polled it or a later one.
     pub took_us: Vec<u64>,
 }
 

@@ -204,7 +204,7 @@ impl<'a> World<'a> {
         self.now = until;
     }
 
-    /// Runs without new arrivals until all measured activations have finished.
+    /// Runs without new arrivals until all measured activations have finished, but not past `until`.
     fn settle(&mut self, until: u64) {
         let open = |world: &Self| world.bodies.values().any(|body| body.counted);
         while open(self) {

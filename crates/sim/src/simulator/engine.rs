@@ -43,7 +43,7 @@ struct Table {
     events: Option<mpsc::Sender<EngineEvent>>,
 }
 
-/// The engine's fault mode.
+/// The engine's fault mode. It applies to calls that start, initialise, pause, resume or remove, but not to runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mood {
     #[default]
@@ -129,7 +129,7 @@ pub enum Fate {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answered {
     pub container: String,
-    /// The number of runs in the container when this one began, including itself.
+    /// The number of runs in the container when this one ended, including itself.
     pub running: usize,
     pub activation: String,
     pub call: u64,
@@ -386,7 +386,7 @@ impl Engine for SimulatedEngine {
         self.agent_died();
     }
 
-    /// Drops the containers that never became ready, and lists the rest.
+    /// Drops the containers that never became ready, which can't be adopted, and lists the rest.
     async fn found(&self) -> Result<Vec<Found>, EngineError> {
         let mut table = self.table();
         table.containers.retain(|_, container| container.ready);

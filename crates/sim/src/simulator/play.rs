@@ -420,7 +420,8 @@ impl Play {
         self.world.witness().wrongs().map_or(Ok(()), Err)
     }
 
-    /// Checks that every accepted asynchronous activation is on disk, either as pending or as a record.
+    /// Checks that every accepted asynchronous activation is on some node's disk, either as pending or as a record, and
+    /// that its records agree. This must hold at any moment.
     fn check_promises(&self) {
         let witness = self.world.witness();
         for (id, call, at) in witness.promised() {

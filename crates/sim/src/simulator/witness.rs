@@ -290,7 +290,7 @@ impl Seen {
         *self.counts.entry(what.to_owned()).or_default() += 1;
     }
 
-    /// Records only the first violation, since later ones follow from it.
+    /// Records only the first violation, since later ones may follow from it.
     fn wrong(&mut self, what: String) {
         if self.wrong.is_none() {
             self.violated(&what);

@@ -106,7 +106,7 @@ async fn a_network_that_connects_its_containers_is_refused(bench: &Bench) {
     let engine = bench.other(|config| config.network.clone_from(&name)).await.unwrap();
     let outcome = start(&engine, bench.stock("serves")).await;
     engine.shutdown().await;
-    // The engine leaves a network that no agent created.
+    // The engine does not remove a network that no agent created.
     bench.docker.remove_network(&id).await.unwrap();
     let Err(EngineError::Refused(why)) = outcome else { panic!("not refused: {outcome:?}") };
     assert!(why.contains(&name) && why.contains("docker network rm") && why.contains("enable_icc"), "{why}");

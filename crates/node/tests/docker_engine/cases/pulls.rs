@@ -115,7 +115,7 @@ async fn a_removed_image_is_made_again_and_a_full_image_store_is_told(bench: &Be
         let full = "the Docker engine refused: write /var/lib/docker/tmp/x: no space left on device";
         assert!(why.contains(&image) && why.contains(full), "{mode:?}: {why}");
         engine.remove(&bench.id).await.unwrap();
-        // An image that has to be pulled is reported too.
+        // The full image store is also reported for an image that has to be pulled.
         let missing =
             ContainerSpec { runtime: Runtime::Image, image: Some("nobody/has-this:9".to_owned()), ..bench.spec() };
         let Err(EngineError::Refused(why)) = start(&engine, missing).await else { panic!("not refused") };
