@@ -9,7 +9,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "A1_started_at_most_once",
-        "an activation starts once across the whole mesh, unless it is idempotent; then once an attempt",
+        "an activation starts at most once in the whole mesh; an idempotent one starts at most once per attempt, and \
+         at most three times",
     )
 };
 

@@ -8,7 +8,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "A2_indeterminate_iff_unknown",
-        "indeterminate is told when the body left and neither answer nor refusal came, and only then",
+        "an activation without a result is reported as indeterminate if, and only if, its body was dispatched and \
+         neither a response nor a conclusive refusal arrived",
     )
 };
 

@@ -9,7 +9,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "A3_success_is_that_runs_result",
-        "what a repeated request waits for is the run of its own attempt",
+        "a repeated request joins only the run of the same activation and attempt",
     )
 };
 

@@ -10,7 +10,11 @@ pub(super) const INVARIANT: Invariant = Invariant {
     about: |what| matches!(what, What::Ended { .. }),
     observe,
     at_rest,
-    ..Invariant::named("A4_every_request_answered", "each activation has one end, in the time that it may wait and run")
+    ..Invariant::named(
+        "A4_every_request_answered",
+        "each activation ends exactly once, within the wait limit and timeout of three attempts, unless its origin \
+         goes down or a backup takes it over",
+    )
 };
 
 /// The first run of an idempotent action, and as many more as may follow it.

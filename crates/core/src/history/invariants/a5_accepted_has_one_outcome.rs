@@ -11,7 +11,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     at_rest,
     ..Invariant::named(
         "A5_accepted_has_one_outcome",
-        "what was promised with a 202 gets one record, over restarts too, as long as the data folder is there",
+        "an activation accepted with a 202 gets exactly one record, even across restarts, as long as the data folder \
+         survives",
     )
 };
 

@@ -9,7 +9,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "G1_advert_is_hint_only",
-        "no run starts and nothing is granted but on a container that is warm at its owner at that moment",
+        "an owner grants a lease or starts a run only on a container that is warm at that moment",
     )
 };
 

@@ -6,7 +6,11 @@ use crate::history::{Ledger, Record, What};
 pub(super) const INVARIANT: Invariant = Invariant {
     about: |what| matches!(what, What::Began(_) | What::PeerUp { .. } | What::Asked { .. }),
     observe,
-    ..Invariant::named("G2_epoch_never_regresses", "state of an older epoch never replaces that of a newer one")
+    ..Invariant::named(
+        "G2_epoch_never_regresses",
+        "a node's epoch increases with each restart, and state from a peer's older epoch never replaces state from a \
+         newer one",
+    )
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {

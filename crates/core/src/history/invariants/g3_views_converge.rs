@@ -12,7 +12,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     at_rest,
     ..Invariant::named(
         "G3_views_converge",
-        "some time after a heal every live node's view of every other is what that one last published",
+        "after the network heals, each live node's view of every other eventually matches what that node last \
+         published",
     )
 };
 

@@ -9,7 +9,10 @@ use crate::ids::ContainerId;
 pub(super) const INVARIANT: Invariant = Invariant {
     look,
     told: FromRecords::Nothing("they are what is to be compared"),
-    ..Invariant::named("the history is faithful", "what the records add up to is what each node has in its table")
+    ..Invariant::named(
+        "the history is faithful",
+        "the containers, leases, runs and rounds derived from the history match each node's own table",
+    )
 };
 
 /// Compares the ledger with the nodes. Otherwise a valid history could hide invalid node state.

@@ -6,7 +6,10 @@ use crate::history::{Ledger, Record, What};
 pub(super) const INVARIANT: Invariant = Invariant {
     about: |what| matches!(what, What::Entered { .. }),
     observe,
-    ..Invariant::named("L0_runs_within_slots", "runs in a container, as it sees them, are at most its slots")
+    ..Invariant::named(
+        "L0_runs_within_slots",
+        "the number of concurrent runs that a container observes never exceeds its slots",
+    )
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {

@@ -9,7 +9,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     look,
     ..Invariant::named(
         "L1_owner_table_within_slots",
-        "leased slots and runs outside of leases are at most the slots, always",
+        "in the owner's table, a container's leased slots plus its runs outside any lease never exceed its slots",
     )
 };
 

@@ -11,8 +11,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::Nothing("they don't tell what holders believe"),
     ..Invariant::named(
         "L1b_beliefs_within_slots",
-        "unexpired beliefs of all holders in a container are at most its slots, given L3's premises, but for leases of \
-         which slots were taken back",
+        "with clock rates within the bound, the leases that holders consider unexpired never add up to more than a \
+         warm container's slots, not counting leases from which slots were taken back",
     )
 };
 

@@ -6,7 +6,10 @@ use crate::history::{Ledger, Record, What};
 pub(super) const INVARIANT: Invariant = Invariant {
     about: |what| matches!(what, What::Granted { .. }),
     observe,
-    ..Invariant::named("L2_fence_monotonic", "each fence of a node is greater than all before, restarts included")
+    ..Invariant::named(
+        "L2_fence_monotonic",
+        "each fence that a node issues is greater than all its earlier fences, even across restarts",
+    )
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {

@@ -10,7 +10,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::Nothing("they don't tell what holders believe"),
     ..Invariant::named(
         "L3_holder_stops_before_owner_frees",
-        "with clock rates within the bound, nobody uses a lease that its owner has taken back for time",
+        "with clock rates within the bound, a holder stops using a lease before the lease expires at its owner",
     )
 };
 

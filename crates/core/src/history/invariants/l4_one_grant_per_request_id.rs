@@ -8,7 +8,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "L4_one_grant_per_request_id",
-        "one grant for a request in an owner's life, however late a copy arrives",
+        "an owner grants a request at most once per epoch, however late a duplicate arrives",
     )
 };
 

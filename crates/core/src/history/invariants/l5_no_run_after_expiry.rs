@@ -8,7 +8,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "L5_no_run_after_expiry",
-        "the owner accepts runs until ttl + grace after the grant or the last renewing run, and not from then on",
+        "an owner accepts a run on a lease only before ttl + grace has passed since the grant or the last renewing run",
     )
 };
 

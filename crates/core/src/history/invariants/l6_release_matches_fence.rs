@@ -11,7 +11,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     look,
     ..Invariant::named(
         "L6_release_matches_fence",
-        "a release changes the lease whose fence it names, if it is of that life of its holder, and no other",
+        "a release changes only the lease whose fence it names, and only if the holder and the holder's epoch match",
     )
 };
 

@@ -11,7 +11,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     at_rest,
     ..Invariant::named(
         "L7_no_slot_leak",
-        "without new requests all slots are free ttl + grace after the last grant or run end",
+        "without new requests, all slots are free at most ttl + grace after the last grant or the end of the last run",
     )
 };
 

@@ -8,7 +8,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "L8_only_idle_slots_are_taken_back",
-        "an owner takes a slot back from a lease only while nothing runs on it",
+        "an owner takes a slot back from a lease only while no run uses that slot",
     )
 };
 

@@ -6,7 +6,10 @@ use crate::history::{Ledger, Record, What};
 pub(super) const INVARIANT: Invariant = Invariant {
     about: |what| matches!(what, What::Made { .. }),
     observe,
-    ..Invariant::named("M1_memory_within_limit", "what a node's containers were promised together is within its limit")
+    ..Invariant::named(
+        "M1_memory_within_limit",
+        "the total memory reserved for a node's containers never exceeds the node's limit",
+    )
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {

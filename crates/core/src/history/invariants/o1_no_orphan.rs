@@ -6,7 +6,7 @@ use crate::history::{Glance, Ledger};
 pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::Nothing("they don't tell what is on the host"),
     at_rest,
-    ..Invariant::named("O1_no_orphan", "what an earlier life of a node has left is taken over or ended by the next one")
+    ..Invariant::named("O1_no_orphan", "a restarted node adopts or removes every container left by its earlier epochs")
 };
 
 fn at_rest(ledger: &Ledger, _: &Glance<'_>) -> Checked {

@@ -9,7 +9,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "O2_hands_off_others",
-        "a node takes over and ends only what an earlier life of its own has left",
+        "of the containers that a node finds on its host, it adopts or removes only those left by its own earlier \
+         epochs",
     )
 };
 

@@ -8,8 +8,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "Q1_fair_share",
-        "of two namespaces whose starts wait all the while, neither gets more turns than the other, in memory, but for a \
-         quantum and a start of each",
+        "while two namespaces both have starts waiting, the memory that one gets in its turns exceeds what the other \
+         gets by at most two quanta plus the largest start of each",
     )
 };
 

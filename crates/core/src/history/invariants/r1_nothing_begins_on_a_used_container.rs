@@ -9,7 +9,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "R1_nothing_begins_on_a_used_container",
-        "no pause or removal begins with an unexpired lease or a run; of a dead container or a timed-out run it may",
+        "no pause or removal begins while a container has an unexpired lease or a run that has not timed out, unless \
+         the container has failed",
     )
 };
 

@@ -11,7 +11,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "R2_countable_veto_stops_commit",
-        "a veto that names the open round, in time, counts; the round does not commit, and no new one opens while it holds, unless an operator insists",
+        "a veto that names the open round in time stops its commit, unless the round has the last word; during the \
+         veto's hold no new round opens, unless an operator forces one",
     )
 };
 

@@ -11,7 +11,10 @@ pub(super) const INVARIANT: Invariant = Invariant {
     about: |what| matches!(what, What::Veto { .. }),
     observe,
     look,
-    ..Invariant::named("R3_other_vetoes_change_nothing", "a veto of another round, epoch or container leaves no trace")
+    ..Invariant::named(
+        "R3_other_vetoes_change_nothing",
+        "a veto that names another round, epoch or container does not change the owner's state",
+    )
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {

@@ -9,7 +9,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     look,
     ..Invariant::named(
         "R4_intent_resolved_at_deadline",
-        "a window that is over is closed in the first step at or after it, or waits for the engine",
+        "in the owner's first step at or after the end of a round's window, the round closes or begins to wait for an \
+         engine permit",
     )
 };
 

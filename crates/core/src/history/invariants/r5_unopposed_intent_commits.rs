@@ -9,7 +9,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "R5_unopposed_intent_commits",
-        "a round ends without committing only for a veto, a use, a stall or another way out",
+        "a round commits unless it is vetoed, the owner notices its end too late, or the container is used, changes \
+         state or is handed over",
     )
 };
 

@@ -11,7 +11,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     look,
     ..Invariant::named(
         "R6_removed_is_final",
-        "once its removal has begun, no grant and no run names a container, and it never comes back",
+        "once a container's removal has begun, the container gets no lease or run and never returns to service",
     )
 };
 

@@ -12,8 +12,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     at_rest,
     ..Invariant::named(
         "R7_veto_bounded",
-        "three rounds in a row may be cancelled without a run, the next one not, and all four have their bound in time; \
-         an unused container goes in the end",
+        "after three rounds in a row are cancelled without a run, the fourth has the last word; for an idle container \
+         all four end within a time bound, and an unused container is eventually removed",
     )
 };
 

@@ -9,7 +9,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "R8_nothing_between_commit_and_engine",
-        "nothing is granted or started between the step that commits and the engine's answer",
+        "a container gets no lease or run between the commit of its pause or removal and the engine's response",
     )
 };
 

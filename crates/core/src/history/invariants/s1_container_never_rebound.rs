@@ -6,7 +6,10 @@ use crate::history::{Ledger, Record, What};
 pub(super) const INVARIANT: Invariant = Invariant {
     about: |what| matches!(what, What::Granted { .. } | What::RunBegan { .. }),
     observe,
-    ..Invariant::named("S1_container_never_rebound", "a container serves one namespace, action and revision for life")
+    ..Invariant::named(
+        "S1_container_never_rebound",
+        "a container serves only the namespace, action and revision for which it was created",
+    )
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
