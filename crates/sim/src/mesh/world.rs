@@ -67,7 +67,7 @@ pub(crate) struct Host {
 struct Origin {
     host: usize,
     action: ActionId,
-    /// Accepted with a 202: the activation is asynchronous and is never cancelled.
+    /// Accepted with a 202: the activation is submitted as journaled. Cleared when its body is dropped.
     promised: bool,
     cancelled: bool,
 }
