@@ -69,6 +69,7 @@ clean_up() {
 
 # In the namespaces.
 at() { nsenter --target "$init" --all env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin HOME=/root "$@"; }
+embermesh() { at embermesh "$@"; }
 
 passed() { printf '%s  %s\n' "$(date +%T.%1N)" "$1"; }
 failed() {
@@ -87,17 +88,14 @@ soon() {
   passed "$what"
 }
 expect() { [ "$2" = "$3" ] && passed "$1" || failed "$1: '$2', not '$3'"; }
-says_yes() { [ "$(at curl --silent --output /dev/null --write-out '%{http_code}' "$api/$1")" = 200 ]; }
+says_yes() { [ "$(at curl --silent --insecure --output /dev/null --write-out '%{http_code}' "$api/$1")" = 200 ]; }
 ready() { says_yes readyz; }
+mesh_of_two() { [ "$(embermesh members | grep --count ' live ')" = 2 ]; }
 # An action whose answer tells in which container it ran.
-create_hello() {
-  at curl --silent --fail --output /dev/null -X PUT -H 'Content-Type: application/json' \
-    --data '{"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"memory": 128}}' \
-    "$api/api/v1/namespaces/_/actions/hello"
-}
+create_hello() { embermesh action create hello builtin:echo --memory 128 >/dev/null; }
 # When its process was started: the same answer is the same container.
 born() {
-  at embermesh --api "$api" invoke hello --output json | grep --only-matching '"started_at_us": *[0-9]*' | head -1
+  embermesh invoke hello --output json | grep --only-matching '"started_at_us": *[0-9]*' | head -1
 }
 
 # own_host BINARY: boots it, with that `embermesh` in /usr/local/bin.

@@ -25,6 +25,7 @@ fn commands_find_the_hosts_node_wherever_it_listens_and_do_not_guess_among_sever
     let host = hosts.host(1);
     start_another(host, 2, "");
     assert_eq!(host.json(&["status"])["node_id"], "n2");
+    expect_words(&host.fails(2, &["leave"]), &["--api 127.0.0.1:3002 for n2"]);
     start_another(host, 3, "");
     host.start_with("embermesh agent --api 10.9.0.1:0 --insecure");
     assert_eq!(host.json(&["status"])["node_id"], "host1", "the standard data folder decides");

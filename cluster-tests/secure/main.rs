@@ -2,15 +2,19 @@
 #![allow(clippy::unwrap_used)]
 
 mod capture;
+mod doctor;
 mod figures;
 mod joining;
 mod keys;
+mod kubernetes;
 mod load;
 mod maintenance;
+mod operating;
 mod strangers;
 #[allow(dead_code, unused_imports, reason = "each target uses its own part of it")]
 #[path = "../support/mod.rs"]
 mod support;
+mod troubles;
 
 use serde_json::Value;
 
@@ -23,6 +27,12 @@ fn secured(hosts: &[Host]) -> Value {
     hosts[1..].iter().for_each(|host| join(&hosts[0], host));
     all_live(hosts);
     made
+}
+
+/// Makes a mesh of the first `N` hosts, and returns them.
+fn members<const N: usize>(hosts: &Hosts) -> [&Host; N] {
+    secured(&hosts.all()[..N]);
+    std::array::from_fn(|index| &hosts.all()[index])
 }
 
 fn join(issuer: &Host, host: &Host) {

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Shows that the compose file's three nodes use one container of the host's Docker engine, and leaves nothing behind.
-#   deploy/build-image.sh && deploy/compose/try.sh
+# Shows that the three nodes form a secured mesh, share one container, and come back after a clean stop. Leaves nothing.
+#   deploy/build-image.sh && deploy/compose/try.sh      (as root)
 set -euo pipefail
 here="$(cd "$(dirname "$0")" && pwd)"
 EMBERMESH_DATA="$(mktemp --directory)"
@@ -14,24 +14,32 @@ trap '"$here/up.sh" down || true
   rm --recursive --force "$EMBERMESH_DATA"' EXIT
 
 "$here/up.sh"
-actions=/api/v1/namespaces/_/actions
-call() { curl --silent --show-error --fail --header 'content-type: application/json' "$@"; }
-call --request PUT --data '{"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"concurrency": 4}}' \
-  "http://127.0.0.1:$EMBERMESH_PORT1$actions/hello" >/dev/null
+fail() { echo "FAILED: $1" >&2; exit 1; }
+node() { docker ps --all --quiet --filter "name=$EMBERMESH_PROJECT.n$1"; }
+at() { docker exec "$(node "$1")" /embermesh --api "127.0.0.1:$((EMBERMESH_PORT1 + $1 - 1))" "${@:2}"; }
+soon() {
+  for _ in $(seq 100); do "$@" >/dev/null 2>&1 && return; sleep 0.2; done
+  fail "not in time: $*"
+}
+code="$(curl --silent --output /dev/null --write-out '%{http_code}' "http://127.0.0.1:$EMBERMESH_PORT2/mesh/v1/status")"
+[ "$code" = 401 ] || fail "a call without a key got $code"
+at 1 action create hello builtin:echo --concurrency 4
 containers=()
-for port in "$EMBERMESH_PORT1" "$EMBERMESH_PORT2" "$EMBERMESH_PORT3"; do
+for n in 1 2 3; do
   # Another node may take a second to hear of the action, and of the container.
-  for _ in $(seq 50); do
-    call "http://127.0.0.1:$port$actions/hello" >/dev/null 2>&1 && break
-    sleep 0.1
-  done
+  soon at $n action get hello
   sleep 1
-  answer="$(call --data '{}' "http://127.0.0.1:$port$actions/hello?blocking=true&result=true")"
-  containers+=("$(grep --only-matching '"container":"[^"]*"' <<<"$answer")")
+  containers+=("$(at $n invoke hello --result | grep --only-matching '"container": *"[^"]*"')")
 done
 running="$(docker ps --quiet "${ours[@]}" | wc --lines)"
 if [ "$(printf '%s\n' "${containers[@]}" | sort --unique | wc --lines)" != 1 ] || [ "$running" != 1 ]; then
-  echo "FAILED: answered by ${containers[*]}; $running containers on the engine" >&2
-  exit 1
+  fail "answered by ${containers[*]}; $running containers on the engine"
 fi
 echo "ok: one container of the host's engine has served all three nodes: ${containers[0]}"
+
+# At a shutdown the agents get SIGTERM and exit 0, after which `restart: on-failure` would leave them down.
+is_back() { [ "$(docker inspect --format '{{.RestartCount}}' "$(node "$1")")" -gt 0 ] && at "$1" invoke hello; }
+for n in 1 2 3; do kill -TERM "$(docker inspect --format '{{.State.Pid}}' "$(node $n)")"; done
+for n in 1 2 3; do soon is_back $n; done
+for n in 2 3; do soon at 1 status --node n$n; done
+echo 'ok: all three came back by themselves, as members'

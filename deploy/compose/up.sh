@@ -2,6 +2,7 @@
 # Starts the three nodes, waits until they form a mesh, and shows how to talk to them.
 #   EMBERMESH_DATA=DIR deploy/compose/up.sh        (an absolute path without spaces; default: ./embermesh-data)
 #   EMBERMESH_DATA=DIR deploy/compose/up.sh down   stops them
+#   deploy/compose/up.sh embermesh ARGS...         runs a command at n1
 set -euo pipefail
 here="$(cd "$(dirname "$0")" && pwd)"
 export EMBERMESH_DATA="${EMBERMESH_DATA:-$PWD/embermesh-data}"
@@ -12,22 +13,22 @@ if docker compose version > /dev/null 2>&1; then program='docker compose'; else 
 # Two words, or one.
 # shellcheck disable=SC2086
 compose() { $program --file "$here/docker-compose.yml" --project-name "${EMBERMESH_PROJECT:-embermesh}" "$@"; }
-if [ "${1:-}" = down ]; then
-  compose down
-  exit
-fi
+embermesh() { compose exec -T --env "EMBERMESH_API=127.0.0.1:${EMBERMESH_PORT1:-3233}" n1 /embermesh "$@"; }
+case "${1:-}" in
+  down) compose down --volumes; exit ;;
+  embermesh) "$@"; exit ;;
+esac
 mkdir -p "$EMBERMESH_DATA"/n1 "$EMBERMESH_DATA"/n2 "$EMBERMESH_DATA"/n3
 compose up --detach
 
-api="http://127.0.0.1:${EMBERMESH_PORT1:-3233}"
-for _ in $(seq 100); do
-  live="$(curl --silent --fail "$api/mesh/v1/members" | grep --only-matching '"state":"live"' | wc --lines || true)"
-  if [ "$live" = 3 ]; then
-    printf 'Three nodes are up. Try:\n  export EMBERMESH_API=%s\n  embermesh members\n' "$api"
+deadline=$((SECONDS + 60))
+while [ $SECONDS -lt $deadline ]; do
+  if [ "$(embermesh members 2>/dev/null | grep --count ' live ')" = 3 ]; then
+    printf 'Three nodes are up; the log of n1 has the first API key. Try:\n  %s embermesh members\n' "$0"
     printf 'Stop them with:\n  EMBERMESH_DATA=%s %s down\n' "$EMBERMESH_DATA" "$0"
     exit 0
   fi
   sleep 0.2
 done
-echo "the nodes do not see each other after 20 s; see: $program -f $here/docker-compose.yml -p ${EMBERMESH_PROJECT:-embermesh} logs" >&2
+echo "the nodes do not see each other after a minute; see: $program -f $here/docker-compose.yml -p ${EMBERMESH_PROJECT:-embermesh} logs" >&2
 exit 1

@@ -1,14 +1,21 @@
-# An agent on each machine that has the label `embermesh=node`, joined by DNS. Actions run on the machine's Docker
-# engine, through its socket; containers' socket folders are in the data folder, which is the host's.
+# A secured mesh with an agent on each labelled machine, on IPv4 or IPv6.
 #
-#   kubectl label node NAME embermesh=node && kubectl apply -f embermesh.yaml
+# EACH OF THESE MACHINES NEEDS DOCKER: actions run on its Docker engine, through the socket. containerd or CRI-O alone
+# will not do. The data folder is the machine's, too.
+#
+#   kubectl label node A embermesh=first      # exactly one machine: it makes the mesh
+#   kubectl label node B C embermesh=node
+#   kubectl apply -f embermesh.yaml
+#   kubectl -n embermesh logs daemonset/first      # shows the first API key
+#   kubectl -n embermesh exec daemonset/first -- /embermesh token create --uses 2 --quiet |
+#     kubectl -n embermesh create secret generic invite --from-file=token=/dev/stdin
+#
+# To replace the open mesh of an older manifest, first run `kubectl -n embermesh delete daemonset embermesh`: its pods
+# hold the data folders. Once all nodes have joined, run `/embermesh trust seal` in the first pod.
 #
 # Images that actions name (kind `blackbox`) serve on a bridge of the machine's Docker engine, which not every pod
 # network reaches: where it doesn't, their starts fail with `did not accept connections`. Own runtimes don't need it.
-# With `hostNetwork: true` they work everywhere; the network policy then no longer protects the agents, a firewall has
-# to.
-#
-# Nobody authenticates yet: the network policy lets only this namespace reach the agents. Keep it that way.
+# With `hostNetwork: true` they work everywhere.
 apiVersion: v1
 kind: Namespace
 metadata: { name: embermesh }
@@ -25,6 +32,17 @@ spec:
     - { name: grpc, port: 7411, protocol: TCP }
     - { name: gossip, port: 7411, protocol: UDP }
 ---
+# The agent that redeems tokens.
+apiVersion: v1
+kind: Service
+metadata: { name: first, namespace: embermesh }
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { app: embermesh, role: first }
+  ports:
+    - { name: grpc, port: 7411, protocol: TCP }
+---
 # For users: only agents that are ready (not draining) get calls.
 apiVersion: v1
 kind: Service
@@ -32,7 +50,7 @@ metadata: { name: api, namespace: embermesh }
 spec:
   selector: { app: embermesh }
   ports:
-    - { name: http, port: 3233 }
+    - { name: https, port: 3233 }
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -42,56 +60,72 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - from: [{ podSelector: {} }]
+    # The API demands TLS and a key.
+    - ports: [{ port: 3233 }]
 ---
-apiVersion: apps/v1
-kind: DaemonSet
-metadata: { name: embermesh, namespace: embermesh }
-spec:
-  selector: { matchLabels: { app: embermesh } }
-  updateStrategy: { type: RollingUpdate, rollingUpdate: { maxUnavailable: 1 } }
-  template:
-    metadata: { labels: { app: embermesh } }
+apiVersion: v1
+kind: List
+items:
+  - apiVersion: apps/v1
+    kind: DaemonSet
+    metadata: { name: first, namespace: embermesh }
     spec:
-      nodeSelector: { embermesh: node }
-      # With `hostNetwork: true`, too, the service's name is known to the cluster's DNS alone.
-      dnsPolicy: ClusterFirstWithHostNet
-      # Longer than the agent waits for runs to end (protocol.drain_deadline).
-      terminationGracePeriodSeconds: 90
-      containers:
-        - name: agent
-          image: embermesh:latest
-          imagePullPolicy: IfNotPresent
-          args:
-            - agent
-            - --node-id=$(NODE)
-            - --cluster=kubernetes
-            - --data-dir=/var/lib/embermesh
-            - --engine=docker
-            - --mesh=$(POD_IP):7411
-            - --api=$(POD_IP):3233
-            - --join=mesh.embermesh.svc.cluster.local:7411
-            - --memory=4GiB
-            - --insecure
-          env:
-            # A node id has at most 32 of a-z, 0-9 and `-`: where machines' names are longer or have dots, the
-            # agent says so and exits 2; give ids by other means there.
-            - { name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
-            - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
-          ports:
-            - { name: mesh, containerPort: 7411 }
-            - { name: api, containerPort: 3233 }
-          # Up to an hour: the first start after a crash of an older version walks its whole store.
-          startupProbe: { httpGet: { path: /livez, port: 3233 }, periodSeconds: 2, failureThreshold: 1800 }
-          readinessProbe: { httpGet: { path: /readyz, port: 3233 }, periodSeconds: 2 }
-          livenessProbe: { httpGet: { path: /livez, port: 3233 }, periodSeconds: 10, failureThreshold: 6 }
-          resources: { requests: { cpu: 100m, memory: 128Mi } }
-          volumeMounts:
-            - { name: data, mountPath: /var/lib/embermesh }
-            - { name: locks, mountPath: /run/embermesh }
-            - { name: engine, mountPath: /var/run/docker.sock }
-      volumes:
-        # The same path inside and outside: the engine mounts from there.
-        - { name: data, hostPath: { path: /var/lib/embermesh, type: DirectoryOrCreate } }
-        # Where agents of one machine lock each other out, of this cluster and of others.
-        - { name: locks, hostPath: { path: /run/embermesh, type: DirectoryOrCreate } }
-        - { name: engine, hostPath: { path: /var/run/docker.sock, type: Socket } }
+      selector: { matchLabels: { app: embermesh, role: first } }
+      template:
+        metadata: { labels: { app: embermesh, role: first } }
+        spec:
+          nodeSelector: { embermesh: first }
+          <<: &pod
+            # With `hostNetwork: true`, too, only the cluster's DNS knows the services.
+            dnsPolicy: ClusterFirstWithHostNet
+            # Longer than the agent waits for runs to end (protocol.drain_deadline).
+            terminationGracePeriodSeconds: 90
+            volumes:
+              # The same path inside and outside: the engine mounts from there.
+              - { name: data, hostPath: { path: /var/lib/embermesh, type: DirectoryOrCreate } }
+              # The machine's agents lock each other out here, and commands find them here.
+              - { name: locks, hostPath: { path: /run/embermesh, type: DirectoryOrCreate } }
+              - { name: engine, hostPath: { path: /var/run/docker.sock, type: Socket } }
+              - { name: invite, secret: { secretName: invite, optional: true } }
+          containers:
+            # The agent finds the pod's address by itself, in either family.
+            - args: [init, --foreground]
+              <<: &agent
+                name: agent
+                image: embermesh:latest
+                imagePullPolicy: IfNotPresent
+                env:
+                  # Remove this where machines' names have dots or over 32 characters. A node then keeps the name of
+                  # its first pod.
+                  - { name: EMBERMESH_NODE_ID, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+                  - { name: EMBERMESH_NODE_CLUSTER, value: kubernetes }
+                  - { name: EMBERMESH_JOIN, value: mesh.embermesh.svc.cluster.local }
+                  - { name: EMBERMESH_ENGINE_KIND, value: docker }
+                  - { name: EMBERMESH_ENGINE_MEMORY, value: 4GiB }
+                ports:
+                  - { name: mesh, containerPort: 7411 }
+                  - { name: api, containerPort: 3233 }
+                # Up to an hour: a node may wait for its token, or check its whole store.
+                startupProbe:
+                  { httpGet: &live { path: /livez, port: api, scheme: HTTPS }, periodSeconds: 2, failureThreshold: 1800 }
+                livenessProbe: { httpGet: *live, periodSeconds: 10, failureThreshold: 6 }
+                readinessProbe: { httpGet: { path: /readyz, port: api, scheme: HTTPS }, periodSeconds: 2 }
+                resources: { requests: { cpu: 100m, memory: 128Mi } }
+                volumeMounts:
+                  - { name: data, mountPath: /var/lib/embermesh }
+                  - { name: locks, mountPath: /run/embermesh }
+                  - { name: engine, mountPath: /var/run/docker.sock }
+                  - { name: invite, mountPath: /invite, readOnly: true }
+  - apiVersion: apps/v1
+    kind: DaemonSet
+    metadata: { name: members, namespace: embermesh }
+    spec:
+      selector: { matchLabels: { app: embermesh, role: member } }
+      template:
+        metadata: { labels: { app: embermesh, role: member } }
+        spec:
+          nodeSelector: { embermesh: node }
+          <<: *pod
+          containers:
+            - args: [join, first.embermesh.svc.cluster.local, --foreground, --token-file=/invite/token, --wait=1h]
+              <<: *agent

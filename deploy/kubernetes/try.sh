@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the DaemonSet's pod without Kubernetes: by podman, in a host of its own, whose Docker runs the actions. A second
-# node, outside of any pod, stands for the rest of the mesh.
+# Runs the pod of the DaemonSet `first` without Kubernetes: by podman, in a host of its own, whose Docker runs the
+# actions. A second node, outside of any pod, stands for the rest of the mesh.
 #   deploy/kubernetes/try.sh [BINARY]      (as root; default: target/release/embermesh)
 # Needs Debian's packages `podman`, `catatonit` and `python3-yaml` as well.
 here="$(cd "$(dirname "$0")" && pwd)"
@@ -23,40 +23,37 @@ tar --create --dereference --absolute-names --transform "s|^$binary\$|/embermesh
   podman import --quiet --change 'ENTRYPOINT ["/embermesh"]' - embermesh:latest >/dev/null
 passed "$(podman --version) has the image"
 
-# What Kubernetes would fill in: the machine's name, the pod's address, these in `args`, and the service's name.
+# What Kubernetes would fill in: the machine's name, and the service's name.
 pod_at() {
-  api="http://$1:3233"
+  api="https://$1:3233" pod="${1##*.}"
   /usr/bin/python3 - "$here/embermesh.yaml" "$1" >"$host/root/pod.yaml" <<'PYTHON'
-import re, sys, yaml
+import sys, yaml
 manifest, ip = sys.argv[1:]
-template = next(d for d in yaml.safe_load_all(open(manifest)) if d["kind"] == "DaemonSet")["spec"]["template"]
+template = next(d for d in yaml.safe_load_all(open(manifest)) if d["kind"] == "List")["items"][0]["spec"]["template"]
 spec = template["spec"]
 del spec["nodeSelector"]
 spec["hostAliases"] = [{"ip": "10.88.0.1", "hostnames": ["mesh.embermesh.svc.cluster.local"]}]
-known = {"spec.nodeName": "machine-1", "status.podIP": ip}
+spec["volumes"] = [volume for volume in spec["volumes"] if volume["name"] != "invite"]
 for container in spec["containers"]:
     # Asked from here instead: podman would look for curl in the image.
-    del container["readinessProbe"], container["livenessProbe"]
+    del container["startupProbe"], container["readinessProbe"], container["livenessProbe"]
     # Podman would take them on the machine as well.
     del container["ports"]
-    for variable in container["env"]:
-        variable["value"] = known[variable.pop("valueFrom")["fieldRef"]["fieldPath"]]
-    values = {variable["name"]: variable["value"] for variable in container["env"]}
-    container["args"] = [re.sub(r"\$\((\w+)\)", lambda name: values[name[1]], arg) for arg in container["args"]]
+    container["env"] = [{"name": it["name"], "value": it.get("value", "machine-1")} for it in container["env"]]
+    container["volumeMounts"] = [mount for mount in container["volumeMounts"] if mount["name"] != "invite"]
 metadata = {**template["metadata"], "name": "embermesh-" + ip.split(".")[-1]}
 yaml.safe_dump({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}, sys.stdout)
 PYTHON
   podman play kube --network podman --ip "$1" /root/pod.yaml >/dev/null || failed 'podman does not play it'
 }
-live() { at embermesh --api "$api" members --output json | grep --only-matching '"state": *"live"' | wc -l; }
-mesh_of_two() { [ "$(live)" = 2 ]; }
+embermesh() { podman exec "embermesh-$pod-agent" /embermesh "$@"; }
 
 pod_at 10.88.0.7
 soon 20 'the pod is ready' ready
 says_yes livez || failed 'it does not say that it lives'
-at systemd-run --quiet --unit peer embermesh agent --node-id peer --cluster kubernetes --data-dir /var/lib/peer \
-  --mesh 10.88.0.1:7411 --api 10.88.0.1:3233 --memory 128MiB --insecure
-soon 20 'it joins by the name of the service' mesh_of_two
+at embermesh join 10.88.0.7 "$(embermesh token create --quiet)" --node-id peer --data-dir /var/lib/peer \
+  --memory 128MiB >/dev/null || failed 'join'
+soon 20 'a second node joins' mesh_of_two
 create_hello
 first="$(born)"
 [ -n "$first" ] || failed 'no answer from an action'

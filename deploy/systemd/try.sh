@@ -8,20 +8,24 @@ property() { at systemctl show --property "$1" --value embermesh; }
 started_again() { [ "$(property NRestarts)" -gt "$restarts" ] && [ "$(property ActiveState)" = active ]; }
 
 own_host "$(realpath "${1:-$here/../../target/release/embermesh}")"
-# As deploy/README.md has it.
-install -m 644 "$here/embermesh.service" "$host/etc/systemd/system/"
-mkdir "$host/etc/embermesh"
-printf '[node]\nid = "n1"\n[engine]\nkind = "docker"\nmemory = "1GiB"\n' >"$host/etc/embermesh/embermesh.toml"
-at systemctl daemon-reload
+at ip link set lo up
+at systemctl enable --quiet --now docker
+at embermesh init --node-id n1 --engine docker --memory 1GiB >/dev/null || failed 'init'
 at systemd-analyze verify /etc/systemd/system/embermesh.service || failed 'systemd-analyze verify'
 passed 'systemd-analyze verify finds nothing'
-at systemctl enable --quiet docker embermesh
-at systemctl start docker embermesh || failed "it does not start"
 ready || failed 'started, and not ready'
-passed "it is ready once \`systemctl start\` returns: $(property StatusText)"
+passed "it is ready once \`init\` returns: $(property StatusText)"
 create_hello
 first="$(born)"
 [ -n "$first" ] || failed 'no answer from an action'
+
+at embermesh join 127.0.0.1 "$(at embermesh token create --quiet)" --node-id n2 --data-dir '/var/lib/node $2 100%' \
+  --mesh 127.0.0.1:7412 --api 127.0.0.1:3234 --memory 128MiB >/dev/null || failed 'join'
+soon 20 'a second node joins, as a service of its own' mesh_of_two
+at systemctl stop embermesh embermesh-embermesh-n2
+at systemctl start multi-user.target
+soon 20 'the target of a boot starts both' mesh_of_two
+at systemctl disable --quiet --now embermesh-embermesh-n2
 
 at systemctl restart embermesh
 expect 'a restart keeps the warm container' "$(born)" "$first"
@@ -59,7 +63,7 @@ at systemctl stop embermesh
 expect 'so it is without privileges, with docker alone' "$(property Result) $(property ExecMainStatus)" 'success 0'
 at systemctl revert embermesh 2>/dev/null
 
-sed -i 's/docker/process/' "$host/etc/embermesh/embermesh.toml"
+sed -i 's/"docker"/"process"/' "$host/var/lib/embermesh/agent.toml"
 at systemctl start embermesh
 [ -n "$(born)" ] || failed 'no answer from an action of the process engine'
 at systemctl stop embermesh
@@ -67,6 +71,6 @@ expect 'so it is with the process engine' "$(property Result) $(property ExecMai
 # What is left is the one that Docker keeps.
 expect 'whose containers end' "$(at pgrep --count embermesh || true)" 1
 
-sed -i 's/n1/N 1/' "$host/etc/embermesh/embermesh.toml"
+sed -i 's/n1/N 1/' "$host/var/lib/embermesh/agent.toml"
 at systemctl start embermesh 2>/dev/null && failed 'it starts with a wrong configuration'
 expect 'a wrong configuration is not tried again' "$(property ActiveState) $(property ExecMainStatus)" 'failed 2'

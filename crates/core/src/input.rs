@@ -63,6 +63,8 @@ pub enum Input {
         deadline_us: Micros,
         force: bool,
     },
+    /// An operator ends a drain. Ignored while the process stops.
+    UndrainRequested,
     /// A fast drain. Journaled activations that have not started are left to the node's next epoch. At the deadline,
     /// the remainder is killed.
     StopRequested {

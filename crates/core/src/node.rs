@@ -340,6 +340,7 @@ impl Node {
             Input::VetoRequested { container, round, hold_us } => self.handle_veto_request(container, round, hold_us),
             Input::ReleaseRequested { owner, fence } => self.release_held(&owner, fence),
             Input::DrainRequested { deadline_us, force } => self.handle_drain(deadline_us, force),
+            Input::UndrainRequested => self.handle_undrain(),
             Input::StopRequested { deadline_us } => self.handle_stop(deadline_us),
             Input::HandOverRequested { deadline_us } => self.handle_hand_over(deadline_us),
             Input::ActionChanged { spec } => {

@@ -503,6 +503,7 @@ pub enum Event {
     },
     Draining,
     Drained,
+    Undrained,
 }
 
 /// How a round ended.

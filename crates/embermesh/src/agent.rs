@@ -25,11 +25,11 @@ use crate::log;
 use crate::open_store::open_store;
 use crate::output::with_causes;
 use crate::signals::StopSignals;
-use crate::{host_node, service, settings};
+use crate::{host_node, interfaces, service, settings};
 
 /// Exit code for an invalid command line or configuration.
 const USAGE: u8 = 2;
-const OWN_PROGRAM: &str = "/proc/self/exe";
+pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
 /// Exit code when another agent has this node's id, whether it was already running or started later.
 const REPLACED: u8 = 4;
 const NOT_REGISTERED: &str = "the node can't register on this host: check for space in /run and the temporary folder";
@@ -99,6 +99,7 @@ async fn serve(config: NodeConfig, args: &AgentArgs) -> anyhow::Result<ExitCode>
         node = %node.id(), epoch = node.epoch().0, mesh = %node.mesh_addr(), api = %node.api_addr(),
         "the node is up"
     );
+    embermesh_node::links::monitor(&node);
     service::ready(&node);
     let why = tokio::select! {
         () = service::watchdog(node.clone()) => None,
@@ -140,6 +141,13 @@ async fn stdin_closes(watched: bool) {
 }
 
 async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node, Registration)> {
+    for ip in [config.listen.mesh.ip(), config.listen.api.ip()] {
+        anyhow::ensure!(
+            interfaces::is_own(ip),
+            "{ip} is not an address of this host: bring its interface up, or give another with --mesh and --api. If \
+             the host has a new address, repeat `init` or `join`"
+        );
+    }
     // Hold both reservations at once, so that the ports differ.
     let ports = [&mut config.listen.api, &mut config.listen.mesh].map(|address| {
         let port = chosen_port(*address);

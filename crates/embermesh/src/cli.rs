@@ -6,6 +6,7 @@ pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod chaos;
 pub(crate) mod key;
+mod node;
 pub(crate) mod package;
 mod pairs;
 pub(crate) mod trust;
@@ -23,6 +24,7 @@ pub(crate) use action::{ActionCommand, ActivationCommand, InvokeArgs};
 pub(crate) use agent::{AgentArgs, DemoArgs, LaunchArgs, LogFormat};
 pub(crate) use backup::{ExportArgs, ImportArgs};
 pub(crate) use chaos::{ChaosCommand, ChaosRunArgs, CheckArgs, Fault, InjectArgs};
+pub(crate) use node::{DoctorArgs, NodesArgs};
 
 const EXAMPLES: &str = "\
 Start a node, then talk to it from another terminal:
@@ -159,7 +161,10 @@ pub(crate) enum OperatorCommand {
     Activation(ActivationCommand),
 
     /// Show whether the node is ready, what it holds and what it has done
-    Status,
+    Status(NodesArgs),
+
+    /// Check ports, clocks, engine, rights, MTU and disk, and show the mend for what is wrong
+    Doctor(DoctorArgs),
 
     /// List the nodes that this one knows
     Members,
@@ -206,11 +211,24 @@ pub(crate) enum OperatorCommand {
     /// Empty the node: refuse new work, finish accepted activations, then remove all containers
     Drain(DrainArgs),
 
+    /// Put a drained node back into service, or call off a leave that still waits
+    Undrain(NodesArgs),
+
     /// Take the node out of the mesh and end its agent, once all activations that it accepted have ended
     Leave {
         /// Leave at once: accepted activations that have not ended stay in the data folder
         #[arg(long)]
         force: bool,
+
+        #[command(flatten)]
+        nodes: NodesArgs,
+    },
+
+    /// Remove a dead node from the members of all nodes; it may come back
+    Forget {
+        /// The node's id, as `embermesh members` lists it
+        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        node: String,
     },
 
     /// Inject faults and check how a mesh handles them
@@ -247,6 +265,9 @@ pub(crate) struct ContainersArgs {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:\n  embermesh watch\n  embermesh watch -o json --count 10")]
 pub(crate) struct WatchArgs {
+    #[command(flatten)]
+    pub(crate) nodes: NodesArgs,
+
     /// Stop after so many events
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: Option<u64>,
@@ -293,6 +314,9 @@ Examples:
   embermesh drain --deadline 2m
   embermesh drain --deadline 30s --force")]
 pub(crate) struct DrainArgs {
+    #[command(flatten)]
+    pub(crate) nodes: NodesArgs,
+
     /// How long to wait for runs to end, e.g. 2m [default: what the node is configured with]
     #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     pub(crate) deadline: Option<Duration>,

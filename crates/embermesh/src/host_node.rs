@@ -12,7 +12,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node at the default address, else the only node, else the one in the standard data folder. `None` means that the
 /// command should try the default address.
-pub(crate) fn find() -> Result<Option<LocalNode>, String> {
+pub(crate) fn find(takes_node_out: bool) -> Result<Option<LocalNode>, String> {
     let (mut nodes, default_api) = (local_nodes::running(), ListenSection::default().api);
     if let Some(node) = nodes.iter().find(|node| node.api == default_api) {
         return Ok(Some(node.clone()));
@@ -21,12 +21,13 @@ pub(crate) fn find() -> Result<Option<LocalNode>, String> {
     if nodes.is_empty() || TcpStream::connect_timeout(&default_api, CONNECT_TIMEOUT).is_ok() {
         return Ok(None);
     }
-    if nodes.len() == 1 {
+    // A repeated `leave` must not hit the last of several nodes on loopback.
+    if nodes.len() == 1 && !(takes_node_out && nodes[0].mesh.ip().is_loopback()) {
         return Ok(nodes.pop());
     }
     host::standard_data_dir().and_then(|folder| local_nodes::running_on(&folder)).map(Some).ok_or_else(|| {
         let choices: Vec<_> = nodes.iter().map(|node| format!("--api {} for {}", node.api, node.node_id)).collect();
-        format!("several nodes run on this host: give {}", choices.join(", "))
+        format!("it is not clear which node of this host is meant: give {}", choices.join(", "))
     })
 }
 

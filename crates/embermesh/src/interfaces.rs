@@ -24,7 +24,7 @@ pub(crate) fn external() -> Vec<Interface> {
                 (_, Some(v6)) if !v6.ip().is_unicast_link_local() => v6.ip().into(),
                 _ => return None,
             };
-            (!ip.is_loopback()).then_some(Interface { name: found.interface_name, ip })
+            (!ip.is_loopback() && !is_temporary(ip)).then_some(Interface { name: found.interface_name, ip })
         })
         .collect();
     all.sort_by_cached_key(|interface| (!has_default_route(interface), interface.is_dockers(), interface.ip.is_ipv6()));
@@ -47,7 +47,22 @@ pub(crate) fn towards(peer: &str) -> anyhow::Result<IpAddr> {
         socket.connect(&address.into()).ok()?;
         socket.local_addr().ok()?.as_socket()
     });
-    Ok(source.with_context(|| format!("this host has no route to {peer}: check the address and `ip route`"))?.ip())
+    let source =
+        source.with_context(|| format!("this host has no route to {peer}: check the address and `ip route`"))?.ip();
+    if !is_temporary(source) {
+        return Ok(source);
+    }
+    let subnet = |ip: IpAddr| if let IpAddr::V6(ip) = ip { Some(ip.to_bits() >> 64) } else { None };
+    Ok(external().into_iter().map(|stable| stable.ip).find(|ip| subnet(*ip) == subnet(source)).unwrap_or(source))
+}
+
+/// Whether `ip` is an IPv6 privacy address, which does not survive a reboot.
+fn is_temporary(ip: IpAddr) -> bool {
+    const IFA_F_TEMPORARY: u32 = 1;
+    let IpAddr::V6(ip) = ip else { return false };
+    let (all, hex) = (fs::read_to_string("/proc/net/if_inet6").unwrap_or_default(), format!("{:032x}", ip.to_bits()));
+    let flags = all.lines().find_map(|line| line.strip_prefix(&hex)?.split_whitespace().nth(3));
+    flags.and_then(|flags| u32::from_str_radix(flags, 16).ok()).is_some_and(|flags| flags & IFA_F_TEMPORARY != 0)
 }
 
 /// Whether a node on this host can listen at `ip`.

@@ -29,10 +29,13 @@ pub(crate) fn configure(args: &LaunchArgs, peer: Option<&str>) -> anyhow::Result
     let is_saved = settings::saved_file(&settings::resolve(&args)?.node.data_dir).exists();
     let mut ports = [MESH_PORT, API_PORT];
     let mut config = settings::resolve_from(&args, |base| {
-        for (address, port) in [&mut base.listen.mesh, &mut base.listen.api].into_iter().zip(&mut ports) {
+        // An API at the address of the mesh port moves with it.
+        let api_follows = base.listen.api.ip() == base.listen.mesh.ip() && !base.listen.api.ip().is_loopback();
+        ports = [base.listen.mesh.port(), base.listen.api.port()];
+        for (address, follows) in [(&mut base.listen.mesh, false), (&mut base.listen.api, api_follows)] {
             // A pod, or a host that has moved, no longer has its saved address.
-            if !is_saved || !interfaces::is_own(address.ip()) {
-                (*port, *address) = (address.port(), UNSET);
+            if follows || !is_saved || !interfaces::is_own(address.ip()) {
+                *address = UNSET;
             }
         }
     })?;

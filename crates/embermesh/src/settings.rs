@@ -12,6 +12,9 @@ use toml::{Table, Value};
 
 use crate::cli::AgentArgs;
 
+/// The settings of the node in the system's data folder, as long as it has no saved ones.
+const SYSTEM_FILE: &str = "/etc/embermesh/embermesh.toml";
+
 /// The file in which `init` and `join` save the node's settings.
 pub(crate) fn saved_file(data_dir: &Path) -> PathBuf {
     data_dir.join("agent.toml")
@@ -32,10 +35,11 @@ pub(crate) fn resolve_from(args: &AgentArgs, adjust: impl FnOnce(&mut NodeConfig
         Some(owner) => (base.node.id, base.node.cluster) = owner,
         None => base.node.id = host::node_id(),
     }
-    let saved = saved_file(&folder);
-    if saved.exists() {
-        base = base.overlay(Some(&saved), std::iter::empty())?;
+    let system = (folder == Path::new(host::SYSTEM_DATA_DIR)).then(|| PathBuf::from(SYSTEM_FILE));
+    if let Some(file) = std::iter::once(saved_file(&folder)).chain(system).find(|file| file.exists()) {
+        base = base.overlay(Some(&file), std::iter::empty())?;
     }
+    base.node.data_dir = folder;
     adjust(&mut base);
     given_over(&base, args)
 }

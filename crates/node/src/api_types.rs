@@ -186,6 +186,12 @@ pub struct Status {
     pub peers_live: u32,
     /// Seeds given with `--join` that have not answered yet.
     pub joining: Vec<String>,
+    /// Wrong `--join` addresses, and ports that are closed between this node and others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<Problem>,
+    /// Why the last `leave` was given up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leave_failed: Option<String>,
     pub containers: u32,
     pub memory_mb: u64,
     pub memory_used_mb: u64,
@@ -223,6 +229,44 @@ pub struct Served {
     pub intents_committed: u64,
     pub intents_vetoed: u64,
     pub intents_cancelled: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    pub found: String,
+    pub mend: String,
+}
+
+impl std::fmt::Display for Problem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", self.found, self.mend)
+    }
+}
+
+/// `GET /mesh/v1/links`: fresh probes of up to 64 live peers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkChecks {
+    pub links: Vec<LinkCheck>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkCheck {
+    pub node_id: String,
+    pub mesh_addr: std::net::SocketAddr,
+    /// Why a new connection got no answer.
+    pub error: Option<String>,
+    /// The peer's clock minus this node's. `None` after an error, and for an older peer.
+    pub clock_offset_ms: Option<i64>,
+    /// Whether full-sized packets pass in both directions. `None` in the same cases.
+    pub large_packets: Option<bool>,
+}
+
+/// Answer to `POST /mesh/v1/nodes/{node}/forget`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Forgotten {
+    pub node_id: String,
+    /// One for each live peer that may still list the node.
+    pub errors: Vec<String>,
 }
 
 /// Body of `POST /mesh/v1/drain`.

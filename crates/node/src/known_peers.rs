@@ -1,7 +1,7 @@
 //! Saves peer addresses in the data folder, so that a restarted node finds its mesh even if no seed responds. A node
 //! that leaves the mesh deletes them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
@@ -23,12 +23,17 @@ impl Node {
     /// Keeps the file up to date until the node stops. A write in progress is completed first.
     pub(crate) async fn keep_peers(self) {
         let mut kept = kept_peers(&self.data_dir());
+        let mut members = BTreeMap::new();
         loop {
             tokio::select! {
                 () = tokio::time::sleep(LOOK_EVERY) => {}
                 () = self.stopped() => return,
             }
-            let chosen = choose(self.id(), &self.peers().live_addresses(), &kept);
+            let current = self.peers().all().into_iter().map(|(id, peer)| (id, peer.mesh)).collect();
+            let mut forgotten = std::mem::replace(&mut members, current);
+            forgotten.retain(|id, _| !members.contains_key(id));
+            let before: Vec<_> = kept.iter().copied().filter(|at| !forgotten.values().any(|gone| gone == at)).collect();
+            let chosen = choose(self.id(), &self.peers().live_addresses(), &before);
             if BTreeSet::from_iter(&chosen) == BTreeSet::from_iter(&kept) {
                 continue;
             }

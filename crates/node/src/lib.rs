@@ -53,6 +53,7 @@ pub mod invocation;
 mod invoke;
 pub mod json;
 mod known_peers;
+pub mod links;
 mod local_containers;
 pub mod local_nodes;
 mod logbook;

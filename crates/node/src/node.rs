@@ -36,10 +36,12 @@ use crate::gossip::{Datagrams, Gossip, GossipConfig, GossipError};
 use crate::gossip_state::Publisher;
 use crate::history::{HistoryError, HistoryFile, HistorySink};
 use crate::known_peers::{is_alone, kept_peers};
+use crate::links::Links;
 use crate::local_containers::OwnedTable;
 use crate::logbook::LogBook;
 use crate::metrics::Metrics;
 use crate::net::Net;
+use crate::operate::departure::Departure;
 use crate::peers::{About, Peers};
 use crate::records::RecordTurns;
 use crate::registry::{Registry, RegistryLimits};
@@ -95,6 +97,8 @@ struct Inner {
     peers: Arc<Peers>,
     trust: Option<Arc<Trust>>,
     authenticator: Option<Arc<Authenticator>>,
+    links: Links,
+    departure: Departure,
     gossip: OnceLock<Gossip>,
     logbook: Arc<LogBook>,
     owned: OwnedTable,
@@ -269,6 +273,8 @@ impl Node {
             peers,
             trust,
             authenticator,
+            links: Links::new(config.listen.advertised(), config.gossip.interval),
+            departure: Departure::default(),
             gossip: OnceLock::new(),
             logbook: Arc::new(LogBook::new(config.limits.timeout_max)),
             owned: OwnedTable::default(),
@@ -420,8 +426,9 @@ impl Node {
     }
 
     async fn wind_up(&self) {
-        self.0.journal.promise_no_more();
+        // In this order, so that a concurrent `undrain` can't reopen the journal.
         self.0.stopping.store(true, Ordering::Relaxed);
+        self.0.journal.promise_no_more();
         if let Some(faults) = &self.0.faults {
             // Injected faults must not delay the shutdown.
             faults.heal();
@@ -665,6 +672,14 @@ impl Node {
 
     pub(crate) fn peers(&self) -> &Peers {
         &self.0.peers
+    }
+
+    pub(crate) fn links(&self) -> &Links {
+        &self.0.links
+    }
+
+    pub(crate) fn departure(&self) -> &Departure {
+        &self.0.departure
     }
 
     pub(crate) fn logbook(&self) -> &Arc<LogBook> {

@@ -1,5 +1,10 @@
 //! Operator commands: intents, vetoes, releases, drain and leave. The core receives them as ordinary inputs.
 
+pub(crate) mod departure;
+mod events;
+pub(crate) mod remote;
+pub(crate) mod service;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +19,7 @@ use tokio::time::timeout;
 
 use crate::api_types;
 use crate::faults::{Faults, LinkFault};
-use crate::node::{Leaving, Node};
+use crate::node::Node;
 use crate::status::{end_words, kind_name, veto_views};
 use crate::store::{ActivationFilter, ActivationRecord, ActivationSummary, StoreError};
 
@@ -241,6 +246,9 @@ impl Node {
         let deadline = deadline.unwrap_or(self.config().protocol.drain_deadline);
         let deadline_us = u64::try_from(deadline.as_micros()).unwrap_or(u64::MAX);
         match self.drained_by(Input::DrainRequested { deadline_us, force }, deadline).await {
+            Some(_) if !self.driver().look(|core| core.draining()) => {
+                Err(OperatorError::Conflict(format!("`undrain` ended the drain: node {} serves again", self.id())))
+            }
             Some(end) => Ok(api_types::DrainOutcome {
                 drained: end.is_empty(),
                 left: end.containers.iter().map(|n| self.container_id(*n).to_string()).collect(),
@@ -285,23 +293,7 @@ impl Node {
     /// Asks the process to drain, leave the mesh and exit. Without `force`, the node first finishes its pending
     /// activations and transfers its code and records to peers. Returns immediately.
     pub fn leave(&self, force: bool) {
-        self.journal().promise_no_more();
-        if force {
-            return self.go(Leaving::Asked);
-        }
-        let node = self.clone();
-        self.track(async move {
-            let ready = async {
-                node.leave_pairs().await;
-                node.journal().emptied().await;
-                node.hand_code_over().await;
-                node.hand_records_over().await;
-            };
-            tokio::select! {
-                () = ready => node.go(Leaving::Asked),
-                () = node.stopped() => {}
-            }
-        });
+        self.departure().begin(self, force);
     }
 
     /// This node's record of an activation. Waits for a record that is about to be stored, since the client may already

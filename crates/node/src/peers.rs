@@ -159,6 +159,17 @@ impl Peers {
         self.lock().get(id).map(|p| p.run_batcher.clone())
     }
 
+    /// A new connection, apart from the one that carries runs.
+    pub(crate) fn dial(&self, to: SocketAddr, expected: Option<&NodeId>) -> Channel {
+        Channel::new(self.dialer.to(expected), to, self.cluster.clone())
+    }
+
+    /// Removes a peer unless it is live. Returns whether it was removed.
+    pub(crate) fn forget(&self, id: &NodeId) -> bool {
+        let mut table = self.lock();
+        table.get(id).is_some_and(|peer| !peer.live) && table.remove(id).is_some()
+    }
+
     pub(crate) fn epoch(&self, id: &NodeId) -> Option<Epoch> {
         self.lock().get(id).map(|p| p.epoch)
     }

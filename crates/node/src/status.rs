@@ -156,6 +156,8 @@ impl Node {
             fault_injection: self.faults().is_some(),
             peers_live: u32::try_from(peers_live).unwrap_or(u32::MAX),
             joining,
+            problems: self.links().problems(self),
+            leave_failed: self.departure().failure(),
             containers: u32::try_from(containers).unwrap_or(u32::MAX),
             memory_mb: self.memory_mb(),
             memory_used_mb,
@@ -347,6 +349,7 @@ impl Node {
             }
             Event::Draining => view.kind = "draining".to_owned(),
             Event::Drained => view.kind = "drained".to_owned(),
+            Event::Undrained => view.kind = "undrained".to_owned(),
             // `event_view` handles container events.
             _ => view.kind = "other".to_owned(),
         }

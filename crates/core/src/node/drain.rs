@@ -60,6 +60,16 @@ impl Node {
         }
     }
 
+    /// Containers that have begun to retire still end. A drain that has not ended reports what is left.
+    pub(super) fn handle_undrain(&mut self) {
+        let Some(drain) = self.drain.as_ref().filter(|drain| matches!(drain.way, Way::Drain { .. })) else { return };
+        if !drain.ended {
+            self.end_drain(self.left());
+        }
+        self.drain = None;
+        self.note(Event::Undrained);
+    }
+
     pub(super) fn handle_stop(&mut self, deadline_us: Micros) {
         self.drain_to(deadline_us, Way::Stop);
     }

@@ -135,7 +135,8 @@ impl ClientError {
     pub(crate) fn hint(&self) -> Option<String> {
         match self {
             Self::Connect { base, .. } => Some(format!(
-                "is an agent running at {base}? start one with `embermesh agent`, or set --api / EMBERMESH_API"
+                "is an agent running at {base}? start one with `embermesh agent`, or set --api / EMBERMESH_API; \
+                 a node that root started is found only with sudo"
             )),
             Self::Tls { is_untrusted: true, .. } => Some(
                 "set --ca / EMBERMESH_CA to the pin that `embermesh trust status` shows on a member's host".to_owned(),

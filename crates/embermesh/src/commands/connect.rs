@@ -47,8 +47,13 @@ impl Setting {
     }
 }
 
-pub(super) fn client(target: &TargetArgs, environment: &Environment) -> Result<Client, CommandError> {
-    let api = Setting::choose(("--api", &target.api), ("EMBERMESH_API", &environment.api)).map_or_else(own_api, Ok)?;
+pub(super) fn client(
+    target: &TargetArgs,
+    environment: &Environment,
+    takes_node_out: bool,
+) -> Result<Client, CommandError> {
+    let api = Setting::choose(("--api", &target.api), ("EMBERMESH_API", &environment.api))
+        .map_or_else(|| own_api(takes_node_out), Ok)?;
     let auth = Setting::choose(("--auth", &target.auth), ("EMBERMESH_AUTH", &environment.auth));
     let ca = Setting::choose(("--ca", &target.ca), ("EMBERMESH_CA", &environment.ca));
 
@@ -85,8 +90,8 @@ fn is_this_host(address: SocketAddr) -> bool {
     address.ip().is_loopback() || interfaces::towards(&address.to_string()).is_ok_and(|source| source == address.ip())
 }
 
-fn own_api() -> Result<Setting, CommandError> {
-    let node = host_node::find().map_err(CommandError::Usage)?;
+fn own_api(takes_node_out: bool) -> Result<Setting, CommandError> {
+    let node = host_node::find(takes_node_out).map_err(CommandError::Usage)?;
     let value = node.map_or_else(|| DEFAULT_API.to_owned(), |node| format!("http://{}", node.api));
     Ok(Setting { source: "this host's node", value })
 }

@@ -4,16 +4,43 @@ use embermesh_node::api_types::{
     Container, Containers, Intent, Intents, Lease, Leases, Member, Members, Status, VetoView,
 };
 
+use super::all_nodes::{self, Answers};
 use super::{CommandError, Exit};
-use crate::cli::ContainersArgs;
+use crate::cli::{ContainersArgs, NodesArgs};
 use crate::client::Client;
-use crate::output::{Output, details, human_bytes, human_mb, human_ms, human_us, table};
+use crate::output::{Output, details, human_bytes, human_mb, human_ms, human_us, table, visible};
 
-pub(super) async fn status(client: &Client, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    let answer = client.get("/mesh/v1/status").await?;
+pub(super) async fn status(client: &Client, nodes: &NodesArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    if nodes.all_nodes {
+        return status_of_all(client, output).await;
+    }
+    let answer = client.get(&all_nodes::path(nodes.node.as_deref(), "status")).await?;
     let status: Status = answer.parse()?;
     output.answer(&answer.body, || status_details(&status))?;
     Ok(Exit::Ok)
+}
+
+async fn status_of_all(client: &Client, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let ask = |path: String| async move { client.get(&path).await?.parse::<Status>() };
+    let answers = Answers::gather(all_nodes::members(client).await?, "status", ask).await;
+    let headings = ["READY", "UP", "VERSION", "PEERS", "CONTAINERS", "MEMORY", "RUNNING", "QUEUED", "OWED"];
+    let exit = answers.print(output, &headings, |s| {
+        vec![
+            readiness(s),
+            human_ms(s.uptime_ms),
+            s.version.clone(),
+            s.peers_live.to_string(),
+            s.containers.to_string(),
+            human_mb(s.memory_used_mb),
+            s.running.to_string(),
+            s.queued.to_string(),
+            s.owed.to_string(),
+        ]
+    })?;
+    for (node, status) in answers.successes() {
+        problems(status).for_each(|problem| output.remark(&visible(&format!("{node}: {problem}"))));
+    }
+    Ok(exit)
 }
 
 pub(super) async fn members(client: &Client, output: &mut Output<'_>) -> Result<Exit, CommandError> {
@@ -153,16 +180,24 @@ fn intents_table(intents: &[Intent]) -> String {
     )
 }
 
-fn status_details(s: &Status) -> String {
-    let v = &s.served;
-    let ready = match (s.ready, s.not_ready.is_empty()) {
+fn readiness(s: &Status) -> String {
+    match (s.ready, s.not_ready.is_empty()) {
         (true, _) => "yes".to_owned(),
         (false, true) => "no".to_owned(),
         (false, false) => format!("no: {}", s.not_ready.join("; ")),
-    };
+    }
+}
+
+fn problems(s: &Status) -> impl Iterator<Item = String> {
+    s.problems.iter().map(ToString::to_string).chain(s.leave_failed.clone())
+}
+
+fn status_details(s: &Status) -> String {
+    let v = &s.served;
     let joining = if s.joining.is_empty() { "-".to_owned() } else { s.joining.join(", ") };
     let faults = s.fault_injection.then_some("can be made on purpose: see `embermesh chaos inject show`");
-    let mut rows = vec![("node", s.node_id.clone()), ("ready", ready)];
+    let mut rows = vec![("node", s.node_id.clone()), ("ready", readiness(s))];
+    rows.extend(problems(s).map(|problem| ("problem", problem)));
     rows.extend(s.slow.clone().map(|slow| ("slow", slow)));
     rows.push(("draining", if s.draining { "yes" } else { "no" }.to_owned()));
     rows.extend(faults.map(|text| ("faults", text.to_owned())));

@@ -2,11 +2,13 @@
 
 mod action;
 mod activation;
+mod all_nodes;
 mod backup;
 mod chaos;
 mod check;
 mod code;
 mod connect;
+mod doctor;
 mod error;
 mod folder;
 mod intent;
@@ -27,7 +29,7 @@ mod watch;
 use std::io;
 use std::process::ExitCode;
 
-use crate::cli::{OperatorCommand, TargetArgs};
+use crate::cli::{DrainArgs, OperatorCommand, TargetArgs};
 use crate::client::Client;
 use crate::output::Output;
 
@@ -48,7 +50,11 @@ async fn run_with(
     command: OperatorCommand,
     output: &mut Output<'_>,
 ) -> Exit {
-    let result = match client(target, &environment) {
+    let takes_node_out = match &command {
+        OperatorCommand::Drain(DrainArgs { nodes, .. }) | OperatorCommand::Leave { nodes, .. } => nodes.node.is_none(),
+        _ => false,
+    };
+    let result = match client(target, &environment, takes_node_out) {
         // Boxed, because the combined future of all commands is too large for a stack frame.
         Ok(client) => Box::pin(dispatch(&client, command, output)).await,
         Err(e) => Err(e),
@@ -68,7 +74,7 @@ async fn dispatch(client: &Client, command: OperatorCommand, output: &mut Output
         OperatorCommand::Package(command) => package::run(client, command, output).await,
         OperatorCommand::Invoke(args) => invoke::run(client, args, output).await,
         OperatorCommand::Activation(command) => activation::run(client, command, output).await,
-        OperatorCommand::Status => mesh::status(client, output).await,
+        OperatorCommand::Status(nodes) => mesh::status(client, &nodes, output).await,
         OperatorCommand::Members => mesh::members(client, output).await,
         OperatorCommand::Containers(args) => mesh::containers(client, &args, output).await,
         OperatorCommand::Leases => mesh::leases(client, output).await,
@@ -83,7 +89,10 @@ async fn dispatch(client: &Client, command: OperatorCommand, output: &mut Output
         OperatorCommand::Export(args) => backup::export(client, &args, output).await,
         OperatorCommand::Import(args) => backup::import(client, &args, output).await,
         OperatorCommand::Drain(args) => node::drain(client, &args, output).await,
-        OperatorCommand::Leave { force } => node::leave(client, force, output).await,
+        OperatorCommand::Undrain(nodes) => node::undrain(client, &nodes, output).await,
+        OperatorCommand::Leave { force, nodes } => node::leave(client, &nodes, force, output).await,
+        OperatorCommand::Forget { node } => node::forget(client, &node, output).await,
+        OperatorCommand::Doctor(args) => doctor::run(client, args, output).await,
         OperatorCommand::Chaos(command) => chaos::run(client, command, output).await,
     }
 }

@@ -1,14 +1,16 @@
-//! `drain` and `leave`: taking a node out of service.
+//! `drain`, `undrain`, `leave` and `forget`: taking nodes out of service, and back in.
 
 use std::time::Duration;
 
-use embermesh_node::api_types::{DrainOutcome, DrainRequest, LeaveRequest};
+use embermesh_node::api_types::{DrainOutcome, DrainRequest, Forgotten, LeaveRequest};
 use hyper::{Method, StatusCode};
+use serde_json::json;
 
+use super::all_nodes::{Answers, members, path};
 use super::intent::confirm;
 use super::{CommandError, Exit};
-use crate::cli::DrainArgs;
-use crate::client::Client;
+use crate::cli::{DrainArgs, NodesArgs};
+use crate::client::{Answer, Client, ClientError};
 use crate::output::{Output, details};
 
 /// The request timeout when the node uses its configured drain deadline. Longer than any run may take.
@@ -16,17 +18,23 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 pub(super) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let deadline_ms = args.deadline.map(|deadline| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
-    let body = DrainRequest { deadline_ms, force: args.force };
+    let body = &DrainRequest { deadline_ms, force: args.force };
     let deadline = args.deadline.unwrap_or(DRAIN_TIMEOUT).saturating_add(client.deadline());
-    let answer = client.send(Method::POST, "/mesh/v1/drain", Some(&body), deadline).await?;
-    // A 409 carries either the remaining work or the reason why the drain was refused.
-    let outcome = match answer.parse::<DrainOutcome>() {
-        Ok(outcome) if matches!(answer.status, StatusCode::OK | StatusCode::CONFLICT) => outcome,
-        _ => answer.clone().ok()?.parse()?,
+    let send = |path: String| async move { client.send(Method::POST, &path, Some(body), deadline).await };
+    let (exit, drained) = if args.nodes.all_nodes {
+        let ask = |path| async move { drain_outcome(&send(path).await?) };
+        let answers = Answers::gather(members(client).await?, "drain", ask).await;
+        let headings = ["DRAINED", "LEFT", "CALLS AT PEERS", "OWED", "KILLED", "GIVEN UP"];
+        let row = |outcome: &_| outcome_fields(outcome, true).into_iter().map(|(_, value)| value).collect();
+        (answers.print(output, &headings, row)?, answers.successes().all(|(_, outcome)| outcome.drained))
+    } else {
+        let answer = send(path(args.nodes.node.as_deref(), "drain")).await?;
+        let outcome = drain_outcome(&answer)?;
+        output.answer(&answer.body, || details(outcome_fields(&outcome, args.force)))?;
+        (Exit::Ok, outcome.drained)
     };
-    output.answer(&answer.body, || outcome_details(&outcome, args.force))?;
-    if outcome.drained {
-        return Ok(Exit::Ok);
+    if drained {
+        return Ok(exit);
     }
     output.remark(match args.force {
         true => "hint: runs at peers continue, and their activations stay pending until they end; ask again",
@@ -35,13 +43,60 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     Ok(Exit::Unavailable)
 }
 
-pub(super) async fn leave(client: &Client, force: bool, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    let body = LeaveRequest { force };
-    let answer = client.send(Method::POST, "/mesh/v1/leave", Some(&body), client.deadline()).await?.ok()?;
-    confirm(&answer, output, || "the node leaves the mesh; its agent ends once it is empty".to_owned())
+pub(super) async fn undrain(client: &Client, nodes: &NodesArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let send = |path: String| async move { client.post(&path, &json!({})).await };
+    if nodes.all_nodes {
+        let ask = |path| async move { send(path).await.map(drop) };
+        let answers = Answers::gather(members(client).await?, "undrain", ask).await;
+        return answers.print(output, &["STATE"], |()| vec!["live".to_owned()]);
+    }
+    let answer = send(path(nodes.node.as_deref(), "undrain")).await?;
+    confirm(&answer, output, || format!("{} takes work again", nodes.node.as_deref().unwrap_or("the node")))
 }
 
-fn outcome_details(outcome: &DrainOutcome, force: bool) -> String {
+pub(super) async fn leave(
+    client: &Client,
+    nodes: &NodesArgs,
+    force: bool,
+    output: &mut Output<'_>,
+) -> Result<Exit, CommandError> {
+    let send = |path: String| async move { client.post(&path, &LeaveRequest { force }).await };
+    if nodes.all_nodes {
+        let ask = |path| async move { send(path).await.map(drop) };
+        // The asked node passes the calls on. It goes last, and stays for another try if a call fails.
+        let (own, peers) = members(client).await?.into_iter().partition(|member| member.is_self);
+        let mut answers = Answers::gather(peers, "leave", ask).await;
+        if answers.0.iter().all(|(_, answer)| answer.is_ok()) {
+            answers.0.extend(Answers::gather(own, "leave", ask).await.0);
+        } else {
+            output.remark("the asked node stays, so that the command can be repeated; `forget` dead nodes first");
+        }
+        return answers.print(output, &["STATE"], |()| vec!["leaving".to_owned()]);
+    }
+    let answer = send(path(nodes.node.as_deref(), "leave")).await?;
+    let node = nodes.node.as_deref().unwrap_or("the node");
+    confirm(&answer, output, || format!("{node} leaves the mesh; its agent ends once it is empty"))
+}
+
+pub(super) async fn forget(client: &Client, node: &str, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let answer = client.post(&path(Some(node), "forget"), &json!({})).await?;
+    let Forgotten { node_id, errors } = answer.parse()?;
+    let (exit, by) =
+        if errors.is_empty() { (Exit::Ok, "all live nodes") } else { (Exit::Unavailable, "only some nodes") };
+    output.answer(&answer.body, || format!("{by} have forgotten {node_id}"))?;
+    errors.iter().for_each(|error| output.remark(&format!("error: {error}")));
+    Ok(exit)
+}
+
+/// A 409 carries either what is left, or the reason why there is no drain.
+fn drain_outcome(answer: &Answer) -> Result<DrainOutcome, ClientError> {
+    match answer.parse() {
+        Ok(outcome) if answer.status == StatusCode::CONFLICT => Ok(outcome),
+        _ => answer.clone().ok()?.parse(),
+    }
+}
+
+fn outcome_fields(outcome: &DrainOutcome, force: bool) -> Vec<(&'static str, String)> {
     let left = if outcome.left.is_empty() { "-".to_owned() } else { outcome.left.join(", ") };
     let mut told = vec![
         ("drained", if outcome.drained { "yes" } else { "no" }.to_owned()),
@@ -52,5 +107,5 @@ fn outcome_details(outcome: &DrainOutcome, force: bool) -> String {
     if force {
         told.extend([("killed", outcome.killed.to_string()), ("given up", outcome.given_up.to_string())]);
     }
-    details(told)
+    told
 }

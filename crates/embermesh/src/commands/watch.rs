@@ -1,24 +1,80 @@
 //! `watch`: the node's events as they happen.
 
+use std::collections::HashSet;
 use std::future::Future;
+use std::time::Duration;
 
 use embermesh_node::api_types::Event;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use serde::de::IgnoredAny;
 
+use super::all_nodes::{members, path};
 use super::{CommandError, Exit};
 use crate::cli::{Format, WatchArgs};
-use crate::client::{Client, EventStream};
+use crate::client::{Client, ClientError, EventStream};
 use crate::output::{Output, utc, visible};
 
+/// How often `--all-nodes` looks for members that it does not follow yet.
+const MEMBERS_EVERY: Duration = Duration::from_secs(2);
+
 pub(super) async fn run(client: &Client, args: &WatchArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    let events = client.events("/mesh/v1/events").await?;
     let interrupted = async {
         // Without a handler Ctrl-C ends the process as it does by default.
         if tokio::signal::ctrl_c().await.is_err() {
             std::future::pending::<()>().await;
         }
     };
+    if args.nodes.all_nodes {
+        return tokio::select! {
+            () = interrupted => Ok(Exit::Ok),
+            ended = follow_all(client, args.count, output) => ended,
+        };
+    }
+    let events = client.events(&path(args.nodes.node.as_deref(), "events")).await?;
     follow(events, args.count, interrupted, output).await
+}
+
+/// Follows every live member, including those that join or restart meanwhile.
+async fn follow_all(client: &Client, count: Option<u64>, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let next = |node: String, events| async move { (next_event(client, &node, events).await, node) };
+    let (mut followed, mut pending, mut seen) = (HashSet::new(), FuturesUnordered::new(), 0);
+    let mut refresh = tokio::time::interval(MEMBERS_EVERY);
+    refresh.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    while count.is_none_or(|count| seen < count) {
+        tokio::select! {
+            _ = refresh.tick() => {
+                let live = members(client).await?.into_iter().filter(|member| member.state != "dead");
+                let new = live.filter(|member| followed.insert(member.node_id.clone()));
+                pending.extend(new.map(|member| next(member.node_id, None)));
+            }
+            Some((event, node)) = pending.next() => match event {
+                Ok(Some((data, events))) => {
+                    print(&data, output)?;
+                    seen += 1;
+                    pending.push(next(node, Some(events)));
+                }
+                ended => {
+                    let why = ended.err().map_or_else(|| "its stream ended".to_owned(), |error| error.to_string());
+                    output.remark(&format!("the events of {node} are missing for now: {why}"));
+                    followed.remove(&node);
+                }
+            },
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+/// A member's next event and its stream, which is opened if there is none yet.
+async fn next_event(
+    client: &Client,
+    node: &str,
+    events: Option<EventStream>,
+) -> Result<Option<(String, EventStream)>, ClientError> {
+    let mut events = match events {
+        Some(events) => events,
+        None => client.events(&path(Some(node), "events")).await?,
+    };
+    Ok(events.next().await?.map(|data| (data, events)))
 }
 
 async fn follow(
@@ -38,13 +94,18 @@ async fn follow(
             output.remark("the node ended the stream of events; it may be stopping");
             return Ok(Exit::Unavailable);
         };
-        match line(&data, output.format) {
-            Ok(line) => output.line(&line)?,
-            Err(e) => output.remark(&format!("left out an event that can't be understood ({e}): {}", visible(&data))),
-        }
+        print(&data, output)?;
         seen += 1;
     }
     Ok(Exit::Ok)
+}
+
+fn print(data: &str, output: &mut Output<'_>) -> std::io::Result<()> {
+    match line(data, output.format) {
+        Ok(line) => output.line(&line)?,
+        Err(e) => output.remark(&format!("left out an event that can't be understood ({e}): {}", visible(data))),
+    }
+    Ok(())
 }
 
 fn line(data: &str, format: Format) -> Result<String, serde_json::Error> {
@@ -75,8 +136,6 @@ fn event_line(event: &Event) -> String {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-
-    use std::time::Duration;
 
     use super::*;
     use crate::client::test_server::{Reply, TestServer};

@@ -30,6 +30,8 @@ pub(super) fn start(program: &Path, data_dir: &Path, node: &NodeSection) -> anyh
     if fs::read_to_string(&file).ok().is_none_or(|unit| unit.starts_with(GENERATED)) {
         write_durably(file.as_ref(), unit(program, data_dir).as_bytes())
             .with_context(|| format!("{file} can't be written: run the node yourself, with --foreground"))?;
+    } else {
+        eprintln!("note: {file} is yours and stays as it is. Its flags and --config override this command's");
     }
     systemctl(&["daemon-reload"])?;
     systemctl(&["enable", "--now", &name])

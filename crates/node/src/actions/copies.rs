@@ -227,30 +227,24 @@ impl Node {
         timeout(WHOLE, fetch).await.map_err(|_| BringError::Late)?
     }
 
-    /// Copies this node's code to peers before the node leaves. One copy is enough, because the mesh restores the
-    /// others. While no peer can store the code, this retries until the node is stopped.
-    pub(crate) async fn hand_code_over(&self) {
-        let mut pause = LOOK_EVERY;
-        loop {
-            let node = self.clone();
-            let own = self.blocking(move || {
-                let used = node.registry().code_in_use().into_iter();
-                let mut own: Vec<_> = used.filter(|hash| node.codes().has(hash)).collect();
-                own.sort_unstable();
-                Ok(own)
-            });
-            let Ok(own) = own.await else { return };
-            let handed = stream::iter(own).map(|hash| async move {
-                let spread = self.spread_code(&hash, COPIES).await;
-                spread.kept == 0 && spread.failed > 0
-            });
-            let left = handed.buffer_unordered(HANDED_AT_ONCE).filter(|left| std::future::ready(*left)).count().await;
-            if left == 0 {
-                return;
+    /// One try to bring this node's code to peers before a leave. One copy is enough: the mesh restores the others.
+    pub(crate) async fn hand_code_over(&self) -> Result<(), String> {
+        let node = self.clone();
+        let own = self.blocking(move || {
+            let used = node.registry().code_in_use().into_iter();
+            let mut own: Vec<_> = used.filter(|hash| node.codes().has(hash)).collect();
+            own.sort_unstable();
+            Ok(own)
+        });
+        let own = own.await.map_err(|error| error.to_string())?;
+        let mut spreads = stream::iter(own)
+            .map(|hash| async move { (self.spread_code(&hash, COPIES).await, hash) })
+            .buffer_unordered(HANDED_AT_ONCE);
+        while let Some((spread, hash)) = spreads.next().await {
+            if spread.kept == 0 && spread.failed > 0 {
+                return Err(format!("every peer failed to store code {hash}"));
             }
-            tracing::warn!(left, "this node can't leave: no peer takes the code of some actions; it is tried again");
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
         }
+        Ok(())
     }
 }

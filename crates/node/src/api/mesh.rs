@@ -10,7 +10,7 @@ use super::Shared;
 use super::body::{self, Intake};
 use super::error::ApiError;
 use super::request::{Answer, Request, apart_if, empty, json};
-use crate::api_types::{DrainRequest, Entities, EntityRef, IntentOutcome, IntentRequest, LeaveRequest, VetoRequest};
+use crate::api_types::{Entities, EntityRef, IntentOutcome, IntentRequest, VetoRequest};
 use crate::detached::Detached;
 use crate::known_peers::is_alone;
 
@@ -48,10 +48,6 @@ pub(super) async fn entities(front: Shared, _request: Request) -> Answer {
     apart_if(true, list).await
 }
 
-pub(super) async fn status(front: Shared, _request: Request) -> Answer {
-    json(StatusCode::OK, &front.node.status())
-}
-
 pub(super) async fn pause(front: Shared, request: Request) -> Answer {
     open_intent(front, request, IntentKind::Pause).await
 }
@@ -72,21 +68,6 @@ pub(super) async fn release(front: Shared, mut request: Request) -> Answer {
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn drain(front: Shared, mut request: Request) -> Answer {
-    let options: DrainRequest = body(&mut request).await?;
-    let deadline = options.deadline_ms.map(Duration::from_millis);
-    let node = front.node.clone();
-    // The drain continues if the client disconnects.
-    let outcome = Detached::new(async move { node.drain(deadline, options.force).await }).await?;
-    json(if outcome.drained { StatusCode::OK } else { StatusCode::CONFLICT }, &outcome)
-}
-
-pub(super) async fn leave(front: Shared, mut request: Request) -> Answer {
-    let options: LeaveRequest = body(&mut request).await?;
-    front.node.leave(options.force);
-    Ok(empty(StatusCode::ACCEPTED))
-}
-
 async fn open_intent(front: Shared, mut request: Request, kind: IntentKind) -> Answer {
     let options: IntentRequest = body(&mut request).await?;
     let (node, id) = (front.node.clone(), request.path("id")?.to_owned());
@@ -102,7 +83,7 @@ fn intent_status(outcome: &IntentOutcome) -> StatusCode {
 }
 
 /// Reads the body of a request that takes no fields. An unread body would close the client's connection.
-async fn nothing(request: &mut Request) -> Result<(), ApiError> {
+pub(super) async fn nothing(request: &mut Request) -> Result<(), ApiError> {
     #[derive(Default, serde::Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Nothing {}
@@ -110,7 +91,7 @@ async fn nothing(request: &mut Request) -> Result<(), ApiError> {
 }
 
 /// Parses the request body. An empty body yields the defaults.
-async fn body<T: DeserializeOwned + Default>(request: &mut Request) -> Result<T, ApiError> {
+pub(super) async fn body<T: DeserializeOwned + Default>(request: &mut Request) -> Result<T, ApiError> {
     let bytes = request.read(&Intake::new("the request", MAX_BODY_BYTES, "send only the documented fields")).await?;
     if bytes.is_empty() { Ok(T::default()) } else { body::parse("the request", &bytes) }
 }
@@ -120,6 +101,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+    use crate::api_types::DrainRequest;
 
     #[test]
     fn only_an_intent_that_was_carried_out_is_ok() {

@@ -12,8 +12,8 @@
 //! | `unsupported` | triggers, rules and the API gateway, refused by name |
 //! | `activations`, `unanswered` | records of the whole mesh; which nodes did not answer |
 //! | `about` | namespaces, limits and the API's description |
-//! | `mesh`, `events` | mesh state, operator commands and the event stream |
 //! | `trust` | tokens, issuers, ejection and rotation |
+//! | `mesh`, `nodes`, `events` | mesh state, operator commands and the event stream |
 //! | `faults` | fault injection |
 //! | `health` | `/livez`, `/readyz`, `/metrics` |
 //! | `callback` | OpenWhisk's paths for actions in containers without a network |
@@ -52,6 +52,7 @@ mod health;
 mod invoke;
 mod keys;
 mod mesh;
+mod nodes;
 mod packages;
 mod query;
 mod request;
@@ -142,9 +143,17 @@ fn mesh_routes() -> Vec<Route<Front>> {
         route(GET, "/mesh/v1/intents", Administer, mesh::intents),
         route(POST, "/mesh/v1/intents/{id}/veto", Administer, mesh::veto),
         route(GET, "/mesh/v1/entities", Administer, mesh::entities),
-        route(GET, "/mesh/v1/status", Administer, mesh::status),
-        route(POST, "/mesh/v1/drain", Administer, mesh::drain),
-        route(POST, "/mesh/v1/leave", Administer, mesh::leave),
+        route(GET, "/mesh/v1/status", Administer, nodes::status),
+        route(POST, "/mesh/v1/drain", Administer, nodes::drain),
+        route(POST, "/mesh/v1/leave", Administer, nodes::leave),
+        route(POST, "/mesh/v1/undrain", Administer, nodes::undrain),
+        route(GET, "/mesh/v1/links", Administer, nodes::links),
+        route(GET, "/mesh/v1/nodes/{node}/status", Administer, nodes::status),
+        route(GET, "/mesh/v1/nodes/{node}/events", Administer, events::events),
+        route(POST, "/mesh/v1/nodes/{node}/drain", Administer, nodes::drain),
+        route(POST, "/mesh/v1/nodes/{node}/undrain", Administer, nodes::undrain),
+        route(POST, "/mesh/v1/nodes/{node}/leave", Administer, nodes::leave),
+        route(POST, "/mesh/v1/nodes/{node}/forget", Administer, nodes::forget),
         route(GET, "/mesh/v1/faults", Administer, faults::shown),
         route(POST, "/mesh/v1/faults", Administer, faults::change),
         route(DELETE, "/mesh/v1/faults", Administer, faults::heal),

@@ -160,6 +160,10 @@ impl Request {
         self.path.get(part)?.ok_or_else(|| ApiError::BadPath { reason: format!("it has no {part}") })
     }
 
+    pub(super) fn optional_path(&self, part: &'static str) -> Result<Option<&str>, ApiError> {
+        self.path.get(part)
+    }
+
     pub(super) fn namespace(&self) -> Result<&str, ApiError> {
         Ok(real_namespace(self.path("namespace")?, &self.grant()?.namespace))
     }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::GossipConfig;
 use super::transport::{Datagrams, Wiring};
+use super::{Gossip, GossipConfig};
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 const RESOLVE_AGAIN_WHILE_JOINING: Duration = Duration::from_secs(2);
@@ -48,6 +48,26 @@ struct Seed {
     /// The seed has answered at least once, or is this node.
     answered: bool,
     error: Option<String>,
+}
+
+impl Gossip {
+    /// Seeds that never answered, each with an address or the reason why it has none.
+    pub(crate) fn silent_seeds(&self) -> Vec<(String, Result<SocketAddr, String>)> {
+        let with_address = |seed: &Seed| {
+            let address = seed.addresses.iter().min().copied().map(Ok).or_else(|| seed.error.clone().map(Err))?;
+            Some((seed.name.clone(), address))
+        };
+        self.shared
+            .wiring
+            .with_seeds(|table| table.seeds.iter().filter(|seed| !seed.answered).filter_map(with_address).collect())
+    }
+
+    /// Former peers that are still greeted and have not answered since the restart.
+    pub(crate) fn silent_former_peers(&self) -> Vec<SocketAddr> {
+        self.shared
+            .wiring
+            .with_seeds(|table| if table.round <= EARLIER_ROUNDS { table.earlier.clone() } else { Vec::new() })
+    }
 }
 
 impl SeedTable {

@@ -73,25 +73,16 @@ impl Node {
         }
     }
 
-    /// Copies this node's records to peers before it leaves. Retries while a peer fails temporarily.
-    pub(crate) async fn hand_records_over(&self) {
-        let mut pause = FIRST_PAUSE;
-        while let Err(reason) = self.try_to_hand_records_over(self.config().journal.copies).await {
-            tracing::warn!(reason, "this node can't leave before peers have its activation records; it tries again");
-            sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
-        }
-    }
-
     /// After the drain of a leave: hands over the records that no peer has yet, those of the last calls.
     pub(crate) async fn hand_last_records_over(&self) {
-        let handed = timeout(BATCH_PATIENCE, self.try_to_hand_records_over(1)).await;
+        let handed = timeout(BATCH_PATIENCE, self.hand_records_over(1)).await;
         if let Err(reason) = handed.unwrap_or_else(|_| Err("the time is up".to_owned())) {
             tracing::warn!(reason, "{STAY_BEHIND}");
         }
     }
 
-    async fn try_to_hand_records_over(&self, copies: u32) -> Result<(), String> {
+    /// One try to bring this node's records to peers before a leave. Fails if a peer that might take them failed.
+    pub(crate) async fn hand_records_over(&self, copies: u32) -> Result<(), String> {
         let staying: BTreeSet<_> = self.peers().folders(|peer| peer.stays()).into_values().collect();
         if staying.is_empty() {
             tracing::warn!(reason = "no peer is live", "{STAY_BEHIND}");

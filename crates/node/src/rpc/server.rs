@@ -119,6 +119,7 @@ pub(crate) async fn serve(
         response
     });
     let refuse_others = InterceptorLayer::new(cluster::refuse_others(&node.config().node.cluster));
+    let operator = crate::operate::service::server(node.clone());
     let service = MeshServer::new(Service { node })
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
@@ -130,6 +131,7 @@ pub(crate) async fn serve(
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20)
         .add_service(service)
+        .add_service(operator)
         .add_service(health_service);
     match reflection {
         Ok(reflection) => router = router.add_service(reflection),

@@ -296,6 +296,11 @@ impl Journal {
         self.shared.lock().no_more = true;
     }
 
+    /// Undoes [`Journal::promise_no_more`].
+    pub fn promise_again(&self) {
+        self.shared.lock().no_more = false;
+    }
+
     pub fn promises_no_more(&self) -> bool {
         self.shared.lock().no_more
     }

@@ -301,3 +301,23 @@ fn a_node_that_stops_leaves_what_was_promised_to_its_next_life() {
         assert_eq!(refused(&rig.tell(stop)), [(2, Refusal::Draining)]);
     }
 }
+
+#[test]
+fn undrain_ends_a_drain_and_its_deadline_kills_nothing() {
+    let mut rig = Rig::new();
+    let spec = spec(1);
+    let container = rig.warm(&spec);
+    rig.invoke(1, &spec);
+    rig.tell(drain(SECOND, true));
+    assert_eq!(drained(&rig.tell(Input::UndrainRequested)), Some(vec![container]));
+    assert!(!rig.pass(2 * SECOND).contains(&Output::RemoveContainer { container }));
+    assert_eq!(refused(&rig.invoke(2, &spec)), []);
+}
+
+#[test]
+fn undrain_does_not_end_a_stop() {
+    let mut rig = Rig::new();
+    rig.tell(Input::StopRequested { deadline_us: SECOND });
+    rig.tell(Input::UndrainRequested);
+    assert!(rig.node.draining());
+}

@@ -282,6 +282,8 @@ async fn status_as_table_and_json() {
         draining: true,
         fault_injection: true,
         peers_live: 2,
+        problems: Vec::new(),
+        leave_failed: None,
         joining: vec!["127.0.0.1:7499".to_owned()],
         containers: 3,
         memory_mb: 4_096,

@@ -1,0 +1,75 @@
+//! `embermesh doctor` on healthy hosts and on broken ones.
+
+use serde_json::Value;
+
+use crate::members;
+use crate::support::{Host, Hosts, expect_words, program};
+
+/// Runs a line that ends in `doctor …`. Returns the findings of one check at one level, with their mends.
+#[track_caller]
+fn findings(host: &Host, line: &str) -> impl Fn(&str, &str) -> String + use<> {
+    let ran = host.command("sh").args(["-c", &format!("{line} --json")]).output().unwrap();
+    let report: Value = serde_json::from_slice(&ran.stdout).unwrap_or_else(|_| panic!("{ran:?}"));
+    let all = report["findings"].as_array().unwrap().clone();
+    let ok = all.iter().all(|finding| finding["level"] != "failed");
+    assert_eq!((report["ok"].as_bool(), ran.status.code()), (Some(ok), Some(i32::from(!ok))), "{report}");
+    assert!(all.iter().all(|finding| (finding["level"] == "ok") == finding["mend"].is_null()), "{report}");
+    println!("{report:#}");
+    move |check, level| {
+        all.iter().filter(|it| it["check"] == check && it["level"] == level).map(Value::to_string).collect()
+    }
+}
+
+#[test]
+fn a_healthy_host_passes_every_check_with_and_without_a_node() {
+    let Some(hosts) = Hosts::new(3) else { return };
+    let ([member, _], bare) = (members(&hosts), hosts.host(3));
+    let (running, absent) = (findings(member, "embermesh doctor"), findings(bare, "embermesh doctor --join 10.9.0.1"));
+    for check in ["ports", "clocks", "engine", "rights", "mtu", "disk"] {
+        for found in [&running, &absent] {
+            assert!(!found(check, "ok").is_empty() && found(check, "failed").is_empty(), "{check}");
+        }
+    }
+    expect_words(&running("mtu", "ok"), &["full-sized packets reach"]);
+    expect_words(&absent("node", "warning"), &["no node runs", "embermesh init"]);
+    assert_eq!(bare.sh("ls -A"), "", "doctor leaves nothing");
+}
+
+#[test]
+fn each_fault_of_a_host_is_told_with_its_mend() {
+    let Some(hosts) = Hosts::new(1) else { return };
+    let host = hosts.host(1);
+    host.start();
+    host.sh("ip link set eth0 mtu 900; mkdir full; mount -t tmpfs -o size=64k,mode=755 none full
+             head -c 65536 /dev/zero > full/filler; touch -d '+25 hours' full");
+    let line = "DOCKER_HOST=$HOME/no.sock embermesh doctor --data-dir full --engine docker --join 10.9.0.1:9";
+    let found = findings(host, line);
+    expect_words(&found("ports", "failed"), &["TCP port 7411", "UDP port 7411", "TCP port 3233", "ss -", "10.9.0.1:9"]);
+    expect_words(&found("clocks", "warning"), &["before the node's files", "timedatectl"]);
+    expect_words(&found("engine", "failed"), &["no.sock", "systemctl start docker"]);
+    expect_words(&found("rights", "warning"), &["chmod 700"]);
+    expect_words(&found("mtu", "warning"), &["MTU of 900", "ip link set eth0"]);
+    expect_words(&found("disk", "failed"), &["No space", "store.retention_bytes"]);
+    expect_words(
+        &findings(host, "EMBERMESH_NODE_IDD=x embermesh doctor")("settings", "failed"),
+        &["EMBERMESH_NODE_ID"],
+    );
+
+    program::copy_to(&host.home.join("program"));
+    host.sh("chmod 755 .. .; touch root.sock");
+    let nobody = "DOCKER_HOST=$HOME/root.sock setpriv --reuid 65534 --regid 65534 --clear-groups ./program";
+    let found = findings(host, &format!("{nobody} doctor --data-dir new --engine docker"));
+    expect_words(&found("rights", "failed"), &["user 65534 can't write", "--data-dir", "usermod -aG docker"]);
+}
+
+#[test]
+fn a_path_that_loses_full_sized_packets_is_found() {
+    let Some(hosts) = Hosts::new(2) else { return };
+    let [first, second] = members(&hosts);
+    // Like a tunnel that drops large packets silently.
+    second.sh("iptables -A INPUT -i eth0 -m length --length 1401:65535 -j DROP");
+    expect_words(
+        &findings(first, "embermesh doctor")("mtu", "failed"),
+        &["host2", "full-sized ones are lost", "mtu 1400"],
+    );
+}

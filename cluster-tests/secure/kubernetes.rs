@@ -1,0 +1,31 @@
+//! The Kubernetes manifest's command lines, on hosts that stand in for pods.
+
+use crate::all_live;
+use crate::support::Hosts;
+
+const MANIFEST: &str = include_str!("../../deploy/kubernetes/embermesh.yaml");
+
+#[test]
+fn the_manifests_commands_form_a_mesh_on_ipv6_only_and_again_when_all_pods_have_new_addresses() {
+    let Some(hosts) = Hosts::ipv6(2) else { return };
+    let args = MANIFEST.lines().filter_map(|line| line.trim().strip_prefix("- args: [")?.strip_suffix(']'));
+    let args: Vec<_> = args.map(|args| args.replace(',', "").replace("/invite", "..")).collect();
+    let join = MANIFEST.split_once("EMBERMESH_JOIN, value: ").unwrap().1.split(' ').next().unwrap();
+    let start = |n: usize| hosts.host(n).start_with(&format!("EMBERMESH_JOIN={join} embermesh {}", args[n - 1]));
+    for prefix in ["fd09::1:", "fd09::2:"] {
+        let names = format!("{prefix}1 first.embermesh.svc.cluster.local\n{prefix}1 {join}\n{prefix}2 {join}");
+        for (n, pod) in (1..).zip(hosts.all()) {
+            pod.sh(&format!("ip addr flush dev eth0; ip addr add {prefix}{n}/64 dev eth0 nodad"));
+            // Only in the pod's own mount namespace.
+            pod.sh(&format!("echo '{names}' > names; mount --bind names /etc/hosts"));
+        }
+        start(1);
+        hosts.host(1).sh("[ -e ../token ] || embermesh token create --quiet > ../token");
+        start(2);
+        all_live(hosts.all());
+        let (first, member) = (hosts.host(1), hosts.host(2));
+        assert_eq!(first.json(&["status", "--node", "host2"])["mesh_addr"], format!("[{prefix}2]:7411"));
+        first.stop();
+        member.stop();
+    }
+}

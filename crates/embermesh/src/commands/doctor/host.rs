@@ -1,0 +1,142 @@
+//! The checks of this host: clock, engine, rights, disk and memory. They leave no file behind.
+
+use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{self, Path};
+use std::time::{Duration, SystemTime};
+
+use bollard::{API_DEFAULT_VERSION, Docker};
+use embermesh_node::clock::wall_ms;
+use embermesh_node::config::{EngineKind, NodeConfig};
+use embermesh_node::containers::process::{Isolation, ProcessEngine, ProcessEngineConfig};
+use embermesh_node::containers::{Engine as _, Runtime};
+use nix::errno::Errno;
+use nix::sys::statvfs::statvfs;
+use nix::unistd::{AccessFlags, access, geteuid};
+
+use super::Finding;
+use crate::agent::OWN_PROGRAM;
+use crate::host_node;
+use crate::output::{human_bytes, human_duration, utc};
+
+pub(super) const SET_CLOCK: &str = "turn time synchronisation on: `timedatectl set-ntp true`";
+const CLOCK_SLACK: Duration = Duration::from_secs(60);
+const DOCKER_TIMEOUT_SECS: u64 = 5;
+
+pub(super) async fn check(config: &NodeConfig) -> Vec<Finding> {
+    let data_dir = path::absolute(&config.node.data_dir).unwrap_or_default();
+    // A missing data folder would be created here.
+    let existing = data_dir.ancestors().find(|folder| folder.exists()).unwrap_or(Path::new("/"));
+    let mut findings = vec![clock(&data_dir), rights(&data_dir, existing), disk(existing, config)];
+    match config.engine.kind {
+        EngineKind::Docker => findings.push(docker(&config.docker.socket).await),
+        EngineKind::Process => findings.extend(process_engine().unwrap_or_else(|error| {
+            vec![Finding::failed("engine", error.to_string(), "mend that cause, or use --engine docker")]
+        })),
+    }
+    let shares = host_node::memory_shares();
+    findings.extend((shares.nodes > 0).then(|| match shares.mend {
+        Some(mend) => Finding::warning("memory", shares.summary, mend),
+        None => Finding::ok("memory", shares.summary),
+    }));
+    findings
+}
+
+/// Without peers, only files from the future reveal a wrong clock.
+fn clock(data_dir: &Path) -> Finding {
+    let written = [data_dir, OWN_PROGRAM.as_ref()].into_iter().filter_map(|file| file.metadata().ok()?.modified().ok());
+    let found = format!("this host's clock shows {}", utc(wall_ms()));
+    match written.max().and_then(|newest| newest.duration_since(SystemTime::now()).ok()) {
+        Some(behind) if behind > CLOCK_SLACK => {
+            let found = format!("{found}, {} before the node's files were written", human_duration(behind));
+            Finding::warning("clocks", found, SET_CLOCK)
+        }
+        _ => Finding::ok("clocks", found),
+    }
+}
+
+fn is_writable(folder: &Path) -> nix::Result<()> {
+    if !folder.is_dir() {
+        return Err(Errno::ENOTDIR);
+    }
+    access(folder, AccessFlags::W_OK | AccessFlags::X_OK)
+}
+
+fn rights(data_dir: &Path, existing: &Path) -> Finding {
+    let (folder, user) = (data_dir.display(), geteuid());
+    if let Err(errno) = is_writable(existing) {
+        let found = format!("user {user} can't write to {}: {}", existing.display(), errno.desc());
+        return Finding::failed("rights", found, "run as its owner, make it writable, or give another --data-dir");
+    }
+    if data_dir.metadata().is_ok_and(|metadata| metadata.mode() & 0o077 != 0) {
+        let found = format!("other users have access to {folder}, which holds parameters, code and records");
+        return Finding::warning("rights", found, format!("run `chmod 700 {folder}`"));
+    }
+    Finding::ok("rights", format!("user {user} can write to {folder}"))
+}
+
+fn disk(folder: &Path, config: &NodeConfig) -> Finding {
+    const MEND: &str = "free some space, lower store.retention_bytes, or give a --data-dir on another disk";
+    let measure = || -> std::io::Result<u64> {
+        // A folder that this user may not write to is the finding of `rights`.
+        if is_writable(folder).is_ok() {
+            let mut file = tempfile::tempfile_in(folder)?;
+            file.write_all(&[1; 4096])?;
+            file.sync_all()?;
+        }
+        let space = statvfs(folder)?;
+        Ok(space.blocks_available() * space.fragment_size())
+    };
+    let stored = config.node.data_dir.join("store.redb").metadata().map_or(0, |store| store.len());
+    let needed = config.store.retention_bytes.bytes().saturating_sub(stored) + config.protocol.queue_bytes.bytes();
+    let found = |free| format!("{} are free at {}", human_bytes(free), folder.display());
+    match measure() {
+        Ok(free) if free >= needed => Finding::ok("disk", found(free)),
+        Ok(free) => {
+            Finding::warning("disk", format!("{}; the node may need {}", found(free), human_bytes(needed)), MEND)
+        }
+        Err(error) => Finding::failed("disk", format!("a write to {} failed: {error}", folder.display()), MEND),
+    }
+}
+
+async fn docker(socket: &Path) -> Finding {
+    let at = socket.display().to_string();
+    if access(socket, AccessFlags::W_OK) == Err(Errno::EACCES) {
+        let mend = "run as root, or run `usermod -aG docker $USER` as root and log in again";
+        return Finding::failed("rights", format!("user {} may not use Docker's socket {at}", geteuid()), mend);
+    }
+    let version = async { Docker::connect_with_unix(&at, DOCKER_TIMEOUT_SECS, API_DEFAULT_VERSION)?.version().await };
+    match version.await {
+        Ok(docker) => Finding::ok("engine", format!("Docker {} answers at {at}", docker.version.unwrap_or_default())),
+        Err(error) => Finding::failed(
+            "engine",
+            format!("Docker does not answer at {at}: {error}"),
+            "install and start it (`systemctl start docker`), set docker.socket, or use --engine process",
+        ),
+    }
+}
+
+fn process_engine() -> anyhow::Result<Vec<Finding>> {
+    // An engine clears its folders, so it must not get those of a node.
+    let scratch = tempfile::tempdir()?;
+    let roots = ["containers", "spare"].map(|name| scratch.path().join(name));
+    let engine = ProcessEngine::new(ProcessEngineConfig::new(OWN_PROGRAM, roots, "doctor", ""))?;
+    let mut findings = vec![match engine.isolation() {
+        Isolation::ProcessGroup => Finding::warning(
+            "engine",
+            "this user can't create PID namespaces, so processes of an action may outlive its container",
+            "run as root, allow user namespaces (sysctl user.max_user_namespaces), or use --engine docker",
+        ),
+        isolation => Finding::ok("engine", format!("containers are processes, isolated by {isolation}")),
+    }];
+    for (runtime, package) in [(Runtime::Python, "python3"), (Runtime::NodeJs, "nodejs")] {
+        if let Err(error) = engine.supports(runtime, 1) {
+            findings.push(Finding::warning(
+                "engine",
+                error.to_string(),
+                format!("install {package} to run such actions"),
+            ));
+        }
+    }
+    Ok(findings)
+}

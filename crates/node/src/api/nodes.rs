@@ -1,0 +1,48 @@
+//! Commands for one node: for this one under `/mesh/v1`, and for any member under `/mesh/v1/nodes/{node}`.
+
+use http::StatusCode;
+
+use super::Shared;
+use super::error::ApiError;
+use super::mesh::{body, nothing};
+use super::request::{Answer, Request, empty, json};
+use crate::api_types::LeaveRequest;
+use crate::links;
+use crate::operate::remote::{Member, forget_everywhere};
+
+/// The member that the path names, else this node.
+pub(super) fn member<'a>(front: &'a Shared, request: &Request) -> Result<Member<'a>, ApiError> {
+    let name = request.optional_path("node")?.unwrap_or(front.node.id().as_str());
+    Ok(Member::find(&front.node, name)?)
+}
+
+pub(super) async fn status(front: Shared, request: Request) -> Answer {
+    json(StatusCode::OK, &member(&front, &request)?.status().await?)
+}
+
+pub(super) async fn drain(front: Shared, mut request: Request) -> Answer {
+    let options = body(&mut request).await?;
+    let outcome = member(&front, &request)?.drain(options).await?;
+    json(if outcome.drained { StatusCode::OK } else { StatusCode::CONFLICT }, &outcome)
+}
+
+pub(super) async fn undrain(front: Shared, mut request: Request) -> Answer {
+    nothing(&mut request).await?;
+    member(&front, &request)?.undrain().await?;
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn leave(front: Shared, mut request: Request) -> Answer {
+    let LeaveRequest { force } = body(&mut request).await?;
+    member(&front, &request)?.leave(force).await?;
+    Ok(empty(StatusCode::ACCEPTED))
+}
+
+pub(super) async fn forget(front: Shared, mut request: Request) -> Answer {
+    nothing(&mut request).await?;
+    json(StatusCode::OK, &forget_everywhere(&front.node, request.path("node")?).await?)
+}
+
+pub(super) async fn links(front: Shared, _request: Request) -> Answer {
+    json(StatusCode::OK, &links::check(&front.node).await)
+}

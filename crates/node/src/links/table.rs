@@ -1,0 +1,210 @@
+//! When each link is probed, when a finding counts, and how it is told. No I/O.
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use embermesh_core::NodeId;
+use tokio::time::Instant;
+
+use crate::api_types::Problem;
+
+const PROBES_AT_ONCE: usize = 4;
+const MOST_PROBLEMS: usize = 16;
+// The following times are in periods.
+/// Longer than gossip needs to notice a crash, which until then looks like a closed TCP port.
+const CONFIRM_LIVE: u32 = 6;
+const CONFIRM_SILENT: u32 = 1;
+const LONGEST_PAUSE_BROKEN: u32 = 4;
+const LONGEST_PAUSE: u32 = 30;
+/// Keeps the rate of probes the same in a mesh of any size.
+const PAUSE_PER_LINK: u32 = 4;
+const COMPLAINT_LIFETIME: u32 = 30;
+
+/// What this node expects at an address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Target {
+    /// A peer whose gossip arrives.
+    Live(NodeId),
+    /// A `--join` address that has never answered gossip.
+    Seed(String),
+    /// A former peer.
+    Lost,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Finding {
+    /// The probe failed for this reason.
+    NoTcp(String),
+    /// The probe was answered by a node whose gossip does not arrive.
+    NoUdp,
+    /// The peer reports that it can't connect to this node.
+    PeerCannotConnect,
+}
+
+#[derive(Debug)]
+pub(super) struct Table {
+    own: SocketAddr,
+    pub(super) period: Duration,
+    links: BTreeMap<SocketAddr, Link>,
+    /// Nodes that get no gossip from this one, and when they last said so.
+    complaints: BTreeMap<NodeId, (SocketAddr, Instant)>,
+}
+
+#[derive(Debug)]
+struct Link {
+    target: Target,
+    finding: Option<Finding>,
+    /// Since when the probes have had this result.
+    since: Instant,
+    is_confirmed: bool,
+    due: Instant,
+}
+
+impl Table {
+    pub(super) fn new(own: SocketAddr, period: Duration) -> Self {
+        Self { own, period, links: BTreeMap::new(), complaints: BTreeMap::new() }
+    }
+
+    /// Takes the current targets, and returns those to probe now.
+    pub(super) fn due(&mut self, targets: Vec<(SocketAddr, Target)>, now: Instant) -> Vec<(SocketAddr, Target)> {
+        let targets = BTreeMap::from_iter(targets);
+        self.complaints.retain(|_, (_, at)| now - *at < COMPLAINT_LIFETIME * self.period);
+        self.links.retain(|address, link| targets.get(address) == Some(&link.target));
+        for (address, target) in targets {
+            let new = Link { target, finding: None, since: now, is_confirmed: false, due: now + self.period };
+            self.links.entry(address).or_insert(new);
+        }
+        let mut due: Vec<_> = self.links.iter().filter(|(_, link)| link.due <= now).collect();
+        // A wrong `--join` must not wait for hundreds of peers.
+        due.sort_by_key(|(_, link)| (link.is_confirmed || !matches!(link.target, Target::Seed(_)), link.due));
+        due.into_iter().take(PROBES_AT_ONCE).map(|(address, link)| (*address, link.target.clone())).collect()
+    }
+
+    pub(super) fn record(&mut self, address: SocketAddr, finding: Option<Finding>, now: Instant) {
+        let longest_pause = LONGEST_PAUSE.max(PAUSE_PER_LINK * self.links.len() as u32);
+        let Some(link) = self.links.get_mut(&address) else { return };
+        // The first cause is kept, so that a problem is logged once.
+        if link.finding.as_ref().map(discriminant) != finding.as_ref().map(discriminant) {
+            (link.finding, link.since) = (finding, now);
+        }
+        let confirm_after = match (&link.finding, &link.target) {
+            (Some(Finding::NoTcp(_)), Target::Live(_)) => CONFIRM_LIVE,
+            _ => CONFIRM_SILENT,
+        };
+        let age = now - link.since;
+        link.is_confirmed = age >= confirm_after * self.period;
+        let longest = if link.finding.is_some() { LONGEST_PAUSE_BROKEN } else { longest_pause };
+        link.due = now + (age / 2).clamp(self.period, longest * self.period);
+    }
+
+    pub(super) fn probed_by(&mut self, peer: NodeId, address: SocketAddr, misses_gossip: bool, now: Instant) {
+        self.complaints.remove(&peer);
+        if misses_gossip && self.complaints.len() < MOST_PROBLEMS {
+            self.complaints.insert(peer, (address, now));
+        }
+    }
+
+    pub(super) fn confirmed(&self, address: SocketAddr) -> Option<&Finding> {
+        self.links.get(&address).filter(|link| link.is_confirmed)?.finding.as_ref()
+    }
+
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        let found =
+            self.links.iter().filter_map(|(at, link)| Some(self.describe(*at, &link.target, self.confirmed(*at)?)));
+        let complaints = self.complaints.iter().filter(|(_, (at, _))| self.confirmed(*at) != Some(&Finding::NoUdp));
+        let complaints = complaints.map(|(peer, (at, _))| Problem {
+            found: format!("{peer} reaches this node over TCP, but gets no gossip from it"),
+            mend: self.open_udp(*at),
+        });
+        found.chain(complaints).take(MOST_PROBLEMS).collect()
+    }
+
+    fn describe(&self, address: SocketAddr, target: &Target, finding: &Finding) -> Problem {
+        let who = match target {
+            Target::Live(id) => id.to_string(),
+            Target::Seed(name) => format!("--join {name}"),
+            Target::Lost => format!("the node at {address}"),
+        };
+        let (found, mend) = match (finding, target) {
+            (Finding::NoTcp(cause), Target::Live(_)) => {
+                (format!("gossip from {who} arrives, but TCP to it fails ({cause})"), open_tcp(address))
+            }
+            (Finding::NoTcp(cause), _) => (
+                format!("{who} reaches no node of this mesh ({cause})"),
+                format!("check the address and that its agent runs, and open TCP and UDP port {}", address.port()),
+            ),
+            (Finding::NoUdp, _) => {
+                (format!("{who} answers over TCP, but its gossip does not arrive"), self.open_udp(address))
+            }
+            (Finding::PeerCannotConnect, _) => (format!("{who} can't connect to this node"), open_tcp(self.own)),
+        };
+        Problem { found, mend }
+    }
+
+    /// Either direction may be closed: a node that hears nothing sends no answers.
+    fn open_udp(&self, peer: SocketAddr) -> String {
+        let own = self.own;
+        format!("open UDP port {} at {} and UDP port {} at {}", peer.port(), peer.ip(), own.port(), own.ip())
+    }
+}
+
+fn open_tcp(at: SocketAddr) -> String {
+    format!(
+        "open TCP port {} at {}. If that address is behind NAT, forward the port (TCP and UDP) and start its node with \
+         --advertise OUTER_ADDRESS",
+        at.port(),
+        at.ip()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PERIOD: Duration = Duration::from_secs(1);
+
+    fn address(port: u16) -> SocketAddr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    /// Probes `peers` live peers for so many periods, always with this result. Returns the probes of each period.
+    fn play(table: &mut Table, peers: u16, periods: u32, finding: Option<Finding>) -> Vec<usize> {
+        let (start, n2) = (Instant::now(), Target::Live(NodeId::new("n2")));
+        let step = |period| {
+            let now = start + period * PERIOD;
+            let due = table.due((1..=peers).map(|port| (address(port), n2.clone())).collect(), now);
+            due.iter().for_each(|(at, _)| table.record(*at, finding.clone(), now));
+            due.len()
+        };
+        (0..periods).map(step).collect()
+    }
+
+    #[test]
+    fn a_peer_that_has_just_crashed_is_not_taken_for_a_firewall() {
+        for (periods, problems) in [(CONFIRM_LIVE, 0), (2 * CONFIRM_LIVE, 1)] {
+            let mut table = Table::new(address(0), PERIOD);
+            play(&mut table, 1, periods, Some(Finding::NoTcp("refused".to_owned())));
+            assert_eq!(table.problems().len(), problems);
+            table.due(vec![(address(1), Target::Lost)], Instant::now());
+            assert!(table.problems().is_empty());
+        }
+    }
+
+    #[test]
+    fn a_large_healthy_mesh_is_probed_at_a_bounded_rate() {
+        let probes = play(&mut Table::new(address(0), PERIOD), 100, 1600, None);
+        assert_eq!(probes.iter().max(), Some(&PROBES_AT_ONCE));
+        assert_eq!(probes[1200..].iter().sum::<usize>(), 100);
+    }
+
+    #[test]
+    fn complaints_are_bounded_and_expire() {
+        let (mut table, now) = (Table::new(address(0), PERIOD), Instant::now());
+        (0..100).for_each(|n| table.probed_by(NodeId::new(&format!("n{n}")), address(n), true, now));
+        assert_eq!(table.complaints.len(), MOST_PROBLEMS);
+        table.due(Vec::new(), now + COMPLAINT_LIFETIME * PERIOD);
+        assert!(table.problems().is_empty());
+    }
+}

@@ -1,0 +1,125 @@
+//! `leave` and `undrain`: a node's way out of the mesh, and back into service.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use embermesh_core::Input;
+use tokio_util::sync::CancellationToken;
+
+use super::OperatorError;
+use crate::node::{Leaving, Node};
+
+const HAND_OVER_TRIES: u32 = 5;
+/// Doubles after each try.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(crate) struct Departure(Mutex<State>);
+
+#[derive(Debug, Default)]
+enum State {
+    #[default]
+    Staying,
+    /// The node finishes what it owes and hands its data over. `undrain` cancels this.
+    Preparing(CancellationToken),
+    /// The hand-over failed for this reason, and the node serves again.
+    Failed(String),
+    Going,
+}
+
+impl Departure {
+    pub(super) fn begin(&self, node: &Node, force: bool) {
+        let mut state = self.lock();
+        node.journal().promise_no_more();
+        if force {
+            *state = State::Going;
+            node.go(Leaving::Asked);
+        } else if matches!(*state, State::Staying | State::Failed(_)) {
+            let (attempt, leaver) = (CancellationToken::new(), node.clone());
+            *state = State::Preparing(attempt.clone());
+            node.until_stopped(async move {
+                if let Some(prepared) = attempt.run_until_cancelled(prepare(&leaver)).await {
+                    leaver.departure().finish(&leaver, &attempt, prepared);
+                }
+            });
+        }
+    }
+
+    fn finish(&self, node: &Node, attempt: &CancellationToken, prepared: Result<(), String>) {
+        let mut state = self.lock();
+        if attempt.is_cancelled() || matches!(*state, State::Going) {
+            return;
+        }
+        match prepared {
+            Ok(()) => {
+                *state = State::Going;
+                node.go(Leaving::Asked);
+            }
+            Err(reason) => {
+                tracing::error!("{reason}");
+                *state = State::Failed(reason);
+                accept_again(node);
+            }
+        }
+    }
+
+    /// Ends a drain, and a leave that is still being prepared.
+    pub(super) fn cancel(&self, node: &Node) -> Result<(), OperatorError> {
+        let mut state = self.lock();
+        if matches!(*state, State::Going) || node.is_stopping() {
+            let id = node.id();
+            return Err(OperatorError::Conflict(format!(
+                "node {id} is shutting down: start it again once it has ended"
+            )));
+        }
+        if let State::Preparing(attempt) = std::mem::take(&mut *state) {
+            attempt.cancel();
+        }
+        accept_again(node);
+        drop(state);
+        node.step(Input::UndrainRequested);
+        node.publish_facts();
+        Ok(())
+    }
+
+    /// Why the last leave was given up.
+    pub(crate) fn failure(&self) -> Option<String> {
+        match &*self.lock() {
+            State::Failed(reason) => Some(reason.clone()),
+            _ => None,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn accept_again(node: &Node) {
+    node.journal().promise_again();
+    // A signal may have begun the shutdown meanwhile.
+    if node.is_stopping() {
+        node.journal().promise_no_more();
+    }
+}
+
+async fn prepare(node: &Node) -> Result<(), String> {
+    node.leave_pairs().await;
+    node.journal().emptied().await;
+    retry("code", || node.hand_code_over()).await?;
+    retry("activation records", || node.hand_records_over(node.config().journal.copies)).await
+}
+
+async fn retry<F: Future<Output = Result<(), String>>>(what: &str, hand_over: impl Fn() -> F) -> Result<(), String> {
+    for retry in 0..HAND_OVER_TRIES - 1 {
+        let Err(reason) = hand_over().await else { return Ok(()) };
+        tracing::warn!(reason, "this node can't leave before peers have its {what}; it tries again");
+        tokio::time::sleep(FIRST_PAUSE * (1 << retry)).await;
+    }
+    hand_over().await.map_err(|reason| {
+        format!(
+            "`leave` failed and this node stays: no peer took its {what} in {HAND_OVER_TRIES} tries ({reason}). Run \
+             `embermesh doctor` on the peers and repeat `leave`, or skip the hand-over with `leave --force`"
+        )
+    })
+}

@@ -1,0 +1,137 @@
+//! Operators' commands for any member. The asked node runs a command itself, or passes it on over gRPC.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_core::NodeId;
+use embermesh_proto::v1;
+use embermesh_proto::v1::operate_request::Command;
+use embermesh_proto::v1::operator_client::OperatorClient;
+use futures::stream::{self, BoxStream, StreamExt as _};
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+use tonic::{Code, Response, Status};
+
+use super::{INTENT_PATIENCE, OperatorError, events, service};
+use crate::api_types::{self, DrainOutcome, DrainRequest, Event, Forgotten};
+use crate::node::Node;
+use crate::rpc::channel::Channel;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The wait for a peer that drains by its own deadline.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const CALLS_AT_ONCE: usize = 64;
+
+/// The member that a command is for.
+pub(crate) struct Member<'a> {
+    node: &'a Node,
+    id: NodeId,
+    /// `None` for this node.
+    client: Option<OperatorClient<Channel>>,
+}
+
+impl<'a> Member<'a> {
+    pub(crate) fn find(node: &'a Node, name: &str) -> Result<Self, OperatorError> {
+        let id = NodeId::new(name);
+        if id == *node.id() {
+            return Ok(Self { node, id, client: None });
+        }
+        let address = node.peers().mesh_addr(name).ok_or_else(|| unknown(name))?;
+        Ok(Self { node, client: Some(service::client(node, address, Some(&id))), id })
+    }
+
+    pub(crate) async fn status(&self) -> Result<api_types::Status, OperatorError> {
+        if self.client.is_none() {
+            return Ok(self.node.status());
+        }
+        // Older versions answer `Inspect`, too.
+        let mut client = self.node.peers().client(&self.id).ok_or_else(|| unknown(self.id.as_str()))?;
+        let request = v1::InspectRequest { what: "status".to_owned() };
+        self.parse(&self.reply(CALL_TIMEOUT, client.inspect(request)).await?.json)
+    }
+
+    pub(crate) async fn drain(&self, request: DrainRequest) -> Result<DrainOutcome, OperatorError> {
+        let DrainRequest { deadline_ms, force } = request;
+        let wait = deadline_ms.map_or(DRAIN_TIMEOUT, Duration::from_millis) + INTENT_PATIENCE + CALL_TIMEOUT;
+        self.run(Command::Drain(v1::DrainCommand { deadline_ms, force }), wait).await
+    }
+
+    pub(crate) async fn undrain(&self) -> Result<(), OperatorError> {
+        self.run(Command::Undrain(v1::UndrainCommand {}), CALL_TIMEOUT).await
+    }
+
+    pub(crate) async fn leave(&self, force: bool) -> Result<(), OperatorError> {
+        self.run(Command::Leave(v1::LeaveCommand { force }), CALL_TIMEOUT).await
+    }
+
+    /// The member's events from now on. The stream ends when the connection does.
+    pub(crate) async fn events(&self) -> Result<BoxStream<'static, Arc<Event>>, OperatorError> {
+        let Some(mut client) = self.client.clone() else { return Ok(events::of(self.node).boxed()) };
+        let messages = self.reply(CALL_TIMEOUT, client.watch(v1::WatchRequest {})).await?;
+        // The client keeps the connection open.
+        let events = stream::unfold((messages, client), |(mut messages, client)| async move {
+            let event = serde_json::from_slice(&messages.message().await.ok()??.json).ok()?;
+            Some((event, (messages, client)))
+        });
+        Ok(events.boxed())
+    }
+
+    async fn run<T: DeserializeOwned>(&self, command: Command, wait: Duration) -> Result<T, OperatorError> {
+        let Some(mut client) = self.client.clone() else { return self.parse(&service::run(self.node, command).await?) };
+        let request = v1::OperateRequest { node_id: self.id.to_string(), command: Some(command) };
+        self.parse(&self.reply(wait, client.operate(request)).await?.json)
+    }
+
+    async fn reply<T>(
+        &self,
+        wait: Duration,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, OperatorError> {
+        let id = &self.id;
+        let reply =
+            timeout(wait, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded(format!("waited {wait:?}"))));
+        reply.map(Response::into_inner).map_err(|status| match status.code() {
+            Code::NotFound => OperatorError::NotFound(status.message().to_owned()),
+            Code::FailedPrecondition => OperatorError::Conflict(status.message().to_owned()),
+            Code::Unimplemented => OperatorError::Conflict(format!(
+                "node {id} runs an older version that takes no commands from peers: give the command on its host"
+            )),
+            _ => OperatorError::Unavailable(format!(
+                "node {id} did not answer ({}): see `embermesh members`; it is safe to repeat the command",
+                status.message()
+            )),
+        })
+    }
+
+    fn parse<T: DeserializeOwned>(&self, json: &[u8]) -> Result<T, OperatorError> {
+        serde_json::from_slice(json).map_err(|error| {
+            OperatorError::Unavailable(format!(
+                "the answer of node {} is unreadable ({error}): check its version",
+                self.id
+            ))
+        })
+    }
+}
+
+/// Removes a dead node from the members of this node and of all live peers.
+pub(crate) async fn forget_everywhere(node: &Node, dead: &str) -> Result<Forgotten, OperatorError> {
+    let mut was_known = service::forget(node, dead)?;
+    let ask = |peer: NodeId| async move {
+        let asked =
+            async { Member::find(node, peer.as_str())?.run(Command::Forget(dead.to_owned()), CALL_TIMEOUT).await };
+        asked.await
+    };
+    let peers: Vec<NodeId> = node.peers().live().into_iter().map(|(id, _)| id).collect();
+    let answers: Vec<Result<bool, OperatorError>> =
+        stream::iter(peers).map(ask).buffered(CALLS_AT_ONCE).collect().await;
+    was_known |= answers.contains(&Ok(true));
+    let errors: Vec<_> = answers.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
+    if !was_known && errors.is_empty() {
+        return Err(unknown(dead));
+    }
+    Ok(Forgotten { node_id: dead.to_owned(), errors })
+}
+
+fn unknown(name: &str) -> OperatorError {
+    OperatorError::NotFound(format!("no node `{}` is known: see `embermesh members`", name.escape_debug()))
+}

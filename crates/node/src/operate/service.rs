@@ -1,0 +1,104 @@
+//! The gRPC service `Operator`: runs operators' commands at this node, and answers probes.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use embermesh_core::NodeId;
+use embermesh_core::trust::Identity;
+use embermesh_proto::v1;
+use embermesh_proto::v1::operate_request::Command;
+use embermesh_proto::v1::operator_client::OperatorClient;
+use embermesh_proto::v1::operator_server::{Operator, OperatorServer};
+use futures::stream::{BoxStream, StreamExt as _};
+use serde_json::json;
+use tonic::codegen::http::Uri;
+use tonic::{Request, Response, Status};
+
+use super::{OperatorError, events};
+use crate::detached::Detached;
+use crate::node::Node;
+use crate::rpc::channel::Channel;
+use crate::rpc::peer_authorization::{Sender, authorized};
+
+const MAX_REQUEST_BYTES: usize = 33 << 10;
+
+pub(crate) struct Service {
+    node: Node,
+}
+
+pub(crate) fn server(node: Node) -> OperatorServer<Service> {
+    OperatorServer::new(Service { node }).max_decoding_message_size(MAX_REQUEST_BYTES)
+}
+
+/// A client on a new connection, which closes when the client is dropped.
+pub(crate) fn client(node: &Node, to: SocketAddr, peer: Option<&NodeId>) -> OperatorClient<Channel> {
+    OperatorClient::with_origin(node.peers().dial(to, peer), Uri::from_static("http://peer"))
+}
+
+#[tonic::async_trait]
+impl Operator for Service {
+    type WatchStream = BoxStream<'static, Result<v1::WatchEvent, Status>>;
+
+    async fn operate(&self, request: Request<v1::OperateRequest>) -> Result<Response<v1::OperateReply>, Status> {
+        let (v1::OperateRequest { node_id, command }, own) = (request.into_inner(), self.node.id());
+        if node_id != own.as_str() {
+            return Err(Status::not_found(format!("node {node_id} is gone, and node {own} now has its address")));
+        }
+        let command = command.ok_or_else(|| Status::unimplemented("this version does not know the command"))?;
+        tracing::info!(?command, "a peer passed on an operator's command");
+        match run(&self.node, command).await {
+            Ok(json) => Ok(Response::new(v1::OperateReply { json })),
+            Err(OperatorError::Conflict(why)) => Err(Status::failed_precondition(why)),
+            Err(error) => Err(Status::unavailable(error.to_string())),
+        }
+    }
+
+    async fn watch(&self, _: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let node = self.node.clone();
+        let events = events::of(&node).map(|event| Ok(v1::WatchEvent { json: json!(event).to_string().into() }));
+        Ok(Response::new(events.take_until(async move { node.stopped().await }).boxed()))
+    }
+
+    async fn probe(&self, request: Request<v1::ProbeRequest>) -> Result<Response<v1::ProbeReply>, Status> {
+        self.node.links().answer(&self.node, authorized(self.node.keyring(), request)?).map(Response::new)
+    }
+}
+
+impl Sender for v1::ProbeRequest {
+    fn is_from(&self, caller: &Identity) -> bool {
+        self.node_id == caller.node
+    }
+}
+
+/// Runs a command at this node. Returns its outcome as JSON.
+pub(super) async fn run(node: &Node, command: Command) -> Result<Vec<u8>, OperatorError> {
+    let outcome = match command {
+        Command::Drain(v1::DrainCommand { deadline_ms, force }) => {
+            let (node, deadline) = (node.clone(), deadline_ms.map(Duration::from_millis));
+            // The drain continues if its caller goes away.
+            json!(Detached::new(async move { node.drain(deadline, force).await }).await?)
+        }
+        Command::Undrain(_) => {
+            node.departure().cancel(node)?;
+            json!(null)
+        }
+        Command::Leave(v1::LeaveCommand { force }) => {
+            node.leave(force);
+            json!(null)
+        }
+        Command::Forget(dead) => json!(forget(node, &dead)?),
+    };
+    Ok(outcome.to_string().into())
+}
+
+/// Removes a dead node from this node's members. Returns whether it was one.
+pub(super) fn forget(node: &Node, dead: &str) -> Result<bool, OperatorError> {
+    let forgotten = node.peers().forget(&NodeId::new(dead));
+    if dead == node.id().as_str() || node.peers().known(dead).is_some() {
+        return Err(OperatorError::Conflict(format!(
+            "node {dead} is live at {}, and only dead nodes can be forgotten: use `embermesh leave --node {dead}` first",
+            node.id()
+        )));
+    }
+    Ok(forgotten)
+}
