@@ -86,6 +86,8 @@ def main(args):
             "{ran:?}"
         );
     }
+    assert!(mesh[1].cli(&["leave"]).status.success());
+    mesh.agent(1).expect_clean_end();
 }
 
 fn restart_secured(agent: &mut Agent) {

@@ -65,7 +65,17 @@ fn a_web_action_is_public_unless_it_requires_a_key_and_never_sees_one() {
     }
     assert!(get(200, &shop, "locked").contains(r#""__ow_user":"shop""#));
     assert!(get(200, "ada:password", "open").contains("authorization"));
-    for key in [&bank, &site.admin] {
+    for key in [bank.as_str(), &site.admin, GUEST_KEY] {
         assert!(!get(200, key, "open").contains("authorization"));
     }
+
+    site.shell(
+        &shop,
+        "embermesh action create own builtin:echo --web true --web-secure s3cret --annotation web-custom-options=true",
+    );
+    let lists_secret = |key| site.expect(200, key, &format!("GET {OWN}/actions")).contains("s3cret");
+    assert!(lists_secret(&shop) && !lists_secret(&reads));
+    assert_eq!(site.expect(200, "", "OPTIONS /api/v1/web/shop/default/own.json?smuggled=1"), "");
+    let records = site.expect(200, &shop, &format!("GET {OWN}/activations?docs=true&name=own"));
+    assert!(records.contains("options") && !records.contains("smuggled"), "{records}");
 }

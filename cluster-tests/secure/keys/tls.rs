@@ -3,6 +3,8 @@
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::{Site, curl};
@@ -26,6 +28,7 @@ fn another_machine_needs_tls_and_trusts_the_mesh_by_pin_or_file() {
     assert!(user.fails(6, &with_ca(&other_pin)).contains("another mesh"));
     assert!(user.fails(2, &with_ca("missing.pem")).contains("missing.pem"));
     assert!(user.fails(6, &["members", "--api", &api, "--ca", &site.pin]).contains("EMBERMESH_AUTH"));
+    assert!(user.fails(5, &["members", "--ca", &site.pin]).contains("https://127.0.0.1"));
     until("both handshakes are counted", || site.refusals("handshake") == 2);
 }
 
@@ -76,4 +79,17 @@ fn a_user_gets_in_while_more_connections_stall_than_the_server_holds() {
     let _stalled: Vec<_> = (0..STALLED).zip(beginnings.into_iter().cycle()).map(stall).collect();
     site.shell(&site.admin, "embermesh action create hello builtin:echo; embermesh invoke hello");
     until("the surplus is closed", || site.refusals("evicted") + site.refusals("handshake") >= STALLED - 2_048);
+}
+
+#[test]
+fn a_revoked_key_does_not_keep_its_connection_by_calling_public_routes() {
+    let Some(site) = Site::new(1) else { return };
+    let mut stream = site.node().inside(|| TcpStream::connect("10.9.0.1:3233")).unwrap();
+    stream.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
+    let key = BASE64_STANDARD.encode(&site.admin);
+    write!(stream, "GET /livez HTTP/1.1\r\nHost: a\r\nAuthorization: Basic {key}\r\n\r\n").unwrap();
+    stream.read_exact(&mut [0]).unwrap();
+    site.node().ok(&["key", "revoke", &site.admin]);
+    write!(stream, "GET /livez HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+    assert_eq!(std::io::read_to_string(stream).unwrap().matches("200 OK").count(), 2);
 }

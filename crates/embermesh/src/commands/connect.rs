@@ -92,7 +92,7 @@ fn is_this_host(address: SocketAddr) -> bool {
 
 fn own_api(takes_node_out: bool) -> Result<Setting, CommandError> {
     let node = host_node::find(takes_node_out).map_err(CommandError::Usage)?;
-    let value = node.map_or_else(|| DEFAULT_API.to_owned(), |node| format!("http://{}", node.api));
+    let value = node.map_or_else(|| DEFAULT_API.replace("http://", ""), |node| node.api.to_string());
     Ok(Setting { source: "this host's node", value })
 }
 

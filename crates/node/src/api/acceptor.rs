@@ -15,6 +15,7 @@ use super::access::Refusals;
 use super::certificate::ApiCertificate;
 use super::invoke::ACTIVATION_ID;
 use super::strangers::{Stranger, Strangers};
+use crate::api_keys::KeyKind;
 
 /// Includes the wait for a turn.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,6 +36,8 @@ pub(super) struct Client {
     has_tls: bool,
     /// Held until the client shows a valid key.
     pub(super) stranger: Option<Stranger>,
+    /// The first valid key that the client showed.
+    pub(super) key: Option<KeyKind>,
 }
 
 impl Client {
@@ -69,13 +72,16 @@ impl Acceptor {
             let shaken = timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|late| Err(late.into()));
             Connection::new(shaken.inspect_err(|_| self.refusals.handshake.increment(1))?)
         } else {
+            if is_remote {
+                stranger.take_turn().await;
+            }
             Connection::new(stream)
         };
-        Ok((connection, Client { is_remote, has_tls, stranger: Some(stranger) }))
+        Ok((connection, Client { is_remote, has_tls, stranger: Some(stranger), key: None }))
     }
 }
 
 /// A process that calls an address of its own host has that address as its source, and uses the loopback device.
-fn is_remote(from: IpAddr, to: IpAddr) -> bool {
+pub(super) fn is_remote(from: IpAddr, to: IpAddr) -> bool {
     !from.to_canonical().is_loopback() && from != to
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_core::api_keys::Right;
 use http::StatusCode;
 use tokio::time::timeout;
 
@@ -14,6 +15,7 @@ use super::request::{Answer, LARGE_BYTES, Request, apart_if, json_sized};
 use super::{Shared, action_json, unsupported};
 use crate::detached::Detached;
 use crate::registry::action::{ActionEntry, Collection};
+use crate::registry::annotations::REQUIRE_AUTH;
 use crate::target::Target;
 
 /// Uploads of at least this size share a concurrency limit.
@@ -24,7 +26,13 @@ const UPLOAD_WAIT: Duration = Duration::from_secs(30);
 const CODE_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) async fn list(front: Shared, request: Request) -> Answer {
-    let actions = front.node.registry().collection(Collection::Actions, request.namespace()?);
+    let mut actions = front.node.registry().collection(Collection::Actions, request.namespace()?);
+    if request.grant()?.check_right(Right::Write).is_err() {
+        // The annotation may hold the secret of a web action.
+        for action in actions.iter_mut().filter(|action| action.annotation(REQUIRE_AUTH).is_some()) {
+            Arc::make_mut(action).annotations.retain(|annotation| annotation.key != REQUIRE_AUTH);
+        }
+    }
     entities::list(&request, "actions", &actions, action_json::summary)
 }
 

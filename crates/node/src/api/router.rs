@@ -12,7 +12,7 @@ use super::acceptor::Client;
 use super::access::{Access, AccessError};
 use super::error::ApiError;
 use super::request::{Answer, ApiState, PathParameters, Request, empty};
-use crate::api_keys::Caller;
+use crate::api_keys::{Caller, KeyKind};
 
 const METHODS: &str = "GET, DELETE, POST, PUT, HEAD";
 const HEADERS: &str = "Authorization, Origin, X-Requested-With, Content-Type, Accept, User-Agent, X-Request-ID";
@@ -92,8 +92,11 @@ impl<S: AsRef<ApiState>> Router<S> {
             guard.refusals.count(error);
         }
         let mut response = answer.unwrap_or_else(|error| refusal(&error, &transaction));
-        if let (Some(guard), Some(key)) = (&self.state().guard, key) {
-            response.body = guard.until_revoked(key, response.body);
+        match (&self.state().guard, key, client.key) {
+            (Some(guard), Some(key), _) => response.body = guard.until_revoked(key, response.body),
+            (Some(guard), None, Some(KeyKind::User(id))) => response.close |= guard.authenticator.is_revoked(id),
+            (Some(_), None, Some(KeyKind::Action)) => response.close = true,
+            _ => {}
         }
         response.headers.append("x-request-id", transaction.as_bytes());
         if !is_cross_site {
@@ -118,6 +121,7 @@ impl<S: AsRef<ApiState>> Router<S> {
         };
         if let Some(mut user) = client.stranger.take_if(|_| caller.is_some()) {
             user.refund();
+            client.key = caller.as_ref().map(|caller| caller.kind);
         }
         let (route, path) = self.find(&http)?;
         let request = Request::new(http, path, transaction, caller);

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::acceptor::{Acceptor, Client};
+use super::acceptor::{Acceptor, Client, is_remote};
 use super::request::ApiState;
 use super::router::Router;
 use super::strangers::Stranger;
@@ -23,6 +23,8 @@ use crate::cohort::Cohort;
 
 /// Further connections wait in the listener's backlog.
 pub(super) const MAX_CONNECTIONS: usize = 4096;
+/// Further connections that a secured node keeps for its own host, whose commands may have to revoke a key.
+const HOST_CONNECTIONS: usize = 64;
 /// The timeout from one response until the next request's headers are complete.
 const IDLE: Duration = Duration::from_secs(75);
 /// The grace period at shutdown for requests still in transit. They get a response, even if it is a refusal.
@@ -75,9 +77,10 @@ struct Connections<S, B> {
 impl<S: AsRef<ApiState> + Send + Sync + 'static, B: Fn(IpAddr) -> bool> Connections<S, B> {
     async fn accept(&mut self, listener: &TcpListener) -> Infallible {
         let mut fails = false;
+        let capacity = MAX_CONNECTIONS + self.acceptor.as_ref().map_or(0, |_| HOST_CONNECTIONS);
         loop {
             let accepted = tokio::select! {
-                accepted = listener.accept(), if self.all.len() < MAX_CONNECTIONS => accepted,
+                accepted = listener.accept(), if self.all.len() < capacity => accepted,
                 Some(_) = self.all.join_next() => continue,
             };
             match accepted {
@@ -119,6 +122,13 @@ impl<S: AsRef<ApiState> + Send + Sync + 'static, B: Fn(IpAddr) -> bool> Connecti
         }
         // This fails only if the client has left already.
         if stream.set_nodelay(true).is_err() {
+            return;
+        }
+        if let Some(acceptor) = &self.acceptor
+            && self.all.len() >= MAX_CONNECTIONS
+            && stream.local_addr().is_ok_and(|to| is_remote(from.ip(), to.ip()))
+        {
+            acceptor.refusals.evicted.increment(1);
             return;
         }
         let router = self.router.clone();

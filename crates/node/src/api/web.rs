@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use embermesh_http::Headers;
+use embermesh_http::{Content, Headers};
 use http::{Method, StatusCode};
 
 use super::access::AccessError;
@@ -83,25 +83,27 @@ async fn exported(front: &Shared, path: &str) -> Result<(WebUrl, Target), ApiErr
 
 async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target) -> Answer {
     let (guard, user) = (front.state.guard.as_ref(), auth::user(&front.state, request, &url.namespace));
-    // A browser sends no credentials with a preflight.
+    let admitted = auth::check(&target.action, request.headers(), user.as_deref());
+    // A browser sends no credentials with a preflight. A secured node lets one through, but without data in or out.
+    let headers_only = guard.is_some() && admitted.is_err();
     if request.method() != Method::OPTIONS {
-        auth::check(&target.action, request.headers(), user.as_deref()).inspect_err(|_| {
+        admitted.inspect_err(|_| {
             if let Some(guard) = guard {
                 guard.refusals.count(&AccessError::unauthenticated(request.headers()));
             }
         })?;
     }
-    let body = read_body(front, request).await?;
+    let body = if headers_only { Bytes::new() } else { read_body(front, request).await? };
     let mut headers = request.headers().to_map();
     // The action's author must not learn the caller's key. Other credentials are the action's own business.
-    if guard.is_some() && request.caller.is_some() {
+    if guard.is_some() && auth::has_api_key(request.headers()) {
         headers.remove("authorization");
     }
     let http = argument::Http {
         method: request.method(),
         headers: &headers,
         path: &url.rest,
-        query: request.query().as_str(),
+        query: if headers_only { "" } else { request.query().as_str() },
         body,
         user: user.as_deref(),
     };
@@ -119,7 +121,10 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
         }
         Invoked::Accepted { activation_id } => (Err(WebError::NotReady), activation_id),
     };
-    let response = response.unwrap_or_else(|error| ApiError::from(error).response(request.transaction()));
+    let mut response = response.unwrap_or_else(|error| ApiError::from(error).response(request.transaction()));
+    if headers_only {
+        response.body = Content::Full(Bytes::new());
+    }
     Ok(of_activation(response, &activation_id))
 }
 

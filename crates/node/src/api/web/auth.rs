@@ -23,6 +23,13 @@ pub(super) fn user(state: &ApiState, request: &Request, namespace: &str) -> Opti
     may_invoke.then(|| grant.namespace.clone())
 }
 
+/// Whether the credentials look like an API key. One that this node does not know may be valid at another.
+pub(super) fn has_api_key(headers: &Headers) -> bool {
+    let mut buffer = [0; KEY_BYTES];
+    let parts = sent_key(headers, &mut buffer).and_then(|key| key.split_once(':'));
+    parts.is_some_and(|(id, secret)| uuid::Uuid::try_parse(id).is_ok() && secret.len() == 64)
+}
+
 /// Enforces the annotation. `true` requires a valid API key. A string or number is the secret that the caller must
 /// send. `null`, an array or an object rejects every caller.
 pub(super) fn check(action: &ActionEntry, headers: &Headers, user: Option<&str>) -> Result<(), WebError> {
