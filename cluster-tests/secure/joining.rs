@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use crate::capture::Capture;
-use crate::load::{CREATE, Caller, PAYLOAD, under_load};
+use crate::load::{ACTION, CREATE, Caller, PAYLOAD, under_load};
 use crate::{Hosts, all_live, join, trust_of, until};
 
 #[test]
@@ -61,17 +61,12 @@ fn an_open_mesh_is_secured_node_by_node_while_it_serves() {
     let Some(hosts) = Hosts::new(3) else { return };
     let [first, second, third] = hosts.all() else { unreachable!() };
     let Some(capture) = Capture::start(&hosts) else { return };
-    for host in hosts.all() {
-        let (mesh, api) = (host.mesh_addr(), host.api_addr());
-        host.start_with(&format!("embermesh agent --insecure --mesh {mesh} --api {api} --join 10.9.0.1"));
-    }
-    all_live(hosts.all());
+    start_open(&hosts);
     first.ok(&CREATE);
     Caller::on(first).lease_from(third);
     let open = capture.finish(&hosts);
     assert!(open.shows(PAYLOAD) && open.shows("host2"), "a capture shows what is not encrypted");
-    let record = first.json(&["invoke", crate::load::ACTION]);
-    until("the first node has saved its peers", || first.data_dir().join("peers").exists());
+    let record = first.json(&["invoke", ACTION]);
     assert!(first.fails(1, &["init"]).contains("stop that agent first"));
 
     under_load([second, third], || {
@@ -92,4 +87,31 @@ fn an_open_mesh_is_secured_node_by_node_while_it_serves() {
     under_load(hosts.all(), || drop(second.ok(&["activation", "get", record["activationId"].as_str().unwrap()])));
     let sealed = capture.finish(&hosts);
     assert!(!sealed.shows(PAYLOAD) && !sealed.shows("host2"));
+}
+
+#[test]
+fn sealing_a_mesh_shuts_out_the_nodes_that_have_not_joined() {
+    let Some(hosts) = Hosts::new(2) else { return };
+    let [first, straggler] = hosts.all() else { unreachable!() };
+    start_open(&hosts);
+    first.stop();
+    first.ok(&["init"]);
+    all_live(hosts.all());
+    assert!(first.fails(4, &["eject", "host2"]).contains("trust seal"));
+    assert!(straggler.fails(4, &["token"]).contains("open mesh"));
+    straggler.ok(&CREATE);
+    first.ok(&["trust", "seal"]);
+    straggler.ok(&["action", "create", "late", "builtin:echo"]);
+    first.wait_for_member("host2", "dead");
+    first.ok(&["action", "get", ACTION]);
+    first.fails(3, &["action", "get", "late"]);
+}
+
+fn start_open(hosts: &Hosts) {
+    for host in hosts.all() {
+        let (mesh, api) = (host.mesh_addr(), host.api_addr());
+        host.start_with(&format!("embermesh agent --insecure --mesh {mesh} --api {api} --join 10.9.0.1"));
+    }
+    all_live(hosts.all());
+    until("the first node has saved its peers", || hosts.host(1).data_dir().join("peers").exists());
 }

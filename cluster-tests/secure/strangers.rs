@@ -95,3 +95,17 @@ fn no_token_an_old_token_and_an_ejected_certificate_are_refused_and_counted() {
     join(first, ejected);
     all_live(&hosts.all()[..4]);
 }
+
+#[test]
+fn gossip_alone_can_not_stop_a_node_by_claiming_its_id() {
+    let Some(hosts) = Hosts::new(3) else { return };
+    let [_, original, copy] = hosts.all() else { unreachable!() };
+    secured(&hosts.all()[..2]);
+    copy.sh("mkdir embermesh; cp -a ../host2/embermesh/trust ../host2/embermesh/node.toml embermesh");
+    copy.sh("iptables -A INPUT -p tcp -j DROP");
+    copy.start_with("embermesh agent --mesh 10.9.0.3:7411 --join 10.9.0.1");
+    until("the node doubts the gossip", || original.log().contains("shows no certificate"));
+    trust_of(original);
+    copy.sh("iptables -F INPUT");
+    original.wait_for_exit();
+}

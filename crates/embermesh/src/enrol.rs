@@ -66,7 +66,7 @@ pub(crate) fn run(command: &EnrolCommand, format: Format) -> ExitCode {
 /// The command with which a host joins at that address.
 pub(crate) fn join_line(address: SocketAddr, token: &str) -> String {
     match address {
-        _ if address.port() == MESH_PORT => format!("embermesh join {} {token}", address.ip()),
+        SocketAddr::V4(_) if address.port() == MESH_PORT => format!("embermesh join {} {token}", address.ip()),
         SocketAddr::V4(_) => format!("embermesh join {address} {token}"),
         SocketAddr::V6(_) => format!("embermesh join '{address}' {token}"),
     }

@@ -1,6 +1,6 @@
 //! The gossiped keys: `n` for static node metadata, `f` for slowly changing facts, `a/0` to `a/31` for adverts, `i/0`
-//! to `i/7` for a ring of intents, and `r` for the registry's digest. The core's `gossiped` module encodes adverts and
-//! intents. Malformed values are dropped and counted.
+//! to `i/7` for a ring of intents, `r` for the registry's digest and `t` for the trust state's. The core's `gossiped`
+//! module encodes adverts and intents. Malformed values are dropped and counted.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -72,7 +72,6 @@ impl Node {
         }
     }
 
-    /// Gossips the digest of the trust state under `t`.
     pub(crate) fn publish_trust(&self, digest: &str) {
         self.publish("t", digest);
     }
@@ -91,13 +90,15 @@ impl Node {
         let Some(trust) = self.trust().cloned() else { return self.on_twin(&node_id, epoch, at) };
         let node = self.clone();
         self.until_stopped(async move {
-            for _ in 0..TWIN_CHECKS {
+            for check in 0..TWIN_CHECKS {
                 if is_confirmed_twin(node.config(), trust.dialer(), at, epoch).await {
                     return node.on_twin(&node_id, epoch, at);
                 }
+                if check == 0 {
+                    tracing::warn!(%at, "gossip reports another agent with this node's id, which shows no certificate");
+                }
                 tokio::time::sleep(4 * node.config().gossip.interval).await;
             }
-            tracing::warn!(%at, "gossip reports another agent with this node's id, which shows no certificate for it");
         });
     }
 

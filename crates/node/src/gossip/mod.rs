@@ -16,7 +16,7 @@
 //! in one datagram. The digest alarm is raised at 45 KB. When the domain is full, unknown nodes are removed from
 //! incoming digests and counted.
 //!
-//! **Trust.** Datagrams are not authenticated yet. Those that are malformed or would break chitchat are dropped.
+//! **Trust.** A secured mesh seals its datagrams. Those that are malformed or would break chitchat are dropped.
 //! Plausible false data about another node is accepted; see `wire`.
 
 mod counters;

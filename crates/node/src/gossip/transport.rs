@@ -1,4 +1,4 @@
-//! The transport below chitchat. It adds Embermesh's header and counts traffic. Encryption will be added here.
+//! The transport below chitchat. It adds Embermesh's header and counts traffic. `trust::sealed` encrypts below it.
 //!
 //! Each datagram is `EMBR`, a format version, eight bytes of the hash of the cluster's name, then a chitchat message.
 //! Foreign, newer, malformed and harmful datagrams are counted by reason and dropped. No input ends the gossip task.

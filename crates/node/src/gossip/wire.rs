@@ -7,7 +7,7 @@
 //! because Embermesh never deletes a key: no tombstones and no resets, which removes that machinery's traps.
 //!
 //! Validation can't detect plausible false data about *another* node, such as a higher heartbeat, version or epoch, or
-//! a changed value. That needs authenticated datagrams.
+//! a changed value. In a secured mesh only a member can do that.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;

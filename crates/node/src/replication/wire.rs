@@ -162,6 +162,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_pairs_id_fits_no_other_members() {
+        let member = |folder| Member { node: embermesh_core::NodeId::new("n"), folder: FolderId(folder) };
+        let mut pair = Pair { id: PairId::default(), primary: member(1), backup: member(2), witness: Some(member(3)) };
+        pair.id = new_id(&pair);
+        assert!(is_id_of_members(&pair_message(&pair)));
+        assert!(!is_id_of_members(&pair_message(&Pair { primary: member(3), ..pair })));
+    }
+
+    #[test]
     fn a_record_that_no_message_holds_is_copied_with_fewer_log_lines_and_says_so() {
         let mut large = crate::store::activation::tests::record("guest", "loud", 1, 1);
         large.logs = vec!["\u{1}".repeat(1 << 20); 3];

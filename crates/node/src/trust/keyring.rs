@@ -5,11 +5,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use embermesh_core::trust::{HandshakeBudget, Membership, Presented, TrustState};
 use rustls::ServerConfig;
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
 
 use super::certificates::{self, Leaf};
 use super::connections::Connections;
@@ -21,6 +24,8 @@ use crate::blocking::Blocking;
 use crate::clock::Clock;
 use crate::config::NodeConfig;
 use crate::data_dir::DataDir;
+
+const DISK_PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Keyring {
@@ -211,12 +216,14 @@ impl Keyring {
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, TrustError> + Send + 'static,
     ) -> Result<T, TrustError> {
-        let (keyring, turn) = (self.clone(), self.changing.clone().lock_owned().await);
+        let hangs = |elapsed: Elapsed| TrustError::Disk { path: self.data_dir.clone(), cause: elapsed.into() };
+        let (keyring, turn) =
+            (self.clone(), timeout(DISK_PATIENCE, self.changing.clone().lock_owned()).await.map_err(hangs)?);
         let done = self.blocking.run(move || {
             let _turn = turn;
             work(&keyring)
         });
-        done.await.unwrap_or(Err(TrustError::ShuttingDown))
+        timeout(DISK_PATIENCE, done).await.map_err(hangs)?.unwrap_or(Err(TrustError::ShuttingDown))
     }
 }
 

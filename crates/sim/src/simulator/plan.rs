@@ -225,7 +225,8 @@ impl Setting {
             actions: actions(random),
             latency_ms: random.within(1, 8),
             adopts: random.chance(50),
-            secured: options.seed % 5 == 2,
+            // Cryptography makes a seed about three times slower in a debug build.
+            secured: options.seed % 25 == 7,
             frozen,
         }
     }
