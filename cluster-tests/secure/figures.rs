@@ -23,7 +23,8 @@ fn figures() {
     let Some(hosts) = Hosts::new(7) else { return };
     let binary = std::fs::canonicalize(std::env::var("EMBERMESH_BIN").as_deref().unwrap_or(BINARY)).unwrap();
     // Without the shortened times of the tests.
-    let program = format!("env -u EMBERMESH_GOSSIP_INTERVAL -u EMBERMESH_PROTOCOL_TTL {binary:?}");
+    let program =
+        format!("env -u EMBERMESH_GOSSIP_INTERVAL -u EMBERMESH_PROTOCOL_TTL -u EMBERMESH_PROTOCOL_WINDOW {binary:?}");
     let (secured, open) = hosts.all().split_at(5);
     let owner = &secured[0];
     owner.sh(&format!("{program} init"));

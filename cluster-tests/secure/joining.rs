@@ -22,6 +22,8 @@ fn two_lines_make_a_mesh_and_a_host_that_was_not_invited_can_do_nothing() {
     let mut node = Caller::on(first);
     until("the stranger is refused", || node.refusals("plaintext") > 0 && node.refusals("datagram_unsealed") > 0);
     stranger.fails(3, &["invoke", "hello"]);
+    let pin = trust_of(first)["ca_pin"].as_str().unwrap().to_owned();
+    stranger.fails(6, &["invoke", "hello", "--api", "https://10.9.0.1:3233", "--ca", &pin]);
     assert_eq!((first.member_state("host3"), stranger.member_state("host1")), (None, None));
     let mode = first.data_dir().join("trust/credentials.json").metadata().unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);

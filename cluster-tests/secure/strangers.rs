@@ -92,6 +92,8 @@ fn no_token_an_old_token_and_an_ejected_certificate_are_refused_and_counted() {
     assert!(ejected.log().contains("was ejected from the mesh"));
 
     ejected.stop();
+    ejected.fails(5, &["join", "10.9.0.1:7", &expired]);
+    ejected.fails(2, &["join", "10.9.0.1", "EMBER1-cut"]);
     join(first, ejected);
     all_live(&hosts.all()[..4]);
 }

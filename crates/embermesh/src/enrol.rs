@@ -112,7 +112,11 @@ fn init(args: &InitArgs) -> anyhow::Result<Ready> {
     let token_file = args.token_file.as_deref().map(prepare).transpose()?;
     let (keys, api_key) = api_keys::first(&config.node.id, wall_ms())?;
     let token = Enrolment { config: &config, folder: &folder, now_ms: wall_ms() }.init(keys, args.terms.into())?;
-    let ca_pin = enrolled(folder.path())?.context("the new credentials are gone")?.ca_pin.to_string();
+    let made = enrolled(folder.path())?.context("the new credentials are gone")?;
+    if folder.store_file().exists() && !made.is_open {
+        eprintln!("note: the data folder knows no peers, so nodes of its former mesh are refused until they join");
+    }
+    let ca_pin = made.ca_pin.to_string();
     let mut ready = Ready::new(config, "has made");
     let line = match token_file {
         Some(file) => {
@@ -140,13 +144,17 @@ fn join(args: &JoinArgs) -> anyhow::Result<Ready> {
     let data_dir = settings::resolve(&args.launch.agent)?.node.data_dir;
     if let Some(folder) = enrolled(&data_dir)? {
         // A member starts without its token or its issuer. A new token may be meant to end an ejection.
-        if read_token(args).is_ok_and(|token| Some(token.id()) != folder.joined_with) {
+        let is_given = args.token.is_some() && !args.launch.foreground;
+        if read_token(args).map_or(is_given, |token| Some(token.id()) != folder.joined_with) {
             ensure!(
                 running_on(&data_dir).is_none(),
                 "this host's node has joined a mesh already, and runs: to use a new token, stop it with `embermesh leave`"
             );
+            if !args.launch.foreground {
+                return join_patiently(args);
+            }
             match join_once(args) {
-                Err(error) if args.launch.foreground || exit_of(&error) != Exit::NotAuthorised => {
+                Err(error) => {
                     eprintln!("note: the new token was not used: {}", with_causes(&error));
                 }
                 outcome => return outcome,
@@ -154,6 +162,10 @@ fn join(args: &JoinArgs) -> anyhow::Result<Ready> {
         }
         return Ok(Ready::new(launch::configure(&args.launch, Some(&args.issuer))?, "is already a member of"));
     }
+    join_patiently(args)
+}
+
+fn join_patiently(args: &JoinArgs) -> anyhow::Result<Ready> {
     let (began, mut told) = (Instant::now(), String::new());
     loop {
         let may_pass = |error: &anyhow::Error| matches!(exit_of(error), Exit::Unavailable | Exit::Failure);

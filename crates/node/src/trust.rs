@@ -117,10 +117,15 @@ impl Trust {
 
     /// Shuts the node out and replaces the gossip key. If it is an issuer, the CA is replaced too.
     pub async fn eject(&self, node: String) -> Result<Unconfirmed, TrustError> {
-        // Another issuer may just have admitted a node, or replaced the CA.
+        // Another issuer may just have admitted a node, or replaced the CA. A new CA vouches only for the nodes
+        // that are listed here, so before that all members are asked.
         let current = self.keyring.current();
         let is_issuer = |name: &str| current.membership().issuers().any(|issuer| issuer.node == name);
-        self.exchange_with(CONFIRMATION / 2, |name, peer| peer.live && name != node && is_issuer(name)).await;
+        let replaces_ca = is_issuer(&node);
+        self.exchange_with(CONFIRMATION / 2, |name, peer| {
+            peer.live && name != node && (replaces_ca || is_issuer(name))
+        })
+        .await;
         self.change(move |own| own.eject(&node)).await
     }
 

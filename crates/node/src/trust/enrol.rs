@@ -79,7 +79,8 @@ impl Enrolment<'_> {
         };
         let mut own = self.credentials(PrivateKey::generate()?, state);
         self.make_issuer(&mut own, authority_key)?;
-        let peers = kept_peers(self.folder.path());
+        let mut peers = kept_peers(self.folder.path());
+        peers.extend(self.config.join.iter().filter_map(|seed| seed.parse::<SocketAddr>().ok()));
         if !peers.is_empty() && self.was_open() {
             own.declare(Fact::Open { loopback_only: peers.iter().all(|peer| peer.ip().is_loopback()) })?;
         }

@@ -24,7 +24,10 @@ use crate::blocking::Blocking;
 use crate::clock::Clock;
 use crate::config::NodeConfig;
 use crate::data_dir::DataDir;
+use crate::peers::MAX_MESSAGE_BYTES;
 
+/// The state must always fit into one message, or a member could block its own ejection.
+const MOST_API_KEY_BYTES: usize = MAX_MESSAGE_BYTES / 2;
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -164,7 +167,12 @@ impl Keyring {
                         "a peer follows another successor of the CA: eject it, and let it join again"
                     );
                 }
+                let api_keys = own.state.api_keys.clone();
                 own.state.merge(&states, verify);
+                if to_json(&own.state.api_keys)?.len() > MOST_API_KEY_BYTES {
+                    tracing::error!(limit = MOST_API_KEY_BYTES, "a peer's API keys are too large, and were ignored");
+                    own.state.api_keys = api_keys;
+                }
                 Ok(())
             })?;
             if let Some(next) = next {
