@@ -44,7 +44,7 @@ inside() {
   mount -t devpts -o newinstance,ptmxmode=0666 devpts dev/pts
   ln -s pts/ptmx dev/ptmx
   ln -s /proc/self/fd dev/fd
-  mount -t tmpfs none run
+  mount -t tmpfs -o mode=755 none run
   echo '{"live-restore": true, "storage-driver": "vfs", "bridge": "none", "iptables": false, "ip-forward": false}' \
     >etc/docker/daemon.json
 

@@ -15,7 +15,10 @@ trap '"$here/up.sh" down || true
 
 "$here/up.sh"
 fail() { echo "FAILED: $1" >&2; exit 1; }
-node() { docker ps --all --quiet --filter "name=$EMBERMESH_PROJECT.n$1"; }
+node() {
+  docker ps --all --quiet --filter "label=com.docker.compose.project=$EMBERMESH_PROJECT" \
+    --filter "label=com.docker.compose.service=n$1"
+}
 at() { docker exec "$(node "$1")" /embermesh --api "127.0.0.1:$((EMBERMESH_PORT1 + $1 - 1))" "${@:2}"; }
 soon() {
   for _ in $(seq 100); do "$@" >/dev/null 2>&1 && return; sleep 0.2; done

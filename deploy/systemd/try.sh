@@ -19,7 +19,7 @@ create_hello
 first="$(born)"
 [ -n "$first" ] || failed 'no answer from an action'
 
-at embermesh join 127.0.0.1 "$(at embermesh token create --quiet)" --node-id n2 --data-dir '/var/lib/node $2 100%' \
+at embermesh join 127.0.0.1 "$(at embermesh token create --quiet)" --node-id n2 --data-dir '/var/lib/node 100%' \
   --mesh 127.0.0.1:7412 --api 127.0.0.1:3234 --memory 128MiB >/dev/null || failed 'join'
 soon 20 'a second node joins, as a service of its own' mesh_of_two
 at systemctl stop embermesh embermesh-embermesh-n2
