@@ -22,8 +22,8 @@ pub enum Output {
     },
     /// Run it on a held lease; ends with `RunAnswered`.
     SendRun(SendRun),
-    /// The activation ends without having run. If an earlier attempt may have run, this attempt is only deferred, and
-    /// the driver submits it again.
+    /// The activation ends without having run. A resubmission that is refused on arrival, and whose earlier attempt
+    /// may have run, is only deferred: the driver submits it again.
     Refuse {
         activation: ActivationId,
         refusal: Refusal,
@@ -261,7 +261,7 @@ pub enum Denial {
     WrongEpoch,
     /// From an older epoch of the holder that is not remembered, or below its `open_from`.
     StaleRequest,
-    /// From an older epoch of the holder. The request was never executed and never will be.
+    /// From an older epoch of the holder. No run was started for the request, and none will be.
     NotTaken,
     StaleRevision,
     UnknownAction,
@@ -442,7 +442,7 @@ pub enum Event {
         container: u64,
         fence: Fence,
     },
-    /// The owner reclaimed an idle slot for another activation or peer.
+    /// The owner reclaimed a lease's last, idle slot for another activation or peer.
     LeaseTakenBack {
         holder: NodeId,
         container: u64,

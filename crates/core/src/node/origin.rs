@@ -389,7 +389,7 @@ impl Node {
         }
     }
 
-    /// Refuses the activations that have waited since before `since`, except journaled ones.
+    /// Refuses the activations that have waited since `since` or longer, except journaled ones.
     pub(super) fn refuse_waiting_since(&mut self, name: &ActionId, since: Time) {
         let Some(action) = self.actions.get(name) else { return };
         for id in action.queue.values().copied().collect::<Vec<_>>() {
