@@ -9,7 +9,7 @@
 //! did not request through [`Container::died`] and [`align`].
 
 mod adopted;
-mod freezer;
+mod freezer_state;
 mod lines;
 mod pausing;
 mod start;
@@ -33,7 +33,7 @@ use crate::containers::http::{Address, Answer, Client, Connecting};
 use crate::containers::last_lines::LastLines;
 use crate::containers::{CallbackApi, ContainerSpec, EngineError, EngineEvent, Reply, Runtime};
 
-use freezer::Freezer;
+use freezer_state::Freezer;
 use pausing::Pausing;
 
 pub(super) use pausing::align;

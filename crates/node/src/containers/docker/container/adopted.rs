@@ -11,7 +11,7 @@ use embermesh_core::ContainerId;
 use serde::Deserialize;
 use tokio::sync::Mutex as AsyncMutex;
 
-use super::freezer::Freezer;
+use super::freezer_state::Freezer;
 use super::lines::read_lines;
 use super::start::{PORT, own_address};
 use super::{Container, Pausing};

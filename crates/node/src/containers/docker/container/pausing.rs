@@ -10,7 +10,7 @@ use bollard::models::ContainerState;
 use futures::future::OptionFuture;
 use tokio::time::{Instant, sleep};
 
-use super::freezer::Freezer;
+use super::freezer_state::Freezer;
 use super::{Container, failed};
 use crate::containers::EngineError;
 use crate::containers::docker::api::{Api, Failure};
