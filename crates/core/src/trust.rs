@@ -18,6 +18,9 @@ pub use tokens::{JoinRefusal, TokenRecord, Tokens};
 
 use crate::api_keys::ApiKeys;
 
+/// One merge raises `renewals` by this much at most, so that no member can exhaust the counter.
+const MAX_RENEWALS_AHEAD: u64 = 1 << 16;
+
 /// The state that all members replicate.
 #[derive(Debug, Clone, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -56,7 +59,7 @@ impl TrustState {
             if theirs.gossip_key > self.gossip_key && theirs.gossip_key.ejections <= self.membership.ejections() {
                 self.gossip_key = theirs.gossip_key.clone();
             }
-            self.renewals = self.renewals.max(theirs.renewals);
+            self.renewals = self.renewals.max(theirs.renewals.min(self.renewals.saturating_add(MAX_RENEWALS_AHEAD)));
             Arc::make_mut(&mut self.api_keys).merge(&theirs.api_keys);
         }
     }

@@ -165,3 +165,9 @@ fn strangers_exhaust_their_own_handshakes_and_not_those_of_members() {
     }
     assert_eq!((0..1000).filter(|_| budget.admit(address(1), Time(1_000_000))).count(), 20);
 }
+
+#[test]
+fn no_member_can_exhaust_the_counter_of_renewals() {
+    let after = |renewals| merged(mesh(), "c", TrustState { renewals, ..mesh() }).renewals;
+    assert_eq!([after(3), after(u64::MAX)], [3, MAX_RENEWALS_AHEAD]);
+}
