@@ -12,10 +12,11 @@ fn two_lines_make_a_mesh_and_a_host_that_was_not_invited_can_do_nothing() {
     let Some(hosts) = Hosts::new(3) else { return };
     let [first, second, stranger] = hosts.all() else { unreachable!() };
     let printed = first.ok(&["init"]);
-    second.sh(printed.lines().find(|line| line.contains("embermesh join 10.9.0.1 EMBER1-")).unwrap());
     fs::write(first.home.join("hello.py"), "import socket\ndef main(args): return {'at': socket.gethostname()}")
         .unwrap();
     first.ok(&["action", "create", "hello", "hello.py"]);
+    second.sh(printed.lines().find(|line| line.contains("embermesh join 10.9.0.1 EMBER1-")).unwrap());
+    // At once, before gossip has introduced the two.
     assert!(second.ok(&["invoke", "hello"]).contains("host2"));
 
     stranger.start_with("embermesh agent --insecure --mesh 10.9.0.3:7411 --join 10.9.0.1");

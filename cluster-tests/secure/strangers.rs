@@ -90,6 +90,7 @@ fn no_token_an_old_token_and_an_ejected_certificate_are_refused_and_counted() {
         assert_eq!(member.member_state("host5"), None);
     }
     assert!(ejected.log().contains("was ejected from the mesh"));
+    assert_eq!(ejected.json(&["status"])["ready"], false);
 
     ejected.stop();
     ejected.fails(5, &["join", "10.9.0.1:7", &expired]);

@@ -29,6 +29,8 @@ pub(crate) mod exchange;
 /// The timeout for pushing a change to a peer. Peers that miss the push learn of the change through gossip.
 const TELL_PEERS: Duration = Duration::from_secs(1);
 const LOOK_UP: Duration = Duration::from_secs(1);
+/// For this long after its start a node waits for a first peer before it calls a name unknown.
+const FIRST_PEER: Duration = Duration::from_secs(3);
 /// How long to wait for a peer's entries to reach the disk. They are usable before that, and failed writes are retried.
 const STORE: Duration = Duration::from_secs(1);
 const FETCH_CODE: Duration = Duration::from_secs(30);
@@ -165,6 +167,9 @@ impl Node {
     }
 
     async fn look_up_at_peers(&self, namespace: &str, name: &str) {
+        if !self.has_mesh() {
+            timeout(FIRST_PEER.saturating_sub(self.uptime()), self.await_mesh()).await.ok();
+        }
         let ask = |(_, mut client): (NodeId, Client)| {
             let message = v1::LookupActionRequest { namespace: namespace.to_owned(), name: name.to_owned() };
             async move { timeout(LOOK_UP, client.lookup_action(message)).await.ok()?.ok().map(|r| r.into_inner().entry) }

@@ -10,6 +10,7 @@ use futures::future::join_all;
 use crate::api_types;
 use crate::clock::wall_ms;
 use crate::node::Node;
+use crate::trust::{Keyring, TrustError};
 
 impl Node {
     pub fn members(&self) -> api_types::Members {
@@ -194,6 +195,9 @@ impl Node {
         }
         if !self.gossip_handle().is_some_and(|g| g.healthy()) {
             reasons.push("gossip is not running".to_owned());
+        }
+        if self.keyring().is_some_and(Keyring::is_ejected) {
+            reasons.push(TrustError::Ejected.to_string());
         }
         reasons.extend(self.engine().trouble());
         reasons

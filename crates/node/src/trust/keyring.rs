@@ -134,6 +134,10 @@ impl Keyring {
         self.current.borrow().clone()
     }
 
+    pub(crate) fn is_ejected(&self) -> bool {
+        self.is_ejected.load(Ordering::Relaxed)
+    }
+
     pub(super) fn subscribe(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.current.subscribe()
     }

@@ -1,7 +1,6 @@
 //! The JSON of `/mesh/v1/trust`, which the command line shares.
 
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 
 use embermesh_core::trust::TrustState;
 use serde::{Deserialize, Serialize};
@@ -59,7 +58,7 @@ impl TrustView {
         Self {
             ca_pin: CaPin::of(membership.authority()).to_string(),
             open: membership.is_open(),
-            ejected: keyring.is_ejected.load(Ordering::Relaxed),
+            ejected: keyring.is_ejected(),
             gossip_key_id: hex::encode(current.cipher.id),
             certificate_serial: current.leaf.serial.clone(),
             certificate_expires_ms: current.leaf.expires_ms,
