@@ -167,7 +167,7 @@ impl Node {
     }
 
     async fn look_up_at_peers(&self, namespace: &str, name: &str) {
-        if !self.has_mesh() {
+        if self.uptime() < FIRST_PEER && !self.has_mesh() {
             timeout(FIRST_PEER.saturating_sub(self.uptime()), self.await_mesh()).await.ok();
         }
         let ask = |(_, mut client): (NodeId, Client)| {
