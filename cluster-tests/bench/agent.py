@@ -1,6 +1,7 @@
 """An agent with one warm function, for the benchmarks in this folder."""
 
 import json
+import os
 import socket
 import subprocess
 import time
@@ -60,8 +61,9 @@ def warm_agent(program: Sequence[str], data: Path) -> Iterator[HTTPConnection]:
     port = free_port()
     options = ["--node-id", f"bench-{port}", "--data-dir", str(data), "--memory", "256MiB"]
     addresses = ["--api", f"127.0.0.1:{port}", "--mesh", f"127.0.0.1:{free_port()}"]
+    inherited = [f"--unset={name}" for name in os.environ if name.startswith("EMBERMESH_")]
     # One thread, as the proxies have.
-    environment = ["env", "EMBERMESH_LOG=warn", "EMBERMESH_NODE_THREADS=1"]
+    environment = ["env", *inherited, "EMBERMESH_LOG=warn", "EMBERMESH_NODE_THREADS=1"]
     with serving([*environment, *program, "agent", *options, *addresses], port):
         api = HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
         call(api, "PUT", ACTION, {"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"concurrency": 500}})
