@@ -2,6 +2,7 @@
 //! default.
 
 use std::env;
+use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{self, Path, PathBuf};
 
@@ -27,9 +28,17 @@ pub(crate) fn resolve(args: &AgentArgs) -> anyhow::Result<NodeConfig> {
 
 /// Like [`resolve`]. `adjust` may change the defaults and saved settings before the user's are applied.
 pub(crate) fn resolve_from(args: &AgentArgs, adjust: impl FnOnce(&mut NodeConfig)) -> anyhow::Result<NodeConfig> {
+    resolve_in(&env::vars_os().collect::<Vec<_>>(), args, adjust)
+}
+
+fn resolve_in(
+    variables: &[(OsString, OsString)],
+    args: &AgentArgs,
+    adjust: impl FnOnce(&mut NodeConfig),
+) -> anyhow::Result<NodeConfig> {
     let mut base = NodeConfig::default();
     base.node.data_dir = host::standard_data_dir().unwrap_or_default();
-    let folder = given_over(&base, args)?.node.data_dir;
+    let folder = given_over(&base, variables, args)?.node.data_dir;
     // A node keeps its id when the host gets another name.
     match data_dir::owner(&folder) {
         Some(owner) => (base.node.id, base.node.cluster) = owner,
@@ -41,7 +50,7 @@ pub(crate) fn resolve_from(args: &AgentArgs, adjust: impl FnOnce(&mut NodeConfig
     }
     base.node.data_dir = folder;
     adjust(&mut base);
-    given_over(&base, args)
+    given_over(&base, variables, args)
 }
 
 /// Saves the settings that differ from the defaults, so that `embermesh agent` starts the same node again.
@@ -77,11 +86,11 @@ fn remove_equal(table: &mut Table, defaults: &Table) {
 }
 
 /// Applies `--config`, the environment and the flags.
-fn given_over(base: &NodeConfig, args: &AgentArgs) -> anyhow::Result<NodeConfig> {
+fn given_over(base: &NodeConfig, variables: &[(OsString, OsString)], args: &AgentArgs) -> anyhow::Result<NodeConfig> {
     let args = args.clone();
     // An empty `EMBERMESH_CONFIG` names no file.
     let file = args.config.as_deref().filter(|file| !file.as_os_str().is_empty());
-    let mut config = base.overlay(file, env::vars_os())?;
+    let mut config = base.overlay(file, variables.iter().cloned())?;
     config.node.id = args.node_id.unwrap_or(config.node.id);
     config.node.data_dir = args.data_dir.unwrap_or(config.node.data_dir);
     config.node.cluster = args.cluster.unwrap_or(config.node.cluster);
@@ -108,6 +117,10 @@ fn given_over(base: &NodeConfig, args: &AgentArgs) -> anyhow::Result<NodeConfig>
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    fn resolve(args: &AgentArgs) -> anyhow::Result<NodeConfig> {
+        resolve_in(&[], args, |_| {})
+    }
 
     #[test]
     fn a_flag_may_name_a_folder_by_the_home_folder_that_no_shell_put_in() {

@@ -16,9 +16,13 @@ use crate::output::{Output, human_duration, table};
 
 const PATH: &str = "/mesh/v1/faults";
 
-pub(super) async fn run(client: &Client, command: ChaosCommand, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+pub(super) async fn run(
+    connect: impl FnOnce() -> Result<Client, CommandError>,
+    command: ChaosCommand,
+    output: &mut Output<'_>,
+) -> Result<Exit, CommandError> {
     match command {
-        ChaosCommand::Inject(args) => inject(client, args, output).await,
+        ChaosCommand::Inject(args) => inject(&connect()?, args, output).await,
         ChaosCommand::Run(args) => crate::chaos::run(args, output).await,
         ChaosCommand::Check(args) => super::check::run(&args, output),
     }

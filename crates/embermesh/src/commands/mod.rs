@@ -54,11 +54,9 @@ async fn run_with(
         OperatorCommand::Drain(DrainArgs { nodes, .. }) | OperatorCommand::Leave { nodes, .. } => nodes.node.is_none(),
         _ => false,
     };
-    let result = match client(target, &environment, takes_node_out) {
-        // Boxed, because the combined future of all commands is too large for a stack frame.
-        Ok(client) => Box::pin(dispatch(&client, command, output)).await,
-        Err(e) => Err(e),
-    };
+    let connect = || client(target, &environment, takes_node_out);
+    // Boxed, because the combined future of all commands is too large for a stack frame.
+    let result = Box::pin(dispatch(connect, command, output)).await;
     match result {
         Ok(exit) => exit,
         Err(error) => {
@@ -68,31 +66,36 @@ async fn run_with(
     }
 }
 
-async fn dispatch(client: &Client, command: OperatorCommand, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+/// Looks for a node only if the command needs one.
+async fn dispatch(
+    connect: impl FnOnce() -> Result<Client, CommandError>,
+    command: OperatorCommand,
+    output: &mut Output<'_>,
+) -> Result<Exit, CommandError> {
     match command {
-        OperatorCommand::Action(command) => action::run(client, command, output).await,
-        OperatorCommand::Package(command) => package::run(client, command, output).await,
-        OperatorCommand::Invoke(args) => invoke::run(client, args, output).await,
-        OperatorCommand::Activation(command) => activation::run(client, command, output).await,
-        OperatorCommand::Status(nodes) => mesh::status(client, &nodes, output).await,
-        OperatorCommand::Members => mesh::members(client, output).await,
-        OperatorCommand::Containers(args) => mesh::containers(client, &args, output).await,
-        OperatorCommand::Leases => mesh::leases(client, output).await,
-        OperatorCommand::Intents => mesh::intents(client, output).await,
-        OperatorCommand::Watch(args) => watch::run(client, &args, output).await,
-        OperatorCommand::Pause(args) => intent::open(client, "pause", &args, output).await,
-        OperatorCommand::Remove(args) => intent::open(client, "remove", &args, output).await,
-        OperatorCommand::Veto(args) => intent::veto(client, &args, output).await,
-        OperatorCommand::Release(args) => intent::release(client, &args, output).await,
-        OperatorCommand::Security(command) => trust::run(client, command, output).await,
-        OperatorCommand::Key(command) => key::run(client, command, output).await,
-        OperatorCommand::Export(args) => backup::export(client, &args, output).await,
-        OperatorCommand::Import(args) => backup::import(client, &args, output).await,
-        OperatorCommand::Drain(args) => node::drain(client, &args, output).await,
-        OperatorCommand::Undrain(nodes) => node::undrain(client, &nodes, output).await,
-        OperatorCommand::Leave { force, nodes } => node::leave(client, &nodes, force, output).await,
-        OperatorCommand::Forget { node } => node::forget(client, &node, output).await,
-        OperatorCommand::Doctor(args) => doctor::run(client, args, output).await,
-        OperatorCommand::Chaos(command) => chaos::run(client, command, output).await,
+        OperatorCommand::Action(command) => action::run(&connect()?, command, output).await,
+        OperatorCommand::Package(command) => package::run(&connect()?, command, output).await,
+        OperatorCommand::Invoke(args) => invoke::run(&connect()?, args, output).await,
+        OperatorCommand::Activation(command) => activation::run(&connect()?, command, output).await,
+        OperatorCommand::Status(nodes) => mesh::status(&connect()?, &nodes, output).await,
+        OperatorCommand::Members => mesh::members(&connect()?, output).await,
+        OperatorCommand::Containers(args) => mesh::containers(&connect()?, &args, output).await,
+        OperatorCommand::Leases => mesh::leases(&connect()?, output).await,
+        OperatorCommand::Intents => mesh::intents(&connect()?, output).await,
+        OperatorCommand::Watch(args) => watch::run(&connect()?, &args, output).await,
+        OperatorCommand::Pause(args) => intent::open(&connect()?, "pause", &args, output).await,
+        OperatorCommand::Remove(args) => intent::open(&connect()?, "remove", &args, output).await,
+        OperatorCommand::Veto(args) => intent::veto(&connect()?, &args, output).await,
+        OperatorCommand::Release(args) => intent::release(&connect()?, &args, output).await,
+        OperatorCommand::Security(command) => trust::run(&connect()?, command, output).await,
+        OperatorCommand::Key(command) => key::run(&connect()?, command, output).await,
+        OperatorCommand::Export(args) => backup::export(&connect()?, &args, output).await,
+        OperatorCommand::Import(args) => backup::import(&connect()?, &args, output).await,
+        OperatorCommand::Drain(args) => node::drain(&connect()?, &args, output).await,
+        OperatorCommand::Undrain(nodes) => node::undrain(&connect()?, &nodes, output).await,
+        OperatorCommand::Leave { force, nodes } => node::leave(&connect()?, &nodes, force, output).await,
+        OperatorCommand::Forget { node } => node::forget(&connect()?, &node, output).await,
+        OperatorCommand::Doctor(args) => doctor::run(&connect()?, args, output).await,
+        OperatorCommand::Chaos(command) => chaos::run(connect, command, output).await,
     }
 }
