@@ -114,13 +114,12 @@ fn spare_containers_dir(host_lock: &LockFile, instance: Uuid) -> PathBuf {
 
 /// Takes the host-wide lock `name` until the guard is dropped. Returns `None` after a timeout or if the lock can't be
 /// created. The caller should then proceed without it.
-pub(crate) async fn lock_on_host(name: &str) -> Option<nix::fcntl::Flock<std::fs::File>> {
+pub(crate) async fn lock_on_host(name: &str) -> Option<LockFile> {
     let deadline = tokio::time::Instant::now() + HOST_LOCK_PATIENCE;
     while tokio::time::Instant::now() < deadline {
-        match lock::try_on_host(&lock::runtime_dirs(), name) {
-            Ok(None) => tokio::time::sleep(HOST_LOCK_POLL).await,
-            Ok(taken) => return taken,
-            Err(_) => return None,
+        match lock::take_on_host(&lock::runtime_dirs(), name, &lock::holder_text(None)) {
+            Err(LockError::Held { .. }) => tokio::time::sleep(HOST_LOCK_POLL).await,
+            taken => return taken.ok(),
         }
     }
     None

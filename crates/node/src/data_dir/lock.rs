@@ -18,7 +18,7 @@ const MAX_HOLDER_BYTES: u64 = 4096;
 
 /// A held lock.
 #[derive(Debug)]
-pub(super) struct LockFile {
+pub(crate) struct LockFile {
     path: PathBuf,
     remove_on_drop: bool,
     _file: Flock<File>,
@@ -101,13 +101,17 @@ pub(super) fn take_for_host(
 ) -> Result<LockFile, LockError> {
     let mut key = blake3::Hasher::new();
     key.update(cluster.as_bytes()).update(&[0]).update(node_id.as_bytes());
-    let name = format!("agent-{}.lock", &key.finalize().to_hex()[..32]);
-    let text = holder_text(Some(folder));
+    let name = format!("agent-{}", &key.finalize().to_hex()[..32]);
+    take_on_host(runtime_dirs, &name, &holder_text(Some(folder)))
+}
+
+/// Takes a host-wide lock, whose file is removed when it is released.
+pub(super) fn take_on_host(runtime_dirs: &[PathBuf], name: &str, text: &str) -> Result<LockFile, LockError> {
     let mut failure = None;
     for dir in runtime_dirs {
         let taken = own_folder(dir)
             .map_err(|source| LockError::Io { path: dir.clone(), source })
-            .and_then(|()| LockFile::take(&dir.join(&name), &text));
+            .and_then(|()| LockFile::take(&dir.join(format!("{name}.lock")), text));
         match taken {
             Ok(mut lock) => {
                 lock.remove_on_drop = true;
@@ -121,22 +125,6 @@ pub(super) fn take_for_host(
         path: PathBuf::new(),
         source: io::Error::new(io::ErrorKind::NotFound, "no folder for run-time files"),
     }))
-}
-
-/// Tries to take a host-wide lock. Returns `None` if it is held, and an error if no lock file can be created.
-pub(super) fn try_on_host(runtime_dirs: &[PathBuf], name: &str) -> io::Result<Option<Flock<File>>> {
-    let mut failure = io::Error::from(io::ErrorKind::NotFound);
-    for dir in runtime_dirs {
-        let made = own_folder(dir).and_then(|()| {
-            let path = dir.join(format!("{name}.lock"));
-            OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)
-        });
-        match made {
-            Ok(file) => return Ok(Flock::lock(file, FlockArg::LockExclusiveNonblock).ok()),
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
 }
 
 /// Creates the folder if it is missing, and checks its owner.
