@@ -32,7 +32,7 @@ impl Mark {
     }
 }
 
-/// The id's 32 hex digits, several times faster than its `Display`.
+/// The id's 32 hex digits, without going through a formatter.
 pub(crate) fn hex(id: ActivationId) -> String {
     Uuid::from_u128(id.0).simple().encode_lower(&mut Uuid::encode_buffer()).to_owned()
 }

@@ -20,7 +20,7 @@ const COLD_SAMPLES: usize = 50;
 
 pub(super) async fn mesh_for(scenario: Scenario) -> anyhow::Result<LocalMesh> {
     let nodes = if matches!(scenario, Scenario::Lease | Scenario::Reuse) { 2 } else { 1 };
-    // A built-in function uses a hundredth of the memory that is booked for it.
+    // A built-in function uses far less memory than is booked for it.
     let mut mesh =
         LocalMesh::new(Setup { name: "bench", nodes, memory: "1024GiB".to_owned(), ..Setup::default() }).await?;
     // The agent does not see direct calls, and would pause their containers.

@@ -1,5 +1,5 @@
-//! Runs on their way to one owner. Those that become ready in the same turn of the scheduler share one gRPC call, whose
-//! cost is several times that of a run. A run never waits for a timer, and a single one leaves at once as a plain `Run`.
+//! Runs on their way to one owner. Those that become ready in the same turn of the scheduler share one gRPC call.
+//! A run never waits for a timer, and a single one leaves at once as a plain `Run`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
