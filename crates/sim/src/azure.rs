@@ -2,28 +2,14 @@
 //! less than once a minute. Calls come in bursts. Most runs are short, and some are long. The caller sets the number of
 //! actions and the rate.
 
+use crate::rng::Rng;
+
 /// (Share of actions, share of calls) for the hot and the moderately used actions. The rest are rarely called.
 const FEW: (f64, f64) = (0.01, 0.86);
 const BETWEEN: (f64, f64) = (0.17, 0.13);
 /// Coefficients of variation of the time between calls, each with the share of actions up to it.
 const BURSTS: [(f64, f64); 4] = [(0.5, 0.5), (0.85, 2.0), (0.99, 5.0), (1.0, 33.0)];
 const LONGEST_RUN_S: f64 = 30.0;
-
-/// A source of random numbers.
-pub(crate) trait Draw {
-    /// Above 0, at most 1.
-    fn unit(&mut self) -> f64;
-
-    /// With mean 1.
-    fn exponential(&mut self) -> f64 {
-        -self.unit().ln()
-    }
-
-    fn log_normal(&mut self, median: f64, sigma: f64) -> f64 {
-        let normal = (-2.0 * self.unit().ln()).sqrt() * (std::f64::consts::TAU * self.unit()).cos();
-        median * (sigma * normal).exp()
-    }
-}
 
 /// How one action is called, and what it needs.
 #[derive(Debug, Clone)]
@@ -39,7 +25,7 @@ pub(crate) struct Shape {
 
 impl Shape {
     /// Draws the shape of one of `count` actions. Rank 0 is the most called.
-    pub(crate) fn draw(rank: usize, count: usize, random: &mut impl Draw) -> Self {
+    pub(crate) fn draw(rank: usize, count: usize, random: &mut Rng) -> Self {
         let few = (count as f64 * FEW.0).ceil() as usize;
         let between = (count as f64 * BETWEEN.0).ceil() as usize;
         let share = match rank {
@@ -63,12 +49,12 @@ impl Shape {
         (self.median_s * (self.sigma * self.sigma / 2.0).exp()).min(LONGEST_RUN_S)
     }
 
-    pub(crate) fn run_s(&self, random: &mut impl Draw) -> f64 {
+    pub(crate) fn run_s(&self, random: &mut Rng) -> f64 {
         random.log_normal(self.median_s, self.sigma).min(LONGEST_RUN_S)
     }
 
     /// Draws the time until the next call, as a multiple of the mean.
-    pub(crate) fn gap(&self, random: &mut impl Draw) -> f64 {
+    pub(crate) fn gap(&self, random: &mut Rng) -> f64 {
         let square = self.variation * self.variation;
         if self.variation < 1.0 {
             let stages = (1.0 / square).round().max(1.0) as u32;

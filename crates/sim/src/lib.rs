@@ -9,11 +9,17 @@
 //! | [`rules`] | fair shares and keepers, each by itself |
 //! | [`scale`] | hundreds of nodes under load, with a model of their gossip |
 //! | [`simulator`] | whole nodes on simulated hosts, from one seed |
-//! | `azure` | the shape of the load that the last two play |
+//! | `azure` | the shape of the load that the last two run |
+//! | `effect` | from a core's outputs to the inputs that they cause, for `mesh`, `model` and `scale` |
+//! | `host`, `event_queue`, `rng` | other shared parts: a machine with one core, scheduled events, random numbers |
 
 mod azure;
+mod effect;
+mod event_queue;
+mod host;
 pub mod mesh;
 pub mod model;
+mod rng;
 pub mod rules;
 pub mod scale;
 pub mod simulator;

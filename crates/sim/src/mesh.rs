@@ -1,10 +1,10 @@
 //! Property test of the protocol. The network loses, duplicates, delays and reorders messages. Clocks drift, nodes
 //! restart and owners stall. Every invariant of [`embermesh_core::history`] is checked after each step of each node.
 //!
-//! | file | what it plays |
+//! | file | contents |
 //! | --- | --- |
 //! | `plan` | what a case does, and how cases are drawn |
-//! | `setup` | the configuration, the actions, a policy |
+//! | `setup` | the configuration and the actions |
 //! | `world` | time, clocks, hosts, the order of events, and the judge |
 //! | `network` | calls between nodes: the half of the driver that sends and answers |
 //! | `gossip` | membership, facts and adverts, late and sometimes stale |

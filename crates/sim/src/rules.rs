@@ -9,33 +9,29 @@ use embermesh_core::input::RunEnd;
 use embermesh_core::output::IntentKind;
 use embermesh_core::{ActionId, ActionSpec, ActivationId, Config, Epoch, Input, Node, NodeId, Output, Revision, Time};
 
+use crate::rng::Rng;
+
 const QUANTUM_MB: u64 = 256;
 
 /// Checks the start stage's history under random arrivals from several namespaces, one of them greedy.
 pub fn fair_share(seed: u64) -> Result<(), Violation> {
-    let mut random = seed | 1;
-    let mut below = |bound: u64| {
-        random ^= random << 13;
-        random ^= random >> 7;
-        random ^= random << 17;
-        (random >> 3) % bound
-    };
+    let mut random = Rng::for_gate(seed);
     let names = ["red", "green", "blue"];
     let mut stage = FairQueue::new(QUANTUM_MB);
     let (mut judge, mut step) = (Judge::with_story(), 0);
-    let mut tell = |what| {
+    let mut record = |what| {
         step += 1;
         judge.observe(&Record { at: Time(step), node: NodeId::new("n1"), epoch: Epoch(1), step, what })
     };
-    tell(What::Began(Premises::default()))?;
+    record(What::Began(Premises::default()))?;
     for _ in 0..400 {
-        if below(5) < 3 {
-            let action = ActionId::new(names[(below(6).saturating_sub(3)) as usize], "a");
-            let memory_mb = 128 << below(3);
+        if random.below(5) < 3 {
+            let action = ActionId::new(names[(random.below(6).saturating_sub(3)) as usize], "a");
+            let memory_mb = 128 << random.below(3);
             stage.push(action.namespace(), memory_mb, (action.clone(), memory_mb));
-            tell(What::StartQueued { action, memory_mb })?;
+            record(What::StartQueued { action, memory_mb })?;
         } else if let Some((action, memory_mb)) = stage.pop() {
-            tell(What::StartLeft { action, memory_mb, how: LeftStage::InTurn })?;
+            record(What::StartLeft { action, memory_mb, how: LeftStage::InTurn })?;
         }
     }
     Ok(())
@@ -58,21 +54,21 @@ pub fn one_keeper(nodes: usize) -> Result<(), String> {
         let mut node = Node::new(NodeId::new(&format!("n{n}")), Epoch(1), Arc::new(Config::default()), 1);
         let mut out = Vec::new();
         let mut at = Time(1_000_000);
-        let mut give = |node: &mut Node, input| {
+        let mut step = |node: &mut Node, input| {
             at = at + 1;
             node.handle(at, input, &mut out);
             std::mem::take(&mut out)
         };
         let activation = ActivationId(n as u128 + 1);
-        give(
+        step(
             &mut node,
             Input::InvokeRequested { activation, spec: spec.clone(), body_bytes: 1, attempt: 0, journaled: false },
         );
-        give(&mut node, Input::ContainerCreated { container: 1 });
-        let outputs = give(&mut node, Input::ContainerReady { container: 1 });
+        step(&mut node, Input::ContainerCreated { container: 1 });
+        let outputs = step(&mut node, Input::ContainerReady { container: 1 });
         for output in outputs {
             if let Output::RunLocal { run, container, .. } = output {
-                give(&mut node, Input::RunFinished { container, run, end: RunEnd::Answered });
+                step(&mut node, Input::RunFinished { container, run, end: RunEnd::Answered });
             }
         }
         mesh.push(node);
@@ -88,11 +84,11 @@ pub fn one_keeper(nodes: usize) -> Result<(), String> {
         }
         let intent = Input::IntentRequested { container: 1, kind: IntentKind::Remove, force: false };
         node.handle(Time(2_000_001), intent, &mut out);
-        let told = out.iter().find_map(|o| match o {
+        let last_copy = out.iter().find_map(|o| match o {
             Output::SendIntent { notice, .. } => Some(notice.last_copy),
             _ => None,
         });
-        match told {
+        match last_copy {
             Some(true) => keepers.insert(n),
             Some(false) => false,
             None => return Err(format!("n{n} opens no intent")),

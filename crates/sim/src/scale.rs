@@ -9,7 +9,7 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `gossip` | one gossip domain: who knows what of whom, and what it costs |
+//! | `gossip` | which node knows which values, and the bytes sent |
 //! | `pack` | the sizes of chitchat's messages |
 //! | `workload` | actions, their copies and their arrivals |
 //! | `world` | nodes, time, the network and the engine |
@@ -26,8 +26,6 @@ mod world;
 pub mod yardstick;
 
 pub use tally::{Report, Spread};
-
-use crate::azure::Draw;
 
 /// What is simulated.
 #[derive(Debug, Clone)]
@@ -85,36 +83,4 @@ impl Setting {
 /// Runs the simulation to its end.
 pub fn run(setting: &Setting) -> Report {
     world::World::new(setting).play()
-}
-
-/// xorshift64*: one for each purpose, so that none of them changes the others' draws.
-#[derive(Debug, Clone)]
-pub(crate) struct Random(u64);
-
-impl Random {
-    pub(crate) fn new(seed: u64, purpose: u64) -> Self {
-        // The state must not be 0. The shift keeps the bit that ensures it from making two seeds the same.
-        let mut random = Self(((seed ^ purpose.wrapping_mul(0x9e37_79b9_7f4a_7c15)) << 1) | 1);
-        for _ in 0..4 {
-            random.next();
-        }
-        random
-    }
-
-    pub(crate) fn next(&mut self) -> u64 {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 1
-    }
-
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound.max(1)
-    }
-}
-
-impl Draw for Random {
-    fn unit(&mut self) -> f64 {
-        ((self.next() >> 10) + 1) as f64 / (1u64 << 53) as f64
-    }
 }

@@ -20,7 +20,6 @@ mod host_calls;
 mod net;
 mod plan;
 mod play;
-mod random;
 mod store;
 mod witness;
 mod world;

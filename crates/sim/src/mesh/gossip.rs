@@ -11,33 +11,20 @@ const INTERVAL: u64 = 60 * MS;
 
 impl World {
     pub(crate) fn pull(&mut self, to: usize, from: usize) {
-        let next = INTERVAL / 2 + self.below(INTERVAL);
+        let next = INTERVAL / 2 + self.random.below(INTERVAL);
         self.after(next, Event::Pull { to, from });
         if self.is_cut(to, from) || self.hosts[to].node.is_none() {
             return;
         }
         let peer = self.hosts[from].id.clone();
-        let known = self.hosts[to].gossip_seen.get(&from).cloned();
-        let Some(node) = &self.hosts[from].node else {
-            if let Some((epoch, _)) = known {
-                self.deliver(to, Input::PeerDown { peer, epoch });
-            }
-            return;
-        };
-        let epoch = self.hosts[from].epoch;
-        let facts = (node.draining(), self.config.memory_mb.saturating_sub(node.memory_used_mb()));
-        let adverts = self.hosts[from].adverts.clone();
-        let before = known.filter(|(of, _)| *of == epoch).map(|(_, adverts)| adverts).unwrap_or_default();
-        self.deliver(to, Input::PeerUp { peer: peer.clone(), epoch });
-        let (draining, room_mb) = facts;
-        self.deliver(to, Input::PeerFacts { peer: peer.clone(), epoch, draining, room_mb });
-        for (&slot, &(hash, advert)) in &adverts {
-            if before.get(&slot) != Some(&(hash, advert)) {
-                let input = Input::AdvertReceived { peer: peer.clone(), epoch, slot, hash, advert };
+        if self.hosts[from].node.is_some() {
+            let state = self.hosts[from].gossip_state();
+            for input in self.hosts[to].receive_gossip(from, peer, state) {
                 self.deliver(to, input);
             }
+        } else if let Some(known) = self.hosts[to].peers.get(&from) {
+            self.deliver(to, Input::PeerDown { peer, epoch: known.epoch });
         }
-        self.hosts[to].gossip_seen.insert(from, (epoch, adverts));
     }
 
     /// Makes `observer` wrongly declare `peer` dead. The next exchange corrects that.
@@ -47,7 +34,7 @@ impl World {
         }
         let epoch = self.hosts[peer].epoch;
         let peer_id = self.hosts[peer].id.clone();
-        self.hosts[observer].gossip_seen.remove(&peer);
+        self.hosts[observer].peers.remove(&peer);
         self.deliver(observer, Input::PeerDown { peer: peer_id, epoch });
     }
 
@@ -56,7 +43,7 @@ impl World {
             return;
         }
         let epoch = Epoch(self.hosts[peer].epoch.0 - 1);
-        let hash = self.hosts[peer].registry[0].action_hash();
+        let hash = self.registries[peer][0].action_hash();
         let peer = self.hosts[peer].id.clone();
         let advert = Advert { warm: 1, paused: 0, starting: 0, free_bucket: 3 };
         self.deliver(observer, Input::PeerUp { peer: peer.clone(), epoch });

@@ -16,14 +16,14 @@ pub struct Setting {
     /// The longest that an owner holds a Reserve.
     pub wait_ms: u64,
     /// Every node vetoes every intent that it receives.
-    pub stubborn: bool,
+    pub always_vetoes: bool,
     /// Nothing is lost, late or broken.
     pub calm: bool,
 }
 
 impl Setting {
     pub fn calm(seed: u64) -> Self {
-        Self { seed, nodes: 3, rates: [0; 3], wait_ms: 1_000, stubborn: false, calm: true }
+        Self { seed, nodes: 3, rates: [0; 3], wait_ms: 1_000, always_vetoes: false, calm: true }
     }
 }
 
@@ -140,8 +140,9 @@ pub fn config() -> ProptestConfig {
 pub fn plans() -> impl Strategy<Value = Plan> {
     let rate = prop_oneof![Just(-10_000), Just(0), Just(10_000), -10_000..=10_000i64];
     let nodes = prop_oneof![4 => Just(3usize), 1 => Just(4usize)];
-    let setting = (any::<u64>(), nodes, [rate.clone(), rate.clone(), rate], prop::bool::weighted(0.2))
-        .prop_map(|(seed, nodes, rates, stubborn)| Setting { seed, nodes, rates, wait_ms: 200, stubborn, calm: false });
+    let setting = (any::<u64>(), nodes, [rate.clone(), rate.clone(), rate], prop::bool::weighted(0.2)).prop_map(
+        |(seed, nodes, rates, always_vetoes)| Setting { seed, nodes, rates, wait_ms: 200, always_vetoes, calm: false },
+    );
     (setting, prop::collection::vec(op(), 10..120)).prop_map(|(setting, ops)| Plan { setting, ops })
 }
 

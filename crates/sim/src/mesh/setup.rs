@@ -1,22 +1,11 @@
-//! The configuration, actions and policy that all cases share.
+//! The configuration and actions that all cases share.
 
 use std::sync::Arc;
 
-use embermesh_core::policy::{VetoPolicy, VetoView};
 use embermesh_core::time::{MS, SECOND};
 use embermesh_core::{ActionId, ActionSpec, Config, NodeId, Revision};
 
 use super::plan::Setting;
-
-/// A policy that vetoes every intent for as long as allowed.
-#[derive(Debug)]
-pub(crate) struct Stubborn;
-
-impl VetoPolicy for Stubborn {
-    fn hold(&self, view: &VetoView) -> Option<u64> {
-        Some(view.max_hold_us)
-    }
-}
 
 /// A scaled-down configuration with the tightest allowed margins.
 pub(crate) fn config(setting: &Setting) -> Config {

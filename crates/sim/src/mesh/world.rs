@@ -3,30 +3,31 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use embermesh_core::history::{Glance, Judge, Record, Violation, What};
-use embermesh_core::input::RemoteEnd;
+use embermesh_core::history::{Glance, Judge, Violation, What};
 use embermesh_core::message::{Release, Reserve, Run};
-use embermesh_core::output::{Advert, Attempt, Event as Noted, IntentEnd, IntentKind, ReserveAnswer, RunAnswer};
-use embermesh_core::policy::GreedyDual;
+use embermesh_core::output::{Attempt, Event as Noted, IntentEnd, IntentKind, ReserveAnswer, RunAnswer};
 use embermesh_core::time::{MS, SECOND};
 use embermesh_core::{
-    ActionHash, ActionId, ActionSpec, ActivationId, Config, ContainerId, Epoch, Fence, Input, Node, NodeId, Output,
-    RequestId, RunId, Time,
+    ActionId, ActionSpec, ActivationId, ContainerId, Epoch, Fence, Input, Node, NodeId, Output, RequestId, RunId, Time,
 };
 
-use super::engine::{Engine, EngineEvent};
-use super::network::{Call, CallId, PeerRun, Reply};
+use super::engine::{Container, EngineEvent};
+use super::network::{Call, CallId, PeerRun};
 use super::plan::{Fate, Op, Setting};
-use super::setup::{ACTIONS, Stubborn, config, spec};
+use super::setup::{ACTIONS, config, spec};
+use crate::event_queue::EventQueue;
+use crate::host::{Clock, Host};
+use crate::rng::Rng;
 
 pub(crate) struct World {
     pub(crate) now: u64,
     pub(crate) calm: bool,
-    pub(crate) hosts: Vec<Host>,
-    pub(crate) events: BTreeMap<(u64, u64), Event>,
-    sequence: u64,
-    random: u64,
-    pub(crate) calls: BTreeMap<CallId, Call>,
+    pub(crate) hosts: Vec<Host<Driver>>,
+    /// The actions that each host knows.
+    pub(crate) registries: Vec<Vec<Arc<ActionSpec>>>,
+    events: EventQueue<Event>,
+    pub(crate) random: Rng,
+    pub(crate) calls: Vec<Call>,
     /// Pairs that can't reach each other, and until when.
     pub(crate) cuts: Vec<(usize, usize, u64)>,
     pub(crate) bodies: BTreeMap<ActivationId, Body>,
@@ -36,28 +37,15 @@ pub(crate) struct World {
     /// How often each thing happened.
     pub(crate) seen: BTreeMap<&'static str, u32>,
     pub(crate) violation: Option<Violation>,
-    pub(crate) config: Arc<Config>,
-    stubborn: bool,
     revision: u64,
     /// Counts the requests from a peer outside the mesh.
     strange: u64,
 }
 
-type AdvertSlots = BTreeMap<usize, (ActionHash, Advert)>;
-
-/// A machine that runs one node, across restarts.
-pub(crate) struct Host {
-    pub(crate) id: NodeId,
-    pub(crate) epoch: Epoch,
-    /// None while it is down.
-    pub(crate) node: Option<Node>,
-    offset: u64,
-    rate_ppm: i64,
-    pub(crate) stalled_until: u64,
-    pub(crate) engine: Engine,
-    pub(crate) registry: Vec<Arc<ActionSpec>>,
-    pub(crate) adverts: AdvertSlots,
-    pub(crate) gossip_seen: BTreeMap<usize, (Epoch, AdvertSlots)>,
+#[derive(Default)]
+pub(crate) struct Driver {
+    stalled_until: u64,
+    pub(crate) containers: BTreeMap<u64, Container>,
     /// Calls awaiting a response, by request.
     pub(crate) parked: BTreeMap<RequestId, Vec<CallId>>,
     pub(crate) runs_for_peers: BTreeMap<RunId, PeerRun>,
@@ -91,7 +79,7 @@ pub(crate) enum Event {
     },
     Reply {
         call: CallId,
-        reply: Reply,
+        reply: Input,
     },
     /// The call timed out, or its connection broke.
     Fails {
@@ -115,46 +103,32 @@ pub(crate) enum Event {
 
 impl World {
     pub(crate) fn new(setting: &Setting) -> Self {
-        let registry: Vec<_> = (0..ACTIONS).map(|n| spec(n, 1)).collect();
-        let hosts = (0..setting.nodes)
-            .map(|n| Host {
-                id: NodeId::new(&format!("n{n}")),
-                epoch: Epoch(1),
-                node: None,
-                offset: (n as u64 + 1) * 777 * SECOND,
-                rate_ppm: setting.rates[n % setting.rates.len()],
-                stalled_until: 0,
-                engine: Engine::default(),
-                registry: registry.clone(),
-                adverts: BTreeMap::new(),
-                gossip_seen: BTreeMap::new(),
-                parked: BTreeMap::new(),
-                runs_for_peers: BTreeMap::new(),
-            })
-            .collect();
+        let host = |n: usize| {
+            let rate_ppm = setting.rates[n % setting.rates.len()];
+            let clock = Clock { offset: (n as u64 + 1) * 777 * SECOND, rate_ppm };
+            Host::new(n, config(setting), setting.always_vetoes, clock)
+        };
         let mut world = Self {
             now: 0,
             calm: setting.calm,
-            hosts,
-            events: BTreeMap::new(),
-            sequence: 0,
-            random: setting.seed | 1,
-            calls: BTreeMap::new(),
+            hosts: (0..setting.nodes).map(host).collect(),
+            registries: vec![(0..ACTIONS).map(|n| spec(n, 1)).collect(); setting.nodes],
+            events: EventQueue::new(),
+            random: Rng::for_gate(setting.seed),
+            calls: Vec::new(),
             cuts: Vec::new(),
             bodies: BTreeMap::new(),
             origins: BTreeMap::new(),
             judge: Judge::with_story(),
             seen: BTreeMap::new(),
             violation: None,
-            config: Arc::new(config(setting)),
-            stubborn: setting.stubborn,
             revision: 1,
             strange: 0,
         };
         for host in 0..setting.nodes {
             world.up(host);
             for from in (0..setting.nodes).filter(|from| *from != host) {
-                let first = world.below(20 * MS);
+                let first = world.random.below(20 * MS);
                 world.after(first, Event::Pull { to: host, from });
             }
         }
@@ -184,7 +158,7 @@ impl World {
             Op::Stall { node, ms } => {
                 let until = self.now + ms * MS;
                 let host = &mut self.hosts[node % nodes];
-                host.stalled_until = host.stalled_until.max(until);
+                host.driver.stalled_until = host.driver.stalled_until.max(until);
             }
             Op::Cut { a, b, ms } if a % nodes != b % nodes => {
                 self.cuts.push((a % nodes, b % nodes, self.now + ms * MS));
@@ -256,9 +230,9 @@ impl World {
         let until = self.now + by;
         let mut at_once = 0;
         while self.violation.is_none() {
-            let event = self.events.first_key_value().map(|(key, _)| key.0);
+            let event = self.events.next_at();
             let wake = (0..self.hosts.len()).filter_map(|h| Some((self.wake_at(h)?, h))).min();
-            let next = event.unwrap_or(u64::MAX).min(wake.map_or(u64::MAX, |(at, _)| at));
+            let next = event.min(wake.map_or(u64::MAX, |(at, _)| at));
             if next > until {
                 break;
             }
@@ -267,9 +241,9 @@ impl World {
                 self.violate("the mesh does not come to rest", "2000 steps in one moment".to_owned());
             }
             self.now = self.now.max(next);
-            if event == Some(next) {
-                let Some(((_, place), event)) = self.events.pop_first() else { break };
-                self.happen(place, event);
+            if event == next {
+                let Some((sequence, event)) = self.events.pop() else { break };
+                self.happen(sequence, event);
             } else if let Some((_, host)) = wake {
                 self.deliver(host, Input::Tick);
             }
@@ -282,7 +256,7 @@ impl World {
     fn drop_bodies(&mut self) {
         let ended = |(id, origin): (&ActivationId, &mut Origin)| {
             let host = &self.hosts[origin.host];
-            let ended = host.stalled_until <= self.now && !host.node.as_ref()?.knows_activation(*id);
+            let ended = host.driver.stalled_until <= self.now && !host.node.as_ref()?.knows_activation(*id);
             (ended && std::mem::take(&mut origin.promised)).then_some((origin.host, *id))
         };
         for (host, activation) in self.origins.iter_mut().filter_map(ended).collect::<Vec<_>>() {
@@ -290,20 +264,19 @@ impl World {
         }
     }
 
-    fn happen(&mut self, place: u64, event: Event) {
+    fn happen(&mut self, sequence: u64, event: Event) {
         // A stalled node receives its inputs when it resumes, in order.
         let stalled = match &event {
-            Event::Input { to, .. } | Event::Pull { to, .. } => self.hosts[*to].stalled_until,
-            Event::Engine { host, .. } => self.hosts[*host].stalled_until,
-            Event::Arrives { call } => self.calls.get(call).map_or(0, |c| self.hosts[c.to].stalled_until),
+            Event::Input { to, .. } | Event::Pull { to, .. } => self.hosts[*to].driver.stalled_until,
+            Event::Engine { host, .. } => self.hosts[*host].driver.stalled_until,
+            Event::Arrives { call } => self.hosts[self.calls[*call].to].driver.stalled_until,
             Event::Reply { call, .. } | Event::Fails { call, .. } => {
-                self.calls.get(call).map_or(0, |c| self.hosts[c.from].stalled_until)
+                self.hosts[self.calls[*call].from].driver.stalled_until
             }
             Event::Up { .. } => 0,
         };
         if stalled > self.now {
-            self.events.insert((stalled, place), event);
-            return;
+            return self.events.postpone(stalled, sequence, event);
         }
         match event {
             Event::Input { to, input } => {
@@ -328,7 +301,7 @@ impl World {
     /// Gives a node an input.
     pub(crate) fn deliver(&mut self, host: usize, input: Input) {
         let now = self.clock(host);
-        if self.violation.is_some() || self.hosts[host].stalled_until > self.now {
+        if self.violation.is_some() || self.hosts[host].driver.stalled_until > self.now {
             return;
         }
         let compared = matches!(input, Input::VetoReceived { .. } | Input::ReleaseReceived(_));
@@ -356,7 +329,9 @@ impl World {
             return self.violated(violation);
         }
         self.count(&outputs);
-        self.carry_out(host, outputs);
+        for output in outputs {
+            self.carry_out(host, output);
+        }
     }
 
     /// The action of an activation that has not been cancelled.
@@ -375,11 +350,8 @@ impl World {
         Glance { nodes: up.collect(), step }
     }
 
-    /// Records a container-side event, which no step of the node reports.
     pub(crate) fn tell(&mut self, host: usize, what: What) {
-        let here = &self.hosts[host];
-        let record = Record { at: self.clock(host), node: here.id.clone(), epoch: here.epoch, step: 0, what };
-        if let Err(violation) = self.judge.observe(&record) {
+        if let Err(violation) = self.judge.observe(&self.hosts[host].record(self.now, what)) {
             self.violated(violation);
         }
     }
@@ -396,6 +368,12 @@ impl World {
                 Output::AnswerReserve { .. } => "denied",
                 Output::AnswerRun { answer: RunAnswer::Accepted { .. }, .. } => "run on a held lease",
                 Output::AnswerRun { answer: RunAnswer::Refused(_), .. } => "run refused",
+                Output::Refuse { .. } => "refused",
+                Output::Indeterminate { .. } => "indeterminate",
+                Output::CameBack { .. } => "came back",
+                Output::SendRecall { .. } => "recall",
+                Output::StartContainer { .. } => "start",
+                Output::Event(Noted::HomeAsked { .. }) => "home asked",
                 Output::Event(Noted::LeaseExpired { .. }) => "lease expired",
                 Output::Event(Noted::LeaseReleased { .. }) => "lease released",
                 Output::Event(Noted::LeaseTakenBack { .. }) => "lease taken back",
@@ -420,13 +398,13 @@ impl World {
     }
 
     fn invoke(&mut self, host: usize, action: usize, large: bool, service_us: u64, fate: Fate) {
-        let up = self.hosts[host].node.is_some() && self.hosts[host].stalled_until <= self.now;
+        let up = self.hosts[host].node.is_some() && self.hosts[host].driver.stalled_until <= self.now;
         if !up {
             return;
         }
         let id = ActivationId(self.bodies.len() as u128 + 1);
         self.bodies.insert(id, Body { service_us, fate, tries: 0 });
-        let spec = self.hosts[host].registry[action].clone();
+        let spec = self.registries[host][action].clone();
         let promised = id.0.is_multiple_of(3);
         self.origins.insert(id, Origin { host, action: spec.action.clone(), promised, cancelled: false });
         let body_bytes = if large { 2_000 } else { 100 };
@@ -439,32 +417,17 @@ impl World {
     }
 
     fn restart(&mut self, host: usize, down_us: u64) {
-        if self.hosts[host].node.take().is_none() {
+        if self.hosts[host].crash().is_none() {
             return;
         }
         self.note("restart");
-        let here = &mut self.hosts[host];
-        here.engine = Engine::default();
-        here.adverts.clear();
-        here.gossip_seen.clear();
-        here.parked.clear();
-        here.runs_for_peers.clear();
-        here.stalled_until = 0;
         self.break_calls_to(host);
         self.after(down_us, Event::Up { host });
     }
 
     fn up(&mut self, host: usize) {
-        let seed = self.below(u64::MAX);
-        let here = &mut self.hosts[host];
-        here.epoch = Epoch(here.epoch.0 + 1);
-        let mut node = Node::new(here.id.clone(), here.epoch, self.config.clone(), seed).with_history();
-        here.epoch = node.epoch();
-        if self.stubborn {
-            node = node.with_policies(Arc::new(Stubborn), Arc::new(GreedyDual));
-        }
-        here.node = Some(node);
-        here.stalled_until = 0;
+        self.hosts[host].boot(self.random.below(u64::MAX), |node| node);
+        self.hosts[host].driver.stalled_until = 0;
     }
 
     /// Plays a peer from outside the mesh. Its leases expire like all others.
@@ -473,7 +436,7 @@ impl World {
         let number = self.strange;
         let holder = NodeId::new("stranger");
         let request = |number| RequestId { holder: NodeId::new("stranger"), epoch: Epoch(1), number };
-        let spec = self.hosts[host].registry[action].clone();
+        let spec = self.registries[host][action].clone();
         let owner_epoch = self.hosts[host].epoch;
         let reserve = Input::ReserveReceived {
             reserve: Reserve {
@@ -515,7 +478,7 @@ impl World {
         self.revision += 1;
         let newer = spec(action, self.revision);
         for to in 0..self.hosts.len() {
-            let delay = if to == host { 0 } else { self.below(100 * MS) };
+            let delay = if to == host { 0 } else { self.random.below(100 * MS) };
             let input = Input::ActionChanged { spec: newer.clone() };
             self.after(delay, Event::Input { to, input });
         }
@@ -523,7 +486,7 @@ impl World {
 
     /// A registry keeps the newest revision of an action, whether the node is up or not.
     fn learn(&mut self, host: usize, newer: &Arc<ActionSpec>) {
-        for spec in &mut self.hosts[host].registry {
+        for spec in &mut self.registries[host] {
             if spec.action == newer.action && spec.revision < newer.revision {
                 *spec = newer.clone();
             }
@@ -552,19 +515,17 @@ impl World {
 
     /// The host's clock now.
     pub(crate) fn clock(&self, host: usize) -> Time {
-        let here = &self.hosts[host];
-        let gained = self.now as i128 * i128::from(here.rate_ppm) / 1_000_000;
-        Time((i128::from(here.offset + self.now) + gained) as u64)
+        self.hosts[host].clock.at(self.now)
     }
 
     /// When the node's next deadline comes, by the true time.
     fn wake_at(&self, host: usize) -> Option<u64> {
         let here = &self.hosts[host];
         let deadline = here.node.as_ref()?.next_deadline()?;
-        let local = i128::from(deadline.0) - i128::from(here.offset);
-        let rate = 1_000_000 + i128::from(here.rate_ppm);
+        let local = i128::from(deadline.0) - i128::from(here.clock.offset);
+        let rate = 1_000_000 + i128::from(here.clock.rate_ppm);
         let at = (local.max(0) * 1_000_000 + rate - 1) / rate;
-        Some((at as u64 + 1).max(here.stalled_until).max(self.now))
+        Some((at as u64 + 1).max(here.driver.stalled_until).max(self.now))
     }
 
     pub(crate) fn own_containers(&self, host: usize) -> impl Iterator<Item = ContainerId> {
@@ -581,20 +542,12 @@ impl World {
     }
 
     pub(crate) fn after(&mut self, delay: u64, event: Event) {
-        self.sequence += 1;
-        self.events.insert((self.now + delay, self.sequence), event);
-    }
-
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        (self.random >> 3) % bound.max(1)
+        self.events.push(self.now + delay, event);
     }
 
     /// True with probability `per_mille` / 1000. Always false while `calm` is set.
     pub(crate) fn chance(&mut self, per_mille: u64) -> bool {
-        let drawn = self.below(1_000) < per_mille;
+        let drawn = self.random.below(1_000) < per_mille;
         drawn && !self.calm
     }
 
@@ -604,16 +557,5 @@ impl World {
 
     fn violated(&mut self, violation: Violation) {
         self.violation.get_or_insert(violation);
-    }
-
-    /// Handles the result of a remote run as the origin's driver does.
-    pub(crate) fn run_answered(&mut self, host: usize, request: RequestId, attempt: Attempt, end: RemoteEnd) {
-        let knows =
-            |world: &Self| world.hosts[host].node.as_ref().is_some_and(|n| n.knows_activation(attempt.activation));
-        let before = knows(self);
-        self.deliver(host, Input::RunAnswered { request, end });
-        if before && matches!(end, RemoteEnd::Answered { .. }) && !knows(self) {
-            self.note("answered by a peer");
-        }
     }
 }

@@ -5,7 +5,6 @@
 //! checks the invariants in every state, and reports a state that has no moves but is not quiescent.
 
 use std::collections::HashMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
 use embermesh_core::history::Violation;
@@ -57,11 +56,13 @@ impl Mesh {
             let mut state = step.state.clone();
             state.make(next.clone());
             reached |= state.take_seen();
+            let visited = on_path.get(&state.fingerprint()).copied();
+            if visited == Some(false) {
+                continue;
+            }
             let step = Step::new(state, Some(next));
-            match on_path.get(&step.fingerprint) {
-                Some(false) => continue,
-                Some(true) => return Paths::GoesRound(moves_of(path, step)),
-                None => {}
+            if visited == Some(true) {
+                return Paths::GoesRound(moves_of(path, step));
             }
             if let Some(violation) = step.state.verdict() {
                 return Paths::Wrong(violation, moves_of(path, step));
@@ -78,11 +79,9 @@ impl Mesh {
 
 impl Step {
     fn new(state: State, came_by: Option<Move>) -> Self {
-        let mut hasher = DefaultHasher::new();
-        state.hash(&mut hasher);
         let mut moves = Vec::new();
         state.moves(&mut moves);
-        Self { fingerprint: hasher.finish(), state, came_by, moves }
+        Self { fingerprint: state.fingerprint(), state, came_by, moves }
     }
 }
 

@@ -84,21 +84,21 @@ impl State {
             && here.node.as_ref().is_some_and(|node| !node.has_own_requests())
             && !self.flying.iter().any(calls)
             && self.hosts.iter().all(|owner| {
-                owner.parked.iter().all(|request| request.holder != here.id)
-                    && owner.runs.values().all(|run| run.request.holder != here.id || run.ended.is_some())
+                owner.driver.parked.iter().all(|request| request.holder != here.id)
+                    && owner.driver.runs.values().all(|run| run.request.holder != here.id || run.ended.is_some())
                     && owner.node.as_ref().is_none_or(|node| !node.keeps_waiting(&here.id))
             })
     }
 
     fn is_silent(&self, host: usize) -> bool {
         let here = &self.hosts[host];
-        !here.stubborn() && here.node.as_ref().is_some_and(|node| node.held_leases().next().is_none())
+        !here.always_vetoes && here.node.as_ref().is_some_and(|node| node.held_leases().next().is_none())
     }
 
     fn forget_asker(&mut self, host: usize) {
         let id = self.hosts[host].id.clone();
         for owner in &mut self.hosts {
-            owner.runs.retain(|_, run| run.request.holder != id);
+            owner.driver.runs.retain(|_, run| run.request.holder != id);
             if let Some(node) = &mut owner.node {
                 node.forget_asker(&id);
             }

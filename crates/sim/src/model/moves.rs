@@ -6,7 +6,8 @@ use embermesh_core::output::IntentKind;
 use embermesh_core::{ActivationId, Epoch, Input, RunId};
 
 use super::network::Message;
-use super::state::{Facts, Host, Op, State};
+use super::state::{Op, State};
+use crate::effect::EngineCall;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Move {
@@ -94,7 +95,7 @@ impl State {
         }
         for host in hosts.clone() {
             let here = &self.hosts[host];
-            for (nth, (_, op)) in here.ops.keys().enumerate() {
+            for (nth, (_, op)) in here.driver.ops.keys().enumerate() {
                 moves.push(Move::Engine { host, nth });
                 if matches!(op, Op::Run(_)) && self.faults.run > 0 {
                     for end in [RunEnd::Lost, RunEnd::NeverStarted] {
@@ -191,7 +192,7 @@ impl State {
 
     /// Whether everything in flight may be delayed past the next deadline.
     fn may_wait(&self) -> bool {
-        let ops = self.hosts.iter().flat_map(|host| &host.ops);
+        let ops = self.hosts.iter().flat_map(|host| &host.driver.ops);
         let mut ops = ops.map(|((_, op), lag)| (matches!(op, Op::Run(_)), *lag));
         self.flying.iter().all(|f| f.lag < self.delays.message)
             && ops.all(|(run, lag)| lag < if run { self.delays.run } else { self.delays.engine })
@@ -210,7 +211,7 @@ impl State {
         for lag in self.flying.iter_mut().map(|f| &mut f.lag) {
             *lag += 1;
         }
-        for lag in self.hosts.iter_mut().flat_map(|h| h.ops.values_mut()) {
+        for lag in self.hosts.iter_mut().flat_map(|h| h.driver.ops.values_mut()) {
             *lag += 1;
         }
         for host in (0..self.hosts.len()).filter(|host| Some(*host) != sleeps) {
@@ -243,29 +244,30 @@ impl State {
     }
 
     fn end_op(&mut self, host: usize, nth: usize, end: RunEnd) {
-        if let Some((container, op)) = self.hosts[host].ops.keys().nth(nth).copied() {
+        if let Some((container, op)) = self.hosts[host].driver.ops.keys().nth(nth).copied() {
             self.engine(host, container, op, end);
         }
     }
 
     pub(super) fn engine(&mut self, host: usize, container: u64, op: Op, end: RunEnd) {
-        self.hosts[host].ops.remove(&(container, op));
+        self.hosts[host].driver.ops.remove(&(container, op));
         match op {
-            Op::Start => {
-                self.step(host, Input::ContainerCreated { container });
-                self.step(host, Input::ContainerReady { container });
-            }
-            Op::Pause => self.step(host, Input::PauseEnded { container, ok: true }),
-            Op::Resume => self.step(host, Input::ResumeEnded { container, ok: true }),
-            Op::Remove => {
-                let inside: Vec<_> = self.hosts[host].ops.keys().filter(|(c, _)| *c == container).copied().collect();
+            Op::Call(EngineCall::Remove) => {
+                let inside: Vec<_> =
+                    self.hosts[host].driver.ops.keys().filter(|(c, _)| *c == container).copied().collect();
                 for (_, op) in inside {
-                    self.hosts[host].ops.remove(&(container, op));
+                    self.hosts[host].driver.ops.remove(&(container, op));
                     if let Op::Run(run) = op {
                         self.end_run(host, container, run, RunEnd::Lost);
                     }
                 }
                 self.step(host, Input::RemoveEnded { container });
+            }
+            Op::Call(call) => {
+                self.step(host, call.result(container, true));
+                if call == EngineCall::Start {
+                    self.step(host, Input::ContainerReady { container });
+                }
             }
             Op::Run(run) => self.end_run(host, container, run, end),
         }
@@ -276,46 +278,22 @@ impl State {
             self.tell(host, What::Left { container, run });
         }
         self.step(host, Input::RunFinished { container, run, end });
-        self.peer_run_ended(host, run, end == RunEnd::NeverStarted);
+        self.peer_run_ended(host, run, end);
     }
 
     /// The (receiver, subject) pairs for which gossip has an update.
     pub(super) fn pulls(&self) -> impl Iterator<Item = (usize, usize)> {
         let pairs = (0..self.hosts.len()).flat_map(|to| (0..self.hosts.len()).map(move |from| (to, from)));
         pairs.filter(|(to, from)| {
-            let known = self.hosts[*to].sees.get(from);
-            to != from && self.hosts[*to].node.is_some() && known != Some(&facts(&self.hosts[*from]))
+            let known = self.hosts[*to].peers.get(from);
+            to != from && self.hosts[*to].node.is_some() && known != Some(&self.hosts[*from].gossip_state())
         })
     }
 
     pub(super) fn pull(&mut self, to: usize, from: usize) {
-        let peer = self.hosts[from].id.clone();
-        let new = facts(&self.hosts[from]);
-        let known = self.hosts[to].sees.insert(from, new.clone());
-        let epoch = new.epoch;
-        if !new.up {
-            return self.step(to, Input::PeerDown { peer, epoch });
+        let (peer, state) = (self.hosts[from].id.clone(), self.hosts[from].gossip_state());
+        for input in self.hosts[to].receive_gossip(from, peer, state) {
+            self.step(to, input);
         }
-        let before = known.filter(|k| k.epoch == epoch).map(|k| k.adverts).unwrap_or_default();
-        self.step(to, Input::PeerUp { peer: peer.clone(), epoch });
-        let room_mb = new.room_mb;
-        self.step(to, Input::PeerFacts { peer: peer.clone(), epoch, draining: false, room_mb });
-        for (slot, (hash, advert)) in new.adverts {
-            if before.get(&slot) != Some(&(hash, advert)) {
-                self.step(to, Input::AdvertReceived { peer: peer.clone(), epoch, slot, hash, advert });
-            }
-        }
-    }
-}
-
-fn facts(host: &Host) -> Facts {
-    match &host.node {
-        Some(node) => Facts {
-            epoch: host.epoch,
-            up: true,
-            room_mb: host.capacity_mb().saturating_sub(node.memory_used_mb()),
-            adverts: host.shows.clone(),
-        },
-        None => Facts { epoch: host.epoch, up: false, room_mb: 0, adverts: Default::default() },
     }
 }

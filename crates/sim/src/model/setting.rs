@@ -21,7 +21,7 @@ pub struct Setting {
     /// Clock rates in parts per million off the true one.
     pub rates: [i64; 3],
     /// Peers veto every intent that they receive.
-    pub stubborn: bool,
+    pub always_vetoes: bool,
     /// How many deadlines may pass before a message arrives, a call of the engine ends, and a run ends.
     pub delays: Delays,
     /// Gossip may deliver updates at any moment. Otherwise it delivers them whenever time advances.
@@ -105,7 +105,7 @@ const BASE: Setting = Setting {
     large: false,
     idempotent: false,
     rates: [0; 3],
-    stubborn: false,
+    always_vetoes: false,
     delays: Delays { message: 1, engine: 1, run: 1 },
     slow_gossip: false,
     faults: CALM,
@@ -185,7 +185,7 @@ impl Setting {
             },
             Setting {
                 name: "one peer that objects to everything",
-                stubborn: true,
+                always_vetoes: true,
                 delays: Delays { message: 2, ..BASE.delays },
                 expects: &[Vetoed, LastWord, Committed, Removed],
                 ..one.clone()
@@ -235,7 +235,7 @@ impl Setting {
         let run = Faults { run: 1, ..CALM };
         // Only a node that crashed has a previous incarnation.
         let stale = Faults { crash: 1, stale: 1, ..CALM };
-        let stubborn = |setting| Setting { stubborn: true, ..setting };
+        let always_vetoes = |setting| Setting { always_vetoes: true, ..setting };
         let rates = |setting| Setting { rates: [10_000, -10_000, 0], ..setting };
         let large = |setting| Setting { large: true, ..setting };
         vec![
@@ -297,13 +297,13 @@ impl Setting {
             ),
             rates(two("two prompt peers, one slot, clocks at different rates", 1, CALM, &[Denied, Expired, Removed])),
             rates(two("two prompt peers, two slots, clocks at different rates", 2, CALM, &[TwoHolders, Expired])),
-            stubborn(two(
+            always_vetoes(two(
                 "two prompt peers that object to everything, one slot",
                 1,
                 CALM,
                 &[Vetoed, LastWord, Removed],
             )),
-            stubborn(two(
+            always_vetoes(two(
                 "two prompt peers that object to everything, two slots",
                 2,
                 CALM,

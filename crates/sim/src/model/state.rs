@@ -1,21 +1,22 @@
 //! One state of the model, and what makes two of them the same.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{Hash, Hasher};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use embermesh_core::estimates::Estimates;
-use embermesh_core::history::{Glance, Judge, Record, Violation, What};
+use embermesh_core::history::{Glance, Judge, Violation, What};
 use embermesh_core::message::Run;
-use embermesh_core::output::{Advert, IntentEnd, Output, RunAnswer, RunRefusal};
-use embermesh_core::policy::{GreedyDual, VetoPolicy, VetoView};
-use embermesh_core::{ActionHash, ActionSpec, Epoch, Input, Node, NodeId, RequestId, RunId, Time};
+use embermesh_core::output::{IntentEnd, Output, RunAnswer, RunRefusal};
+use embermesh_core::{ActionSpec, Input, Node, RequestId, RunId, Time};
 
 use super::fewer::{Asks, Fewer};
 use super::network::{Flying, PeerRun};
 use super::part::Part;
 use super::setting::{Delays, Faults, Seen, Setting};
+use crate::effect::{Effect, EngineCall};
+use crate::host::{Clock, Host};
 
 /// Where true time begins: long after the moment zero, which stands for never.
 const BEGINNING: u64 = 1_000_000_000;
@@ -25,7 +26,7 @@ const HORIZON: u64 = BEGINNING + 20_000_000;
 #[derive(Debug, Clone)]
 pub struct State {
     pub(super) now: u64,
-    pub(super) hosts: Vec<Part<Host>>,
+    pub(super) hosts: Vec<Part<Host<Driver>>>,
     pub(super) flying: Vec<Flying>,
     pub(super) faults: Faults,
     pub(super) invokes: [u8; 3],
@@ -42,85 +43,26 @@ pub struct State {
     seen: u32,
 }
 
-/// A machine that runs one node, across restarts.
-#[derive(Debug, Clone)]
-pub(super) struct Host {
-    pub(super) id: NodeId,
-    pub(super) epoch: Epoch,
-    /// None while it is down.
-    pub(super) node: Option<Node>,
-    rate_ppm: i64,
-    blank: Blank,
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct Driver {
     /// Pending engine calls, each with the number of deadlines passed since it began.
     pub(super) ops: BTreeMap<(u64, Op), u8>,
     /// Calls from peers that await a response.
     pub(super) parked: BTreeSet<RequestId>,
     pub(super) runs: BTreeMap<RunId, PeerRun>,
-    pub(super) shows: BTreeMap<usize, (ActionHash, Advert)>,
-    /// This host's gossip view of each other host.
-    pub(super) sees: BTreeMap<usize, Facts>,
-}
-
-impl Host {
-    pub(super) fn capacity_mb(&self) -> u64 {
-        self.blank.config.memory_mb
-    }
-
-    pub(super) fn stubborn(&self) -> bool {
-        self.blank.stubborn
-    }
-}
-
-/// The state that a host publishes through gossip.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Facts {
-    pub(super) epoch: Epoch,
-    pub(super) up: bool,
-    pub(super) room_mb: u64,
-    pub(super) adverts: BTreeMap<usize, (ActionHash, Advert)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Op {
-    Start,
-    Pause,
-    Resume,
-    Remove,
+    Call(EngineCall),
     Run(RunId),
-}
-
-/// The configuration and veto policy with which each incarnation of a node starts.
-#[derive(Debug, Clone)]
-struct Blank {
-    config: Arc<embermesh_core::Config>,
-    stubborn: bool,
-}
-
-/// A policy that vetoes every intent for as long as allowed.
-#[derive(Debug)]
-struct Stubborn;
-
-impl VetoPolicy for Stubborn {
-    fn hold(&self, view: &VetoView) -> Option<u64> {
-        Some(view.max_hold_us)
-    }
 }
 
 impl State {
     /// All nodes are up and know each other, and each container is warm and was used once.
     pub(super) fn first(setting: &Setting) -> Self {
-        let host = |n: usize| Host {
-            id: NodeId::new(["n0", "n1", "n2"][n]),
-            epoch: Epoch(1),
-            node: None,
-            rate_ppm: setting.rates[n],
-            blank: Blank { config: Arc::new(setting.config(n)), stubborn: setting.stubborn && n > 0 },
-            ops: BTreeMap::new(),
-            parked: BTreeSet::new(),
-            runs: BTreeMap::new(),
-            shows: BTreeMap::new(),
-            sees: BTreeMap::new(),
-        };
+        let clock = |n: usize| Clock { offset: 0, rate_ppm: setting.rates[n] };
+        let host = |n| Host::new(n, setting.config(n), setting.always_vetoes && n > 0, clock(n));
         let mut state = Self {
             now: BEGINNING,
             hosts: (0..setting.nodes).map(|n| Part::new(host(n))).collect(),
@@ -144,7 +86,7 @@ impl State {
         for action in 0..setting.containers {
             state.invokes = [1, 0, 0];
             state.invoke(0, action);
-            while let Some((container, op)) = state.hosts[0].ops.keys().next().copied() {
+            while let Some((container, op)) = state.hosts[0].driver.ops.keys().next().copied() {
                 state.engine(0, container, op, embermesh_core::input::RunEnd::Answered);
             }
         }
@@ -170,16 +112,7 @@ impl State {
     }
 
     pub(super) fn up(&mut self, host: usize) {
-        let here = &mut self.hosts[host];
-        here.epoch = Epoch(here.epoch.0 + 1);
-        let mut node = Node::new(here.id.clone(), here.epoch, here.blank.config.clone(), 7)
-            .with_estimates(Estimates::frozen().assuming_start("image", 1_500))
-            .with_history();
-        if here.blank.stubborn {
-            node = node.with_policies(Arc::new(Stubborn), Arc::new(GreedyDual));
-        }
-        here.epoch = node.epoch();
-        here.node = Some(node);
+        self.hosts[host].boot(7, |node| node.with_estimates(Estimates::frozen().assuming_start("image", 1_500)));
         self.step(host, Input::Tick);
     }
 
@@ -222,14 +155,15 @@ impl State {
             self.violation = Some(violation);
             return;
         }
-        self.carry_out(host, outputs);
+        for output in outputs {
+            if let Some(effect) = Effect::of(&self.hosts[host].id, output) {
+                self.apply_effect(host, effect);
+            }
+        }
     }
 
-    /// Records a container-side event, which no step of the node reports.
     pub(super) fn tell(&mut self, host: usize, what: What) {
-        let here = &self.hosts[host];
-        let record = Record { at: self.clock(host), node: here.id.clone(), epoch: here.epoch, step: 0, what };
-        if let Err(violation) = self.judge.observe(&record) {
+        if let Err(violation) = self.judge.observe(&self.hosts[host].record(self.now, what)) {
             self.violation.get_or_insert(violation);
         }
     }
@@ -256,14 +190,20 @@ impl State {
 
     /// Whether the state is quiescent: nothing is in flight or pending.
     pub(super) fn is_quiet(&self) -> bool {
-        let quiet = |host: &Part<Host>| {
-            host.ops.is_empty() && host.node.as_ref().is_some_and(|node| node.next_deadline().is_none())
+        let quiet = |host: &Part<Host<Driver>>| {
+            host.driver.ops.is_empty() && host.node.as_ref().is_some_and(|node| node.next_deadline().is_none())
         };
         self.flying.is_empty() && self.hosts.iter().all(quiet) && self.pulls().next().is_none()
     }
 
     pub(super) fn violated(&mut self, invariant: &'static str, what: String) {
         self.violation.get_or_insert(Violation { invariant, what, story: Vec::new() });
+    }
+
+    pub(super) fn fingerprint(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.hash(&mut hasher);
+        hasher.finish()
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -277,18 +217,15 @@ impl State {
 
     /// The host's clock now.
     pub(super) fn clock(&self, host: usize) -> Time {
-        let gained = i128::from(self.now) * i128::from(self.hosts[host].rate_ppm) / 1_000_000;
-        Time((i128::from(self.now) + gained) as u64)
+        self.hosts[host].clock.at(self.now)
     }
 
     /// When the node's next deadline comes, by the true time.
     pub(super) fn wake_at(&self, host: usize) -> Option<u64> {
         let here = &self.hosts[host];
-        let deadline = i128::from(here.node.as_ref()?.next_deadline()?.0);
-        let rate = 1_000_000 + i128::from(here.rate_ppm);
-        let mut at = (deadline * 1_000_000 / rate) as u64;
-        let clock = |at: u64| i128::from(at) + i128::from(at) * i128::from(here.rate_ppm) / 1_000_000;
-        while clock(at) < deadline {
+        let deadline = here.node.as_ref()?.next_deadline()?;
+        let mut at = (i128::from(deadline.0) * 1_000_000 / i128::from(1_000_000 + here.clock.rate_ppm)) as u64;
+        while here.clock.at(at) < deadline {
             at += 1;
         }
         Some(at.max(self.now))
@@ -343,7 +280,7 @@ impl State {
     /// Whether this is a run on a lease that its holder would not use any more: it races against the expiry.
     fn races_expiry(&self, host: usize, input: &Input) -> bool {
         let Input::RunReceived(Run { fence, .. }) = input else { return false };
-        let config = &self.hosts[host].blank.config;
+        let config = &self.hosts[host].config;
         let mut granted = self.hosts[host].node.iter().flat_map(Node::granted_leases);
         granted.any(|l| l.fence == *fence && l.expires_in_us <= config.margin_us + config.grace_us)
     }
@@ -385,26 +322,8 @@ impl Hash for State {
     }
 }
 
-impl Hash for Host {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.node.hash(state);
-        self.epoch.hash(state);
-        self.ops.hash(state);
-        self.parked.hash(state);
-        self.runs.hash(state);
-        self.shows.hash(state);
-        self.sees.hash(state);
-    }
-}
-
 impl PartialEq for State {
     fn eq(&self, other: &Self) -> bool {
-        use std::hash::DefaultHasher;
-        let hash = |state: &Self| {
-            let mut hasher = DefaultHasher::new();
-            state.hash(&mut hasher);
-            hasher.finish()
-        };
-        hash(self) == hash(other)
+        self.fingerprint() == other.fingerprint()
     }
 }

@@ -1,4 +1,4 @@
-//! A model of how chitchat 0.11 spreads values in one gossip domain.
+//! A model of how chitchat 0.11 spreads values.
 //!
 //! Every 250 ms, at its own phase, each member gossips with three random others. An exchange is a Syn with the digest
 //! of all members, a SynAck with the peer's digest and delta, and an Ack with the remaining delta. A member forwards
@@ -10,13 +10,13 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use embermesh_core::ActionHash;
-use embermesh_core::output::{Advert, IntentNotice};
+use embermesh_core::output::Advert;
 use embermesh_core::time::MS;
+use embermesh_core::{ActionHash, Input};
 
-use super::Random;
 use super::pack::{FRAME_BYTES, Packer, digest_entry_bytes};
 use super::tally::Spread;
+use crate::rng::Rng;
 
 /// The gossip interval. A member contacts `MEETINGS` peers in each round.
 const ROUND_US: u64 = 250 * MS;
@@ -25,27 +25,6 @@ const MEETINGS: usize = 3;
 const LOOK_US: u64 = 50 * MS;
 /// In every Syn.
 const CLUSTER: &str = "embermesh";
-
-/// The meaning of a gossip value.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum News {
-    Advert(usize, ActionHash, Advert),
-    Facts {
-        draining: bool,
-        room_mb: u64,
-    },
-    Intent(IntentNotice),
-    /// A value of which only the size matters.
-    Other,
-}
-
-/// An update about one member, delivered to another.
-#[derive(Debug)]
-pub struct Told {
-    pub to: usize,
-    pub of: usize,
-    pub news: News,
-}
 
 /// A key, by the place it has in every member's table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,7 +63,8 @@ impl Key {
 struct Value {
     key: Key,
     text: Box<str>,
-    news: News,
+    /// What the value causes at other nodes. None if only its size matters.
+    input: Option<Input>,
     at: u64,
     /// How many other nodes have polled neither this value nor a later one.
     unheard: u32,
@@ -103,7 +83,7 @@ pub struct Domain {
     news_of: Vec<Vec<usize>>,
     looks_at: Vec<u64>,
     agenda: BinaryHeap<Reverse<(u64, bool, usize)>>,
-    random: Random,
+    random: Rng,
     digest_bytes: usize,
     counting: bool,
     pub spread: Spread,
@@ -112,7 +92,7 @@ pub struct Domain {
 impl Domain {
     pub fn new(names: Vec<String>, seed: u64) -> Self {
         let members = names.len();
-        let mut random = Random::new(seed, 1);
+        let mut random = Rng::for_scale(seed, 1);
         let rounds = (0..members).map(|member| Reverse((random.below(ROUND_US), false, member))).collect();
         Self {
             logs: (0..members).map(|_| Vec::new()).collect(),
@@ -139,9 +119,9 @@ impl Domain {
         self.agenda.peek().map_or(u64::MAX, |Reverse((at, ..))| *at)
     }
 
-    pub fn set(&mut self, now: u64, member: usize, key: Key, text: String, news: News) {
+    pub fn set(&mut self, now: u64, member: usize, key: Key, text: String, input: Option<Input>) {
         let others = self.names.len() as u32 - 1;
-        let value = Value { key, text: text.into(), news, at: now, unheard: others, counted: self.counting };
+        let value = Value { key, text: text.into(), input, at: now, unheard: others, counted: self.counting };
         self.logs[member].push(value);
         let version = self.logs[member].len() as u32;
         let own = member * self.names.len() + member;
@@ -149,8 +129,8 @@ impl Domain {
         self.told[own] = version;
     }
 
-    /// Processes the next event and returns the updates that it delivers to nodes.
-    pub fn step(&mut self) -> Vec<Told> {
+    /// Processes the next event and returns the inputs that it causes, each with its receiver.
+    pub fn step(&mut self) -> Vec<(usize, Input)> {
         let Some(Reverse((now, look, member))) = self.agenda.pop() else { return Vec::new() };
         if look {
             return self.look(now, member);
@@ -167,7 +147,7 @@ impl Domain {
         let members = self.names.len();
         let mut met = Vec::with_capacity(MEETINGS);
         while met.len() < MEETINGS.min(members - 1) {
-            let other = self.random.below(members as u64) as usize;
+            let other = self.random.index(members);
             if other != member && !met.contains(&other) {
                 met.push(other);
             }
@@ -187,7 +167,6 @@ impl Domain {
         self.take(now, to, &rest);
         if self.counting {
             for bytes in [syn, syn_ack, ack] {
-                self.spread.datagrams += 1;
                 self.spread.bytes += bytes as u64;
                 self.spread.largest = self.spread.largest.max(bytes);
             }
@@ -268,7 +247,7 @@ impl Domain {
         }
     }
 
-    fn look(&mut self, now: u64, member: usize) -> Vec<Told> {
+    fn look(&mut self, now: u64, member: usize) -> Vec<(usize, Input)> {
         let mut heard = Vec::new();
         for subject in std::mem::take(&mut self.news_of[member]) {
             let place = member * self.names.len() + subject;
@@ -276,7 +255,7 @@ impl Domain {
             self.told[place] = to;
             for version in self.values(subject, from, to) {
                 let value = &self.logs[subject][version as usize - 1];
-                heard.push(Told { to: member, of: subject, news: value.news.clone() });
+                heard.extend(value.input.clone().map(|input| (member, input)));
             }
             for value in &mut self.logs[subject][from as usize..to as usize] {
                 value.unheard -= 1;
@@ -295,13 +274,13 @@ pub fn spread_alone(members: usize, seconds: u64, seed: u64) -> Spread {
     const ADVERTS: usize = 10;
     let names = (1..=members).map(|n| format!("n{n}")).collect();
     let mut domain = Domain::new(names, seed);
-    let mut random = Random::new(seed, 2);
+    let mut random = Rng::for_scale(seed, 2);
     for member in 0..members {
-        domain.set(0, member, Key::ABOUT, "x".repeat(150), News::Other);
-        domain.set(0, member, Key::FACTS, "0,4096".to_owned(), News::Other);
-        domain.set(0, member, Key::REGISTRY, "0123456789abcdef".to_owned(), News::Other);
+        domain.set(0, member, Key::ABOUT, "x".repeat(150), None);
+        domain.set(0, member, Key::FACTS, "0,4096".to_owned(), None);
+        domain.set(0, member, Key::REGISTRY, "0123456789abcdef".to_owned(), None);
         for slot in 0..ADVERTS {
-            domain.set(0, member, Key::advert(slot), advert_text(member, slot, 0), News::Other);
+            domain.set(0, member, Key::advert(slot), advert_text(member, slot, 0), None);
         }
     }
     let second = 1_000 * MS;
@@ -316,7 +295,7 @@ pub fn spread_alone(members: usize, seconds: u64, seed: u64) -> Spread {
         }
         domain.count(at >= from);
         let slot = nth as usize % ADVERTS;
-        domain.set(at, member, Key::advert(slot), advert_text(member, slot, nth + 1), News::Other);
+        domain.set(at, member, Key::advert(slot), advert_text(member, slot, nth + 1), None);
         changes.push(Reverse((at + second, member, nth + 1)));
     }
     domain.count(false);
@@ -337,11 +316,12 @@ fn advert_text(member: usize, slot: usize, nth: u32) -> String {
 mod tests {
     use super::*;
 
-    fn advert(warm: u32) -> Advert {
-        Advert { warm, ..Advert::default() }
+    /// Distinct inputs: gossip does not look into them.
+    fn input(container: u64) -> Input {
+        Input::ContainerReady { container }
     }
 
-    fn run_until(domain: &mut Domain, until: u64) -> Vec<Told> {
+    fn run_until(domain: &mut Domain, until: u64) -> Vec<(usize, Input)> {
         let mut told = Vec::new();
         while domain.next_at() <= until {
             told.extend(domain.step());
@@ -353,15 +333,14 @@ mod tests {
     fn every_member_hears_the_last_of_each_key_once() {
         let mut domain = Domain::new((0..20).map(|n| format!("n{n}")).collect(), 7);
         domain.count(true);
-        for warm in 1..=3 {
-            domain.set(0, 4, Key::advert(0), "same".to_owned(), News::Advert(0, ActionHash(1), advert(warm)));
+        for version in 1..=3 {
+            domain.set(0, 4, Key::advert(0), "same".to_owned(), Some(input(version)));
         }
-        domain.set(0, 4, Key::FACTS, "0,128".to_owned(), News::Facts { draining: false, room_mb: 128 });
+        domain.set(0, 4, Key::FACTS, "0,128".to_owned(), Some(input(4)));
         let told = run_until(&mut domain, 5_000 * MS);
         for member in (0..20).filter(|m| *m != 4) {
-            let heard: Vec<_> = told.iter().filter(|t| t.to == member).map(|t| &t.news).collect();
-            let facts = News::Facts { draining: false, room_mb: 128 };
-            assert_eq!(heard, [&News::Advert(0, ActionHash(1), advert(3)), &facts], "member {member}");
+            let heard: Vec<_> = told.iter().filter(|(to, _)| *to == member).map(|(_, input)| input).collect();
+            assert_eq!(heard, [&input(3), &input(4)], "member {member}");
         }
         assert_eq!(domain.spread.took_us.len(), 4);
     }

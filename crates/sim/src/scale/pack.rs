@@ -3,6 +3,10 @@
 //! A digest is written as it is. A delta is a row of operations in blocks of 16 KiB, each compressed by zstd where that
 //! makes it smaller, and ends where the datagram would.
 
+use std::cell::RefCell;
+
+use zstd::bulk::Compressor;
+
 /// Our header, then chitchat's magic number, version and kind.
 pub(super) const FRAME_BYTES: usize = 13 + 4;
 /// The largest UDP payload over IPv4, which chitchat uses as its limit.
@@ -10,6 +14,11 @@ const MAX_DATAGRAM_BYTES: usize = 65_507;
 const BLOCK_BYTES: usize = 16_384;
 /// A block's kind and length.
 const BLOCK_HEAD_BYTES: usize = 3;
+
+thread_local! {
+    /// Reused, so that no block pays for a new context.
+    static COMPRESSOR: RefCell<Compressor<'static>> = RefCell::default();
+}
 
 /// A node's id in a digest or a delta: name, generation, address.
 fn id_bytes(name: &str) -> usize {
@@ -76,7 +85,7 @@ impl Packer {
     fn flush(&mut self, bytes: usize) {
         if bytes > 0 {
             let block: Vec<u8> = self.block.drain(..bytes).collect();
-            let compressed = zstd::bulk::compress(&block, 0).map_or(bytes, |c| c.len());
+            let compressed = COMPRESSOR.with_borrow_mut(|zstd| zstd.compress(&block)).map_or(bytes, |c| c.len());
             self.packed += BLOCK_HEAD_BYTES + compressed.min(bytes);
         }
     }

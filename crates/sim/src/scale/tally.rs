@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
-/// Gossip statistics of one domain during the measurement.
+/// Gossip statistics during the measurement.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Spread {
     pub nodes: usize,
@@ -11,7 +11,6 @@ pub struct Spread {
     pub bytes: u64,
     /// The bytes spent on digests.
     pub digest_bytes: u64,
-    pub datagrams: u64,
     pub largest: usize,
     /// The time from a value's publication until every other node had polled it or a later one.
     pub took_us: Vec<u64>,

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 
-use super::{Load, Random, Setting};
-use crate::azure::{Draw as _, Shape};
+use super::{Load, Setting};
+use crate::azure::Shape;
+use crate::rng::Rng;
 
 /// How long runs take where one action alone is called.
 const RUNS_US: u64 = 50_000;
@@ -25,12 +26,12 @@ pub(super) struct Workload {
     pub(super) actions: Vec<Action>,
     load: Load,
     arrivals: BinaryHeap<Reverse<(u64, usize)>>,
-    random: Random,
+    random: Rng,
     nodes: usize,
     /// Calls made so far.
     calls: usize,
     /// Picks the node for each call.
-    balancer: Random,
+    balancer: Rng,
 }
 
 pub(super) struct Call {
@@ -45,7 +46,7 @@ impl Action {
         self.per_s * self.shape.mean_s()
     }
 
-    fn gap_us(&self, random: &mut Random) -> u64 {
+    fn gap_us(&self, random: &mut Rng) -> u64 {
         (self.shape.gap(random) / self.per_s * 1e6) as u64 + 1
     }
 }
@@ -58,7 +59,7 @@ impl Workload {
             Load::Steady { busy } => (1, busy * 1e6 / RUNS_US as f64),
         };
         let slots = if let Load::Herd { slots, .. } = setting.load { slots } else { 1 };
-        let mut random = Random::new(setting.seed, 3);
+        let mut random = Rng::for_scale(setting.seed, 3);
         let action = |rank| {
             let shape = Shape::draw(rank, count, &mut random);
             let per_s = calls_per_s * if count == 1 { 1.0 } else { shape.share };
@@ -84,7 +85,7 @@ impl Workload {
             calls: 0,
             arrivals,
             random,
-            balancer: Random::new(setting.seed, 5),
+            balancer: Rng::for_scale(setting.seed, 5),
         }
     }
 
@@ -115,7 +116,7 @@ impl Workload {
     pub(super) fn next(&mut self) -> Option<Call> {
         let Reverse((at, nth)) = self.arrivals.pop()?;
         let action = &self.actions[nth];
-        let (in_turn, any) = (self.calls % self.nodes, self.balancer.below(self.nodes as u64) as usize);
+        let (in_turn, any) = (self.calls % self.nodes, self.balancer.index(self.nodes));
         self.calls += 1;
         let (node, gap_us, runs_us) = match self.load {
             Load::Azure { .. } => {

@@ -6,14 +6,17 @@ use std::sync::Arc;
 
 use embermesh_core::container::Lifecycle;
 use embermesh_core::input::{RemoteEnd, RunEnd};
-use embermesh_core::output::{Advert, Attempt, Event as Noted, Output, ReserveAnswer, RunAnswer, Served};
+use embermesh_core::output::{Attempt, Event as Noted, Output, Served};
 use embermesh_core::time::{MS, SECOND};
-use embermesh_core::{ActionHash, ActivationId, Config, Epoch, Input, Micros, Node, NodeId, RequestId, RunId, Time};
+use embermesh_core::{ActivationId, Config, Epoch, Input, Micros, Node, NodeId, RequestId, RunId, Time};
 
-use super::gossip::{Domain, Key, News, Told};
+use super::gossip::{Domain, Key};
 use super::tally::{Report, Spread};
 use super::workload::{Call, Workload};
-use super::{Load, Random, Setting, Sharing};
+use super::{Load, Setting, Sharing};
+use crate::effect::{Effect, EngineCall, Execution};
+use crate::event_queue::EventQueue;
+use crate::rng::Rng;
 
 /// How often a node publishes its free memory, and at what granularity. Both match `embermesh-node`.
 const FACTS_EVERY: Micros = 500 * MS;
@@ -29,16 +32,15 @@ pub(super) struct World<'a> {
     /// Has no members where nodes share nothing.
     gossip: Domain,
     workload: Workload,
-    events: BTreeMap<(u64, u64), Event>,
-    sequence: u64,
+    events: EventQueue<Event>,
     /// Activations under way.
     bodies: BTreeMap<ActivationId, Body>,
     /// Requests in flight, by requester.
     asked: BTreeMap<(usize, u64), Asked>,
     activations: u128,
-    random: Random,
+    random: Rng,
     /// How long starts take: the n-th takes as long in a mesh as in its perfect pool.
-    starts: Random,
+    starts: Rng,
     /// The memory that all containers have used since `memory_since`.
     memory_mb: u64,
     memory_since: u64,
@@ -120,13 +122,12 @@ impl<'a> World<'a> {
             hosts: hosts.collect(),
             gossip: Domain::new((0..members).map(|n| name(n).to_string()).collect(), setting.seed),
             workload,
-            events: BTreeMap::new(),
-            sequence: 0,
+            events: EventQueue::new(),
             bodies: BTreeMap::new(),
             asked: BTreeMap::new(),
             activations: 0,
-            random: Random::new(setting.seed, 4),
-            starts: Random::new(setting.seed, 6),
+            random: Rng::for_scale(setting.seed, 4),
+            starts: Rng::for_scale(setting.seed, 6),
             memory_mb: 0,
             memory_since: 0,
             counting: false,
@@ -145,7 +146,7 @@ impl<'a> World<'a> {
             for peer in (0..members).filter(|p| *p != host) {
                 self.step(host, Input::PeerUp { peer: name(peer), epoch: EPOCH });
             }
-            self.publish(host, Key::REGISTRY, "0123456789abcdef".to_owned(), News::Other);
+            self.publish(host, Key::REGISTRY, "0123456789abcdef".to_owned(), None);
             let first = self.random.below(FACTS_EVERY);
             self.after(first, Event::Facts { host });
         }
@@ -156,7 +157,7 @@ impl<'a> World<'a> {
         let copies = self.workload.copies(self.setting.containers).into_iter().enumerate();
         let mut actions: Vec<usize> = copies.flat_map(|(action, count)| std::iter::repeat_n(action, count)).collect();
         for last in (1..actions.len()).rev() {
-            actions.swap(last, self.random.below(last as u64 + 1) as usize);
+            actions.swap(last, self.random.index(last + 1));
         }
         for (nth, action) in actions.into_iter().enumerate() {
             let spec = self.workload.actions[action].spec.clone();
@@ -220,19 +221,18 @@ impl<'a> World<'a> {
     }
 
     fn next_but_calls(&self) -> Option<u64> {
-        let event = self.events.first_key_value().map_or(u64::MAX, |((at, _), _)| *at);
-        Some(event.min(self.gossip.next_at())).filter(|at| *at < u64::MAX)
+        Some(self.events.next_at().min(self.gossip.next_at())).filter(|at| *at < u64::MAX)
     }
 
     /// Processes the next event other than a client call.
     fn happen(&mut self, at: u64) {
         if self.gossip.next_at() == at {
-            for told in self.gossip.step() {
-                self.told(told);
+            for (to, input) in self.gossip.step() {
+                self.step(to, input);
             }
             return;
         }
-        let Some((_, event)) = self.events.pop_first() else { return };
+        let Some((_, event)) = self.events.pop() else { return };
         match event {
             Event::Input { to, input } => self.hear(to, input),
             Event::Wake { host } => {
@@ -248,7 +248,7 @@ impl<'a> World<'a> {
             Event::RunEnds { host, container, run, activation, ask } => {
                 self.step(host, Input::RunFinished { container, run, end: RunEnd::Answered });
                 match ask {
-                    None => self.ended(activation),
+                    None => self.report.answered += self.finish(activation),
                     Some(Caller { request, renewed_us }) => {
                         let to = index(&request.holder);
                         let end = RemoteEnd::Answered { renewed_us };
@@ -278,18 +278,6 @@ impl<'a> World<'a> {
         self.step(host, input);
     }
 
-    /// Delivers a gossip update to a node.
-    fn told(&mut self, told: Told) {
-        let (to, peer) = (told.to, name(told.of));
-        let input = match told.news {
-            News::Advert(slot, hash, advert) => Input::AdvertReceived { peer, epoch: EPOCH, slot, hash, advert },
-            News::Facts { draining, room_mb } => Input::PeerFacts { peer, epoch: EPOCH, draining, room_mb },
-            News::Intent(notice) => Input::IntentReceived { notice },
-            News::Other => return,
-        };
-        self.step(to, input);
-    }
-
     /// Delivers a peer's message or a local input to a node.
     fn hear(&mut self, to: usize, input: Input) {
         match &input {
@@ -309,7 +297,7 @@ impl<'a> World<'a> {
                 let asked = self.asked.remove(&(to, request.number));
                 if let (Some(Asked { attempt: Some(attempt), served, .. }), RemoteEnd::Answered { .. }) = (asked, end) {
                     self.served(served);
-                    self.ended(attempt.activation);
+                    self.report.answered += self.finish(attempt.activation);
                 }
             }
             _ => {}
@@ -328,7 +316,10 @@ impl<'a> World<'a> {
         }
         self.report.steps += u64::from(self.counting);
         for output in outputs {
-            self.carry_out(host, output);
+            self.observe(host, &output);
+            if let Some(effect) = Effect::of(self.hosts[host].node.id(), output) {
+                self.apply_effect(host, effect);
+            }
         }
         if let Some(Time(at)) = self.hosts[host].node.next_deadline()
             && at < self.hosts[host].wakes_at
@@ -338,128 +329,82 @@ impl<'a> World<'a> {
         }
     }
 
-    fn carry_out(&mut self, host: usize, output: Output) {
+    /// Keeps the statistics, answers clients and completes adoptions.
+    fn observe(&mut self, host: usize, output: &Output) {
+        let counted = u64::from(self.counting);
         match output {
-            Output::RunLocal { activation, run, container, served, .. } => {
-                self.served(match served {
-                    Served::Cold => "started for it",
-                    Served::Resumed => "resumed for it",
-                    _ => "own container",
-                });
-                self.begin(host, container, run, activation, None);
-            }
+            Output::RunLocal { served: Served::Cold, .. } => self.served("started for it"),
+            Output::RunLocal { served: Served::Resumed, .. } => self.served("resumed for it"),
+            Output::RunLocal { .. } => self.served("own container"),
             Output::SendRun(m) => {
-                let attempt = m.attempt;
                 let served = if m.served == Served::NewLease { "new lease" } else { "held lease" };
-                let asked = Asked { attempt: Some(attempt), probe: false, served };
-                self.asked.insert((host, m.request.number), asked);
-                self.send(index(&m.to), Input::RunReceived(m.message));
+                self.asked.insert((host, m.request.number), Asked { attempt: Some(m.attempt), probe: false, served });
             }
             Output::SendReserve(m) => {
                 let probe = m.wait_us == 0 && !m.start;
                 self.report.asked += u64::from(self.counting && probe);
-                let asked = Asked { attempt: m.run, probe, served: "new lease" };
-                self.asked.insert((host, m.request.number), asked);
-                let spec = self.workload.spec(&m.action);
-                self.send(index(&m.to), Input::ReserveReceived { reserve: m.message, spec });
+                self.asked.insert((host, m.request.number), Asked { attempt: m.run, probe, served: "new lease" });
             }
-            Output::AnswerReserve { request, answer } => self.answer_reserve(host, request, answer),
-            Output::AnswerRun { request, answer } => self.answer_run(host, request, answer),
-            Output::Refuse { activation, .. } => {
-                self.workload.answered(self.now);
-                if self.bodies.remove(&activation).is_some_and(|body| body.counted) {
-                    self.report.refused += 1;
+            // The acknowledgements of one-way messages.
+            Output::SendRelease { .. } | Output::SendRecall { .. } | Output::SendVeto { .. } => {
+                self.report.messages += counted;
+            }
+            Output::SendIntent { to, .. } => self.report.messages += counted * to.len() as u64,
+            Output::Refuse { activation, .. } => self.report.refused += self.finish(*activation),
+            Output::Indeterminate { activation } => self.report.indeterminate += self.finish(*activation),
+            Output::PublishAdvert { .. } => self.report.published += counted,
+            Output::Event(Noted::Evicting { .. }) => self.report.evicted += counted,
+            Output::StartContainer { .. } => self.report.started += counted,
+            Output::AdoptContainer { container, .. } => {
+                self.step(host, Input::ContainerAdopted { container: *container, paused: false });
+            }
+            _ => {}
+        }
+    }
+
+    fn apply_effect(&mut self, host: usize, effect: Effect) {
+        match effect {
+            Effect::Send(to, input) => self.send(index(&to), input),
+            Effect::Call(call) => self.send(index(&call.to), call.received(|action| self.workload.spec(action))),
+            Effect::Respond(request, reply, execution) => {
+                let to = index(&request.holder);
+                if let Some(reply) = reply {
+                    self.send(to, reply);
+                }
+                // Nothing is sent twice here, so no request joins a run.
+                if let Some(Execution::Start { container, run, renewed_us }) = execution
+                    && let Some(attempt) = self.asked.get(&(to, request.number)).and_then(|asked| asked.attempt)
+                {
+                    self.begin(host, container, run, attempt.activation, Some(Caller { request, renewed_us }));
                 }
             }
-            Output::Indeterminate { activation } => {
-                self.workload.answered(self.now);
-                if self.bodies.remove(&activation).is_some_and(|body| body.counted) {
-                    self.report.indeterminate += 1;
+            Effect::Intent { to, gossip, notice } => {
+                let input = Input::IntentReceived { notice: notice.clone() };
+                if gossip {
+                    self.hosts[host].intents += 1;
+                    self.publish(host, Key::intent(self.hosts[host].intents), notice.to_string(), Some(input.clone()));
+                }
+                for peer in to {
+                    self.send(index(&peer), input.clone());
                 }
             }
-            Output::PublishAdvert { slot, hash, advert } => self.publish_advert(host, slot, hash, advert),
-            Output::Event(Noted::Evicting { .. }) => self.report.evicted += u64::from(self.counting),
-            Output::StartContainer { container, .. } => {
-                self.report.started += u64::from(self.counting);
+            Effect::Advert { slot, hash, advert } => {
+                let input = Input::AdvertReceived { peer: name(host), epoch: EPOCH, slot, hash, advert };
+                self.publish(host, Key::advert(slot), format!("{hash},{advert}"), Some(input));
+            }
+            Effect::Engine { container, call: EngineCall::Start } => {
                 let mean_us = if let Load::Herd { start_us, .. } = self.setting.load { start_us } else { START_US };
                 let create = mean_us / 3 + self.starts.below(mean_us / 2);
                 let init = mean_us / 6 + self.starts.below(mean_us / 2);
                 self.after(create, Event::Input { to: host, input: Input::ContainerCreated { container } });
                 self.after(create + init, Event::Input { to: host, input: Input::ContainerReady { container } });
             }
-            Output::AdoptContainer { container, .. } => {
-                self.step(host, Input::ContainerAdopted { container, paused: false });
+            Effect::Engine { container, call } => {
+                let mean_us = if call == EngineCall::Remove { 40 * MS } else { 10 * MS };
+                let delay = mean_us / 2 + self.random.below(mean_us);
+                self.after(delay, Event::Input { to: host, input: call.result(container, true) });
             }
-            Output::PauseContainer { container } => {
-                self.engine(host, 10 * MS, Input::PauseEnded { container, ok: true })
-            }
-            Output::ResumeContainer { container } => {
-                self.engine(host, 10 * MS, Input::ResumeEnded { container, ok: true });
-            }
-            Output::RemoveContainer { container } => self.engine(host, 40 * MS, Input::RemoveEnded { container }),
-            other => self.tell_peers(host, other),
-        }
-    }
-
-    /// Sends one-way messages. Each is acknowledged.
-    fn tell_peers(&mut self, host: usize, output: Output) {
-        let me = name(host);
-        match output {
-            Output::SendRelease { to, release } => self.send_acknowledged(&to, Input::ReleaseReceived(release)),
-            Output::SendRecall { to, recall } => {
-                self.send_acknowledged(&to, Input::RecallReceived(recall));
-            }
-            Output::SendIntent { to, gossip, notice } => {
-                if gossip {
-                    self.hosts[host].intents += 1;
-                    let key = Key::intent(self.hosts[host].intents);
-                    self.publish(host, key, notice.to_string(), News::Intent(notice.clone()));
-                }
-                for peer in to {
-                    self.send_acknowledged(&peer, Input::IntentReceived { notice: notice.clone() });
-                }
-            }
-            Output::SendVeto { to, container, round, hold_us } => {
-                self.send_acknowledged(&to, Input::VetoReceived { from: me, container, round, hold_us });
-            }
-            Output::SendNotice { to, notice } => self.send(index(&to), Input::NoticeReceived(notice)),
-            Output::AnswerNotice { to, hash, advice } => self.send(index(&to), Input::NoticeAnswered { hash, advice }),
-            _ => {}
-        }
-    }
-
-    fn answer_reserve(&mut self, host: usize, request: RequestId, answer: ReserveAnswer) {
-        let to = index(&request.holder);
-        match answer {
-            ReserveAnswer::Denied(denial) => {
-                self.send(to, Input::ReserveDenied { request, denial });
-            }
-            ReserveAnswer::Granted { granted, run, .. } => {
-                let attempt = self.asked.get(&(to, request.number)).and_then(|asked| asked.attempt);
-                let number = granted.container.number;
-                let granted = Input::ReserveGranted { request: request.clone(), granted };
-                self.send(to, granted);
-                if let (Some(run), Some(attempt)) = (run, attempt) {
-                    let caller = Caller { request, renewed_us: 0 };
-                    self.begin(host, number, run, attempt.activation, Some(caller));
-                }
-            }
-        }
-    }
-
-    fn answer_run(&mut self, host: usize, request: RequestId, answer: RunAnswer) {
-        let to = index(&request.holder);
-        match answer {
-            RunAnswer::Accepted { run, container, renewed_us } => {
-                let attempt = self.asked.get(&(to, request.number)).and_then(|asked| asked.attempt);
-                let Some(attempt) = attempt else { return };
-                self.begin(host, container, run, attempt.activation, Some(Caller { request, renewed_us }));
-            }
-            // Nothing is sent twice here.
-            RunAnswer::Joined { .. } => {}
-            RunAnswer::Refused(refusal) => {
-                self.send(to, Input::RunAnswered { request, end: RemoteEnd::Refused(refusal) });
-            }
+            Effect::RunLocal { container, run, activation } => self.begin(host, container, run, activation, None),
         }
     }
 
@@ -478,16 +423,10 @@ impl<'a> World<'a> {
         }
     }
 
-    fn ended(&mut self, activation: ActivationId) {
+    /// Answers the activation's client. Returns 1 if the activation is measured, else 0.
+    fn finish(&mut self, activation: ActivationId) -> u64 {
         self.workload.answered(self.now);
-        if self.bodies.remove(&activation).is_some_and(|body| body.counted) {
-            self.report.answered += 1;
-        }
-    }
-
-    fn publish_advert(&mut self, host: usize, slot: usize, hash: ActionHash, advert: Advert) {
-        self.report.published += u64::from(self.counting);
-        self.publish(host, Key::advert(slot), format!("{hash},{advert}"), News::Advert(slot, hash, advert));
+        u64::from(self.bodies.remove(&activation).is_some_and(|body| body.counted))
     }
 
     fn publish_facts(&mut self, host: usize) {
@@ -496,43 +435,25 @@ impl<'a> World<'a> {
         let text = format!("0,{room_mb}");
         if here.facts != text {
             here.facts.clone_from(&text);
-            self.publish(host, Key::FACTS, text, News::Facts { draining: false, room_mb });
+            let input = Input::PeerFacts { peer: name(host), epoch: EPOCH, draining: false, room_mb };
+            self.publish(host, Key::FACTS, text, Some(input));
         }
     }
 
-    fn publish(&mut self, host: usize, key: Key, text: String, news: News) {
+    fn publish(&mut self, host: usize, key: Key, text: String, input: Option<Input>) {
         if self.setting.sharing == Sharing::Mesh {
-            self.gossip.set(self.now, host, key, text, news);
+            self.gossip.set(self.now, host, key, text, input);
         }
-    }
-
-    fn engine(&mut self, host: usize, takes: u64, input: Input) {
-        let takes = takes / 2 + self.random.below(takes);
-        self.after(takes, Event::Input { to: host, input });
-    }
-
-    fn send_acknowledged(&mut self, to: &NodeId, input: Input) {
-        self.tell_messages(1);
-        self.send(index(to), input);
     }
 
     fn send(&mut self, to: usize, input: Input) {
-        self.tell_messages(1);
-        let delay = self.delay();
+        self.report.messages += u64::from(self.counting);
+        let delay = 200 + self.random.below(100);
         self.after(delay, Event::Input { to, input });
     }
 
-    fn tell_messages(&mut self, count: u64) {
-        self.report.messages += if self.counting { count } else { 0 };
-    }
-
-    fn delay(&mut self) -> u64 {
-        200 + self.random.below(100)
-    }
-
     fn after(&mut self, delay: u64, event: Event) {
-        self.sequence += 1;
-        self.events.insert((self.now + delay, self.sequence), event);
+        self.events.push(self.now + delay, event);
     }
 }
 

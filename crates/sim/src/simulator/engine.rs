@@ -13,8 +13,8 @@ use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::random::Random;
 use super::witness::Witness;
+use crate::rng::Rng;
 
 /// How often a call polls a stalled engine.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
@@ -35,7 +35,7 @@ pub struct SimulatedEngine {
 
 #[derive(Debug)]
 struct Table {
-    random: Random,
+    random: Rng,
     mood: Mood,
     containers: BTreeMap<String, Container>,
     now: Duration,
@@ -136,7 +136,7 @@ pub struct Answered {
 }
 
 impl SimulatedEngine {
-    pub(super) fn new(adopts: bool, random: Random, witness: Arc<Witness>) -> Self {
+    pub(super) fn new(adopts: bool, random: Rng, witness: Arc<Witness>) -> Self {
         let table = Table {
             random,
             mood: Mood::Well,

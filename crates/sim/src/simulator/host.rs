@@ -21,9 +21,9 @@ use super::engine::SimulatedEngine;
 use super::enrol::Operator;
 use super::net::{SimulatedDatagrams, SimulatedNet};
 use super::plan::{NodeSetting, Setting};
-use super::random::Random;
 use super::store::SimulatedStore;
 use super::witness::Witness;
+use crate::rng::Rng;
 
 const MESH_PORT: u16 = 7411;
 const CLUSTER: &str = "simulation";
@@ -53,7 +53,7 @@ struct State {
     running: Option<Running>,
     /// Data folders so far.
     folders: u32,
-    random: Random,
+    random: Rng,
 }
 
 #[derive(Debug)]
@@ -78,8 +78,8 @@ impl Host {
         operator: Option<Arc<Operator>>,
     ) -> Arc<Self> {
         let name = name_of(number);
-        let mut random = Random::new(seed, &name);
-        let engine = SimulatedEngine::new(setting.adopts, Random::new(random.next(), "engine"), witness.clone());
+        let mut random = Rng::new(seed, &name);
+        let engine = SimulatedEngine::new(setting.adopts, Rng::new(random.next(), "engine"), witness.clone());
         let own = setting.nodes[number];
         let config = NodeConfig {
             join: joins_by(number, setting).map(|node| format!("{}:{MESH_PORT}", name_of(node))).collect(),
@@ -101,8 +101,8 @@ impl Host {
             journal: setting.journal.clone(),
             ..NodeConfig::default()
         };
-        let air = SimulatedDatagrams::new(Random::new(random.next(), "air"), witness.clone());
-        let store = SimulatedStore::new(Random::new(random.next(), "disk"));
+        let air = SimulatedDatagrams::new(Rng::new(random.next(), "air"), witness.clone());
+        let store = SimulatedStore::new(Rng::new(random.next(), "disk"));
         let state = State { setting: own, store, running: None, folders: 0, random };
         let (state, stop) = (Mutex::new(state), Notify::new());
         Arc::new(Self { name, engine, air, config, operator, witness, state, stop })
@@ -194,7 +194,7 @@ impl Host {
             Loses::Nothing => {}
             Loses::LastWrites => state.store.lose_unsynced(),
             Loses::Everything => {
-                state.store = SimulatedStore::new(Random::new(state.random.next(), "disk"));
+                state.store = SimulatedStore::new(Rng::new(state.random.next(), "disk"));
                 state.folders += 1;
                 self.engine.clear();
             }

@@ -6,10 +6,12 @@
 //! has it.
 #![allow(unsafe_code)]
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusBuilder;
+
+use crate::rng::Rng;
 
 /// What monotonic clocks show when a simulation begins, and wall clocks: 2026-01-01.
 const MONOTONIC_S: i64 = 1_000_000;
@@ -20,7 +22,7 @@ const LOOKS: u32 = 2_000;
 
 thread_local! {
     static SIMULATES: Cell<bool> = const { Cell::new(false) };
-    static RANDOM: Cell<u64> = const { Cell::new(0) };
+    static RANDOM: RefCell<Option<Rng>> = const { RefCell::new(None) };
     static ELAPSED_NS: Cell<i64> = const { Cell::new(0) };
     static LOOKS_LEFT: Cell<Option<u32>> = const { Cell::new(None) };
 }
@@ -32,7 +34,7 @@ pub fn on_a_thread_of_the_seed<T: Send + 'static>(seed: u64, simulation: impl Fn
     drop(PrometheusBuilder::new().build_recorder());
     LOOKS_LEFT.set(None);
     let thread = std::thread::Builder::new().name(format!("seed-{seed}")).spawn(move || {
-        RANDOM.set(seed);
+        RANDOM.set(Some(Rng::new(seed, "")));
         SIMULATES.set(true);
         let result = simulation();
         SIMULATES.set(false);
@@ -51,11 +53,7 @@ pub(super) fn set_elapsed(elapsed: Duration) {
 }
 
 fn next_byte() -> u8 {
-    let mut x = RANDOM.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
-    RANDOM.set(x);
-    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (x >> 56) as u8
+    RANDOM.with_borrow_mut(|rng| rng.as_mut().map_or(0, |rng| (rng.next() >> 56) as u8))
 }
 
 /// Overrides the libc function.

@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use turmoil::net::{TcpListener, TcpStream, UdpSocket, lookup_host};
 
-use super::random::Random;
 use super::witness::Witness;
+use crate::rng::Rng;
 
 /// The delay between two errors of a broken socket. Simulated time must advance for recovery to run.
 const BROKEN_PAUSE: Duration = Duration::from_millis(1);
@@ -70,13 +70,13 @@ pub(super) struct SimulatedDatagrams {
 #[derive(Debug)]
 struct Air {
     weather: Weather,
-    random: Random,
+    random: Rng,
     /// The datagrams sent since a recording began.
     recorded: Option<Vec<Vec<u8>>>,
 }
 
 impl SimulatedDatagrams {
-    pub(super) fn new(random: Random, witness: Arc<Witness>) -> Self {
+    pub(super) fn new(random: Rng, witness: Arc<Witness>) -> Self {
         let air = Arc::new(Mutex::new(Air { weather: Weather::default(), random, recorded: None }));
         Self { air, broken: watch::Sender::new(false), witness }
     }

@@ -10,8 +10,8 @@ use embermesh_node::config::{JournalSection, ProtocolSection};
 use super::engine::{Fate, Mood};
 use super::host::{Loses, name_of};
 use super::net::Weather;
-use super::random::Random;
-use crate::azure::{Draw as _, Shape};
+use crate::azure::Shape;
+use crate::rng::Rng;
 
 /// Between two arrivals of the workload.
 const MEAN_GAP_MS: f64 = 150.0;
@@ -190,7 +190,7 @@ pub enum Waiting {
 
 impl Plan {
     pub fn draw(options: &Options) -> Self {
-        let mut random = Random::new(options.seed, "plan");
+        let mut random = Rng::new(options.seed, "plan");
         let drawn = random.within(3, 5) as usize;
         let nodes = options.nodes.unwrap_or(drawn);
         let mut setting = Setting::draw(&mut random, nodes, options);
@@ -211,7 +211,7 @@ impl NodeSetting {
 }
 
 impl Setting {
-    fn draw(random: &mut Random, nodes: usize, options: &Options) -> Self {
+    fn draw(random: &mut Rng, nodes: usize, options: &Options) -> Self {
         let frozen = (options.mode == Mode::Liveness && nodes > 2 && random.chance(50)).then(|| two(random, nodes));
         Self {
             protocol: protocol(),
@@ -234,7 +234,7 @@ impl Setting {
 
 impl NodeSetting {
     /// Clock rates within ρ, often at its ends; wall clocks off by hours.
-    fn draw(random: &mut Random) -> Self {
+    fn draw(random: &mut Rng) -> Self {
         let drift_ppm = match random.below(4) {
             0 => 10_000,
             1 => -10_000,
@@ -270,7 +270,7 @@ pub(super) fn protocol() -> ProtocolSection {
 }
 
 /// Draws actions in the shape of `azure`. Their number is such that one to three get most calls.
-fn actions(random: &mut Random) -> Vec<ActionSetting> {
+fn actions(random: &mut Rng) -> Vec<ActionSetting> {
     let count = [20, 100, 300][random.index(3)];
     let drawn = (0..count).map(|rank| {
         let shape = Shape::draw(rank, count, random);
@@ -287,7 +287,7 @@ fn actions(random: &mut Random) -> Vec<ActionSetting> {
 }
 
 /// Draws arrivals in the trace's shape, with occasional simultaneous bursts. Drops actions that are never called.
-fn calls(random: &mut Random, setting: &mut Setting, length_ms: u64) -> Vec<Event> {
+fn calls(random: &mut Rng, setting: &mut Setting, length_ms: u64) -> Vec<Event> {
     let mut arrivals = Vec::new();
     for (rank, action) in setting.actions.iter().enumerate() {
         let mean_ms = MEAN_GAP_MS / action.shape.share;
@@ -314,7 +314,7 @@ fn calls(random: &mut Random, setting: &mut Setting, length_ms: u64) -> Vec<Even
     events
 }
 
-fn call(random: &mut Random, setting: &Setting, node: usize, action: usize) -> Op {
+fn call(random: &mut Rng, setting: &Setting, node: usize, action: usize) -> Op {
     let ActionSetting { shape, timeout_ms, .. } = &setting.actions[action];
     let work_ms = (shape.run_s(random) * 1_000.0 / SHRUNK) as u64;
     // Some runs exceed their timeout.
@@ -333,7 +333,7 @@ fn call(random: &mut Random, setting: &Setting, node: usize, action: usize) -> O
     Op::Call { node, action, wait, work_ms, fate }
 }
 
-fn faults(random: &mut Random, setting: &Setting, length_ms: u64) -> Vec<Event> {
+fn faults(random: &mut Rng, setting: &Setting, length_ms: u64) -> Vec<Event> {
     let nodes = setting.nodes.len();
     let mut events = Vec::new();
     // The fault rate varies by seed.
@@ -350,7 +350,7 @@ fn faults(random: &mut Random, setting: &Setting, length_ms: u64) -> Vec<Event> 
 }
 
 /// One fault, as the events that make it: a whole partition is many cuts.
-fn fault(random: &mut Random, nodes: usize, actions: usize) -> Vec<(u64, Op)> {
+fn fault(random: &mut Rng, nodes: usize, actions: usize) -> Vec<(u64, Op)> {
     let node = random.index(nodes);
     let ms = [random.within(50, 400), random.within(400, 2_000), random.within(2_000, 5_000)][random.index(3)];
     let down_ms = random.within(20, 2_500);
@@ -401,7 +401,7 @@ fn fault(random: &mut Random, nodes: usize, actions: usize) -> Vec<(u64, Op)> {
 }
 
 /// Isolates one node: cuts its outgoing traffic, its incoming traffic, or both.
-fn isolated(random: &mut Random, node: usize, nodes: usize, ms: u64) -> Vec<(u64, Op)> {
+fn isolated(random: &mut Rng, node: usize, nodes: usize, ms: u64) -> Vec<(u64, Op)> {
     let part_of = [Cuts::Deaf, Cuts::Mute, Cuts::Alone, Cuts::Alone][random.index(4)];
     let mut cuts = Vec::new();
     for other in (0..nodes).filter(|other| *other != node) {
@@ -415,7 +415,7 @@ fn isolated(random: &mut Random, node: usize, nodes: usize, ms: u64) -> Vec<(u64
     cuts
 }
 
-fn swizzled(random: &mut Random, nodes: usize, ms: u64) -> Vec<(u64, Op)> {
+fn swizzled(random: &mut Rng, nodes: usize, ms: u64) -> Vec<(u64, Op)> {
     let mut cuts = Vec::new();
     for _ in 0..random.within(2, 5) {
         let (from, to) = two(random, nodes);
@@ -425,7 +425,7 @@ fn swizzled(random: &mut Random, nodes: usize, ms: u64) -> Vec<(u64, Op)> {
     cuts
 }
 
-fn two(random: &mut Random, nodes: usize) -> (usize, usize) {
+fn two(random: &mut Rng, nodes: usize) -> (usize, usize) {
     let first = random.index(nodes);
     let second = (first + 1 + random.index((nodes - 1).max(1))) % nodes;
     (first, second)

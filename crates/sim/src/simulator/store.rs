@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use crate::rng::Rng;
 use bytes::Bytes;
 use embermesh_core::ActivationId;
 use embermesh_core::copies::{FolderId, add_folders};
@@ -13,8 +14,6 @@ use embermesh_node::store::{
     ActivationFilter, ActivationRecord, ActivationSummary, Pruned, Retention, Store, StoreError,
 };
 
-use super::random::Random;
-
 type Key = (String, String);
 
 #[derive(Debug)]
@@ -22,7 +21,7 @@ pub(super) struct SimulatedStore(Mutex<Disk>);
 
 #[derive(Debug)]
 struct Disk {
-    random: Random,
+    random: Rng,
     full: bool,
     actions: BTreeMap<Key, ActionEntry>,
     records: BTreeMap<Key, Arc<ActivationRecord>>,
@@ -36,7 +35,7 @@ struct Disk {
 }
 
 impl SimulatedStore {
-    pub(super) fn new(random: Random) -> Arc<Self> {
+    pub(super) fn new(random: Rng) -> Arc<Self> {
         Arc::new(Self(Mutex::new(Disk {
             random,
             full: false,

@@ -1,0 +1,120 @@
+//! A machine of `mesh` or `model` that runs one core across restarts: its clock and its gossip state.
+
+use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use embermesh_core::history::{Record, What};
+use embermesh_core::output::Advert;
+use embermesh_core::policy::{GreedyDual, VetoPolicy, VetoView};
+use embermesh_core::{ActionHash, Config, Epoch, Input, Node, NodeId, Time};
+
+type AdvertSlots = BTreeMap<usize, (ActionHash, Advert)>;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Host<D> {
+    pub(crate) id: NodeId,
+    pub(crate) epoch: Epoch,
+    /// None while the host is down.
+    pub(crate) node: Option<Node>,
+    pub(crate) config: Arc<Config>,
+    /// The node vetoes every intent for as long as allowed.
+    pub(crate) always_vetoes: bool,
+    pub(crate) clock: Clock,
+    pub(crate) adverts: AdvertSlots,
+    /// The last gossip state received of each other host.
+    pub(crate) peers: BTreeMap<usize, GossipState>,
+    /// The calls and runs in progress, which a crash loses.
+    pub(crate) driver: D,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Clock {
+    pub(crate) offset: u64,
+    pub(crate) rate_ppm: i64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct GossipState {
+    pub(crate) epoch: Epoch,
+    /// Whether the node drains, and its free memory. None while the host is down.
+    facts: Option<(bool, u64)>,
+    adverts: AdvertSlots,
+}
+
+#[derive(Debug)]
+struct AlwaysVeto;
+
+impl VetoPolicy for AlwaysVeto {
+    fn hold(&self, view: &VetoView) -> Option<u64> {
+        Some(view.max_hold_us)
+    }
+}
+
+impl Clock {
+    /// What the clock shows at the true time `now`.
+    pub(crate) fn at(self, now: u64) -> Time {
+        Time((self.offset + now).saturating_add_signed(now as i64 * self.rate_ppm / 1_000_000))
+    }
+}
+
+impl<D: Default> Host<D> {
+    pub(crate) fn new(index: usize, config: Config, always_vetoes: bool, clock: Clock) -> Self {
+        let (id, config) = (NodeId::new(&format!("n{index}")), Arc::new(config));
+        let (adverts, peers, driver) = Default::default();
+        Self { id, epoch: Epoch(1), node: None, config, always_vetoes, clock, adverts, peers, driver }
+    }
+
+    /// Starts the node in its next epoch.
+    pub(crate) fn boot(&mut self, seed: u64, customise: impl FnOnce(Node) -> Node) {
+        let node = Node::new(self.id.clone(), Epoch(self.epoch.0 + 1), self.config.clone(), seed);
+        let mut node = customise(node).with_history();
+        if self.always_vetoes {
+            node = node.with_policies(Arc::new(AlwaysVeto), Arc::new(GreedyDual));
+        }
+        self.epoch = node.epoch();
+        self.node = Some(node);
+    }
+
+    /// Returns the lost state, or None if the host was down already.
+    pub(crate) fn crash(&mut self) -> Option<(Node, D)> {
+        let node = self.node.take()?;
+        self.adverts.clear();
+        self.peers.clear();
+        Some((node, std::mem::take(&mut self.driver)))
+    }
+
+    /// The history record of a container-side event, which no step of the node reports.
+    pub(crate) fn record(&self, now: u64, what: What) -> Record {
+        Record { at: self.clock.at(now), node: self.id.clone(), epoch: self.epoch, step: 0, what }
+    }
+
+    pub(crate) fn gossip_state(&self) -> GossipState {
+        let facts = |node: &Node| (node.draining(), self.config.memory_mb.saturating_sub(node.memory_used_mb()));
+        GossipState { epoch: self.epoch, facts: self.node.as_ref().map(facts), adverts: self.adverts.clone() }
+    }
+
+    /// Stores the gossip state of host `from`, whose node is `peer`, and returns the inputs for this node.
+    pub(crate) fn receive_gossip(&mut self, from: usize, peer: NodeId, state: GossipState) -> Vec<Input> {
+        let epoch = state.epoch;
+        let known = self.peers.insert(from, state.clone()).filter(|known| known.epoch == epoch);
+        let Some((draining, room_mb)) = state.facts else { return vec![Input::PeerDown { peer, epoch }] };
+        let mut inputs = vec![
+            Input::PeerUp { peer: peer.clone(), epoch },
+            Input::PeerFacts { peer: peer.clone(), epoch, draining, room_mb },
+        ];
+        for (slot, (hash, advert)) in state.adverts {
+            if known.as_ref().and_then(|known| known.adverts.get(&slot)) != Some(&(hash, advert)) {
+                inputs.push(Input::AdvertReceived { peer: peer.clone(), epoch, slot, hash, advert });
+            }
+        }
+        inputs
+    }
+}
+
+/// Omits the fields that never change.
+impl<D: Hash> Hash for Host<D> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.node, self.epoch, &self.driver, &self.adverts, &self.peers).hash(state);
+    }
+}
