@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
 
+use embermesh_sim::scale::baseline::{self, Comparison};
 use embermesh_sim::scale::gossip::spread_alone;
-use embermesh_sim::scale::yardstick::{self, Compared};
-use embermesh_sim::scale::{Report, Setting, Spread, agents, run};
+use embermesh_sim::scale::{GossipStats, Report, Setting, agents, run};
 
 const HELP: &str = "\
 Simulates many nodes and prints what was counted, as tables in Markdown.
@@ -66,18 +66,18 @@ fn main() -> ExitCode {
 fn print(options: &Options) -> Result<(), String> {
     let Options { seconds, seed, seeds, adverts, .. } = *options;
     if !options.pool.is_empty() || options.agents.is_some() {
-        println!("{}", Compared::HEAD);
+        println!("{}", Comparison::HEAD);
     }
     for nodes in &options.pool {
-        for load in yardstick::loads(*nodes) {
-            println!("{}", Compared::simulated(*nodes, load, seconds, seed..seed + seeds).row(load));
+        for load in baseline::loads(*nodes) {
+            println!("{}", Comparison::simulated(*nodes, load, seconds, seed..seed + seeds).row(load));
         }
     }
     if let Some(program) = &options.agents {
         for load in agents::loads(AGENTS) {
             println!(
                 "{}",
-                Compared::simulated(AGENTS, load, seconds, seed..seed + 1).row(format!("{load}: simulated"))
+                Comparison::simulated(AGENTS, load, seconds, seed..seed + 1).row(format!("{load}: simulated"))
             );
             let real = agents::compare(program, AGENTS, load, seconds, seed)
                 .map_err(|error| format!("no figures from `{}`: {error}", program.display()))?;
@@ -85,7 +85,7 @@ fn print(options: &Options) -> Result<(), String> {
         }
     }
     if !options.gossip.is_empty() {
-        println!("{}", Spread::head());
+        println!("{}", GossipStats::head());
         for members in &options.gossip {
             println!("{}", spread_alone(*members, options.seconds, options.seed).row());
         }

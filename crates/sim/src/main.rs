@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
-use embermesh_sim::simulator::{Campaign, Mode, Outcome, Summary, play};
+use embermesh_sim::simulator::{Campaign, Mode, Outcome, Summary, run_plan};
 
 /// Stop after this many failures: further ones tend to be duplicates.
 const MOST_FAILURES: usize = 20;
@@ -99,7 +99,7 @@ fn run(args: &Args) -> Result<bool, String> {
     });
     println!("{:?} mode, seeds from {}, {} at a time", args.mode, seeds.start, campaign.jobs);
     let shows = io::stderr().is_terminal();
-    let tell = |seed: u64, outcome: &Outcome, so_far: &Summary| {
+    let report = |seed: u64, outcome: &Outcome, so_far: &Summary| {
         if let Some(violation) = &outcome.violation {
             println!("{}\n  {violation}\n  {}", campaign.plan(seed, None), campaign.reproduction(seed, None));
         }
@@ -113,13 +113,13 @@ fn run(args: &Args) -> Result<bool, String> {
             io::stderr().flush().ok();
         }
     };
-    let summary = campaign.run(seeds, until, tell).map_err(|e| format!("a seed can't be played: {e}"))?;
+    let summary = campaign.run(seeds, until, report).map_err(|e| format!("a seed can't be played: {e}"))?;
     if shows {
         eprintln!();
     }
     print_summary(&summary);
     if let Some((seed, violation)) = summary.failures.first_key_value() {
-        make_small(args, &campaign, *seed, violation)?;
+        shrink(args, &campaign, *seed, violation)?;
     }
     Ok(summary.failures.is_empty())
 }
@@ -137,7 +137,7 @@ fn one(args: &Args, campaign: &Campaign, seed: u64) -> Result<bool, String> {
         println!("{plan}");
         println!("{} calls and {faults} faults in {:?}", plan.events.len() - faults, plan.length);
     }
-    let outcome = play(&plan, args.trace.is_some());
+    let outcome = run_plan(&plan, args.trace.is_some());
     if let (Some(path), Some(trace)) = (&args.trace, &outcome.trace) {
         write_new(path, &trace.join("\n"))?;
     }
@@ -155,26 +155,28 @@ fn one(args: &Args, campaign: &Campaign, seed: u64) -> Result<bool, String> {
     if let Some(violation) = &outcome.violation {
         println!("VIOLATION {violation}");
         if args.only.is_none() {
-            make_small(args, campaign, seed, violation)?;
+            shrink(args, campaign, seed, violation)?;
         }
     }
     Ok(fine)
 }
 
 /// Shrinks a failing plan to the events that the failure needs, and writes its timeline.
-fn make_small(args: &Args, campaign: &Campaign, seed: u64, violation: &str) -> Result<(), String> {
-    println!("making seed {seed} small…");
+fn shrink(args: &Args, campaign: &Campaign, seed: u64, violation: &str) -> Result<(), String> {
+    println!("shrinking seed {seed}…");
     let failed = |e: io::Error| format!("the seed can't be played again: {e}");
     let failure = campaign.minimise(seed, violation).map_err(failed)?;
     let name = format!("simulation-{:?}-{seed}", campaign.mode).to_lowercase();
     let path = (1..).map(|n| args.out.join(format!("{name}-{n}.txt"))).find(|path| !path.exists());
     let path = path.ok_or("no name is free for the time line")?;
-    let last = campaign.play(seed, Some(&failure.only), Some(&path)).map_err(failed)?;
+    let last = campaign.run_seed(seed, Some(&failure.only), Some(&path)).map_err(failed)?;
     let time_line = match (path.exists(), last.violation) {
         (true, Some(_)) => path.display().to_string(),
-        (true, None) => format!("{}, in which nothing was wrong this time", path.display()),
+        (true, None) => format!("{}, but the violation did not recur", path.display()),
         // A child process that panics or can't write the file reports why, and leaves no file.
-        (false, why) => format!("{} was not written: {}", path.display(), why.as_deref().unwrap_or("nobody said why")),
+        (false, why) => {
+            format!("{} was not written: {}", path.display(), why.as_deref().unwrap_or("no reason was reported"))
+        }
     };
     println!(
         "{} of {} events are left after {} tries: {}\nreproduce: {}\ntime line: {}",
@@ -246,9 +248,7 @@ fn plant(name: Option<&str>) -> Result<(), String> {
 #[cfg(not(feature = "mutations"))]
 fn plant(name: Option<&str>) -> Result<(), String> {
     match name {
-        Some(name) => {
-            Err(format!("this build has no bugs on purpose, `{name}` neither: build with --features mutations"))
-        }
+        Some(name) => Err(format!("this build can't plant `{name}`: build with --features mutations")),
         None => Ok(()),
     }
 }

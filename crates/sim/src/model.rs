@@ -11,15 +11,15 @@
 //! | `state` | one state, its hash, the judge |
 //! | `network` | messages and calls: the half of the driver that sends and answers |
 //! | `moves` | transitions |
-//! | `fewer` | state-space reductions |
-//! | `part` | copy-on-write parts of a state |
-//! | `circles` | whether every path ends |
+//! | `reductions` | state-space reductions |
+//! | `copy_on_write` | copy-on-write parts of a state |
+//! | `liveness` | whether every path ends |
 
-mod circles;
-mod fewer;
+mod copy_on_write;
+mod liveness;
 mod moves;
 mod network;
-mod part;
+mod reductions;
 mod setting;
 mod state;
 
@@ -30,9 +30,9 @@ use std::time::{Duration, Instant};
 use embermesh_core::history::Violation;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-pub use circles::Paths;
+pub use liveness::Paths;
 pub use moves::Move;
-pub use setting::{Faults, Seen, Setting};
+pub use setting::{Faults, Goal, Setting};
 pub use state::State;
 
 /// One configuration, to be checked completely.
@@ -40,7 +40,7 @@ pub use state::State;
 pub struct Mesh {
     pub setting: Setting,
     /// The coverage goals reached in any state, a bit for each.
-    seen: Arc<AtomicU32>,
+    goals: Arc<AtomicU32>,
 }
 
 /// What the checker found.
@@ -52,27 +52,27 @@ pub struct Report {
     pub took: Duration,
     /// All states were explored.
     pub complete: bool,
-    /// The coverage goals reached, a bit for each [`Seen`].
+    /// The coverage goals reached, a bit for each [`Goal`].
     pub reached: u32,
     /// Coverage goals that were missed. If there are any, the run proves nothing.
-    pub missing: Vec<Seen>,
+    pub missing: Vec<Goal>,
     /// The violated invariant, and the moves that led to it.
     pub violation: Option<(Violation, Vec<Move>)>,
 }
 
 impl Mesh {
     pub fn new(setting: Setting) -> Self {
-        Self { setting, seen: Arc::default() }
+        Self { setting, goals: Arc::default() }
     }
 
     /// Explores all states, or as many as `limit` allows.
     pub fn check(self, limit: Duration, threads: usize) -> Report {
         let begun = Instant::now();
-        let (seen, setting) = (self.seen.clone(), self.setting.clone());
+        let (goals, setting) = (self.goals.clone(), self.setting.clone());
         let checker = self.checker().threads(threads).timeout(limit).finish_when(HasDiscoveries::AnyFailures);
         let checker = checker.spawn_dfs().join();
         let took = begun.elapsed();
-        let reached = seen.load(Ordering::Relaxed);
+        let reached = goals.load(Ordering::Relaxed);
         let violation = checker.discoveries().into_values().next().and_then(|path| {
             let last = path.last_state().verdict()?;
             Some((last, path.into_actions()))
@@ -105,18 +105,16 @@ impl Model for Mesh {
     fn next_state(&self, last: &State, action: Move) -> Option<State> {
         let mut next = last.clone();
         next.make(action);
-        let seen = next.take_seen();
-        if self.seen.load(Ordering::Relaxed) & seen != seen {
-            self.seen.fetch_or(seen, Ordering::Relaxed);
+        let goals = next.take_goals();
+        if self.goals.load(Ordering::Relaxed) & goals != goals {
+            self.goals.fetch_or(goals, Ordering::Relaxed);
         }
         Some(next)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("every invariant holds, and what is quiet is at rest", |_, state: &State| {
-                state.verdict().is_none()
-            }),
+            Property::always("every invariant holds", |_, state: &State| state.verdict().is_none()),
             // Never satisfied, so that the search does not stop early.
             Property::sometimes("the search was given up", |_, _| false),
         ]

@@ -10,22 +10,22 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `gossip` | which node knows which values, and the bytes sent |
-//! | `pack` | the sizes of chitchat's messages |
+//! | `wire_size` | the sizes of chitchat's messages |
 //! | `workload` | actions, their copies and their arrivals |
 //! | `world` | nodes, time, the network and the engine |
-//! | `tally` | statistics |
-//! | [`yardstick`] | the same load on a mesh, on one perfect pool, and on nodes that share nothing |
+//! | `stats` | statistics |
+//! | [`baseline`] | the same load on a mesh, on one perfect pool, and on nodes that share nothing |
 //! | [`agents`] | the same three with real agents |
 
 pub mod agents;
+pub mod baseline;
 pub mod gossip;
-mod pack;
-mod tally;
+mod stats;
+mod wire_size;
 mod workload;
 mod world;
-pub mod yardstick;
 
-pub use tally::{Report, Spread};
+pub use stats::{GossipStats, Report};
 
 /// What is simulated.
 #[derive(Debug, Clone)]
@@ -82,5 +82,5 @@ impl Setting {
 
 /// Runs the simulation to its end.
 pub fn run(setting: &Setting) -> Report {
-    world::World::new(setting).play()
+    world::World::new(setting).run()
 }

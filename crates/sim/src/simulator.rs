@@ -4,24 +4,24 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `plan` | the plan drawn from a seed: nodes, clocks, calls, faults |
-//! | `play` | executes a plan and runs the final checks |
+//! | `runner` | executes a plan and runs the final checks |
 //! | `world` | the hosts, time, and the network |
 //! | `host`, `enrol`, `net`, `engine`, `store` | a node's simulated parts |
-//! | `witness` | the trace and the invariant checks |
+//! | `observer` | the trace and the invariant checks |
 //! | `campaign` | many seeds, each in a process of its own; a failing one is shrunk |
-//! | `host_calls` | randomness and time, in the place of libc's |
+//! | `libc_overrides` | randomness and time, in the place of libc's |
 
 mod adverts;
 mod campaign;
 mod engine;
 mod enrol;
 mod host;
-mod host_calls;
+mod libc_overrides;
 mod net;
+mod observer;
 mod plan;
-mod play;
+mod runner;
 mod store;
-mod witness;
 mod world;
 
 use std::collections::BTreeMap;
@@ -29,13 +29,13 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use campaign::{Campaign, Failure, Summary};
-pub use engine::{Answered, Fate, Mood, Parameters, SimulatedEngine};
+pub use engine::{Answered, EngineMode, Fate, Parameters, SimulatedEngine};
 pub use host::{Loses, name_of};
-pub use host_calls::on_a_thread_of_the_seed;
-pub use net::{SimulatedNet, Weather};
+pub use libc_overrides::on_a_thread_of_the_seed;
+pub use net::{DatagramFaults, SimulatedNet};
+pub use observer::Observer;
 pub use plan::{ActionSetting, Cuts, Event, Mode, NodeSetting, Op, Options, Plan, Setting, Waiting};
-pub use play::{NAMESPACE, play};
-pub use witness::Witness;
+pub use runner::{NAMESPACE, run_plan};
 pub use world::{Missed, Pending, World};
 
 /// The result of one plan.

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use embermesh_sim::model::{Mesh, Paths, Seen, Setting};
+use embermesh_sim::model::{Goal, Mesh, Paths, Setting};
 
 /// Longer than any small configuration takes; one that is not done by then fails.
 const LIMIT: Duration = Duration::from_secs(1_200);
@@ -23,7 +23,7 @@ fn every_state_of_the_small_configurations_keeps_every_invariant() {
 fn every_path_of_the_small_and_the_prompt_configurations_keeps_every_invariant_and_ends_where_all_is_quiet() {
     // Start the largest first, so that none is left running alone at the end.
     let waiting = Mutex::new(Setting::prompt().into_iter().chain(Setting::small()));
-    let wrong = Mutex::new(Vec::new());
+    let failures = Mutex::new(Vec::new());
     let next = || waiting.lock().unwrap().next_back();
     let walk = || {
         while let Some(setting) = next() {
@@ -32,27 +32,27 @@ fn every_path_of_the_small_and_the_prompt_configurations_keeps_every_invariant_a
                 Paths::End { states, missing } if missing.is_empty() => {
                     println!("{name}: all paths end, {states} states")
                 }
-                other => wrong.lock().unwrap().push(format!("{name}: {other:#?}")),
+                other => failures.lock().unwrap().push(format!("{name}: {other:#?}")),
             }
         }
     };
     thread::scope(|scope| [(); 2].map(|()| scope.spawn(walk)).map(|walker| walker.join().unwrap()));
-    let wrong = wrong.into_inner().unwrap();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    let failures = failures.into_inner().unwrap();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
-fn states_that_are_spared_would_have_told_nothing_new() {
+fn the_reductions_explore_fewer_states_and_reach_the_same_goals() {
     // One fault of most kinds, and two peers. The other configurations take longer and exercise no further rule.
     let small = Setting::small().into_iter().take(8).filter(|setting| setting.faults.lose < 2);
     for setting in small.chain(Setting::prompt().into_iter().take(6)) {
         let name = setting.name;
-        let whole = Mesh::new(Setting { whole: true, ..setting.clone() }).check(LIMIT, 2);
-        let fewer = Mesh::new(setting).check(LIMIT, 2);
-        println!("{name}: {} different states, of {}", fewer.unique, whole.unique);
-        assert!(whole.complete && fewer.complete, "{name}: {whole:#?} {fewer:#?}");
-        assert_eq!(whole.reached, fewer.reached, "{name}");
-        assert!(fewer.unique < whole.unique, "{name}: none is spared");
+        let unreduced = Mesh::new(Setting { unreduced: true, ..setting.clone() }).check(LIMIT, 2);
+        let reduced = Mesh::new(setting).check(LIMIT, 2);
+        println!("{name}: {} different states, of {}", reduced.unique, unreduced.unique);
+        assert!(unreduced.complete && reduced.complete, "{name}: {unreduced:#?} {reduced:#?}");
+        assert_eq!(unreduced.reached, reduced.reached, "{name}");
+        assert!(reduced.unique < unreduced.unique, "{name}: the reductions save no state");
     }
 }
 
@@ -64,16 +64,16 @@ fn every_state_of_the_prompt_and_the_large_configurations_keeps_every_invariant(
 
 /// A run that proves nothing must not pass for proof.
 #[test]
-fn a_configuration_that_misses_what_it_names_or_is_not_done_in_time_is_wrong() {
+fn a_configuration_that_misses_a_goal_or_times_out_fails() {
     let [calm, ..] = &Setting::small()[..] else { panic!("there are none") };
     // Nothing fails in it.
-    let blind = Setting { name: "blind", expects: &[Seen::Grant, Seen::NotBegun], ..calm.clone() };
-    let wrong = wrong_of(blind, LIMIT, 1);
-    assert_eq!(wrong.as_deref(), Some("blind: never reached [NotBegun], so it proves nothing"));
+    let blind = Setting { name: "blind", expects: &[Goal::Grant, Goal::NotBegun], ..calm.clone() };
+    let failure = failure_of(blind, LIMIT, 1);
+    assert_eq!(failure.as_deref(), Some("blind: never reached [NotBegun], so it proves nothing"));
     let slow = Setting { name: "slow", ..calm.clone() };
-    let wrong = wrong_of(slow, Duration::from_millis(1), 1);
-    assert_eq!(wrong.as_deref(), Some("slow: not done after 1ms"));
-    assert_eq!(wrong_of(calm.clone(), LIMIT, 1), None);
+    let failure = failure_of(slow, Duration::from_millis(1), 1);
+    assert_eq!(failure.as_deref(), Some("slow: not done after 1ms"));
+    assert_eq!(failure_of(calm.clone(), LIMIT, 1), None);
 }
 
 fn check(settings: impl Iterator<Item = Setting>) {
@@ -82,12 +82,12 @@ fn check(settings: impl Iterator<Item = Setting>) {
     let limit = number("EMBERMESH_MODEL_SECONDS").map_or(LIMIT, Duration::from_secs);
     let threads = number("EMBERMESH_MODEL_THREADS").unwrap_or(2) as usize;
     let settings = settings.filter(|s| s.name.contains(&only));
-    let wrong: Vec<_> = settings.filter_map(|setting| wrong_of(setting, limit, threads)).collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    let failures: Vec<_> = settings.filter_map(|setting| failure_of(setting, limit, threads)).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 /// Checks a configuration. Describes any violation, missed goal or timeout.
-fn wrong_of(setting: Setting, limit: Duration, threads: usize) -> Option<String> {
+fn failure_of(setting: Setting, limit: Duration, threads: usize) -> Option<String> {
     let name = setting.name;
     let report = Mesh::new(setting).check(limit, threads);
     println!(

@@ -56,7 +56,7 @@ fn a_failing_seed_is_made_small_and_still_fails_the_same_way() {
     let (seed, violation) = summary.failures.first_key_value().unwrap();
     let failure = campaign.minimise(*seed, violation).unwrap();
     assert!(failure.only.len() < failure.of / 2, "{failure:?}");
-    let again = campaign.play(*seed, Some(&failure.only), None).unwrap();
+    let again = campaign.run_seed(*seed, Some(&failure.only), None).unwrap();
     assert_eq!(again.violation.as_ref(), Some(&failure.violation));
     assert!(campaign.reproduction(*seed, Some(&failure.only)).contains("--only"));
 }

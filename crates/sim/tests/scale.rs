@@ -1,7 +1,7 @@
 //! The scale simulation, small: its shape, so that the tables of docs/testing.md can't rot unseen.
 
+use embermesh_sim::scale::baseline::{Comparison, Cost, azure, loads};
 use embermesh_sim::scale::gossip::spread_alone;
-use embermesh_sim::scale::yardstick::{Compared, Cost, azure, loads};
 use embermesh_sim::scale::{Load, Setting, Sharing, run};
 
 #[test]
@@ -14,9 +14,13 @@ fn forty_nodes_share_what_is_warm_and_know_of_it_soon() {
     assert_eq!(report.answered + report.refused + report.indeterminate, report.arrived, "{report}");
     assert_eq!((report.refused, report.indeterminate), (0, 0), "{report}");
     assert!(report.spread.took_ms(990) < 1_000.0, "known to all after {} ms", report.spread.took_ms(990));
-    assert!(report.alone_share() > 0.3, "{} of the calls found nothing warm at their own node", report.alone_share());
+    assert!(
+        report.local_miss_share() > 0.3,
+        "{} of the calls found nothing warm at their own node",
+        report.local_miss_share()
+    );
     assert!(report.cold_share() < 0.1, "{} cold starts for each activation", report.cold_share());
-    assert!(report.stale_share() < 0.5, "{} of the probes were denied", report.stale_share());
+    assert!(report.denied_share() < 0.5, "{} of the probes were denied", report.denied_share());
     assert!(report.messages_each() < 10.0, "{} messages for each activation", report.messages_each());
 }
 
@@ -51,8 +55,8 @@ fn calls_in_turn_share_one_container_and_wait_for_no_more_than_a_lease() {
 }
 
 /// Holds a row of docs/testing.md to its limits, over fewer seeds.
-fn within(nodes: usize, load: Load, seeds: u64, most_started: f64) -> Compared {
-    let compared = Compared::simulated(nodes, load, 60, 1..1 + seeds);
+fn within(nodes: usize, load: Load, seeds: u64, most_started: f64) -> Comparison {
+    let compared = Comparison::simulated(nodes, load, 60, 1..1 + seeds);
     let row = compared.row(load);
     assert!(compared.started() <= most_started && compared.memory() <= 1.2, "{row}");
     assert!(compared.p99().is_some_and(|ratio| ratio <= 1.5) && compared.mesh.failed == 0, "{row}");
@@ -70,7 +74,7 @@ fn poisson_calls_cost_little_more_than_in_a_perfect_pool() {
 
 #[test]
 fn a_load_in_the_shape_of_azures_costs_little_more_than_in_a_perfect_pool() {
-    let Compared { mesh, pool, .. } = within(5, azure(5), 8, 1.1);
+    let Comparison { mesh, pool, .. } = within(5, azure(5), 8, 1.1);
     assert!(mesh.waited_ms(500) <= pool.waited_ms(500) + 1.0, "more than two round trips");
 }
 

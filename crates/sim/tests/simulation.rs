@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use embermesh_sim::simulator::{Campaign, Mode, Options, Plan, Summary, play};
+use embermesh_sim::simulator::{Campaign, Mode, Options, Plan, Summary, run_plan};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_embermesh-sim");
 /// Of 200 in all.
@@ -43,7 +43,7 @@ const REACHED: [&str; 66] = [
     "fault: engine failing",
     "fault: engine slow",
     "fault: engine stalled",
-    "fault: engine vague",
+    "fault: engine indeterminate",
     "fault: hold",
     "fault: leave",
     "fault: nobody hears a node",
@@ -137,7 +137,7 @@ fn a_mesh_with_more_actions_than_a_page_of_a_list_has_room_for_is_ready_and_sett
     let (mode, length) = (Mode::Liveness, Duration::from_secs(3_600));
     let draw = |seed| Plan::draw(&Options { seed, mode, nodes: Some(3), length, only: Some(Vec::new()) });
     let plan = (0..100).map(draw).find(|plan| plan.setting.actions.len() > 100).unwrap();
-    let outcome = play(&Plan { length: Duration::from_secs(1), ..plan }, false);
+    let outcome = run_plan(&Plan { length: Duration::from_secs(1), ..plan }, false);
     assert_eq!(outcome.violation, None);
     assert_eq!(outcome.calls, 3, "each node is called after the faults");
 }

@@ -27,7 +27,7 @@ pub(crate) enum EngineEvent {
         container: u64,
         run: RunId,
     },
-    OverTime {
+    TimesOut {
         container: u64,
         run: RunId,
     },
@@ -75,9 +75,9 @@ impl World {
             return self.engine_after(host, delay, EngineEvent::Ends { container, run, end: RunEnd::NeverStarted });
         };
         entry.runs.insert(run, false);
-        self.tell(host, What::Entered { container, run });
+        self.record(host, What::Entered { container, run });
         let event = match fate {
-            Fate::TooLong => EngineEvent::OverTime { container, run },
+            Fate::TooLong => EngineEvent::TimesOut { container, run },
             Fate::Lost => EngineEvent::Breaks { container, run },
             _ => EngineEvent::Answers { container, run },
         };
@@ -100,7 +100,7 @@ impl World {
         let Some(entry) = self.hosts[host].driver.containers.get_mut(&container) else { return };
         entry.dead = true;
         for (run, given_up) in std::mem::take(&mut entry.runs) {
-            self.tell(host, What::Left { container, run });
+            self.record(host, What::Left { container, run });
             if !given_up {
                 let delay = self.random.below(10 * MS);
                 self.engine_after(host, delay, EngineEvent::Ends { container, run, end: RunEnd::Lost });
@@ -133,11 +133,11 @@ impl World {
                     return;
                 }
                 let end = RunEnd::Answered;
-                self.tell(host, What::Left { container, run });
+                self.record(host, What::Left { container, run });
                 let delay = self.random.below(5 * MS);
                 self.engine_after(host, delay, EngineEvent::Ends { container, run, end });
             }
-            EngineEvent::OverTime { container, run } => {
+            EngineEvent::TimesOut { container, run } => {
                 self.note("over its time-out");
                 self.give_up(host, container, run, RunEnd::TimedOut);
             }

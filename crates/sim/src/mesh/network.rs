@@ -48,22 +48,22 @@ impl World {
         may && self.chance(20)
     }
 
-    fn ask_again(&mut self, host: usize, activation: ActivationId, attempt: u32) {
+    fn resubmit(&mut self, host: usize, activation: ActivationId, attempt: u32) {
         self.note("withdrawn");
         let Some(action) = self.wanted(activation).cloned() else { return };
         let Some(spec) = self.registries[host].iter().find(|spec| spec.action == action).cloned() else { return };
-        self.ask(host, activation, spec, 100, attempt);
+        self.submit(host, activation, spec, 100, attempt);
     }
 
     pub(crate) fn carry_out(&mut self, host: usize, output: Output) {
         match output {
             Output::RunLocal { activation, run, container, attempt, .. } if self.withdraws(activation, 0) => {
                 self.deliver(host, Input::RunFinished { container, run, end: RunEnd::Withdrawn });
-                self.ask_again(host, activation, attempt);
+                self.resubmit(host, activation, attempt);
             }
             Output::SendRun(send) if self.withdraws(send.attempt.activation, 1) => {
                 self.deliver(host, Input::RunAnswered { request: send.message.request, end: RemoteEnd::Withdrawn });
-                self.ask_again(host, send.message.attempt.activation, send.message.attempt.attempt);
+                self.resubmit(host, send.message.attempt.activation, send.message.attempt.attempt);
             }
             output => {
                 if let Some(effect) = Effect::of(&self.hosts[host].id, output) {

@@ -94,11 +94,11 @@ pub enum Op {
         force: bool,
     },
     /// An operator vetoes an intent that the node has received.
-    VetoHeard {
+    OperatorVeto {
         node: usize,
     },
     /// A veto that names a wrong round, epoch or container.
-    VetoAstray {
+    StrayVeto {
         from: usize,
         node: usize,
         nth: usize,
@@ -109,12 +109,12 @@ pub enum Op {
         nth: usize,
     },
     /// A release of a lease that another holds.
-    ReleaseAstray {
+    StrayRelease {
         from: usize,
         node: usize,
     },
     /// A peer from outside takes a lease, then runs and releases with a fence that was never granted.
-    Stranger {
+    UnknownFence {
         node: usize,
         action: usize,
     },
@@ -169,12 +169,12 @@ fn op() -> impl Strategy<Value = Op> {
         1 => (node.clone(), nth.clone()).prop_map(|(node, nth)| Op::Kill { node, nth }),
         2 => (node.clone(), nth.clone(), any::<bool>(), prop::bool::weighted(0.2))
             .prop_map(|(node, nth, pause, force)| Op::Intent { node, nth, pause, force }),
-        2 => node.clone().prop_map(|node| Op::VetoHeard { node }),
+        2 => node.clone().prop_map(|node| Op::OperatorVeto { node }),
         2 => (node.clone(), node.clone(), nth.clone(), 0..4u8)
-            .prop_map(|(from, node, nth, how)| Op::VetoAstray { from, node, nth, how }),
+            .prop_map(|(from, node, nth, how)| Op::StrayVeto { from, node, nth, how }),
         1 => (node.clone(), nth).prop_map(|(node, nth)| Op::Release { node, nth }),
-        1 => (node.clone(), node.clone()).prop_map(|(from, node)| Op::ReleaseAstray { from, node }),
-        1 => (node.clone(), 0..ACTIONS).prop_map(|(node, action)| Op::Stranger { node, action }),
+        1 => (node.clone(), node.clone()).prop_map(|(from, node)| Op::StrayRelease { from, node }),
+        1 => (node.clone(), 0..ACTIONS).prop_map(|(node, action)| Op::UnknownFence { node, action }),
         1 => (node.clone(), 0..ACTIONS).prop_map(|(node, action)| Op::Update { node, action }),
         1 => (node, any::<bool>()).prop_map(|(node, force)| Op::Drain { node, force }),
     ]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use embermesh_core::history::{Glance, Judge, Violation, What};
 use embermesh_core::message::{Release, Reserve, Run};
-use embermesh_core::output::{Attempt, Event as Noted, IntentEnd, IntentKind, ReserveAnswer, RunAnswer};
+use embermesh_core::output::{Attempt, Event as CoreEvent, IntentEnd, IntentKind, ReserveAnswer, RunAnswer};
 use embermesh_core::time::{MS, SECOND};
 use embermesh_core::{
     ActionId, ActionSpec, ActivationId, ContainerId, Epoch, Fence, Input, Node, NodeId, Output, RequestId, RunId, Time,
@@ -39,7 +39,7 @@ pub(crate) struct World {
     pub(crate) violation: Option<Violation>,
     revision: u64,
     /// Counts the requests from a peer outside the mesh.
-    strange: u64,
+    outside_requests: u64,
 }
 
 #[derive(Default)]
@@ -56,7 +56,7 @@ struct Origin {
     host: usize,
     action: ActionId,
     /// Accepted with a 202: the activation is submitted as journaled. Cleared when its body is dropped.
-    promised: bool,
+    journaled: bool,
     cancelled: bool,
 }
 
@@ -123,7 +123,7 @@ impl World {
             seen: BTreeMap::new(),
             violation: None,
             revision: 1,
-            strange: 0,
+            outside_requests: 0,
         };
         for host in 0..setting.nodes {
             world.up(host);
@@ -173,7 +173,7 @@ impl World {
                 let container = numbers.get(nth % numbers.len().max(1)).copied().unwrap_or(99);
                 self.deliver(node, Input::IntentRequested { container, kind, force });
             }
-            Op::VetoHeard { node } => {
+            Op::OperatorVeto { node } => {
                 let node = node % nodes;
                 let intents = self.hosts[node].node.as_ref().map_or_else(Vec::new, Node::intents);
                 if let Some(intent) = intents.first() {
@@ -182,7 +182,7 @@ impl World {
                     self.deliver(node, Input::VetoRequested { container, round, hold_us: None });
                 }
             }
-            Op::VetoAstray { from, node, nth, how } => self.veto_astray(from % nodes, node % nodes, nth, how),
+            Op::StrayVeto { from, node, nth, how } => self.stray_veto(from % nodes, node % nodes, nth, how),
             Op::Release { node, nth } => {
                 let node = node % nodes;
                 let held: Vec<_> =
@@ -191,7 +191,7 @@ impl World {
                     self.deliver(node, Input::ReleaseRequested { owner, fence });
                 }
             }
-            Op::ReleaseAstray { from, node } => {
+            Op::StrayRelease { from, node } => {
                 let (from, node) = (from % nodes, node % nodes);
                 let lease = self.hosts[node].node.as_ref().and_then(|n| n.granted_leases().next());
                 if let Some(lease) = lease {
@@ -203,7 +203,7 @@ impl World {
                     );
                 }
             }
-            Op::Stranger { node, action } => self.stranger(node % nodes, action),
+            Op::UnknownFence { node, action } => self.unknown_fence(node % nodes, action),
             Op::Update { node, action } => self.update(node % nodes, action),
             Op::Drain { node, force } => {
                 self.deliver(node % nodes, Input::DrainRequested { deadline_us: SECOND, force });
@@ -243,7 +243,7 @@ impl World {
             self.now = self.now.max(next);
             if event == next {
                 let Some((sequence, event)) = self.events.pop() else { break };
-                self.happen(sequence, event);
+                self.handle_event(sequence, event);
             } else if let Some((_, host)) = wake {
                 self.deliver(host, Input::Tick);
             }
@@ -257,14 +257,14 @@ impl World {
         let ended = |(id, origin): (&ActivationId, &mut Origin)| {
             let host = &self.hosts[origin.host];
             let ended = host.driver.stalled_until <= self.now && !host.node.as_ref()?.knows_activation(*id);
-            (ended && std::mem::take(&mut origin.promised)).then_some((origin.host, *id))
+            (ended && std::mem::take(&mut origin.journaled)).then_some((origin.host, *id))
         };
         for (host, activation) in self.origins.iter_mut().filter_map(ended).collect::<Vec<_>>() {
             self.deliver(host, Input::BodyDropped { activation });
         }
     }
 
-    fn happen(&mut self, sequence: u64, event: Event) {
+    fn handle_event(&mut self, sequence: u64, event: Event) {
         // A stalled node receives its inputs when it resumes, in order.
         let stalled = match &event {
             Event::Input { to, .. } | Event::Pull { to, .. } => self.hosts[*to].driver.stalled_until,
@@ -350,7 +350,7 @@ impl World {
         Glance { nodes: up.collect(), step }
     }
 
-    pub(crate) fn tell(&mut self, host: usize, what: What) {
+    pub(crate) fn record(&mut self, host: usize, what: What) {
         if let Err(violation) = self.judge.observe(&self.hosts[host].record(self.now, what)) {
             self.violated(violation);
         }
@@ -373,14 +373,14 @@ impl World {
                 Output::CameBack { .. } => "came back",
                 Output::SendRecall { .. } => "recall",
                 Output::StartContainer { .. } => "start",
-                Output::Event(Noted::HomeAsked { .. }) => "home asked",
-                Output::Event(Noted::LeaseExpired { .. }) => "lease expired",
-                Output::Event(Noted::LeaseReleased { .. }) => "lease released",
-                Output::Event(Noted::LeaseTakenBack { .. }) => "lease taken back",
-                Output::Event(Noted::VetoCounted { .. }) => "veto counted",
-                Output::Event(Noted::VetoIgnored { .. }) => "veto ignored",
-                Output::Event(Noted::Evicting { .. }) => "urgent",
-                Output::Event(Noted::IntentClosed { end, .. }) => match end {
+                Output::Event(CoreEvent::HomeAsked { .. }) => "home asked",
+                Output::Event(CoreEvent::LeaseExpired { .. }) => "lease expired",
+                Output::Event(CoreEvent::LeaseReleased { .. }) => "lease released",
+                Output::Event(CoreEvent::LeaseTakenBack { .. }) => "lease taken back",
+                Output::Event(CoreEvent::VetoCounted { .. }) => "veto counted",
+                Output::Event(CoreEvent::VetoIgnored { .. }) => "veto ignored",
+                Output::Event(CoreEvent::Evicting { .. }) => "urgent",
+                Output::Event(CoreEvent::IntentClosed { end, .. }) => match end {
                     IntentEnd::Committed => "round Committed",
                     IntentEnd::Vetoed { .. } => "round Vetoed",
                     IntentEnd::Used => "round Used",
@@ -405,14 +405,21 @@ impl World {
         let id = ActivationId(self.bodies.len() as u128 + 1);
         self.bodies.insert(id, Body { service_us, fate, tries: 0 });
         let spec = self.registries[host][action].clone();
-        let promised = id.0.is_multiple_of(3);
-        self.origins.insert(id, Origin { host, action: spec.action.clone(), promised, cancelled: false });
+        let journaled = id.0.is_multiple_of(3);
+        self.origins.insert(id, Origin { host, action: spec.action.clone(), journaled, cancelled: false });
         let body_bytes = if large { 2_000 } else { 100 };
-        self.ask(host, id, spec, body_bytes, 0);
+        self.submit(host, id, spec, body_bytes, 0);
     }
 
-    pub(crate) fn ask(&mut self, host: usize, id: ActivationId, spec: Arc<ActionSpec>, body_bytes: u64, attempt: u32) {
-        let journaled = self.origins.get(&id).is_some_and(|origin| origin.promised);
+    pub(crate) fn submit(
+        &mut self,
+        host: usize,
+        id: ActivationId,
+        spec: Arc<ActionSpec>,
+        body_bytes: u64,
+        attempt: u32,
+    ) {
+        let journaled = self.origins.get(&id).is_some_and(|origin| origin.journaled);
         self.deliver(host, Input::InvokeRequested { activation: id, spec, body_bytes, attempt, journaled });
     }
 
@@ -431,9 +438,9 @@ impl World {
     }
 
     /// Plays a peer from outside the mesh. Its leases expire like all others.
-    fn stranger(&mut self, host: usize, action: usize) {
-        self.strange += 2;
-        let number = self.strange;
+    fn unknown_fence(&mut self, host: usize, action: usize) {
+        self.outside_requests += 2;
+        let number = self.outside_requests;
         let holder = NodeId::new("stranger");
         let request = |number| RequestId { holder: NodeId::new("stranger"), epoch: Epoch(1), number };
         let spec = self.registries[host][action].clone();
@@ -493,7 +500,7 @@ impl World {
         }
     }
 
-    fn veto_astray(&mut self, from: usize, host: usize, nth: usize, how: u8) {
+    fn stray_veto(&mut self, from: usize, host: usize, nth: usize, how: u8) {
         let own: Vec<_> = self.own_containers(host).collect();
         let Some(mut container) = own.get(nth % own.len().max(1)).cloned() else { return };
         let round = self.open_round(host, container.number).unwrap_or(1);

@@ -65,20 +65,20 @@ pub enum Move {
 
 impl State {
     pub(super) fn moves(&self, moves: &mut Vec<Move>) {
-        if self.is_over() {
+        if self.is_violated() {
             return;
         }
         let hosts = 0..self.hosts.len();
-        for (nth, flying) in self.flying.iter().enumerate() {
+        for (nth, envelope) in self.in_flight.iter().enumerate() {
             // Try only one of several identical messages.
-            if nth > 0 && (self.flying[nth - 1].key, self.flying[nth - 1].lag) == (flying.key, flying.lag) {
+            if nth > 0 && (self.in_flight[nth - 1].key, self.in_flight[nth - 1].lag) == (envelope.key, envelope.lag) {
                 continue;
             }
-            if self.may_arrive(flying) {
+            if self.may_arrive(envelope) {
                 moves.push(Move::Arrive { nth });
             }
             let failure = matches!(
-                &*flying.message,
+                &*envelope.message,
                 Message::Reply { input: Input::ReserveFailed { .. }, .. }
                     | Message::Reply {
                         input: Input::RunAnswered { end: embermesh_core::input::RemoteEnd::Unknown, .. },
@@ -88,7 +88,7 @@ impl State {
             if self.faults.lose > 0 && !failure {
                 moves.push(Move::Lose { nth });
             }
-            let repeats = matches!(*flying.message, Message::OneWay(_) | Message::Call { copy: false, .. });
+            let repeats = matches!(*envelope.message, Message::OneWay(_) | Message::Call { copy: false, .. });
             if self.faults.repeat > 0 && repeats {
                 moves.push(Move::Repeat { nth });
             }
@@ -146,21 +146,21 @@ impl State {
                 self.advance(Some(host));
             }
             Move::Arrive { nth } => {
-                let flying = self.flying.remove(nth);
-                self.arrive(flying);
+                let envelope = self.in_flight.remove(nth);
+                self.arrive(envelope);
             }
             Move::Lose { nth } => {
                 self.faults.lose -= 1;
-                let flying = self.flying.remove(nth);
-                self.lose(flying);
+                let envelope = self.in_flight.remove(nth);
+                self.lose(envelope);
             }
             Move::Repeat { nth } => {
                 self.faults.repeat -= 1;
-                let (to, mut message) = (self.flying[nth].to, Message::clone(&self.flying[nth].message));
+                let (to, mut message) = (self.in_flight[nth].to, Message::clone(&self.in_flight[nth].message));
                 if let Message::Call { copy, .. } = &mut message {
                     *copy = true;
                 }
-                self.fly(to, message);
+                self.enqueue(to, message);
             }
             Move::Engine { host, nth } => self.end_op(host, nth, RunEnd::Answered),
             Move::RunFails { host, nth, end } => {
@@ -194,7 +194,7 @@ impl State {
     fn may_wait(&self) -> bool {
         let ops = self.hosts.iter().flat_map(|host| &host.driver.ops);
         let mut ops = ops.map(|((_, op), lag)| (matches!(op, Op::Run(_)), *lag));
-        self.flying.iter().all(|f| f.lag < self.delays.message)
+        self.in_flight.iter().all(|f| f.lag < self.delays.message)
             && ops.all(|(run, lag)| lag < if run { self.delays.run } else { self.delays.engine })
     }
 
@@ -202,23 +202,23 @@ impl State {
         (0..self.hosts.len()).filter_map(|host| self.wake_at(host)).min()
     }
 
-    /// Ticks all nodes except `sleeps`, so that states don't differ merely in when a node last stepped.
-    fn advance(&mut self, sleeps: Option<usize>) {
+    /// Ticks all nodes except `stalled`, so that states don't differ merely in when a node last stepped.
+    fn advance(&mut self, stalled: Option<usize>) {
         // A stalled node's deadline stays pending. Advance to another node's deadline, or else a little past this one.
-        let others = (0..self.hosts.len()).filter(|h| Some(*h) != sleeps).filter_map(|host| self.wake_at(host));
+        let others = (0..self.hosts.len()).filter(|h| Some(*h) != stalled).filter_map(|host| self.wake_at(host));
         let Some(due) = others.min().or_else(|| Some(self.next_moment()? + 2_000)) else { return };
         self.now = self.now.max(due);
-        for lag in self.flying.iter_mut().map(|f| &mut f.lag) {
+        for lag in self.in_flight.iter_mut().map(|f| &mut f.lag) {
             *lag += 1;
         }
         for lag in self.hosts.iter_mut().flat_map(|h| h.driver.ops.values_mut()) {
             *lag += 1;
         }
-        for host in (0..self.hosts.len()).filter(|host| Some(*host) != sleeps) {
+        for host in (0..self.hosts.len()).filter(|host| Some(*host) != stalled) {
             self.step(host, Input::Tick);
         }
         if !self.slow_gossip {
-            let new: Vec<_> = self.pulls().filter(|(to, _)| Some(*to) != sleeps).collect();
+            let new: Vec<_> = self.pulls().filter(|(to, _)| Some(*to) != stalled).collect();
             for (to, from) in new {
                 self.pull(to, from);
             }
@@ -275,7 +275,7 @@ impl State {
 
     fn end_run(&mut self, host: usize, container: u64, run: RunId, end: RunEnd) {
         if matches!(end, RunEnd::Answered | RunEnd::NeverStarted) {
-            self.tell(host, What::Left { container, run });
+            self.record(host, What::Left { container, run });
         }
         self.step(host, Input::RunFinished { container, run, end });
         self.peer_run_ended(host, run, end);

@@ -10,13 +10,13 @@ use embermesh_core::history::What;
 use embermesh_core::input::{RemoteEnd, RunEnd};
 use embermesh_core::{Epoch, Input, NodeId, RequestId, RunId};
 
-use super::setting::Seen;
+use super::setting::Goal;
 use super::state::{Driver, Op, State};
 use crate::effect::{Effect, Execution, call_failure, remote_end};
 
 /// A message on its way to a host; kept in the order of `key`, so that the order of sending makes no difference.
 #[derive(Debug, Clone)]
-pub(super) struct Flying {
+pub(super) struct Envelope {
     pub(super) to: usize,
     pub(super) message: Arc<Message>,
     pub(super) key: u64,
@@ -64,39 +64,39 @@ impl State {
             Effect::Intent { to, gossip, notice } => {
                 for peer in 0..self.hosts.len() {
                     if peer != host && (gossip || to.contains(&self.hosts[peer].id)) {
-                        self.fly(peer, Message::OneWay(Input::IntentReceived { notice: notice.clone() }));
+                        self.enqueue(peer, Message::OneWay(Input::IntentReceived { notice: notice.clone() }));
                     }
                 }
             }
             Effect::Advert { slot, hash, advert } => {
                 self.hosts[host].adverts.insert(slot, (hash, advert));
             }
-            Effect::Engine { container, call } => self.engine_has(host, container, Op::Call(call)),
+            Effect::Engine { container, call } => self.begin_op(host, container, Op::Call(call)),
             Effect::RunLocal { container, run, .. } => self.begin_run(host, container, run),
         }
     }
 
-    fn engine_has(&mut self, host: usize, container: u64, op: Op) {
+    fn begin_op(&mut self, host: usize, container: u64, op: Op) {
         self.hosts[host].driver.ops.insert((container, op), 0);
     }
 
     fn begin_run(&mut self, host: usize, container: u64, run: RunId) {
-        self.engine_has(host, container, Op::Run(run));
-        self.tell(host, What::Entered { container, run });
+        self.begin_op(host, container, Op::Run(run));
+        self.record(host, What::Entered { container, run });
     }
 
     fn send(&mut self, to: &NodeId, message: Message) {
         if let Some(to) = self.hosts.iter().position(|host| host.id == *to) {
-            self.fly(to, message);
+            self.enqueue(to, message);
         }
     }
 
-    pub(super) fn fly(&mut self, to: usize, message: Message) {
+    pub(super) fn enqueue(&mut self, to: usize, message: Message) {
         let mut hasher = DefaultHasher::new();
         (to, &message).hash(&mut hasher);
         let key = hasher.finish();
-        let at = self.flying.partition_point(|f| (f.key, f.lag) < (key, 0));
-        self.flying.insert(at, Flying { to, message: Arc::new(message), key, lag: 0 });
+        let at = self.in_flight.partition_point(|f| (f.key, f.lag) < (key, 0));
+        self.in_flight.insert(at, Envelope { to, message: Arc::new(message), key, lag: 0 });
     }
 
     fn respond(&mut self, host: usize, request: RequestId, reply: Option<Input>, execution: Option<Execution>) {
@@ -138,17 +138,17 @@ impl State {
     }
 
     /// Answers of one call arrive in order: the grant first.
-    pub(super) fn may_arrive(&self, flying: &Flying) -> bool {
-        match &*flying.message {
-            Message::Reply { request, input: Input::RunAnswered { .. }, .. } => !self.flying.iter().any(|f| {
+    pub(super) fn may_arrive(&self, envelope: &Envelope) -> bool {
+        match &*envelope.message {
+            Message::Reply { request, input: Input::RunAnswered { .. }, .. } => !self.in_flight.iter().any(|f| {
                 matches!(&*f.message, Message::Reply { request: r, input: Input::ReserveGranted { .. }, .. } if r == request)
             }),
             _ => true,
         }
     }
 
-    pub(super) fn arrive(&mut self, flying: Flying) {
-        let Flying { to, message, .. } = flying;
+    pub(super) fn arrive(&mut self, envelope: Envelope) {
+        let Envelope { to, message, .. } = envelope;
         match Arc::unwrap_or_clone(message) {
             Message::OneWay(input) => self.step(to, input),
             Message::Call { request, input, copy, .. } => {
@@ -172,8 +172,8 @@ impl State {
     }
 
     /// Loses a message. If it belongs to a call, the call fails. A one-way message is lost silently.
-    pub(super) fn lose(&mut self, flying: Flying) {
-        let (request, input) = match Arc::unwrap_or_clone(flying.message) {
+    pub(super) fn lose(&mut self, envelope: Envelope) {
+        let (request, input) = match Arc::unwrap_or_clone(envelope.message) {
             Message::Call { request, input, .. } | Message::Reply { request, input, .. } => (request, input),
             Message::OneWay(_) => return,
         };
@@ -183,7 +183,7 @@ impl State {
 
     /// Discards all outstanding responses to this request.
     fn break_off(&mut self, request: &RequestId) {
-        self.flying.retain(|f| !matches!(&*f.message, Message::Reply { request: r, .. } if r == request));
+        self.in_flight.retain(|f| !matches!(&*f.message, Message::Reply { request: r, .. } if r == request));
         for host in &mut self.hosts {
             host.driver.parked.remove(request);
             for run in host.driver.runs.values_mut().filter(|run| run.request == *request) {
@@ -195,7 +195,7 @@ impl State {
     pub(super) fn crash(&mut self, host: usize) {
         let Some((node, Driver { parked, runs, .. })) = self.hosts[host].crash() else { return };
         if node.granted_leases().next().is_some() {
-            self.reached(Seen::RestartWithLease);
+            self.reached(Goal::RestartWithLease);
         }
         let waiting = runs.into_values().filter(|run| run.waits).map(|run| run.request);
         // One failure serves both kinds of call: an end without a grant also fails a Reserve.

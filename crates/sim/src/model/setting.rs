@@ -27,9 +27,9 @@ pub struct Setting {
     /// Gossip may deliver updates at any moment. Otherwise it delivers them whenever time advances.
     pub slow_gossip: bool,
     pub faults: Faults,
-    /// Disables the state-space reductions of `fewer`.
-    pub whole: bool,
-    pub expects: &'static [Seen],
+    /// Disables the state-space reductions.
+    pub unreduced: bool,
+    pub expects: &'static [Goal],
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -62,7 +62,7 @@ pub struct Faults {
 /// A coverage goal: an event that a configuration may be required to reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum Seen {
+pub enum Goal {
     Grant,
     Denied,
     HeldRun,
@@ -88,7 +88,7 @@ pub enum Seen {
     TakenBack,
 }
 
-impl Seen {
+impl Goal {
     pub(super) fn bit(self) -> u32 {
         1 << self as u8
     }
@@ -109,20 +109,20 @@ const BASE: Setting = Setting {
     delays: Delays { message: 1, engine: 1, run: 1 },
     slow_gossip: false,
     faults: CALM,
-    whole: false,
+    unreduced: false,
     expects: &[],
 };
 
 impl Setting {
-    /// The expected goals that were not reached. `reached` has a bit for each [`Seen`].
-    pub(super) fn missing(&self, reached: u32) -> Vec<Seen> {
-        self.expects.iter().copied().filter(|seen| reached & seen.bit() == 0).collect()
+    /// The expected goals that were not reached. `reached` has a bit for each [`Goal`].
+    pub(super) fn missing(&self, reached: u32) -> Vec<Goal> {
+        self.expects.iter().copied().filter(|goal| reached & goal.bit() == 0).collect()
     }
 
     /// Configurations that every change must pass, in under a minute together. Those that expose planted bugs quickly
     /// come first, and the two largest last.
     pub fn small() -> Vec<Setting> {
-        use Seen::*;
+        use Goal::*;
         let one = Setting { nodes: 2, invokes: [0, 1, 0], ..BASE };
         vec![
             Setting {
@@ -184,7 +184,7 @@ impl Setting {
                 ..one.clone()
             },
             Setting {
-                name: "one peer that objects to everything",
+                name: "one peer that vetoes everything",
                 always_vetoes: true,
                 delays: Delays { message: 2, ..BASE.delays },
                 expects: &[Vetoed, LastWord, Committed, Removed],
@@ -224,7 +224,7 @@ impl Setting {
     /// More configurations that every change must pass: two peers with one or two slots and one fault of each kind, or
     /// two containers. No deadline passes during a message, engine call or run unless a fault causes it.
     pub fn prompt() -> Vec<Setting> {
-        use Seen::*;
+        use Goal::*;
         let prompt = Delays { message: 0, engine: 0, run: 0 };
         let two = |name, slots, faults, expects| Setting { name, slots, faults, expects, delays: prompt, ..BASE };
         let lose = Faults { lose: 1, ..CALM };
@@ -272,25 +272,20 @@ impl Setting {
                 crash,
                 &[TwoHolders, RestartWithLease, OldEpochRefused, Indeterminate],
             ),
-            two("two prompt peers, one slot, a deadline slept through", 1, stall, &[Denied, TakenBack, LateRound]),
-            two(
-                "two prompt peers, two slots, a deadline slept through",
-                2,
-                stall,
-                &[TwoHolders, LateRound, RunOutlivesLease],
-            ),
+            two("two prompt peers, one slot, a stall", 1, stall, &[Denied, TakenBack, LateRound]),
+            two("two prompt peers, two slots, a stall", 2, stall, &[TwoHolders, LateRound, RunOutlivesLease]),
             two("two prompt peers, one slot, an operator's intent", 1, operator, &[Denied, GrantInWindow, Vetoed]),
             two("two prompt peers, two slots, an operator's intent", 2, operator, &[TwoHolders, GrantInWindow, Vetoed]),
             two("two prompt peers, one slot, a run that fails", 1, run, &[Denied, NotBegun]),
             two("two prompt peers, two slots, a run that fails", 2, run, &[TwoHolders, NotBegun, RunOutlivesLease]),
             two(
-                "two prompt peers, one slot, a life that is over shown again",
+                "two prompt peers, one slot, stale gossip of an old epoch",
                 1,
                 stale,
                 &[Denied, RestartWithLease, OldEpochRefused],
             ),
             two(
-                "two prompt peers, two slots, a life that is over shown again",
+                "two prompt peers, two slots, stale gossip of an old epoch",
                 2,
                 stale,
                 &[TwoHolders, RestartWithLease, OldEpochRefused],
@@ -298,13 +293,13 @@ impl Setting {
             rates(two("two prompt peers, one slot, clocks at different rates", 1, CALM, &[Denied, Expired, Removed])),
             rates(two("two prompt peers, two slots, clocks at different rates", 2, CALM, &[TwoHolders, Expired])),
             always_vetoes(two(
-                "two prompt peers that object to everything, one slot",
+                "two prompt peers that veto everything, one slot",
                 1,
                 CALM,
                 &[Vetoed, LastWord, Removed],
             )),
             always_vetoes(two(
-                "two prompt peers that object to everything, two slots",
+                "two prompt peers that veto everything, two slots",
                 2,
                 CALM,
                 &[TwoHolders, Vetoed, LastWord, Removed],
@@ -327,7 +322,7 @@ impl Setting {
 
     /// Configurations that are run manually, in an hour at most.
     pub fn large() -> Vec<Setting> {
-        use Seen::*;
+        use Goal::*;
         let quick = Delays { message: 1, engine: 0, run: 1 };
         // No deadline passes during a run. Otherwise a fault among two peers takes too long to explore.
         let brief = Delays { run: 0, ..quick };
@@ -383,8 +378,8 @@ impl Setting {
             two("two peers, two slots, a message twice", 2, Faults { repeat: 1, ..CALM }, &[TwoHolders, GrantRepeated]),
             two("two peers, one slot, a node goes down", 1, Faults { crash: 1, ..CALM }, &[RestartWithLease]),
             two("two peers, two slots, a node goes down", 2, Faults { crash: 1, ..CALM }, &[RestartWithLease]),
-            two("two peers, one slot, a deadline slept through", 1, Faults { stall: 1, ..CALM }, &[LateRound]),
-            two("two peers, two slots, a deadline slept through", 2, Faults { stall: 1, ..CALM }, &[LateRound]),
+            two("two peers, one slot, a stall", 1, Faults { stall: 1, ..CALM }, &[LateRound]),
+            two("two peers, two slots, a stall", 2, Faults { stall: 1, ..CALM }, &[LateRound]),
             two("two peers, one slot, an operator's intent", 1, Faults { operator: 1, ..CALM }, &[GrantInWindow]),
             two("two peers, one slot, a run that fails", 1, Faults { run: 1, ..CALM }, &[NotBegun]),
             two("two peers, two slots, a run that fails", 2, Faults { run: 1, ..CALM }, &[NotBegun]),

@@ -11,10 +11,10 @@ use embermesh_core::message::Run;
 use embermesh_core::output::{IntentEnd, Output, RunAnswer, RunRefusal};
 use embermesh_core::{ActionSpec, Input, Node, RequestId, RunId, Time};
 
-use super::fewer::{Asks, Fewer};
-use super::network::{Flying, PeerRun};
-use super::part::Part;
-use super::setting::{Delays, Faults, Seen, Setting};
+use super::copy_on_write::CopyOnWrite;
+use super::network::{Envelope, PeerRun};
+use super::reductions::{Activity, Reductions};
+use super::setting::{Delays, Faults, Goal, Setting};
 use crate::effect::{Effect, EngineCall};
 use crate::host::{Clock, Host};
 
@@ -26,21 +26,21 @@ const HORIZON: u64 = BEGINNING + 20_000_000;
 #[derive(Debug, Clone)]
 pub struct State {
     pub(super) now: u64,
-    pub(super) hosts: Vec<Part<Host<Driver>>>,
-    pub(super) flying: Vec<Flying>,
+    pub(super) hosts: Vec<CopyOnWrite<Host<Driver>>>,
+    pub(super) in_flight: Vec<Envelope>,
     pub(super) faults: Faults,
     pub(super) invokes: [u8; 3],
     pub(super) invoked: [u8; 3],
-    pub(super) asks: [Asks; 3],
-    pub(super) fewer: Fewer,
+    pub(super) activity: [Activity; 3],
+    pub(super) reductions: Reductions,
     pub(super) large: bool,
     pub(super) slow_gossip: bool,
     pub(super) delays: Delays,
     pub(super) specs: Arc<[Arc<ActionSpec>]>,
-    pub(super) judge: Part<Judge>,
+    pub(super) judge: CopyOnWrite<Judge>,
     violation: Option<Violation>,
     /// The coverage goals that the last move reached.
-    seen: u32,
+    goals: u32,
 }
 
 #[derive(Debug, Clone, Default, Hash)]
@@ -65,20 +65,20 @@ impl State {
         let host = |n| Host::new(n, setting.config(n), setting.always_vetoes && n > 0, clock(n));
         let mut state = Self {
             now: BEGINNING,
-            hosts: (0..setting.nodes).map(|n| Part::new(host(n))).collect(),
-            flying: Vec::new(),
+            hosts: (0..setting.nodes).map(|n| CopyOnWrite::new(host(n))).collect(),
+            in_flight: Vec::new(),
             faults: setting.faults,
             invokes: [0; 3],
             invoked: [0; 3],
-            asks: [Asks::Still; 3],
-            fewer: Fewer::of(setting),
+            activity: [Activity::Requesting; 3],
+            reductions: Reductions::of(setting),
             large: setting.large,
             slow_gossip: setting.slow_gossip,
             delays: setting.delays,
             specs: (0..setting.containers).map(|n| setting.spec(n)).collect(),
-            judge: Part::new(Judge::default()),
+            judge: CopyOnWrite::new(Judge::default()),
             violation: None,
-            seen: 0,
+            goals: 0,
         };
         for n in 0..setting.nodes {
             state.up(n);
@@ -96,14 +96,14 @@ impl State {
             }
         }
         state.invokes = setting.invokes;
-        state.seen = 0;
+        state.goals = 0;
         state.settle();
         state
     }
 
     /// Drops obsolete state and rehashes the changed parts. Called after each move.
     pub(super) fn settle(&mut self) {
-        self.forget_what_is_over();
+        self.prune();
         for host in 0..self.hosts.len() {
             let clock = self.clock(host);
             self.hosts[host].settle(clock);
@@ -133,14 +133,14 @@ impl State {
         let mut outputs = Vec::new();
         let handled = catch_unwind(AssertUnwindSafe(|| node.handle(clock, input.clone(), &mut outputs)));
         if let Err(panic) = handled {
-            let what = panic.downcast_ref::<String>().cloned().unwrap_or_else(|| "it panicked".to_owned());
+            let what = panic.downcast_ref::<String>().cloned().unwrap_or_else(|| "the core panicked".to_owned());
             return self.violated("the core's own assertions", what);
         }
         for output in &outputs {
             if let Output::History(record) = output {
                 self.note_record(&record.what);
                 if races && matches!(&record.what, What::RunBegan { lease: Some(lease), .. } if lease.renewed) {
-                    self.reached(Seen::RenewedLate);
+                    self.reached(Goal::RenewedLate);
                 }
                 if let Err(violation) = self.judge.observe(record) {
                     self.violation = Some(violation);
@@ -162,7 +162,7 @@ impl State {
         }
     }
 
-    pub(super) fn tell(&mut self, host: usize, what: What) {
+    pub(super) fn record(&mut self, host: usize, what: What) {
         if let Err(violation) = self.judge.observe(&self.hosts[host].record(self.now, what)) {
             self.violation.get_or_insert(violation);
         }
@@ -174,26 +174,26 @@ impl State {
             return Some(violation.clone());
         }
         if self.now > HORIZON {
-            let what = "things go on for ever".to_owned();
+            let what = "the mesh is still active at the time horizon".to_owned();
             return Some(Violation { invariant: "the mesh comes to rest", what, story: Vec::new() });
         }
-        if self.is_quiet() {
+        if self.is_quiescent() {
             return self.judge.at_rest(&self.glance(None)).err();
         }
         let mut moves = Vec::new();
         self.moves(&mut moves);
         moves.is_empty().then(|| {
-            let what = "something is under way, and nothing can happen any more".to_owned();
+            let what = "deadlock: work is pending, but no move is enabled".to_owned();
             Violation { invariant: "the mesh comes to rest", what, story: Vec::new() }
         })
     }
 
     /// Whether the state is quiescent: nothing is in flight or pending.
-    pub(super) fn is_quiet(&self) -> bool {
-        let quiet = |host: &Part<Host<Driver>>| {
+    pub(super) fn is_quiescent(&self) -> bool {
+        let quiet = |host: &CopyOnWrite<Host<Driver>>| {
             host.driver.ops.is_empty() && host.node.as_ref().is_some_and(|node| node.next_deadline().is_none())
         };
-        self.flying.is_empty() && self.hosts.iter().all(quiet) && self.pulls().next().is_none()
+        self.in_flight.is_empty() && self.hosts.iter().all(quiet) && self.pulls().next().is_none()
     }
 
     pub(super) fn violated(&mut self, invariant: &'static str, what: String) {
@@ -206,7 +206,7 @@ impl State {
         hasher.finish()
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_violated(&self) -> bool {
         self.violation.is_some()
     }
 
@@ -231,12 +231,12 @@ impl State {
         Some(at.max(self.now))
     }
 
-    pub(super) fn reached(&mut self, what: Seen) {
-        self.seen |= what.bit();
+    pub(super) fn reached(&mut self, what: Goal) {
+        self.goals |= what.bit();
     }
 
-    pub(super) fn take_seen(&mut self) -> u32 {
-        std::mem::take(&mut self.seen)
+    pub(super) fn take_goals(&mut self) -> u32 {
+        std::mem::take(&mut self.goals)
     }
 
     fn note_record(&mut self, what: &What) {
@@ -246,32 +246,32 @@ impl State {
                 let two = granted.any(|lease| lease.holder != request.holder);
                 drop(granted);
                 if two {
-                    self.reached(Seen::TwoHolders);
+                    self.reached(Goal::TwoHolders);
                 }
-                Seen::Grant
+                Goal::Grant
             }
-            What::GrantRepeated { .. } => Seen::GrantRepeated,
-            What::TakenBack { .. } => Seen::TakenBack,
-            What::RunBegan { lease: Some(lease), .. } if lease.renewed => Seen::Renewed,
-            What::RunJoined { .. } => Seen::RunJoined,
-            What::RunEnded { end: embermesh_core::input::RunEnd::NeverStarted, .. } => Seen::NotBegun,
+            What::GrantRepeated { .. } => Goal::GrantRepeated,
+            What::TakenBack { .. } => Goal::TakenBack,
+            What::RunBegan { lease: Some(lease), .. } if lease.renewed => Goal::Renewed,
+            What::RunJoined { .. } => Goal::RunJoined,
+            What::RunEnded { end: embermesh_core::input::RunEnd::NeverStarted, .. } => Goal::NotBegun,
             What::Expired { container, .. } => {
                 let node = self.hosts[0].node.as_ref();
                 let there = node.and_then(|n| n.containers().find(|c| c.id.number == *container));
                 if there.is_some_and(|c| !c.container.runs().is_empty()) {
-                    self.reached(Seen::RunOutlivesLease);
+                    self.reached(Goal::RunOutlivesLease);
                 }
-                Seen::Expired
+                Goal::Expired
             }
-            What::Opened { last_word: true, .. } => Seen::LastWord,
+            What::Opened { last_word: true, .. } => Goal::LastWord,
             What::Closed { end, .. } => match end {
-                IntentEnd::Committed => Seen::Committed,
-                IntentEnd::Vetoed { .. } => Seen::Vetoed,
-                IntentEnd::Used => Seen::GrantInWindow,
-                IntentEnd::Late => Seen::LateRound,
+                IntentEnd::Committed => Goal::Committed,
+                IntentEnd::Vetoed { .. } => Goal::Vetoed,
+                IntentEnd::Used => Goal::GrantInWindow,
+                IntentEnd::Late => Goal::LateRound,
                 IntentEnd::Overtaken => return,
             },
-            What::Gone { .. } => Seen::Removed,
+            What::Gone { .. } => Goal::Removed,
             _ => return,
         };
         self.reached(reached);
@@ -289,17 +289,17 @@ impl State {
         let reached = match output {
             Output::AnswerReserve { answer: embermesh_core::output::ReserveAnswer::Denied(denial), .. } => {
                 if *denial == embermesh_core::output::Denial::WrongEpoch {
-                    self.reached(Seen::OldEpochRefused);
+                    self.reached(Goal::OldEpochRefused);
                 }
-                Seen::Denied
+                Goal::Denied
             }
-            Output::AnswerRun { answer: RunAnswer::Accepted { .. }, .. } => Seen::HeldRun,
+            Output::AnswerRun { answer: RunAnswer::Accepted { .. }, .. } => Goal::HeldRun,
             Output::AnswerRun { answer: RunAnswer::Refused(refusal), .. } => match refusal {
-                RunRefusal::WrongEpoch => Seen::OldEpochRefused,
-                RunRefusal::UnknownLease => Seen::FenceRefused,
+                RunRefusal::WrongEpoch => Goal::OldEpochRefused,
+                RunRefusal::UnknownLease => Goal::FenceRefused,
                 _ => return,
             },
-            Output::Indeterminate { .. } => Seen::Indeterminate,
+            Output::Indeterminate { .. } => Goal::Indeterminate,
             _ => return,
         };
         self.reached(reached);
@@ -310,11 +310,11 @@ impl State {
 impl Hash for State {
     fn hash<H: Hasher>(&self, state: &mut H) {
         for host in &self.hosts {
-            host.print().hash(state);
+            host.fingerprint().hash(state);
         }
-        self.judge.print().hash(state);
-        for flying in &self.flying {
-            (flying.key, flying.lag).hash(state);
+        self.judge.fingerprint().hash(state);
+        for envelope in &self.in_flight {
+            (envelope.key, envelope.lag).hash(state);
         }
         self.faults.hash(state);
         self.invokes.hash(state);

@@ -1,4 +1,4 @@
-//! The yardstick with real agents: writes the simulation's calls as a trace, and has `embermesh demo --replay` play it.
+//! The baseline comparison with real agents: writes the simulation's calls as a trace, and has `embermesh demo --replay` play it.
 //!
 //! The perfect pool is one agent with the memory and start permits of all. For no sharing that agent gets a separate copy
 //! of each action for each node.
@@ -12,8 +12,8 @@ use embermesh_core::time::{MS, SECOND};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::baseline::{Comparison, Cost, azure};
 use super::workload::Workload;
-use super::yardstick::{Compared, Cost, azure};
 use super::{Load, Setting, Sharing};
 
 /// What `embermesh demo --replay --json` prints.
@@ -32,9 +32,9 @@ pub fn loads(nodes: usize) -> Vec<Load> {
 }
 
 /// Plays one load three times, on agents of `program`.
-pub fn compare(program: &Path, nodes: usize, load: Load, seconds: u64, seed: u64) -> io::Result<Compared> {
+pub fn compare(program: &Path, nodes: usize, load: Load, seconds: u64, seed: u64) -> io::Result<Comparison> {
     let cost = |sharing| replay(program, &trace(&Setting { load, sharing, seconds, ..Setting::new(nodes, 0, seed) }));
-    Ok(Compared {
+    Ok(Comparison {
         nodes,
         mesh: cost(Sharing::Mesh)?,
         pool: cost(Sharing::PerfectPool)?,

@@ -14,15 +14,15 @@ use embermesh_core::output::Advert;
 use embermesh_core::time::MS;
 use embermesh_core::{ActionHash, Input};
 
-use super::pack::{FRAME_BYTES, Packer, digest_entry_bytes};
-use super::tally::Spread;
+use super::stats::GossipStats;
+use super::wire_size::{FRAME_BYTES, Packer, digest_entry_bytes};
 use crate::rng::Rng;
 
-/// The gossip interval. A member contacts `MEETINGS` peers in each round.
+/// The gossip interval. A member contacts `FANOUT` peers in each round.
 const ROUND_US: u64 = 250 * MS;
-const MEETINGS: usize = 3;
+const FANOUT: usize = 3;
 /// How often a node polls for updates.
-const LOOK_US: u64 = 50 * MS;
+const POLL_US: u64 = 50 * MS;
 /// In every Syn.
 const CLUSTER: &str = "embermesh";
 
@@ -67,44 +67,44 @@ struct Value {
     input: Option<Input>,
     at: u64,
     /// How many other nodes have polled neither this value nor a later one.
-    unheard: u32,
+    undelivered: u32,
     counted: bool,
 }
 
 #[derive(Debug)]
-pub struct Domain {
+pub struct Gossip {
     names: Vec<String>,
     logs: Vec<Vec<Value>>,
-    /// The version that a member has of another, at `member * members + other`. `told` is the version reported to its
-    /// node.
-    has: Vec<u32>,
-    told: Vec<u32>,
+    /// The version that a member has of another, at `member * members + other`. `delivered` is the version reported to
+    /// its node.
+    versions: Vec<u32>,
+    delivered: Vec<u32>,
     /// Members whose updates await the node's next poll.
-    news_of: Vec<Vec<usize>>,
-    looks_at: Vec<u64>,
+    pending: Vec<Vec<usize>>,
+    poll_phases: Vec<u64>,
     agenda: BinaryHeap<Reverse<(u64, bool, usize)>>,
     random: Rng,
     digest_bytes: usize,
     counting: bool,
-    pub spread: Spread,
+    pub spread: GossipStats,
 }
 
-impl Domain {
+impl Gossip {
     pub fn new(names: Vec<String>, seed: u64) -> Self {
         let members = names.len();
         let mut random = Rng::for_scale(seed, 1);
         let rounds = (0..members).map(|member| Reverse((random.below(ROUND_US), false, member))).collect();
         Self {
             logs: (0..members).map(|_| Vec::new()).collect(),
-            has: vec![0; members * members],
-            told: vec![0; members * members],
-            news_of: vec![Vec::new(); members],
-            looks_at: (0..members).map(|_| random.below(LOOK_US)).collect(),
+            versions: vec![0; members * members],
+            delivered: vec![0; members * members],
+            pending: vec![Vec::new(); members],
+            poll_phases: (0..members).map(|_| random.below(POLL_US)).collect(),
             agenda: rounds,
             random,
             digest_bytes: 2 + names.iter().map(|name| digest_entry_bytes(name)).sum::<usize>(),
             counting: false,
-            spread: Spread { nodes: members, ..Spread::default() },
+            spread: GossipStats { nodes: members, ..GossipStats::default() },
             names,
         }
     }
@@ -121,50 +121,50 @@ impl Domain {
 
     pub fn set(&mut self, now: u64, member: usize, key: Key, text: String, input: Option<Input>) {
         let others = self.names.len() as u32 - 1;
-        let value = Value { key, text: text.into(), input, at: now, unheard: others, counted: self.counting };
+        let value = Value { key, text: text.into(), input, at: now, undelivered: others, counted: self.counting };
         self.logs[member].push(value);
         let version = self.logs[member].len() as u32;
         let own = member * self.names.len() + member;
-        self.has[own] = version;
-        self.told[own] = version;
+        self.versions[own] = version;
+        self.delivered[own] = version;
     }
 
     /// Processes the next event and returns the inputs that it causes, each with its receiver.
     pub fn step(&mut self) -> Vec<(usize, Input)> {
-        let Some(Reverse((now, look, member))) = self.agenda.pop() else { return Vec::new() };
-        if look {
-            return self.look(now, member);
+        let Some(Reverse((now, poll, member))) = self.agenda.pop() else { return Vec::new() };
+        if poll {
+            return self.poll(now, member);
         }
         self.agenda.push(Reverse((now + ROUND_US, false, member)));
-        for other in self.meets(member) {
-            self.meet(now, member, other);
+        for other in self.pick_peers(member) {
+            self.exchange(now, member, other);
         }
         Vec::new()
     }
 
     /// Picks three other members, or all if there are fewer.
-    fn meets(&mut self, member: usize) -> Vec<usize> {
+    fn pick_peers(&mut self, member: usize) -> Vec<usize> {
         let members = self.names.len();
-        let mut met = Vec::with_capacity(MEETINGS);
-        while met.len() < MEETINGS.min(members - 1) {
+        let mut peers = Vec::with_capacity(FANOUT);
+        while peers.len() < FANOUT.min(members - 1) {
             let other = self.random.index(members);
-            if other != member && !met.contains(&other) {
-                met.push(other);
+            if other != member && !peers.contains(&other) {
+                peers.push(other);
             }
         }
-        met
+        peers
     }
 
-    fn meet(&mut self, now: u64, from: usize, to: usize) {
+    fn exchange(&mut self, now: u64, from: usize, to: usize) {
         let syn = FRAME_BYTES + self.digest_bytes + 2 + CLUSTER.len();
         let asked = self.digest_of(from);
         let digest = self.digest_of(to);
-        let (news, bytes) = self.delta(to, &asked, self.digest_bytes);
+        let (delta, bytes) = self.delta(to, &asked, self.digest_bytes);
         let syn_ack = FRAME_BYTES + self.digest_bytes + bytes;
-        self.take(now, from, &news);
+        self.apply_delta(now, from, &delta);
         let (rest, bytes) = self.delta(from, &digest, 0);
         let ack = FRAME_BYTES + bytes;
-        self.take(now, to, &rest);
+        self.apply_delta(now, to, &rest);
         if self.counting {
             for bytes in [syn, syn_ack, ack] {
                 self.spread.bytes += bytes as u64;
@@ -176,7 +176,7 @@ impl Domain {
 
     fn digest_of(&self, member: usize) -> Vec<u32> {
         let members = self.names.len();
-        self.has[member * members..(member + 1) * members].to_vec()
+        self.versions[member * members..(member + 1) * members].to_vec()
     }
 
     /// Computes the delta for a peer as (member, version) pairs, limited to one datagram. Members unknown to the peer
@@ -229,81 +229,81 @@ impl Domain {
         values
     }
 
-    fn take(&mut self, now: u64, member: usize, news: &[(usize, u32)]) {
-        for (subject, version) in news {
+    fn apply_delta(&mut self, now: u64, member: usize, delta: &[(usize, u32)]) {
+        for (subject, version) in delta {
             let place = member * self.names.len() + *subject;
-            if self.has[place] >= *version {
+            if self.versions[place] >= *version {
                 continue;
             }
-            if self.has[place] == self.told[place] {
-                if self.news_of[member].is_empty() {
-                    let phase = self.looks_at[member];
-                    let look = now + LOOK_US - (now + LOOK_US - phase) % LOOK_US;
-                    self.agenda.push(Reverse((look, true, member)));
+            if self.versions[place] == self.delivered[place] {
+                if self.pending[member].is_empty() {
+                    let phase = self.poll_phases[member];
+                    let poll = now + POLL_US - (now + POLL_US - phase) % POLL_US;
+                    self.agenda.push(Reverse((poll, true, member)));
                 }
-                self.news_of[member].push(*subject);
+                self.pending[member].push(*subject);
             }
-            self.has[place] = *version;
+            self.versions[place] = *version;
         }
     }
 
-    fn look(&mut self, now: u64, member: usize) -> Vec<(usize, Input)> {
-        let mut heard = Vec::new();
-        for subject in std::mem::take(&mut self.news_of[member]) {
+    fn poll(&mut self, now: u64, member: usize) -> Vec<(usize, Input)> {
+        let mut inputs = Vec::new();
+        for subject in std::mem::take(&mut self.pending[member]) {
             let place = member * self.names.len() + subject;
-            let (from, to) = (self.told[place], self.has[place]);
-            self.told[place] = to;
+            let (from, to) = (self.delivered[place], self.versions[place]);
+            self.delivered[place] = to;
             for version in self.values(subject, from, to) {
                 let value = &self.logs[subject][version as usize - 1];
-                heard.extend(value.input.clone().map(|input| (member, input)));
+                inputs.extend(value.input.clone().map(|input| (member, input)));
             }
             for value in &mut self.logs[subject][from as usize..to as usize] {
-                value.unheard -= 1;
-                if value.unheard == 0 && value.counted {
+                value.undelivered -= 1;
+                if value.undelivered == 0 && value.counted {
                     self.spread.took_us.push(now - value.at);
                 }
             }
         }
-        heard
+        inputs
     }
 }
 
 /// Gossip alone: each member has ten adverts and changes one of them each second. For the same with chitchat itself see
 /// `gossip::tests::scale` in `embermesh-node`.
-pub fn spread_alone(members: usize, seconds: u64, seed: u64) -> Spread {
+pub fn spread_alone(members: usize, seconds: u64, seed: u64) -> GossipStats {
     const ADVERTS: usize = 10;
     let names = (1..=members).map(|n| format!("n{n}")).collect();
-    let mut domain = Domain::new(names, seed);
+    let mut gossip = Gossip::new(names, seed);
     let mut random = Rng::for_scale(seed, 2);
     for member in 0..members {
-        domain.set(0, member, Key::ABOUT, "x".repeat(150), None);
-        domain.set(0, member, Key::FACTS, "0,4096".to_owned(), None);
-        domain.set(0, member, Key::REGISTRY, "0123456789abcdef".to_owned(), None);
+        gossip.set(0, member, Key::ABOUT, "x".repeat(150), None);
+        gossip.set(0, member, Key::FACTS, "0,4096".to_owned(), None);
+        gossip.set(0, member, Key::REGISTRY, "0123456789abcdef".to_owned(), None);
         for slot in 0..ADVERTS {
-            domain.set(0, member, Key::advert(slot), advert_text(member, slot, 0), None);
+            gossip.set(0, member, Key::advert(slot), advert_text(member, slot, 0), None);
         }
     }
     let second = 1_000 * MS;
     let mut changes: BinaryHeap<_> = (0..members).map(|m| Reverse((random.below(second), m, 0))).collect();
     let (from, until) = (5 * second, (5 + seconds) * second);
     while let Some(Reverse((at, member, nth))) = changes.pop() {
-        while domain.next_at() <= at.min(until) {
-            domain.step();
+        while gossip.next_at() <= at.min(until) {
+            gossip.step();
         }
         if at >= until {
             break;
         }
-        domain.count(at >= from);
+        gossip.count(at >= from);
         let slot = nth as usize % ADVERTS;
-        domain.set(at, member, Key::advert(slot), advert_text(member, slot, nth + 1), None);
+        gossip.set(at, member, Key::advert(slot), advert_text(member, slot, nth + 1), None);
         changes.push(Reverse((at + second, member, nth + 1)));
     }
-    domain.count(false);
-    while domain.next_at() <= until + 5 * second {
-        domain.step();
+    gossip.count(false);
+    while gossip.next_at() <= until + 5 * second {
+        gossip.step();
     }
-    domain.spread.us = until - from;
-    domain.spread
+    gossip.spread.us = until - from;
+    gossip.spread
 }
 
 /// A realistic advert with a distinct action hash.
@@ -321,28 +321,28 @@ mod tests {
         Input::ContainerReady { container }
     }
 
-    fn run_until(domain: &mut Domain, until: u64) -> Vec<(usize, Input)> {
-        let mut told = Vec::new();
-        while domain.next_at() <= until {
-            told.extend(domain.step());
+    fn run_until(gossip: &mut Gossip, until: u64) -> Vec<(usize, Input)> {
+        let mut delivered = Vec::new();
+        while gossip.next_at() <= until {
+            delivered.extend(gossip.step());
         }
-        told
+        delivered
     }
 
     #[test]
     fn every_member_hears_the_last_of_each_key_once() {
-        let mut domain = Domain::new((0..20).map(|n| format!("n{n}")).collect(), 7);
-        domain.count(true);
+        let mut gossip = Gossip::new((0..20).map(|n| format!("n{n}")).collect(), 7);
+        gossip.count(true);
         for version in 1..=3 {
-            domain.set(0, 4, Key::advert(0), "same".to_owned(), Some(input(version)));
+            gossip.set(0, 4, Key::advert(0), "same".to_owned(), Some(input(version)));
         }
-        domain.set(0, 4, Key::FACTS, "0,128".to_owned(), Some(input(4)));
-        let told = run_until(&mut domain, 5_000 * MS);
+        gossip.set(0, 4, Key::FACTS, "0,128".to_owned(), Some(input(4)));
+        let delivered = run_until(&mut gossip, 5_000 * MS);
         for member in (0..20).filter(|m| *m != 4) {
-            let heard: Vec<_> = told.iter().filter(|(to, _)| *to == member).map(|(_, input)| input).collect();
-            assert_eq!(heard, [&input(3), &input(4)], "member {member}");
+            let inputs: Vec<_> = delivered.iter().filter(|(to, _)| *to == member).map(|(_, input)| input).collect();
+            assert_eq!(inputs, [&input(3), &input(4)], "member {member}");
         }
-        assert_eq!(domain.spread.took_us.len(), 4);
+        assert_eq!(gossip.spread.took_us.len(), 4);
     }
 
     #[test]

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use embermesh_core::container::Lifecycle;
 use embermesh_core::input::{RemoteEnd, RunEnd};
-use embermesh_core::output::{Attempt, Event as Noted, Output, Served};
+use embermesh_core::output::{Attempt, Event as CoreEvent, Output, Served};
 use embermesh_core::time::{MS, SECOND};
 use embermesh_core::{ActivationId, Config, Epoch, Input, Micros, Node, NodeId, RequestId, RunId, Time};
 
-use super::gossip::{Domain, Key};
-use super::tally::{Report, Spread};
+use super::gossip::{Gossip, Key};
+use super::stats::{GossipStats, Report};
 use super::workload::{Call, Workload};
 use super::{Load, Setting, Sharing};
 use crate::effect::{Effect, EngineCall, Execution};
@@ -30,13 +30,13 @@ pub(super) struct World<'a> {
     now: u64,
     hosts: Vec<Host>,
     /// Has no members where nodes share nothing.
-    gossip: Domain,
+    gossip: Gossip,
     workload: Workload,
     events: EventQueue<Event>,
     /// Activations under way.
     bodies: BTreeMap<ActivationId, Body>,
     /// Requests in flight, by requester.
-    asked: BTreeMap<(usize, u64), Asked>,
+    requests: BTreeMap<(usize, u64), Pending>,
     activations: u128,
     random: Rng,
     /// How long starts take: the n-th takes as long in a mesh as in its perfect pool.
@@ -63,7 +63,7 @@ struct Body {
     counted: bool,
 }
 
-struct Asked {
+struct Pending {
     attempt: Option<Attempt>,
     /// The request asks for a slot that is free at once.
     probe: bool,
@@ -87,7 +87,7 @@ enum Event {
         container: u64,
         run: RunId,
         activation: ActivationId,
-        ask: Option<Caller>,
+        caller: Option<Caller>,
     },
 }
 
@@ -120,11 +120,11 @@ impl<'a> World<'a> {
             setting,
             now: 0,
             hosts: hosts.collect(),
-            gossip: Domain::new((0..members).map(|n| name(n).to_string()).collect(), setting.seed),
+            gossip: Gossip::new((0..members).map(|n| name(n).to_string()).collect(), setting.seed),
             workload,
             events: EventQueue::new(),
             bodies: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            requests: BTreeMap::new(),
             activations: 0,
             random: Rng::for_scale(setting.seed, 4),
             starts: Rng::for_scale(setting.seed, 6),
@@ -165,16 +165,16 @@ impl<'a> World<'a> {
         }
     }
 
-    pub(super) fn play(mut self) -> Report {
+    pub(super) fn run(mut self) -> Report {
         let from = self.setting.warm_up_s * SECOND;
         let until = from + self.setting.seconds * SECOND;
-        self.go_on_until(from);
+        self.run_until(from);
         self.count(true);
-        self.go_on_until(until);
+        self.run_until(until);
         self.count(false);
         // Let pending activations finish. Only their results are still counted.
         self.settle(until + 120 * SECOND);
-        self.report.spread = Spread { us: until - from, ..self.gossip.spread };
+        self.report.spread = GossipStats { us: until - from, ..self.gossip.spread };
         self.report.containers = self.hosts.iter().map(|host| host.node.containers().count()).sum();
         self.report
     }
@@ -193,13 +193,13 @@ impl<'a> World<'a> {
         self.memory_since = self.now;
     }
 
-    fn go_on_until(&mut self, until: u64) {
+    fn run_until(&mut self, until: u64) {
         while let Some(next) = self.next_at().filter(|at| *at <= until) {
             self.now = self.now.max(next);
             if self.workload.next_at() == next {
                 self.arrive();
             } else {
-                self.happen(next);
+                self.handle_event(next);
             }
         }
         self.now = until;
@@ -209,23 +209,23 @@ impl<'a> World<'a> {
     fn settle(&mut self, until: u64) {
         let open = |world: &Self| world.bodies.values().any(|body| body.counted);
         while open(self) {
-            let Some(next) = self.next_but_calls().filter(|at| *at <= until) else { return };
+            let Some(next) = self.next_event_at().filter(|at| *at <= until) else { return };
             self.now = self.now.max(next);
-            self.happen(next);
+            self.handle_event(next);
         }
     }
 
     fn next_at(&self) -> Option<u64> {
-        let other = self.next_but_calls().unwrap_or(u64::MAX);
+        let other = self.next_event_at().unwrap_or(u64::MAX);
         Some(other.min(self.workload.next_at())).filter(|at| *at < u64::MAX)
     }
 
-    fn next_but_calls(&self) -> Option<u64> {
+    fn next_event_at(&self) -> Option<u64> {
         Some(self.events.next_at().min(self.gossip.next_at())).filter(|at| *at < u64::MAX)
     }
 
     /// Processes the next event other than a client call.
-    fn happen(&mut self, at: u64) {
+    fn handle_event(&mut self, at: u64) {
         if self.gossip.next_at() == at {
             for (to, input) in self.gossip.step() {
                 self.step(to, input);
@@ -234,7 +234,7 @@ impl<'a> World<'a> {
         }
         let Some((_, event)) = self.events.pop() else { return };
         match event {
-            Event::Input { to, input } => self.hear(to, input),
+            Event::Input { to, input } => self.deliver(to, input),
             Event::Wake { host } => {
                 if self.hosts[host].wakes_at <= self.now {
                     self.hosts[host].wakes_at = u64::MAX;
@@ -245,9 +245,9 @@ impl<'a> World<'a> {
                 self.publish_facts(host);
                 self.after(FACTS_EVERY, Event::Facts { host });
             }
-            Event::RunEnds { host, container, run, activation, ask } => {
+            Event::RunEnds { host, container, run, activation, caller } => {
                 self.step(host, Input::RunFinished { container, run, end: RunEnd::Answered });
-                match ask {
+                match caller {
                     None => self.report.answered += self.finish(activation),
                     Some(Caller { request, renewed_us }) => {
                         let to = index(&request.holder);
@@ -272,30 +272,32 @@ impl<'a> World<'a> {
                 state => state == Lifecycle::Paused,
             };
             let has = self.hosts[host].node.containers().any(|c| c.container.action == spec.action && idle(&c));
-            self.report.none_here += u64::from(!has);
+            self.report.local_misses += u64::from(!has);
         }
         let input = Input::InvokeRequested { activation, spec, body_bytes: 200, attempt: 0, journaled: false };
         self.step(host, input);
     }
 
     /// Delivers a peer's message or a local input to a node.
-    fn hear(&mut self, to: usize, input: Input) {
+    fn deliver(&mut self, to: usize, input: Input) {
         match &input {
             Input::ReserveGranted { request, .. } => {
-                let asked = self.asked.get(&(to, request.number));
-                if asked.is_some_and(|asked| asked.attempt.is_none()) {
-                    self.asked.remove(&(to, request.number));
+                let pending = self.requests.get(&(to, request.number));
+                if pending.is_some_and(|pending| pending.attempt.is_none()) {
+                    self.requests.remove(&(to, request.number));
                 }
             }
             Input::ReserveDenied { request, .. } => {
-                let asked = self.asked.remove(&(to, request.number));
-                if self.counting && asked.is_some_and(|asked| asked.probe) {
-                    self.report.stale += 1;
+                let pending = self.requests.remove(&(to, request.number));
+                if self.counting && pending.is_some_and(|pending| pending.probe) {
+                    self.report.probes_denied += 1;
                 }
             }
             Input::RunAnswered { request, end } => {
-                let asked = self.asked.remove(&(to, request.number));
-                if let (Some(Asked { attempt: Some(attempt), served, .. }), RemoteEnd::Answered { .. }) = (asked, end) {
+                let pending = self.requests.remove(&(to, request.number));
+                if let (Some(Pending { attempt: Some(attempt), served, .. }), RemoteEnd::Answered { .. }) =
+                    (pending, end)
+                {
                     self.served(served);
                     self.report.answered += self.finish(attempt.activation);
                 }
@@ -338,12 +340,13 @@ impl<'a> World<'a> {
             Output::RunLocal { .. } => self.served("own container"),
             Output::SendRun(m) => {
                 let served = if m.served == Served::NewLease { "new lease" } else { "held lease" };
-                self.asked.insert((host, m.request.number), Asked { attempt: Some(m.attempt), probe: false, served });
+                self.requests
+                    .insert((host, m.request.number), Pending { attempt: Some(m.attempt), probe: false, served });
             }
             Output::SendReserve(m) => {
                 let probe = m.wait_us == 0 && !m.start;
-                self.report.asked += u64::from(self.counting && probe);
-                self.asked.insert((host, m.request.number), Asked { attempt: m.run, probe, served: "new lease" });
+                self.report.probes += u64::from(self.counting && probe);
+                self.requests.insert((host, m.request.number), Pending { attempt: m.run, probe, served: "new lease" });
             }
             // The acknowledgements of one-way messages.
             Output::SendRelease { .. } | Output::SendRecall { .. } | Output::SendVeto { .. } => {
@@ -353,7 +356,7 @@ impl<'a> World<'a> {
             Output::Refuse { activation, .. } => self.report.refused += self.finish(*activation),
             Output::Indeterminate { activation } => self.report.indeterminate += self.finish(*activation),
             Output::PublishAdvert { .. } => self.report.published += counted,
-            Output::Event(Noted::Evicting { .. }) => self.report.evicted += counted,
+            Output::Event(CoreEvent::Evicting { .. }) => self.report.evicted += counted,
             Output::StartContainer { .. } => self.report.started += counted,
             Output::AdoptContainer { container, .. } => {
                 self.step(host, Input::ContainerAdopted { container: *container, paused: false });
@@ -373,7 +376,7 @@ impl<'a> World<'a> {
                 }
                 // Nothing is sent twice here, so no request joins a run.
                 if let Some(Execution::Start { container, run, renewed_us }) = execution
-                    && let Some(attempt) = self.asked.get(&(to, request.number)).and_then(|asked| asked.attempt)
+                    && let Some(attempt) = self.requests.get(&(to, request.number)).and_then(|pending| pending.attempt)
                 {
                     self.begin(host, container, run, attempt.activation, Some(Caller { request, renewed_us }));
                 }
@@ -408,13 +411,13 @@ impl<'a> World<'a> {
         }
     }
 
-    fn begin(&mut self, host: usize, container: u64, run: RunId, activation: ActivationId, ask: Option<Caller>) {
+    fn begin(&mut self, host: usize, container: u64, run: RunId, activation: ActivationId, caller: Option<Caller>) {
         let Some(body) = self.bodies.get(&activation) else { return };
         if body.counted {
             self.report.waited_us.push(self.now - body.arrived);
         }
         let runs_us = body.runs_us;
-        self.after(runs_us, Event::RunEnds { host, container, run, activation, ask });
+        self.after(runs_us, Event::RunEnds { host, container, run, activation, caller });
     }
 
     fn served(&mut self, how: &'static str) {

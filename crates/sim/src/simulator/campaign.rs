@@ -56,12 +56,12 @@ pub struct Failure {
 }
 
 impl Campaign {
-    /// Plays seeds until there are no more, the time is over, or too many have failed. Calls `tell` for each.
+    /// Plays seeds until there are no more, the time is over, or too many have failed. Calls `report` for each.
     pub fn run(
         &self,
         seeds: impl Iterator<Item = u64> + Send,
         until: Option<Instant>,
-        tell: impl Fn(u64, &Outcome, &Summary) + Sync,
+        report: impl Fn(u64, &Outcome, &Summary) + Sync,
     ) -> io::Result<Summary> {
         let began = Instant::now();
         let (seeds, summary) = (Mutex::new(seeds), Mutex::new(Summary::default()));
@@ -73,11 +73,11 @@ impl Campaign {
                     return;
                 }
                 let Some(seed) = lock(&seeds).next() else { return };
-                match self.play(seed, None, None) {
+                match self.run_seed(seed, None, None) {
                     Ok(outcome) => {
                         let mut summary = lock(&summary);
                         summary.add(seed, &outcome);
-                        tell(seed, &outcome, &summary);
+                        report(seed, &outcome, &summary);
                     }
                     Err(error) => *lock(&failed) = Some(error),
                 }
@@ -92,7 +92,7 @@ impl Campaign {
     }
 
     /// Plays one seed, with some of its events, and perhaps writes its trace.
-    pub fn play(&self, seed: u64, only: Option<&[usize]>, trace: Option<&Path>) -> io::Result<Outcome> {
+    pub fn run_seed(&self, seed: u64, only: Option<&[usize]>, trace: Option<&Path>) -> io::Result<Outcome> {
         let mut command = Command::new(&self.program);
         command.args(self.arguments(seed, only)).arg("--outcome");
         if let Some(trace) = trace {
@@ -147,7 +147,7 @@ impl Campaign {
                 let end = (at + part).min(failure.only.len());
                 let rest: Vec<usize> = failure.only[..at].iter().chain(&failure.only[end..]).copied().collect();
                 failure.tries += 1;
-                match self.play(seed, Some(&rest), None)?.violation {
+                match self.run_seed(seed, Some(&rest), None)?.violation {
                     Some(again) if kind_of(&again) == kind_of(violation) => {
                         (failure.violation, failure.only, smaller) = (again, rest, true);
                     }
@@ -194,7 +194,7 @@ fn outcome_of(output: &Output) -> Outcome {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
         let said = String::from_utf8_lossy(&output.stderr);
         let last = said.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("nothing");
-        let violation = Some(format!("its process ended ({}): {last}", output.status));
+        let violation = Some(format!("the seed's process ended ({}): {last}", output.status));
         Outcome { violation, ..Outcome::default() }
     })
 }

@@ -1,5 +1,5 @@
 //! A container engine whose containers are entries of a table. They run in simulated time, outside their agent: a run
-//! continues after its caller or agent has gone. Violations that a container observes are reported to the [`Witness`].
+//! continues after its caller or agent has gone. Violations that a container observes are reported to the [`Observer`].
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,16 +13,16 @@ use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::witness::Witness;
+use super::observer::Observer;
 use crate::rng::Rng;
 
 /// How often a call polls a stalled engine.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const POLL_EVERY: Duration = Duration::from_millis(5);
 const EVENT_BACKLOG: usize = 256;
 /// The slowdown factor of a slow engine.
 const SLOW: u64 = 8;
 /// The percentage of containers that reject their initialisation while the engine is faulty.
-const UNWILLING: u64 = 20;
+const INIT_FAILURE_PERCENT: u64 = 20;
 
 /// Clones are handles to the same engine.
 #[derive(Debug, Clone)]
@@ -30,13 +30,13 @@ pub struct SimulatedEngine {
     /// Containers outlive their agent, which adopts them after a restart.
     adopts: bool,
     table: Arc<Mutex<Table>>,
-    witness: Arc<Witness>,
+    observer: Arc<Observer>,
 }
 
 #[derive(Debug)]
 struct Table {
     random: Rng,
-    mood: Mood,
+    mode: EngineMode,
     containers: BTreeMap<String, Container>,
     now: Duration,
     started: usize,
@@ -45,9 +45,9 @@ struct Table {
 
 /// The engine's fault mode. It applies to calls that start, initialise, pause, resume or remove, but not to runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Mood {
+pub enum EngineMode {
     #[default]
-    Well,
+    Healthy,
     /// No call makes progress.
     Stalled,
     /// All calls take longer.
@@ -55,7 +55,7 @@ pub enum Mood {
     /// Half of the calls are refused.
     Failing,
     /// Half of the calls end with an unknown outcome.
-    Vague,
+    Indeterminate,
 }
 
 /// The outcome of a call that the engine has accepted.
@@ -136,16 +136,16 @@ pub struct Answered {
 }
 
 impl SimulatedEngine {
-    pub(super) fn new(adopts: bool, random: Rng, witness: Arc<Witness>) -> Self {
+    pub(super) fn new(adopts: bool, random: Rng, observer: Arc<Observer>) -> Self {
         let table = Table {
             random,
-            mood: Mood::Well,
+            mode: EngineMode::Healthy,
             containers: BTreeMap::new(),
             now: Duration::ZERO,
             started: 0,
             events: None,
         };
-        Self { adopts, table: Arc::new(Mutex::new(table)), witness }
+        Self { adopts, table: Arc::new(Mutex::new(table)), observer }
     }
 
     /// Containers started so far.
@@ -157,8 +157,8 @@ impl SimulatedEngine {
         self.table().containers.keys().cloned().collect()
     }
 
-    pub(super) fn set_mood(&self, mood: Mood) {
-        self.table().mood = mood;
+    pub(super) fn set_mode(&self, mode: EngineMode) {
+        self.table().mode = mode;
     }
 
     /// Advances the containers to `now`, completing the runs that are due.
@@ -183,7 +183,7 @@ impl SimulatedEngine {
         let mut table = self.table();
         let Some(id) = table.containers.keys().nth(nth % table.containers.len().max(1)).cloned() else { return };
         table.end(&id);
-        self.witness.note("container died");
+        self.observer.note("container died");
         if let Some(events) = &table.events {
             events.try_send(EngineEvent::Died { id, reason: "killed by the simulation".to_owned() }).ok();
         }
@@ -208,22 +208,22 @@ impl SimulatedEngine {
 
     /// Waits while the engine is stalled, then for the call's latency.
     async fn take_call(&self, least_ms: u64, most_ms: u64) -> Result<Taken, EngineError> {
-        while self.table().mood == Mood::Stalled {
-            sleep(LOOK_AGAIN).await;
+        while self.table().mode == EngineMode::Stalled {
+            sleep(POLL_EVERY).await;
         }
-        let (wait, mood, odd, skips) = {
+        let (wait, mode, odd, skips) = {
             let mut table = self.table();
-            (table.random.within(least_ms, most_ms), table.mood, table.random.chance(50), table.random.chance(50))
+            (table.random.within(least_ms, most_ms), table.mode, table.random.chance(50), table.random.chance(50))
         };
-        sleep(Duration::from_millis(if mood == Mood::Slow { wait * SLOW } else { wait })).await;
-        match mood {
-            Mood::Failing if odd => {
-                self.witness.note("engine call refused");
+        sleep(Duration::from_millis(if mode == EngineMode::Slow { wait * SLOW } else { wait })).await;
+        match mode {
+            EngineMode::Failing if odd => {
+                self.observer.note("engine call refused");
                 Err(EngineError::Refused("the engine has no more of it".to_owned()))
             }
-            Mood::Vague if odd => {
+            EngineMode::Indeterminate if odd => {
                 let what = if skips { "not done" } else { "done" };
-                self.witness.note(&format!("engine call indeterminate, {what}"));
+                self.observer.note(&format!("engine call indeterminate, {what}"));
                 Ok(Taken { done: !skips, told: false })
             }
             _ => Ok(Taken { done: true, told: true }),
@@ -242,8 +242,8 @@ impl SimulatedEngine {
         let mut table = self.table();
         let now = table.now;
         let container = table.containers.get_mut(id).ok_or_else(|| EngineError::Unknown(id.to_owned()))?;
-        if body.value.fate == Fate::UnwillingOnce && self.witness.is_first_refusal(body.value.call) {
-            self.witness.note("run refused by its container");
+        if body.value.fate == Fate::UnwillingOnce && self.observer.is_first_refusal(body.value.call) {
+            self.observer.note("run refused by its container");
             return Err(EngineError::Refused("not this one".to_owned()));
         }
         let (caller, answer) = oneshot::channel();
@@ -252,7 +252,7 @@ impl SimulatedEngine {
         let caller = (called.fate != Fate::Breaks).then_some(caller);
         container.runs.push(Run { ends_at, body, caller });
         let running = container.runs.len();
-        let wrong = match container {
+        let violation = match container {
             c if running > c.slots as usize => {
                 Some(format!("L0_runs_within_slots: {running} runs in {} slots of {id}", c.slots))
             }
@@ -266,7 +266,7 @@ impl SimulatedEngine {
             _ => None,
         };
         drop(table);
-        self.witness.ran(&activation, called.call, id, wrong);
+        self.observer.ran(&activation, called.call, id, violation);
         Ok(answer)
     }
 
@@ -312,7 +312,7 @@ impl Engine for SimulatedEngine {
                 runs: Vec::new(),
             };
             if table.containers.insert(spec.id.to_string(), container).is_some() {
-                self.witness.wrong(format!("R6_removed_is_final: {} was started twice", spec.id));
+                self.observer.fail(format!("R6_removed_is_final: {} was started twice", spec.id));
             }
         }
         taken.told()
@@ -322,10 +322,10 @@ impl Engine for SimulatedEngine {
         let taken = timeout(longest, self.take_call(5, 60)).await.map_err(|_| EngineError::Timeout(longest))??;
         let unwilling = {
             let mut table = self.table();
-            table.mood != Mood::Well && table.random.chance(UNWILLING)
+            table.mode != EngineMode::Healthy && table.random.chance(INIT_FAILURE_PERCENT)
         };
         if unwilling {
-            self.witness.note("init refused by its container");
+            self.observer.note("init refused by its container");
             return Ok(Reply { status: 502, ..reply(&json!({"error": "not with this code"})) });
         }
         if taken.done {
@@ -405,7 +405,7 @@ impl Engine for SimulatedEngine {
         let container = table.containers.remove(&found.id).ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
         let runs = container.runs.len();
         table.containers.insert(spec.id.to_string(), container);
-        self.witness.note(if runs > 0 { "adopted with runs in it" } else { "adopted" });
+        self.observer.note(if runs > 0 { "adopted with runs in it" } else { "adopted" });
         Ok(u32::try_from(runs).unwrap_or(u32::MAX))
     }
 

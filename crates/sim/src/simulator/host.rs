@@ -20,9 +20,9 @@ use tokio::time::sleep;
 use super::engine::SimulatedEngine;
 use super::enrol::Operator;
 use super::net::{SimulatedDatagrams, SimulatedNet};
+use super::observer::Observer;
 use super::plan::{NodeSetting, Setting};
 use super::store::SimulatedStore;
-use super::witness::Witness;
 use crate::rng::Rng;
 
 const MESH_PORT: u16 = 7411;
@@ -37,11 +37,11 @@ const MOST_JOBS: usize = 1024;
 pub(super) struct Host {
     pub(super) name: String,
     pub(super) engine: SimulatedEngine,
-    pub(super) air: SimulatedDatagrams,
+    pub(super) datagrams: SimulatedDatagrams,
     config: NodeConfig,
     /// Set in a secured mesh.
     operator: Option<Arc<Operator>>,
-    witness: Arc<Witness>,
+    observer: Arc<Observer>,
     state: Mutex<State>,
     stop: Notify,
 }
@@ -74,12 +74,12 @@ impl Host {
         folder: PathBuf,
         seed: u64,
         setting: &Setting,
-        witness: Arc<Witness>,
+        observer: Arc<Observer>,
         operator: Option<Arc<Operator>>,
     ) -> Arc<Self> {
         let name = name_of(number);
         let mut random = Rng::new(seed, &name);
-        let engine = SimulatedEngine::new(setting.adopts, Rng::new(random.next(), "engine"), witness.clone());
+        let engine = SimulatedEngine::new(setting.adopts, Rng::new(random.next(), "engine"), observer.clone());
         let own = setting.nodes[number];
         let config = NodeConfig {
             join: joins_by(number, setting).map(|node| format!("{}:{MESH_PORT}", name_of(node))).collect(),
@@ -101,11 +101,11 @@ impl Host {
             journal: setting.journal.clone(),
             ..NodeConfig::default()
         };
-        let air = SimulatedDatagrams::new(Rng::new(random.next(), "air"), witness.clone());
+        let datagrams = SimulatedDatagrams::new(Rng::new(random.next(), "air"), observer.clone());
         let store = SimulatedStore::new(Rng::new(random.next(), "disk"));
         let state = State { setting: own, store, running: None, folders: 0, random };
         let (state, stop) = (Mutex::new(state), Notify::new());
-        Arc::new(Self { name, engine, air, config, operator, witness, state, stop })
+        Arc::new(Self { name, engine, datagrams, config, operator, observer, state, stop })
     }
 
     /// The host's main task: starts the node, retrying on failure, and serves until it shuts down.
@@ -116,7 +116,7 @@ impl Host {
                     self.serve(node, jobs).await;
                     return Ok(());
                 }
-                Err(error) => self.witness.say(&format!("{} can't start: {error}", self.name)),
+                Err(error) => self.observer.trace(&format!("{} can't start: {error}", self.name)),
             }
             sleep(NEXT_START).await;
         }
@@ -148,12 +148,12 @@ impl Host {
             engine: Arc::new(self.engine.clone()),
             store,
             net: Arc::new(SimulatedNet),
-            datagrams: Arc::new(self.air.clone()),
+            datagrams: Arc::new(self.datagrams.clone()),
             clock: clock.clone(),
             data_dir,
             faults: None,
             blocking: Blocking::Inline,
-            history: Some(self.witness.clone()),
+            history: Some(self.observer.clone()),
         };
         let node = Node::start(config, parts).await?;
         if let Some(operator) = &self.operator {
@@ -171,7 +171,7 @@ impl Host {
                 biased;
                 () = self.stop.notified() => break,
                 why = node.left() => {
-                    self.witness.say(&format!("{} goes: {why:?}", self.name));
+                    self.observer.trace(&format!("{} goes: {why:?}", self.name));
                     break;
                 }
                 job = jobs.recv() => match job {
@@ -181,7 +181,7 @@ impl Host {
             }
         }
         node.shutdown().await;
-        self.witness.say(&format!("{} is down", self.name));
+        self.observer.trace(&format!("{} is down", self.name));
         self.state().running = None;
     }
 

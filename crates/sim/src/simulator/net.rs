@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use turmoil::net::{TcpListener, TcpStream, UdpSocket, lookup_host};
 
-use super::witness::Witness;
+use super::observer::Observer;
 use crate::rng::Rng;
 
 /// The delay between two errors of a broken socket. Simulated time must advance for recovery to run.
@@ -50,7 +50,7 @@ impl Listener for SimulatedListener {
 
 /// The faults applied to a node's outgoing datagrams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Weather {
+pub struct DatagramFaults {
     /// Percent that are lost.
     pub loss: u64,
     /// Percent that come twice.
@@ -61,32 +61,32 @@ pub struct Weather {
 
 #[derive(Debug, Clone)]
 pub(super) struct SimulatedDatagrams {
-    air: Arc<Mutex<Air>>,
+    state: Arc<Mutex<State>>,
     /// No socket works, nor can one be opened.
     broken: watch::Sender<bool>,
-    witness: Arc<Witness>,
+    observer: Arc<Observer>,
 }
 
 #[derive(Debug)]
-struct Air {
-    weather: Weather,
+struct State {
+    faults: DatagramFaults,
     random: Rng,
     /// The datagrams sent since a recording began.
     recorded: Option<Vec<Vec<u8>>>,
 }
 
 impl SimulatedDatagrams {
-    pub(super) fn new(random: Rng, witness: Arc<Witness>) -> Self {
-        let air = Arc::new(Mutex::new(Air { weather: Weather::default(), random, recorded: None }));
-        Self { air, broken: watch::Sender::new(false), witness }
+    pub(super) fn new(random: Rng, observer: Arc<Observer>) -> Self {
+        let state = Arc::new(Mutex::new(State { faults: DatagramFaults::default(), random, recorded: None }));
+        Self { state, broken: watch::Sender::new(false), observer }
     }
 
-    pub(super) fn set(&self, weather: Weather) {
-        self.air.lock().unwrap_or_else(PoisonError::into_inner).weather = weather;
+    pub(super) fn set(&self, faults: DatagramFaults) {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).faults = faults;
     }
 
     pub(super) fn record(&self) -> Vec<Vec<u8>> {
-        self.air.lock().unwrap_or_else(PoisonError::into_inner).recorded.replace(Vec::new()).unwrap_or_default()
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).recorded.replace(Vec::new()).unwrap_or_default()
     }
 
     pub(super) fn break_down(&self, broken: bool) {
@@ -99,14 +99,14 @@ impl SimulatedDatagrams {
 
     /// How late each copy of the next datagram is.
     fn copies(&self) -> Vec<Duration> {
-        let mut air = self.air.lock().unwrap_or_else(PoisonError::into_inner);
-        let Air { weather, random, .. } = &mut *air;
-        if *weather == Weather::default() {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let State { faults, random, .. } = &mut *state;
+        if *faults == DatagramFaults::default() {
             return vec![Duration::ZERO];
         }
-        let copies = if random.chance(weather.loss) { 0 } else { 1 + usize::from(random.chance(weather.twice)) };
-        self.witness.note(["gossip: lost", "gossip: late", "gossip: twice"][copies]);
-        (0..copies).map(|_| Duration::from_millis(random.below(weather.late_ms + 1))).collect()
+        let copies = if random.chance(faults.loss) { 0 } else { 1 + usize::from(random.chance(faults.twice)) };
+        self.observer.note(["gossip: lost", "gossip: late", "gossip: twice"][copies]);
+        (0..copies).map(|_| Duration::from_millis(random.below(faults.late_ms + 1))).collect()
     }
 }
 
@@ -115,7 +115,7 @@ impl Datagrams for SimulatedDatagrams {
     async fn open(&self, listen: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
         self.check()?;
         let socket = Arc::new(UdpSocket::bind(listen).await?);
-        Ok(Box::new(SimulatedSocket { socket, air: self.clone() }))
+        Ok(Box::new(SimulatedSocket { socket, datagrams: self.clone() }))
     }
 
     /// Resolves the names of simulated hosts. The real resolver would run in real time.
@@ -126,17 +126,17 @@ impl Datagrams for SimulatedDatagrams {
 
 struct SimulatedSocket {
     socket: Arc<UdpSocket>,
-    air: SimulatedDatagrams,
+    datagrams: SimulatedDatagrams,
 }
 
 #[async_trait]
 impl DatagramSocket for SimulatedSocket {
     async fn send_to(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
-        self.air.check()?;
-        if let Some(recorded) = &mut self.air.air.lock().unwrap_or_else(PoisonError::into_inner).recorded {
+        self.datagrams.check()?;
+        if let Some(recorded) = &mut self.datagrams.state.lock().unwrap_or_else(PoisonError::into_inner).recorded {
             recorded.push(datagram.to_vec());
         }
-        for late in self.air.copies() {
+        for late in self.datagrams.copies() {
             if late.is_zero() {
                 self.socket.send_to(datagram, to).await?;
                 continue;
@@ -154,7 +154,7 @@ impl DatagramSocket for SimulatedSocket {
     }
 
     async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-        let mut broken = self.air.broken.subscribe();
+        let mut broken = self.datagrams.broken.subscribe();
         tokio::select! {
             biased;
             () = async { drop(broken.wait_for(|broken| *broken).await) } => {

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use embermesh_node::config::{JournalSection, ProtocolSection};
 
-use super::engine::{Fate, Mood};
+use super::engine::{EngineMode, Fate};
 use super::host::{Loses, name_of};
-use super::net::Weather;
+use super::net::DatagramFaults;
 use crate::azure::Shape;
 use crate::rng::Rng;
 
@@ -122,7 +122,7 @@ pub enum Op {
         ms: u64,
     },
     Gossip {
-        weather: Weather,
+        faults: DatagramFaults,
         ms: u64,
     },
     Crash {
@@ -142,7 +142,7 @@ pub enum Op {
     },
     Engine {
         node: usize,
-        mood: Mood,
+        mode: EngineMode,
         ms: u64,
     },
     KillContainer {
@@ -376,8 +376,8 @@ fn fault(random: &mut Rng, nodes: usize, actions: usize) -> Vec<(u64, Op)> {
             now(Op::Slow { a, b, latency_ms: random.within(20, 300), ms })
         }
         47..54 => {
-            let weather = Weather { loss: random.below(60), twice: random.below(60), late_ms: random.below(400) };
-            now(Op::Gossip { weather, ms })
+            let faults = DatagramFaults { loss: random.below(60), twice: random.below(60), late_ms: random.below(400) };
+            now(Op::Gossip { faults, ms })
         }
         54..66 => {
             let loses = match random.below(10) {
@@ -390,8 +390,9 @@ fn fault(random: &mut Rng, nodes: usize, actions: usize) -> Vec<(u64, Op)> {
         66..70 => now(Op::Stop { node, leaves: random.chance(30), down_ms }),
         70..76 => now(Op::Pause { node, ms: random.within(300, 4_000) }),
         76..84 => {
-            let mood = [Mood::Stalled, Mood::Slow, Mood::Failing, Mood::Vague][random.index(4)];
-            now(Op::Engine { node, mood, ms })
+            let mode = [EngineMode::Stalled, EngineMode::Slow, EngineMode::Failing, EngineMode::Indeterminate]
+                [random.index(4)];
+            now(Op::Engine { node, mode, ms })
         }
         84..90 => now(Op::KillContainer { node, nth: random.index(8) }),
         90..95 => now(Op::DiskFull { node, ms }),

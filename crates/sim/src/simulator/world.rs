@@ -20,11 +20,11 @@ use turmoil::Sim;
 use super::engine::SimulatedEngine;
 use super::enrol::Operator;
 use super::host::{self, Host, Job, Loses, name_of};
-use super::host_calls;
-use super::net::Weather;
+use super::libc_overrides;
+use super::net::DatagramFaults;
+use super::observer::Observer;
 use super::plan::Setting;
-use super::play::NAMESPACE;
-use super::witness::Witness;
+use super::runner::NAMESPACE;
 
 /// Real time that one step of the simulation may take at most.
 const STUCK: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ pub struct World {
     hosts: Vec<Arc<Host>>,
     links: BTreeMap<(usize, usize), Link>,
     paused: Vec<bool>,
-    witness: Arc<Witness>,
+    observer: Arc<Observer>,
     seed: u64,
     steps: Arc<AtomicU64>,
     _folder: TempDir,
@@ -60,7 +60,7 @@ impl World {
     pub fn start(seed: u64, setting: &Setting, keeps_trace: bool) -> io::Result<Self> {
         note_panics();
         let folder = host::folder()?;
-        let witness = Witness::new(keeps_trace);
+        let observer = Observer::new(keeps_trace);
         let mut sim = turmoil::Builder::new()
             .rng_seed(seed)
             .enable_random_order()
@@ -76,18 +76,18 @@ impl World {
             let name = name_of(number);
             let own = folder.path().join(&name);
             let host =
-                Host::new(number, sim.lookup(name.as_str()), own, seed, setting, witness.clone(), operator.clone());
+                Host::new(number, sim.lookup(name.as_str()), own, seed, setting, observer.clone(), operator.clone());
             hosts.push(host.clone());
             sim.host(name, move || host.clone().run());
         }
         let steps = Arc::new(AtomicU64::new(0));
         watch(steps.clone(), seed);
         let (paused, links) = (vec![false; hosts.len()], BTreeMap::new());
-        Ok(Self { sim, hosts, links, paused, witness, seed, steps, _folder: folder })
+        Ok(Self { sim, hosts, links, paused, observer, seed, steps, _folder: folder })
     }
 
-    pub fn witness(&self) -> &Arc<Witness> {
-        &self.witness
+    pub fn observer(&self) -> &Arc<Observer> {
+        &self.observer
     }
 
     /// Since the simulation began.
@@ -98,8 +98,8 @@ impl World {
     /// Advances all hosts and the network by a millisecond.
     pub fn step(&mut self) -> Result<(), Missed> {
         let now = self.sim.elapsed();
-        host_calls::set_elapsed(now);
-        self.witness.set_now(now);
+        libc_overrides::set_elapsed(now);
+        self.observer.set_now(now);
         for host in &self.hosts {
             host.engine.advance(now);
         }
@@ -108,7 +108,7 @@ impl World {
         if let Some(panic) = PANIC.take() {
             return Err(format!("a task of a node panicked: {panic}"));
         }
-        self.witness.wrongs().map_or(Ok(()), Err)
+        self.observer.violation().map_or(Ok(()), Err)
     }
 
     /// Steps until the condition holds, and returns the time taken.
@@ -184,7 +184,7 @@ impl World {
 
     /// Begins to record the datagrams that the node sends, and returns the previous recording.
     pub fn record_gossip(&self, node: usize) -> Vec<Vec<u8>> {
-        self.hosts[node].air.record()
+        self.hosts[node].datagrams.record()
     }
 
     /// Moves the host's wall clock, from its node's next start on.
@@ -249,15 +249,15 @@ impl World {
         self.sim.set_link_max_message_latency(name_of(a), name_of(b), longest);
     }
 
-    pub(super) fn set_weather(&self, weather: Weather) {
+    pub(super) fn set_datagram_faults(&self, faults: DatagramFaults) {
         for host in &self.hosts {
-            host.air.set(weather);
+            host.datagrams.set(faults);
         }
     }
 
     /// Breaks or repairs the node's gossip sockets.
     pub fn break_gossip(&self, node: usize, broken: bool) {
-        self.hosts[node].air.break_down(broken);
+        self.hosts[node].datagrams.break_down(broken);
     }
 
     /// Sets whether the node's disk is full.
@@ -283,9 +283,9 @@ impl World {
         if loses == Loses::Everything {
             // Random faults overlap, so the other copy may be stale. The scenarios lose disks one at a time.
             let store = self.hosts[node].store();
-            self.witness.forget_promises(|id| store.answers_for(id));
+            self.observer.forget_promises(|id| store.answers_for(id));
         }
-        self.witness.give_up(|_, at| at == node);
+        self.observer.give_up(|_, at| at == node);
         self.hosts[node].forget_node();
         self.sim.crash(name_of(node));
         self.hosts[node].crashed(loses);
@@ -293,7 +293,7 @@ impl World {
 
     /// Restarts the host's process.
     pub fn restart(&mut self, node: usize) {
-        self.witness.give_up(|_, at| at == node);
+        self.observer.give_up(|_, at| at == node);
         self.hosts[node].forget_node();
         self.sim.bounce(name_of(node));
     }

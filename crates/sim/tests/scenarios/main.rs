@@ -142,8 +142,8 @@ fn an_activation_cut_off_on_its_way_is_indeterminate_and_run_again_only_if_its_u
 
         mesh.isolate(N1, false);
         mesh.until("all see all again", GOSSIP, |mesh| mesh.agree_on_live(&NODES)).unwrap();
-        assert_eq!(mesh.witness().runs_of(&lost.activation_id), 0, "it was cut off before it left");
-        assert_eq!(mesh.witness().runs_of(&again.activation), 1);
+        assert_eq!(mesh.observer().runs_of(&lost.activation_id), 0, "it was cut off before it left");
+        assert_eq!(mesh.observer().runs_of(&again.activation), 1);
     });
 }
 
@@ -172,7 +172,7 @@ fn a_202_that_a_peer_has_refused_runs_in_the_next_life_of_its_node_whatever_was_
         answer(&mut mesh, busy);
         let record = stored(&mut mesh, N2, activation_id);
         assert_eq!(record.response.status, ActivationStatus::Success, "{record:?}");
-        assert_eq!(mesh.witness().runs_of(&record.activation_id), 1);
+        assert_eq!(mesh.observer().runs_of(&record.activation_id), 1);
     });
 }
 
@@ -196,7 +196,7 @@ fn a_202_that_runs_at_a_peer_keeps_its_result_though_their_link_is_down_when_its
         mesh.cut(N2, N1, false);
         let record = stored(&mut mesh, N2, activation_id);
         assert_eq!(record.response.status, ActivationStatus::Success, "{record:?}");
-        assert_eq!(mesh.witness().runs_of(&record.activation_id), 1);
+        assert_eq!(mesh.observer().runs_of(&record.activation_id), 1);
     });
 }
 

@@ -129,7 +129,7 @@ fn each_ends_once(mesh: &mut World, ids: &[String]) -> usize {
     }
     mesh.until("nothing is owed", GOSSIP, |mesh| mesh.running().into_iter().all(|node| owed(mesh, node) == 0)).unwrap();
     let has_succeeded = |id: &&String| {
-        let (records, runs) = (mesh.records_of(id), mesh.witness().runs_of(id));
+        let (records, runs) = (mesh.records_of(id), mesh.observer().runs_of(id));
         assert!(records.iter().all(|record| json!(record) == json!(records[0])), "{records:?}");
         let is_indeterminate = records[0].annotations.iter().any(|a| a.key == "indeterminate");
         assert!(runs <= 1 && (is_indeterminate || runs == 1 && records[0].response.success), "{runs}: {records:?}");

@@ -1,4 +1,4 @@
-//! State-space reductions that lose no behaviour. `Setting::whole` turns them off. A test checks that the small
+//! State-space reductions that lose no behaviour. `Setting::unreduced` turns them off. A test checks that the small
 //! configurations then reach the same goals and satisfy the same invariants.
 //!
 //! - **Finished requests are forgotten.** A host *asks no more* once it has no activation left to accept, none pending,
@@ -13,76 +13,77 @@
 
 use embermesh_core::Input;
 
-use super::network::{Flying, Message};
+use super::network::{Envelope, Message};
 use super::setting::Setting;
 use super::state::State;
 
 /// Whether a host may still send requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Asks {
-    Still,
-    NoMore,
+pub(super) enum Activity {
+    Requesting,
+    Finished,
     /// The host sends no more requests and no vetoes.
     Silent,
 }
 
 /// Which reductions are enabled.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Fewer {
+pub(super) struct Reductions {
     forgets: bool,
     /// The two peers differ only in their names.
-    alike: bool,
+    symmetric: bool,
 }
 
-impl Fewer {
+impl Reductions {
     pub(super) fn of(setting: &Setting) -> Self {
-        let alike = setting.nodes == 3
+        let symmetric = setting.nodes == 3
             && setting.invokes[0] == 0
             && setting.invokes[1] == setting.invokes[2]
             && setting.rates[1] == setting.rates[2];
-        Self { forgets: !setting.whole, alike: alike && !setting.whole }
+        Self { forgets: !setting.unreduced, symmetric: symmetric && !setting.unreduced }
     }
 }
 
 impl State {
     /// Whether accepting an activation at `host` now is symmetric to accepting it at the other peer.
     pub(super) fn is_mirrored(&self, host: usize) -> bool {
-        self.fewer.alike && host == 2 && self.invoked[1] == 0
+        self.reductions.symmetric && host == 2 && self.invoked[1] == 0
     }
 
     /// Drops state that will never be read again. Called after each move.
-    pub(super) fn forget_what_is_over(&mut self) {
-        if !self.fewer.forgets {
+    pub(super) fn prune(&mut self) {
+        if !self.reductions.forgets {
             return;
         }
         for host in 0..self.hosts.len() {
-            if self.asks[host] == Asks::Still && self.asks_no_more(host) {
-                self.asks[host] = Asks::NoMore;
+            if self.activity[host] == Activity::Requesting && self.asks_no_more(host) {
+                self.activity[host] = Activity::Finished;
                 self.forget_asker(host);
             }
-            if self.asks[host] == Asks::NoMore && self.is_silent(host) {
-                self.asks[host] = Asks::Silent;
+            if self.activity[host] == Activity::Finished && self.is_silent(host) {
+                self.activity[host] = Activity::Silent;
                 if let Some(node) = &mut self.hosts[host].node {
                     node.forget_heard();
                 }
             }
         }
-        if self.asks.contains(&Asks::Silent) {
-            let asks = self.asks;
-            let intent = |flying: &Flying| matches!(*flying.message, Message::OneWay(Input::IntentReceived { .. }));
-            self.flying.retain(|flying| asks[flying.to] != Asks::Silent || !intent(flying));
+        if self.activity.contains(&Activity::Silent) {
+            let activity = self.activity;
+            let intent =
+                |envelope: &Envelope| matches!(*envelope.message, Message::OneWay(Input::IntentReceived { .. }));
+            self.in_flight.retain(|envelope| activity[envelope.to] != Activity::Silent || !intent(envelope));
         }
     }
 
     fn asks_no_more(&self, host: usize) -> bool {
         let here = &self.hosts[host];
-        let calls = |flying: &Flying| match &*flying.message {
+        let calls = |envelope: &Envelope| match &*envelope.message {
             Message::Call { request, .. } | Message::Reply { request, .. } => request.holder == here.id,
             Message::OneWay(_) => false,
         };
         self.invokes[host] == 0
             && here.node.as_ref().is_some_and(|node| !node.has_own_requests())
-            && !self.flying.iter().any(calls)
+            && !self.in_flight.iter().any(calls)
             && self.hosts.iter().all(|owner| {
                 owner.driver.parked.iter().all(|request| request.holder != here.id)
                     && owner.driver.runs.values().all(|run| run.request.holder != here.id || run.ended.is_some())

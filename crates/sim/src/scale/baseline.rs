@@ -4,7 +4,7 @@
 use std::fmt;
 use std::ops::Range;
 
-use super::tally::quantile;
+use super::stats::quantile;
 use super::{Load, Setting, Sharing, run};
 
 /// What a load cost, summed over its seeds.
@@ -39,14 +39,14 @@ impl Cost {
 
 /// One load on all three.
 #[derive(Debug)]
-pub struct Compared {
+pub struct Comparison {
     pub nodes: usize,
     pub mesh: Cost,
     pub pool: Cost,
     pub alone: Cost,
 }
 
-impl Compared {
+impl Comparison {
     pub const HEAD: &str = "| load | nodes | started: mesh, pool, no sharing | started / pool | memory · time / pool \
         | p99 / pool | p50, p99 in the mesh (ms) | in the pool (ms) | failed: mesh, pool, no sharing |\n\
         | --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |";

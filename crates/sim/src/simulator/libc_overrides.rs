@@ -18,21 +18,21 @@ const MONOTONIC_S: i64 = 1_000_000;
 const WALL_S: i64 = 1_767_225_600;
 /// The metrics' clock calibrates itself for up to 200 ms in each process, and so for each seed. After this many clock
 /// reads, time jumps ahead to end the calibration.
-const LOOKS: u32 = 2_000;
+const CALIBRATION_READS: u32 = 2_000;
 
 thread_local! {
     static SIMULATES: Cell<bool> = const { Cell::new(false) };
     static RANDOM: RefCell<Option<Rng>> = const { RefCell::new(None) };
     static ELAPSED_NS: Cell<i64> = const { Cell::new(0) };
-    static LOOKS_LEFT: Cell<Option<u32>> = const { Cell::new(None) };
+    static READS_LEFT: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
 /// Runs a simulation on a fresh thread, whose randomness and time are the seed's.
 pub fn on_a_thread_of_the_seed<T: Send + 'static>(seed: u64, simulation: impl FnOnce() -> T + Send + 'static) -> T {
     // Calibrate the metrics' clock on this thread, because calibration needs running clocks.
-    LOOKS_LEFT.set(Some(LOOKS));
+    READS_LEFT.set(Some(CALIBRATION_READS));
     drop(PrometheusBuilder::new().build_recorder());
-    LOOKS_LEFT.set(None);
+    READS_LEFT.set(None);
     let thread = std::thread::Builder::new().name(format!("seed-{seed}")).spawn(move || {
         RANDOM.set(Some(Rng::new(seed, "")));
         SIMULATES.set(true);
@@ -89,11 +89,11 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
     if !SIMULATES.get() || began_s == i64::MIN {
         // SAFETY: the caller's own promise, passed on.
         let outcome = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as libc::c_int;
-        match LOOKS_LEFT.get() {
+        match READS_LEFT.get() {
             None => {}
             // SAFETY: the caller vouches for `time`.
             Some(0) => unsafe { (*time).tv_sec += 1 },
-            Some(left) => LOOKS_LEFT.set(Some(left - 1)),
+            Some(left) => READS_LEFT.set(Some(left - 1)),
         }
         return outcome;
     }

@@ -11,18 +11,18 @@ use embermesh_node::store::ActivationRecord;
 use serde_json::json;
 
 use super::adverts::Adverts;
-use super::engine::{Fate, Mood, Parameters};
+use super::engine::{EngineMode, Fate, Parameters};
 use super::host::{Loses, name_of};
-use super::net::Weather;
+use super::net::DatagramFaults;
 use super::plan::{ActionSetting, Cuts, Mode, NodeSetting, Op, Plan, Setting, Waiting};
 use super::world::{Missed, World};
-use super::{Outcome, host_calls};
+use super::{Outcome, libc_overrides};
 
 pub const NAMESPACE: &str = "guest";
 /// The time allowed for all nodes to join and receive all actions.
 const READY: Duration = Duration::from_secs(20);
 /// How often the nodes' state is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// Longer than any call may wait for its end.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The longest retry delay, that of an exchange of actions. Removals are retried sooner.
@@ -36,10 +36,10 @@ type Agenda = BTreeMap<(Duration, usize), Due>;
 #[derive(Debug)]
 enum Due {
     Event(Op),
-    Mends(Op),
+    Heal(Op),
 }
 
-struct Play {
+struct Runner {
     world: World,
     plan: Plan,
     agenda: Agenda,
@@ -48,25 +48,25 @@ struct Play {
     calls: u64,
     /// Nodes that are down until somebody starts them.
     down: Vec<bool>,
-    moods: Vec<u32>,
-    disks: Vec<u32>,
-    weather: u32,
+    engine_faults: Vec<u32>,
+    disk_faults: Vec<u32>,
+    gossip_faults: u32,
 }
 
-/// Plays a plan on a thread of its own.
-pub fn play(plan: &Plan, keeps_trace: bool) -> Outcome {
+/// Runs a plan on a thread of its own.
+pub fn run_plan(plan: &Plan, keeps_trace: bool) -> Outcome {
     let began = Instant::now();
     let (seed, plan) = (plan.seed, plan.clone());
     let mut outcome =
-        host_calls::on_a_thread_of_the_seed(seed, move || match World::start(seed, &plan.setting, keeps_trace) {
-            Ok(world) => Play::new(world, plan).run(),
+        libc_overrides::on_a_thread_of_the_seed(seed, move || match World::start(seed, &plan.setting, keeps_trace) {
+            Ok(world) => Runner::new(world, plan).run(),
             Err(error) => Outcome { violation: Some(format!("no simulation: {error}")), ..Outcome::default() },
         });
     outcome.real_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     outcome
 }
 
-impl Play {
+impl Runner {
     fn new(world: World, plan: Plan) -> Self {
         let nodes = world.nodes();
         Self {
@@ -76,50 +76,50 @@ impl Play {
             next: 0,
             calls: 0,
             down: vec![false; nodes],
-            moods: vec![0; nodes],
-            disks: vec![0; nodes],
-            weather: 0,
+            engine_faults: vec![0; nodes],
+            disk_faults: vec![0; nodes],
+            gossip_faults: 0,
         }
     }
 
     fn run(mut self) -> Outcome {
-        let violation = self.play().err();
-        let witness = self.world.witness().clone();
+        let violation = self.execute().err();
+        let observer = self.world.observer().clone();
         if let Some(violation) = &violation {
-            witness.say_violated(violation);
+            observer.trace_violation(violation);
         }
         Outcome {
             violation,
             simulated_ms: u64::try_from(self.world.elapsed().as_millis()).unwrap_or(u64::MAX),
             real_ms: 0,
             calls: self.calls,
-            records: witness.records(),
-            counts: witness.counts(),
-            trace_hash: witness.trace_hash(),
-            trace: witness.take_trace(),
+            records: observer.records(),
+            counts: observer.counts(),
+            trace_hash: observer.trace_hash(),
+            trace: observer.take_trace(),
         }
     }
 
-    fn play(&mut self) -> Result<(), Missed> {
-        self.tell_what_is_decided();
+    fn execute(&mut self) -> Result<(), Missed> {
+        self.trace_settings();
         let all: Vec<usize> = (0..self.world.nodes()).collect();
         self.world.until("all nodes run", READY, |world| world.running() == all)?;
         self.world.until("all see all", READY, |world| world.agree_on_live(&all))?;
         self.create_actions()?;
         let ready = self.world.elapsed();
-        self.world.witness().say("the mesh is ready");
+        self.world.observer().trace("the mesh is ready");
         for (number, event) in std::mem::take(&mut self.plan.events) {
             let at = ready + Duration::from_millis(event.at_ms);
             self.agenda.insert((at, number), Due::Event(event.what));
             self.next = self.next.max(number + 1);
         }
-        let mut look = ready;
+        let mut next_check = ready;
         while self.world.elapsed() < ready + self.plan.length {
             self.do_what_is_due();
             self.world.step()?;
-            if self.world.elapsed() >= look {
-                look += LOOK_EVERY;
-                self.look()?;
+            if self.world.elapsed() >= next_check {
+                next_check += CHECK_EVERY;
+                self.check()?;
             }
         }
         match self.plan.mode {
@@ -128,18 +128,18 @@ impl Play {
         }
     }
 
-    /// Reports the plan's settings, which no event shows, to the witness.
-    fn tell_what_is_decided(&self) {
-        let witness = self.world.witness();
-        self.plan.to_string().split("; ").for_each(|line| witness.say(line));
+    /// Reports the plan's settings, which no event shows, to the observer.
+    fn trace_settings(&self) {
+        let observer = self.world.observer();
+        self.plan.to_string().split("; ").for_each(|line| observer.trace(line));
         for NodeSetting { drift_ppm, wall_off_s, .. } in &self.plan.setting.nodes {
             for (name, off) in [("clock", drift_ppm), ("wall clock", wall_off_s)] {
                 let how = ["behind", "right", "ahead"][(off.signum() + 1) as usize];
-                witness.note(&format!("{name}: {how}"));
+                observer.note(&format!("{name}: {how}"));
             }
         }
         if self.plan.setting.frozen.is_some() {
-            witness.note("one direction stays cut");
+            observer.note("one direction stays cut");
         }
     }
 
@@ -168,7 +168,7 @@ impl Play {
             let ((_, number), due) = entry.remove_entry();
             match due {
                 Due::Event(op) => self.event(number, op),
-                Due::Mends(op) => self.mend(&op),
+                Due::Heal(op) => self.heal(&op),
             }
         }
     }
@@ -184,11 +184,11 @@ impl Play {
             };
             return self.call(node, action, wait, parameters);
         }
-        self.world.witness().say(&format!("FAULT {number}: {op:?}"));
-        self.world.witness().note(&format!("fault: {}", self.name_of(&op)));
+        self.world.observer().trace(&format!("FAULT {number}: {op:?}"));
+        self.world.observer().note(&format!("fault: {}", self.name_of(&op)));
         if let Some(ms) = self.begin(&op) {
             let at = self.world.elapsed() + Duration::from_millis(ms);
-            self.agenda.insert((at, self.next), Due::Mends(op));
+            self.agenda.insert((at, self.next), Due::Heal(op));
             self.next += 1;
         }
     }
@@ -213,10 +213,10 @@ impl Play {
             Op::Stop { leaves: false, .. } => "stop",
             Op::Pause { ms, .. } if u128::from(*ms) > ttl_ms => "pause longer than a lease",
             Op::Pause { .. } => "pause shorter than a lease",
-            Op::Engine { mood: Mood::Stalled, .. } => "engine stalled",
-            Op::Engine { mood: Mood::Slow, .. } => "engine slow",
-            Op::Engine { mood: Mood::Failing, .. } => "engine failing",
-            Op::Engine { .. } => "engine vague",
+            Op::Engine { mode: EngineMode::Stalled, .. } => "engine stalled",
+            Op::Engine { mode: EngineMode::Slow, .. } => "engine slow",
+            Op::Engine { mode: EngineMode::Failing, .. } => "engine failing",
+            Op::Engine { .. } => "engine indeterminate",
             Op::KillContainer { .. } => "container killed",
             Op::DiskFull { .. } => "disk full",
             Op::Drain { force: true, .. } => "drain by force",
@@ -241,9 +241,9 @@ impl Play {
                 self.world.set_latency(a, b, Duration::from_millis(latency_ms));
                 Some(ms)
             }
-            Op::Gossip { weather, ms } => {
-                self.weather += 1;
-                self.world.set_weather(weather);
+            Op::Gossip { faults, ms } => {
+                self.gossip_faults += 1;
+                self.world.set_datagram_faults(faults);
                 Some(ms)
             }
             Op::Crash { node, loses, down_ms } => {
@@ -276,9 +276,9 @@ impl Play {
                 self.world.pause(node, true);
                 Some(ms)
             }
-            Op::Engine { node, mood, ms } => {
-                self.moods[node] += 1;
-                self.world.engine(node).set_mood(mood);
+            Op::Engine { node, mode, ms } => {
+                self.engine_faults[node] += 1;
+                self.world.engine(node).set_mode(mode);
                 Some(ms)
             }
             Op::KillContainer { node, nth } => {
@@ -286,7 +286,7 @@ impl Play {
                 None
             }
             Op::DiskFull { node, ms } => {
-                self.disks[node] += 1;
+                self.disk_faults[node] += 1;
                 self.world.fill_disk(node, true);
                 Some(ms)
             }
@@ -306,8 +306,8 @@ impl Play {
         }
     }
 
-    fn mend(&mut self, op: &Op) {
-        self.world.witness().say(&format!("over: {op:?}"));
+    fn heal(&mut self, op: &Op) {
+        self.world.observer().trace(&format!("over: {op:?}"));
         match *op {
             Op::Call { .. } | Op::KillContainer { .. } | Op::Update { .. } => {}
             Op::Cut { from, to, .. } => self.world.cut(from, to, false),
@@ -317,9 +317,9 @@ impl Play {
                 self.world.set_latency(a, b, usual);
             }
             Op::Gossip { .. } => {
-                self.weather -= 1;
-                if self.weather == 0 {
-                    self.world.set_weather(Weather::default());
+                self.gossip_faults -= 1;
+                if self.gossip_faults == 0 {
+                    self.world.set_datagram_faults(DatagramFaults::default());
                 }
             }
             Op::Crash { node, .. } | Op::Stop { node, .. } => self.start_again(node),
@@ -333,14 +333,14 @@ impl Play {
             }
             Op::Pause { node, .. } => self.world.pause(node, false),
             Op::Engine { node, .. } => {
-                self.moods[node] -= 1;
-                if self.moods[node] == 0 {
-                    self.world.engine(node).set_mood(Mood::Well);
+                self.engine_faults[node] -= 1;
+                if self.engine_faults[node] == 0 {
+                    self.world.engine(node).set_mode(EngineMode::Healthy);
                 }
             }
             Op::DiskFull { node, .. } => {
-                self.disks[node] -= 1;
-                if self.disks[node] == 0 {
+                self.disk_faults[node] -= 1;
+                if self.disk_faults[node] == 0 {
                     self.world.fill_disk(node, false);
                 }
             }
@@ -351,7 +351,7 @@ impl Play {
         self.down[node] = false;
         // Kill the node in case it did not shut down in time.
         self.world.crash(node, Loses::Nothing);
-        if self.disks[node] > 0 {
+        if self.disk_faults[node] > 0 {
             self.world.fill_disk(node, true);
         }
         self.world.restart(node);
@@ -363,15 +363,15 @@ impl Play {
 
     fn call(&mut self, node: usize, action: usize, wait: Waiting, parameters: Parameters) {
         if self.is_away(node) {
-            self.world.witness().note("call to a node that is away");
+            self.world.observer().note("call to a node that is away");
             return;
         }
         let number = parameters.call;
         let ActionSetting { name, idempotent, .. } = self.plan.setting.actions[action].clone();
         self.calls += 1;
-        let witness = self.world.witness().clone();
-        witness.calls(number, node, idempotent);
-        witness.say(&format!(
+        let observer = self.world.observer().clone();
+        observer.calls(number, node, idempotent);
+        observer.trace(&format!(
             "call {number} of {name} at {}: {} ms, {:?}, {wait:?}",
             name_of(node),
             parameters.work_ms,
@@ -395,14 +395,14 @@ impl Play {
                 Waiting::HangsUp(ms) => match tokio::time::timeout(Duration::from_millis(ms), invoked).await {
                     Ok(result) => result,
                     Err(_) => {
-                        witness.say(&format!("call {number}: its caller hangs up"));
-                        witness.give_up(|call, _| call == number);
+                        observer.trace(&format!("call {number}: its caller hangs up"));
+                        observer.give_up(|call, _| call == number);
                         return;
                     }
                 },
                 _ => invoked.await,
             };
-            witness.ended(number, node, waits != Wait::No, &result);
+            observer.ended(number, node, waits != Wait::No, &result);
         });
     }
 
@@ -414,58 +414,58 @@ impl Play {
         });
     }
 
-    fn look(&mut self) -> Result<(), Missed> {
-        self.world.witness().look(&self.world.cores());
+    fn check(&mut self) -> Result<(), Missed> {
+        self.world.observer().check(&self.world.cores());
         self.check_promises();
-        self.world.witness().wrongs().map_or(Ok(()), Err)
+        self.world.observer().violation().map_or(Ok(()), Err)
     }
 
     /// Checks that every accepted asynchronous activation is on some node's disk, either as pending or as a record, and
     /// that its records agree. This must hold at any moment.
     fn check_promises(&self) {
-        let witness = self.world.witness();
-        for (id, call, at) in witness.promised() {
+        let observer = self.world.observer();
+        for (id, call, at) in observer.promised() {
             let records = self.world.records_of(&id.to_string());
             let outcome = |record: &ActivationRecord| (record.end_ms, record.response.status);
             // An abandoned activation may have another record behind a cut.
             let may_differ = self.world.elapsed() >= self.plan.setting.journal.abandon_after;
             if !may_differ && records.iter().any(|record| outcome(record) != outcome(&records[0])) {
-                witness.wrong(format!("A5_accepted_has_one_outcome: call {call} ({id}) has records that differ"));
+                observer.fail(format!("A5_accepted_has_one_outcome: call {call} ({id}) has records that differ"));
             }
             if !(0..self.world.nodes()).any(|node| self.world.host(node).store().answers_for(id)) {
                 let lost = format!(
                     "A5_accepted_has_one_outcome: call {call} ({id}) was promised by {} and is neither owed nor ended",
                     name_of(at)
                 );
-                witness.wrong(lost);
+                observer.fail(lost);
             }
         }
     }
 
     /// Heals all faults except the permanent one and calls each node once more. All work must then finish.
     fn settle(&mut self) -> Result<(), Missed> {
-        self.world.witness().say("all heals");
+        self.world.observer().trace("all heals");
         for (_, due) in std::mem::take(&mut self.agenda) {
-            if let Due::Mends(op) = due {
-                self.mend(&op);
+            if let Due::Heal(op) = due {
+                self.heal(&op);
             }
         }
         if let Some((from, to)) = self.plan.setting.frozen {
             self.world.cut(from, to, true);
-            self.world.witness().say(&format!("what {} sends to {} stays lost", name_of(from), name_of(to)));
+            self.world.observer().trace(&format!("what {} sends to {} stays lost", name_of(from), name_of(to)));
         }
         let (began, patience) = (self.world.elapsed(), settles_within(&self.plan.setting));
-        let mut look = began;
+        let mut next_check = began;
         let mut uncalled: Vec<usize> = (0..self.world.nodes()).collect();
         let mut adverts = Adverts::default();
         loop {
             self.world.step()?;
-            if self.world.elapsed() < look {
+            if self.world.elapsed() < next_check {
                 continue;
             }
-            look += SETTLED_EVERY;
+            next_check += SETTLED_EVERY;
             uncalled.retain(|node| !self.call_again(*node));
-            self.look()?;
+            self.check()?;
             if uncalled.is_empty() {
                 adverts.look(&self.world.cores());
             }
@@ -473,7 +473,7 @@ impl Play {
             let Err(unsettled) = self.settled() else {
                 let within = [5, 10, 20, 40].into_iter().find(|s| took.as_secs() < *s);
                 let within = within.unwrap_or(patience.as_secs());
-                self.world.witness().note(&format!("settled within {within:>2} s"));
+                self.world.observer().note(&format!("settled within {within:>2} s"));
                 return adverts.arrived();
             };
             if took > patience {
@@ -512,13 +512,13 @@ impl Play {
         if all.windows(2).any(|pair| names(pair[0]) != names(pair[1])) {
             return Err("G3_views_converge: not all know the same actions".to_owned());
         }
-        if let Some(call) = self.world.witness().unanswered() {
+        if let Some(call) = self.world.observer().unanswered() {
             return Err(format!("A4_every_request_answered: call {call} has no answer"));
         }
         if let Some(owes) = all.iter().find(|node| self.world.host(**node).store().owes()) {
             return Err(format!("A5_accepted_has_one_outcome: {} still owes", name_of(*owes)));
         }
-        self.world.witness().at_rest(&self.world.cores()).map_err(|v| format!("{}: {}", v.invariant, v.what))?;
+        self.world.observer().at_rest(&self.world.cores()).map_err(|v| format!("{}: {}", v.invariant, v.what))?;
         for node in all {
             if let Some(container) = self.world.engine(node).containers().first() {
                 return Err(format!("O1_no_orphan: {} still has {container}", name_of(node)));

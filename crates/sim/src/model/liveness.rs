@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use embermesh_core::history::Violation;
 
-use super::{Mesh, Move, Seen, State};
+use super::{Goal, Mesh, Move, State};
 
 /// How the search ended.
 #[derive(Debug, Clone)]
@@ -18,14 +18,14 @@ pub enum Paths {
     End {
         states: usize,
         /// Coverage goals that were missed. If there are any, the search proves nothing.
-        missing: Vec<Seen>,
+        missing: Vec<Goal>,
     },
     /// This path contains a cycle.
-    GoesRound(Vec<Move>),
+    Cycle(Vec<Move>),
     /// This path leads to a violation.
-    Wrong(Violation, Vec<Move>),
+    Violation(Violation, Vec<Move>),
     /// The search timed out.
-    Unfinished(usize),
+    TimedOut(usize),
 }
 
 /// A state on the path, and its untried moves.
@@ -41,7 +41,7 @@ impl Mesh {
         let until = Instant::now() + limit;
         let first = Step::new(State::first(&self.setting), None);
         if let Some(violation) = first.state.verdict() {
-            return Paths::Wrong(violation, Vec::new());
+            return Paths::Violation(violation, Vec::new());
         }
         // The value is true while the state is on the current path.
         let mut on_path = HashMap::from([(first.fingerprint, true)]);
@@ -55,22 +55,22 @@ impl Mesh {
             };
             let mut state = step.state.clone();
             state.make(next.clone());
-            reached |= state.take_seen();
+            reached |= state.take_goals();
             let visited = on_path.get(&state.fingerprint()).copied();
             if visited == Some(false) {
                 continue;
             }
             let step = Step::new(state, Some(next));
             if visited == Some(true) {
-                return Paths::GoesRound(moves_of(path, step));
+                return Paths::Cycle(moves_of(path, step));
             }
             if let Some(violation) = step.state.verdict() {
-                return Paths::Wrong(violation, moves_of(path, step));
+                return Paths::Violation(violation, moves_of(path, step));
             }
             on_path.insert(step.fingerprint, true);
             path.push(step);
             if on_path.len().is_multiple_of(1_024) && Instant::now() > until {
-                return Paths::Unfinished(on_path.len());
+                return Paths::TimedOut(on_path.len());
             }
         }
         Paths::End { states: on_path.len(), missing: self.setting.missing(reached) }

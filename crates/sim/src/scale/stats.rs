@@ -5,7 +5,7 @@ use std::fmt::{self, Write as _};
 
 /// Gossip statistics during the measurement.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Spread {
+pub struct GossipStats {
     pub nodes: usize,
     pub us: u64,
     pub bytes: u64,
@@ -16,7 +16,7 @@ pub struct Spread {
     pub took_us: Vec<u64>,
 }
 
-impl Spread {
+impl GossipStats {
     pub fn took_ms(&self, per_mille: usize) -> f64 {
         quantile(&self.took_us, per_mille) as f64 / 1_000.0
     }
@@ -52,7 +52,7 @@ pub struct Report {
     pub seconds: u64,
     /// Containers at the end of the simulation.
     pub containers: usize,
-    pub spread: Spread,
+    pub spread: GossipStats,
     /// Values published, over all nodes.
     pub published: u64,
     /// Steps of all nodes.
@@ -63,7 +63,7 @@ pub struct Report {
     pub refused: u64,
     pub indeterminate: u64,
     /// Activations that arrived at a node with no idle container of their action.
-    pub none_here: u64,
+    pub local_misses: u64,
     /// Answered activations, by how they got their slot.
     pub served: BTreeMap<&'static str, u64>,
     /// Containers started, and evicted to make room.
@@ -72,8 +72,8 @@ pub struct Report {
     /// Container memory, integrated over time.
     pub memory_mb_us: u128,
     /// Reserves for a slot that is free at once, and those of them that were denied.
-    pub asked: u64,
-    pub stale: u64,
+    pub probes: u64,
+    pub probes_denied: u64,
     /// Messages between nodes, including responses and excluding gossip.
     pub messages: u64,
     /// From arrival to the start of the run.
@@ -87,12 +87,12 @@ impl Report {
     }
 
     /// The share of cold starts if each node could use only its own containers.
-    pub fn alone_share(&self) -> f64 {
-        self.none_here as f64 / self.arrived.max(1) as f64
+    pub fn local_miss_share(&self) -> f64 {
+        self.local_misses as f64 / self.arrived.max(1) as f64
     }
 
-    pub fn stale_share(&self) -> f64 {
-        self.stale as f64 / self.asked.max(1) as f64
+    pub fn denied_share(&self) -> f64 {
+        self.probes_denied as f64 / self.probes.max(1) as f64
     }
 
     pub fn messages_each(&self) -> f64 {
@@ -130,10 +130,10 @@ impl Report {
             "| {:.0} | {:.0} | {:.2} % of {} | {:.2} % | {:.1} % | {:.2} | {:.1} / {:.0} | {} / {} |",
             self.published as f64 / seconds,
             self.steps as f64 / self.nodes as f64 / seconds,
-            100.0 * self.stale_share(),
-            self.asked,
+            100.0 * self.denied_share(),
+            self.probes,
             100.0 * self.cold_share(),
-            100.0 * self.alone_share(),
+            100.0 * self.local_miss_share(),
             self.messages_each(),
             self.waited_ms(500),
             self.waited_ms(990),

@@ -11,15 +11,15 @@ use embermesh_core::Time;
 const LONG_AGO: i128 = 16_000;
 
 #[derive(Debug, Clone)]
-pub(super) struct Part<T> {
+pub(super) struct CopyOnWrite<T> {
     shared: Arc<T>,
     /// The cached hash, and the time that it is relative to.
-    print: Option<(u64, Time)>,
+    fingerprint: Option<(u64, Time)>,
 }
 
-impl<T: Hash> Part<T> {
+impl<T: Hash> CopyOnWrite<T> {
     pub(super) fn new(part: T) -> Self {
-        Self { shared: Arc::new(part), print: None }
+        Self { shared: Arc::new(part), fingerprint: None }
     }
 
     pub(super) fn share(&self) -> Arc<T> {
@@ -28,20 +28,20 @@ impl<T: Hash> Part<T> {
 
     /// Hashes the part relative to `now`, unless that hash is cached.
     pub(super) fn settle(&mut self, now: Time) {
-        if self.print.is_none_or(|(_, then)| then != now) {
+        if self.fingerprint.is_none_or(|(_, then)| then != now) {
             let mut hasher = Relative { sum: 0, now };
             self.shared.hash(&mut hasher);
-            self.print = Some((hasher.sum, now));
+            self.fingerprint = Some((hasher.sum, now));
         }
     }
 
     /// The cached hash, or 0 if there is none.
-    pub(super) fn print(&self) -> u64 {
-        self.print.map_or(0, |(sum, _)| sum)
+    pub(super) fn fingerprint(&self) -> u64 {
+        self.fingerprint.map_or(0, |(sum, _)| sum)
     }
 }
 
-impl<T> Deref for Part<T> {
+impl<T> Deref for CopyOnWrite<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -50,9 +50,9 @@ impl<T> Deref for Part<T> {
 }
 
 /// Copies on write.
-impl<T: Clone> DerefMut for Part<T> {
+impl<T: Clone> DerefMut for CopyOnWrite<T> {
     fn deref_mut(&mut self) -> &mut T {
-        self.print = None;
+        self.fingerprint = None;
         Arc::make_mut(&mut self.shared)
     }
 }

@@ -24,13 +24,13 @@ const MOST_RUNS: usize = 3;
 const MOST_LINES: usize = 400_000;
 
 #[derive(Debug)]
-pub struct Witness(Mutex<Seen>);
+pub struct Observer(Mutex<State>);
 
 #[derive(Debug)]
-struct Seen {
+struct State {
     now: Duration,
     judge: Judge,
-    wrong: Option<String>,
+    violation: Option<String>,
     records: u64,
     trace: Trace,
     /// How often each thing happened.
@@ -62,12 +62,12 @@ struct Trace {
     kept: Option<Vec<String>>,
 }
 
-impl Witness {
+impl Observer {
     pub(super) fn new(keeps_trace: bool) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(Seen {
+        Arc::new(Self(Mutex::new(State {
             now: Duration::ZERO,
             judge: Judge::with_story().allowing(LATE_US),
-            wrong: None,
+            violation: None,
             records: 0,
             trace: Trace { hash: blake3::Hasher::new(), kept: keeps_trace.then(Vec::new) },
             counts: BTreeMap::new(),
@@ -79,97 +79,97 @@ impl Witness {
     }
 
     pub(super) fn set_now(&self, now: Duration) {
-        self.seen().now = now;
+        self.state().now = now;
     }
 
     /// Traces an event from outside the nodes: a fault, a call, or a container event.
-    pub(super) fn say(&self, text: &str) {
-        self.seen().line(text);
+    pub(super) fn trace(&self, text: &str) {
+        self.state().line(text);
     }
 
     pub(super) fn note(&self, what: &str) {
-        self.seen().count(what);
+        self.state().count(what);
     }
 
-    pub(super) fn wrong(&self, what: String) {
-        self.seen().wrong(what);
+    pub(super) fn fail(&self, what: String) {
+        self.state().fail(what);
     }
 
     /// Writes the run's violation to the trace.
-    pub(super) fn say_violated(&self, what: &str) {
-        self.seen().violated(what);
+    pub(super) fn trace_violation(&self, what: &str) {
+        self.state().violated(what);
     }
 
     /// The first violation, if any.
-    pub fn wrongs(&self) -> Option<String> {
-        self.seen().wrong.clone()
+    pub fn violation(&self) -> Option<String> {
+        self.state().violation.clone()
     }
 
     pub(super) fn calls(&self, call: u64, at: usize, idempotent: bool) {
-        self.seen().calls.insert(call, Called { at, idempotent, ..Called::default() });
+        self.state().calls.insert(call, Called { at, idempotent, ..Called::default() });
     }
 
     pub(super) fn is_first_refusal(&self, call: u64) -> bool {
-        self.seen().refused_once.insert(call)
+        self.state().refused_once.insert(call)
     }
 
     /// How often containers began to run that activation.
     pub fn runs_of(&self, activation: &str) -> usize {
-        self.seen().runs.get(activation).copied().unwrap_or(0)
+        self.state().runs.get(activation).copied().unwrap_or(0)
     }
 
     /// A container begins to run an activation.
-    pub(super) fn ran(&self, activation: &str, call: u64, container: &str, wrong: Option<String>) {
-        let mut seen = self.seen();
-        seen.line(&format!("{container} runs {activation} (call {call})"));
-        if let Some(wrong) = wrong {
-            seen.wrong(wrong);
+    pub(super) fn ran(&self, activation: &str, call: u64, container: &str, violation: Option<String>) {
+        let mut state = self.state();
+        state.line(&format!("{container} runs {activation} (call {call})"));
+        if let Some(violation) = violation {
+            state.fail(violation);
         }
-        let runs = seen.runs.entry(activation.to_owned()).or_default();
+        let runs = state.runs.entry(activation.to_owned()).or_default();
         *runs += 1;
-        let Some(called) = seen.calls.get_mut(&call) else { return };
+        let Some(called) = state.calls.get_mut(&call) else { return };
         called.runs += 1;
         let most = if called.idempotent { MOST_RUNS } else { 1 };
-        let wrong = match called {
+        let violation = match called {
             c if c.runs > most => Some(format!("A1_started_at_most_once: call {call} runs for the {}th time", c.runs)),
             c if c.refused => Some(format!(
                 "A2_indeterminate_iff_unknown: call {call} runs after its caller was told that it did not"
             )),
             _ => None,
         };
-        if let Some(wrong) = wrong {
-            seen.wrong(wrong);
+        if let Some(violation) = violation {
+            state.fail(violation);
         }
     }
 
     /// Records and checks the result that a caller receives.
     pub(super) fn ended(&self, call: u64, at: usize, waited: bool, result: &Result<Invoked, InvokeError>) {
-        let mut seen = self.seen();
-        let told = match result {
+        let mut state = self.state();
+        let line = match result {
             Ok(Invoked::Ended(record)) => {
-                let wrong = seen.judge_answer(call, record);
-                if let Some(wrong) = wrong {
-                    seen.wrong(wrong);
+                let violation = state.judge_answer(call, record);
+                if let Some(violation) = violation {
+                    state.fail(violation);
                 }
                 let how = record.annotations.iter().find(|a| a.key == "served");
                 let served = how.and_then(|a| a.value.as_str()).unwrap_or("without a run").to_owned();
                 let indeterminate = record.annotations.iter().any(|a| a.key == "indeterminate");
-                seen.count(&format!("answered: {served}"));
+                state.count(&format!("answered: {served}"));
                 if indeterminate {
-                    seen.count("answered: indeterminate");
+                    state.count("answered: indeterminate");
                 }
                 let odd = if indeterminate { ", indeterminate" } else { "" };
                 format!("call {call} ends: {:?}, {served}{odd}", record.response.status)
             }
             Ok(Invoked::Accepted { activation_id }) => {
-                seen.count(if waited { "promised while its caller waited" } else { "promised" });
+                state.count(if waited { "promised while its caller waited" } else { "promised" });
                 if let Ok(id) = u128::from_str_radix(activation_id, 16) {
-                    seen.promised.insert(ActivationId(id), (call, at));
+                    state.promised.insert(ActivationId(id), (call, at));
                 }
                 format!("call {call} is promised: {activation_id}")
             }
             Err(error) => {
-                seen.count(&format!("refused: {}", name_of(error)));
+                state.count(&format!("refused: {}", name_of(error)));
                 // An asynchronous activation may be on disk even though accepting it failed.
                 let certain = match error {
                     InvokeError::NotKept { .. } | InvokeError::Unconfirmed { .. } | InvokeError::NotPromised { .. } => {
@@ -178,95 +178,95 @@ impl Witness {
                     InvokeError::Draining => waited,
                     _ => true,
                 };
-                let called = seen.calls.entry(call).or_default();
+                let called = state.calls.entry(call).or_default();
                 called.refused = certain;
                 if certain && called.runs > 0 {
                     let runs = called.runs;
-                    seen.wrong(format!(
+                    state.fail(format!(
                         "A2_indeterminate_iff_unknown: call {call} ran {runs} times and is refused: {error}"
                     ));
                 }
                 format!("call {call} is refused: {error}")
             }
         };
-        seen.calls.entry(call).or_default().ended = true;
-        seen.line(&told);
+        state.calls.entry(call).or_default().ended = true;
+        state.line(&line);
     }
 
     /// Accepted asynchronous activations, each with its call and the node that accepted it.
     pub(super) fn promised(&self) -> Vec<(ActivationId, u64, usize)> {
-        self.seen().promised.iter().map(|(id, (call, at))| (*id, *call, *at)).collect()
+        self.state().promised.iter().map(|(id, (call, at))| (*id, *call, *at)).collect()
     }
 
     /// A call that was made and has no answer, unless its node went down or its caller left.
     pub(super) fn unanswered(&self) -> Option<u64> {
-        self.seen().calls.iter().find(|(_, called)| !called.ended && !called.given_up).map(|(call, _)| *call)
+        self.state().calls.iter().find(|(_, called)| !called.ended && !called.given_up).map(|(call, _)| *call)
     }
 
     /// Stops expecting a response to the matching calls, because their node went down or their caller left.
     pub(super) fn give_up(&self, fits: impl Fn(u64, usize) -> bool) {
-        for (call, called) in &mut self.seen().calls {
+        for (call, called) in &mut self.state().calls {
             called.given_up |= !called.ended && fits(*call, called.at);
         }
     }
 
     /// Stops tracking the asynchronous activations that were lost with a disk.
     pub(super) fn forget_promises(&self, is_gone: impl Fn(ActivationId) -> bool) {
-        self.seen().promised.retain(|id, _| !is_gone(*id));
+        self.state().promised.retain(|id, _| !is_gone(*id));
     }
 
     /// Checks the invariants on the nodes' state, each at its local time.
-    pub(super) fn look(&self, cores: &[(Core, Time)]) {
+    pub(super) fn check(&self, cores: &[(Core, Time)]) {
         let glance = Glance { nodes: cores.iter().map(|(core, now)| (core, *now)).collect(), step: None };
-        let mut seen = self.seen();
-        let looked = seen.judge.look(&glance);
-        seen.judged(looked);
+        let mut state = self.state();
+        let looked = state.judge.look(&glance);
+        state.judged(looked);
     }
 
     /// Checks that no work is left unfinished.
     pub(super) fn at_rest(&self, cores: &[(Core, Time)]) -> Result<(), Violation> {
         let glance = Glance { nodes: cores.iter().map(|(core, now)| (core, *now)).collect(), step: None };
-        self.seen().judge.at_rest(&glance)
+        self.state().judge.at_rest(&glance)
     }
 
     pub(super) fn records(&self) -> u64 {
-        self.seen().records
+        self.state().records
     }
 
     pub(super) fn counts(&self) -> BTreeMap<String, u64> {
-        self.seen().counts.clone()
+        self.state().counts.clone()
     }
 
     /// A hash of all lines.
     pub(super) fn trace_hash(&self) -> String {
-        self.seen().trace.hash.finalize().to_hex().to_string()
+        self.state().trace.hash.finalize().to_hex().to_string()
     }
 
     pub(super) fn take_trace(&self) -> Option<Vec<String>> {
-        self.seen().trace.kept.take()
+        self.state().trace.kept.take()
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl HistorySink for Witness {
+impl HistorySink for Observer {
     fn write(&self, record: &Record) {
-        let mut seen = self.seen();
-        seen.records += 1;
+        let mut state = self.state();
+        state.records += 1;
         let mut line = String::with_capacity(160);
         write!(line, "{} {:?} step {}: {:?}", record.node, record.at, record.step, record.what).ok();
-        seen.line(&line);
-        if let Some(name) = told(&record.what) {
-            seen.count(name);
+        state.line(&line);
+        if let Some(name) = counter_of(&record.what) {
+            state.count(name);
         }
-        let observed = seen.judge.observe(record);
-        seen.judged(observed);
+        let observed = state.judge.observe(record);
+        state.judged(observed);
     }
 }
 
-impl Seen {
+impl State {
     fn line(&mut self, text: &str) {
         self.add_line(text, MOST_LINES);
     }
@@ -291,16 +291,16 @@ impl Seen {
     }
 
     /// Records only the first violation, since later ones may follow from it.
-    fn wrong(&mut self, what: String) {
-        if self.wrong.is_none() {
+    fn fail(&mut self, what: String) {
+        if self.violation.is_none() {
             self.violated(&what);
-            self.wrong = Some(what);
+            self.violation = Some(what);
         }
     }
 
     fn judged(&mut self, judged: Result<(), Violation>) {
         if let Err(violation) = judged {
-            self.wrong(format!("{}: {}", violation.invariant, violation.what));
+            self.fail(format!("{}: {}", violation.invariant, violation.what));
         }
     }
 
@@ -322,7 +322,7 @@ impl Seen {
 }
 
 /// The coverage counter for a history record. A campaign must reach every counter.
-fn told(what: &What) -> Option<&'static str> {
+fn counter_of(what: &What) -> Option<&'static str> {
     Some(match what {
         What::Granted { .. } => "lease granted",
         What::GrantRepeated { .. } => "grant repeated",
@@ -367,13 +367,13 @@ mod tests {
 
     #[test]
     fn what_is_violated_is_in_a_trace_that_is_longer_than_what_is_kept() {
-        let witness = Witness::new(true);
+        let observer = Observer::new(true);
         for _ in 0..=MOST_LINES {
-            witness.say("a line");
+            observer.trace("a line");
         }
-        witness.wrong("a promise: broken".to_owned());
-        witness.say_violated("a promise: broken");
-        let trace = witness.take_trace().unwrap();
+        observer.fail("a promise: broken".to_owned());
+        observer.trace_violation("a promise: broken");
+        let trace = observer.take_trace().unwrap();
         assert_eq!(trace.len(), MOST_LINES + 2);
         assert!(trace[MOST_LINES..].iter().all(|line| line.ends_with("  VIOLATION a promise: broken")));
     }
