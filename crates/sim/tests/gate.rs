@@ -72,31 +72,33 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
 fn each_planted_bug_is_caught_by_name() {
     // Planted bugs also make nodes panic. Such cases are ignored.
     std::panic::set_hook(Box::new(|_| {}));
-    let mut blind = Vec::new();
+    let mut missed = Vec::new();
     println!("| planted bug | model | mesh | rules |\n| --- | --- | --- | --- |");
     for mutation in Mutation::CORE {
         set(Some(mutation));
-        let counts = |promise: &str| broken_by(mutation).contains(&promise);
+        let counts = |invariant: &str| broken_by(mutation).contains(&invariant);
         let by_model = if BEYOND_THE_MODEL.contains(&mutation) { None } else { by_model(&counts) };
         let caught = [by_model, by_mesh(mutation, &counts), by_rules(&counts)];
         set(None);
         let cells = caught.each_ref().map(|c| c.as_ref().map_or("-".to_owned(), |c| format!("{} ({})", c.by, c.after)));
         println!("| {mutation:?} | {} |", cells.join(" | "));
         if caught.iter().all(Option::is_none) {
-            blind.push(mutation);
+            missed.push(mutation);
         }
     }
     for mutation in Mutation::REPLICATION {
         set(Some(mutation));
         let report = Bounds { pairs: 2, restarts: 0, losses: 0, has_witness: true }.check();
         set(None);
-        match report.violation.filter(|(promise, _)| broken_by(mutation).contains(promise)) {
-            Some((promise, _)) => println!("| {mutation:?} | {promise} ({} states, takeover) | - | - |", report.states),
-            None => blind.push(mutation),
+        match report.violation.filter(|(invariant, _)| broken_by(mutation).contains(invariant)) {
+            Some((invariant, _)) => {
+                println!("| {mutation:?} | {invariant} ({} states, takeover) | - | - |", report.states)
+            }
+            None => missed.push(mutation),
         }
     }
     let _ = std::panic::take_hook();
-    assert!(blind.is_empty(), "nothing sees {blind:?}");
+    assert!(missed.is_empty(), "no checker catches {missed:?}");
 }
 
 /// Selects the invariants whose violation counts as catching the bug.
@@ -116,20 +118,22 @@ fn by_model(counts: Counts<'_>) -> Option<Caught> {
     None
 }
 
-/// Ignores cases that also fail without the bug.
+/// Skips cases that also fail without the bug.
 fn by_mesh(mutation: Mutation, counts: Counts<'_>) -> Option<Caught> {
     let mut runner = TestRunner::deterministic();
     for case in 1..=CASES {
         let plan = plan::plans().new_tree(&mut runner).unwrap().current();
-        let wrong = || match catch_unwind(AssertUnwindSafe(|| mesh::run(&plan))) {
+        let violation = || match catch_unwind(AssertUnwindSafe(|| mesh::run(&plan))) {
             Ok(outcome) => outcome.violation.map(|v| v.invariant.to_owned()),
             Err(_) => Some("the core's own assertions".to_owned()),
         };
-        if let Some(by) = wrong().filter(|by| counts(by)) {
+        if let Some(by) = violation().filter(|by| counts(by)) {
             set(None);
-            let as_it_ships = wrong();
+            let without_bug = violation();
             set(Some(mutation));
-            return as_it_ships.is_none().then(|| Caught { by, after: format!("case {case}") });
+            if without_bug.is_none() {
+                return Some(Caught { by, after: format!("case {case}") });
+            }
         }
     }
     None
