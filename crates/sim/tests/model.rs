@@ -10,13 +10,6 @@ use embermesh_sim::model::{Goal, Mesh, Paths, Setting};
 /// Longer than any small configuration takes; one that is not done by then fails.
 const LIMIT: Duration = Duration::from_secs(1_200);
 
-#[test]
-fn every_state_of_the_small_configurations_keeps_every_invariant() {
-    // One has as many states as the others together, and is looked at below.
-    let small = Setting::small().into_iter().filter(|setting| !(setting.large && setting.delays.message > 1));
-    check(small);
-}
-
 /// Checks the liveness of R5, L7 and A4. Each quiescent state is checked for unfinished work, so it is enough that
 /// every path reaches one. The search also checks the invariants in every state.
 #[test]
@@ -58,8 +51,8 @@ fn the_reductions_explore_fewer_states_and_reach_the_same_goals() {
 
 #[test]
 #[ignore = "takes minutes: cargo test --release -p embermesh-sim --test model -- --ignored --nocapture; EMBERMESH_MODEL names one"]
-fn every_state_of_the_prompt_and_the_large_configurations_keeps_every_invariant() {
-    check(Setting::prompt().into_iter().chain(Setting::large()));
+fn every_state_of_all_configurations_keeps_every_invariant() {
+    check(Setting::small().into_iter().chain(Setting::prompt()).chain(Setting::large()));
 }
 
 /// A run that proves nothing must not pass for proof.
