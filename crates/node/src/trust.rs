@@ -7,13 +7,13 @@
 //! | `credentials`, `keyring` | what a node stores, and its current copy in memory |
 //! | [`enrol`] | how a data folder gets credentials: `init`, `join`, `restore` |
 //! | `tls`, `dialer`, `acceptor`, `connections` | making, accepting and cutting connections |
-//! | `calls`, `service` | the two sides of trust.proto |
+//! | `client`, `service` | the two sides of trust.proto |
 //! | `sealed` | sealed datagrams |
 //! | `upkeep` | background work: catching up with peers, renewal |
 
 pub(crate) mod acceptor;
-mod calls;
 mod certificates;
+mod client;
 mod connections;
 mod credentials;
 mod dialer;
@@ -145,7 +145,7 @@ impl Trust {
         self.change(move |own| own.add_issuer(&name)).await?;
         let promoted = async {
             let at = self.peers.mesh_addr(&node)?;
-            while !calls::is_issuer(self.dialer(), &self.keyring, at).await {
+            while !client::is_issuer(self.dialer(), &self.keyring, at).await {
                 sleep(PROMOTION / 50).await;
             }
             Some(())
@@ -182,7 +182,7 @@ impl Trust {
         let (current, mut peers) = (self.keyring.current(), self.peers.all());
         peers.retain(|(id, peer)| choose(id.as_str(), peer) && may_be_member(current.membership(), id.as_str()));
         let exchanges = peers.into_iter().map(|(id, peer)| async move {
-            let answered = calls::exchange(self.dialer(), &self.keyring, vec![peer.mesh], patience).await;
+            let answered = client::exchange(self.dialer(), &self.keyring, vec![peer.mesh], patience).await;
             (!answered.iter().any(|node| node == id.as_str())).then(|| id.to_string())
         });
         join_all(exchanges).await.into_iter().flatten().collect()

@@ -16,11 +16,11 @@ use tokio_rustls::TlsAcceptor;
 use super::connections::revocable;
 use super::keyring::lock;
 use super::metrics::Refusal;
-use super::{Caller, Keyring, Trust, calls, service, tls};
+use super::{Caller, Keyring, Trust, client, service, tls};
 use crate::net::{Accepted, Stream};
 
 /// From a connection's arrival to the end of its handshake, or of its trust call.
-const DEADLINE: Duration = calls::PATIENCE;
+const DEADLINE: Duration = client::PATIENCE;
 /// More than strangers can hold open within their budget and the deadline.
 const MOST_PENDING: usize = 2048;
 const TLS_HANDSHAKE_RECORD: u8 = 22;

@@ -17,7 +17,7 @@ use super::dialer::Session;
 use super::keyring::Snapshot;
 use super::tls::Expected;
 use super::views::{Backup, NewToken};
-use super::{CaPin, Token, TokenTerms, TrustError, calls, random, verify};
+use super::{CaPin, Token, TokenTerms, TrustError, client, random, verify};
 use crate::config::NodeConfig;
 use crate::data_dir::DataDir;
 use crate::known_peers::kept_peers;
@@ -52,7 +52,7 @@ pub async fn cluster_of(net: &dyn Net, at: SocketAddr, token: &Token) -> Result<
     let identity = Identity { node: "joiner".to_owned(), instance: Uuid::nil().to_string(), key: key.public() };
     let own = Subject { cluster: "unknown", identity: &identity, names: &[] }.self_signed(&key)?;
     let session =
-        calls::within(calls::PATIENCE, at, Session::dial(net, at, own, Expected::IssuerOf(token.pin))).await?;
+        client::within(client::PATIENCE, at, Session::dial(net, at, own, Expected::IssuerOf(token.pin))).await?;
     Ok(session.server.cluster)
 }
 
@@ -96,7 +96,7 @@ impl Enrolment<'_> {
             (None, Some(former)) => former.key.clone(),
             (None, None) => self.new_joining_key()?,
         };
-        let ask = |key| calls::within(calls::PATIENCE, at, self.ask(net, at, token, key, former.as_ref()));
+        let ask = |key| client::within(client::PATIENCE, at, self.ask(net, at, token, key, former.as_ref()));
         let mut own = match ask(key).await {
             Err(TrustError::Ejected) => ask(self.new_joining_key()?).await?,
             outcome => outcome?,
@@ -149,7 +149,7 @@ impl Enrolment<'_> {
             was_open: self.was_open(),
             epoch: self.epoch(),
         };
-        let reply = calls::call(session, Call::Certify(request)).await?;
+        let reply = client::call(session, Call::Certify(request)).await?;
         Ok(Credentials {
             certificate: Certificate { pem: reply.certificate, names, renewals: reply.state.renewals },
             authority_key: reply.authority_key,

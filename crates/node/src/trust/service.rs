@@ -8,7 +8,7 @@ use embermesh_proto::v1::trust_request::Call;
 
 use super::credentials::{Credentials, to_json};
 use super::metrics::Refusal;
-use super::{Token, Trust, TrustError, calls};
+use super::{Token, Trust, TrustError, client};
 use crate::net::Stream;
 use crate::peers::MAX_MESSAGE_BYTES;
 
@@ -19,7 +19,7 @@ const MOST_JOIN_BYTES: usize = 4096;
 pub(super) async fn serve(trust: &Trust, stream: &mut dyn Stream, peer: Presented) -> Result<(), Refusal> {
     let is_member = trust.keyring.current().membership().includes(&peer);
     let most_bytes = if is_member { MAX_MESSAGE_BYTES } else { MOST_JOIN_BYTES };
-    let outcome = match calls::receive(stream, most_bytes).await.map(|request: v1::TrustRequest| request.call) {
+    let outcome = match client::receive(stream, most_bytes).await.map(|request: v1::TrustRequest| request.call) {
         Ok(Some(Call::Certify(request))) => certify(trust, peer, request).await,
         Ok(Some(Call::Exchange(state))) if is_member => exchange(trust, peer, &state).await,
         // The client only wanted to see this node's certificate.
@@ -31,7 +31,7 @@ pub(super) async fn serve(trust: &Trust, stream: &mut dyn Stream, peer: Presente
     }
     let reply = outcome.unwrap_or_else(|error| v1::TrustReply { refusal: error.to_string(), ..Default::default() });
     // A client that misses the reply asks again.
-    calls::send(stream, reply).await.ok();
+    client::send(stream, reply).await.ok();
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::certificates::api_names;
 use super::keyring::{Snapshot, lock};
-use super::{Trust, TrustError, calls};
+use super::{Trust, TrustError, client};
 use crate::duplicate_id;
 use crate::gossip::Datagrams;
 use crate::node::Node;
@@ -28,7 +28,7 @@ const SETTLED_ROUNDS: u32 = 12;
 
 /// Before a node serves, it learns of the ejections and rotations that it has missed.
 pub(crate) async fn catch_up(trust: &Trust, addresses: Vec<SocketAddr>) {
-    calls::exchange(trust.dialer(), &trust.keyring, addresses, CATCH_UP).await;
+    client::exchange(trust.dialer(), &trust.keyring, addresses, CATCH_UP).await;
 }
 
 pub(crate) struct Upkeep {
@@ -107,7 +107,7 @@ impl Upkeep {
     }
 
     async fn exchange(&self, addresses: Vec<SocketAddr>) {
-        let with = |at| calls::exchange(self.trust.dialer(), &self.trust.keyring, vec![at], calls::PATIENCE);
+        let with = |at| client::exchange(self.trust.dialer(), &self.trust.keyring, vec![at], client::PATIENCE);
         futures::future::join_all(addresses.into_iter().map(with)).await;
     }
 
@@ -148,7 +148,7 @@ impl Upkeep {
             outcome => return outcome.map_err(|error| error.to_string()),
         };
         for at in issuers {
-            match calls::renew(self.trust.dialer(), keyring, *at, names.to_vec()).await {
+            match client::renew(self.trust.dialer(), keyring, *at, names.to_vec()).await {
                 Ok(()) => return Ok(()),
                 Err(error) => reason = error.to_string(),
             }
