@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use crate::capture::Capture;
 use crate::load::{ACTION, CREATE, Caller, PAYLOAD, under_load};
-use crate::{Hosts, all_live, join, trust_of, until};
+use crate::{Host, Hosts, all_live, join, trust_of, until};
 
 #[test]
 fn two_lines_make_a_mesh_and_a_host_that_was_not_invited_can_do_nothing() {
@@ -64,7 +64,7 @@ fn an_open_mesh_is_secured_node_by_node_while_it_serves() {
     let Some(hosts) = Hosts::new(3) else { return };
     let [first, second, third] = hosts.all() else { unreachable!() };
     let Some(capture) = Capture::start(&hosts) else { return };
-    start_open(&hosts);
+    start_open(hosts.all());
     first.ok(&CREATE);
     Caller::on(first).lease_from(third);
     let open = capture.finish(&hosts);
@@ -93,13 +93,14 @@ fn an_open_mesh_is_secured_node_by_node_while_it_serves() {
 }
 
 #[test]
-fn sealing_a_mesh_shuts_out_the_nodes_that_have_not_joined() {
-    let Some(hosts) = Hosts::new(2) else { return };
-    let [first, straggler] = hosts.all() else { unreachable!() };
-    start_open(&hosts);
+fn sealing_a_mesh_keeps_the_actions_of_a_straggler_and_shuts_out_its_later_ones_until_it_joins() {
+    let Some(hosts) = Hosts::new(3) else { return };
+    let [first, straggler, newcomer] = hosts.all() else { unreachable!() };
+    start_open(&hosts.all()[..2]);
     first.stop();
     first.ok(&["init"]);
-    all_live(hosts.all());
+    all_live(&hosts.all()[..2]);
+    assert!(String::from_utf8_lossy(&first.run(&["doctor"]).stdout).contains("open to anybody"));
     assert!(first.fails(4, &["eject", "host2"]).contains("trust seal"));
     assert!(straggler.fails(4, &["token"]).contains("open mesh"));
     straggler.ok(&CREATE);
@@ -108,13 +109,29 @@ fn sealing_a_mesh_shuts_out_the_nodes_that_have_not_joined() {
     first.wait_for_member("host2", "dead");
     first.ok(&["action", "get", ACTION]);
     first.fails(3, &["action", "get", "late"]);
+
+    let all_listed = || until("unsigned entries are listed", || trust_of(first)["unlisted"] == serde_json::json!([]));
+    all_listed();
+    join(first, newcomer);
+    newcomer.ok(&["action", "get", ACTION]);
+    // A member offers an unsigned entry in another node's name.
+    straggler.stop();
+    newcomer.stop();
+    newcomer.sh("cp ../host2/embermesh/store.redb embermesh");
+    newcomer.start();
+    until("the entry is refused", || Caller::on(first).refusals("wrong_sender") > 0);
+    first.fails(3, &["action", "get", "late"]);
+
+    join(first, straggler);
+    all_listed();
+    first.ok(&["action", "get", "late"]);
 }
 
-fn start_open(hosts: &Hosts) {
-    for host in hosts.all() {
+fn start_open(hosts: &[Host]) {
+    for host in hosts {
         let (mesh, api) = (host.mesh_addr(), host.api_addr());
         host.start_with(&format!("embermesh agent --insecure --mesh {mesh} --api {api} --join 10.9.0.1"));
     }
-    all_live(hosts.all());
-    until("the first node has saved its peers", || hosts.host(1).data_dir().join("peers").exists());
+    all_live(hosts);
+    until("the first node has saved its peers", || hosts[0].data_dir().join("peers").exists());
 }

@@ -2,6 +2,7 @@
 //!
 //! Keys, signatures and certificates are opaque text here. The node does the cryptography.
 
+mod authorship;
 mod handshakes;
 mod membership;
 mod replay;
@@ -11,6 +12,7 @@ mod tokens;
 
 use std::sync::Arc;
 
+pub use authorship::MOST_INHERITED;
 pub use handshakes::HandshakeBudget;
 pub use membership::{Authority, Fact, Identity, Membership, Presented, Standing, Verify};
 pub use replay::{BootId, Freshness, ReplayWindows};
@@ -18,8 +20,8 @@ pub use tokens::{JoinRefusal, TokenRecord, Tokens};
 
 use crate::api_keys::ApiKeys;
 
-/// One merge raises `renewals` by this much at most, so that no member can exhaust the counter.
-const MAX_RENEWALS_AHEAD: u64 = 1 << 16;
+/// One merge raises a counter by this much at most, so that no member can exhaust the counter and block rotations.
+const MOST_AHEAD: u64 = 1 << 16;
 
 /// The state that all members replicate.
 #[derive(Debug, Clone, PartialEq)]
@@ -51,15 +53,27 @@ impl std::fmt::Debug for GossipKey {
 impl TrustState {
     /// Merges the states of peers. Memberships come first, so nothing unsigned is taken from a peer that any of the
     /// others knows to be ejected.
-    pub fn merge(&mut self, states: &[(Presented, Self)], verify: Verify) {
+    ///
+    /// `own_ejections` are the keys that this node has ejected itself. Only their ejections outlast a change of the CA.
+    pub fn merge(&mut self, states: &[(Presented, Self)], own_ejections: &[String], verify: Verify) {
+        let former_ca = self.membership.generation();
         for (_, theirs) in states {
-            self.membership.merge(&theirs.membership, verify);
+            self.membership.merge(&theirs.membership, own_ejections, verify);
         }
+        if self.membership.generation() != former_ca {
+            // The ejected issuer knows this key, and may have made it outrank the new one by false ejections.
+            self.gossip_key.ejections = 0;
+        }
+        let bounded = |theirs: u64, own: u64| theirs.min(own.saturating_add(MOST_AHEAD));
         for (_, theirs) in states.iter().filter(|(sender, _)| self.membership.includes(sender)) {
-            if theirs.gossip_key > self.gossip_key && theirs.gossip_key.ejections <= self.membership.ejections() {
-                self.gossip_key = theirs.gossip_key.clone();
+            if theirs.gossip_key > self.gossip_key
+                && theirs.gossip_key.ejections <= self.membership.ejections()
+                && theirs.membership.generation() >= self.membership.generation()
+            {
+                let generation = bounded(theirs.gossip_key.generation, self.gossip_key.generation);
+                self.gossip_key = GossipKey { generation, ..theirs.gossip_key };
             }
-            self.renewals = self.renewals.max(theirs.renewals.min(self.renewals.saturating_add(MAX_RENEWALS_AHEAD)));
+            self.renewals = self.renewals.max(bounded(theirs.renewals, self.renewals));
             Arc::make_mut(&mut self.api_keys).merge(&theirs.api_keys);
         }
     }

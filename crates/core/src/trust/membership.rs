@@ -3,6 +3,7 @@
 //! Any member can relay a fact, and only an issuer can make one. Issuers share the CA's key, so the ejection of an issuer
 //! replaces the CA: the old one endorses its successor, which signs all facts again.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use crate::mutations::{Mutation, on};
@@ -61,6 +62,11 @@ pub enum Fact {
     },
     /// Ends `Open` for good.
     Sealed,
+    /// The unsigned registry entries that a node has brought along, except those on earlier lists.
+    Inherited {
+        key: String,
+        hashes: BTreeSet<String>,
+    },
 }
 
 impl Fact {
@@ -74,6 +80,10 @@ impl Fact {
             Self::Ejected { key } => format!("ejected {key}"),
             Self::Open { loopback_only } => format!("open {loopback_only}"),
             Self::Sealed => "sealed".to_owned(),
+            Self::Inherited { key, hashes } => {
+                let words = [key].into_iter().chain(hashes).map(|word| format!(" {}:{word}", word.len()));
+                format!("inherited{}", words.collect::<String>())
+            }
         }
     }
 }
@@ -103,12 +113,40 @@ struct Statement {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(from = "Stored", into = "Stored"))]
 pub struct Membership {
     founder: Authority,
     successors: Vec<Authority>,
     /// Sorted by fact.
     statements: Vec<Statement>,
+}
+
+/// A membership on disk and between peers. An older version skips an unknown field, but fails on an unknown fact.
+#[cfg(feature = "serde")]
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Stored {
+    founder: Authority,
+    successors: Vec<Authority>,
+    statements: Vec<Statement>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    inherited: Vec<Statement>,
+}
+
+#[cfg(feature = "serde")]
+impl From<Membership> for Stored {
+    fn from(Membership { founder, successors, statements }: Membership) -> Self {
+        let (inherited, statements) = statements.into_iter().partition(|it| matches!(it.fact, Fact::Inherited { .. }));
+        Self { founder, successors, statements, inherited }
+    }
+}
+
+#[cfg(feature = "serde")]
+impl From<Stored> for Membership {
+    fn from(Stored { founder, successors, mut statements, inherited }: Stored) -> Self {
+        statements.extend(inherited);
+        statements.sort_by(|a, b| a.fact.cmp(&b.fact));
+        Self { founder, successors, statements }
+    }
 }
 
 impl Membership {
@@ -206,11 +244,6 @@ impl Membership {
         self.admitted().any(|(identity, _)| identity.node == node && verify(&identity.key, text, signature))
     }
 
-    /// Whether a registry revision in that node's name needs its signature.
-    pub fn demands_signature(&self, node: &str, revision: u64) -> bool {
-        !self.is_open() && self.admitted().any(|(identity, signs_from)| identity.node == node && revision >= signs_from)
-    }
-
     /// Adds a fact. `sign` signs as the current CA.
     pub fn declare<E>(&mut self, fact: Fact, sign: impl Fn(&[u8]) -> Result<String, E>) -> Result<(), E> {
         if !self.is_current(&fact) {
@@ -243,14 +276,17 @@ impl Membership {
     }
 
     /// A node never leaves a successor for another one, because an ejected issuer can endorse its own at any time.
-    pub(super) fn merge(&mut self, theirs: &Self, verify: Verify) {
+    pub(super) fn merge(&mut self, theirs: &Self, own_ejections: &[String], verify: Verify) {
         for next in theirs.successors.iter().skip(self.generation()) {
             if !verify(&self.authority().key, next.text().as_bytes(), &next.endorsement) {
                 break;
             }
             self.successors.push(next.clone());
-            // Rights from the old CA may be the ejected issuer's work. Restrictions are safe to keep.
-            self.statements.retain(|statement| matches!(statement.fact, Fact::Ejected { .. } | Fact::Sealed));
+            // Facts from the old CA may be the ejected issuer's work.
+            self.statements.retain(|statement| match &statement.fact {
+                Fact::Ejected { key } => own_ejections.contains(key),
+                fact => *fact == Fact::Sealed,
+            });
         }
         if self.authority().key != theirs.authority().key {
             return;

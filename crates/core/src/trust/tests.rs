@@ -52,7 +52,7 @@ fn without(name: &str) -> TrustState {
 }
 
 fn merged(mut own: TrustState, from: &str, theirs: TrustState) -> TrustState {
-    own.merge(&[(peer(from), theirs)], verify);
+    own.merge(&[(peer(from), theirs)], &[], verify);
     own
 }
 
@@ -76,7 +76,7 @@ fn rotations_that_missed_an_ejection_do_not_replace_its_gossip_key() {
 #[test]
 fn a_node_that_was_away_takes_nothing_from_a_peer_that_another_knows_as_ejected() {
     let mut away = mesh();
-    away.merge(&[(peer("c"), TrustState { renewals: 9, ..mesh() }), (peer("d"), without("c"))], verify);
+    away.merge(&[(peer("c"), TrustState { renewals: 9, ..mesh() }), (peer("d"), without("c"))], &[], verify);
     assert_eq!(away, without("c"));
 }
 
@@ -103,8 +103,9 @@ fn an_ejected_issuer_admits_nobody_even_through_a_node_that_was_away() {
 }
 
 #[test]
-fn an_ejection_survives_a_concurrent_change_of_the_ca() {
-    let state = merged(without("c"), "a", without("b"));
+fn an_issuers_own_ejection_survives_a_concurrent_change_of_the_ca() {
+    let mut state = without("c");
+    state.merge(&[(peer("a"), without("b"))], &["c".to_owned()], verify);
     assert_eq!(state.membership.stale_facts(), [Fact::Ejected { key: "c".to_owned() }]);
 }
 
@@ -121,7 +122,7 @@ fn a_mesh_that_was_open_on_loopback_takes_plaintext_only_from_there_until_it_is_
     assert!(membership.is_open() && !membership.allows_plaintext([10, 0, 0, 1].into()));
     membership.declare(Fact::Sealed, sign("ca")).unwrap();
     assert!(!membership.is_open());
-    assert_eq!([6, 7].map(|revision| membership.demands_signature("a", revision)), [false, true]);
+    assert_eq!([6, 7].map(|revision| membership.accepts_unsigned("a", revision, "hash")), [true, false]);
 }
 
 #[test]
@@ -169,5 +170,38 @@ fn strangers_exhaust_their_own_handshakes_and_not_those_of_members() {
 #[test]
 fn no_member_can_exhaust_the_counter_of_renewals() {
     let after = |renewals| merged(mesh(), "c", TrustState { renewals, ..mesh() }).renewals;
-    assert_eq!([after(3), after(u64::MAX)], [3, MAX_RENEWALS_AHEAD]);
+    assert_eq!([after(3), after(u64::MAX)], [3, MOST_AHEAD]);
+}
+
+#[test]
+fn a_rotation_replaces_a_gossip_key_that_claimed_the_highest_generation() {
+    let gossip_key = GossipKey { ejections: 0, generation: u64::MAX, secret: [255; 32] };
+    let misled = merged(mesh(), "c", TrustState { gossip_key, ..mesh() });
+    let mut rotated = misled.clone();
+    rotated.rotate([1; 32]);
+    assert_eq!(merged(misled, "a", rotated).gossip_key.secret, [1; 32]);
+}
+
+#[test]
+fn a_node_that_an_ejected_issuer_misled_neither_keeps_nor_spreads_the_false_ejection_and_its_key() {
+    let mut lie = without("c");
+    lie.rotate([255; 32]);
+    let misled = merged(mesh(), "b", lie);
+    assert!(misled.membership.is_ejected("c"));
+    assert_eq!(merged(without("b"), "d", misled.clone()), without("b"));
+    assert_eq!(merged(misled, "a", without("b")), without("b"));
+}
+
+#[test]
+fn once_all_members_have_their_lists_only_listed_entries_need_no_signature() {
+    let mut issuer = mesh();
+    for name in ["a", "b", "c", "d"] {
+        assert!(issuer.membership.accepts_unsigned("gone", 1, name));
+        let list = issuer.membership.list_for(&peer(name).identity, &[name.to_owned()]).unwrap();
+        issuer.membership.declare(list, sign("ca")).unwrap();
+    }
+    let membership = merged(mesh(), "a", issuer).membership;
+    for (author, revision) in [("gone", 1), ("a", 6), ("a", 7)] {
+        assert_eq!(["d", "forged"].map(|hash| membership.accepts_unsigned(author, revision, hash)), [true, false]);
+    }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use embermesh_core::trust::Membership;
 use serde_json::value::RawValue;
 
 use super::action::ActionEntry;
@@ -22,20 +23,33 @@ impl Registry {
         Ok(Arc::new(entry))
     }
 
-    /// Returns a peer's entry if the node that its revision names has made it.
+    /// Returns a peer's entry if the node that its revision names has made it, or if it dates from an open mesh.
     pub(super) fn verified(&self, entry: ActionEntry) -> Result<ActionEntry, RegistryError> {
         let Some(keyring) = &self.keyring else { return Ok(entry) };
-        let (current, author) = (keyring.current(), &entry.revision.node_id);
-        let signature = entry.further.get(SIGNATURE).and_then(|signature| signature.as_str()).unwrap_or_default();
-        if !current.membership().demands_signature(author, entry.revision.counter)
-            || signed_text(&entry)
-                .is_some_and(|text| current.membership().is_signed_by(author, &text, signature, verify))
-        {
+        let (current, revision) = (keyring.current(), &entry.revision);
+        let is_accepted =
+            |hash: String| current.membership().accepts_unsigned(&revision.node_id, revision.counter, &hash);
+        if is_signed(&entry, current.membership()) || hash(&entry).is_some_and(is_accepted) {
             return Ok(entry);
         }
         keyring.metrics.refused(Refusal::WrongSender);
         Err(unsigned(&entry))
     }
+
+    /// The hashes of the entries without a valid signature, tombstones included. Blocks.
+    pub(crate) fn unsigned_hashes(&self, membership: &Membership) -> Vec<String> {
+        let all = self.newer_than(&[]);
+        all.iter().filter(|entry| !is_signed(entry, membership)).filter_map(|entry| hash(entry)).collect()
+    }
+}
+
+fn is_signed(entry: &ActionEntry, membership: &Membership) -> bool {
+    let Some(signature) = entry.further.get(SIGNATURE).and_then(|signature| signature.as_str()) else { return false };
+    signed_text(entry).is_some_and(|text| membership.is_signed_by(&entry.revision.node_id, &text, signature, verify))
+}
+
+fn hash(entry: &ActionEntry) -> Option<String> {
+    Some(hex::encode(&blake3::hash(&signed_text(entry)?).as_bytes()[..16]))
 }
 
 fn unsigned(entry: &ActionEntry) -> RegistryError {

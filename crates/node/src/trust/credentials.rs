@@ -2,6 +2,7 @@
 //!
 //! Everything is in one file, so a token is spent in the same write that admits its node. `ca.pem` is a copy for users.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
@@ -36,6 +37,9 @@ pub(super) struct Credentials {
     pub(super) tokens: Tokens,
     /// The id of the token with which the node joined.
     pub(super) joined_with: Option<String>,
+    /// The keys that this node has ejected.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) ejections: Vec<String>,
     pub(super) state: TrustState,
 }
 
@@ -72,6 +76,11 @@ impl Credentials {
         })
     }
 
+    /// The first issuer by name does the work that only one may do.
+    pub(super) fn is_first_issuer(&self) -> bool {
+        self.authority_key.is_some() && self.membership().issuers().next() == Some(&self.identity)
+    }
+
     pub(super) fn declare(&mut self, fact: Fact) -> Result<(), TrustError> {
         let key = self.ca_key()?;
         self.state.membership.declare(fact, |text| key.sign(text))
@@ -81,6 +90,9 @@ impl Credentials {
     pub(super) fn admit(&mut self, identity: Identity, was_open: bool, epoch: u64) -> Result<(), TrustError> {
         // A new data folder may take the name of a node of the open mesh.
         let has_open_past = was_open || self.membership().admitted().any(|(_, signs_from)| signs_from > 0);
+        if has_open_past && !was_open {
+            self.declare(Fact::Inherited { key: identity.key.clone(), hashes: BTreeSet::new() })?;
+        }
         self.declare(Fact::Member { identity, signs_from: if has_open_past { epoch } else { 0 } })
     }
 
@@ -133,6 +145,8 @@ impl Credentials {
         if keys.is_empty() {
             return Err(TrustError::NoMember(node.to_owned()));
         }
+        self.ejections.retain(|key| !keys.contains(key));
+        self.ejections.extend_from_slice(&keys);
         keys.into_iter().try_for_each(|key| self.declare(Fact::Ejected { key }))?;
         self.replace_exposed_authority()
     }
@@ -146,7 +160,7 @@ impl Credentials {
             return Ok(());
         }
         // A promotion and an ejection have crossed. Only one issuer acts, because two successors would be a fork.
-        if self.membership().issuers().next() == Some(&self.identity) {
+        if self.is_first_issuer() {
             self.replace_exposed_authority()?;
         }
         if self.state.gossip_key_is_exposed() {

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use embermesh_core::trust::{JoinRefusal, Tokens};
+use embermesh_core::trust::{JoinRefusal, MOST_INHERITED, Tokens};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
@@ -24,6 +24,8 @@ pub enum TrustError {
     EjectsItself,
     #[error("the mesh still accepts nodes without a certificate: run `embermesh trust seal` first")]
     StillOpen,
+    #[error("over {MOST_INHERITED} registry entries date from an open mesh: update them, which signs them")]
+    TooManyUnsigned,
     #[error("the data folder belongs to another mesh: choose a new one with --data-dir")]
     OtherMesh,
     #[error("the CA of this backup was replaced when an issuer was ejected: use a newer backup")]

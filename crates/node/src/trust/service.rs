@@ -45,7 +45,7 @@ async fn certify(
     peer: Presented,
     request: v1::CertificateRequest,
 ) -> Result<v1::TrustReply, TrustError> {
-    let now_ms = trust.keyring.clock.wall_ms();
+    let (now_ms, is_join) = (trust.keyring.clock.wall_ms(), !request.token.is_empty());
     let certified = trust.keyring.change(move |own| {
         if own.membership().standing(&peer) == Standing::Stranger {
             redeem(own, &peer, &request, now_ms)?;
@@ -58,8 +58,9 @@ async fn certify(
         Ok(reply)
     });
     let reply = certified.await?;
-    if trust.keyring.current().membership().is_open() {
-        // Members must call the joiner with TLS from its start: sealing the mesh cuts all plaintext connections.
+    if is_join {
+        // Members must know the joiner from its start: to verify its registry entries, and to call it with TLS in a mesh
+        // that is still open.
         trust.push().await;
     }
     Ok(reply)

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::trust::Membership;
+use embermesh_core::trust::{Identity, Membership};
+use futures::FutureExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::certificates::api_names;
@@ -44,21 +45,25 @@ impl Upkeep {
             self.level(),
             self.search(),
             self.keep_certificate(),
-            self.seal_when_ready()
+            self.seal_when_ready(),
+            self.keep_inherited_listed()
         );
     }
 
     /// Gossips the state's digest, and drops ejected peers without waiting for the failure detector.
     async fn follow_changes(&self) {
         let mut changes = self.trust.keyring.subscribe();
-        let mut known = BTreeSet::new();
+        let (mut known, mut ca) = (BTreeSet::<String>::new(), 0);
         loop {
             let current = changes.borrow_and_update().clone();
             self.trust.keyring.metrics.certificate_expiry.set((current.leaf.expires_ms / 1000) as f64);
             self.node.publish_trust(&current.digest);
             let ejected = ejected_names(current.membership());
             ejected.difference(&known).for_each(|node| self.node.on_ejected(node));
-            known = ejected;
+            for node in known.difference(&ejected).filter(|_| current.membership().generation() != ca) {
+                tracing::warn!(node, "the new CA lists an ejected node as a member: eject it again, or restart it");
+            }
+            (known, ca) = (ejected, current.membership().generation());
             if changes.changed().await.is_err() {
                 return;
             }
@@ -183,6 +188,50 @@ impl Upkeep {
             }
             sleep(TICK).await;
         }
+    }
+
+    /// Lists the unsigned entries that members have brought from an open mesh. All others are refused from then on.
+    async fn keep_inherited_listed(&self) {
+        let mut changes = self.trust.keyring.subscribe();
+        let is_due = |current: &Arc<Snapshot>| {
+            let membership = current.membership();
+            current.credentials.is_first_issuer() && !membership.is_open() && membership.unlisted().next().is_some()
+        };
+        while let Some(current) = changes.wait_for(is_due).map(|due| due.ok().map(|current| current.clone())).await {
+            // The digests that peers gossip must date from after the seal.
+            sleep(SETTLED_ROUNDS * self.node.config().gossip.interval).await;
+            let nodes = self.ready_to_list(&current);
+            if !nodes.is_empty()
+                && let Err(error) = self.list_inherited(nodes).await
+            {
+                tracing::warn!(%error, "the registry's unsigned entries were not listed");
+                sleep(LONGEST_RENEWAL_PAUSE).await;
+            }
+        }
+    }
+
+    /// The unlisted nodes that have no more entries to bring.
+    fn ready_to_list(&self, current: &Snapshot) -> Vec<Identity> {
+        let (digest, mut agreeing) = (self.node.registry().digest(), self.trust.peers.all());
+        agreeing.retain(|(_, peer)| peer.live && peer.trust_digest.is_some() && peer.exchange.agrees(digest));
+        let is_done = |node: &&Identity| {
+            **node == current.leaf.identity
+                || current.membership().is_ejected(&node.key)
+                || agreeing.iter().any(|(id, _)| id.as_str() == node.node)
+        };
+        current.membership().unlisted().filter(is_done).cloned().collect()
+    }
+
+    async fn list_inherited(&self, nodes: Vec<Identity>) -> Result<(), TrustError> {
+        let (node, current) = (self.node.clone(), self.trust.keyring.current());
+        let unsigned = self.trust.keyring.blocking.run(move || node.registry().unsigned_hashes(current.membership()));
+        let unsigned = unsigned.await.map_err(|_| TrustError::ShuttingDown)?;
+        let listed = self.trust.change(move |own| {
+            nodes.iter().try_for_each(|node| {
+                own.declare(own.membership().list_for(node, &unsigned).ok_or(TrustError::TooManyUnsigned)?)
+            })
+        });
+        listed.await.map(drop)
     }
 }
 

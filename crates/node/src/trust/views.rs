@@ -16,6 +16,9 @@ pub struct TrustView {
     pub open: bool,
     /// Peers refuse this node as ejected.
     pub ejected: bool,
+    /// Nodes from an open mesh whose unsigned registry entries no issuer has listed yet.
+    #[serde(default)]
+    pub unlisted: Vec<String>,
     pub gossip_key_id: String,
     pub certificate_serial: String,
     pub certificate_expires_ms: u64,
@@ -59,6 +62,7 @@ impl TrustView {
             ca_pin: CaPin::of(membership.authority()).to_string(),
             open: membership.is_open(),
             ejected: keyring.is_ejected(),
+            unlisted: membership.unlisted().map(|identity| identity.node.clone()).collect(),
             gossip_key_id: hex::encode(current.cipher.id),
             certificate_serial: current.leaf.serial.clone(),
             certificate_expires_ms: current.leaf.expires_ms,
