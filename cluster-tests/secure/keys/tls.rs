@@ -33,15 +33,18 @@ fn another_machine_needs_tls_and_trusts_the_mesh_by_pin_or_file() {
 }
 
 #[test]
-fn a_command_sends_no_key_over_a_network_in_plain_text() {
-    let Some(hosts) = Hosts::new(1) else { return };
-    let listener = TcpListener::bind("10.9.0.254:3233").unwrap();
-    let args = ["members", "--api", "http://10.9.0.254:3233", "--auth", "id:secret", "--request-timeout", "1s"];
-    hosts.host(1).fails(5, &args);
-    listener.set_nonblocking(true).unwrap();
-    let mut sent = String::new();
-    listener.accept().unwrap().0.read_to_string(&mut sent).unwrap();
-    assert!(sent.starts_with("GET /mesh") && !sent.contains("authorization"), "{sent}");
+fn a_command_sends_a_key_in_plain_text_only_to_its_users_own_node() {
+    let Some(site) = Site::new(1) else { return };
+    let (node, user) = (site.node(), site.user());
+    for (listening, api) in [(user, "http://10.9.0.2:3233"), (node, "127.0.0.1:3233"), (node, "10.9.0.1:3234")] {
+        let listener = listening.inside(|| TcpListener::bind(api.trim_start_matches("http://"))).unwrap();
+        node.fails(5, &["members", "--api", api, "--auth", &site.admin, "--request-timeout", "1s"]);
+        listener.set_nonblocking(true).unwrap();
+        let sent = std::io::read_to_string(listener.accept().unwrap().0).unwrap();
+        assert!(sent.starts_with("GET /mesh") && !sent.contains("authorization"), "{sent}");
+    }
+    node.ok(&["members", "--auth", &site.admin]);
+    node.fails(6, &["members", "--auth", "wrong:key"]);
 }
 
 #[test]

@@ -142,9 +142,11 @@ impl ClientError {
                 "set --ca / EMBERMESH_CA to the pin that `embermesh trust status` shows on a member's host".to_owned(),
             ),
             Self::Tls { .. } => Some("an open mesh serves no TLS: write its address with http://".to_owned()),
-            Self::Api { status: StatusCode::UNAUTHORIZED, .. } => {
-                Some("set --auth / EMBERMESH_AUTH; on a node's own host, the agent's user needs neither".to_owned())
-            }
+            Self::Api { status: StatusCode::UNAUTHORIZED, .. } => Some(
+                "set --auth / EMBERMESH_AUTH, and --ca / EMBERMESH_CA, since keys are sent only over TLS; \
+                 on a node's own host, the agent's user needs neither"
+                    .to_owned(),
+            ),
             Self::Deadline { .. } => {
                 Some("the request may have taken effect; --request-timeout waits longer".to_owned())
             }

@@ -71,18 +71,16 @@ pub(super) fn client(
         let data_dir = own.or(secured.first()).map(|node| node.data_dir.as_path());
         credentials.tls = ca.map_or_else(|| Ok(trusting_host(data_dir)), |ca| ca.parse(trusting_ca))?;
     }
-    match (auth, own) {
-        // A key never crosses a network in plain text.
-        (Some(auth), _) => {
-            credentials.authorization = Some(auth.parse(authorization)?).filter(|_| base.has_tls() || is_local)
+    let given = auth.map(|auth| auth.parse(authorization)).transpose()?;
+    credentials.authorization = match (given, own) {
+        (Some(key), _) if base.has_tls() => Some(key),
+        (given, Some(node)) => {
+            base = pinned(base, node)?;
+            Some(given.map_or_else(|| own_key(node)?.parse(authorization), Ok)?)
         }
-        (None, Some(node)) => {
-            // `localhost` may resolve to another address first, where another user could listen.
-            base = base.with_address(node.api);
-            credentials.authorization = Some(own_key(node, &base)?.parse(authorization)?);
-        }
-        (None, None) => {}
-    }
+        // Anybody may listen at any other address, also on this host.
+        (_, None) => None,
+    };
     Ok(Client::with_credentials(base, target.request_timeout, credentials))
 }
 
@@ -96,13 +94,18 @@ fn own_api(takes_node_out: bool) -> Result<Setting, CommandError> {
     Ok(Setting { source: "this host's node", value })
 }
 
-fn own_key(node: &LocalNode, base: &BaseUrl) -> Result<Setting, CommandError> {
+/// The address that the node is known to hold. `localhost` may resolve to another one, where another user could listen.
+fn pinned(base: BaseUrl, node: &LocalNode) -> Result<BaseUrl, CommandError> {
     // Until the node serves, its port may belong to another process.
     if !node.serving {
         let cause = format!("node {} is still starting", node.node_id);
         let error = ClientError::Connect { base: base.to_string(), cause, refused: true };
         return Err(CommandError::Hinted(error, "try again in a moment".to_owned()));
     }
+    Ok(base.with_address(node.api))
+}
+
+fn own_key(node: &LocalNode) -> Result<Setting, CommandError> {
     let value = host_key::read(&node.data_dir).map_err(|error| CommandError::Input(error.to_string()))?;
     Ok(Setting { source: "the host's key", value })
 }
