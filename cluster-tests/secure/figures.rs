@@ -1,21 +1,18 @@
 //! Prints what security costs: `cargo test --release --test secure figures -- --ignored --nocapture`, as root.
 //! `EMBERMESH_BIN` names another binary to measure.
 
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream, UdpSocket};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::capture::{Capture, TCP, UDP};
+use crate::knocking::{Stranger, decoy};
 use crate::load::{CREATE, Caller};
 use crate::support::agent::BINARY;
-use crate::support::clients::StopWhenDropped;
-use crate::{Hosts, all_live, until};
+use crate::{Host, Hosts, all_live, until};
 
-const ROUNDS: usize = 20;
-const CALLS: usize = 1000;
-const KNOCK_PAUSE: Duration = Duration::from_millis(1);
+/// Turns are short, so that a change in the machine's speed hits all sides alike.
+const CALLS_PER_TURN: usize = 250;
+const ALL_TURNS: Duration = Duration::from_secs(25);
+const IDLE_KNOCKS: u32 = 5000;
 
 #[test]
 #[ignore = "a benchmark"]
@@ -63,55 +60,60 @@ fn figures() {
         caller.lease_from(&mesh[0]);
         caller
     });
-    let (mut times, mut knocks, mut knocking) = ([(); 3].map(|()| Vec::new()), 0, Duration::ZERO);
-    for _ in 0..ROUNDS {
-        times[0].extend(measure(&mut in_open));
-        times[1].extend(measure(&mut in_secured));
-        let (stop, began) = (AtomicBool::new(false), Instant::now());
-        thread::scope(|scope| {
-            let _stopping = StopWhenDropped(&stop);
-            scope.spawn(|| knocks += knock(at, hello, datagram, &stop));
-            times[2].extend(measure(&mut in_secured));
-        });
-        knocking += began.elapsed();
+    let [mut at_decoy, mut at_owner] = [decoy(owner), at].map(|at| Stranger::new(at, hello, datagram));
+    let (mut rounds, began) = (Vec::new(), Instant::now());
+    while began.elapsed() < ALL_TURNS {
+        rounds.push([
+            p50_us(&mut in_open),
+            p50_us(&mut in_secured),
+            at_decoy.knock_during(|| p50_us(&mut in_secured)),
+            at_owner.knock_during(|| p50_us(&mut in_secured)),
+        ]);
     }
-    let mut node = Caller::on(owner);
-    until("every knock is counted", || node.refusals("handshake") + node.refusals("throttled") >= knocks);
+    let knocked = |whom, by: &Stranger<'_>| format!("  {:.0} knocks/s at {whom}", by.knocks_per_second());
+    let sides =
+        ["open".to_owned(), "secured".to_owned(), knocked("a decoy", &at_decoy), knocked("the owner", &at_owner)];
+    println!("held lease p50 in {} rounds, and its change from the line above (median; quartiles)", rounds.len());
+    for (side, name) in sides.iter().enumerate() {
+        let [_, us, _] = quartiles(rounds.iter().map(|round| round[side]));
+        let changes = rounds.iter().map(|round| (round[side] / round[side.saturating_sub(1)] - 1.0) * 100.0);
+        let [low, median, high] = quartiles(changes);
+        println!("{name:33} {us:.0} µs ({median:+.1} %; {low:+.1} to {high:+.1})");
+    }
 
-    let [open_us, secured_us, knocked_us] = times.map(|mut times| {
-        times.sort();
-        times[times.len() / 2].as_secs_f64() * 1e6
+    let [idle, refusing] = [&mut at_decoy, &mut at_owner].map(|stranger| {
+        let before = agent_cpu_time(owner);
+        stranger.knock_while(|done| done < IDLE_KNOCKS);
+        agent_cpu_time(owner) - before
     });
-    let (more, rate) = (|us: f64, than: f64| (us / than - 1.0) * 100.0, knocks as f64 / knocking.as_secs_f64());
-    println!("held lease p50, open:    {open_us:.0} µs");
-    println!("held lease p50, secured: {secured_us:.0} µs ({:+.1} %)", more(secured_us, open_us));
-    println!("  with {rate:.0} knocks/s:     {knocked_us:.0} µs ({:+.1} %)", more(knocked_us, secured_us));
+    let mut node = Caller::on(owner);
+    until("every knock is counted", || node.refusals("handshake") + node.refusals("throttled") >= at_owner.knocks);
+    println!("the agent's CPU time per knock:   {:.0?}", refusing.saturating_sub(idle) / IDLE_KNOCKS);
     println!("join, until the node serves:      {joins:.0?}");
     println!("join, until both list each other: {seen:.0?}");
     println!("eject, until all have confirmed:  {ejections:.0?}");
 }
 
-fn measure(caller: &mut Caller) -> Vec<Duration> {
+fn p50_us(caller: &mut Caller) -> f64 {
     let before = caller.leased();
     let call = |_| {
         let began = Instant::now();
         caller.invoke();
-        began.elapsed()
+        began.elapsed().as_secs_f64() * 1e6
     };
-    let times = (0..CALLS).map(call).collect();
-    assert!(caller.leased() - before > CALLS * 9 / 10, "the calls ran on a held lease");
-    times
+    let [_, median, _] = quartiles((0..CALLS_PER_TURN).map(call));
+    assert!(caller.leased() - before > CALLS_PER_TURN * 9 / 10, "the calls ran on a held lease");
+    median
 }
 
-/// A stranger who repeats a recorded ClientHello and datagram. Returns how often.
-fn knock(at: SocketAddr, hello: &[u8], datagram: &[u8], stop: &AtomicBool) -> usize {
-    let (socket, mut knocks) = (UdpSocket::bind("0.0.0.0:0").unwrap(), 0);
-    while !stop.load(Ordering::Relaxed) {
-        socket.send_to(datagram, at).unwrap();
-        let mut stream = TcpStream::connect(at).unwrap();
-        stream.write_all(hello).and_then(|()| stream.read_exact(&mut [0])).ok();
-        knocks += 1;
-        thread::sleep(KNOCK_PAUSE);
-    }
-    knocks
+fn quartiles(values: impl Iterator<Item = f64>) -> [f64; 3] {
+    let mut values: Vec<_> = values.collect();
+    values.sort_by(f64::total_cmp);
+    [1, 2, 3].map(|quarters| values[values.len() * quarters / 4])
+}
+
+/// In user mode and in the kernel, which counts in ticks of 10 ms.
+fn agent_cpu_time(host: &Host) -> Duration {
+    let ticks = host.sh("cut -d' ' -f14,15 /proc/$(cut -d' ' -f2 embermesh/agent.lock)/stat");
+    ticks.split_whitespace().map(|ticks| Duration::from_millis(10) * ticks.parse::<u32>().unwrap()).sum()
 }

@@ -6,6 +6,7 @@ mod doctor;
 mod figures;
 mod joining;
 mod keys;
+mod knocking;
 mod kubernetes;
 mod load;
 mod maintenance;
