@@ -1,5 +1,7 @@
 //! `embermesh doctor` on healthy hosts and on broken ones.
 
+use std::net::TcpListener;
+
 use serde_json::Value;
 
 use crate::members;
@@ -31,6 +33,7 @@ fn a_healthy_host_passes_every_check_with_and_without_a_node() {
         }
     }
     expect_words(&running("mtu", "ok"), &["full-sized packets reach"]);
+    expect_words(&running("trust", "ok"), &["valid until"]);
     expect_words(&absent("node", "warning"), &["no node runs", "embermesh init"]);
     assert_eq!(bare.sh("ls -A"), "", "doctor leaves nothing");
 }
@@ -60,6 +63,19 @@ fn each_fault_of_a_host_is_told_with_its_mend() {
     let nobody = "DOCKER_HOST=$HOME/root.sock setpriv --reuid 65534 --regid 65534 --clear-groups ./program";
     let found = findings(host, &format!("{nobody} doctor --data-dir new --engine docker"));
     expect_words(&found("rights", "failed"), &["user 65534 can't write", "--data-dir", "usermod -aG docker"]);
+    host.sh("mkdir own; touch own/store.redb; chown 65534 own");
+    let found = findings(host, &format!("{nobody} doctor --data-dir own --engine docker"));
+    expect_words(&found("rights", "warning"), &["store.redb", "chown -R 65534"]);
+}
+
+#[test]
+fn what_would_stop_init_is_told_before() {
+    let Some(hosts) = Hosts::new(1) else { return };
+    let host = hosts.host(1);
+    let _taken = ["10.9.0.1:7411", "127.0.0.1:3233"].map(|at| host.inside(|| TcpListener::bind(at)).unwrap());
+    let found = findings(host, "EMBERMESH_NODE_ID='N 1' embermesh doctor --request-timeout 100ms");
+    expect_words(&found("ports", "failed"), &["TCP port 7411 at 10.9.0.1", "TCP port 3233 at 127.0.0.1"]);
+    expect_words(&found("settings", "failed"), &["N 1"]);
 }
 
 #[test]

@@ -233,9 +233,6 @@ fn read_text(path: &Path) -> anyhow::Result<String> {
 
 /// Validates the settings first, so that no token is spent on a node that can't start.
 fn open_folder(config: &NodeConfig) -> anyhow::Result<DataDir> {
-    let mut checked = config.clone();
-    // The folder is not secured yet, but will be before anything listens.
-    checked.listen.insecure = true;
-    checked.validate().map_err(|error| Usage(error.to_string()))?;
+    launch::validate_as_secured(config).map_err(Usage)?;
     Ok(DataDir::open(&config.node.data_dir, &config.node.id, &config.node.cluster)?)
 }

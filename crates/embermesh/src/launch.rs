@@ -54,6 +54,13 @@ pub(crate) fn configure(args: &LaunchArgs, peer: Option<&str>) -> anyhow::Result
     Ok(config)
 }
 
+/// Validates the settings of a data folder that will be secured before anything listens.
+pub(crate) fn validate_as_secured(config: &NodeConfig) -> Result<(), String> {
+    let mut checked = config.clone();
+    checked.listen.insecure = true;
+    checked.validate().map_err(|error| error.to_string())
+}
+
 /// Chooses an address, and tells the user if the choice was not obvious.
 fn default_address() -> IpAddr {
     let all = interfaces::external();

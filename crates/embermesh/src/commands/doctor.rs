@@ -2,19 +2,25 @@
 
 mod host;
 mod network;
+mod trust;
 
 use embermesh_node::api_types::{LinkChecks, Members, Status};
+use embermesh_node::clock::wall_ms;
+use embermesh_node::config::{ListenSection, NodeConfig};
 use embermesh_node::local_nodes::{self, LocalNode};
+use embermesh_node::trust::is_secured;
+use hyper::StatusCode;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::{CommandError, Exit};
-use crate::cli::{AgentArgs, DoctorArgs, Format};
+use crate::cli::{AgentArgs, DoctorArgs, Format, LaunchArgs};
 use crate::client::{Client, ClientError, DEFAULT_API};
 use crate::output::{Output, visible, with_causes};
-use crate::settings;
+use crate::{launch, settings};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Level {
     Ok,
@@ -61,7 +67,7 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
     let names_a_node = data_dir.is_some() || config.is_some();
     let mut args = AgentArgs { data_dir, config, engine, mesh, ..AgentArgs::default() };
     let mut local = settings::resolve(&args).ok().and_then(|config| local_nodes::running_on(&config.node.data_dir));
-    let mut findings = Vec::new();
+    let (mut findings, mut is_running) = (Vec::new(), local.is_some());
     if !names_a_node || local.is_some() {
         match ask_node(client, &mut findings).await {
             Ok(Status { node_id, cluster, .. }) => {
@@ -73,19 +79,26 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
                         "{node_id} answered in place of {named}: add --api {api}"
                     )));
                 }
-                local = asked;
+                if asked.is_none() {
+                    let found =
+                        format!("this user does not run {node_id} here: engine, rights and disk are not its own");
+                    findings.push(Finding::warning("node", found, "run `embermesh doctor` as its user, on its host"));
+                }
+                (local, is_running) = (asked, true);
             }
             Err(ClientError::Connect { base, .. }) if local.is_none() && base == DEFAULT_API => {}
             Err(error) => {
+                is_running |= matches!(error.status(), Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
+                    || local_nodes::running().iter().any(|node| client.url("").ends_with(&node.api.to_string()));
                 let mend = error.hint().unwrap_or_else(|| "read the agent's log".to_owned());
                 findings.push(Finding::failed("node", error.to_string(), mend));
             }
         }
     }
-    // The ports of a node that answers are rightly in use.
-    let is_running = !findings.is_empty();
-    if !is_running {
-        findings.push(Finding::warning("node", "no node runs", "start one with `embermesh init`, `join` or `agent`"));
+    if findings.is_empty() {
+        let mend =
+            "start one with `embermesh init`, `join` or `agent`; a node that root started is found only with sudo";
+        findings.push(Finding::warning("node", "no node runs as this user", mend));
     }
     if let Some(node) = local {
         args.data_dir = Some(node.data_dir);
@@ -94,12 +107,12 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
     }
     match settings::resolve(&args) {
         Ok(config) => {
+            let listen = planned_addresses(&args, &config, join.first()).unwrap_or_else(|| config.listen.clone());
             if !is_running {
-                findings.extend(network::free_ports(&config.listen));
-                findings.extend(network::seeds(&config.join).await);
+                findings.extend(before_a_start(&config, &listen).await);
             }
             findings.extend(network::seeds(&join).await);
-            findings.extend(network::interface_mtu(config.listen.mesh.ip()));
+            findings.extend(network::interface_mtu(listen.mesh.ip()));
             findings.extend(host::check(&config).await);
         }
         Err(error) => findings.push(Finding::failed("settings", with_causes(&error), "correct that setting")),
@@ -108,6 +121,31 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
         output.format = Format::Json;
     }
     print(findings, output)
+}
+
+/// The addresses that `init` or `join` would choose for a data folder that is no member yet.
+fn planned_addresses(args: &AgentArgs, config: &NodeConfig, peer: Option<&String>) -> Option<ListenSection> {
+    if is_secured(&config.node.data_dir) {
+        return None;
+    }
+    let args = LaunchArgs { foreground: false, agent: args.clone() };
+    Some(launch::configure(&args, peer.map(String::as_str)).ok()?.listen)
+}
+
+async fn before_a_start(config: &NodeConfig, planned: &ListenSection) -> Vec<Finding> {
+    let mut findings = Vec::from(network::free_ports(&config.listen));
+    for port in network::free_ports(planned) {
+        if findings.iter().all(|known| known.found != port.found) {
+            findings.push(port);
+        }
+    }
+    if let Err(error) = launch::validate_as_secured(config) {
+        findings.push(Finding::failed("settings", error, "correct that setting"));
+    }
+    // A node starts although the nodes that it once joined by are gone.
+    let seeds = network::seeds(&config.join).await.into_iter();
+    findings.extend(seeds.map(|seed| Finding { level: seed.level.min(Level::Warning), ..seed }));
+    findings
 }
 
 async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status, ClientError> {
@@ -124,11 +162,23 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
         let id = member.node_id;
         Finding::warning("node", format!("{id} is dead"), format!("start it, or run `embermesh forget {id}`"))
     }));
-    let LinkChecks { links } = client.get("/mesh/v1/links").await?.parse()?;
-    findings.extend(network::open_ports(&status, &links));
-    findings.extend(network::peer_clocks(&links));
-    findings.extend(network::path_mtu(&links));
+    if let Some(LinkChecks { links }) = get_if_offered(client, "/mesh/v1/links").await? {
+        findings.extend(network::open_ports(&status, &links));
+        findings.extend(network::peer_clocks(&links));
+        findings.extend(network::path_mtu(&links));
+    }
+    if let Some(view) = get_if_offered(client, "/mesh/v1/trust").await? {
+        findings.extend(trust::check(&view, wall_ms()));
+    }
     Ok(status)
+}
+
+/// `None` from a version without that route, and from an open node that is asked about trust.
+async fn get_if_offered<T: DeserializeOwned>(client: &Client, path: &str) -> Result<Option<T>, ClientError> {
+    match client.get(path).await {
+        Err(ClientError::Api { status: StatusCode::NOT_FOUND | StatusCode::CONFLICT, .. }) => Ok(None),
+        answer => answer?.parse().map(Some),
+    }
 }
 
 fn print(mut findings: Vec<Finding>, output: &mut Output<'_>) -> Result<Exit, CommandError> {

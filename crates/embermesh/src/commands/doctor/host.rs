@@ -68,9 +68,17 @@ fn rights(data_dir: &Path, existing: &Path) -> Finding {
         let found = format!("user {user} can't write to {}: {}", existing.display(), errno.desc());
         return Finding::failed("rights", found, "run as its owner, make it writable, or give another --data-dir");
     }
+    // An agent that was once run with sudo leaves such files.
+    let files =
+        [data_dir.to_owned(), data_dir.join("trust")].into_iter().flat_map(std::fs::read_dir).flatten().flatten();
+    let mut files = files.map(|file| file.path()).filter(|file| !file.ends_with("lost+found"));
+    if let Some(file) = files.find(|file| access(file, AccessFlags::R_OK | AccessFlags::W_OK) == Err(Errno::EACCES)) {
+        let found = format!("user {user} can't change {}", file.display());
+        return Finding::warning("rights", found, format!("run `chown -R {user} {data_dir:?}` as root"));
+    }
     if data_dir.metadata().is_ok_and(|metadata| metadata.mode() & 0o077 != 0) {
         let found = format!("other users have access to {folder}, which holds parameters, code and records");
-        return Finding::warning("rights", found, format!("run `chmod 700 {folder}`"));
+        return Finding::warning("rights", found, format!("run `chmod 700 {data_dir:?}`"));
     }
     Finding::ok("rights", format!("user {user} can write to {folder}"))
 }

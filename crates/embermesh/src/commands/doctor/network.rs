@@ -103,10 +103,12 @@ pub(super) fn path_mtu(links: &[LinkCheck]) -> Option<Finding> {
     ))
 }
 
-/// The MTU of the interface with the node's address, or of the one that `init` would choose.
+/// The MTU of the interface with the node's address, else of the one with the default route.
 pub(super) fn interface_mtu(ip: IpAddr) -> Option<Finding> {
     let all = interfaces::external();
     let name = all.iter().find(|interface| interface.ip == ip).or(all.first()).map_or("lo", |it| &it.name);
+    // An alias such as `eth0:1` has the MTU of its device.
+    let name = name.split(':').next()?;
     let mtu: u32 = std::fs::read_to_string(format!("/sys/class/net/{name}/mtu")).ok()?.trim().parse().ok()?;
     let found = format!("{name} has an MTU of {mtu}");
     if mtu >= LEAST_MTU {

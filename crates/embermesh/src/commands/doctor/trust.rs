@@ -1,0 +1,46 @@
+//! The check of a secured node's certificate, and of its mesh's seal.
+
+use embermesh_node::trust::views::TrustView;
+
+use super::Finding;
+use crate::output::utc;
+
+/// A certificate renews when 182 days are left.
+const OVERDUE_MS: u64 = 175 * 24 * 3600 * 1000;
+
+pub(super) fn check(view: &TrustView, now_ms: u64) -> Vec<Finding> {
+    let open = view.open.then(|| {
+        let mend = "let the other nodes join, or run `embermesh trust seal`";
+        Finding::warning("trust", "the mesh port is still open to anybody", mend)
+    });
+    let unlisted = (!view.open && !view.unlisted.is_empty()).then(|| {
+        let found = format!("unsigned actions are accepted until an issuer has those of {}", view.unlisted.join(", "));
+        Finding::warning("trust", found, "start these nodes and the issuers, or eject those that are gone")
+    });
+    open.or(unlisted).into_iter().chain([certificate(view.certificate_expires_ms, now_ms)]).collect()
+}
+
+fn certificate(expires_ms: u64, now_ms: u64) -> Finding {
+    const MEND: &str =
+        "start an issuer (`embermesh trust status` lists them) or restore a backup, and check the clocks";
+    let date = utc(expires_ms);
+    match expires_ms.saturating_sub(now_ms) {
+        0 => Finding::failed("trust", format!("the certificate expired at {date}"), MEND),
+        1..OVERDUE_MS => {
+            Finding::warning("trust", format!("the certificate was not renewed, and expires at {date}"), MEND)
+        }
+        _ => Finding::ok("trust", format!("the certificate is valid until {date}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Level;
+    use super::*;
+
+    #[test]
+    fn a_missed_renewal_is_told_months_before_the_certificate_expires() {
+        let on_day = |day: u64| certificate(365 * 86_400_000, day * 86_400_000).level;
+        assert_eq!([183, 200, 366].map(on_day), [Level::Ok, Level::Warning, Level::Failed]);
+    }
+}
