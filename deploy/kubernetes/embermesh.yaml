@@ -18,7 +18,8 @@
 # With `hostNetwork: true` they work everywhere.
 apiVersion: v1
 kind: Namespace
-metadata: { name: embermesh }
+# The stricter Pod Security levels refuse hostPath volumes.
+metadata: { name: embermesh, labels: { pod-security.kubernetes.io/enforce: privileged } }
 ---
 # All agents under one name, ready or not: that is how they find each other.
 apiVersion: v1
@@ -61,7 +62,7 @@ spec:
   ingress:
     - from: [{ podSelector: {} }]
     # The API demands TLS and a key.
-    - ports: [{ port: 3233 }]
+    - ports: [{ port: 3233, protocol: TCP }]
 ---
 apiVersion: v1
 kind: List
@@ -78,6 +79,7 @@ items:
           <<: &pod
             # With `hostNetwork: true`, too, only the cluster's DNS knows the services.
             dnsPolicy: ClusterFirstWithHostNet
+            automountServiceAccountToken: false
             # Longer than the agent waits for runs to end (protocol.drain_deadline).
             terminationGracePeriodSeconds: 90
             volumes:
