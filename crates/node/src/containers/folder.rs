@@ -27,7 +27,7 @@ const LEAST_FREE_BYTES: u64 = 4 << 20;
 /// Space kept free on the spare root's disk for the temporary files of other programs.
 const LEFT_TO_OTHERS_BYTES: u64 = 64 << 20;
 /// Timeout for probing the usual disk. After it, the spare root is used if possible.
-const DISK_PATIENCE: Duration = Duration::from_secs(1);
+const DISK_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Attempts to create a folder in the spare root, which the removal of another container may delete concurrently.
 const MAKE_TRIES: u32 = 10;
 
@@ -48,7 +48,7 @@ pub(super) struct Roots {
     usual: PathBuf,
     spare: PathBuf,
     /// Held while the usual disk is probed, so that a hung disk blocks only one thread.
-    asking: Arc<Mutex<()>>,
+    probing: Arc<Mutex<()>>,
 }
 
 /// What a container will do in its folder.
@@ -63,7 +63,7 @@ impl Roots {
     /// Creates the usual root if it is missing.
     pub(super) fn new(usual: &Path, spare: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(usual)?;
-        Ok(Self { usual: usual.canonicalize()?, spare: spare.to_owned(), asking: Arc::default() })
+        Ok(Self { usual: usual.canonicalize()?, spare: spare.to_owned(), probing: Arc::default() })
     }
 
     pub(super) fn usual(&self) -> &Path {
@@ -73,13 +73,13 @@ impl Roots {
     /// Chooses the folder for a new container.
     pub(super) async fn new_folder(&self, id: &str, needs: Needs) -> Result<Folder, String> {
         let usual = Folder::new(&self.usual, id)?;
-        match self.usual_takes(id, needs).await {
+        match self.usual_has_room(id, needs).await {
             Some(true) => Ok(usual),
-            _ if self.spare_takes(needs) => self.spare_folder(id),
+            _ if self.spare_has_room(needs) => self.spare_folder(id),
             // The disk may only be slow.
             None => Ok(usual),
             Some(false) => Err(format!(
-                "there is no room for the container's folder: {} takes nothing more, and {} can't stand in: make room",
+                "there is no room for the container's folder: {} is full or failing, and the spare {} is unusable: make room",
                 self.usual.display(),
                 self.spare.display()
             )),
@@ -98,21 +98,21 @@ impl Roots {
 
     /// Whether the usual disk has room for another container and is writable. A failing disk may show no error before a
     /// write. Returns `None` on a timeout.
-    async fn usual_takes(&self, id: &str, needs: Needs) -> Option<bool> {
+    async fn usual_has_room(&self, id: &str, needs: Needs) -> Option<bool> {
         let (root, probe) = (self.usual.clone(), self.usual.join(format!("{id}.probe")));
         let asked = async {
-            let asking = self.asking.clone().lock_owned().await;
+            let probing = self.probing.clone().lock_owned().await;
             let takes = spawn_blocking(move || {
-                let _asking = asking;
+                let _probing = probing;
                 has_room(&root, LEAST_FREE_BYTES + needs.bytes)
                     && fs::create_dir(&probe).and_then(|()| fs::remove_dir(&probe)).is_ok()
             });
             takes.await.unwrap_or(false)
         };
-        timeout(DISK_PATIENCE, asked).await.ok()
+        timeout(DISK_PROBE_TIMEOUT, asked).await.ok()
     }
 
-    fn spare_takes(&self, needs: Needs) -> bool {
+    fn spare_has_room(&self, needs: Needs) -> bool {
         let Some(host) = self.spare.parent() else { return false };
         let forbids = |disk: Statvfs| disk.flags().contains(FsFlags::ST_NOEXEC);
         has_room(host, LEFT_TO_OTHERS_BYTES + needs.bytes) && !(needs.executes && statvfs(host).is_ok_and(forbids))
@@ -203,7 +203,9 @@ impl Folder {
     pub(super) async fn remove(&self) -> Result<(), String> {
         let folder = self.clone();
         let removed = spawn_blocking(move || folder.remove_now()).await;
-        removed.map_err(|error| error.to_string())?.map_err(|error| format!("cannot remove its folder: {error}"))
+        removed
+            .map_err(|error| error.to_string())?
+            .map_err(|error| format!("cannot remove the container's folder: {error}"))
     }
 
     fn remove_now(&self) -> io::Result<()> {
@@ -230,7 +232,7 @@ fn clear_root(root: &Path, stay: impl Fn(&str) -> bool) -> io::Result<()> {
 fn remove_folder(path: &Path) -> io::Result<()> {
     let outcome = match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            open_up(path)?;
+            restore_permissions(path)?;
             fs::remove_dir_all(path)
         }
         outcome => outcome,
@@ -242,12 +244,12 @@ fn remove_folder(path: &Path) -> io::Result<()> {
 }
 
 /// Restores permissions recursively. An action may have made its own folders read-only.
-fn open_up(folder: &Path) -> io::Result<()> {
+fn restore_permissions(folder: &Path) -> io::Result<()> {
     fs::set_permissions(folder, Permissions::from_mode(0o700))?;
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            open_up(&entry.path())?;
+            restore_permissions(&entry.path())?;
         }
     }
     Ok(())
@@ -300,7 +302,7 @@ mod tests {
         assert!(!is_spare(Needs::default()).await);
         let nowhere = roots.new_folder("c1", Needs { bytes: u64::MAX / 2, executes: false }).await.unwrap_err();
         assert!(nowhere.contains("make room"), "{nowhere}");
-        let hangs = roots.asking.clone().lock_owned().await;
+        let hangs = roots.probing.clone().lock_owned().await;
         assert!(is_spare(Needs::default()).await);
         let folder = roots.new_folder("c1", Needs::default()).await.unwrap();
         assert!(!data.path().join("spare").exists(), "it is made with the folder");

@@ -60,14 +60,14 @@ impl LastLines {
     }
 
     /// Waits until the readers have reached the end of their streams and dropped their references.
-    pub(super) async fn settle(self: &Arc<Self>) {
+    pub(super) async fn wait_for_readers(self: &Arc<Self>) {
         let deadline = Instant::now() + DEADLINE;
         while Arc::strong_count(self) > 1 && Instant::now() < deadline {
             sleep(POLL).await;
         }
     }
 
-    pub(super) fn said(&self) -> String {
+    pub(super) fn error_suffix(&self) -> String {
         let kept = self.stderr.lock().unwrap_or_else(PoisonError::into_inner);
         let lines: Vec<&str> = kept.iter().flatten().map(String::as_str).collect();
         if lines.is_empty() { String::new() } else { format!("; it said: {}", lines.join(" | ")) }

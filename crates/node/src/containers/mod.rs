@@ -9,6 +9,7 @@ pub mod http;
 mod last_lines;
 pub mod logs;
 pub mod process;
+mod table;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -70,6 +71,15 @@ impl Runtime {
     /// Whether the code is a file that is run as it is.
     fn executes_its_code(self) -> bool {
         matches!(self, Runtime::Native | Runtime::ActionLoop)
+    }
+
+    fn check_concurrency(self, concurrency: u32) -> Result<(), EngineError> {
+        if self == Runtime::ActionLoop && concurrency > 1 {
+            return Err(EngineError::Refused(format!(
+                "concurrency {concurrency}: an ActionLoop executable takes one activation at a time; use 1"
+            )));
+        }
+        Ok(())
     }
 
     /// Whether the runtime tags each line with its activation. Otherwise lines are attributed by timing.
@@ -224,4 +234,10 @@ pub enum EngineError {
     /// The answer was larger than allowed, in bytes.
     #[error("the answer is larger than {limit} bytes")]
     TooLarge { limit: usize },
+}
+
+impl EngineError {
+    fn shutting_down() -> Self {
+        Self::Refused("the engine is shutting down".into())
+    }
 }

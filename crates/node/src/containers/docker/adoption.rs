@@ -19,7 +19,7 @@ const IDLE: &str = "idle-at-last-stop";
 
 /// A container of an earlier incarnation.
 #[derive(Debug, Clone)]
-pub(super) struct Left {
+pub(super) struct Leftover {
     pub(super) label: String,
     pub(super) docker_id: String,
     pub(super) paused: bool,
@@ -30,7 +30,7 @@ pub(super) struct Left {
     revision: String,
 }
 
-impl Left {
+impl Leftover {
     pub(super) fn found(&self) -> Found {
         Found {
             id: self.label.clone(),
@@ -44,14 +44,14 @@ impl Left {
 
 impl Shared {
     /// Lists the containers that could be adopted. Removes those that have exited or have unreadable labels.
-    pub(super) async fn look_for_left(&self) -> Result<Vec<Left>, EngineError> {
+    pub(super) async fn list_leftovers(&self) -> Result<Vec<Leftover>, EngineError> {
         let record = fs::read_to_string(self.config.root.join(IDLE)).unwrap_or_default();
         let idle: BTreeSet<String> = record.lines().map(str::to_owned).collect();
-        let (mut left, mut useless) = (Vec::new(), Vec::new());
+        let (mut leftovers, mut useless) = (Vec::new(), Vec::new());
         for listed in self.api.list(&self.owner.filter()).await? {
             let Some(label) = self.owner.own_id(&listed) else { continue };
-            match self.read_left(&listed, label, &idle) {
-                Some(found) => left.push(found),
+            match self.read_leftover(&listed, label, &idle) {
+                Some(found) => leftovers.push(found),
                 None => useless.extend(listed.id),
             }
         }
@@ -62,10 +62,10 @@ impl Shared {
             // The monitor's next listing removes unknown containers.
             tracing::warn!(%error, "exited containers of earlier agent runs could not be removed yet");
         }
-        Ok(left)
+        Ok(leftovers)
     }
 
-    fn read_left(&self, listed: &ContainerSummary, label: String, idle: &BTreeSet<String>) -> Option<Left> {
+    fn read_leftover(&self, listed: &ContainerSummary, label: String, idle: &BTreeSet<String>) -> Option<Leftover> {
         let paused = match listed.state? {
             State::RUNNING => false,
             State::PAUSED => true,
@@ -73,7 +73,7 @@ impl Shared {
         };
         let (action, revision) = self.owner.serves(listed)?;
         let (namespace, action) = action.split_once('/')?;
-        Some(Left {
+        Some(Leftover {
             docker_id: listed.id.clone()?,
             paused,
             idle: idle.contains(&label),
@@ -86,14 +86,14 @@ impl Shared {
 
     pub(super) async fn adopt(self: &Arc<Self>, found: &Found, spec: &ContainerSpec) -> Result<u32, EngineError> {
         // The container enters the table here. If adoption fails, it is removed like any other container.
-        let (container, left) = self.enlist_left(spec, &found.id)?;
-        container.adopt(self, left.idle).await
+        let (container, leftover) = self.insert_leftover(spec, &found.id)?;
+        container.adopt(self, leftover.idle).await
     }
 
     pub(super) async fn discard(&self, found: &Found) -> Result<(), EngineError> {
-        let left = self.take_left(&found.id).ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
+        let leftover = self.take_leftover(&found.id).ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
         // If the removal fails, the monitor's next listing finds an unknown container and retries.
-        self.remove_unknown(&left.label, &left.docker_id).await
+        self.remove_unknown(&leftover.label, &leftover.docker_id).await
     }
 
     /// Removes a container that is not in the table, and then its folder.
@@ -106,16 +106,16 @@ impl Shared {
 
     /// Leaves all containers in place and records which are idle.
     pub(super) fn hand_over(&self, idle: &[String]) {
-        let all = self.all();
+        let all = self.table.close();
         for container in &all {
-            container.let_go();
+            container.disconnect();
         }
         let idle: Vec<&str> =
             all.iter().filter(|c| idle.iter().any(|id| **id == *c.id)).map(|c| c.label.as_ref()).collect();
         let record = self.config.root.join(IDLE);
         if let Err(error) = write_durably(&record, idle.join("\n").as_bytes()) {
             let path = record.display();
-            tracing::warn!(%path, %error, "which containers are idle can't be recorded: images that actions name start anew");
+            tracing::warn!(%path, %error, "the list of idle containers can't be written: containers of custom images will not be adopted");
         }
     }
 
@@ -123,7 +123,7 @@ impl Shared {
     pub(super) fn forget_idle_record(&self) {
         let record = self.config.root.join(IDLE);
         if fs::remove_file(&record).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
-            self.disbelieve_idle();
+            self.leftovers().iter_mut().for_each(|leftover| leftover.idle = false);
         }
     }
 }

@@ -25,7 +25,7 @@ use super::flavour::Flavour;
 use crate::containers::EngineError;
 
 /// Timeout for queries that the engine answers from memory.
-pub(super) const LOOK: Duration = Duration::from_secs(5);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a pause or an unpause.
 const PAUSE: Duration = Duration::from_secs(5);
 /// Timeout for a create, a start or a removal.
@@ -93,13 +93,13 @@ impl Api {
             .map_err(|error| failure_of(&error, &shown))?
             .with_request_modifier(move |request| versioned(request, &before));
         let api = Self { docker, health: Arc::default(), socket: shown, version };
-        api.agree().await?;
+        api.negotiate_version().await?;
         Ok(api)
     }
 
     /// Negotiates the API version. After an outage, a different engine may be behind the socket.
-    pub(super) async fn agree(&self) -> Result<(), Failure> {
-        let told = self.within(LOOK, self.docker.version()).await?;
+    pub(super) async fn negotiate_version(&self) -> Result<(), Failure> {
+        let told = self.within(QUERY_TIMEOUT, self.docker.version()).await?;
         let (major, newest) = (API_DEFAULT_VERSION.major_version, API_DEFAULT_VERSION.minor_version);
         let text = told.api_version.unwrap_or_default();
         let minor = text.split_once('.').filter(|(told, _)| *told == major.to_string());
@@ -119,7 +119,7 @@ impl Api {
     pub(super) async fn flavour(&self) -> Flavour {
         let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
         let socket_owner = std::fs::metadata(&self.socket).map_or(0, |socket| socket.uid());
-        let info = self.within(LOOK, self.docker.info()).await.unwrap_or_else(|error| {
+        let info = self.within(QUERY_TIMEOUT, self.docker.info()).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "the engine's info query failed: assuming a standard Docker installation");
             SystemInfo::default()
         });
@@ -172,7 +172,7 @@ impl Api {
     }
 
     pub(super) async fn inspect(&self, id: &str) -> Result<ContainerInspectResponse, Failure> {
-        self.within(LOOK, self.docker.inspect_container(id, None::<InspectContainerOptions>)).await
+        self.within(QUERY_TIMEOUT, self.docker.inspect_container(id, None::<InspectContainerOptions>)).await
     }
 
     /// Kills the container and waits until it is removed. A missing container counts as success.
@@ -209,13 +209,13 @@ impl Api {
                 }
             }
         };
-        self.within(LOOK, listing).await
+        self.within(QUERY_TIMEOUT, listing).await
     }
 
     /// Both output streams, from now on.
     pub(super) async fn attach(&self, id: &str) -> Result<AttachContainerResults, Failure> {
         let options = AttachContainerOptionsBuilder::new().stream(true).stdout(true).stderr(true).build();
-        self.within(LOOK, self.docker.attach_container(id, Some(options))).await
+        self.within(QUERY_TIMEOUT, self.docker.attach_container(id, Some(options))).await
     }
 
     /// Streams container events, starting at `since` (Unix time, seconds).

@@ -1,12 +1,12 @@
 //! One container: its start, its calls, pause and resume, its end.
 //!
 //! ```text
-//! begin(): image ─ folder or network ─ create ─ attach ─ start ─ accepts ─ serves ─ remove
-//!              └────────────── any failure: what was made is removed ───────────────┘
+//! image ─ folder or network ─ create ─ attach ─ start ─ accepts ─ serves ─ remove
+//!     └────────────── any failure: what was made is removed ───────────────┘
 //! ```
 //!
-//! `begin` runs in its own task, so the caller of a start may be cancelled. The monitor reports changes that the agent
-//! did not request through [`Container::died`] and [`align`].
+//! `start_container` runs in its own task, so the caller of a start may be cancelled. The monitor reports changes that the agent
+//! did not request through [`Container::died`] and [`reconcile_pause`].
 
 mod adopted;
 mod freezer_state;
@@ -31,21 +31,21 @@ use crate::containers::call;
 use crate::containers::folder::Folder;
 use crate::containers::http::{Address, Answer, Client, Connecting};
 use crate::containers::last_lines::LastLines;
-use crate::containers::{CallbackApi, ContainerSpec, EngineError, EngineEvent, Reply, Runtime};
+use crate::containers::{CallbackApi, ContainerSpec, EngineError, Reply, Runtime};
 
 use freezer_state::Freezer;
 use pausing::Pausing;
 
-pub(super) use pausing::align;
-pub(super) use start::begin;
+pub(super) use pausing::reconcile_pause;
+pub(super) use start::start_container;
 
 /// How long a cancelled start may take to finish: its longest engine call plus a margin.
-const GIVE_UP: Duration = Duration::from_secs(70);
+const CANCELLED_START_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Exit code of a process killed by SIGKILL.
 const KILLED: i64 = 137;
 /// An exit this soon after an OOM kill is attributed to that kill. The runtime reports the kill before it exits.
-const MEMORY_AND_END: Duration = Duration::from_secs(6);
+const OOM_EXIT_WINDOW: Duration = Duration::from_secs(6);
 
 pub(super) struct Container {
     pub(super) id: Arc<str>,
@@ -53,7 +53,7 @@ pub(super) struct Container {
     pub(super) label: Arc<str>,
     memory_mb: u64,
     /// An image that serves TCP, without a folder.
-    stock: bool,
+    custom_image: bool,
     concurrency: usize,
     folder: Folder,
     api: Option<Arc<dyn CallbackApi>>,
@@ -63,7 +63,7 @@ pub(super) struct Container {
     client: OnceLock<Client>,
     serving: AtomicBool,
     /// The container was adopted while paused, so `/adopt` has not been sent yet.
-    unasked: AtomicBool,
+    adoption_pending: AtomicBool,
     pausing: Arc<AsyncMutex<Pausing>>,
     /// Looked up after a pause.
     freezer: OnceLock<Freezer>,
@@ -84,7 +84,7 @@ impl Container {
             id: spec.id.clone(),
             label: spec.id.clone(),
             memory_mb: spec.memory_mb,
-            stock: spec.runtime == Runtime::Image,
+            custom_image: spec.runtime == Runtime::Image,
             concurrency: spec.concurrency as usize,
             folder,
             api: spec.api.clone().filter(|_| spec.runtime != Runtime::Image),
@@ -92,7 +92,7 @@ impl Container {
             docker_id: OnceLock::new(),
             client: OnceLock::new(),
             serving: AtomicBool::new(false),
-            unasked: AtomicBool::new(false),
+            adoption_pending: AtomicBool::new(false),
             pausing: Arc::new(AsyncMutex::new(Pausing::new(false))),
             freezer: OnceLock::new(),
             wants_pause: AtomicBool::new(false),
@@ -120,19 +120,19 @@ impl Container {
         deadline: Duration,
         connecting: Connecting,
     ) -> Result<Reply, EngineError> {
-        let starting = || EngineError::Refused("it is still starting".into());
+        let starting = || EngineError::Refused("the container is still starting".into());
         let client = self.client.get().ok_or_else(starting)?;
         if path == "/run" {
             self.last_lines.run_begins();
         }
         let answer = call::post(client, &self.ended, path, body, deadline, connecting).await?;
-        Ok(self.accept(client, answer))
+        Ok(self.follow_redirect(client, answer))
     }
 
     /// Follows a redirect to another socket only inside the container's folder, because action code is untrusted.
-    fn accept(&self, client: &Client, answer: Answer) -> Reply {
-        if let Some(socket) = answer.socket.filter(|_| !self.stock) {
-            match spec::outside(&self.folder, &socket) {
+    fn follow_redirect(&self, client: &Client, answer: Answer) -> Reply {
+        if let Some(socket) = answer.socket.filter(|_| !self.custom_image) {
+            match spec::socket_on_host(&self.folder, &socket) {
                 Some(path) => client.redirect(Address::Unix(path)),
                 None => {
                     tracing::warn!(container = %self.id, socket = %socket.display(), "not a socket in the container's folder: ignored");
@@ -140,7 +140,7 @@ impl Container {
             }
         }
         // The output of concurrent runs can't be attributed, so don't wait for log lines.
-        let log_lines = if self.stock && self.concurrency > 1 { Some(0) } else { answer.reply.log_lines };
+        let log_lines = if self.custom_image && self.concurrency > 1 { Some(0) } else { answer.reply.log_lines };
         Reply { log_lines, ..answer.reply }
     }
 
@@ -149,7 +149,7 @@ impl Container {
             return Err(EngineError::Died(reason.clone()));
         }
         let ready = self.serving.load(Ordering::Acquire);
-        self.docker_id().filter(|_| ready).ok_or_else(|| EngineError::Refused("it is still starting".into()))
+        self.docker_id().filter(|_| ready).ok_or_else(|| EngineError::Refused("the container is still starting".into()))
     }
 
     pub(super) fn ran_out_of_memory(&self, ago: Duration) {
@@ -161,8 +161,8 @@ impl Container {
     /// Whether the container exited because it ran out of memory. After an OOM kill of one process, the runtime may
     /// exit shortly afterwards, or survive and exit later for another reason.
     async fn ended_out_of_memory(&self, engine: &Shared, code: Option<i64>) -> bool {
-        let told = *self.out_of_memory.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.is_some_and(|told| told.elapsed() < MEMORY_AND_END) {
+        let killed_at = *self.out_of_memory.lock().unwrap_or_else(PoisonError::into_inner);
+        if killed_at.is_some_and(|killed_at| killed_at.elapsed() < OOM_EXIT_WINDOW) {
             return true;
         }
         // The event may have been missed.
@@ -173,35 +173,34 @@ impl Container {
 
     /// Like [`Container::died`], for a container that exited by itself. `code` is the exit code, if known.
     pub(super) fn exited(self: &Arc<Self>, engine: &Arc<Shared>, code: Option<i64>) {
-        self.over(engine, ended_with(code), code);
+        self.report_end(engine, describe_exit(code), code);
     }
 
     /// Reports, at most once, that the container ended without a request from this agent.
     pub(super) fn died(self: &Arc<Self>, engine: &Arc<Shared>, how: &str) {
-        self.over(engine, how.to_owned(), None);
+        self.report_end(engine, how.to_owned(), None);
     }
 
-    fn over(self: &Arc<Self>, engine: &Arc<Shared>, how: String, code: Option<i64>) {
+    fn report_end(self: &Arc<Self>, engine: &Arc<Shared>, how: String, code: Option<i64>) {
         if self.removal.is_cancelled() || self.has_ended() {
             return;
         }
         let (engine, container) = (engine.clone(), self.clone());
         tokio::spawn(async move {
-            container.last_lines.settle().await;
+            container.last_lines.wait_for_readers().await;
             let how = match container.ended_out_of_memory(&engine, code).await {
                 true => format!("out of memory: over the limit of {} MB ({how})", container.memory_mb),
                 false => how,
             };
-            let reason = format!("{how}{}", container.last_lines.said());
+            let reason = format!("{how}{}", container.last_lines.error_suffix());
             if !container.end(&reason) || !container.serving.load(Ordering::Acquire) {
                 // A failed start reports its own error.
                 return;
             }
-            let died = EngineEvent::Died { id: container.id.to_string(), reason };
             tokio::select! {
                 biased;
                 () = container.removal.cancelled() => {}
-                _ = engine.events.send(died) => {}
+                () = engine.table.report_exit(&container.id, reason) => {}
             }
         });
     }
@@ -223,12 +222,12 @@ impl Container {
     /// Kills the container and waits until it is completely removed.
     pub(super) async fn remove(&self, engine: &Shared) -> Result<(), EngineError> {
         self.removal.cancel();
-        let given_up = timeout(GIVE_UP, self.starting.lock()).await;
+        let given_up = timeout(CANCELLED_START_TIMEOUT, self.starting.lock()).await;
         let _none_starts = given_up.map_err(|_| EngineError::Indeterminate("the container's start is stuck".into()))?;
-        self.clear(engine).await
+        self.delete(engine).await
     }
 
-    async fn clear(&self, engine: &Shared) -> Result<(), EngineError> {
+    async fn delete(&self, engine: &Shared) -> Result<(), EngineError> {
         self.end("it was removed");
         let _permit = engine.removals.acquire().await;
         match self.docker_id() {
@@ -242,10 +241,10 @@ impl Container {
                 }
             }
         }
-        if !self.stock {
+        if !self.custom_image {
             self.folder.remove().await.map_err(EngineError::Indeterminate)?;
         }
-        engine.forget(&self.id);
+        engine.table.remove(&self.id);
         Ok(())
     }
 }
@@ -258,7 +257,7 @@ fn failed(failure: Failure) -> EngineError {
 }
 
 /// Describes an exit code.
-pub(super) fn ended_with(code: Option<i64>) -> String {
+pub(super) fn describe_exit(code: Option<i64>) -> String {
     match code {
         // As in shells, a signal is reported as 128 plus its number.
         Some(KILLED) => "killed by SIGKILL".to_owned(),

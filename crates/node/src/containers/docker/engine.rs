@@ -1,12 +1,11 @@
-//! The Docker engine's container table and its `Engine` implementation.
+//! The Docker engine's `Engine` implementation.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -16,7 +15,7 @@ use tokio::sync::{Mutex as AsyncMutex, Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::adoption::Left;
+use super::adoption::Leftover;
 use super::api::{Api, Failure};
 use super::container::{self, Container};
 use super::flavour::Flavour;
@@ -27,12 +26,11 @@ use super::subnet::Subnet;
 use super::{DockerEngineConfig, monitor, network};
 use crate::containers::folder::{Folder, Needs, Roots};
 use crate::containers::http::Connecting;
+use crate::containers::table::ContainerTable;
 use crate::containers::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
 
-/// Capacity of the event channel. Senders wait when it is full, so no exit is lost.
-const MAX_EVENTS: usize = 64;
 /// How long a start waits for an unavailable engine to recover.
-const AWAY: Duration = Duration::from_secs(3);
+const OUTAGE_WAIT: Duration = Duration::from_secs(3);
 /// More concurrent removals would only queue inside the engine and delay starts.
 const PARALLEL_REMOVALS: usize = 4;
 /// Timeout for removing all containers at shutdown.
@@ -42,7 +40,6 @@ const SHUTDOWN: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct DockerEngine {
     shared: Arc<Shared>,
-    reports: Mutex<Option<mpsc::Receiver<EngineEvent>>>,
 }
 
 /// State shared by the engine, the monitor and the container tasks.
@@ -54,25 +51,18 @@ pub(super) struct Shared {
     pub(super) isolation: Isolation,
     pub(super) owner: Owner,
     pub(super) images: ImageStore,
-    pub(super) events: mpsc::Sender<EngineEvent>,
     pub(super) removals: Semaphore,
     /// Why the engine is unavailable, if it is.
     pub(super) trouble: watch::Sender<Option<String>>,
     pub(super) stop: CancellationToken,
     /// Container subnets. Every agent of this host that uses this engine rejects requests from them.
-    barred: RwLock<Vec<Subnet>>,
+    blocked_subnets: RwLock<Vec<Subnet>>,
     listing_networks: AsyncMutex<()>,
     /// The last network listing failed, and the failure has been logged.
     networks_unlisted: AtomicBool,
-    table: RwLock<Table>,
-}
-
-#[derive(Default)]
-struct Table {
-    containers: HashMap<Arc<str>, Arc<Container>>,
-    /// Containers of earlier incarnations that are not yet adopted or discarded.
-    left: Vec<Left>,
-    closed: bool,
+    pub(super) table: ContainerTable<Container>,
+    /// Containers of earlier incarnations that are not yet adopted or discarded. Locked before the table.
+    leftovers: Mutex<Vec<Leftover>>,
 }
 
 impl DockerEngine {
@@ -99,7 +89,6 @@ impl DockerEngine {
                 config.socket.display()
             )));
         }
-        let (events, reports) = mpsc::channel(MAX_EVENTS);
         let shared = Arc::new(Shared {
             owner: Owner::new(&config),
             images: ImageStore::new(api.clone(), config.clone()),
@@ -108,26 +97,26 @@ impl DockerEngine {
             isolation: Isolation::default(),
             config,
             roots,
-            events,
             removals: Semaphore::new(PARALLEL_REMOVALS),
             trouble: watch::Sender::new(None),
             stop: CancellationToken::new(),
-            barred: RwLock::default(),
+            blocked_subnets: RwLock::default(),
             listing_networks: AsyncMutex::default(),
             networks_unlisted: AtomicBool::default(),
-            table: RwLock::default(),
+            table: ContainerTable::new(),
+            leftovers: Mutex::default(),
         });
-        shared.bar_containers_if_possible().await;
-        let left = shared.look_for_left().await?;
+        shared.try_refresh_blocked_subnets().await;
+        let leftovers = shared.list_leftovers().await?;
         shared
             .roots
-            .clear(|name| left.iter().any(|left| left.label == name))
+            .clear(|name| leftovers.iter().any(|leftover| leftover.label == name))
             .map_err(|error| unusable(&shared.config.root, error))?;
-        shared.write().left = left;
+        *shared.leftovers() = leftovers;
         tokio::spawn(monitor::watch(shared.clone()));
         let engine = shared.clone();
-        tokio::spawn(async move { engine.look_at_isolation().await });
-        Ok(Self { shared, reports: Mutex::new(Some(reports)) })
+        tokio::spawn(async move { engine.probe_isolation_at_startup().await });
+        Ok(Self { shared })
     }
 }
 
@@ -146,54 +135,50 @@ impl Engine for DockerEngine {
 
     /// A missing image is detected only at the first start.
     fn supports(&self, runtime: Runtime, concurrency: u32) -> Result<(), EngineError> {
-        if runtime == Runtime::ActionLoop && concurrency > 1 {
-            return Err(EngineError::Refused(format!(
-                "concurrency {concurrency}: an ActionLoop executable takes one activation at a time; use 1"
-            )));
-        }
+        runtime.check_concurrency(concurrency)?;
         match runtime {
             Runtime::Image if self.shared.isolation.is_missing() => {
                 Err(EngineError::Refused(format!("containers on `{}` reach each other", self.shared.config.network)))
             }
-            Runtime::Image => self.shared.serves_images(),
+            Runtime::Image => self.shared.supports_custom_images(),
             _ => Ok(()),
         }
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
         // Fail early during an outage instead of waiting for the start's timeout.
-        if timeout(AWAY, self.shared.well()).await.is_err()
+        if timeout(OUTAGE_WAIT, self.shared.until_available()).await.is_err()
             && let Some(why) = self.trouble()
         {
             return Err(EngineError::Away(why));
         }
-        let (tell, told) = oneshot::channel();
+        let (caller, started) = oneshot::channel();
         let folder = self.shared.roots.new_folder(&spec.id, Needs::default()).await.map_err(EngineError::Refused)?;
-        let container = Shared::insert(&mut self.shared.write(), &spec, Container::new(&spec, folder))?;
-        tokio::spawn(container::begin(self.shared.clone(), container, spec, tell));
-        told.await.unwrap_or_else(|_| Err(EngineError::Refused("the start was given up: the agent is ending".into())))
+        let container = self.shared.table.insert(&spec.id, Container::new(&spec, folder))?;
+        tokio::spawn(container::start_container(self.shared.clone(), container, spec, caller));
+        started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))
     }
 
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
-        self.shared.find(id)?.post("/init", body, timeout, Connecting::UntilTimeout).await
+        self.shared.table.get(id)?.post("/init", body, timeout, Connecting::UntilTimeout).await
     }
 
     async fn run(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
-        self.shared.find(id)?.post("/run", body, timeout, Connecting::Once).await
+        self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await
     }
 
     async fn pause(&self, id: &str) -> Result<(), EngineError> {
-        self.shared.find(id)?.pause(&self.shared).await
+        self.shared.table.get(id)?.pause(&self.shared).await
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {
-        let container = self.shared.find(id)?;
+        let container = self.shared.table.get(id)?;
         container.resume(&self.shared).await?;
-        container.ask_if_unasked(&self.shared).await
+        container.finish_adoption(&self.shared).await
     }
 
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
-        match self.shared.find(id) {
+        match self.shared.table.get(id) {
             Ok(container) => container.remove(&self.shared).await,
             Err(_) => Ok(()),
         }
@@ -204,7 +189,6 @@ impl Engine for DockerEngine {
     }
 
     async fn hand_over(&self, idle: &[String]) {
-        self.shared.write().closed = true;
         self.shared.hand_over(idle);
         self.shared.stop.cancel();
     }
@@ -212,7 +196,7 @@ impl Engine for DockerEngine {
     async fn found(&self) -> Result<Vec<Found>, EngineError> {
         // Startup is now committed: the agent holds its ports and its node id.
         self.shared.forget_idle_record();
-        Ok(self.shared.left().iter().map(Left::found).collect())
+        Ok(self.shared.leftovers().iter().map(Leftover::found).collect())
     }
 
     async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
@@ -220,7 +204,7 @@ impl Engine for DockerEngine {
     }
 
     async fn runs_left(&self, id: &str) -> Result<u32, EngineError> {
-        self.shared.find(id)?.runs_left().await
+        self.shared.table.get(id)?.runs_left().await
     }
 
     async fn discard(&self, found: &Found) -> Result<(), EngineError> {
@@ -228,8 +212,8 @@ impl Engine for DockerEngine {
     }
 
     fn is_own_container(&self, from: IpAddr) -> bool {
-        let barred = self.shared.barred.read().unwrap_or_else(PoisonError::into_inner);
-        barred.iter().any(|subnet| subnet.contains(from))
+        let blocked_subnets = self.shared.blocked_subnets.read().unwrap_or_else(PoisonError::into_inner);
+        blocked_subnets.iter().any(|subnet| subnet.contains(from))
     }
 
     fn trouble(&self) -> Option<String> {
@@ -237,19 +221,15 @@ impl Engine for DockerEngine {
     }
 
     fn slow(&self) -> Option<String> {
-        self.shared.api.health.told()
+        self.shared.api.health.warning()
     }
 
     fn events(&self) -> Option<mpsc::Receiver<EngineEvent>> {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.shared.table.take_events()
     }
 
     async fn shutdown(&self) {
-        let containers = {
-            let mut table = self.shared.write();
-            table.closed = true;
-            table.containers.values().cloned().collect::<Vec<_>>()
-        };
+        let containers = self.shared.table.close();
         let end = async {
             let ends = containers.iter().map(|container| container.remove(&self.shared));
             for outcome in futures::future::join_all(ends).await {
@@ -257,7 +237,7 @@ impl Engine for DockerEngine {
                     tracing::error!(%error, "a container outlives the agent: its next start finds it");
                 }
             }
-            if let Err(error) = self.shared.remove_left().await {
+            if let Err(error) = self.shared.remove_own_containers().await {
                 tracing::warn!(%error, "leftover containers could not be listed or removed");
             }
             // Wait for a running isolation probe, which uses the network.
@@ -273,11 +253,10 @@ impl Engine for DockerEngine {
 
 impl Shared {
     /// Fails if this engine is known to be unable to run custom images.
-    pub(super) fn serves_images(&self) -> Result<(), EngineError> {
+    pub(super) fn supports_custom_images(&self) -> Result<(), EngineError> {
         if self.flavour.rootless {
             return Err(EngineError::Refused(
-                "a rootless engine keeps its bridges to itself, so images that actions name can't be called: they need an \
-                 engine that root runs"
+                "the agent can't reach the bridges of a rootless engine: custom images need an engine that root runs"
                     .to_owned(),
             ));
         }
@@ -286,9 +265,9 @@ impl Shared {
 
     /// Probes isolation in the background at startup. An existing bridge means that custom images are in use, so the
     /// operator should be warned early. Without a bridge, the first start of a custom image runs the probe.
-    async fn look_at_isolation(&self) {
-        if let Err(error) = self.serves_images() {
-            tracing::warn!(%error, "images that actions name are not run");
+    async fn probe_isolation_at_startup(&self) {
+        if let Err(error) = self.supports_custom_images() {
+            tracing::warn!(%error, "custom images are not run");
             return;
         }
         let Ok(Some(network)) = network::look_up(&self.api, &self.config.network).await else { return };
@@ -299,34 +278,34 @@ impl Shared {
         }
     }
 
-    /// Refreshes the barred subnets. Must be called before a container may start on a new subnet.
-    pub(super) async fn bar_containers(&self) -> Result<(), Failure> {
+    /// Refreshes the blocked subnets. Must be called before a container may start on a new subnet.
+    pub(super) async fn refresh_blocked_subnets(&self) -> Result<(), Failure> {
         // Serialize listings, so that an older one can't overwrite a newer one.
         let _alone = self.listing_networks.lock().await;
         let subnets = network::subnets(&self.api, &self.config.network).await?;
-        let mut barred = self.barred.write().unwrap_or_else(PoisonError::into_inner);
-        if *barred != subnets {
+        let mut blocked_subnets = self.blocked_subnets.write().unwrap_or_else(PoisonError::into_inner);
+        if *blocked_subnets != subnets {
             tracing::info!(?subnets, "this agent ignores requests from container subnets");
-            *barred = subnets;
+            *blocked_subnets = subnets;
         }
         Ok(())
     }
 
-    /// A best-effort refresh, for when no start depends on it. On failure the known subnets stay barred.
-    pub(super) async fn bar_containers_if_possible(&self) {
-        let listed = self.bar_containers().await;
-        let told = self.networks_unlisted.swap(listed.is_err(), Ordering::Relaxed);
+    /// A best-effort refresh, for when no start depends on it. On failure the known subnets stay blocked.
+    pub(super) async fn try_refresh_blocked_subnets(&self) {
+        let listed = self.refresh_blocked_subnets().await;
+        let was_logged = self.networks_unlisted.swap(listed.is_err(), Ordering::Relaxed);
         if let Err(error) = listed
-            && !told
+            && !was_logged
         {
             tracing::warn!(%error, "the engine's networks can't be listed: containers of images are not started meanwhile");
         }
     }
 
     /// Removes all containers of this agent, including those of earlier incarnations.
-    async fn remove_left(&self) -> Result<(), EngineError> {
-        let left = self.own_containers().await?;
-        remove_all(&self.api, left.into_iter().map(|(docker_id, _)| docker_id)).await?;
+    async fn remove_own_containers(&self) -> Result<(), EngineError> {
+        let own = self.own_containers().await?;
+        remove_all(&self.api, own.into_iter().map(|(docker_id, _)| docker_id)).await?;
         Ok(())
     }
 
@@ -343,84 +322,50 @@ impl Shared {
         self.roots.folder_of(label).map_err(EngineError::Refused)
     }
 
-    /// Atomically moves a container from `left` to `containers`, so that the monitor never sees it as unknown.
-    pub(super) fn enlist_left(&self, spec: &ContainerSpec, label: &str) -> Result<(Arc<Container>, Left), EngineError> {
+    /// Atomically moves a container from `leftovers` to `table`, so that the monitor never sees it as unknown.
+    pub(super) fn insert_leftover(
+        &self,
+        spec: &ContainerSpec,
+        label: &str,
+    ) -> Result<(Arc<Container>, Leftover), EngineError> {
         let folder = self.folder(label)?;
-        let mut table = self.write();
+        let mut leftovers = self.leftovers();
         let unknown = || EngineError::Unknown(label.to_owned());
-        let left = table.left.iter().find(|left| left.label == label).cloned().ok_or_else(unknown)?;
-        let container = Self::insert(&mut table, spec, Container::left(spec, &left, folder))?;
-        table.left.retain(|left| left.label != label);
-        Ok((container, left))
+        let leftover = leftovers.iter().find(|leftover| leftover.label == label).cloned().ok_or_else(unknown)?;
+        let container = self.table.insert(&spec.id, Container::from_leftover(spec, &leftover, folder))?;
+        leftovers.retain(|leftover| leftover.label != label);
+        Ok((container, leftover))
     }
 
-    /// Takes a container into the table.
-    fn insert(table: &mut Table, spec: &ContainerSpec, container: Container) -> Result<Arc<Container>, EngineError> {
-        if table.closed {
-            return Err(EngineError::Refused("the engine is shutting down".into()));
-        }
-        if table.containers.contains_key(&spec.id) {
-            return Err(EngineError::Refused(format!("container {} exists already", spec.id)));
-        }
-        let container = Arc::new(container);
-        table.containers.insert(spec.id.clone(), container.clone());
-        Ok(container)
-    }
-
-    pub(super) fn is_in_trouble(&self) -> bool {
+    pub(super) fn is_unavailable(&self) -> bool {
         self.trouble.borrow().is_some()
     }
 
     /// Waits until the engine is available.
-    pub(super) async fn well(&self) {
+    pub(super) async fn until_available(&self) {
         let mut trouble = self.trouble.subscribe();
         trouble.wait_for(Option::is_none).await.ok();
     }
 
-    pub(super) fn forget(&self, id: &str) {
-        self.write().containers.remove(id);
-    }
-
-    pub(super) fn find(&self, id: &str) -> Result<Arc<Container>, EngineError> {
-        self.read().containers.get(id).cloned().ok_or_else(|| EngineError::Unknown(id.to_owned()))
-    }
-
     /// Finds a container by the id in its labels.
     pub(super) fn find_labelled(&self, label: &str) -> Option<Arc<Container>> {
-        self.read().containers.values().find(|container| *container.label == *label).cloned()
+        self.table.find(|container| *container.label == *label)
     }
 
     /// Whether that label's container is in the table, or waits to be adopted or discarded.
     pub(super) fn knows(&self, label: &str) -> bool {
-        let table = self.read();
-        table.containers.values().any(|container| *container.label == *label)
-            || table.left.iter().any(|left| left.label == label)
+        let leftovers = self.leftovers();
+        leftovers.iter().any(|leftover| leftover.label == label) || self.find_labelled(label).is_some()
     }
 
-    pub(super) fn left(&self) -> Vec<Left> {
-        self.read().left.clone()
+    pub(super) fn take_leftover(&self, label: &str) -> Option<Leftover> {
+        let mut leftovers = self.leftovers();
+        let at = leftovers.iter().position(|leftover| leftover.label == label)?;
+        Some(leftovers.swap_remove(at))
     }
 
-    pub(super) fn disbelieve_idle(&self) {
-        self.write().left.iter_mut().for_each(|left| left.idle = false);
-    }
-
-    pub(super) fn take_left(&self, label: &str) -> Option<Left> {
-        let left = &mut self.write().left;
-        let at = left.iter().position(|left| left.label == label)?;
-        Some(left.swap_remove(at))
-    }
-
-    pub(super) fn all(&self) -> Vec<Arc<Container>> {
-        self.read().containers.values().cloned().collect()
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, Table> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Table> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn leftovers(&self) -> MutexGuard<'_, Vec<Leftover>> {
+        self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -443,7 +388,6 @@ pub(super) async fn remove_all(api: &Api, ids: impl Iterator<Item = String>) -> 
 
 impl fmt::Debug for Shared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ids: Vec<_> = self.read().containers.keys().cloned().collect();
-        f.debug_struct("Shared").field("config", &self.config).field("containers", &ids).finish_non_exhaustive()
+        f.debug_struct("Shared").field("config", &self.config).field("containers", &self.table).finish_non_exhaustive()
     }
 }

@@ -39,7 +39,7 @@ impl EngineHealth {
     }
 
     /// A warning for users, if the engine recently hung or was slow.
-    pub(super) fn told(&self) -> Option<String> {
+    pub(super) fn warning(&self) -> Option<String> {
         self.hung().or_else(|| self.slow())
     }
 
@@ -67,22 +67,22 @@ mod tests {
         let (health, hangs) = (EngineHealth::default(), Err::<(), _>(Failure::Unknown("no answer".to_owned())));
         health.started(&hangs);
         health.started(&Err::<(), _>(Failure::Refused("no such image".to_owned())));
-        assert!(health.told().is_some_and(|told| told.contains("no answer")));
+        assert!(health.warning().is_some_and(|warning| warning.contains("no answer")));
         health.started(&Ok(()));
-        assert_eq!(health.told(), None);
+        assert_eq!(health.warning(), None);
         health.started(&hangs);
         advance(HUNG_FOR).await;
-        assert_eq!(health.told(), None);
+        assert_eq!(health.warning(), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_engine_is_slow_for_some_seconds_after_it_took_a_tenth_of_the_time_it_has() {
         let health = EngineHealth::default();
         health.answered(Duration::from_millis(200), Duration::from_secs(2));
-        assert_eq!(health.told(), None);
+        assert_eq!(health.warning(), None);
         health.answered(Duration::from_millis(300), Duration::from_secs(2));
-        assert!(health.told().is_some_and(|told| told.contains("0.3 s")));
+        assert!(health.warning().is_some_and(|warning| warning.contains("0.3 s")));
         advance(SLOW_FOR).await;
-        assert_eq!(health.told(), None);
+        assert_eq!(health.warning(), None);
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::{OnceCell, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::api::{Api, Failure, LOOK};
+use super::api::{Api, Failure, QUERY_TIMEOUT};
 use super::bundle::Bundle;
 use super::labels::RUNTIME;
 use super::{DockerEngineConfig, Pull};
@@ -189,7 +189,7 @@ impl ImageStore {
     }
 
     async fn has(&self, name: &str) -> bool {
-        self.api.within(LOOK, self.api.docker.inspect_image(name)).await.is_ok()
+        self.api.within(QUERY_TIMEOUT, self.api.docker.inspect_image(name)).await.is_ok()
     }
 
     async fn pull(&self, name: &str) -> Result<(), EngineError> {
@@ -200,7 +200,7 @@ impl ImageStore {
         // Without this limit, a few slow pulls would block all starts on the node.
         let Ok(_waits) = timeout(PULL_TURN, self.waiting.acquire()).await else {
             return Err(EngineError::Busy(format!(
-                "image `{name}` can't be pulled yet: as many starts as may wait for an image do so already"
+                "image `{name}` can't be pulled yet: too many starts are waiting for images"
             )));
         };
         let alone = self.pull_lock(name);

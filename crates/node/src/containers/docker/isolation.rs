@@ -34,20 +34,20 @@ const DEADLINE: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(5);
 const MEMORY_BYTES: i64 = 64 << 20;
 /// How long a negative result is cached. The operator may fix the bridge meanwhile.
-const AGAIN: Duration = Duration::from_secs(10);
+const FAILURE_TTL: Duration = Duration::from_secs(10);
 
 const REACHED: &str = "reached";
 const NOT_REACHED: &str = "not reached";
 
 /// The cached probe result for one bridge.
 #[derive(Debug, Default)]
-pub(super) struct Isolation(Mutex<Option<Found>>);
+pub(super) struct Isolation(Mutex<Option<ProbeResult>>);
 
 #[derive(Debug)]
-struct Found {
+struct ProbeResult {
     network: String,
     at: Instant,
-    apart: bool,
+    isolated: bool,
 }
 
 impl Isolation {
@@ -58,28 +58,28 @@ impl Isolation {
 
     /// Whether the last probe found that containers reach each other.
     pub(super) fn is_missing(&self) -> bool {
-        self.0.try_lock().is_ok_and(|found| found.as_ref().is_some_and(|found| !found.apart))
+        self.0.try_lock().is_ok_and(|result| result.as_ref().is_some_and(|result| !result.isolated))
     }
 
     /// Whether the network isolates its containers. Concurrent callers wait for a running probe.
     pub(super) async fn holds(&self, engine: &Shared, network: &str) -> Result<bool, EngineError> {
-        let mut found = self.0.lock().await;
-        if let Some(found) = &*found
-            && found.network == network
-            && (found.apart || found.at.elapsed() < AGAIN)
+        let mut result = self.0.lock().await;
+        if let Some(result) = &*result
+            && result.network == network
+            && (result.isolated || result.at.elapsed() < FAILURE_TTL)
         {
-            return Ok(found.apart);
+            return Ok(result.isolated);
         }
         let began = Instant::now();
-        let apart = !Box::pin(try_it(engine, network)).await?;
-        tracing::info!(network, apart, took = ?began.elapsed(), "probed the bridge's container isolation");
-        *found = Some(Found { network: network.to_owned(), at: Instant::now(), apart });
-        Ok(apart)
+        let isolated = !Box::pin(neighbours_connect(engine, network)).await?;
+        tracing::info!(network, isolated, took = ?began.elapsed(), "probed the bridge's container isolation");
+        *result = Some(ProbeResult { network: network.to_owned(), at: Instant::now(), isolated });
+        Ok(isolated)
     }
 }
 
 /// Whether one container reaches another.
-async fn try_it(engine: &Shared, network: &str) -> Result<bool, EngineError> {
+async fn neighbours_connect(engine: &Shared, network: &str) -> Result<bool, EngineError> {
     let image = engine.images.of_this_program().await?;
     let (one, other) =
         tokio::join!(Neighbour::start(engine, network, &image), Neighbour::start(engine, network, &image));

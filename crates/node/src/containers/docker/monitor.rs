@@ -13,7 +13,7 @@ use futures::StreamExt;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::api::Failure;
-use super::container::align;
+use super::container::reconcile_pause;
 use super::engine::Shared;
 use super::labels::CONTAINER;
 use crate::clock::wall_ms;
@@ -40,7 +40,7 @@ async fn watch_on(engine: &Arc<Shared>) {
     loop {
         let began = Instant::now();
         let why = follow(engine).await;
-        trouble(engine, Some(why));
+        set_outage(engine, Some(why));
         if began.elapsed() > LONGEST_PAUSE {
             pause = FIRST_PAUSE;
         }
@@ -54,9 +54,9 @@ async fn follow(engine: &Arc<Shared>) -> Failure {
     if let Err(failure) = engine.api.ping(PING).await {
         return failure;
     }
-    if engine.is_in_trouble() {
+    if engine.is_unavailable() {
         // A different engine may be behind the socket after the outage.
-        if let Err(failure) = engine.api.agree().await {
+        if let Err(failure) = engine.api.negotiate_version().await {
             return failure;
         }
         let engine = engine.clone();
@@ -84,7 +84,7 @@ async fn follow(engine: &Arc<Shared>) -> Failure {
                     }
                     listed = Some(Instant::now());
                 }
-                trouble(engine, None);
+                set_outage(engine, None);
             }
         }
     }
@@ -101,13 +101,15 @@ fn on_event(engine: &Arc<Shared>, event: &EventMessage) {
     match event.action.as_deref() {
         Some("die") => container.exited(engine, attribute("exitCode").and_then(|code| code.parse().ok())),
         Some("oom") => container.ran_out_of_memory(age(event)),
-        Some("destroy" | "remove") => container.died(engine, "it was removed by somebody else"),
-        Some(told @ ("pause" | "unpause")) => {
-            if container.is_as_wanted(told == "pause") {
+        Some("destroy" | "remove") => {
+            container.died(engine, "the container was removed by another client of the engine")
+        }
+        Some(action @ ("pause" | "unpause")) => {
+            if container.is_as_wanted(action == "pause") {
                 return;
             }
             let engine = engine.clone();
-            tokio::spawn(async move { align(&engine, &container).await });
+            tokio::spawn(async move { reconcile_pause(&engine, &container).await });
         }
         _ => {}
     }
@@ -122,23 +124,23 @@ fn age(event: &EventMessage) -> Duration {
 /// Compares the table with what the engine has.
 async fn reconcile(engine: &Arc<Shared>) -> Result<(), Failure> {
     // Another agent of this host may have made a bridge.
-    engine.bar_containers_if_possible().await;
+    engine.try_refresh_blocked_subnets().await;
     // Read the table before the listing, so that a container created in between does not appear to be lost.
-    let known: Vec<_> = engine.all().into_iter().filter(|container| container.docker_id().is_some()).collect();
+    let known: Vec<_> = engine.table.all().into_iter().filter(|container| container.docker_id().is_some()).collect();
     let listed = engine.api.list(&engine.owner.filter()).await?;
     let states: HashMap<&str, Option<State>> =
         listed.iter().filter_map(|container| Some((container.id.as_deref()?, container.state))).collect();
     for container in known {
         let Some(id) = container.docker_id() else { continue };
         match states.get(id) {
-            None => container.died(engine, "it is not on the engine any more"),
+            None => container.died(engine, "the container is not on the engine any more"),
             Some(None | Some(State::CREATED)) => {}
             Some(Some(state @ (State::RUNNING | State::PAUSED))) => {
                 if container.is_as_wanted(*state == State::PAUSED) {
                     continue;
                 }
                 let engine = engine.clone();
-                tokio::spawn(async move { align(&engine, &container).await });
+                tokio::spawn(async move { reconcile_pause(&engine, &container).await });
             }
             Some(Some(_)) => {
                 let state = engine.api.inspect(id).await.ok().and_then(|inspected| inspected.state);
@@ -162,10 +164,10 @@ async fn reconcile(engine: &Arc<Shared>) -> Result<(), Failure> {
     Ok(())
 }
 
-fn trouble(engine: &Shared, why: Option<Failure>) {
-    match (&why, engine.is_in_trouble()) {
+fn set_outage(engine: &Shared, why: Option<Failure>) {
+    match (&why, engine.is_unavailable()) {
         (Some(why), false) => {
-            tracing::warn!(%why, "the Docker engine does not answer: what runs goes on, nothing starts")
+            tracing::warn!(%why, "the Docker engine does not answer: running containers keep serving, and no new ones start")
         }
         (None, true) => tracing::info!("the Docker engine answers again"),
         _ => {}

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use bollard::models::{Network, NetworkCreateRequest};
 use bollard::query_parameters::{ListNetworksOptions, ListNetworksOptionsBuilder};
 
-use super::api::{Api, Failure, LOOK};
+use super::api::{Api, Failure, QUERY_TIMEOUT};
 use super::labels::NETWORK;
 use super::subnet::{LINK_LOCAL, Subnet};
 use crate::containers::EngineError;
@@ -35,7 +35,7 @@ pub(super) async fn ensure(api: &Api, name: &str) -> Result<Network, EngineError
         labels: label(NETWORK, "true"),
         ..NetworkCreateRequest::default()
     };
-    let made = api.within(LOOK, api.docker.create_network(request)).await.map_err(|failure| {
+    let made = api.within(QUERY_TIMEOUT, api.docker.create_network(request)).await.map_err(|failure| {
         EngineError::Refused(format!(
             "the network `{name}` for images that serve TCP can't be made: {failure}; make it with `docker network \
              create -o {ICC}=false {name}`, or name another with docker.network"
@@ -43,17 +43,17 @@ pub(super) async fn ensure(api: &Api, name: &str) -> Result<Network, EngineError
     })?;
     tracing::info!(network = name, "a bridge for containers of images was made");
     if !made.warning.is_empty() {
-        tracing::warn!(network = name, told = made.warning, "the engine created the bridge with a warning");
+        tracing::warn!(network = name, warning = made.warning, "the engine created the bridge with a warning");
     }
     look_up(api, name).await?.ok_or_else(|| EngineError::Refused(format!("the network `{name}` is gone again")))
 }
 
 /// The subnets of the bridge `name` and of the bridges that other agents on this host created.
 pub(super) async fn subnets(api: &Api, name: &str) -> Result<Vec<Subnet>, Failure> {
-    let networks = api.within(LOOK, api.docker.list_networks(None::<ListNetworksOptions>)).await?;
+    let networks = api.within(QUERY_TIMEOUT, api.docker.list_networks(None::<ListNetworksOptions>)).await?;
     let named =
         |network: &Network| network.name.as_deref() == Some(name) && network.driver.as_deref() == Some("bridge");
-    let ours = networks.into_iter().filter(|network| named(network) || is_an_agents(network));
+    let ours = networks.into_iter().filter(|network| named(network) || is_made_by_an_agent(network));
     let mut subnets = Vec::new();
     for network in ours {
         let own = network.name.as_deref() == Some(name);
@@ -75,11 +75,11 @@ pub(super) async fn subnets(api: &Api, name: &str) -> Result<Vec<Subnet>, Failur
 /// Removes the network if an agent created it and no container uses it.
 pub(super) async fn remove_if_unused(api: &Api, name: &str) {
     if let Ok(Some(network)) = look_up(api, name).await
-        && is_an_agents(&network)
+        && is_made_by_an_agent(&network)
         && let Some(id) = network.id
         // The engine's own check counts only running containers.
         && api.list(&HashMap::from([("network".to_owned(), vec![id.clone()])])).await.is_ok_and(|on_it| on_it.is_empty())
-        && let Err(error) = api.within(LOOK, api.docker.remove_network(&id)).await
+        && let Err(error) = api.within(QUERY_TIMEOUT, api.docker.remove_network(&id)).await
     {
         tracing::debug!(network = name, %error, "the network stays");
     }
@@ -91,7 +91,7 @@ pub(super) fn not_isolated(network: &Network) -> String {
     let icc = network.options.as_ref().and_then(|options| options.get(ICC));
     let ranges = network.ipam.as_ref().and_then(|ipam| ipam.config.as_ref());
     let range = ranges.and_then(|ranges| ranges.first()?.subnet.as_deref()).unwrap_or("SUBNET");
-    let remedy = match icc.is_some_and(|icc| icc == "false") || is_an_agents(network) {
+    let remedy = match icc.is_some_and(|icc| icc == "false") || is_made_by_an_agent(network) {
         // Isolation was requested, but the engine did not apply it.
         true => format!(
             "set a rule with `modprobe br_netfilter; iptables -I FORWARD -s {range} -d {range} -j DROP`, or let the engine \
@@ -105,7 +105,7 @@ pub(super) fn not_isolated(network: &Network) -> String {
     format!("containers on the network `{name}` reach each other, so no image is run there: {remedy}")
 }
 
-fn is_an_agents(network: &Network) -> bool {
+fn is_made_by_an_agent(network: &Network) -> bool {
     network.labels.as_ref().is_some_and(|labels| labels.contains_key(NETWORK))
 }
 
@@ -113,7 +113,7 @@ pub(super) async fn look_up(api: &Api, name: &str) -> Result<Option<Network>, Fa
     // The filter matches substrings.
     let filter = HashMap::from([("name", vec![name])]);
     let options = ListNetworksOptionsBuilder::new().filters(&filter).build();
-    let mut found = api.within(LOOK, api.docker.list_networks(Some(options))).await?;
+    let mut found = api.within(QUERY_TIMEOUT, api.docker.list_networks(Some(options))).await?;
     found.retain(|network| network.name.as_deref() == Some(name));
     found.sort_by(|a, b| a.id.cmp(&b.id));
     Ok(found.into_iter().next())
@@ -128,16 +128,16 @@ mod tests {
 
     #[test]
     fn whose_bridge_connects_containers_is_told_what_helps() {
-        let told = |options, labels| {
+        let warning = |options, labels| {
             let ipam = json!({"Config": [{"Subnet": "172.18.0.0/16"}]});
             let network = json!({"Name": "bridge-1", "Options": options, "Labels": labels, "IPAM": ipam});
             not_isolated(&serde_json::from_value(network).unwrap())
         };
         let rule = "iptables -I FORWARD -s 172.18.0.0/16 -d 172.18.0.0/16 -j DROP";
         // Docker keeps the option and makes no rule; Podman drops the option.
-        assert!(told(json!({ICC: "false"}), json!({})).contains(rule));
-        assert!(told(json!({}), json!({NETWORK: "true"})).contains(rule));
-        let others = told(json!({ICC: "true"}), json!({}));
+        assert!(warning(json!({ICC: "false"}), json!({})).contains(rule));
+        assert!(warning(json!({}), json!({NETWORK: "true"})).contains(rule));
+        let others = warning(json!({ICC: "true"}), json!({}));
         assert!(others.contains("docker network rm bridge-1") && !others.contains("iptables"), "{others}");
     }
 }

@@ -14,7 +14,7 @@ use crate::containers::{ContainerSpec, Runtime};
 /// The runtime's path in Embermesh images.
 pub(super) const PROGRAM: &str = "/embermesh";
 /// The mount point of the container's folder.
-const MEETING_POINT: &str = "/run/embermesh";
+const SOCKET_FOLDER: &str = "/run/embermesh";
 /// Where the proxy relays calls of the API, on the container's own loopback.
 const RELAYED_API_URL: &str = "http://127.0.0.1:3233";
 /// User and group of Embermesh runtimes. No host account is expected to have these ids.
@@ -72,7 +72,7 @@ pub(super) fn body(
         };
     }
     let (user, group) = user(flavour);
-    let (binds, mounts) = meeting_point(folder.path(), flavour);
+    let (binds, mounts) = socket_folder_mount(folder.path(), flavour);
     let size = spec.memory_mb;
     let mut env = contract_env(config, spec);
     env.extend([PATH, "LANG=C.UTF-8", "HOME=/tmp", "TMPDIR=/tmp"].map(str::to_owned));
@@ -101,15 +101,15 @@ pub(super) fn body(
 
 /// Mounts the container's folder. A mount fails if Docker can't see the folder, whereas a bind would silently create
 /// one owned by root. SELinux needs a bind, because only a bind can be labelled.
-fn meeting_point(folder: &Path, flavour: Flavour) -> (Option<Vec<String>>, Option<Vec<Mount>>) {
+fn socket_folder_mount(folder: &Path, flavour: Flavour) -> (Option<Vec<String>>, Option<Vec<Mount>>) {
     let folder = folder.display().to_string();
     if flavour.selinux {
-        return (Some(vec![format!("{folder}:{MEETING_POINT}:rw,Z")]), None);
+        return (Some(vec![format!("{folder}:{SOCKET_FOLDER}:rw,Z")]), None);
     }
     let mount = Mount {
         typ: Some(MountTypeEnum::BIND),
         source: Some(folder),
-        target: Some(MEETING_POINT.to_owned()),
+        target: Some(SOCKET_FOLDER.to_owned()),
         ..Mount::default()
     };
     (None, Some(vec![mount]))
@@ -117,8 +117,8 @@ fn meeting_point(folder: &Path, flavour: Flavour) -> (Option<Vec<String>>, Optio
 
 /// Maps a socket path reported by the container to a host path. The socket must be directly in the shared folder,
 /// because a subfolder could be replaced by a symlink at any time.
-pub(super) fn outside(folder: &Folder, inside: &Path) -> Option<PathBuf> {
-    let name = inside.strip_prefix(MEETING_POINT).ok()?;
+pub(super) fn socket_on_host(folder: &Folder, inside: &Path) -> Option<PathBuf> {
+    let name = inside.strip_prefix(SOCKET_FOLDER).ok()?;
     let path = folder.path().join(name);
     (name.components().count() == 1 && folder.owns_socket(&path)).then_some(path)
 }
@@ -149,7 +149,7 @@ fn contract_env(config: &DockerEngineConfig, spec: &ContainerSpec) -> Vec<String
     let mut env = match spec.api.is_some() && spec.runtime != Runtime::Image {
         true => vec![
             format!("__OW_API_HOST={RELAYED_API_URL}"),
-            format!("__EMBERMESH_API_SOCKET={MEETING_POINT}/{API_SOCKET}"),
+            format!("__EMBERMESH_API_SOCKET={SOCKET_FOLDER}/{API_SOCKET}"),
         ],
         false => vec![format!("__OW_API_HOST={}", config.api_url)],
     };
@@ -160,7 +160,7 @@ fn contract_env(config: &DockerEngineConfig, spec: &ContainerSpec) -> Vec<String
 }
 
 fn command(spec: &ContainerSpec) -> Vec<String> {
-    let socket = format!("{MEETING_POINT}/socket");
+    let socket = format!("{SOCKET_FOLDER}/socket");
     let concurrency = spec.concurrency.to_string();
     let mut command = vec!["__container", "--socket", &socket, "--runtime", spec.runtime.argument()];
     command.extend(["--concurrency", &concurrency, "--workdir", "/tmp"]);
@@ -181,7 +181,7 @@ mod tests {
     fn a_containers_folder_is_a_mount_that_has_to_be_there_or_is_labelled_for_selinux() {
         let of = |selinux| {
             let flavour = Flavour { rootless: false, selinux, log_driver: "local" };
-            meeting_point(Path::new("/data/c1"), flavour)
+            socket_folder_mount(Path::new("/data/c1"), flavour)
         };
         assert_eq!(of(true), (Some(vec!["/data/c1:/run/embermesh:rw,Z".to_owned()]), None));
         let (binds, mounts) = of(false);

@@ -1,12 +1,12 @@
 //! One container as the agent sees it.
 //!
 //! ```text
-//! live():  launch ─ ready ─ serve ─┬─ died or condemned ─ report ─ wait for remove ─┬─ clean ─ gone
-//!              └─ failed ──────────┴─ remove ───────────── terminate ───────────────┘
+//! launch ─ ready ─ serve ─┬─ died or over a limit ─ report ─ wait for remove ─┬─ clean up
+//!     └─ failed ──────────┴─ remove ──────────────── terminate ───────────────┘
 //! ```
 //!
-//! One task, `live`, owns the container's process and folder throughout. Other tasks only send it requests through
-//! [`Container`]: `remove`, or `condemn` from the memory watcher. Callers may therefore be cancelled at any time.
+//! One task, `run_lifecycle`, owns the container's process and folder throughout. Other tasks only send it requests through
+//! [`Container`]: `remove`, or `kill_over_limit` from the memory watcher. Callers may therefore be cancelled at any time.
 
 use std::io;
 use std::process::ExitStatus;
@@ -30,7 +30,7 @@ use crate::containers::folder::Folder;
 use crate::containers::http::{Address, Answer, Client, Connecting};
 use crate::containers::last_lines::LastLines;
 use crate::containers::logs::Stream;
-use crate::containers::{ContainerSpec, EngineError, EngineEvent, Reply};
+use crate::containers::{ContainerSpec, EngineError, Reply};
 
 /// How long a launched container may take to accept connections.
 const START_DEADLINE: Duration = Duration::from_secs(10);
@@ -54,19 +54,19 @@ pub(super) struct Container {
     scope: OnceLock<Scope>,
     /// Whether the processes are stopped. Locked during a pause or a resume.
     paused: Mutex<bool>,
-    condemned: CancellationToken,
-    condemned_for: OnceLock<String>,
+    over_limit: CancellationToken,
+    limit_reason: OnceLock<String>,
     /// Cancelled when removal is requested.
     removal: CancellationToken,
-    removal_again: Notify,
+    retry_removal: Notify,
     /// The exit reason.
     ended: watch::Sender<Option<String>>,
     /// The result of the cleanup.
-    gone: watch::Sender<Option<Result<(), String>>>,
+    cleanup_result: watch::Sender<Option<Result<(), String>>>,
     last_lines: Arc<LastLines>,
     outputs: OnceLock<[Arc<Output>; 2]>,
     /// Lines are untagged and runs don't overlap, so all output belongs to the current run.
-    alone_and_unmarked: bool,
+    drains_after_call: bool,
 }
 
 impl Container {
@@ -80,15 +80,15 @@ impl Container {
             stdin: Mutex::default(),
             scope: OnceLock::new(),
             paused: Mutex::default(),
-            condemned: CancellationToken::new(),
-            condemned_for: OnceLock::new(),
+            over_limit: CancellationToken::new(),
+            limit_reason: OnceLock::new(),
             removal: CancellationToken::new(),
-            removal_again: Notify::new(),
+            retry_removal: Notify::new(),
             ended: watch::Sender::new(None),
-            gone: watch::Sender::new(None),
+            cleanup_result: watch::Sender::new(None),
             last_lines: LastLines::new(spec),
             outputs: OnceLock::new(),
-            alone_and_unmarked: spec.concurrency == 1 && !spec.runtime.marks_lines(),
+            drains_after_call: spec.concurrency == 1 && !spec.runtime.marks_lines(),
         }
     }
 
@@ -103,16 +103,16 @@ impl Container {
             self.last_lines.run_begins();
         }
         let answer = call::post(&self.client, &self.ended, path, body, deadline, connecting).await;
-        if self.alone_and_unmarked {
+        if self.drains_after_call {
             for output in self.outputs.get().into_iter().flatten() {
                 output.finish_lines(&*self.last_lines);
             }
         }
-        Ok(self.accept(answer?))
+        Ok(self.follow_redirect(answer?))
     }
 
     /// Follows a redirect to another socket only inside the container's folder, because action code is untrusted.
-    fn accept(&self, answer: Answer) -> Reply {
+    fn follow_redirect(&self, answer: Answer) -> Reply {
         if let Some(socket) = answer.socket {
             if self.folder.owns_socket(&socket) {
                 self.client.redirect(Address::Unix(socket));
@@ -131,7 +131,7 @@ impl Container {
         let container = self.clone();
         let outcome = tokio::task::spawn_blocking(move || {
             let Some(scope) = container.scope.get() else {
-                return Err(EngineError::Refused("it is still starting".into()));
+                return Err(EngineError::Refused("the container is still starting".into()));
             };
             let mut paused = container.paused.lock().unwrap_or_else(PoisonError::into_inner);
             let outcome = if pause { freeze::stop(scope) } else { freeze::resume(scope) };
@@ -149,18 +149,21 @@ impl Container {
     }
 
     /// Requests removal without waiting for it.
-    pub(super) fn abandon(&self) {
+    pub(super) fn request_removal(&self) {
         self.removal.cancel();
     }
 
     /// Requests removal and waits until it is complete.
     pub(super) async fn remove(&self) -> Result<(), EngineError> {
-        let mut gone = self.gone.subscribe();
-        if self.gone.send_if_modified(|gone| gone.take_if(|outcome| outcome.is_err()).is_some()) {
-            self.removal_again.notify_one();
+        let mut cleanup_result = self.cleanup_result.subscribe();
+        if self
+            .cleanup_result
+            .send_if_modified(|cleanup_result| cleanup_result.take_if(|outcome| outcome.is_err()).is_some())
+        {
+            self.retry_removal.notify_one();
         }
         self.removal.cancel();
-        match timeout(REMOVE_DEADLINE, gone.wait_for(Option::is_some)).await {
+        match timeout(REMOVE_DEADLINE, cleanup_result.wait_for(Option::is_some)).await {
             Ok(Ok(outcome)) => outcome.clone().unwrap_or(Ok(())).map_err(EngineError::Indeterminate),
             Ok(Err(_)) => Ok(()),
             Err(_) => Err(EngineError::Indeterminate(format!(
@@ -177,16 +180,16 @@ impl Container {
     }
 
     /// Kills a container that exceeded a limit, and reports the reason.
-    pub(super) fn condemn(&self, reason: String) {
-        if self.condemned_for.set(reason).is_ok() {
-            self.condemned.cancel();
+    pub(super) fn kill_over_limit(&self, reason: String) {
+        if self.limit_reason.set(reason).is_ok() {
+            self.over_limit.cancel();
         }
     }
 }
 
 /// Runs one container from launch until it leaves `engine`'s table. Sends the result of the start to `caller`, and
 /// removes the container if the caller is gone.
-pub(super) async fn live(
+pub(super) async fn run_lifecycle(
     engine: Arc<Shared>,
     container: Arc<Container>,
     spec: ContainerSpec,
@@ -196,7 +199,7 @@ pub(super) async fn live(
         Ok(mut process) => (ready(&container, &mut process, &mut caller).await, Some(process)),
         Err(message) => (Err(message), None),
     };
-    let told = match outcome {
+    let failed_start = match outcome {
         // The caller gets the error after the cleanup.
         Err(message) => Some((caller, EngineError::Refused(message))),
         Ok(()) => {
@@ -208,7 +211,7 @@ pub(super) async fn live(
             None
         }
     };
-    clean_up(&engine, &container, &mut process, told).await;
+    clean_up(&engine, &container, &mut process, failed_start).await;
 }
 
 /// The container's supervisor process.
@@ -216,7 +219,7 @@ struct Process {
     child: Child,
     pid: i32,
     /// All processes have exited. Their PIDs may have been reused since.
-    over: bool,
+    all_exited: bool,
 }
 
 async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: ContainerSpec) -> Result<Process, String> {
@@ -225,7 +228,7 @@ async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: Containe
         let interpreter = engine.interpreters.find(spec.runtime)?;
         launch::start(&engine.config, &engine.binary, engine.isolation, &spec, &folder, interpreter.as_deref())
     });
-    let mut child = launched.await.map_err(|error| format!("the launch was given up: {error}"))??;
+    let mut child = launched.await.map_err(|error| format!("the launch was cancelled: {error}"))??;
     *container.stdin.lock().unwrap_or_else(PoisonError::into_inner) = child.stdin.take();
     if let (Some(stdout), Some(stderr)) = (child.stdout.take(), child.stderr.take()) {
         let outputs = || {
@@ -233,11 +236,11 @@ async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: Containe
             let stderr = Output::follow(stderr.into_owned_fd()?, Stream::Stderr, container.last_lines.clone())?;
             Ok([stdout, stderr])
         };
-        let outputs = outputs().map_err(|error: io::Error| format!("its output can't be read: {error}"))?;
+        let outputs = outputs().map_err(|error: io::Error| format!("the container's output can't be read: {error}"))?;
         container.outputs.get_or_init(|| outputs);
     }
-    let pid = child.id().ok_or("its supervisor has no process id")?.cast_signed();
-    Ok(Process { child, pid, over: false })
+    let pid = child.id().ok_or("the container's supervisor has no process id")?.cast_signed();
+    Ok(Process { child, pid, all_exited: false })
 }
 
 async fn ready(
@@ -253,13 +256,13 @@ async fn ready(
     tokio::select! {
         biased;
         status = process.child.wait() => {
-            container.last_lines.settle().await;
+            container.last_lines.wait_for_readers().await;
             return Err(format!("the container ended while it started: {}", container.reason(status.ok())));
         }
-        () = container.removal.cancelled() => return Err("it was removed while it started".to_owned()),
-        () = caller.closed() => return Err("nobody waits for it any more".to_owned()),
+        () = container.removal.cancelled() => return Err("the container was removed while it started".to_owned()),
+        () = caller.closed() => return Err("the caller cancelled the start".to_owned()),
         () = sleep(START_DEADLINE) => {
-            let said = container.last_lines.said();
+            let said = container.last_lines.error_suffix();
             return Err(format!("the container did not accept connections within {START_DEADLINE:?}{said}"));
         }
         () = accepts => {}
@@ -274,19 +277,18 @@ async fn serve(engine: &Shared, container: &Container, process: &mut Process) {
         biased;
         () = container.removal.cancelled() => return,
         status = process.child.wait() => status.ok(),
-        () = container.condemned.cancelled() => None,
+        () = container.over_limit.cancelled() => None,
     };
     container.client.close();
     // If this fails, the removal retries and reports the error.
     let _ = terminate(container, process).await;
-    container.last_lines.settle().await;
+    container.last_lines.wait_for_readers().await;
     let reason = container.reason(status);
     container.ended.send_replace(Some(reason.clone()));
-    let died = EngineEvent::Died { id: container.id.to_string(), reason };
     tokio::select! {
         biased;
         () = container.removal.cancelled() => {}
-        _ = engine.events.send(died) => container.removal.cancelled().await,
+        () = engine.table.report_exit(&container.id, reason) => container.removal.cancelled().await,
     }
 }
 
@@ -294,7 +296,7 @@ async fn clean_up(
     engine: &Shared,
     container: &Container,
     process: &mut Option<Process>,
-    mut told: Option<(oneshot::Sender<Result<(), EngineError>>, EngineError)>,
+    mut failed_start: Option<(oneshot::Sender<Result<(), EngineError>>, EngineError)>,
 ) {
     loop {
         let outcome = clean(container, process).await;
@@ -305,17 +307,17 @@ async fn clean_up(
         });
         let failed = outcome.is_err();
         match &outcome {
-            Ok(()) => engine.forget(&container.id),
+            Ok(()) => engine.table.remove(&container.id),
             Err(error) => tracing::error!(container = %container.id, %error, "cannot remove a container"),
         }
-        container.gone.send_replace(Some(outcome));
-        if let Some((caller, error)) = told.take() {
+        container.cleanup_result.send_replace(Some(outcome));
+        if let Some((caller, error)) = failed_start.take() {
             let _ = caller.send(Err(error));
         }
         if !failed {
             return;
         }
-        container.removal_again.notified().await;
+        container.retry_removal.notified().await;
     }
 }
 
@@ -329,7 +331,7 @@ async fn clean(container: &Container, process: &mut Option<Process>) -> Result<(
 
 /// Kills all processes by closing the supervisor's stdin. Kills them directly if the supervisor is slow.
 async fn terminate(container: &Container, process: &mut Process) -> Result<(), String> {
-    if process.over {
+    if process.all_exited {
         return Ok(());
     }
     drop(container.stdin.lock().unwrap_or_else(PoisonError::into_inner).take());
@@ -349,7 +351,7 @@ async fn terminate(container: &Container, process: &mut Process) -> Result<(), S
         }
         sleep(READY_POLL).await;
     }
-    process.over = true;
+    process.all_exited = true;
     Ok(())
 }
 
@@ -361,7 +363,7 @@ async fn kill_all(scope: &Scope) -> usize {
 
 impl Container {
     fn reason(&self, status: Option<ExitStatus>) -> String {
-        if let Some(reason) = self.condemned_for.get() {
+        if let Some(reason) = self.limit_reason.get() {
             return reason.clone();
         }
         let how = match status.map(|status| (status.code(), status)) {
@@ -371,9 +373,9 @@ impl Container {
                 Err(_) => format!("exit status {code}"),
             },
             Some((Some(code), _)) => format!("exit status {code}"),
-            Some((None, status)) => format!("its supervisor was killed: {status}"),
+            Some((None, status)) => format!("the container's supervisor was killed: {status}"),
             None => "unknown status".to_owned(),
         };
-        format!("{how}{}", self.last_lines.said())
+        format!("{how}{}", self.last_lines.error_suffix())
     }
 }

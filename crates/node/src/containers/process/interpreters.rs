@@ -188,7 +188,7 @@ mod tests {
 
     /// Other tests fork while a script is open for writing, so that it may be busy for a moment.
     fn search(folder: &tempfile::TempDir) -> Result<PathBuf, String> {
-        super::super::supervisor::spawn_patiently(|| match FAMILY.search(folder.path().as_os_str()) {
+        super::super::supervisor::spawn_retrying(|| match FAMILY.search(folder.path().as_os_str()) {
             Err(error) if error.contains("busy") => Err(std::io::ErrorKind::ExecutableFileBusy.into()),
             outcome => Ok(outcome),
         })

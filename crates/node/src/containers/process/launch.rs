@@ -10,7 +10,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::supervisor::{self, spawn_patiently};
+use super::supervisor::{self, spawn_retrying};
 use super::{Isolation, ProcessEngineConfig};
 use crate::containers::folder::Folder;
 use crate::containers::{ContainerSpec, Runtime};
@@ -54,7 +54,7 @@ impl Binary {
         let mut command = self.command();
         command.args(["--probe", isolation.as_str()]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut child = spawn_patiently(|| command.spawn())?;
+        let mut child = spawn_retrying(|| command.spawn())?;
         let deadline = Instant::now() + PROBE_DEADLINE;
         loop {
             match child.try_wait()? {
@@ -114,7 +114,7 @@ pub(super) fn start(
         command.env("__OW_ALLOW_CONCURRENT", "true");
     }
     let mut command = tokio::process::Command::from(command);
-    spawn_patiently(|| command.spawn()).map_err(|error| format!("cannot start the container's supervisor: {error}"))
+    spawn_retrying(|| command.spawn()).map_err(|error| format!("cannot start the container's supervisor: {error}"))
 }
 
 /// The variables by which an interpreter finds the modules that are installed for the agent's user.

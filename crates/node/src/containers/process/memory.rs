@@ -37,7 +37,7 @@ fn check(containers: &[Arc<Container>]) -> Duration {
         Ok(members) => {
             for ((container, _), pids) in watched.iter().zip(members) {
                 if let Some(reason) = excess(container, used_bytes(&pids), pids.len() as u64) {
-                    container.condemn(reason);
+                    container.kill_over_limit(reason);
                 }
             }
         }

@@ -65,7 +65,7 @@ pub fn supervise(args: impl Iterator<Item = String>) -> ExitCode {
 }
 
 /// Retries a spawn while the executable is busy. Another thread or its fork may still have the file open for writing.
-pub(super) fn spawn_patiently<C>(mut spawn: impl FnMut() -> io::Result<C>) -> io::Result<C> {
+pub(super) fn spawn_retrying<C>(mut spawn: impl FnMut() -> io::Result<C>) -> io::Result<C> {
     let mut attempt = 1;
     loop {
         match spawn() {
@@ -212,7 +212,7 @@ fn probe(isolation: Isolation) -> Result<(), String> {
     if isolation == Isolation::ProcessGroup {
         return Ok(());
     }
-    let inside = spawn_patiently(|| {
+    let inside = spawn_retrying(|| {
         Command::new(OWN_BINARY).args([COMMAND, "--probe", Isolation::ProcessGroup.as_str()]).spawn()
     });
     match inside.and_then(|mut child| child.wait()) {
@@ -225,7 +225,7 @@ fn probe(isolation: Isolation) -> Result<(), String> {
 fn spawn_container(args: &[String]) -> Result<Child, String> {
     let mut command = Command::new(OWN_BINARY);
     command.arg0("embermesh").arg(CONTAINER_COMMAND).args(args).process_group(0);
-    spawn_patiently(|| command.spawn()).map_err(|error| format!("cannot start {CONTAINER_COMMAND}: {error}"))
+    spawn_retrying(|| command.spawn()).map_err(|error| format!("cannot start {CONTAINER_COMMAND}: {error}"))
 }
 
 /// Reopens stdin, so that it is non-blocking here and stays blocking in the proxy.
@@ -316,13 +316,13 @@ mod tests {
     fn a_busy_executable_is_tried_again_and_not_for_ever() {
         let mut calls = 0;
         let busy = || io::Error::from(io::ErrorKind::ExecutableFileBusy);
-        let outcome = spawn_patiently(|| {
+        let outcome = spawn_retrying(|| {
             calls += 1;
             if calls < 3 { Err(busy()) } else { Ok(calls) }
         });
         assert_eq!(outcome.unwrap(), 3);
         let mut calls = 0;
-        let outcome = spawn_patiently::<()>(|| {
+        let outcome = spawn_retrying::<()>(|| {
             calls += 1;
             Err(busy())
         });

@@ -16,7 +16,7 @@ use super::lines::read_lines;
 use super::start::{PORT, own_address};
 use super::{Container, Pausing};
 use crate::containers::call::MAX_ANSWER_BYTES;
-use crate::containers::docker::adoption::Left;
+use crate::containers::docker::adoption::Leftover;
 use crate::containers::docker::engine::Shared;
 use crate::containers::docker::spec;
 use crate::containers::folder::Folder;
@@ -28,13 +28,17 @@ const ADOPT: Duration = Duration::from_secs(2);
 
 impl Container {
     /// Represents a container that already exists on the engine.
-    pub(in crate::containers::docker) fn left(spec: &ContainerSpec, left: &Left, folder: Folder) -> Self {
+    pub(in crate::containers::docker) fn from_leftover(
+        spec: &ContainerSpec,
+        leftover: &Leftover,
+        folder: Folder,
+    ) -> Self {
         Self {
-            label: left.label.as_str().into(),
-            docker_id: OnceLock::from(left.docker_id.clone()),
-            pausing: Arc::new(AsyncMutex::new(Pausing::new(left.paused))),
-            wants_pause: AtomicBool::new(left.paused),
-            unasked: AtomicBool::new(left.paused),
+            label: leftover.label.as_str().into(),
+            docker_id: OnceLock::from(leftover.docker_id.clone()),
+            pausing: Arc::new(AsyncMutex::new(Pausing::new(leftover.paused))),
+            wants_pause: AtomicBool::new(leftover.paused),
+            adoption_pending: AtomicBool::new(leftover.paused),
             ..Self::new(spec, folder)
         }
     }
@@ -48,18 +52,18 @@ impl Container {
     ) -> Result<u32, EngineError> {
         let id = self.docker_id().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?;
         self.connect(engine, id).await?;
-        let paused = self.unasked.load(Ordering::Acquire);
+        let paused = self.adoption_pending.load(Ordering::Acquire);
         if paused && Freezer::of(&engine.api, id).await.is_some_and(|freezer| freezer.is_thawed()) {
             // A run may have started in the container.
             return Err(EngineError::Refused("the previous agent run was resuming the container".into()));
         }
-        if self.stock && !paused && !was_idle {
+        if self.custom_image && !paused && !was_idle {
             return Err(EngineError::Refused("a custom image can't report whether it is idle".into()));
         }
-        let runs = match if paused { Ok(0) } else { self.ask(engine).await } {
+        let runs = match if paused { Ok(0) } else { self.attach_and_fence(engine).await } {
             // A CPU-bound handler may block its runtime. Assume one run, so that the query is repeated.
             Err(EngineError::Timeout(_)) => 1,
-            told => told?,
+            runs => runs?,
         };
         self.serving.store(true, Ordering::Release);
         // An exit before `serving` was set produced no event, so check for one here.
@@ -70,18 +74,18 @@ impl Container {
     }
 
     /// Completes the adoption of a container that was adopted while paused.
-    pub(in crate::containers::docker) async fn ask_if_unasked(
+    pub(in crate::containers::docker) async fn finish_adoption(
         self: &Arc<Self>,
         engine: &Arc<Shared>,
     ) -> Result<(), EngineError> {
-        if self.unasked.swap(false, Ordering::AcqRel) && self.ask(engine).await? > 0 {
+        if self.adoption_pending.swap(false, Ordering::AcqRel) && self.attach_and_fence(engine).await? > 0 {
             return Err(EngineError::Refused("the container still has runs from before the restart".into()));
         }
         Ok(())
     }
 
     /// Attaches to the container's output and fences off requests from earlier epochs.
-    async fn ask(self: &Arc<Self>, engine: &Arc<Shared>) -> Result<u32, EngineError> {
+    async fn attach_and_fence(self: &Arc<Self>, engine: &Arc<Shared>) -> Result<u32, EngineError> {
         let id = self.docker_id().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?;
         let output = engine.api.attach(id).await?.output;
         tokio::spawn(read_lines(engine.api.clone(), self.clone(), output));
@@ -94,27 +98,27 @@ impl Container {
         struct Adopted {
             running: u32,
         }
-        if self.stock {
+        if self.custom_image {
             return Ok(0);
         }
         let reply = self.post("/adopt", Bytes::new(), ADOPT, Connecting::Once).await?;
         let adopted = serde_json::from_slice::<Adopted>(&reply.body).ok().filter(|_| reply.status == 200);
         adopted.map(|adopted| adopted.running).ok_or_else(|| {
             let said = String::from_utf8_lossy(&reply.body).into_owned();
-            EngineError::Refused(format!("it can't be adopted: it answers {} {said}", reply.status))
+            EngineError::Refused(format!("the container can't be adopted: it answers {} {said}", reply.status))
         })
     }
 
     /// Finds the container's address and creates its client.
     pub(super) async fn connect(&self, engine: &Shared, id: &str) -> Result<(), EngineError> {
-        let address = match self.stock {
+        let address = match self.custom_image {
             false => Address::Unix(self.folder.socket()),
             true => Address::Tcp(SocketAddr::new(own_address(engine, self, id).await?, PORT)),
         };
         // A third-party server may close an idle connection at any time and break a run, so don't pool connections.
-        let idle = if self.stock { 0 } else { self.concurrency + 1 };
+        let idle = if self.custom_image { 0 } else { self.concurrency + 1 };
         let client = Client::new(address, idle, MAX_ANSWER_BYTES);
-        let epoch = self.id.parse::<ContainerId>().ok().filter(|_| !self.stock).map(|id| id.epoch.0);
+        let epoch = self.id.parse::<ContainerId>().ok().filter(|_| !self.custom_image).map(|id| id.epoch.0);
         self.client.get_or_init(|| match epoch {
             Some(epoch) => client.of_epoch(epoch),
             None => client,
@@ -135,7 +139,7 @@ impl Container {
     }
 
     /// Closes the connections and leaves the container in place.
-    pub(in crate::containers::docker) fn let_go(&self) {
+    pub(in crate::containers::docker) fn disconnect(&self) {
         if let Some(client) = self.client.get() {
             client.close();
         }

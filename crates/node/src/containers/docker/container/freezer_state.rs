@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use crate::containers::docker::api::Api;
 
 const GROUPS: &str = "/sys/fs/cgroup";
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
 pub(super) struct Freezer {
@@ -68,7 +68,7 @@ impl Freezer {
     /// Waits until the container is thawed. Never returns if the state has become unreadable.
     pub(super) async fn thawed(&self) {
         while !self.is_thawed() {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

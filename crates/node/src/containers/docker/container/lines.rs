@@ -28,7 +28,7 @@ pub(super) async fn read_lines(api: Api, container: Arc<Container>, output: Outp
     let mut ended = container.ended.subscribe();
     loop {
         if let Some(output) = output.take() {
-            read_output(container.last_lines.clone(), container.stock, output).await;
+            read_output(container.last_lines.clone(), container.custom_image, output).await;
         }
         tokio::select! {
             _ = ended.wait_for(Option::is_some) => return,
@@ -42,8 +42,8 @@ pub(super) async fn read_lines(api: Api, container: Arc<Container>, output: Outp
     }
 }
 
-async fn read_output(lines: Arc<LastLines>, stock: bool, mut output: Output) {
-    let [mut stdout, mut stderr] = [Stream::Stdout, Stream::Stderr].map(|stream| Lines::new(stream, stock));
+async fn read_output(lines: Arc<LastLines>, custom_image: bool, mut output: Output) {
+    let [mut stdout, mut stderr] = [Stream::Stdout, Stream::Stderr].map(|stream| Lines::new(stream, custom_image));
     while let Some(Ok(piece)) = output.next().await {
         match piece {
             LogOutput::StdErr { message } => stderr.feed(&message, &*lines),
@@ -59,18 +59,18 @@ async fn read_output(lines: Arc<LastLines>, stock: bool, mut output: Output) {
 struct Lines {
     parser: LineParser,
     /// The runtime is a third party's, and may write its end mark in the middle of a line.
-    stock: bool,
+    custom_image: bool,
     /// Trailing bytes that may be the start of an end mark.
     held: Vec<u8>,
 }
 
 impl Lines {
-    fn new(stream: Stream, stock: bool) -> Self {
-        Self { parser: LineParser::new(stream), stock, held: Vec::new() }
+    fn new(stream: Stream, custom_image: bool) -> Self {
+        Self { parser: LineParser::new(stream), custom_image, held: Vec::new() }
     }
 
     fn feed(&mut self, bytes: &[u8], sink: &dyn LogSink) {
-        if !self.stock {
+        if !self.custom_image {
             return self.parser.feed(bytes, sink);
         }
         self.held.extend_from_slice(bytes);
@@ -117,8 +117,8 @@ mod tests {
         }
     }
 
-    fn read(stock: bool, pieces: &[&[u8]]) -> Vec<String> {
-        let (kept, mut lines) = (Kept::default(), Lines::new(Stream::Stdout, stock));
+    fn read(custom_image: bool, pieces: &[&[u8]]) -> Vec<String> {
+        let (kept, mut lines) = (Kept::default(), Lines::new(Stream::Stdout, custom_image));
         pieces.iter().for_each(|piece| lines.feed(piece, &kept));
         lines.finish(&kept);
         kept.0.into_inner().unwrap()

@@ -21,8 +21,8 @@ const MOST_CORRECTIONS: usize = 5;
 const MINUTE: Duration = Duration::from_secs(60);
 /// Maximum attempts to resume. The delay between them is long enough to detect an engine outage, which uses up no
 /// further attempts.
-const MOST_ASKED: u32 = 5;
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const RESUME_ATTEMPTS: u32 = 5;
+const RESUME_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The desired and the known pause state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Container {
         let mut pausing = self.pausing.lock().await;
         let id = self.ready_id()?;
         self.want(&mut pausing, true);
-        if engine.is_in_trouble() {
+        if engine.is_unavailable() {
             return Ok(());
         }
         match self.change(&engine.api, id, true).await {
@@ -86,7 +86,7 @@ impl Container {
             } else {
                 // Return the error to the caller, if it still waits. Reconcile the state in the background.
                 drop(pausing);
-                tokio::spawn(async move { align(&engine, &container).await });
+                tokio::spawn(async move { reconcile_pause(&engine, &container).await });
             }
             outcome
         });
@@ -100,15 +100,15 @@ impl Container {
     /// Retries after an engine outage, so that the container is not lost. Activations that wait for the container may
     /// find a slot elsewhere meanwhile.
     async fn unpause(&self, engine: &Shared, id: &str) -> Result<(), Failure> {
-        for _ in 1..MOST_ASKED {
+        for _ in 1..RESUME_ATTEMPTS {
             match self.change(&engine.api, id, false).await {
                 // A retry is safe even if the call took effect.
-                Err(Failure::Unreachable(_) | Failure::Unknown(_)) => sleep(ASK_AGAIN).await,
+                Err(Failure::Unreachable(_) | Failure::Unknown(_)) => sleep(RESUME_RETRY_DELAY).await,
                 outcome => return outcome,
             }
             tokio::select! {
-                () = engine.well() => {}
-                () = self.removal.cancelled() => return Err(Failure::Refused("it is being removed".to_owned())),
+                () = engine.until_available() => {}
+                () = self.removal.cancelled() => return Err(Failure::Refused("the container is being removed".to_owned())),
             }
         }
         self.change(&engine.api, id, false).await
@@ -132,7 +132,7 @@ impl Container {
             Err(Failure::Conflict(text)) | Err(Failure::Refused(text)) => {
                 let state = api.inspect(id).await?.state.unwrap_or_default();
                 let frozen = !pause && Freezer::of_state(&state, id).is_some_and(|freezer| freezer.is_frozen());
-                if is_so(&state, pause, frozen) { Ok(()) } else { Err(Failure::Conflict(text)) }
+                if is_in_state(&state, pause, frozen) { Ok(()) } else { Err(Failure::Conflict(text)) }
             }
             outcome => outcome,
         }
@@ -160,7 +160,7 @@ impl Container {
 
 /// Inspects the container and restores the desired pause state. External pauses and resumes are harmless, because no
 /// request is sent before the core has resumed the container. Only repeated external changes end the container.
-pub(in super::super) async fn align(engine: &Arc<Shared>, container: &Arc<Container>) {
+pub(in super::super) async fn reconcile_pause(engine: &Arc<Shared>, container: &Arc<Container>) {
     if container.removal.is_cancelled() || container.has_ended() || !container.serving.load(Ordering::Acquire) {
         return;
     }
@@ -168,7 +168,9 @@ pub(in super::super) async fn align(engine: &Arc<Shared>, container: &Arc<Contai
     let Some(id) = container.docker_id() else { return };
     let state = match engine.api.inspect(id).await {
         Ok(inspected) => inspected.state.unwrap_or_default(),
-        Err(Failure::Missing(_)) => return container.died(engine, "it was removed by somebody else"),
+        Err(Failure::Missing(_)) => {
+            return container.died(engine, "the container was removed by another client of the engine");
+        }
         // The next listing retries.
         Err(_) => return,
     };
@@ -184,7 +186,8 @@ pub(in super::super) async fn align(engine: &Arc<Shared>, container: &Arc<Contai
     let own = pausing.known.is_none() || (pause && pausing.known != Some(true));
     if !own {
         if !container.may_correct() {
-            return container.died(engine, "somebody else pauses and resumes it again and again");
+            return container
+                .died(engine, "another client of the engine pauses and resumes the container again and again");
         }
         tracing::warn!(container = %container.id, pause, "reverting an external pause or resume");
     }
@@ -197,7 +200,7 @@ pub(in super::super) async fn align(engine: &Arc<Shared>, container: &Arc<Contai
 
 /// Whether the container is in the requested state although the engine refused the change. `frozen` is the kernel's
 /// view: a daemon that died during a pause forgets the pause, but the cgroup stays frozen.
-fn is_so(state: &ContainerState, pause: bool, frozen: bool) -> bool {
+fn is_in_state(state: &ContainerState, pause: bool, frozen: bool) -> bool {
     state.running == Some(true) && state.paused == Some(pause) && (pause || !frozen)
 }
 
@@ -208,8 +211,8 @@ mod tests {
     #[test]
     fn a_container_that_the_kernel_keeps_frozen_is_not_taken_for_resumed_whatever_the_engine_says() {
         let says = |paused| ContainerState { running: Some(true), paused: Some(paused), ..ContainerState::default() };
-        assert!(is_so(&says(false), false, false));
-        assert!(!is_so(&says(false), false, true));
-        assert!(is_so(&says(true), true, false) && !is_so(&says(false), true, false));
+        assert!(is_in_state(&says(false), false, false));
+        assert!(!is_in_state(&says(false), false, true));
+        assert!(is_in_state(&says(true), true, false) && !is_in_state(&says(false), true, false));
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::lines::read_lines;
-use super::{Container, ended_with};
+use super::{Container, describe_exit};
 use crate::containers::docker::api::Failure;
 use crate::containers::docker::engine::Shared;
 use crate::containers::docker::images::Image;
@@ -21,19 +21,19 @@ pub(super) const PORT: u16 = 8080;
 const READY_POLL: Duration = Duration::from_millis(2);
 
 /// Starts the container and sends the result to `caller`. Removes the container if the caller is gone.
-pub(in crate::containers::docker) async fn begin(
+pub(in crate::containers::docker) async fn start_container(
     engine: Arc<Shared>,
     container: Arc<Container>,
     spec: ContainerSpec,
     mut caller: oneshot::Sender<Result<(), EngineError>>,
 ) {
     let _starting = container.starting.lock().await;
-    let outcome = match make(&engine, &container, &spec).await {
+    let outcome = match create_and_start(&engine, &container, &spec).await {
         Ok(()) => tokio::select! {
             biased;
             outcome = ready(&engine, &container) => outcome,
-            () = container.removal.cancelled() => Err(EngineError::Refused("it was removed while it started".into())),
-            () = caller.closed() => Err(EngineError::Refused("nobody waits for it any more".into())),
+            () = container.removal.cancelled() => Err(EngineError::Refused("the container was removed while it started".into())),
+            () = caller.closed() => Err(EngineError::Refused("the caller cancelled the start".into())),
         },
         Err(error) => Err(error),
     };
@@ -60,7 +60,7 @@ pub(in crate::containers::docker) async fn begin(
     if let Some((caller, error)) = outcome {
         caller.send(Err(error)).ok();
     }
-    if let Err(error) = container.clear(&engine).await {
+    if let Err(error) = container.delete(&engine).await {
         // The container stays in the table, and the core retries its removal.
         tracing::warn!(container = %container.id, %error, "the container of a failed start could not be removed yet");
     }
@@ -72,17 +72,21 @@ async fn unless_removed<T>(
 ) -> Result<T, EngineError> {
     tokio::select! {
         biased;
-        () = container.removal.cancelled() => Err(EngineError::Refused("it was removed while it started".into())),
+        () = container.removal.cancelled() => Err(EngineError::Refused("the container was removed while it started".into())),
         outcome = step => outcome,
     }
 }
 
 /// Creates and starts the container. Engine calls have their own timeouts and are not cancelled, so that the agent
 /// knows what was created.
-async fn make(engine: &Arc<Shared>, container: &Arc<Container>, spec: &ContainerSpec) -> Result<(), EngineError> {
+async fn create_and_start(
+    engine: &Arc<Shared>,
+    container: &Arc<Container>,
+    spec: &ContainerSpec,
+) -> Result<(), EngineError> {
     // Obtaining an image may take minutes, so this is the only step that can be cancelled.
     let image = unless_removed(container, engine.images.choose(spec)).await?;
-    if !container.stock {
+    if !container.custom_image {
         let folder = container.folder.clone();
         let made = tokio::task::spawn_blocking(move || folder.create_for_socket(spec::owner())).await;
         let failed = |why: String| {
@@ -98,12 +102,12 @@ async fn make(engine: &Arc<Shared>, container: &Arc<Container>, spec: &Container
         }
         outcome => outcome,
     };
-    let id = id.map_err(|failure| explained(failure, container, &image))?;
+    let id = id.map_err(|failure| with_likely_cause(failure, container, &image))?;
     let id = container.docker_id.get_or_init(|| id).clone();
     let output = engine.api.attach(&id).await?.output;
     tokio::spawn(read_lines(engine.api.clone(), container.clone(), output));
     unless_removed(container, async { Ok(()) }).await?;
-    engine.api.start(&id).await.map_err(|failure| explained(failure, container, &image))?;
+    engine.api.start(&id).await.map_err(|failure| with_likely_cause(failure, container, &image))?;
     container.connect(engine, &id).await
 }
 
@@ -113,7 +117,7 @@ async fn create(
     spec: &ContainerSpec,
     image: &Image,
 ) -> Result<String, Failure> {
-    let network = match container.stock {
+    let network = match container.custom_image {
         true => Some(isolated_network(engine).await.map_err(|error| match error {
             EngineError::Away(text) => Failure::Unreachable(text),
             EngineError::Indeterminate(text) => Failure::Unknown(text),
@@ -128,9 +132,9 @@ async fn create(
 
 /// The id of the network for custom images. Fails if the network does not isolate containers.
 async fn isolated_network(engine: &Shared) -> Result<String, EngineError> {
-    engine.serves_images()?;
+    engine.supports_custom_images()?;
     let network = network::ensure(&engine.api, &engine.config.network).await?;
-    engine.bar_containers().await?;
+    engine.refresh_blocked_subnets().await?;
     let id = network.id.clone().unwrap_or_default();
     match engine.isolation.holds(engine, &id).await? {
         true => Ok(id),
@@ -139,10 +143,10 @@ async fn isolated_network(engine: &Shared) -> Result<String, EngineError> {
 }
 
 /// Adds the likely cause to a failed start. Usually the image lacks the Embermesh runtime.
-fn explained(failure: Failure, container: &Container, image: &Image) -> EngineError {
+fn with_likely_cause(failure: Failure, container: &Container, image: &Image) -> EngineError {
     let text = failure.to_string();
     let no_program = ["no such file or directory", "executable file not found", "permission denied"];
-    if !container.stock && text.contains(spec::PROGRAM) && no_program.iter().any(|words| text.contains(words)) {
+    if !container.custom_image && text.contains(spec::PROGRAM) && no_program.iter().any(|words| text.contains(words)) {
         return EngineError::Refused(format!(
             "image `{}` has no Embermesh runtime in it: it needs one as {}; deploy/images makes such images ({text})",
             image.name(),
@@ -171,16 +175,16 @@ pub(super) async fn own_address(engine: &Shared, container: &Container, id: &str
         None => {
             let state = inspected.state.unwrap_or_default();
             match state.running {
-                Some(true) => Err(EngineError::Refused("the engine gave it no address".into())),
-                _ => Err(ended_early(container, ended_with(state.exit_code)).await),
+                Some(true) => Err(EngineError::Refused("the engine gave the container no address".into())),
+                _ => Err(ended_early(container, describe_exit(state.exit_code)).await),
             }
         }
     }
 }
 
 async fn ended_early(container: &Container, how: String) -> EngineError {
-    container.last_lines.settle().await;
-    EngineError::Refused(format!("the container ended while it started: {how}{}", container.last_lines.said()))
+    container.last_lines.wait_for_readers().await;
+    EngineError::Refused(format!("the container ended while it started: {how}{}", container.last_lines.error_suffix()))
 }
 
 /// Waits until the container accepts connections.
@@ -201,8 +205,8 @@ async fn ready(engine: &Shared, container: &Container) -> Result<(), EngineError
             Err(EngineError::Refused(format!("the container ended while it started: {reason}")))
         }
         () = sleep(limit) => {
-            let at = if container.stock { format!("port {PORT}") } else { "its socket".to_owned() };
-            let said = container.last_lines.said();
+            let at = if container.custom_image { format!("port {PORT}") } else { "its socket".to_owned() };
+            let said = container.last_lines.error_suffix();
             Err(EngineError::Refused(format!(
                 "the container did not accept connections on {at} within {limit:?} (docker.start_timeout){said}"
             )))
