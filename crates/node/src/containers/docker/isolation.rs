@@ -50,15 +50,21 @@ struct ProbeResult {
     isolated: bool,
 }
 
+impl ProbeResult {
+    fn is_current(&self) -> bool {
+        self.isolated || self.at.elapsed() < FAILURE_TTL
+    }
+}
+
 impl Isolation {
     /// Clears the result, because the engine may have been replaced or reconfigured.
     pub(super) async fn forget(&self) {
         *self.0.lock().await = None;
     }
 
-    /// Whether the last probe found that containers reach each other.
+    /// Whether a recent probe found that containers reach each other.
     pub(super) fn is_missing(&self) -> bool {
-        self.0.try_lock().is_ok_and(|result| result.as_ref().is_some_and(|result| !result.isolated))
+        self.0.try_lock().is_ok_and(|result| result.as_ref().is_some_and(|result| !result.isolated && result.is_current()))
     }
 
     /// Whether the network isolates its containers. Concurrent callers wait for a running probe.
@@ -66,7 +72,7 @@ impl Isolation {
         let mut result = self.0.lock().await;
         if let Some(result) = &*result
             && result.network == network
-            && (result.isolated || result.at.elapsed() < FAILURE_TTL)
+            && result.is_current()
         {
             return Ok(result.isolated);
         }
@@ -193,4 +199,18 @@ fn answer(mut stream: &TcpStream) -> std::io::Result<()> {
         |address: &SocketAddr| (0..REACH_TRIES).any(|_| TcpStream::connect_timeout(address, REACHED_WITHIN).is_ok());
     let reached = question.trim().parse().is_ok_and(|address| reaches(&address));
     stream.write_all(if reached { REACHED } else { NOT_REACHED }.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_probe_refuses_custom_images_only_until_it_expires() {
+        let failed = ProbeResult { network: "bridge".to_owned(), at: Instant::now(), isolated: false };
+        let isolation = Isolation(Mutex::new(Some(failed)));
+        assert!(isolation.is_missing());
+        tokio::time::advance(FAILURE_TTL).await;
+        assert!(!isolation.is_missing());
+    }
 }
