@@ -25,7 +25,7 @@ use crate::log;
 use crate::open_store::open_store;
 use crate::output::with_causes;
 use crate::signals::StopSignals;
-use crate::{host_node, interfaces, service, settings};
+use crate::{confinement, host_node, interfaces, service, settings};
 
 /// Exit code for an invalid command line or configuration.
 const USAGE: u8 = 2;
@@ -165,9 +165,13 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
     let mut registration = Registration::new(&mut config).await.context(NOT_REGISTERED)?;
     log_memory_shares();
     let store = open_store(data_dir.store_file()).await?;
-    let engine: Arc<dyn Engine> = match config.engine.kind {
-        EngineKind::Process => Arc::new(process_engine(&config, &data_dir)?),
-        EngineKind::Docker => Arc::new(docker_engine(&config, &data_dir).await?),
+    let (engine, confined): (Arc<dyn Engine>, _) = match config.engine.kind {
+        EngineKind::Process => {
+            let engine = process_engine(&config, &data_dir)?;
+            let confined = engine.confines();
+            (Arc::new(engine), confined)
+        }
+        EngineKind::Docker => (Arc::new(docker_engine(&config, &data_dir).await?), true),
     };
     let (clock, faults) = clock_and_faults(args, &config.node.id);
     let parts = Parts {
@@ -183,7 +187,7 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
     };
     drop(ports);
     let node = Node::start(config, parts).await?;
-    registration.mark_serving().context(NOT_REGISTERED)?;
+    registration.mark_serving(confined).context(NOT_REGISTERED)?;
     Ok((node, registration))
 }
 
@@ -220,14 +224,16 @@ fn clock_and_faults(args: &AgentArgs, id: &str) -> (Clock, Option<Arc<Faults>>) 
 }
 
 fn process_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<ProcessEngine> {
-    let engine = ProcessEngine::new(ProcessEngineConfig::new(
+    let mut process = ProcessEngineConfig::new(
         OWN_PROGRAM,
         [data_dir.containers_dir(), data_dir.spare_containers_dir()],
         config.node.id.clone(),
         format!("http://{}", config.listen.api),
-    ))
-    .context("the process engine can't run here")?;
-    tracing::info!(isolation = %engine.isolation(), "containers are processes of this host");
+    );
+    (process.confine, process.hidden) = (confinement::is_wanted(config), confinement::secrets(config));
+    let engine = ProcessEngine::new(process).context("the process engine can't run here")?;
+    confinement::enforce(config, &engine)?;
+    tracing::info!(isolation = %engine.isolation(), confined = engine.confines(), "containers are processes of this host");
     Ok(engine)
 }
 

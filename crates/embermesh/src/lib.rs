@@ -8,6 +8,7 @@ pub mod chaos;
 mod cli;
 mod client;
 mod commands;
+mod confinement;
 mod demo;
 mod enrol;
 pub mod harness;

@@ -34,6 +34,9 @@ pub struct LocalNode {
     pub pid: u32,
     /// False while the node starts.
     pub serving: bool,
+    /// Whether the engine keeps actions from the host's files. Known once the node serves.
+    #[serde(default)]
+    pub confined: bool,
 }
 
 /// This agent's entry. It is removed on drop.
@@ -62,13 +65,15 @@ impl Registration {
             memory_mb: memory.as_mb(),
             pid: std::process::id(),
             serving: false,
+            confined: false,
         };
         let none = Err(io::ErrorKind::NotFound.into());
         runtime_dirs().iter().fold(none, |made, folder| made.or_else(|_| Self::create(folder, node.clone())))
     }
 
-    pub fn mark_serving(&mut self) -> io::Result<()> {
+    pub fn mark_serving(&mut self, confined: bool) -> io::Result<()> {
         self.node.serving = true;
+        self.node.confined = confined;
         self.append()
     }
 

@@ -1,5 +1,6 @@
 //! `doctor`: checks this host and its node, and prints the mend for each finding.
 
+mod confinement;
 mod host;
 mod network;
 mod trust;
@@ -114,6 +115,7 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
             findings.extend(network::seeds(&join).await);
             findings.extend(network::interface_mtu(listen.mesh.ip()));
             findings.extend(host::check(&config).await);
+            findings.extend(confinement::check(&config));
         }
         Err(error) => findings.push(Finding::failed("settings", with_causes(&error), "correct that setting")),
     }

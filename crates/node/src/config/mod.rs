@@ -103,6 +103,19 @@ pub struct EngineSection {
     pub memory: Option<ByteSize>,
     /// The maximum number of concurrent container starts. Default 4.
     pub parallel_starts: u32,
+    /// Whether the `process` engine keeps actions from the host's files, sockets and processes. Default `auto`.
+    #[serde(deserialize_with = "values::word")]
+    pub confinement: ConfinementPolicy,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ConfinementPolicy {
+    /// In a secured mesh, if the host allows it.
+    Auto,
+    /// In any mesh. The agent does not start if the host refuses it.
+    Required,
+    Off,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -356,7 +369,7 @@ impl Default for ListenSection {
 
 impl Default for EngineSection {
     fn default() -> Self {
-        Self { kind: EngineKind::Process, memory: None, parallel_starts: 4 }
+        Self { kind: EngineKind::Process, memory: None, parallel_starts: 4, confinement: ConfinementPolicy::Auto }
     }
 }
 

@@ -6,12 +6,13 @@
 //! ROOT/ID/api       where the agent serves its API to an action that may call it (Docker engine)
 //! ROOT/ID/work      the action's own folder: cwd and HOME (process engine)
 //! ROOT/ID/work/tmp  TMPDIR
+//! ROOT/ID/tmp       /tmp of a confined process
 //! ```
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -156,17 +157,29 @@ impl Folder {
         self.path.join("work")
     }
 
-    /// Whether `path` is a socket in this folder, and no link that leads elsewhere.
-    pub(super) fn owns_socket(&self, path: &Path) -> bool {
-        use std::os::unix::fs::FileTypeExt;
-        let is_socket = fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
-        let (Some(parent), Ok(own)) = (path.parent(), self.path.canonicalize()) else { return false };
-        path.is_absolute() && is_socket && parent.canonicalize().is_ok_and(|parent| parent.starts_with(own))
+    pub(super) fn tmp(&self) -> PathBuf {
+        self.path.join("tmp")
+    }
+
+    /// The socket that `path` names, if it lies directly in this folder. The action could later replace a subfolder by a
+    /// link, and so lead the agent to any socket of the host.
+    pub(super) fn own_socket(&self, path: &Path) -> Option<PathBuf> {
+        let socket = self.path.join(path.file_name()?);
+        let is_here = path.parent()?.canonicalize().ok()? == self.path.canonicalize().ok()?;
+        (is_here && socket.symlink_metadata().ok()?.file_type().is_socket()).then_some(socket)
     }
 
     pub(super) fn create(&self) -> io::Result<()> {
         self.make()?;
         DirBuilder::new().mode(0o700).recursive(true).create(self.work().join("tmp"))
+    }
+
+    /// Creates the folder for a confined process that runs as `owner`.
+    pub(super) fn create_confined(&self, owner: (u32, u32)) -> io::Result<()> {
+        self.create()?;
+        fs::create_dir(self.tmp())?;
+        let folders = [self.work().join("tmp"), self.work(), self.tmp(), self.path.clone()];
+        folders.iter().try_for_each(|folder| std::os::unix::fs::chown(folder, Some(owner.0), Some(owner.1)))
     }
 
     /// Creates the folder without `work`, for a container that has its own file system and runs as `owner`.
@@ -327,14 +340,14 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let folder = Folder::new(data.path(), "c1").unwrap();
         folder.create().unwrap();
-        let (inside, outside) = (folder.work().join("s"), data.path().join("s"));
-        let _listeners = (UnixListener::bind(&inside).unwrap(), UnixListener::bind(&outside).unwrap());
-        let (link, file) = (folder.work().join("link"), folder.work().join("file"));
+        let [inside, below, outside] = [folder.path(), &folder.work(), data.path()].map(|folder| folder.join("s"));
+        let _listeners = [&inside, &below, &outside].map(|socket| UnixListener::bind(socket).unwrap());
+        let (link, file) = (folder.path().join("link"), folder.path().join("file"));
         std::os::unix::fs::symlink(&outside, &link).unwrap();
         fs::write(&file, "").unwrap();
-        assert!(folder.owns_socket(&inside));
-        for refused in [&outside, &link, &file, &folder.work().join("../../s"), &PathBuf::from("s")] {
-            assert!(!folder.owns_socket(refused), "{}", refused.display());
+        assert_eq!(folder.own_socket(&folder.work().join("../s")), Some(inside));
+        for refused in [&below, &outside, &link, &file, &folder.work().join("../../s"), &PathBuf::from("s")] {
+            assert_eq!(folder.own_socket(refused), None, "{}", refused.display());
         }
     }
 }

@@ -20,6 +20,9 @@ use bytes::Bytes;
 
 use logs::LogSink;
 
+/// The user and group of Docker containers and confined processes, if the agent is root.
+const ACTION_USER: (u32, u32) = (65532, 65532);
+
 /// What an engine needs to know to start a container.
 #[derive(Debug, Clone)]
 pub struct ContainerSpec {

@@ -1,4 +1,4 @@
-//! The cases; each is run with each isolation that the host allows.
+//! The cases; each is run with each isolation that the host allows, and confined.
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
@@ -17,6 +17,8 @@ use serde_json::{Value, json};
 
 use crate::processes::{self, until, within};
 
+/// The mode with confinement. The other modes are the names of isolations.
+pub(crate) const CONFINED: &str = "confined";
 const LONG: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -58,6 +60,7 @@ cases![
 /// One engine with a folder of its own.
 pub(crate) struct Bench {
     folder: tempfile::TempDir,
+    mode: &'static str,
     isolation: Isolation,
     engine: Arc<ProcessEngine>,
     lines: Arc<Lines>,
@@ -77,22 +80,33 @@ impl LogSink for Lines {
     }
 }
 
-fn config(root: PathBuf, isolation: Isolation) -> ProcessEngineConfig {
+fn config(root: PathBuf, mode: &str) -> ProcessEngineConfig {
     let spare = root.with_extension("spare");
     let mut config = ProcessEngineConfig::new("/proc/self/exe", [root, spare], "n1", "http://127.0.0.1:3233");
-    config.isolation = isolation;
+    match mode {
+        CONFINED => config.confine = true,
+        isolation => config.isolation = isolation.parse().unwrap(),
+    }
     config.max_processes = 60;
     config.max_files = 300;
     config
 }
 
 impl Bench {
-    /// `None` if the host refuses that isolation.
-    pub(crate) fn new(isolation: Isolation) -> Option<Self> {
+    /// `None` if the host refuses that mode.
+    pub(crate) fn new(mode: &'static str) -> Option<Self> {
         let folder = tempfile::tempdir().unwrap();
-        let engine = Arc::new(ProcessEngine::new(config(folder.path().join("containers"), isolation)).unwrap());
-        let id = format!("n1-{}-{}", folder.path().file_name()?.to_str()?.replace('.', ""), isolation.as_str().len());
-        (engine.isolation() == isolation).then(|| Bench { folder, isolation, engine, lines: Arc::default(), id })
+        let engine = Arc::new(ProcessEngine::new(config(folder.path().join("containers"), mode)).unwrap());
+        let id = format!("n1-{}-{}", folder.path().file_name()?.to_str()?.replace('.', ""), mode.len());
+        let isolation = engine.isolation();
+        (engine.confines() || isolation.as_str() == mode).then(|| Bench {
+            folder,
+            mode,
+            isolation,
+            engine,
+            lines: Arc::default(),
+            id,
+        })
     }
 
     pub(crate) async fn end(self) {
@@ -292,7 +306,7 @@ async fn a_paused_container_can_be_removed(bench: &Bench) {
 async fn nothing_outlives_a_killed_agent(bench: &Bench) {
     let root = bench.folder.path().join("other");
     let mut agent = Command::new("/proc/self/exe")
-        .args(["__agent", root.to_str().unwrap(), bench.isolation.as_str(), &bench.id])
+        .args(["__agent", root.to_str().unwrap(), bench.mode, &bench.id])
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
@@ -308,17 +322,17 @@ async fn nothing_outlives_a_killed_agent(bench: &Bench) {
     let took = within(10 * SECOND, "all are gone", all_gone).await;
     println!("  all gone after {took:?}");
     assert!(root.join(&bench.id).exists());
-    let _next_life = ProcessEngine::new(config(root.clone(), bench.isolation)).unwrap();
+    let _next_life = ProcessEngine::new(config(root.clone(), bench.mode)).unwrap();
     assert!(!root.join(&bench.id).exists(), "the folder was left over");
 }
 
 /// Starts two containers with a daemon each, stops one, says so and waits to be killed.
 pub(crate) fn agent(mut args: impl Iterator<Item = String>) -> ExitCode {
     let mut next = || args.next().unwrap();
-    let (root, isolation, id) = (PathBuf::from(next()), next().parse().unwrap(), next());
+    let (root, mode, id) = (PathBuf::from(next()), next(), next());
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
-        let engine = ProcessEngine::new(config(root, isolation)).unwrap();
+        let engine = ProcessEngine::new(config(root, &mode)).unwrap();
         let paused = format!("{id}-paused");
         for id in [&id, &paused] {
             engine.start(spec(id, Arc::<Lines>::default())).await.unwrap();
@@ -452,14 +466,17 @@ async fn lines_arrive_with_their_activation(bench: &Bench) {
 async fn a_second_socket_is_used_only_inside_the_own_folder(bench: &Bench) {
     bench.start().await;
     let init = |file: &str| bench.engine.init(&bench.id, Bytes::from(json!({"socket": file}).to_string()), LONG);
-    init("direct").await.unwrap();
+    init("../direct").await.unwrap();
     // Leave only the second socket.
     std::fs::remove_file(bench.container_folder().join("socket")).unwrap();
     bench.run(json!({"do": "echo"})).await;
-    let outside = bench.folder.path().join("outside");
-    init(outside.to_str().unwrap()).await.unwrap();
-    std::fs::remove_file(&outside).unwrap();
-    bench.run(json!({"do": "echo"})).await;
+    // A confined container can't make a socket outside its folder.
+    let outside = (bench.mode != CONFINED).then(|| bench.folder.path().join("outside"));
+    for ignored in outside.into_iter().chain([bench.container_folder().join("work/below")]) {
+        init(ignored.to_str().unwrap()).await.unwrap();
+        std::fs::remove_file(&ignored).unwrap();
+        bench.run(json!({"do": "echo"})).await;
+    }
 }
 
 async fn many_runs_at_once_share_a_container(bench: &Bench) {
@@ -513,7 +530,7 @@ async fn what_a_program_printed_in_its_only_run_is_here_when_that_ends(bench: &B
 
 async fn a_deep_data_folder_works(bench: &Bench) {
     let deep = bench.folder.path().join("d".repeat(120));
-    let engine = ProcessEngine::new(config(deep, bench.isolation)).unwrap();
+    let engine = ProcessEngine::new(config(deep, bench.mode)).unwrap();
     engine.start(bench.spec()).await.unwrap();
     engine.run(&bench.id, Bytes::from_static(br#"{"do": "echo"}"#), LONG).await.unwrap();
     engine.shutdown().await;

@@ -29,9 +29,9 @@ fn run_tests(args: impl Iterator<Item = String>) -> ExitCode {
     let mut failed = Vec::new();
     // `hidden`: some isolation mode put the container's processes in a PID namespace.
     let (mut hidden, mut refused) = (false, false);
-    for isolation in Isolation::ALL {
+    for mode in Isolation::ALL.map(Isolation::as_str).into_iter().chain([cases::CONFINED]) {
         for (name, case) in cases::ALL {
-            let name = format!("{isolation}::{name}");
+            let name = format!("{mode}::{name}");
             if !filters.is_empty() && !filters.iter().any(|filter| name.contains(*filter)) {
                 continue;
             }
@@ -40,12 +40,12 @@ fn run_tests(args: impl Iterator<Item = String>) -> ExitCode {
                 continue;
             }
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-            let Some(bench) = cases::Bench::new(isolation) else {
+            let Some(bench) = cases::Bench::new(mode) else {
                 println!("test {name} ... ignored, this host refuses that isolation");
                 refused = true;
                 continue;
             };
-            hidden |= isolation != Isolation::ProcessGroup;
+            hidden |= mode != Isolation::ProcessGroup.as_str();
             let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(case(&bench))));
             runtime.block_on(bench.end());
             println!("test {name} ... {}", if outcome.is_ok() { "ok" } else { "FAILED" });

@@ -200,7 +200,7 @@ impl ImageStore {
         // Without this limit, a few slow pulls would block all starts on the node.
         let Ok(_waits) = timeout(PULL_TURN, self.waiting.acquire()).await else {
             return Err(EngineError::Busy(format!(
-                "image `{name}` can't be pulled yet: too many starts are waiting for images"
+                "image `{name}` can't be pulled yet: too many starts already wait for an image"
             )));
         };
         let alone = self.pull_lock(name);

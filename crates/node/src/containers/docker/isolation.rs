@@ -64,7 +64,9 @@ impl Isolation {
 
     /// Whether a recent probe found that containers reach each other.
     pub(super) fn is_missing(&self) -> bool {
-        self.0.try_lock().is_ok_and(|result| result.as_ref().is_some_and(|result| !result.isolated && result.is_current()))
+        self.0
+            .try_lock()
+            .is_ok_and(|result| result.as_ref().is_some_and(|result| !result.isolated && result.is_current()))
     }
 
     /// Whether the network isolates its containers. Concurrent callers wait for a running probe.

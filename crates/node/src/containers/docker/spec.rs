@@ -9,7 +9,7 @@ use super::DockerEngineConfig;
 use super::flavour::Flavour;
 use super::labels::Owner;
 use crate::containers::folder::{API_SOCKET, Folder};
-use crate::containers::{ContainerSpec, Runtime};
+use crate::containers::{ACTION_USER, ContainerSpec, Runtime};
 
 /// The runtime's path in Embermesh images.
 pub(super) const PROGRAM: &str = "/embermesh";
@@ -17,8 +17,6 @@ pub(super) const PROGRAM: &str = "/embermesh";
 const SOCKET_FOLDER: &str = "/run/embermesh";
 /// Where the proxy relays calls of the API, on the container's own loopback.
 const RELAYED_API_URL: &str = "http://127.0.0.1:3233";
-/// User and group of Embermesh runtimes. No host account is expected to have these ids.
-const USER: (u32, u32) = (65532, 65532);
 const PYTHON: &str = "/usr/bin/python3";
 const NODEJS: &str = "/usr/bin/node";
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -30,7 +28,7 @@ const LEAST_CPU_SHARES: u64 = 2;
 /// change a folder's owner, so it uses its own ids.
 pub(super) fn owner() -> (u32, u32) {
     if nix::unistd::geteuid().is_root() {
-        USER
+        ACTION_USER
     } else {
         (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw())
     }
@@ -118,9 +116,7 @@ fn socket_folder_mount(folder: &Path, flavour: Flavour) -> (Option<Vec<String>>,
 /// Maps a socket path reported by the container to a host path. The socket must be directly in the shared folder,
 /// because a subfolder could be replaced by a symlink at any time.
 pub(super) fn socket_on_host(folder: &Folder, inside: &Path) -> Option<PathBuf> {
-    let name = inside.strip_prefix(SOCKET_FOLDER).ok()?;
-    let path = folder.path().join(name);
-    (name.components().count() == 1 && folder.owns_socket(&path)).then_some(path)
+    folder.own_socket(&folder.path().join(inside.strip_prefix(SOCKET_FOLDER).ok()?))
 }
 
 fn limits(config: &DockerEngineConfig, flavour: Flavour, spec: &ContainerSpec) -> HostConfig {

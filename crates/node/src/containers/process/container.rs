@@ -114,7 +114,7 @@ impl Container {
     /// Follows a redirect to another socket only inside the container's folder, because action code is untrusted.
     fn follow_redirect(&self, answer: Answer) -> Reply {
         if let Some(socket) = answer.socket {
-            if self.folder.owns_socket(&socket) {
+            if let Some(socket) = self.folder.own_socket(&socket) {
                 self.client.redirect(Address::Unix(socket));
             } else {
                 tracing::warn!(container = %self.id, socket = %socket.display(), "not a socket in the container's folder: ignored");
@@ -224,10 +224,7 @@ struct Process {
 
 async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: ContainerSpec) -> Result<Process, String> {
     let (engine, folder) = (engine.clone(), container.folder.clone());
-    let launched = tokio::task::spawn_blocking(move || {
-        let interpreter = engine.interpreters.find(spec.runtime)?;
-        launch::start(&engine.config, &engine.binary, engine.isolation, &spec, &folder, interpreter.as_deref())
-    });
+    let launched = tokio::task::spawn_blocking(move || launch::start(&engine, &spec, &folder));
     let mut child = launched.await.map_err(|error| format!("the launch was cancelled: {error}"))??;
     *container.stdin.lock().unwrap_or_else(PoisonError::into_inner) = child.stdin.take();
     if let (Some(stdout), Some(stderr)) = (child.stdout.take(), child.stderr.take()) {

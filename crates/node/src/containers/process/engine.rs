@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
+use super::confinement::Confinement;
 use super::container::{self, Container};
 use super::interpreters::Interpreters;
 use super::launch::Binary;
@@ -21,15 +22,17 @@ use crate::containers::{ContainerSpec, Engine, EngineError, EngineEvent, Reply, 
 #[derive(Debug)]
 pub struct ProcessEngine {
     shared: Arc<Shared>,
+    confinement_refused: Option<String>,
 }
 
 /// State shared by the engine and the container tasks.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) config: ProcessEngineConfig,
-    roots: Roots,
+    pub(super) roots: Roots,
     pub(super) binary: Binary,
     pub(super) isolation: Isolation,
+    pub(super) confines: bool,
     pub(super) interpreters: Interpreters,
     pub(super) table: ContainerTable<Container>,
     /// Whether the memory watcher runs.
@@ -50,10 +53,26 @@ impl ProcessEngine {
         if roots.usual().to_str().is_none() {
             return Err(refused("use the folder", &config.root, &"its path is not UTF-8; choose another data folder"));
         }
-        let isolation = binary.strongest_isolation(config.isolation);
+        let confinement = Confinement::new();
+        // Only a refusal by the host lets actions run unconfined. A probe without a result does not.
+        let probed = if config.confine { binary.probe(confinement.isolation, Some(&confinement)) } else { Ok(None) };
+        let confinement_refused = probed.map_err(|error| refused("probe confinement with", &config.binary, &error))?;
+        let confines = config.confine && confinement_refused.is_none();
+        let isolation = if confines { confinement.isolation } else { binary.strongest_isolation(config.isolation) };
         let (interpreters, table) = (Interpreters::new(), ContainerTable::new());
-        let shared = Shared { config, roots, binary, isolation, interpreters, table, watching: Mutex::default() };
-        Ok(Self { shared: Arc::new(shared) })
+        let shared =
+            Shared { config, roots, binary, isolation, confines, interpreters, table, watching: Mutex::default() };
+        Ok(Self { shared: Arc::new(shared), confinement_refused })
+    }
+
+    /// Whether actions are confined.
+    pub fn confines(&self) -> bool {
+        self.shared.confines
+    }
+
+    /// Why actions are not confined although the configuration asks for it.
+    pub fn confinement_refused(&self) -> Option<&str> {
+        self.confinement_refused.as_deref()
     }
 
     /// The isolation in use on this host.

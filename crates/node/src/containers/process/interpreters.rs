@@ -20,6 +20,22 @@ const MAX_ANSWER_BYTES: u64 = 16 * 1024;
 /// How long a failure is cached. The operator may be installing the interpreter.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Interpreter {
+    pub(super) program: PathBuf,
+    /// The installation from which a virtual environment was made.
+    base: Option<PathBuf>,
+}
+
+impl Interpreter {
+    /// What the interpreter reads to run. Never a whole prefix, which may be a home folder or `~/.local`.
+    pub(super) fn files(&self) -> Vec<PathBuf> {
+        let prefixes = self.program.ancestors().nth(2).into_iter().chain(self.base.as_deref());
+        let parts = ["bin", "lib", "lib64", "pyvenv.cfg", "share/zoneinfo", "ssl/cert.pem"];
+        prefixes.flat_map(|prefix| parts.map(|part| prefix.join(part))).chain([self.program.clone()]).collect()
+    }
+}
+
 /// The interpreters of this host.
 #[derive(Debug)]
 pub(super) struct Interpreters {
@@ -35,7 +51,8 @@ impl Interpreters {
                 names: &["python3", "python"],
                 question: &[
                     "-c",
-                    "import sys; print(sys.version_info[0] * 100 + sys.version_info[1]); print(sys.executable)",
+                    "import sys; print(sys.version_info[0] * 100 + sys.version_info[1]); print(sys.executable); \
+                     print(getattr(sys, 'base_prefix', sys.prefix))",
                 ],
                 // The proxy needs this version's support for contextvars in tasks and threads.
                 least: 308,
@@ -55,9 +72,17 @@ impl Interpreters {
         }
     }
 
+    /// The installed interpreters that code of `runtime` may start. An ActionLoop executable may be a script for either.
+    pub(super) fn used_by(&self, runtime: Runtime) -> Vec<Interpreter> {
+        match runtime {
+            Runtime::ActionLoop => self.python.find().into_iter().chain(self.nodejs.find()).collect(),
+            _ => self.find(runtime).into_iter().flatten().collect(),
+        }
+    }
+
     /// The interpreter that `runtime` needs, `None` if it needs none. May take as long as the interpreter
     /// takes to start the first time; the error says what is missing and what to install.
-    pub(super) fn find(&self, runtime: Runtime) -> Result<Option<PathBuf>, String> {
+    pub(super) fn find(&self, runtime: Runtime) -> Result<Option<Interpreter>, String> {
         match runtime {
             Runtime::Builtin | Runtime::Native | Runtime::ActionLoop => Ok(None),
             Runtime::Python => self.python.find().map(Some),
@@ -72,7 +97,8 @@ struct Family {
     runtime: &'static str,
     /// Names to search on PATH. The first suitable program is used.
     names: &'static [&'static str],
-    /// Arguments that make the interpreter print two lines: its version as major · 100 + minor, and its path.
+    /// Arguments that make the interpreter print a line each: its version as major · 100 + minor, its path, and
+    /// optionally its base installation.
     question: &'static [&'static str],
     least: u32,
     install: &'static str,
@@ -81,7 +107,7 @@ struct Family {
 #[derive(Debug)]
 struct Lookup {
     family: Family,
-    found: Mutex<Option<(Instant, Result<PathBuf, String>)>>,
+    found: Mutex<Option<(Instant, Result<Interpreter, String>)>>,
 }
 
 impl Lookup {
@@ -89,11 +115,11 @@ impl Lookup {
         Self { family, found: Mutex::new(None) }
     }
 
-    fn find(&self) -> Result<PathBuf, String> {
+    fn find(&self) -> Result<Interpreter, String> {
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
         match &*found {
             // An upgrade may have removed the file.
-            Some((_, Ok(path))) if path.is_file() => return Ok(path.clone()),
+            Some((_, Ok(known))) if known.program.is_file() => return Ok(known.clone()),
             Some((at, Err(error))) if at.elapsed() < RETRY_AFTER => return Err(error.clone()),
             _ => {}
         }
@@ -104,7 +130,7 @@ impl Lookup {
 }
 
 impl Family {
-    fn search(&self, path: &std::ffi::OsStr) -> Result<PathBuf, String> {
+    fn search(&self, path: &std::ffi::OsStr) -> Result<Interpreter, String> {
         let mut refused = Vec::new();
         for name in self.names {
             for candidate in env::split_paths(path).map(|folder| folder.join(name)).filter(|file| file.is_file()) {
@@ -121,15 +147,16 @@ impl Family {
         Err(format!("this host cannot run {}: {why}. Install {}", self.runtime, self.install))
     }
 
-    fn ask(&self, candidate: &Path) -> Result<PathBuf, String> {
+    fn ask(&self, candidate: &Path) -> Result<Interpreter, String> {
         let answer = answer(candidate, self.question)?;
-        let (version, path) = answer.trim().split_once('\n').ok_or("it does not answer as expected")?;
+        let (version, paths) = answer.trim().split_once('\n').ok_or("it does not answer as expected")?;
         let version: u32 = version.trim().parse().map_err(|_| "it does not tell its version")?;
         if version < self.least {
             return Err(format!("version {}.{} is too old", version / 100, version % 100));
         }
-        let path = PathBuf::from(path.trim());
-        if path.is_absolute() && path.is_file() { Ok(path) } else { Err("it does not tell its own path".to_owned()) }
+        let mut paths = paths.lines().map(|path| PathBuf::from(path.trim()));
+        let program = paths.next().filter(|path| path.is_absolute() && path.is_file());
+        Ok(Interpreter { program: program.ok_or("it does not tell its own path")?, base: paths.next() })
     }
 }
 
@@ -187,7 +214,7 @@ mod tests {
     }
 
     /// Other tests fork while a script is open for writing, so that it may be busy for a moment.
-    fn search(folder: &tempfile::TempDir) -> Result<PathBuf, String> {
+    fn search(folder: &tempfile::TempDir) -> Result<Interpreter, String> {
         super::super::supervisor::spawn_retrying(|| match FAMILY.search(folder.path().as_os_str()) {
             Err(error) if error.contains("busy") => Err(std::io::ErrorKind::ExecutableFileBusy.into()),
             outcome => Ok(outcome),
@@ -198,7 +225,7 @@ mod tests {
     #[test]
     fn a_shim_is_asked_for_the_interpreter_behind_it() {
         let folder = folder("echo 205; echo \"$(dirname $0)/real\"");
-        assert_eq!(search(&folder).unwrap(), folder.path().join("real"));
+        assert_eq!(search(&folder).unwrap().program, folder.path().join("real"));
     }
 
     #[test]
@@ -225,7 +252,8 @@ mod tests {
     #[test]
     fn one_that_has_gone_since_is_looked_for_again() {
         let lookup = Lookup::new(FAMILY);
-        *lookup.found.lock().unwrap() = Some((Instant::now(), Ok("/nowhere/tester".into())));
+        *lookup.found.lock().unwrap() =
+            Some((Instant::now(), Ok(Interpreter { program: "/nowhere/tester".into(), base: None })));
         assert!(lookup.find().unwrap_err().contains("`tester` is not on PATH"));
     }
 

@@ -5,20 +5,24 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::Isolation;
+use super::confinement::Confinement;
+use super::engine::Shared;
+use super::interpreters::Interpreter;
 use super::supervisor::{self, spawn_retrying};
-use super::{Isolation, ProcessEngineConfig};
 use crate::containers::folder::Folder;
 use crate::containers::{ContainerSpec, Runtime};
+use crate::local_nodes;
 
 /// How much a runtime may allocate beyond the container's memory limit. This covers reserved but untouched memory,
 /// mostly thread stacks (40 MB in Node.js). The memory watcher limits actual use.
 const DATA_HEADROOM_MB: u64 = 64;
-const PROBE_DEADLINE: Duration = Duration::from_secs(2);
+const PROBE_DEADLINE: Duration = Duration::from_secs(20);
 const PROBE_POLL: Duration = Duration::from_millis(1);
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
@@ -41,28 +45,38 @@ impl Binary {
     pub(super) fn strongest_isolation(&self, most: Isolation) -> Isolation {
         let candidates = Isolation::ALL.into_iter().skip_while(|isolation| *isolation != most);
         for isolation in candidates.filter(|isolation| *isolation != Isolation::ProcessGroup) {
-            match self.probe(isolation) {
-                Ok(status) if status.success() => return isolation,
-                Ok(status) => tracing::debug!(%isolation, %status, "isolation is not available"),
+            match self.probe(isolation, None) {
+                Ok(None) => return isolation,
+                Ok(Some(reason)) => tracing::debug!(%isolation, %reason, "isolation is not available"),
                 Err(error) => tracing::warn!(%isolation, %error, "cannot find out whether isolation is available"),
             }
         }
         Isolation::ProcessGroup
     }
 
-    fn probe(&self, isolation: Isolation) -> io::Result<ExitStatus> {
+    /// Returns the reason if the host refuses that isolation or confinement.
+    pub(super) fn probe(&self, isolation: Isolation, confinement: Option<&Confinement>) -> io::Result<Option<String>> {
         let mut command = self.command();
-        command.args(["--probe", isolation.as_str()]);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        if let Some(confinement) = confinement {
+            command.arg("--confine").arg(confinement.to_argument().map_err(io::Error::other)?);
+        }
+        command.args(["--probe", isolation.as_str()]).current_dir("/");
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = spawn_retrying(|| command.spawn())?;
         let deadline = Instant::now() + PROBE_DEADLINE;
         loop {
             match child.try_wait()? {
-                Some(status) => return Ok(status),
+                Some(status) if status.success() => return Ok(None),
+                Some(status) => {
+                    let stderr = child.stderr.take().map(io::read_to_string).transpose()?.unwrap_or_default();
+                    let reason = stderr.lines().find_map(|line| line.strip_prefix("supervisor: "));
+                    return Ok(Some(reason.map_or_else(|| format!("the probe ended with {status}"), str::to_owned)));
+                }
                 None if Instant::now() < deadline => thread::sleep(PROBE_POLL),
                 None => {
                     child.kill()?;
-                    return child.wait();
+                    child.wait()?;
+                    return Err(io::ErrorKind::TimedOut.into());
                 }
             }
         }
@@ -70,17 +84,25 @@ impl Binary {
 }
 
 /// Starts the supervisor of a new container. Blocks for some milliseconds; must be called inside the runtime.
-pub(super) fn start(
-    config: &ProcessEngineConfig,
-    binary: &Binary,
-    isolation: Isolation,
-    spec: &ContainerSpec,
-    folder: &Folder,
-    interpreter: Option<&Path>,
-) -> Result<tokio::process::Child, String> {
-    folder.create().map_err(|error| format!("cannot make the folder {}: {error}", folder.path().display()))?;
-    let work = folder.work();
+pub(super) fn start(engine: &Shared, spec: &ContainerSpec, folder: &Folder) -> Result<tokio::process::Child, String> {
+    let Shared { config, binary, isolation, .. } = engine;
+    let interpreter = engine.interpreters.find(spec.runtime)?;
     let mut command = binary.command();
+    let mut path = env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
+    let created = if engine.confines {
+        let interpreters = engine.interpreters.used_by(spec.runtime);
+        let confinement = confinement(engine, spec.runtime, &interpreters, folder);
+        command.arg("--confine").arg(confinement.to_argument()?);
+        // The shims by which the host finds these interpreters are hidden.
+        let folders = interpreters.iter().filter_map(|interpreter| interpreter.program.parent().map(PathBuf::from));
+        let missing = folders.filter(|folder| !env::split_paths(&path).any(|listed| listed == *folder));
+        path = env::join_paths(missing.chain(env::split_paths(&path))).unwrap_or(path);
+        folder.create_confined(confinement.user)
+    } else {
+        folder.create()
+    };
+    created.map_err(|error| format!("cannot make the folder {}: {error}", folder.path().display()))?;
+    let work = folder.work();
     command
         .args(["--isolation", isolation.as_str()])
         .args(["--data-mb", &(spec.memory_mb + DATA_HEADROOM_MB).to_string()])
@@ -94,12 +116,12 @@ pub(super) fn start(
         .arg("--workdir")
         .arg(&work);
     if let Some(interpreter) = interpreter {
-        command.arg("--interpreter").arg(interpreter);
+        command.arg("--interpreter").arg(interpreter.program);
     }
     command
         .current_dir(&work)
         .env_clear()
-        .env("PATH", env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into()))
+        .env("PATH", path)
         .env("LANG", env::var_os("LANG").unwrap_or_else(|| "C.UTF-8".into()))
         .env("HOME", &work)
         .envs(module_paths(spec.runtime))
@@ -115,6 +137,23 @@ pub(super) fn start(
     }
     let mut command = tokio::process::Command::from(command);
     spawn_retrying(|| command.spawn()).map_err(|error| format!("cannot start the container's supervisor: {error}"))
+}
+
+fn confinement(engine: &Shared, runtime: Runtime, interpreters: &[Interpreter], folder: &Folder) -> Confinement {
+    let mut shown: Vec<_> = interpreters.iter().flat_map(Interpreter::files).collect();
+    for (name, value) in module_paths(runtime) {
+        match name {
+            // The rest of `~/.local` holds the user's data.
+            "PYTHONUSERBASE" => shown.push(Path::new(&value).join("lib")),
+            _ => shown.extend(env::split_paths(&value)),
+        }
+    }
+    shown.retain(|path| path.is_absolute());
+    let mut hidden = engine.config.hidden.clone();
+    hidden.extend([engine.roots.usual().to_owned(), engine.config.spare_root.clone()]);
+    hidden.extend(env::home_dir());
+    hidden.extend(local_nodes::running().into_iter().map(|node| node.data_dir));
+    Confinement { own_folders: Some([folder.path().to_owned(), folder.tmp()]), shown, hidden, ..Confinement::new() }
 }
 
 /// The variables by which an interpreter finds the modules that are installed for the agent's user.

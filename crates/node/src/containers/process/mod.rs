@@ -9,6 +9,7 @@
 //! - `container`: one container as the agent sees it: its lifecycle and its calls.
 //! - `launch`: starts its supervisor; `output` reads what it prints.
 //! - `supervisor`: the program between agent and container; owns the namespace, the limits and the teardown.
+//! - `confinement`, `root_fs`: keep an action from the files, sockets and processes of the host.
 //! - `members`, `freeze`: which processes are in a container; stopping, continuing, killing them.
 //! - `memory`: kills containers that exceed their limits.
 //! - `interpreters`: where Python and Node.js are.
@@ -16,6 +17,7 @@
 //! Containers don't outlive the agent. When the pipe closes for any reason, the supervisor kills the container and the
 //! proxy exits. [`Isolation`] describes the limits on hosts that forbid namespaces.
 
+mod confinement;
 mod container;
 mod engine;
 mod freeze;
@@ -24,11 +26,14 @@ mod launch;
 mod members;
 mod memory;
 mod output;
+mod root_fs;
 pub mod supervisor;
 
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
 
 pub use engine::ProcessEngine;
 
@@ -51,6 +56,11 @@ pub struct ProcessEngineConfig {
     pub max_files: u64,
     /// The strongest isolation to use; weaker ones are taken when the host refuses it.
     pub isolation: Isolation,
+    /// Confines actions if the host allows it: see [`ProcessEngine::confinement_refused`]. Overrides `isolation`.
+    pub confine: bool,
+    /// Absolute paths that confined actions must not see, even among installed software. The user's home folder and the
+    /// data folders of the user's running nodes are always hidden.
+    pub hidden: Vec<PathBuf>,
 }
 
 impl ProcessEngineConfig {
@@ -69,12 +79,14 @@ impl ProcessEngineConfig {
             max_processes: 256,
             max_files: 1024,
             isolation: Isolation::PidNamespace,
+            confine: false,
+            hidden: Vec::new(),
         }
     }
 }
 
-/// The mechanism that confines the processes of one container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+/// The mechanism that holds the processes of one container together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Isolation {
     /// A PID namespace. No process can leave it, and the kernel kills all its processes when the first one exits.
     PidNamespace,

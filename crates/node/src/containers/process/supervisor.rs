@@ -6,13 +6,14 @@
 //! The supervisor is single-threaded. A multi-threaded process can't enter a user namespace, no thread can be created
 //! after entering a PID namespace, and the proxy's parent-death signal is tied to the spawning thread.
 //!
-//! Arguments: `--isolation NAME --data-mb N --files N --processes N -- ARGUMENTS`; the last are for
-//! `__container`. `--probe NAME` exits with 0 if this host allows that isolation.
+//! Arguments: `[--confine JSON] --isolation NAME --data-mb N --files N --processes N -- ARGUMENTS`; the last are for
+//! `__container`. `[--confine JSON] --probe NAME` exits with 0 if this host allows that isolation and confinement.
+//! `--enter JSON ARGUMENTS` confines the process, and then runs this program with the arguments.
 
 use std::fs;
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, ExitCode};
+use std::process::{Child, Command, ExitCode, Stdio};
 use std::thread;
 use std::time::Duration;
 
@@ -26,14 +27,14 @@ use nix::unistd::{Pid, getgid, getpid, getuid, setsid};
 use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::Isolation;
-use super::freeze;
+use super::confinement::Confinement;
 use super::members::Scope;
+use super::{Isolation, freeze, root_fs};
 
 /// The subcommand that runs the supervisor.
 pub(super) const COMMAND: &str = "__supervise";
 const CONTAINER_COMMAND: &str = "__container";
-const OWN_BINARY: &str = "/proc/self/exe";
+pub(super) const OWN_BINARY: &str = "/proc/self/exe";
 /// How much an action may reserve for thread stacks beyond its memory limit. Stacks stay mostly untouched, so the
 /// runtime raises the soft limit for each thread.
 const STACKS_MB: u64 = 256 * 8;
@@ -51,7 +52,8 @@ const END_DEADLINE: Duration = Duration::from_secs(5);
 /// has any other thread.
 pub fn supervise(args: impl Iterator<Item = String>) -> ExitCode {
     let outcome = match Task::parse(args) {
-        Ok(Task::Probe(isolation)) => probe(isolation).map(|()| 0),
+        Ok(Task::Probe(isolation, confinement)) => probe(isolation, confinement.as_deref()).map(|()| 0),
+        Ok(Task::Enter(confinement, args)) => Err(enter(&confinement, &args)),
         Ok(Task::Run(options)) => run(&options),
         Err(message) => Err(message),
     };
@@ -81,12 +83,15 @@ pub(super) fn spawn_retrying<C>(mut spawn: impl FnMut() -> io::Result<C>) -> io:
 #[derive(Debug, PartialEq, Eq)]
 enum Task {
     Run(Options),
-    Probe(Isolation),
+    Probe(Isolation, Option<String>),
+    Enter(Confinement, Vec<String>),
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct Options {
     isolation: Isolation,
+    /// A [`Confinement`] as JSON.
+    confinement: Option<String>,
     data_mb: u64,
     files: u64,
     processes: u64,
@@ -95,13 +100,14 @@ struct Options {
 
 impl Task {
     fn parse(mut args: impl Iterator<Item = String>) -> Result<Task, String> {
-        let mut isolation = None;
+        let (mut isolation, mut confinement) = (None, None);
         let (mut data_mb, mut files, mut processes) = (None, None, None);
         while let Some(name) = args.next() {
             if name == "--" {
                 let missing = || "an option is missing: --isolation, --data-mb, --files, --processes".to_owned();
                 return Ok(Task::Run(Options {
                     isolation: isolation.ok_or_else(missing)?,
+                    confinement,
                     data_mb: data_mb.ok_or_else(missing)?,
                     files: files.ok_or_else(missing)?,
                     processes: processes.ok_or_else(missing)?,
@@ -112,7 +118,13 @@ impl Task {
             let number = || value.parse().map_err(|_| format!("{name} {value}: not a number"));
             match name.as_str() {
                 "--isolation" => isolation = Some(value.parse()?),
-                "--probe" => return Ok(Task::Probe(value.parse()?)),
+                "--probe" => return Ok(Task::Probe(value.parse()?, confinement)),
+                "--confine" => confinement = Some(value),
+                "--enter" => {
+                    let confinement =
+                        serde_json::from_str(&value).map_err(|error| format!("{name} {value}: {error}"))?;
+                    return Ok(Task::Enter(confinement, args.collect()));
+                }
                 "--data-mb" => data_mb = Some(number()?),
                 "--files" => files = Some(number()?),
                 "--processes" => processes = Some(number()?),
@@ -125,7 +137,7 @@ impl Task {
 
 fn run(options: &Options) -> Result<u8, String> {
     prepare(options)?;
-    isolate(options.isolation)?;
+    isolate(options.isolation, options.confinement.is_some())?;
     if options.isolation == Isolation::UserAndPidNamespace {
         // The kernel counts this limit per user namespace, so here it covers only this container. Otherwise it would
         // cover all of the user's processes, and not apply to root. The engine's watcher enforces the limit in those
@@ -142,8 +154,8 @@ fn run(options: &Options) -> Result<u8, String> {
         let mut terminated =
             signal(SignalKind::terminate()).map_err(|error| format!("cannot watch SIGTERM: {error}"))?;
         let stdin = watch_stdin().map_err(|error| format!("stdin is not a pipe: {error}"))?;
-        let child = spawn_container(&options.container)?;
-        let child = Pid::from_raw(child.id().cast_signed());
+        let process = spawn_container(options)?;
+        let child = Pid::from_raw(process.id().cast_signed());
         let exited = async {
             loop {
                 if let Some(status) = reap(child) {
@@ -189,31 +201,37 @@ fn limit(resource: Resource, value: u64, most: u64) -> Result<(), String> {
 }
 
 /// Takes effect for the processes that are started from now on.
-fn isolate(isolation: Isolation) -> Result<(), String> {
+fn isolate(isolation: Isolation, confined: bool) -> Result<(), String> {
     let failed = |error: &dyn std::fmt::Display| format!("isolation {isolation} was refused: {error}");
     match isolation {
         Isolation::ProcessGroup => Ok(()),
         Isolation::PidNamespace => unshare(CloneFlags::CLONE_NEWPID).map_err(|error| failed(&error)),
         Isolation::UserAndPidNamespace => {
-            let (user, group) = (getuid(), getgid());
-            unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWPID).map_err(|error| failed(&error))?;
-            // Map the ids to themselves, so that an action's files belong to the agent's user.
-            fs::write("/proc/self/setgroups", "deny")
-                .and_then(|()| fs::write("/proc/self/uid_map", format!("{user} {user} 1")))
-                .and_then(|()| fs::write("/proc/self/gid_map", format!("{group} {group} 1")))
-                .map_err(|error| failed(&error))
+            // Only root of the namespace keeps its capabilities over `exec`, and confinement needs them for its mounts.
+            let ids = if confined { (0, 0) } else { (getuid().as_raw(), getgid().as_raw()) };
+            enter_user_namespace(ids).map_err(|error| failed(&error))?;
+            unshare(CloneFlags::CLONE_NEWPID).map_err(|error| failed(&error))
         }
     }
 }
 
+/// Enters a new user namespace, in which this process has the given ids. Its files still belong to the agent's user.
+pub(super) fn enter_user_namespace((user, group): (u32, u32)) -> io::Result<()> {
+    let (outer_user, outer_group) = (getuid(), getgid());
+    unshare(CloneFlags::CLONE_NEWUSER)?;
+    fs::write("/proc/self/setgroups", "deny")?;
+    fs::write("/proc/self/uid_map", format!("{user} {outer_user} 1"))?;
+    fs::write("/proc/self/gid_map", format!("{group} {outer_group} 1"))
+}
+
 /// Tests an isolation by applying it to this disposable process.
-fn probe(isolation: Isolation) -> Result<(), String> {
-    isolate(isolation)?;
+fn probe(isolation: Isolation, confinement: Option<&str>) -> Result<(), String> {
+    isolate(isolation, confinement.is_some())?;
     if isolation == Isolation::ProcessGroup {
         return Ok(());
     }
     let inside = spawn_retrying(|| {
-        Command::new(OWN_BINARY).args([COMMAND, "--probe", Isolation::ProcessGroup.as_str()]).spawn()
+        first_process(confinement).args([COMMAND, "--probe", Isolation::ProcessGroup.as_str()]).spawn()
     });
     match inside.and_then(|mut child| child.wait()) {
         Ok(status) if status.success() => Ok(()),
@@ -222,9 +240,29 @@ fn probe(isolation: Isolation) -> Result<(), String> {
     }
 }
 
-fn spawn_container(args: &[String]) -> Result<Child, String> {
+/// The command that runs this program as the first process of a container.
+fn first_process(confinement: Option<&str>) -> Command {
     let mut command = Command::new(OWN_BINARY);
-    command.arg0("embermesh").arg(CONTAINER_COMMAND).args(args).process_group(0);
+    command.arg0("embermesh");
+    if let Some(confinement) = confinement {
+        // A pipe of its own: an action could open the agent's for writing through /proc, and so outlive the agent.
+        command.args([COMMAND, "--enter", confinement]).stdin(Stdio::piped());
+    }
+    command
+}
+
+/// Returns only on failure. The change of user clears the parent-death signal, which the proxy sets afterwards.
+fn enter(confinement: &Confinement, args: &[String]) -> String {
+    if let Err(error) = confinement.apply() {
+        return error.to_string();
+    }
+    let error = Command::new(root_fs::PROGRAM).arg0("embermesh").args(args).exec();
+    format!("cannot run this program in the confined root: {error}")
+}
+
+fn spawn_container(options: &Options) -> Result<Child, String> {
+    let mut command = first_process(options.confinement.as_deref());
+    command.arg(CONTAINER_COMMAND).args(&options.container).process_group(0);
     spawn_retrying(|| command.spawn()).map_err(|error| format!("cannot start {CONTAINER_COMMAND}: {error}"))
 }
 

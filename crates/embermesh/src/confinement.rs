@@ -1,0 +1,51 @@
+//! Applies `engine.confinement`, and words the warning for actions that run unconfined.
+
+use std::path::{self, PathBuf};
+
+use anyhow::bail;
+use embermesh_node::config::{ConfinementPolicy, NodeConfig};
+use embermesh_node::containers::process::ProcessEngine;
+use embermesh_node::trust::is_secured;
+use nix::unistd::geteuid;
+
+pub(crate) const UNCONFINED: &str = "actions are NOT confined, and can read this node's keys and files";
+
+pub(crate) fn is_wanted(config: &NodeConfig) -> bool {
+    match config.engine.confinement {
+        ConfinementPolicy::Auto => is_secured(&config.node.data_dir),
+        ConfinementPolicy::Required => true,
+        ConfinementPolicy::Off => false,
+    }
+}
+
+/// The configured paths that no confined action may see.
+pub(crate) fn secrets(config: &NodeConfig) -> Vec<PathBuf> {
+    let NodeConfig { node, listen, docker, .. } = config;
+    let paths = [&node.data_dir, &docker.socket].into_iter().chain(&listen.tls_key).chain(&node.history);
+    paths.flat_map(path::absolute).collect()
+}
+
+/// Fails if the engine lacks a confinement that is required. Logs a warning if a secured node lacks it.
+pub(crate) fn enforce(config: &NodeConfig, engine: &ProcessEngine) -> anyhow::Result<()> {
+    match (config.engine.confinement, engine.confinement_refused()) {
+        (ConfinementPolicy::Required, Some(reason)) => {
+            bail!("engine.confinement is `required`, but this host refuses it ({reason}): {}", mend())
+        }
+        (_, Some(reason)) => tracing::warn!(reason, "{UNCONFINED}: {}", mend()),
+        (ConfinementPolicy::Off, None) if is_secured(&config.node.data_dir) => {
+            tracing::warn!("{UNCONFINED}: engine.confinement is `off`");
+        }
+        (_, None) => {}
+    }
+    Ok(())
+}
+
+/// What to do on a host that refuses confinement.
+pub(crate) fn mend() -> &'static str {
+    if geteuid().is_root() {
+        "use --engine docker, or run the agent with all of root's capabilities (a container has to be privileged)"
+    } else {
+        "use --engine docker, run the agent as root, or allow user namespaces (sysctl user.max_user_namespaces; on \
+         Ubuntu, kernel.apparmor_restrict_unprivileged_userns)"
+    }
+}
