@@ -77,13 +77,37 @@ fn lost_code_fails_an_export_and_comes_back_from_the_last_backup() {
     mesh[1].create("kept", &tells_its_node(1));
     let file = mesh.place.file("backup").display().to_string();
     says(&mesh[1], &["export", &file], 0, "exported 1");
-    for code in fs::read_dir(mesh[1].data_dir().join("code")).unwrap() {
-        fs::remove_file(code.unwrap().path()).unwrap();
-    }
+    let lose_code = || {
+        for code in fs::read_dir(mesh[1].data_dir().join("code")).unwrap() {
+            fs::remove_file(code.unwrap().path()).unwrap();
+        }
+    };
+    lose_code();
     says(&mesh[1], &["export", &file, "--overwrite"], 5, "--skip-unavailable");
     says(&mesh[1], &["export", "--skip-unavailable"], 0, "guest/kept is left out");
+    says(&mesh[1], &["import", &file], 0, "imported 1, unchanged 0, in conflict 0");
+    mesh[1].run("kept", &json!({}));
+
+    let newer = json!({"exec": {"code": "#!/bin/sh\n", "binary": false}, "version": "0.0.1"});
+    mesh[1].put(&format!("{}?overwrite=true", action_path("kept")), &newer).expect(200);
+    lose_code();
+    says(&mesh[1], &["import", &file], 4, "guest/kept exists with other content");
     says(&mesh[1], &["import", &file, "--overwrite"], 0, "imported 1,");
     mesh[1].run("kept", &json!({}));
+}
+
+#[test]
+fn an_overwrite_removes_code_that_was_added_to_a_blackbox_action() {
+    // A single node without Docker would refuse the kind.
+    let mesh = Mesh::of(2);
+    let (node, file) = (&mesh[1], mesh.place.file("backup").display().to_string());
+    node.create("boxed", &json!({"exec": {"kind": "blackbox", "image": "example/image"}}));
+    says(node, &["export", &file], 0, "exported 1");
+    let added = json!({"exec": {"code": "added later", "binary": false}});
+    node.put(&format!("{}?overwrite=true", action_path("boxed")), &added).expect(200);
+    says(node, &["import", &file, "--overwrite"], 0, "imported 1,");
+    assert_eq!(shown(node, "guest/actions/boxed")["exec"]["code"], "");
+    says(node, &["import", &file], 0, "imported 0, unchanged 1");
 }
 
 #[test]

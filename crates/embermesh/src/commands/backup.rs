@@ -39,7 +39,9 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &mut Outp
     };
     let name = path.display();
     if path.exists() && !path.is_file() {
-        return Err(CommandError::Usage(format!("{name} is no regular file: name a file, or `-` for standard output")));
+        return Err(CommandError::Usage(format!(
+            "{name} is not a regular file: name a file, or `-` for standard output"
+        )));
     }
     if path.exists() && !args.overwrite {
         return Err(CommandError::Conflict(format!(
@@ -143,33 +145,54 @@ async fn write_backup(
 }
 
 /// Returns whether the entity was written. An identical entity is skipped, so an interrupted import can be repeated.
-async fn restore(client: &Client, id: &EntityRef, mut body: Body, overwrite: bool) -> Result<bool, ClientError> {
-    let present = match fetch(client, id, true).await {
-        Ok(present) if content(&present).eq(content(&body)) => return Ok(false),
-        Ok(present) => Some(present),
+async fn restore(client: &Client, id: &EntityRef, body: Body, overwrite: bool) -> Result<bool, ClientError> {
+    let (present, code_is_lost) = match fetch(client, id, true).await {
+        Ok(present) if content(&present) == content(&body) => return Ok(false),
+        Ok(present) => (Some(present), false),
         // Retry without the code: the mesh may have lost it, and the import must still work.
-        Err(error) if error.status().is_some() => fetch(client, id, false).await.ok(),
+        Err(error) if error.status().is_some() => {
+            (fetch(client, id, false).await.ok(), error.status() == Some(StatusCode::SERVICE_UNAVAILABLE))
+        }
         Err(error) => return Err(error),
     };
     if present.as_ref().is_some_and(is_binding) && !is_binding(&body) {
         let error = "a binding has this name, and an update would keep it a binding: delete it first".to_owned();
         return Err(ClientError::Api { status: StatusCode::CONFLICT, error, code: None, retry_after: None });
     }
-    // An update without `main` may keep the present one.
-    if present.is_some()
-        && let Some(mut exec) = body.get("exec").and_then(Json::read::<Body>)
-    {
-        exec.entry("main".to_owned()).or_insert_with(|| Json::of(""));
-        body.insert("exec".to_owned(), Json::of(&exec));
-    }
-    // An update keeps the annotations that it does not name.
-    if let Some(annotations) = present.and_then(|present| present.get("annotations")?.read::<Vec<KeyValue>>()) {
-        let keys: Vec<_> = annotations.into_iter().map(|annotation| annotation.key).collect();
-        body.insert("delAnnotations".to_owned(), Json::of(&keys));
-    }
+    let request = present.map_or_else(|| body.clone(), |present| replacement(&present, code_is_lost, &body));
     let path = format!("{}?overwrite={overwrite}&code=false", path_of(id));
-    client.send(Method::PUT, &path, Some(&body), 2 * client.deadline()).await?.ok()?;
-    Ok(true)
+    match client.send(Method::PUT, &path, Some(&request), 2 * client.deadline()).await?.ok() {
+        // A node stores code by its hash before it refuses the name. If that was the lost code, the action is whole.
+        Err(conflict) if code_is_lost && conflict.status() == Some(StatusCode::CONFLICT) => {
+            let restored = fetch(client, id, true).await.is_ok_and(|now| content(&now) == content(&body));
+            if restored { Ok(true) } else { Err(conflict) }
+        }
+        answer => answer.map(|_| true),
+    }
+}
+
+/// The update that turns `present` into `wanted`. An update keeps the `main`, code and annotations that it omits.
+fn replacement(present: &Body, code_is_lost: bool, wanted: &Body) -> Body {
+    let mut update = wanted.clone();
+    if let Some(mut exec) = exec_of(wanted) {
+        exec.entry("main".to_owned()).or_insert_with(|| Json::of(""));
+        if code_is_lost || exec_of(present).is_some_and(|exec| exec.contains_key("code")) {
+            exec.entry("code".to_owned()).or_insert_with(|| Json::of(""));
+        }
+        update.insert("exec".to_owned(), Json::of(&exec));
+    }
+    if let Some(annotations) = present.get("annotations").and_then(Json::read::<Vec<KeyValue>>) {
+        let keys: Vec<_> = annotations.into_iter().map(|annotation| annotation.key).collect();
+        update.insert("delAnnotations".to_owned(), Json::of(&keys));
+    }
+    update
+}
+
+/// Omits empty code, because a container gets the same `/init` with empty code as with none.
+fn exec_of(body: &Body) -> Option<Body> {
+    let mut exec: Body = body.get("exec")?.read()?;
+    exec.retain(|field, value| field != "code" || value.as_str() != Some(""));
+    Some(exec)
 }
 
 async fn list(client: &Client) -> Result<Entities, CommandError> {
@@ -189,8 +212,12 @@ async fn fetch(client: &Client, id: &EntityRef, with_code: bool) -> Result<Body,
     client.get(&format!("{}?inherit=false&code={with_code}", path_of(id))).await?.parse()
 }
 
-fn content(body: &Body) -> impl Iterator<Item = (&String, Json)> {
-    body.iter().filter(|(field, _)| *field != "updated").map(|(field, value)| (field, value.clone().compact()))
+/// The fields by which two entities are compared.
+fn content(body: &Body) -> Body {
+    let mut fields = body.clone();
+    fields.remove("updated");
+    fields.extend(exec_of(body).map(|exec| ("exec".to_owned(), Json::of(&exec))));
+    fields.into_iter().map(|(field, value)| (field, value.compact())).collect()
 }
 
 fn path_of(id: &EntityRef) -> String {
