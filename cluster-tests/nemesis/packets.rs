@@ -4,8 +4,7 @@
 //! Each fault has its own iptables chain at each receiver, which counts the packets. Drop rules come first, because a
 //! packet that leaves a queue skips all further rules. Packets bypass the queues if this process exits.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::process::Stdio;
@@ -202,7 +201,8 @@ fn queue(holder: u32) -> io::Result<Queue> {
 struct Inbound {
     receiver: usize,
     queue: Queue,
-    held: BinaryHeap<Held>,
+    /// The delayed packets and their senders, by due time and number.
+    held: BTreeMap<(Instant, u64), (usize, Message)>,
     rng: Rng,
     /// Packets so far.
     arrived: u64,
@@ -210,17 +210,10 @@ struct Inbound {
     passed: BTreeMap<usize, u64>,
 }
 
-/// A delayed packet. The one that is due first sorts highest.
-struct Held {
-    due: Reverse<(Instant, u64)>,
-    sender: usize,
-    message: Message,
-}
-
 impl Inbound {
     fn new(n: usize, holder: u32, seed: u64) -> io::Result<Self> {
         let (queue, rng) = (queue(holder)?, Rng::new(seed ^ n as u64));
-        Ok(Self { receiver: n, queue, held: BinaryHeap::new(), rng, arrived: 0, passed: BTreeMap::new() })
+        Ok(Self { receiver: n, queue, held: BTreeMap::new(), rng, arrived: 0, passed: BTreeMap::new() })
     }
 
     /// Reads new packets and releases those that are due.
@@ -234,8 +227,8 @@ impl Inbound {
             }
         }
         let now = Instant::now();
-        while self.held.peek().is_some_and(|held| held.due.0.0 <= now) {
-            let Some(Held { due: Reverse((_, number)), sender, message }) = self.held.pop() else { break };
+        while let Some(due) = self.held.first_entry().filter(|first| first.key().0 <= now) {
+            let ((_, number), (sender, message)) = due.remove_entry();
             self.passes(sender, number, faults);
             decide(&mut self.queue, message, Verdict::Accept)?;
         }
@@ -247,8 +240,7 @@ impl Inbound {
         let sender = sender(message.get_payload());
         match self.delay(sender, faults) {
             Some(delay) => {
-                let due = Reverse((Instant::now() + delay, self.arrived));
-                self.held.push(Held { due, sender, message });
+                self.held.insert((Instant::now() + delay, self.arrived), (sender, message));
                 Ok(())
             }
             None => decide(&mut self.queue, message, Verdict::Drop),
@@ -311,25 +303,5 @@ fn sender(packet: &[u8]) -> usize {
     match packet.get(12..16) {
         Some([10, 9, 0, n]) => usize::from(*n),
         _ => 0,
-    }
-}
-
-impl PartialEq for Held {
-    fn eq(&self, other: &Self) -> bool {
-        self.due == other.due
-    }
-}
-
-impl Eq for Held {}
-
-impl PartialOrd for Held {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Held {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.due.cmp(&other.due)
     }
 }

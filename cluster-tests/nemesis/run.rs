@@ -35,24 +35,17 @@ const NOTED: [&str; 3] = ["A1_started_at_most_once", "A2_A3_outcomes_are_true", 
 /// Panics unless every check holds. An error names what this host lacks.
 pub(crate) fn run(engine: EngineKind) -> Result<(), String> {
     let (seed, seconds) = (setting("SEED").unwrap_or_else(random_seed), setting("SECONDS").unwrap_or(SECONDS));
-    let (length, docker) = (Duration::from_secs(seconds), engine == EngineKind::Docker);
-    // Docker gets fewer calls a second, because it starts containers slowly.
-    let (name, rate) = if docker { ("docker", 10) } else { ("process", 30) };
+    let docker = engine == EngineKind::Docker;
+    let name = if docker { "docker" } else { "process" };
     let repeat = format!(
         "EMBERMESH_NEMESIS_SEED={seed} EMBERMESH_NEMESIS_SECONDS={seconds} \
          cargo test -p embermesh --test nemesis {name} -- --nocapture"
     );
     // The test harness would capture `eprintln!`.
     writeln!(io::stderr(), "{repeat}").ok();
-    let plan = plan(seed, length, docker);
-    let scenario = Scenario {
-        duration: Span(length),
-        seed,
-        mesh: MeshPlan { nodes: NODES as u32, engine, ..MeshPlan::default() },
-        workload: Workload { rate: rate as f64, ..Workload::default() },
-        expect: Expect { successes: rate * seconds / 3, ..Expect::default() },
-        faults: plan.iter().map(|planned| planned.fault.clone()).collect(),
-    };
+    let calm = calm_scenario(seed, seconds, engine);
+    let plan = plan(&calm);
+    let scenario = Scenario { faults: plan.iter().map(|planned| planned.fault.clone()).collect(), ..calm };
     let mut testbed = Namespaces::new(plan, engine, seed, repeat)?;
     let folder = std::env::var_os("EMBERMESH_NEMESIS_REPORT").map(PathBuf::from);
     let report = Report::create(folder.as_deref()).expect("the report needs a new folder");
@@ -67,6 +60,19 @@ pub(crate) fn run(engine: EngineKind) -> Result<(), String> {
         eprintln!("report: {}", kept.display());
     }
     outcome.map_err(|panic| resume_unwind(panic))
+}
+
+pub(crate) fn calm_scenario(seed: u64, seconds: u64, engine: EngineKind) -> Scenario {
+    // Docker gets fewer calls a second, because it starts containers slowly.
+    let rate = if engine == EngineKind::Docker { 10 } else { 30 };
+    Scenario {
+        duration: Span(Duration::from_secs(seconds)),
+        seed,
+        mesh: MeshPlan { nodes: NODES as u32, engine, ..MeshPlan::default() },
+        workload: Workload { rate: rate as f64, ..Workload::default() },
+        expect: Expect { successes: rate * seconds / 3, ..Expect::default() },
+        faults: Vec::new(),
+    }
 }
 
 #[track_caller]

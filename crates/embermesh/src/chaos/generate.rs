@@ -1,4 +1,6 @@
 //! Derives a scenario from a seed. The requested fault kinds take turns in random order.
+//!
+//! People keep seeds, so the order and the ranges of the random draws must not change.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -7,12 +9,9 @@ use embermesh_node::faults::Rng;
 
 use super::scenario::{Expect, Fault, How, Kind, MeshPlan, Scenario, Span, Way, Workload};
 
-/// The time before the first fault, in which containers start and leases are granted.
-const WARM_UP_MS: u64 = 3_000;
+const PACE: Pace = Pace { warm_up_ms: 3_000, gap_ms: [1_500, 5_000], postpones: false };
 /// The time after the last fault.
 const COOL_DOWN_MS: u64 = 1_000;
-/// From the beginning of one fault to that of the next.
-const GAP_MS: [u64; 2] = [1_500, 5_000];
 const LASTS_MS: [u64; 2] = [1_500, 5_000];
 /// A stopped node has to outlast its leases.
 const STOPPED_MS: [u64; 2] = [2_000, 5_000];
@@ -20,8 +19,19 @@ const STOPPED_MS: [u64; 2] = [2_000, 5_000];
 const MAX_DRIFT_PPM: u64 = 10_000;
 /// A killed or stopped node gets this long to recover before it must apply a fault.
 const RECOVERY_MS: u64 = 1_000;
-/// After this many conflicting candidates a fault is skipped.
+/// After this many conflicting candidates a fault is skipped or postponed.
 const TRIES: usize = 20;
+
+/// When the faults of a schedule begin.
+#[derive(Debug)]
+pub struct Pace {
+    /// The time before the first fault, in which containers start and leases are granted.
+    pub warm_up_ms: u64,
+    /// From the beginning of one fault to that of the next.
+    pub gap_ms: [u64; 2],
+    /// Whether a kind that does not fit gets another turn in the same round.
+    pub postpones: bool,
+}
 
 pub(crate) struct Options {
     pub(crate) nodes: u32,
@@ -52,37 +62,47 @@ pub fn random_seed() -> u64 {
 
 /// The same options give the same scenario.
 pub(crate) fn scenario(options: &Options) -> Scenario {
-    let mut scenario = options.without_faults();
-    let mut rng = Rng::new(options.seed);
-    let ids = scenario.node_ids();
-    let last_end = options.duration.as_ms().saturating_sub(COOL_DOWN_MS);
-    let mut deck: Vec<Kind> = Vec::new();
-    let mut at = WARM_UP_MS;
-    loop {
-        if deck.is_empty() {
-            deck.clone_from(&options.kinds);
-            rng.shuffle(&mut deck);
+    let calm = options.without_faults();
+    let (_, faults) = schedule(&calm, &options.kinds, &PACE, |rng, kind, at, earlier| {
+        Some(random_fault(rng, kind, at, &calm)).filter(|new| fits(earlier, new, options.nodes as usize))
+    });
+    Scenario { faults, ..calm }
+}
+
+/// Fills the scenario's duration with rounds in which each of `kinds` has one turn. `propose` gets the kind, its time
+/// and the earlier faults, and returns `None` for a conflict. Returns the kind of each fault, and the faults.
+pub fn schedule<K: Copy>(
+    scenario: &Scenario,
+    kinds: &[K],
+    pace: &Pace,
+    propose: impl Fn(&mut Rng, K, u64, &[Fault]) -> Option<Fault>,
+) -> (Vec<K>, Vec<Fault>) {
+    let mut rng = Rng::new(scenario.seed);
+    let last_end = scenario.duration.as_ms().saturating_sub(COOL_DOWN_MS);
+    let (mut chosen, mut faults, mut round, mut at) = (Vec::new(), Vec::new(), Vec::new(), pace.warm_up_ms);
+    while at + LASTS_MS[0] <= last_end {
+        if round.is_empty() {
+            round = kinds.to_vec();
+            rng.shuffle(&mut round);
         }
-        let Some(kind) = deck.pop() else { break };
-        let found = (0..TRIES).find_map(|_| {
-            let fault = fault(&mut rng, kind, at, &ids, options.engine);
-            let room = fault.ends().as_ms() <= last_end;
-            (room && fits(&scenario.faults, &fault, ids.len())).then_some(fault)
-        });
-        scenario.faults.extend(found);
-        at += rng.between(GAP_MS[0], GAP_MS[1]);
-        if at + LASTS_MS[0] > last_end {
-            break;
+        let Some(kind) = round.pop() else { break };
+        let mut candidates = (0..TRIES).filter_map(|_| propose(&mut rng, kind, at, &faults));
+        if let Some(fault) = candidates.find(|fault| fault.ends().as_ms() <= last_end) {
+            chosen.push(kind);
+            faults.push(fault);
+        } else if pace.postpones {
+            round.insert(round.len().saturating_sub(1), kind);
         }
+        at += rng.between(pace.gap_ms[0], pace.gap_ms[1]);
     }
-    scenario
+    (chosen, faults)
 }
 
 /// At most half of the nodes may be unavailable at a time. No node gets two conflicting faults. An unavailable node
 /// gets no fault that it must apply itself.
 fn fits(faults: &[Fault], new: &Fault, nodes: usize) -> bool {
-    let in_the_way = |f: &Fault| f.excludes(new) && f.overlaps(new) && f.nodes.iter().any(|n| new.nodes.contains(n));
-    if faults.iter().any(in_the_way) {
+    let conflicts = |f: &Fault| f.excludes(new) && f.overlaps(new) && f.nodes.iter().any(|n| new.nodes.contains(n));
+    if faults.iter().any(conflicts) {
         return false;
     }
     if !new.is_exclusive() {
@@ -93,9 +113,11 @@ fn fits(faults: &[Fault], new: &Fault, nodes: usize) -> bool {
     !new.makes_unavailable() || away < nodes.div_ceil(2).max(2) - 1
 }
 
-fn fault(rng: &mut Rng, kind: Kind, at: u64, ids: &[String], engine: EngineKind) -> Fault {
+/// A fault of this kind that begins `at` milliseconds into the scenario.
+pub fn random_fault(rng: &mut Rng, kind: Kind, at: u64, scenario: &Scenario) -> Fault {
+    let (ids, engine) = (scenario.node_ids(), scenario.mesh.engine);
     let range = if kind == Kind::Stop { STOPPED_MS } else { LASTS_MS };
-    let mut all = ids.to_vec();
+    let mut all = ids.clone();
     rng.shuffle(&mut all);
     // A partition may cut off up to half of the nodes.
     let several = if kind == Kind::Partition { rng.between(1, (ids.len() as u64 / 2).max(1)) } else { 1 };
@@ -122,7 +144,7 @@ fn fault(rng: &mut Rng, kind: Kind, at: u64, ids: &[String], engine: EngineKind)
                 Some(if engine == EngineKind::Docker { *rng.pick(&ways).unwrap_or(&How::Stall) } else { How::Stall });
             if fault.is_container_fault() {
                 // A single node may have no container at that moment.
-                fault.nodes = ids.to_vec();
+                fault.nodes = ids;
             }
         }
         Kind::Kill | Kind::Stop | Kind::Partition | Kind::Disk => {}

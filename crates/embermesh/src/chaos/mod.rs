@@ -11,7 +11,7 @@ mod containers;
 mod disk;
 mod evidence;
 mod fault;
-mod generate;
+pub mod generate;
 mod hold;
 mod leftovers;
 mod nemesis;
