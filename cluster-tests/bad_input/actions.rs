@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::support::api::{action_path, annotation};
-use crate::support::{Mesh, Place, Plan, Ran, Settings, until};
+use crate::support::{Mesh, Place, Plan, Ran, Settings, Start as _, until};
 use crate::{expect_it_serves, expect_words};
 
 #[test]

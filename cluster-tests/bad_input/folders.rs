@@ -10,8 +10,8 @@ use nix::unistd::Uid;
 use serde_json::json;
 
 use crate::expect_words;
-use crate::support::agent::can_be_elsewhere;
-use crate::support::{Place, SOON, Settings, skipped, until};
+use crate::support::agent::{can_be_elsewhere, elsewhere};
+use crate::support::{Place, SOON, Settings, Start as _, skipped, until};
 
 const FAILURE: i32 = 1;
 /// The id is another agent's.
@@ -124,7 +124,7 @@ fn a_data_folder_that_was_copied_to_another_host_is_refused_while_its_node_is_up
     first.stop();
     copy(&place.file("n1"), &place.file("copy"));
     first.restart();
-    let copied = || Settings { data_dir: place.file("copy"), elsewhere: true, ..Settings::new(&place, "n1") };
+    let copied = || Settings { data_dir: place.file("copy"), wrapper: elsewhere(), ..Settings::new(&place, "n1") };
     let (code, said) = Settings { join: vec![first.mesh_addr()], ..copied() }.refused();
     assert_eq!(code, CONFLICT, "{said}");
     expect_words(&said, &["node `n1`", "already up", &first.mesh_addr().to_string(), "not a copy"]);

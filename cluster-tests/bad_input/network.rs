@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::expect_it_serves;
 use crate::support::agent::free_address;
-use crate::support::{Mesh, Place, Settings, until};
+use crate::support::{Mesh, Place, Settings, Start as _, until};
 
 #[test]
 fn a_join_address_that_does_not_answer_is_told_tried_again_and_joined_when_it_is_there() {

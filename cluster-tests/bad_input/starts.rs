@@ -4,8 +4,8 @@ use std::fs;
 use std::net::{TcpListener, UdpSocket};
 
 use crate::expect_words;
-use crate::support::agent::{can_be_elsewhere, free_address};
-use crate::support::{Place, SOON, Settings, until};
+use crate::support::agent::{can_be_elsewhere, elsewhere, free_address};
+use crate::support::{Place, SOON, Settings, Start as _, until};
 
 /// A command line or configuration that can't be.
 const USAGE: i32 = 2;
@@ -83,11 +83,11 @@ fn a_configuration_that_contradicts_itself_is_refused_with_what_to_change() {
 fn a_history_that_is_some_other_file_is_named_and_not_touched() {
     let place = Place::new();
     let settings = Settings::new(&place, "n1");
-    fs::write(&settings.history, "dear diary\n").unwrap();
+    fs::write(place.file("n1.history"), "dear diary\n").unwrap();
     let (code, said) = settings.refused();
     assert_eq!(code, FAILURE, "{said}");
     expect_words(&said, &["n1.history", "does not begin as a history does", "name another file"]);
-    assert_eq!(fs::read_to_string(&settings.history).unwrap(), "dear diary\n");
+    assert_eq!(fs::read_to_string(place.file("n1.history")).unwrap(), "dear diary\n");
 }
 
 #[test]
@@ -137,8 +137,12 @@ fn an_agent_with_the_id_of_one_that_answers_on_another_host_is_refused() {
     let folder = place.file("other");
     // By the one itself, and by a peer that knows it.
     for seed in [first.mesh_addr(), peer.mesh_addr()] {
-        let second =
-            Settings { data_dir: folder.clone(), join: vec![seed], elsewhere: true, ..Settings::new(&place, "n1") };
+        let second = Settings {
+            data_dir: folder.clone(),
+            join: vec![seed],
+            wrapper: elsewhere(),
+            ..Settings::new(&place, "n1")
+        };
         let (code, said) = second.refused();
         assert_eq!(code, CONFLICT, "{said}");
         let at = first.mesh_addr().to_string();
@@ -149,7 +153,7 @@ fn an_agent_with_the_id_of_one_that_answers_on_another_host_is_refused() {
     let before = first.status()["epoch"].as_u64().unwrap();
     first.kill();
     let join = vec![peer.mesh_addr()];
-    let mut second = Settings { data_dir: folder, join, elsewhere: true, ..Settings::new(&place, "n1") }.start();
+    let mut second = Settings { data_dir: folder, join, wrapper: elsewhere(), ..Settings::new(&place, "n1") }.start();
     assert!(second.status()["epoch"].as_u64().unwrap() > before);
     until("its peer has met it", || peer.member_state("n1").as_deref() == Some("live"));
     second.stop();
@@ -163,7 +167,8 @@ fn of_two_agents_with_one_id_that_meet_the_older_one_stops() {
     }
     let place = Place::new();
     let mut older = Settings::new(&place, "n1").start();
-    let mut newer = Settings { data_dir: place.file("other"), elsewhere: true, ..Settings::new(&place, "n1") }.start();
+    let mut newer =
+        Settings { data_dir: place.file("other"), wrapper: elsewhere(), ..Settings::new(&place, "n1") }.start();
     let join = vec![older.mesh_addr(), newer.mesh_addr()];
     let mut peer = Settings { join, ..Settings::new(&place, "n2") }.start();
     assert_eq!(older.wait(SOON).code(), Some(CONFLICT));

@@ -38,6 +38,18 @@ fn a_run_that_is_killed_takes_its_agents_along_stopped_ones_too() {
     signal(&run, Signal::SIGKILL);
     run.wait().unwrap();
     tool.expect_no_processes();
+    assert!(tool.path("report/logs/n2.log").metadata().unwrap().len() > 0);
+}
+
+#[test]
+fn a_run_that_an_error_aborts_keeps_the_logs_of_its_agents() {
+    let tool = Tool::new();
+    // The agents refuse the workload's actions, which have 128 MB.
+    tool.file("scenario.toml", "duration = '5s'\n[mesh]\nnodes = 2\n[mesh.settings.limits]\nmemory_min_mb = 256\n");
+    let (code, said) = tool.refused(&["run", "--scenario", "scenario.toml", "--report", "report"]);
+    assert!(code == Some(1) && said.contains("aborted") && said.contains("logs and histories are in"), "{said}");
+    assert!(tool.path("report/logs/n1.log").metadata().unwrap().len() > 0);
+    tool.expect_nothing_left();
 }
 
 #[test]

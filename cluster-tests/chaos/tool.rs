@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use embermesh::harness::poll;
 use embermesh::harness::processes::processes_of;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -98,9 +98,5 @@ fn text(check: &Value, key: &str) -> String {
 
 #[track_caller]
 pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < SOON, "not within {SOON:?}: {what}");
-        thread::sleep(Duration::from_millis(20));
-    }
+    assert!(poll(SOON, || holds().then_some(())).is_some(), "not within {SOON:?}: {what}");
 }

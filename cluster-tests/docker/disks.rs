@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::engine;
 use crate::support::api::action_path;
 use crate::support::disk::Disk;
-use crate::support::{Place, Settings, healed, until, within};
+use crate::support::{Place, Settings, Start as _, healed, until, within};
 
 #[test]
 fn on_a_full_disk_promises_are_refused_and_calls_that_need_a_new_container_are_served() {

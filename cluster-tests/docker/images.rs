@@ -9,7 +9,7 @@ use embermesh_node::trust::enrol::Enrolment;
 use serde_json::{Value, json};
 
 use crate::engine::{DockerMesh, Image, is_here};
-use crate::support::{Agent, skipped, soon, until};
+use crate::support::{Agent, Start as _, skipped, soon, until};
 
 #[test]
 fn python_and_nodejs_actions_run_in_images_made_of_this_hosts_interpreters() {

@@ -5,14 +5,13 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::process::{Child, Command, Stdio};
 use std::thread;
-use std::time::Instant;
 
 use serde_json::json;
 use tempfile::TempDir;
 
 use crate::engine::{Docker, born, settings, try_docker};
 use crate::support::place::processes_of;
-use crate::support::{LOOK_EVERY, Mesh, Plan, Ran, SOON, container_path, healed, skipped, until};
+use crate::support::{Mesh, Plan, Ran, SOON, container_path, healed, poll, skipped, until};
 
 const GROUPS: &str = "/sys/fs/cgroup";
 
@@ -129,14 +128,11 @@ impl OwnDocker {
         command.args(["--exec-opt", "native.cgroupdriver=cgroupfs", "--cgroup-parent", &format!("/{}", self.group())]);
         let daemon = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
         let daemon = self.daemon.insert(daemon);
-        let deadline = Instant::now() + SOON;
-        while Instant::now() < deadline && daemon.try_wait().is_ok_and(|ended| ended.is_none()) {
-            if asked(&self.folder, &["version"]).is_ok() {
-                return true;
-            }
-            thread::sleep(LOOK_EVERY);
-        }
-        false
+        let answers = poll(SOON, || match daemon.try_wait() {
+            Ok(None) => asked(&self.folder, &["version"]).is_ok().then_some(true),
+            _ => Some(false),
+        });
+        answers == Some(true)
     }
 
     /// Kills the daemon. Its containers keep running.
@@ -166,10 +162,7 @@ impl Drop for OwnDocker {
         let _ = self.holder.kill();
         let _ = self.holder.wait();
         // containerd writes to the folder until it exits.
-        let deadline = Instant::now() + SOON;
-        while Instant::now() < deadline && !processes_of(self.folder.path()).is_empty() {
-            thread::sleep(LOOK_EVERY);
-        }
+        poll(SOON, || processes_of(self.folder.path()).is_empty().then_some(()));
         // One folder for each controller, or one for all.
         let controllers = fs::read_dir(GROUPS).into_iter().flatten().flatten().map(|entry| entry.path());
         for root in controllers.chain([GROUPS.into()]) {

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::engine::{Docker, is_here, relay_at, settings};
 use crate::support::api::Api;
-use crate::support::{Place, SOON, Settings, program, skipped, soon, within};
+use crate::support::{Place, SOON, Settings, Start as _, program, skipped, soon, within};
 
 const NOBODY: u32 = 65534;
 

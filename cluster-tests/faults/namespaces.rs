@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use crate::support::network::{Network, PEERS, host};
-use crate::support::{Mesh, Place, skipped, until, within};
+use crate::support::{Mesh, Place, Start as _, skipped, until, within};
 use crate::traffic::Traffic;
 
 const NODES: usize = 5;

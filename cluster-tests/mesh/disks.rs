@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::journal::accept;
 use crate::support::api::{action_path, blocking};
 use crate::support::disk::Disk;
-use crate::support::{Answer, Place, SOON, Settings, healed, soon, state, until, within};
+use crate::support::{Answer, Place, SOON, Settings, Start as _, healed, soon, state, until, within};
 
 #[test]
 fn a_full_disk_refuses_new_promises_and_nothing_else_until_there_is_room_again() {

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::support::api::{action_path, blocking};
-use crate::support::{Gate, Mesh, Place, Plan, SOON, Settings, until};
+use crate::support::{Gate, Mesh, Place, Plan, SOON, Settings, Start as _, until};
 
 #[test]
 fn a_draining_node_refuses_new_work_lets_runs_end_and_says_so() {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::support::api::{action_path, annotation, blocking};
 use crate::support::clients::StopWhenDropped;
-use crate::support::{Agent, Answer, Clients, Place, Plan, Settings, at_once, soon, until};
+use crate::support::{Agent, Answer, Clients, Place, Plan, Settings, Start as _, at_once, soon, until};
 
 #[test]
 fn after_a_sigkill_each_accepted_activation_ends_once_and_none_runs_twice() {

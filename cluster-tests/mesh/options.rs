@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::support::api::action_path;
 use crate::support::network::{Network, mesh_addr};
-use crate::support::{Mesh, Place, Settings, skipped};
+use crate::support::{Mesh, Place, Settings, Start as _, skipped};
 
 #[test]
 fn an_agent_heeds_its_file_and_its_command_line_above_it() {

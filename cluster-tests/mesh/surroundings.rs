@@ -6,7 +6,7 @@ use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use serde_json::json;
 
 use crate::concurrency::found;
-use crate::support::{Place, Settings};
+use crate::support::{Place, Settings, Start as _};
 
 #[test]
 fn however_deep_its_data_folder_an_action_makes_sockets_and_sees_no_file_that_its_agent_was_started_with() {

@@ -15,7 +15,7 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use crate::support::agent::BINARY;
-use crate::support::{Mesh, Place, Plan, SOON, Settings, container_path, soon};
+use crate::support::{Mesh, Place, Plan, SOON, Settings, Start as _, container_path, soon};
 
 #[test]
 fn grpc_tools_find_out_that_the_mesh_port_serves_and_what() {

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use embermesh::chaos::scenario::How;
 use embermesh::chaos::{Effect, Hold};
+use embermesh::harness::eventually;
 use embermesh::harness::processes::{processes_of, state};
 use embermesh::local_mesh::LocalMesh;
 use embermesh_node::faults::Rng;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::effects::{SIGNAL_TIMEOUT, eventually};
+use crate::effects::SIGNAL_TIMEOUT;
 
 /// All containers may be paused for a moment, and the chosen one may exit before the signal arrives.
 const RETRY_FOR: Duration = Duration::from_secs(10);
@@ -20,7 +21,7 @@ const RETRY_FOR: Duration = Duration::from_secs(10);
 /// Returns when the container's process was seen dead or stopped. The hold keeps it stopped.
 pub(crate) async fn disturb(mesh: &LocalMesh, how: How, rng: &mut Rng) -> anyhow::Result<(Effect, Option<Hold>)> {
     let began = Instant::now();
-    while began.elapsed() < RETRY_FOR && eventually(RETRY_FOR, || !running(mesh).is_empty()).await {
+    while began.elapsed() < RETRY_FOR && eventually(RETRY_FOR, async || !running(mesh).is_empty()).await {
         let Some((pid, id)) = rng.pick(&running(mesh)).cloned() else { continue };
         // A container's id begins with the id of its node.
         let effect = |what| Effect {
@@ -30,10 +31,11 @@ pub(crate) async fn disturb(mesh: &LocalMesh, how: How, rng: &mut Rng) -> anyhow
         let dead = || matches!(state(pid), None | Some('Z'));
         if how == How::Pause {
             let hold = Hold::new(mesh, pid.try_into()?)?;
-            if eventually(SIGNAL_TIMEOUT, || state(pid) == Some('T') || dead()).await && !dead() {
+            if eventually(SIGNAL_TIMEOUT, async || state(pid) == Some('T') || dead()).await && !dead() {
                 return Ok((effect("stopped"), Some(hold)));
             }
-        } else if kill(Pid::from_raw(pid), Signal::SIGKILL).is_ok() && eventually(SIGNAL_TIMEOUT, dead).await {
+        } else if kill(Pid::from_raw(pid), Signal::SIGKILL).is_ok() && eventually(SIGNAL_TIMEOUT, async || dead()).await
+        {
             return Ok((effect("killed"), None));
         }
     }

@@ -2,16 +2,15 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use embermesh::chaos::TrafficHandle;
+use embermesh::harness::eventually;
 use embermesh::harness::processes::state;
 use embermesh::local_mesh::LocalNode;
 use nix::time::{ClockId, clock_gettime};
 use serde_json::Value;
-
-use crate::support::LOOK_EVERY;
 
 /// How long a signal may take to change the state of a process.
 pub(crate) const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,7 +21,7 @@ const LARGE_CALL_BYTES: usize = 900 << 10;
 
 pub(crate) async fn is_stopped(node: &LocalNode) -> anyhow::Result<String> {
     let pid = node.pid().context("the agent is not running")?.try_into()?;
-    ensure!(eventually(SIGNAL_TIMEOUT, || state(pid) == Some('T')).await, "the agent was never seen stopped");
+    ensure!(eventually(SIGNAL_TIMEOUT, async || state(pid) == Some('T')).await, "the agent was never seen stopped");
     Ok("the agent was seen stopped".to_owned())
 }
 
@@ -61,16 +60,4 @@ pub(crate) fn last_epoch(history: &Path) -> anyhow::Result<u64> {
 /// The host's monotonic clock, as histories record it.
 pub(crate) fn steady_us() -> u64 {
     Duration::from(clock_gettime(ClockId::CLOCK_MONOTONIC).unwrap()).as_micros() as u64
-}
-
-/// Whether the condition becomes true within `limit`.
-pub(crate) async fn eventually(limit: Duration, mut holds: impl FnMut() -> bool) -> bool {
-    let began = Instant::now();
-    while !holds() {
-        if began.elapsed() > limit {
-            return false;
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-    true
 }

@@ -4,22 +4,22 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use embermesh::chaos::scenario::{Fault, Kind};
 use embermesh::chaos::{Effect, Hold, Testbed, TrafficHandle};
+use embermesh::harness::eventually;
 use embermesh::harness::processes::processes_of;
-use embermesh::local_mesh::LocalMesh;
+use embermesh::local_mesh::{LocalMesh, LocalNode};
 use embermesh_node::config::EngineKind;
 use embermesh_node::faults::Rng;
 
 use crate::engine::Docker;
 use crate::packets::{Impairment, Packets};
 use crate::plan::{Planned, links};
-use crate::support::agent::{BINARY, START_TRIES, container_folders, docker_timed_out};
-use crate::support::network::{api_addr, mesh_addr};
-use crate::support::{LOOK_EVERY, Network, SOON, until};
+use crate::support::agent::{BINARY, container_folders};
+use crate::support::{Network, Start as _, until};
 use crate::{NODES, containers, effects};
 
 const GONE_WITHIN: Duration = Duration::from_secs(20);
@@ -125,13 +125,9 @@ impl Testbed for Namespaces {
         self.folder = mesh.folder().to_owned();
         self.docker = (self.engine == EngineKind::Docker).then(|| Docker { cluster: mesh.cluster.clone() });
         for (n, node) in (1..).zip(&mut mesh.nodes) {
-            node.move_to(self.network.holder(n), mesh_addr(n), api_addr(n))?;
-            node.args.push("--insecure".into());
-            node.env.push(("EMBERMESH_DOCKER_PULL", "never".into()));
-            node.env.push(("EMBERMESH_DOCKER_NETWORK", mesh.cluster.clone().into()));
-        }
-        for at in 0..NODES {
-            start_with_retries(mesh, at).await?;
+            let settings = self.network.move_in(node.clone(), n).set("EMBERMESH_DOCKER_PULL", "never");
+            let agent = settings.set("EMBERMESH_DOCKER_NETWORK", &mesh.cluster).start();
+            *node = LocalNode::started(agent.settings, agent.process)?;
         }
         mesh.formed().await
     }
@@ -159,7 +155,7 @@ impl Testbed for Namespaces {
             Kind::Stop => active.effect.observed = Some(effects::is_stopped(&mesh.nodes[at]).await?),
             Kind::Disk => active.effect.observed = Some(effects::disk_is_full(traffic, at).await?),
             Kind::Kill => {
-                let history = mesh.history_file(at).unwrap();
+                let history = mesh.nodes[at].history.clone().unwrap();
                 let epoch = effects::last_epoch(&history)?;
                 self.killed.push((history, epoch));
             }
@@ -183,7 +179,7 @@ impl Testbed for Namespaces {
         } else if fault.kind.is_link_fault() {
             effect.observed = Some(self.restore_links(n)?);
         } else if let Some(ppm) = fault.ppm {
-            let history = mesh.history_file(node_index(mesh, fault)).unwrap();
+            let history = mesh.nodes[node_index(mesh, fault)].history.clone().unwrap();
             effect.observed = Some(effects::clock_drifted(&history, since_us, ppm)?);
         }
         Ok(effect)
@@ -193,7 +189,7 @@ impl Testbed for Namespaces {
         let folders = mesh.nodes.iter().flat_map(|node| container_folders(&node.data_dir));
         let mut left: Vec<String> = folders.map(|id| format!("the folder of container {id}")).collect();
         left.extend(self.docker.take().iter().flat_map(Docker::sweep));
-        if !effects::eventually(GONE_WITHIN, || self.processes().is_empty()).await {
+        if !eventually(GONE_WITHIN, async || self.processes().is_empty()).await {
             left.extend(self.processes());
         }
         for n in 1..=NODES {
@@ -210,26 +206,6 @@ impl Drop for Namespaces {
             docker.sweep();
         }
     }
-}
-
-/// Waits until the agent answers. On a busy machine Docker may be too slow for the first try.
-async fn start_with_retries(mesh: &mut LocalMesh, at: usize) -> anyhow::Result<()> {
-    let mut logged = 0;
-    for _ in 0..START_TRIES {
-        mesh.start_agent(at)?;
-        let (node, began) = (&mut mesh.nodes[at], Instant::now());
-        while node.ended()?.is_none() {
-            if node.live_members().await > 0 {
-                return Ok(());
-            }
-            ensure!(began.elapsed() < SOON, "{} did not answer within {SOON:?}", node.id);
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-        let log = fs::read_to_string(mesh.log_file(at))?;
-        ensure!(docker_timed_out(&log[logged..]), "{} did not start:\n{log}", mesh.nodes[at].id);
-        logged = log.len();
-    }
-    bail!("{} did not start in {START_TRIES} tries", mesh.nodes[at].id)
 }
 
 fn node_index(mesh: &LocalMesh, fault: &Fault) -> usize {

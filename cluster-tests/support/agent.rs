@@ -1,27 +1,26 @@
 //! One agent: the real binary, as a process of its own.
 
 use std::collections::HashSet;
-use std::fs::{self, File};
+use std::fs;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::ops::Deref;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::{Mutex, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use embermesh::harness::{AgentCommand, in_network_of};
+use embermesh::harness::AgentProcess;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::api::Api;
 use super::place::runtime_folders;
-use super::{LOOK_EVERY, Place, SOON, skipped, within};
+use super::{Place, SOON, Settings, poll, skipped};
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_embermesh");
 /// A start can fail because another process took the port, or because Docker was slow.
-pub(crate) const START_TRIES: u32 = 8;
+const START_TRIES: u32 = 8;
 /// The protocol's times for tests, where a test doesn't say otherwise.
 pub(super) const TIMES: [(&str, &str); 4] = [
     ("EMBERMESH_GOSSIP_INTERVAL", "100ms"),
@@ -30,39 +29,32 @@ pub(super) const TIMES: [(&str, &str); 4] = [
     ("EMBERMESH_PROTOCOL_DRAIN_DEADLINE", "3s"),
 ];
 
-/// How an agent is started.
-#[derive(Debug, Clone)]
-pub(crate) struct Settings {
-    pub(crate) id: String,
-    pub(crate) cluster: String,
-    pub(crate) data_dir: PathBuf,
-    pub(crate) mesh: SocketAddr,
-    pub(crate) api: SocketAddr,
-    pub(crate) join: Vec<SocketAddr>,
-    pub(crate) memory: String,
-    pub(crate) env: Vec<(String, String)>,
-    pub(crate) args: Vec<String>,
-    /// The history file, which continues across restarts.
-    pub(crate) history: PathBuf,
-    /// Hides this host's locks from the agent, as if it ran on another host. Needs root.
-    pub(crate) elsewhere: bool,
-    /// The process in whose network namespace the agent runs. Needs root.
-    pub(crate) namespace: Option<u32>,
-}
-
 /// A running agent. Killed when dropped, if it still runs.
 #[derive(Debug)]
 pub(crate) struct Agent {
     pub(crate) settings: Settings,
     api: Api,
-    child: Child,
-    ended: Option<ExitStatus>,
-    log: PathBuf,
+    pub(crate) process: AgentProcess,
 }
 
-impl Settings {
-    pub(crate) fn new(place: &Place, id: &str) -> Self {
+/// How tests start an agent.
+pub(crate) trait Start {
+    fn new(place: &Place, id: &str) -> Self;
+    /// Starts the agent without waiting. The agent exits if this process is killed.
+    fn spawn(&self) -> Agent;
+    /// Starts the agent and waits until it is ready. Retries if Docker was slow or a port was taken.
+    fn start(self) -> Agent;
+    /// Starts an agent that should refuse to run. Returns its exit code and log. Retries if a port was taken.
+    fn refused(&self) -> (i32, String);
+    /// Like `refused`, without retries on other ports.
+    fn refused_there(&self) -> (i32, String);
+}
+
+impl Start for Settings {
+    fn new(place: &Place, id: &str) -> Self {
         Self {
+            program: BINARY.into(),
+            wrapper: Vec::new(),
             id: id.to_owned(),
             cluster: place.cluster.clone(),
             data_dir: place.file(id),
@@ -70,54 +62,20 @@ impl Settings {
             api: free_address(),
             join: Vec::new(),
             memory: "2GiB".to_owned(),
-            env: TIMES.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+            env: TIMES.map(|(name, value)| (name, value.into())).into(),
             args: Vec::new(),
-            history: place.file(&format!("{id}.history")),
-            elsewhere: false,
-            namespace: None,
+            history: Some(place.file(&format!("{id}.history"))),
+            log: None,
+            detached: false,
         }
     }
 
-    pub(crate) fn set(mut self, name: &str, value: &str) -> Self {
-        self.env.push((name.to_owned(), value.to_owned()));
-        self
+    fn spawn(&self) -> Agent {
+        Agent { settings: self.clone(), api: Api(self.api), process: AgentProcess::spawn(self).unwrap() }
     }
 
-    pub(crate) fn arg(mut self, arg: &str) -> Self {
-        self.args.push(arg.to_owned());
-        self
-    }
-
-    /// The agent's command line. It inherits no `EMBERMESH_` variable.
-    pub(crate) fn command(&self) -> Command {
-        let mut command = match self.namespace {
-            Some(pid) => in_network_of(pid, BINARY),
-            None if self.elsewhere => on_another_host(),
-            None => Command::new(BINARY),
-        };
-        let Self { id, cluster, memory, data_dir, join, .. } = self;
-        let (history, mesh, api) = (Some(self.history.as_path()), self.mesh, self.api);
-        AgentCommand { id, cluster, memory, data_dir, history, mesh, api, join }.append_to(&mut command);
-        command.args(&self.args).envs(self.env.iter().cloned());
-        command
-    }
-
-    fn log_file(&self) -> PathBuf {
-        self.data_dir.with_extension("log")
-    }
-
-    /// Starts the agent without waiting. The agent exits if this process is killed.
-    pub(crate) fn spawn(&self) -> Agent {
-        let log = self.log_file();
-        let file = File::options().create(true).append(true).open(&log).unwrap();
-        let mut command = self.command();
-        let child = command.arg("--until-stdin-closes").stdin(Stdio::piped()).stderr(file).spawn().unwrap();
-        Agent { settings: self.clone(), api: Api(self.api), child, ended: None, log }
-    }
-
-    /// Starts the agent and waits until it is ready. Retries if Docker was slow or a port was taken.
     #[track_caller]
-    pub(crate) fn start(mut self) -> Agent {
+    fn start(mut self) -> Agent {
         for _ in 0..START_TRIES {
             // Only the log of this try can justify a retry.
             let before = self.log_file().metadata().map_or(0, |log| log.len() as usize);
@@ -135,9 +93,8 @@ impl Settings {
         panic!("{} did not start in {START_TRIES} tries:\n{}", self.id, fs::read_to_string(self.log_file()).unwrap());
     }
 
-    /// Starts an agent that should refuse to run. Returns its exit code and log. Retries if a port was taken.
     #[track_caller]
-    pub(crate) fn refused(&self) -> (i32, String) {
+    fn refused(&self) -> (i32, String) {
         let mut settings = self.clone();
         for _ in 1..START_TRIES {
             let (code, said) = settings.refused_there();
@@ -150,9 +107,8 @@ impl Settings {
         settings.refused_there()
     }
 
-    /// Like `refused`, without retries on other ports.
     #[track_caller]
-    pub(crate) fn refused_there(&self) -> (i32, String) {
+    fn refused_there(&self) -> (i32, String) {
         let mut agent = self.spawn();
         let status = agent.wait(SOON);
         (status.code().unwrap_or(-1), agent.log())
@@ -172,20 +128,24 @@ impl Agent {
         &self.settings.data_dir
     }
 
+    pub(crate) fn history(&self) -> &PathBuf {
+        self.settings.history.as_ref().unwrap()
+    }
+
     pub(crate) fn container_folders(&self) -> Vec<String> {
         container_folders(self.data_dir())
     }
 
     pub(crate) fn pid(&self) -> i32 {
-        i32::try_from(self.child.id()).unwrap()
+        i32::try_from(self.process.pid()).unwrap()
     }
 
     pub(crate) fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap_or_default()
+        fs::read_to_string(self.settings.log_file()).unwrap_or_default()
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        assert!(self.ended.is_none(), "{} has ended already", self.id());
+        assert!(self.process.status().is_none(), "{} has ended already", self.id());
         kill(Pid::from_raw(self.pid()), signal).unwrap();
     }
 
@@ -223,30 +183,16 @@ impl Agent {
 
     #[track_caller]
     pub(crate) fn wait(&mut self, limit: Duration) -> ExitStatus {
-        if let Some(status) = self.ended {
-            return status;
-        }
-        let (id, log) = (self.settings.id.clone(), self.log.clone());
-        let begun = Instant::now();
-        while begun.elapsed() < limit {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                self.ended = Some(status);
-                return status;
-            }
-            thread::sleep(Duration::from_millis(5));
-        }
-        panic!("{id} has not ended after {limit:?}:\n{}", fs::read_to_string(log).unwrap_or_default());
+        poll(limit, || (!self.runs()).then_some(()));
+        self.process.status().unwrap_or_else(|| panic!("{} has not ended after {limit:?}:\n{}", self.id(), self.log()))
     }
 
     pub(crate) fn runs(&mut self) -> bool {
-        if self.ended.is_none() {
-            self.ended = self.child.try_wait().unwrap();
-        }
-        self.ended.is_none()
+        self.process.is_running()
     }
 
     pub(crate) fn was_killed(&self) -> bool {
-        self.ended.is_some_and(|status| status.signal() == Some(Signal::SIGKILL as i32))
+        self.process.status().is_some_and(|status| status.signal() == Some(Signal::SIGKILL as i32))
     }
 
     /// Restarts the agent on the same data folder, with new ports.
@@ -260,26 +206,16 @@ impl Agent {
     /// Waits until this agent reports that it is ready. Returns `false` if it exits instead.
     #[track_caller]
     fn serves(&mut self) -> bool {
-        let deadline = Instant::now() + SOON;
-        loop {
+        let mut status = serde_json::Value::Null;
+        let serves = poll(SOON, || {
             if !self.runs() {
-                return false;
+                return Some(false);
             }
-            let said = self.api.try_call("GET", "/mesh/v1/status", b"").map(|answer| answer.json());
-            let is_it = said.as_ref().is_ok_and(|status| {
-                let Settings { id, cluster, .. } = &self.settings;
-                status["node_id"] == id.as_str() && status["cluster"] == cluster.as_str() && status["ready"] == true
-            });
-            if is_it {
-                return true;
-            }
-            assert!(
-                Instant::now() < deadline,
-                "the agent is neither ready nor gone; its status is {said:?}:\n{}",
-                self.log()
-            );
-            thread::sleep(LOOK_EVERY);
-        }
+            status = self.api.try_call("GET", "/mesh/v1/status", b"").ok()?.json();
+            let is_this_agent = status["node_id"] == self.id() && status["cluster"] == self.settings.cluster;
+            (is_this_agent && status["ready"] == true).then_some(true)
+        });
+        serves.unwrap_or_else(|| panic!("the agent is neither ready nor gone; its status is {status}:\n{}", self.log()))
     }
 
     /// Runs an operator's command against this node.
@@ -299,15 +235,6 @@ impl Deref for Agent {
 
     fn deref(&self) -> &Api {
         &self.api
-    }
-}
-
-impl Drop for Agent {
-    fn drop(&mut self) {
-        if self.runs() {
-            let _ = self.child.kill();
-            let _ = self.child.wait();
-        }
     }
 }
 
@@ -336,7 +263,7 @@ pub(crate) fn free_address() -> SocketAddr {
     panic!("this host has no free ports");
 }
 
-pub(crate) fn docker_timed_out(log: &str) -> bool {
+fn docker_timed_out(log: &str) -> bool {
     log.contains("the Docker engine at") && log.contains("did not answer within")
 }
 
@@ -344,11 +271,10 @@ fn port_was_taken(said: &str) -> bool {
     said.contains("can't listen") || said.contains("can't open")
 }
 
-/// Runs the binary in a mount namespace that hides the host's locks.
-fn on_another_host() -> Command {
-    let mut command = Command::new("unshare");
-    command.args(["--mount", "--", "sh", "-c", r#"mount -t tmpfs none /run && exec "$0" "$@""#, BINARY]);
-    command
+/// A wrapper that hides this host's locks from the agent, as if it ran on another host. Needs root.
+pub(crate) fn elsewhere() -> Vec<String> {
+    let script = r#"mount -t tmpfs none /run && exec "$0" "$@""#;
+    ["unshare", "--mount", "--", "sh", "-c", script].map(String::from).into()
 }
 
 /// Whether agents can be started as if on another host.

@@ -10,7 +10,7 @@ use embermesh_node::history;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use super::{Agent, LOOK_EVERY, Place, SOON, Settings, at_once, until};
+use super::{Agent, POLL_INTERVAL, Place, SOON, Settings, Start as _, at_once, until};
 
 /// All nodes must see each other within this time after a fault.
 const HEALED: Duration = Duration::from_secs(10);
@@ -53,15 +53,13 @@ impl Plan {
     }
 
     /// A configuration key's environment variable, at all nodes.
-    pub(crate) fn set(mut self, name: &str, value: &str) -> Self {
-        self.nodes = self.nodes.into_iter().map(|node| node.set(name, value)).collect();
-        self
+    pub(crate) fn set(self, name: &'static str, value: &str) -> Self {
+        self.each(|node| node.set(name, value))
     }
 
     /// An argument of the agent's command line, at all nodes.
-    pub(crate) fn arg(mut self, arg: &str) -> Self {
-        self.nodes = self.nodes.into_iter().map(|node| node.arg(arg)).collect();
-        self
+    pub(crate) fn arg(self, arg: &str) -> Self {
+        self.each(|node| node.arg(arg))
     }
 
     /// Memory for containers, at all nodes.
@@ -124,7 +122,7 @@ impl Mesh {
     fn all_live(&self, patience: Duration) -> bool {
         let began = Instant::now();
         self.agents.iter().all(|agent| {
-            let left = patience.saturating_sub(began.elapsed()).max(LOOK_EVERY);
+            let left = patience.saturating_sub(began.elapsed()).max(POLL_INTERVAL);
             let members = agent.members_within(left);
             self.agents.iter().all(|other| members.contains(&(other.id().to_owned(), "live".to_owned())))
         })
@@ -170,7 +168,7 @@ impl Mesh {
     #[track_caller]
     pub(crate) fn hears_of_container(&self, at: usize, owner: usize) {
         let heard = format!(r#""advert_taken":{{"peer":"{}""#, self[owner].id());
-        let history = &self[at].settings.history;
+        let history = self[at].history();
         until("it is heard of", || fs::read_to_string(history).is_ok_and(|told| told.contains(&heard)));
     }
 
@@ -192,9 +190,9 @@ impl Mesh {
     /// Checks the protocol's invariants against the histories of all nodes.
     #[track_caller]
     fn judge(&self) {
-        let histories: BTreeSet<_> = self.agents.iter().map(|agent| agent.settings.history.clone()).collect();
+        let histories: BTreeSet<_> = self.agents.iter().map(|agent| agent.history().clone()).collect();
         let judgement = history::judge(&Vec::from_iter(histories)).unwrap();
-        let cut_off = |agent: &&Agent| judgement.unfinished.contains(&agent.settings.history) && !agent.was_killed();
+        let cut_off = |agent: &&Agent| judgement.unfinished.contains(agent.history()) && !agent.was_killed();
         if let Some(agent) = self.agents.iter().find(cut_off) {
             panic!("the history of {} lacks its end, and it was not killed", agent.id());
         }
@@ -212,7 +210,7 @@ pub(crate) fn healed(what: &str, mut holds: impl FnMut(Duration) -> bool) {
     let mut looked = Instant::now();
     while !holds(LONGEST_LOOK) {
         assert!(took < HEALED, "not within {HEALED:?}: {what}");
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
         took += looked.elapsed().min(LONGEST_LOOK);
         looked = Instant::now();
     }
@@ -233,7 +231,7 @@ impl Drop for Mesh {
         }
         for agent in &self.agents {
             show_end(&format!("log of {}", agent.id()), &agent.log());
-            let history = fs::read(&agent.settings.history).unwrap_or_default();
+            let history = fs::read(agent.history()).unwrap_or_default();
             show_end(&format!("history of {}", agent.id()), &String::from_utf8_lossy(&history));
         }
     }

@@ -19,12 +19,13 @@ pub(crate) mod skip;
 
 use std::sync::Barrier;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-pub(crate) use agent::{Agent, Settings};
+pub(crate) use agent::{Agent, Start};
 pub(crate) use api::{Answer, Api, Ran, container_path};
 pub(crate) use clients::Clients;
 pub(crate) use embermesh::harness::processes::state;
+pub(crate) use embermesh::harness::{AgentSettings as Settings, POLL_INTERVAL, poll};
 pub(crate) use gate::Gate;
 pub(crate) use hosts::{Host, Hosts};
 pub(crate) use mesh::{Mesh, Plan, healed};
@@ -34,19 +35,12 @@ pub(crate) use skip::skipped;
 
 /// The default deadline. It allows for a machine and a Docker engine that are busy with other tests.
 pub(crate) const SOON: Duration = Duration::from_secs(60);
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Polls until `look` returns a value. Panics with `what` after `limit`.
 #[track_caller]
-pub(crate) fn within<T>(limit: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(seen) = look() {
-            return seen;
-        }
-        assert!(begun.elapsed() < limit, "not within {limit:?}: {what}");
-        thread::sleep(LOOK_EVERY);
-    }
+pub(crate) fn within<T>(limit: Duration, what: &str, look: impl FnMut() -> Option<T>) -> T {
+    let Some(seen) = poll(limit, look) else { panic!("not within {limit:?}: {what}") };
+    seen
 }
 
 /// Like `within`, with the default deadline.

@@ -4,11 +4,10 @@
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 
-use embermesh::harness::in_network_of;
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::geteuid;
 
-use super::{Place, Settings, until};
+use super::{Place, Settings, Start as _, until};
 
 /// The subnet of the nodes. It excludes the bridge, from which the test makes its calls.
 pub(crate) const PEERS: &str = "10.9.0.0/28";
@@ -42,9 +41,17 @@ impl Network {
 
     /// The settings of an agent in namespace `n`. All other nodes join the first.
     pub(crate) fn settings(&self, place: &Place, n: usize) -> Settings {
-        let own = Settings::new(place, &format!("n{n}")).arg("--insecure");
+        self.move_in(Settings::new(place, &format!("n{n}")), n)
+    }
+
+    /// Changes the settings so that their agent runs in namespace `n`.
+    pub(crate) fn move_in(&self, settings: Settings, n: usize) -> Settings {
         let join = if n > 1 { vec![mesh_addr(1)] } else { Vec::new() };
-        Settings { mesh: mesh_addr(n), api: api_addr(n), join, namespace: Some(self.holder(n)), ..own }
+        Settings { mesh: mesh_addr(n), api: api_addr(n), join, wrapper: self.enter(n), ..settings }.arg("--insecure")
+    }
+
+    fn enter(&self, n: usize) -> Vec<String> {
+        ["nsenter", "--target", &self.holder(n).to_string(), "--net", "--"].map(String::from).into()
     }
 
     /// The process that keeps a node's namespace.
@@ -65,9 +72,9 @@ impl Network {
 
     /// Builds a command that runs in a node's namespace.
     pub(crate) fn command(&self, n: usize, line: &str) -> Command {
-        let mut words = line.split(' ');
-        let mut command = in_network_of(self.holder(n), words.next().unwrap());
-        command.args(words);
+        let enter = self.enter(n);
+        let mut command = Command::new(&enter[0]);
+        command.args(&enter[1..]).args(line.split(' '));
         command
     }
 }

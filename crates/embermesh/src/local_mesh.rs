@@ -5,29 +5,28 @@ pub(crate) mod requests;
 
 use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::ExitStatus;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use embermesh_node::api_types::Members;
 use embermesh_node::config::DockerSection;
 use embermesh_node::containers::docker::remove_cluster;
 use embermesh_node::data_dir::clear_host;
+use futures::future::join_all;
 use hyper::Method;
 use tempfile::TempDir;
-use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep};
 
 use crate::client::{BaseUrl, Client};
-use crate::harness::{AgentCommand, in_network_of};
+use crate::harness::{AgentProcess, AgentSettings, eventually};
 
 /// The limit for each API call, and for the mesh to form.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
-pub(crate) const POLL: Duration = Duration::from_millis(20);
 /// Allows time for an agent to drain before it exits.
-const LEAVES_WITHIN: Duration = Duration::from_secs(30);
+pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// These ports are below Linux's ephemeral range, so a restarted node finds its ports free.
 const PORTS: std::ops::Range<u32> = 20_000..32_000;
 
@@ -45,6 +44,8 @@ pub(crate) struct Setup {
     pub(crate) args: Vec<OsString>,
     /// Where each agent writes its history, as `ID.history`.
     pub(crate) histories: Option<PathBuf>,
+    /// Where each agent writes its log, as `ID.log`. The default is the mesh's folder.
+    pub(crate) logs: Option<PathBuf>,
     /// Whether the agents may outlive this process.
     pub(crate) kept: bool,
     /// The `embermesh` binary. The default is the running program.
@@ -57,62 +58,57 @@ pub struct LocalMesh {
     pub nodes: Vec<LocalNode>,
     pub(crate) docker: bool,
     pub cluster: String,
-    setup: Setup,
+    program: PathBuf,
     path: PathBuf,
     /// `None` if the folder is to be kept.
     folder: Option<TempDir>,
 }
 
+/// Dereferences to its settings. A change of them applies at the next start.
 #[derive(Debug)]
 pub struct LocalNode {
-    pub id: String,
-    pub(crate) api: SocketAddr,
+    settings: AgentSettings,
     pub(crate) client: Client,
-    pub data_dir: PathBuf,
-    pub(crate) mesh: SocketAddr,
-    /// This agent's `--memory`.
-    pub(crate) memory: String,
-    /// Further arguments for this agent alone.
-    pub args: Vec<OsString>,
-    /// Environment variables for this agent alone.
-    pub env: Vec<(&'static str, OsString)>,
-    /// The process in whose network namespace the agent runs.
-    namespace: Option<u32>,
-    child: Option<Child>,
+    process: Option<AgentProcess>,
 }
 
 impl LocalMesh {
     /// Prepares a mesh without starting its agents.
-    pub(crate) async fn new(setup: Setup) -> anyhow::Result<Self> {
+    pub(crate) async fn new(mut setup: Setup) -> anyhow::Result<Self> {
         let cluster = format!("{}-{}", setup.name, std::process::id());
         // The folder's name identifies the mesh's processes, including those in containers.
         let folder = tempfile::Builder::new().prefix(&format!("embermesh-{cluster}-")).tempdir();
-        let folder = folder.context("no temporary folder")?;
+        let folder = folder.context("a temporary folder can't be created")?;
         if setup.docker {
             // Fail here if Docker is unreachable. The user would not see the error in an agent's log.
             clear_docker(&cluster).await?;
+            setup.args.extend(["--engine".into(), "docker".into()]);
         }
+        let program = setup.program.unwrap_or_else(|| "/proc/self/exe".into());
         let mut nodes = Vec::new();
         for n in 1..=setup.nodes {
             let id = format!("n{n}");
             let (mesh, api) = free_addresses()?;
-            let (client, data_dir) = (client_of(api)?, folder.path().join(&id));
-            let (args, env) = (Vec::new(), Vec::new());
-            nodes.push(LocalNode {
-                data_dir,
-                id,
-                api,
-                client,
+            let settings = AgentSettings {
+                program: program.clone(),
+                wrapper: Vec::new(),
+                cluster: cluster.clone(),
+                data_dir: folder.path().join(&id),
                 mesh,
+                api,
+                join: Vec::new(),
                 memory: setup.memory.clone(),
-                args,
-                env,
-                namespace: None,
-                child: None,
-            });
+                history: setup.histories.as_ref().map(|folder| folder.join(format!("{id}.history"))),
+                log: setup.logs.as_ref().map(|folder| folder.join(format!("{id}.log"))),
+                args: setup.args.clone(),
+                env: Vec::new(),
+                detached: setup.kept,
+                id,
+            };
+            nodes.push(LocalNode { settings, client: client_of(api)?, process: None });
         }
         let path = folder.path().to_owned();
-        Ok(Self { nodes, docker: setup.docker, cluster, setup, path, folder: Some(folder) })
+        Ok(Self { nodes, docker: setup.docker, cluster, program, path, folder: Some(folder) })
     }
 
     /// Starts all agents and waits until every one knows every other.
@@ -129,95 +125,36 @@ impl LocalMesh {
     }
 
     pub(crate) fn program(&self) -> &Path {
-        self.setup.program.as_deref().unwrap_or(Path::new("/proc/self/exe"))
-    }
-
-    pub fn history_file(&self, at: usize) -> Option<PathBuf> {
-        self.setup.histories.as_ref().map(|folder| folder.join(format!("{}.history", self.nodes[at].id)))
+        &self.program
     }
 
     /// Starts one agent, for the first time or again.
-    pub fn start_agent(&mut self, at: usize) -> anyhow::Result<()> {
-        let node = &self.nodes[at];
-        let log = std::fs::File::options()
-            .create(true)
-            .append(true)
-            .open(self.log_file(at))
-            .context("the agent's log file can't be opened")?;
+    pub(crate) fn start_agent(&mut self, at: usize) -> anyhow::Result<()> {
         // At the first start all nodes join n1. A restarted node joins two others, since one may be down.
         let others = self.nodes.iter().enumerate().filter(|(n, _)| *n != at).map(|(_, other)| other.mesh);
-        let seeds = if node.child.is_some() { 2 } else { usize::from(at > 0) };
-        let mut command = match node.namespace {
-            Some(pid) => Command::from(in_network_of(pid, self.program())),
-            None => Command::new(self.program()),
-        };
-        AgentCommand {
-            id: &node.id,
-            cluster: &self.cluster,
-            memory: &node.memory,
-            data_dir: &node.data_dir,
-            history: self.history_file(at).as_deref(),
-            mesh: node.mesh,
-            api: node.api,
-            join: &others.take(seeds).collect::<Vec<_>>(),
-        }
-        .append_to(command.as_std_mut());
-        command
-            .args(&self.setup.args)
-            .args(&node.args)
-            .envs(node.env.iter().cloned())
-            .stderr(log)
-            // Ctrl-C must reach only this process, which then stops the agents.
-            .process_group(0)
-            .kill_on_drop(true);
-        if !self.setup.kept {
-            command.arg("--until-stdin-closes").stdin(Stdio::piped());
-        }
-        if self.docker {
-            command.args(["--engine", "docker"]);
-        }
-        let child = command.spawn().context("an agent could not be started")?;
-        self.nodes[at].child = Some(child);
+        let seeds = if self.nodes[at].process.is_some() { 2 } else { usize::from(at > 0) };
+        self.nodes[at].join = others.take(seeds).collect();
+        let node = &mut self.nodes[at];
+        node.process = Some(AgentProcess::spawn(node).with_context(|| format!("agent {} can't be started", node.id))?);
         Ok(())
     }
 
     /// Waits until every agent counts all nodes as live.
     pub async fn formed(&mut self) -> anyhow::Result<()> {
         let expected = self.nodes.len();
-        let began = Instant::now();
-        for at in 0..expected {
-            while self.nodes[at].live_members().await != expected {
-                if let Some(status) = self.nodes[at].ended()? {
-                    let log = self.kept_log(at);
-                    bail!("agent {} ended at its start: {status}; see {log}", self.nodes[at].id);
-                }
-                if began.elapsed() > DEADLINE {
-                    let log = self.kept_log(at);
-                    bail!("the mesh did not form within {DEADLINE:?}; see {log}");
-                }
-                sleep(POLL).await;
-            }
+        for node in &mut self.nodes {
+            let in_time =
+                eventually(DEADLINE, async || !node.is_running() || node.live_members().await == expected).await;
+            let problem = match node.exit_status() {
+                Some(status) => format!("agent {} exited at its start: {status}", node.id),
+                None if in_time => continue,
+                None => format!("the mesh did not form within {DEADLINE:?}"),
+            };
+            // Keep the folder if the error message points into it.
+            self.folder.take_if(|_| node.log.is_none()).map(TempDir::keep);
+            bail!("{problem}; see {}", node.log_file().display());
         }
         Ok(())
-    }
-
-    pub fn log_file(&self, at: usize) -> PathBuf {
-        self.nodes[at].data_dir.with_extension("log")
-    }
-
-    fn kept_log(&mut self, at: usize) -> String {
-        let log = self.log_file(at).display().to_string();
-        // Keep the folder, because the error message points to the log.
-        self.folder.take().map(TempDir::keep);
-        log
-    }
-
-    /// Sends SIGKILL to an agent and waits for its exit.
-    pub(crate) async fn kill(&mut self, at: usize) -> anyhow::Result<()> {
-        match &mut self.nodes[at].child {
-            Some(child) => child.kill().await.context("the agent could not be killed"),
-            None => Ok(()),
-        }
     }
 
     /// Restarts the killed agents and waits until the mesh has formed.
@@ -240,11 +177,11 @@ impl LocalMesh {
         }
         let pids: Vec<String> = self.nodes.iter().filter_map(LocalNode::pid).map(|p| p.to_string()).collect();
         text.push_str(&format!("End it:\n  kill {}\n", pids.join(" ")));
-        text.push_str(&format!("  rm -r {}   # when they have gone\n", shell_word(&self.path)));
+        text.push_str(&format!("  rm -r {}   # after the agents have exited\n", shell_word(&self.path)));
         if self.docker {
             let filter = format!("label=embermesh.cluster={}", self.cluster);
             text.push_str(&format!(
-                "  docker ps -aq --filter {filter} | xargs -r docker rm -f   # what a killed node left\n"
+                "  docker ps -aq --filter {filter} | xargs -r docker rm -f   # containers of killed nodes\n"
             ));
         }
         for node in self.nodes {
@@ -255,7 +192,7 @@ impl LocalMesh {
 
     /// Stops all agents and cleans up. Returns the number of Docker containers that they left behind.
     pub(crate) async fn stop(&mut self) -> anyhow::Result<usize> {
-        let ended = self.stop_agents().await;
+        let ended = self.stop_agents(LEAVE_TIMEOUT).await;
         let left = self.clean_up().await?;
         ended.map(|()| left)
     }
@@ -268,64 +205,83 @@ impl LocalMesh {
         if self.docker { clear_docker(&self.cluster).await } else { Ok(0) }
     }
 
-    /// Asks all agents to leave, and kills those that don't exit in time.
-    pub(crate) async fn stop_agents(&mut self) -> anyhow::Result<()> {
-        for node in &self.nodes {
-            // The call fails if the agent has already exited.
-            node.client.send(Method::POST, "/mesh/v1/leave", None::<&()>, Duration::from_secs(2)).await.ok();
-        }
-        // `Child::wait` closes standard input. That turns an unfinished leave into a stop, which keeps containers.
-        let deadline = Instant::now() + DEADLINE;
-        while Instant::now() < deadline && self.nodes.iter_mut().any(LocalNode::is_running) {
-            sleep(POLL).await;
-        }
-        let mut stayed = Vec::new();
+    /// Asks all agents to leave. An agent that has not exited after `limit` is killed, and named in the error.
+    pub(crate) async fn stop_agents(&mut self, limit: Duration) -> anyhow::Result<()> {
+        join_all(self.nodes.iter_mut().map(|node| node.leave(limit))).await;
+        let mut hung = Vec::new();
         for node in &mut self.nodes {
-            let Some(child) = &mut node.child else { continue };
-            if tokio::time::timeout(LEAVES_WITHIN, child.wait()).await.is_err() {
-                child.kill().await.ok();
-                stayed.push(node.id.clone());
+            if node.is_running() {
+                node.kill().await.ok();
+                hung.push(node.id.clone());
             }
         }
-        if !stayed.is_empty() {
-            bail!("agent {} did not end by itself within {LEAVES_WITHIN:?}", stayed.join(", "));
-        }
+        ensure!(hung.is_empty(), "agent {} did not leave within {limit:?} and was killed", hung.join(", "));
         Ok(())
     }
 
     /// Kills all agents and cleans up.
     pub(crate) async fn abort(&mut self) {
-        for node in &mut self.nodes {
-            if let Some(child) = &mut node.child {
-                child.kill().await.ok();
-            }
-        }
+        join_all(self.nodes.iter_mut().map(LocalNode::kill)).await;
         self.clean_up().await.ok();
     }
 }
 
+impl Deref for LocalNode {
+    type Target = AgentSettings;
+
+    fn deref(&self) -> &AgentSettings {
+        &self.settings
+    }
+}
+
+impl DerefMut for LocalNode {
+    fn deref_mut(&mut self) -> &mut AgentSettings {
+        &mut self.settings
+    }
+}
+
 impl LocalNode {
-    /// From its next start the agent runs in the network namespace of process `pid`, at these addresses.
-    pub fn move_to(&mut self, pid: u32, mesh: SocketAddr, api: SocketAddr) -> anyhow::Result<()> {
-        (self.namespace, self.mesh, self.api, self.client) = (Some(pid), mesh, api, client_of(api)?);
+    /// A node whose agent the caller has started.
+    pub fn started(settings: AgentSettings, process: AgentProcess) -> anyhow::Result<Self> {
+        Ok(Self { client: client_of(settings.api)?, settings, process: Some(process) })
+    }
+
+    /// `None` once the agent is known to have exited.
+    pub fn pid(&self) -> Option<u32> {
+        self.process.as_ref().filter(|process| process.status().is_none()).map(AgentProcess::pid)
+    }
+
+    pub(crate) fn is_running(&mut self) -> bool {
+        self.process.as_mut().is_some_and(AgentProcess::is_running)
+    }
+
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+        if self.is_running() { None } else { self.process.as_ref()?.status() }
+    }
+
+    /// Sends SIGKILL and waits for the exit.
+    pub(crate) async fn kill(&mut self) -> anyhow::Result<()> {
+        self.process.iter_mut().for_each(AgentProcess::kill);
+        let exited = eventually(DEADLINE, async || !self.is_running()).await;
+        ensure!(exited, "agent {} still runs {DEADLINE:?} after SIGKILL", self.id);
         Ok(())
     }
 
-    pub fn pid(&self) -> Option<u32> {
-        self.child.as_ref()?.id()
-    }
-
-    fn is_running(&mut self) -> bool {
-        self.child.is_some() && matches!(self.ended(), Ok(None))
-    }
-
-    /// The agent's exit status, if it has exited.
-    pub fn ended(&mut self) -> anyhow::Result<Option<std::process::ExitStatus>> {
-        Ok(self.child.as_mut().map(Child::try_wait).transpose()?.flatten())
+    /// Repeats the request until the agent answers, and waits for the exit. Standard input stays open, because
+    /// closing it would turn a hanging leave into a clean stop.
+    async fn leave(&mut self, limit: Duration) {
+        let mut asked = false;
+        let has_left = async || {
+            if !asked && self.is_running() {
+                asked = self.client.send(Method::POST, "/mesh/v1/leave", None::<&()>, limit).await.is_ok();
+            }
+            !self.is_running()
+        };
+        eventually(limit, has_left).await;
     }
 
     /// The number of nodes that the agent counts as live, including itself. Zero if it does not answer.
-    pub async fn live_members(&self) -> usize {
+    async fn live_members(&self) -> usize {
         let members = match self.client.get("/mesh/v1/members").await {
             Ok(answer) => answer.parse::<Members>().map(|m| m.members).unwrap_or_default(),
             Err(_) => Vec::new(),
@@ -380,6 +336,20 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+    use crate::client::test_server::TestServer;
+
+    #[tokio::test]
+    async fn an_agent_whose_leave_hangs_is_killed_and_named() {
+        let server = TestServer::saying(202, "{}").await;
+        let mut mesh = LocalMesh::new(Setup { name: "leave-test", nodes: 1, ..Setup::default() }).await.unwrap();
+        // Like an agent, `cat` exits cleanly when its input closes.
+        mesh.nodes[0].wrapper = ["sh", "-c", "exec cat"].map(String::from).into();
+        mesh.nodes[0].client = server.client(DEADLINE);
+        mesh.start_agent(0).unwrap();
+        let error = mesh.stop_agents(Duration::from_millis(100)).await.unwrap_err().to_string();
+        assert!(error.contains("agent n1 did not leave"), "{error}");
+        assert!(!mesh.nodes[0].exit_status().unwrap().success());
+    }
 
     #[test]
     fn a_shell_takes_any_path_for_one_word() {

@@ -7,7 +7,6 @@ use std::path::Path;
 use clap::ValueEnum as _;
 use embermesh_node::config::EngineKind;
 use embermesh_node::text;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::checks::{self, Check, Verdict};
 use super::report::Report;
@@ -16,6 +15,7 @@ use super::testbed::Loopback;
 use super::{disk, generate, run_scenario, timeline, validate};
 use crate::cli::ChaosRunArgs;
 use crate::commands::{CommandError, Exit};
+use crate::harness::{Interrupted, interruption};
 use crate::output::{Output, table, with_causes};
 
 const DEFAULT_NODES: u32 = 5;
@@ -35,9 +35,14 @@ pub(crate) async fn run(args: ChaosRunArgs, output: &mut Output<'_>) -> Result<E
         scenario.faults.len(),
         scenario.seed
     ));
-    if let Err(error) = run_until_signal(scenario, left_out, report.folder()).await {
-        report.discard();
-        return Err(CommandError::Input(with_causes(&error)));
+    let run = async { run_scenario(scenario, left_out, &mut Loopback, report.folder(), interruption()?).await };
+    if let Err(error) = run.await {
+        if error.is::<Interrupted>() || !report.has_logs() {
+            report.discard();
+        } else if let Some(kept) = report.keep_if(true) {
+            output.remark(&format!("the agents' logs and histories are in {}", kept.display()));
+        }
+        return Err(CommandError::Input(format!("the run was aborted: {}", with_causes(&error))));
     }
     let exit = report
         .judge()
@@ -47,18 +52,6 @@ pub(crate) async fn run(args: ChaosRunArgs, output: &mut Output<'_>) -> Result<E
         output.remark(&format!("report: {}, time line: {}", kept.display(), kept.join("timeline.html").display()));
     }
     exit
-}
-
-async fn run_until_signal(scenario: Scenario, left_out: BTreeMap<Kind, String>, folder: &Path) -> anyhow::Result<()> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let cancelled = async {
-        let how = tokio::select! {
-            _ = interrupt.recv() => "interrupted",
-            _ = terminate.recv() => "terminated",
-        };
-        anyhow::anyhow!("{how}: nothing was judged, and nothing is left")
-    };
-    run_scenario(scenario, left_out, &mut Loopback, folder, cancelled).await
 }
 
 /// `embermesh chaos check DIR`.

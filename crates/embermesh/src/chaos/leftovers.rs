@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::time::{Instant, sleep};
 
+use crate::harness::eventually;
 use crate::harness::processes::{Process, processes_of};
 use crate::local_mesh::LocalMesh;
 
@@ -15,23 +15,12 @@ const GONE_WITHIN: Duration = Duration::from_secs(15);
 
 /// Waits for the mesh's processes to exit. Kills the remaining ones and returns their command lines.
 pub(super) async fn kill_processes(mesh: &LocalMesh) -> Vec<String> {
-    let began = Instant::now();
-    loop {
-        let left = running(mesh);
-        if left.is_empty() {
-            return Vec::new();
-        }
-        if began.elapsed() > GONE_WITHIN {
-            for process in &left {
-                kill(Pid::from_raw(process.pid), Signal::SIGKILL).ok();
-            }
-            return left
-                .into_iter()
-                .map(|process| format!("process {}: {}", process.pid, process.args.trim()))
-                .collect();
-        }
-        sleep(Duration::from_millis(50)).await;
+    eventually(GONE_WITHIN, async || running(mesh).is_empty()).await;
+    let left = running(mesh);
+    for process in &left {
+        kill(Pid::from_raw(process.pid), Signal::SIGKILL).ok();
     }
+    left.iter().map(|process| format!("process {}: {}", process.pid, process.args.trim())).collect()
 }
 
 /// Only processes of the `embermesh` binary count, since a run's actions are built into it. A pager that shows a log

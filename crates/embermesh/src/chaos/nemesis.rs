@@ -184,7 +184,7 @@ impl Nemesis {
             match fault.kind {
                 Kind::Kill => {
                     self.nodes[at].down = true;
-                    mesh.kill(at).await?;
+                    mesh.nodes[at].kill().await?;
                 }
                 Kind::Stop => {
                     let pid = mesh.nodes[at].pid().context("the agent is not running")?;
@@ -271,10 +271,10 @@ impl Nemesis {
             if self.nodes[at].down || self.nodes[at].stopped {
                 continue;
             }
-            if let Ok(Some(status)) = mesh.nodes[at].ended() {
+            if let Some(status) = mesh.nodes[at].exit_status() {
                 if !self.may_not_start(at) {
                     let id = &self.nodes[at].id;
-                    self.crashes.push(format!("{id} ended by itself at {} ms: {status}", self.now_ms()));
+                    self.crashes.push(format!("{id} exited unexpectedly at {} ms: {status}", self.now_ms()));
                 }
                 // Restart the agent, so that the rest of the run can be judged.
                 mesh.start_agent(at).ok();

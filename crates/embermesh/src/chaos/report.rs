@@ -37,6 +37,11 @@ impl Report {
         Ok(checks)
     }
 
+    /// Whether any agent was started.
+    pub(super) fn has_logs(&self) -> bool {
+        self.folder.join(evidence::LOGS).read_dir().is_ok_and(|mut logs| logs.next().is_some())
+    }
+
     /// Removes the folder of a run that did not finish.
     pub(super) fn discard(self) {
         std::fs::remove_dir_all(&self.folder).ok();

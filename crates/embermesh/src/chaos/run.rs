@@ -22,7 +22,7 @@ use super::testbed::Testbed;
 use super::traffic::{self, LONGEST, Traffic, TrafficHandle};
 use super::{disk, leftovers};
 use crate::harness::Relay;
-use crate::local_mesh::{LocalMesh, LocalNode, Setup};
+use crate::local_mesh::{LEAVE_TIMEOUT, LocalMesh, LocalNode, Setup};
 
 /// The run waits at least this long for the mesh to heal. The scenario sets the limit for the verdict.
 const HEALS_WITHIN: Duration = Duration::from_secs(60);
@@ -34,6 +34,7 @@ const MAX_PANICS: usize = 20;
 
 /// Runs the scenario and writes the evidence into `folder`. An agent that hangs or crashes is evidence, not an error.
 /// After an error, such as the one from `cancelled`, nothing can be judged and nothing is left running.
+/// The agents write their logs and histories directly into `folder`, so these survive any end of the run.
 pub async fn run_scenario(
     scenario: Scenario,
     left_out: BTreeMap<Kind, String>,
@@ -66,6 +67,7 @@ pub async fn run_scenario(
             settings.into(),
         ],
         histories: Some(folder.join(evidence::HISTORIES)),
+        logs: Some(folder.join(evidence::LOGS)),
         kept: false,
         program: testbed.program(),
     })
@@ -189,18 +191,15 @@ async fn observe(
         }
     }
     progress.say("the mesh ends");
-    let stopped = mesh.stop_agents().await;
+    let stopped = mesh.stop_agents(LEAVE_TIMEOUT).await;
     run.left_behind = testbed.leftovers(mesh).await;
     let removed = mesh.clean_up().await;
     // The nemesis owns the relays, which the agents need until they exit.
     let (faults, crashes) = nemesis.finish();
     run.agents_astray.extend(crashes);
     for node in &mut mesh.nodes {
-        match node.ended() {
-            Ok(Some(status)) if status.success() => {}
-            Ok(Some(status)) => run.agents_astray.push(format!("{} ended with {status}", node.id)),
-            _ => run.agents_astray.push(format!("{} has not ended", node.id)),
-        }
+        let failure = node.exit_status().filter(|status| !status.success());
+        run.agents_astray.extend(failure.map(|status| format!("{} exited with {status}", node.id)));
     }
     match stopped.and(removed) {
         Ok(0) => {}
@@ -209,7 +208,7 @@ async fn observe(
     }
     run.left_behind.extend(leftovers::kill_processes(mesh).await);
     run.held_back = caller.held_back();
-    run.panics.extend(keep_logs(mesh, folder)?);
+    run.panics.extend(logged_panics(mesh)?);
     let requests = caller.take_done();
     let mut seen = Evidence { run, scenario, faults, requests, records, notes: Vec::new() };
     seen.write(folder)?;
@@ -259,7 +258,7 @@ async fn unhealthy_nodes(mesh: &LocalMesh) -> Vec<String> {
 /// Lists the remaining leases, runs and waiting calls.
 async fn busy(mesh: &mut LocalMesh) -> Vec<String> {
     // Skip agents that have exited.
-    let there = mesh.nodes.iter_mut().filter_map(|node| matches!(node.ended(), Ok(None)).then_some(&*node));
+    let there = mesh.nodes.iter_mut().filter_map(|node| node.is_running().then_some(&*node));
     let asked = there.map(|node| async move {
         let looked = async {
             let status: Status = query(node, "/mesh/v1/status").await?;
@@ -287,13 +286,11 @@ async fn query<T: serde::de::DeserializeOwned>(node: &LocalNode, path: &str) -> 
     Ok(answer.parse()?)
 }
 
-/// Copies the logs into the report. Returns the lines that report a panic.
-fn keep_logs(mesh: &LocalMesh, folder: &Path) -> anyhow::Result<Vec<String>> {
+/// The lines of the agents' logs that report a panic.
+fn logged_panics(mesh: &LocalMesh) -> anyhow::Result<Vec<String>> {
     let mut panics = Vec::new();
-    for (at, node) in mesh.nodes.iter().enumerate() {
-        let text = std::fs::read(mesh.log_file(at)).context("an agent's log can't be read")?;
-        let kept = folder.join(evidence::LOGS).join(format!("{}.log", node.id));
-        std::fs::write(kept, &text).context("the report can't be written")?;
+    for node in &mesh.nodes {
+        let text = std::fs::read(node.log_file()).context("an agent's log can't be read")?;
         let text = String::from_utf8_lossy(&text);
         let panicked = text.lines().filter(|line| line.contains("panicked at"));
         panics.extend(panicked.map(|line| format!("{}: {line}", node.id)).take(MAX_PANICS));

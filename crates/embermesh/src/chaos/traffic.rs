@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use embermesh_node::config::EngineKind;
 use embermesh_node::faults::Rng;
 use hyper::{Method, StatusCode};
@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::evidence::{Outcome, Record, Request};
 use super::scenario::{Action, Scenario};
 use crate::client::{Answer, Client, ClientError};
-use crate::local_mesh::{LocalMesh, LocalNode, POLL};
+use crate::harness::eventually;
+use crate::local_mesh::{LocalMesh, LocalNode};
 
 /// Longer than any call may take: an activation waits for at most 65 s in its queue, and its node may be stopped for 30.
 pub(super) const LONGEST: Duration = Duration::from_secs(100);
@@ -27,7 +28,6 @@ pub(super) const LONGEST: Duration = Duration::from_secs(100);
 const MAX_OPEN: usize = 1_000;
 /// How often a caller polls for an activation record.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const KNOWN_WITHIN: Duration = Duration::from_secs(20);
 /// The time for Docker to import the image and start the first container.
 const SERVED_WITHIN: Duration = Duration::from_secs(180);
 /// The memory limit of each container.
@@ -147,33 +147,15 @@ impl Traffic {
 pub(super) async fn prepare(mesh: &LocalMesh, actions: &[Action]) -> anyhow::Result<()> {
     let Some(first) = mesh.nodes.first() else { bail!("the mesh has no node") };
     for action in actions {
-        let body = json!({
-            "exec": {"kind": "builtin:1", "main": "note"},
-            "limits": {"concurrency": action.concurrency, "memory": MEMORY_MB, "timeout": 60_000},
-        });
-        let path = format!("{}?overwrite=true", path(&action.name));
-        first.client.send(Method::PUT, &path, Some(&body), first.client.deadline()).await?.ok()?;
-    }
-    let began = Instant::now();
-    for node in &mesh.nodes {
-        for action in actions {
-            while node.client.get(&format!("{}?code=false", path(&action.name))).await.is_err() {
-                if began.elapsed() > KNOWN_WITHIN {
-                    bail!("{} did not receive the action {}", node.id, action.name);
-                }
-                sleep(POLL).await;
-            }
-        }
+        let limits = json!({"concurrency": action.concurrency, "memory": MEMORY_MB, "timeout": 60_000});
+        first.create_with(&action.name, "note", &limits).await?;
+        mesh.await_action(&action.name).await?;
     }
     let Some(action) = actions.first().filter(|_| mesh.docker) else { return Ok(()) };
     let path = format!("{}?blocking=true", path(&action.name));
     for node in &mesh.nodes {
-        while !answers(&node.client, &path).await {
-            if began.elapsed() > SERVED_WITHIN {
-                bail!("{} answers no call of {} with Docker's containers", node.id, action.name);
-            }
-            sleep(POLL).await;
-        }
+        let served = eventually(SERVED_WITHIN, async || answers(&node.client, &path).await).await;
+        ensure!(served, "no call of {} succeeded at {} within {SERVED_WITHIN:?}", action.name, node.id);
     }
     Ok(())
 }

@@ -9,11 +9,11 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::DemoArgs;
+use crate::harness::interruption;
 use crate::local_mesh::{LocalMesh, Setup};
 use crate::output::{human_ms, table, with_causes};
 
@@ -39,22 +39,19 @@ async fn show(args: &DemoArgs) -> anyhow::Result<()> {
     let began = Instant::now();
     let took_ms = || u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     // Install the handlers first, so that an interrupt at any point still cleans up.
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupted = std::pin::pin!(interruption()?);
     let progress = Progress { quiet: args.json };
     let step = progress.begin("start", &format!("{} agents on loopback, joined by gossip", args.nodes));
     let mut mesh = tokio::select! {
         started = start(args) => started?,
-        _ = interrupt.recv() => bail!("interrupted"),
-        _ = terminate.recv() => bail!("terminated"),
+        error = &mut interrupted => return Err(error),
     };
     step.end("the mesh has formed");
     let engine = if args.docker { "docker" } else { "process" };
     let mut figures = Figures { nodes: args.nodes, engine, ..Figures::default() };
     let shown = tokio::select! {
         shown = all_steps(&mut mesh, &mut figures, &progress) => shown,
-        _ = interrupt.recv() => Err(anyhow::anyhow!("interrupted")),
-        _ = terminate.recv() => Err(anyhow::anyhow!("terminated")),
+        error = interrupted => Err(error),
     };
     if shown.is_ok() && args.keep {
         mesh.revive().await?;

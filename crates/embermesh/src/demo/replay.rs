@@ -5,17 +5,16 @@ use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
-use embermesh_node::api_types::Containers;
+use anyhow::{Context as _, ensure};
 use futures::future::join_all;
 use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
 use super::print;
 use crate::cli::DemoArgs;
+use crate::harness::interruption;
 use crate::local_mesh::{LocalMesh, Setup};
 use crate::samples::Samples;
 
@@ -59,8 +58,7 @@ struct Cost {
 
 pub(super) async fn show(args: &DemoArgs, file: &Path) -> anyhow::Result<()> {
     let trace = read(file).with_context(|| format!("{} can't be replayed", file.display()))?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+    let interrupted = interruption()?;
     let config = tempfile::NamedTempFile::new()?;
     let settings = format!("[engine]\nparallel_starts = {}\n[limits]\nmemory_min_mb = 64\n", trace.parallel_starts);
     std::fs::write(&config, settings)?;
@@ -75,8 +73,7 @@ pub(super) async fn show(args: &DemoArgs, file: &Path) -> anyhow::Result<()> {
     let mut mesh = LocalMesh::new(setup).await?;
     let played = tokio::select! {
         played = play(&mut mesh, &trace) => played,
-        _ = interrupt.recv() => Err(anyhow!("interrupted")),
-        _ = terminate.recv() => Err(anyhow!("terminated")),
+        error = interrupted => Err(error),
     };
     let stopped = mesh.stop().await;
     let cost = played?;
@@ -107,9 +104,7 @@ async fn play(mesh: &mut LocalMesh, trace: &Trace) -> anyhow::Result<Cost> {
     mesh.start().await?;
     for (name, limits) in &trace.actions {
         mesh.nodes[0].create_with(name, "sleep", limits).await.with_context(|| format!("action `{name}`"))?;
-        for node in &mesh.nodes {
-            node.knows(name).await?;
-        }
+        mesh.await_action(name).await?;
     }
     let mut usage = Usage { seen: HashSet::new(), memory_mb_ms: 0, counted_at: Instant::now() };
     let waits = tokio::select! {
@@ -166,7 +161,7 @@ impl Usage {
     async fn count(&mut self, mesh: &LocalMesh) -> anyhow::Result<()> {
         let mut memory_mb = 0;
         for node in &mesh.nodes {
-            for container in node.client.get("/mesh/v1/containers").await?.parse::<Containers>()?.containers {
+            for container in node.containers().await? {
                 memory_mb += u128::from(container.memory_mb);
                 self.seen.insert(container.container_id);
             }

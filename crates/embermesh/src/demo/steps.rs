@@ -19,9 +19,9 @@ const SAMPLES: usize = 300;
 const TURN: usize = 30;
 const COLD_SAMPLES: usize = 20;
 const BURST: usize = 200;
-/// The pause lengths between round-robin calls. Each length gets `IN_TURN` calls.
+/// The pause lengths between round-robin calls. Each length gets `ROUND_ROBIN_CALLS` calls.
 const PAUSES_MS: [u64; 3] = [0, 20, 100];
-const IN_TURN: u64 = 24;
+const ROUND_ROBIN_CALLS: u64 = 24;
 const HELD_SLOTS: usize = 8;
 /// Attempts for a step that may fail on a busy machine.
 const TRIES: usize = 3;
@@ -30,12 +30,12 @@ pub(super) const PAUSES: usize = 10;
 /// The timeout for calls that wait until all of them run concurrently.
 const TOGETHER_WITHIN_MS: u64 = 10_000;
 /// How long gossip may take to bring an advert.
-const ADVERT: Duration = Duration::from_secs(5);
+const ADVERT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Shows that one container serves the calls of every node.
 pub(super) async fn reuse(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let mut calls = Vec::new();
-    let (cold, reused) = tried(mesh, "hello", async || call_everywhere(mesh, &mut calls).await).await?;
+    let (cold, reused) = with_retries(mesh, "hello", async || call_everywhere(mesh, &mut calls).await).await?;
     figures.reused_remotely = reused;
     figures.cold_starts = containers(&calls);
     Ok(format!(
@@ -54,7 +54,7 @@ async fn call_everywhere(mesh: &LocalMesh, calls: &mut Vec<Ran>) -> anyhow::Resu
     ensure!(cold.served == "cold", "the first call was served as {}, not by a cold start", cold.served);
     let mut reused = 0;
     for node in others {
-        node.knows("hello").await?;
+        node.await_action("hello").await?;
         let ran = calls_until_remote(node, "hello", &json!({}), calls).await?;
         ensure!(
             ran.proof.container == cold.proof.container && ran.proof.pid == cold.proof.pid,
@@ -76,13 +76,13 @@ pub(super) async fn latencies(mesh: &LocalMesh, figures: &mut Figures) -> anyhow
     let [local, held, fresh, echo] = warm_samples(mesh).await?;
     let mut cold = Samples::default();
     let mut bare = Samples::default();
-    let mut yardstick = match mesh.docker {
+    let mut baseline = match mesh.docker {
         true => Some(Baseline::new(&DockerSection::default().socket, "/proc/self/exe", &mesh.cluster).await?),
         false => None,
     };
     for n in 0..COLD_SAMPLES {
-        if let Some(yardstick) = &mut yardstick {
-            bare.add(yardstick.create_and_start().await?);
+        if let Some(baseline) = &mut baseline {
+            bare.add(baseline.create_and_start().await?);
         }
         cold_sample(first, n, &mut cold).await?;
     }
@@ -94,7 +94,7 @@ pub(super) async fn latencies(mesh: &LocalMesh, figures: &mut Figures) -> anyhow
     figures.remote_new_lease_us = fresh.in_us();
     figures.cold_start_ms = cold.in_ms();
     figures.grpc_echo_us = echo.in_us();
-    figures.bare_start_ms = yardstick.map(|_| bare.in_ms());
+    figures.bare_start_ms = baseline.map(|_| bare.in_ms());
     Ok(format!(
         "p50: local {:.0} µs, held lease {:.0} µs, new lease {:.0} µs, cold start {:.1} ms",
         figures.local_warm_us.p50,
@@ -108,14 +108,14 @@ pub(super) async fn latencies(mesh: &LocalMesh, figures: &mut Figures) -> anyhow
 pub(crate) async fn cold_sample(node: &LocalNode, n: usize, samples: &mut Samples) -> anyhow::Result<()> {
     let name = format!("cold-{n}");
     node.create(&name, "echo", 1).await?;
-    take(samples, node.invoke(&name, &json!({})).await?, "cold")?;
+    add_sample(samples, node.invoke(&name, &json!({})).await?, "cold")?;
     node.delete(&name).await
 }
 
 /// Samples calls to one container of the first node: local, on a held lease and on a new lease. Also samples a bare
 /// gRPC echo.
 pub(crate) async fn warm_samples(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> {
-    tried(mesh, "warm", || sample_one_container(mesh)).await
+    with_retries(mesh, "warm", || sample_one_container(mesh)).await
 }
 
 async fn sample_one_container(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> {
@@ -124,7 +124,7 @@ async fn sample_one_container(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> 
     let params = json!({});
     first.create("warm", "echo", 16).await?;
     let warm = first.invoke("warm", &params).await?.proof.container;
-    second.knows("warm").await?;
+    second.await_action("warm").await?;
     until_remote(second, "warm", &params).await?;
     let mut local = Samples::default();
     let mut held = Samples::default();
@@ -134,13 +134,13 @@ async fn sample_one_container(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> 
     // Interleave the call types, so that background load affects them equally.
     for _ in 0..SAMPLES / TURN {
         for _ in 0..TURN {
-            take(&mut local, first.invoke("warm", &params).await?.by(&warm)?, "local")?;
+            add_sample(&mut local, first.invoke("warm", &params).await?.served_by(&warm)?, "local")?;
         }
         for _ in 0..TURN {
             // A lease is occasionally replaced. The call that acquires the new lease is not a held-lease sample.
-            let ran = second.invoke("warm", &params).await?.by(&warm)?;
+            let ran = second.invoke("warm", &params).await?.served_by(&warm)?;
             if ran.served != "leased_new" {
-                take(&mut held, ran, "leased")?;
+                add_sample(&mut held, ran, "leased")?;
             }
         }
         for _ in 0..TURN {
@@ -149,7 +149,7 @@ async fn sample_one_container(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> 
             for _ in 0..2 {
                 first.invoke("warm", &params).await?;
             }
-            take(&mut fresh, until_remote(second, "warm", &params).await?.by(&warm)?, "leased_new")?;
+            add_sample(&mut fresh, until_remote(second, "warm", &params).await?.served_by(&warm)?, "leased_new")?;
         }
         bare_echo.measure(TURN, &mut echo).await?;
     }
@@ -160,41 +160,42 @@ async fn sample_one_container(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> 
 /// Shows that one container is enough for a client that calls the nodes round-robin.
 pub(super) async fn turns(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     for pause_ms in PAUSES_MS {
-        let turns = tried(mesh, "turns", || in_turn(mesh, pause_ms)).await?;
+        let turns = with_retries(mesh, "turns", || round_robin(mesh, pause_ms)).await?;
         figures.turns.push(turns);
         let (first, _) = split(mesh)?;
         first.delete("turns").await?;
         for node in &mesh.nodes {
-            node.rid_of("turns").await?;
+            node.await_no_containers("turns").await?;
         }
     }
     let slowest = figures.turns.iter().map(|turns| turns.slowest_ms).fold(0.0, f64::max);
-    Ok(format!("{IN_TURN} calls at {} nodes took one container; the slowest {slowest:.1} ms", mesh.nodes.len()))
+    Ok(format!(
+        "{ROUND_ROBIN_CALLS} calls at {} nodes took one container; the slowest {slowest:.1} ms",
+        mesh.nodes.len()
+    ))
 }
 
-async fn in_turn(mesh: &LocalMesh, pause_ms: u64) -> anyhow::Result<Turns> {
+async fn round_robin(mesh: &LocalMesh, pause_ms: u64) -> anyhow::Result<Turns> {
     let (first, _) = split(mesh)?;
     first.create("turns", "echo", 1).await?;
-    for node in &mesh.nodes {
-        node.knows("turns").await?;
-    }
+    mesh.await_action("turns").await?;
     let mut ran = Vec::new();
-    for node in mesh.nodes.iter().cycle().take(IN_TURN as usize) {
+    for node in mesh.nodes.iter().cycle().take(ROUND_ROBIN_CALLS as usize) {
         if !ran.is_empty() {
             sleep(Duration::from_millis(pause_ms)).await;
         }
         ran.push(node.invoke("turns", &json!({})).await?);
     }
     let containers = containers(&ran);
-    ensure!(containers == 1, "{IN_TURN} calls, one after the other, took {containers} containers");
+    ensure!(containers == 1, "{ROUND_ROBIN_CALLS} calls, one after the other, took {containers} containers");
     let slowest = ran.iter().skip(1).map(|ran| ran.took).max().unwrap_or_default();
     let slowest_ms = (slowest.as_secs_f64() * 1e4).round() / 10.0;
-    Ok(Turns { pause_ms, calls: IN_TURN, containers, slowest_ms })
+    Ok(Turns { pause_ms, calls: ROUND_ROBIN_CALLS, containers, slowest_ms })
 }
 
 /// Measures calls to paused containers.
 pub(super) async fn resumed(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
-    let took = tried(mesh, "paused", || resumed_samples(mesh)).await?.in_ms();
+    let took = with_retries(mesh, "paused", || resumed_samples(mesh)).await?.in_ms();
     figures.resumed_ms = Some(took);
     Ok(format!("p50 {:.1} ms from the call to the answer of a paused container", took.p50))
 }
@@ -206,7 +207,7 @@ async fn resumed_samples(mesh: &LocalMesh) -> anyhow::Result<Samples> {
     let mut samples = Samples::default();
     for _ in 0..PAUSES {
         first.pause(&warm).await?;
-        take(&mut samples, first.invoke("paused", &json!({})).await?.by(&warm)?, "resumed")?;
+        add_sample(&mut samples, first.invoke("paused", &json!({})).await?.served_by(&warm)?, "resumed")?;
     }
     Ok(samples)
 }
@@ -233,7 +234,7 @@ pub(super) async fn concurrency(mesh: &LocalMesh, figures: &mut Figures) -> anyh
     ensure!(figures.sequential.peak == 1, "{} at once in a container that allows one", figures.sequential.peak);
     first.delete("alone").await?;
     // Wait for the removals, because a busy engine would start the next step's container late.
-    first.rid_of("alone").await?;
+    first.await_no_containers("alone").await?;
     Ok(format!(
         "{BURST} at once: {:.0} ms in 1 container ({} together); one at a time: {:.0} ms in {} containers",
         figures.concurrent.took_ms, figures.concurrent.peak, figures.sequential.took_ms, figures.sequential.containers
@@ -242,10 +243,11 @@ pub(super) async fn concurrency(mesh: &LocalMesh, figures: &mut Figures) -> anyh
 
 /// Thundering herd: sends an action's first calls to all nodes at once.
 pub(super) async fn herd(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
-    let mut in_vain = 0;
-    let taken = tried(mesh, "herd", async || call_at_once(mesh).await.inspect_err(|_| in_vain += 1)).await?;
+    let mut failed_tries = 0;
+    let taken =
+        with_retries(mesh, "herd", async || call_at_once(mesh).await.inspect_err(|_| failed_tries += 1)).await?;
     figures.herd_cold_starts = taken;
-    let before = if in_vain > 0 { format!(", and one a node {in_vain} time(s) before") } else { String::new() };
+    let before = if failed_tries > 0 { format!(", after {failed_tries} failed attempt(s)") } else { String::new() };
     Ok(format!("{} first calls at once took {taken} container(s){before}", mesh.nodes.len()))
 }
 
@@ -253,9 +255,7 @@ pub(super) async fn herd(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Res
 async fn call_at_once(mesh: &LocalMesh) -> anyhow::Result<u64> {
     let (first, _) = split(mesh)?;
     first.create("herd", "echo", 1).await?;
-    for node in &mesh.nodes {
-        node.knows("herd").await?;
-    }
+    mesh.await_action("herd").await?;
     let params = json!({});
     let ran = try_join_all(mesh.nodes.iter().map(|node| node.invoke("herd", &params))).await?;
     let mut there = 0;
@@ -275,7 +275,7 @@ pub(super) async fn intents(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::
     let unwanted = first.invoke("unwanted", &params).await?.proof.container;
     // On a busy machine, the peer's forecast may be stale by the time the intent arrives.
     let mut ends = Vec::new();
-    let reason = tried(mesh, "wanted", async || remove_wanted(mesh, &mut ends).await).await?;
+    let reason = with_retries(mesh, "wanted", async || remove_wanted(mesh, &mut ends).await).await?;
     let committed = first.remove(&unwanted).await?;
     ends.push(committed.outcome.clone());
     ensure!(
@@ -299,7 +299,7 @@ async fn remove_wanted(mesh: &LocalMesh, ends: &mut Vec<String>) -> anyhow::Resu
     let params = json!({});
     first.create("wanted", "echo", 1).await?;
     let wanted = first.invoke("wanted", &params).await?.proof.container;
-    second.knows("wanted").await?;
+    second.await_action("wanted").await?;
     until_remote(second, "wanted", &params).await?;
     // The second node's steady calls are the demand that its forecast rests on.
     for _ in 0..6 {
@@ -323,9 +323,9 @@ async fn remove_wanted(mesh: &LocalMesh, ends: &mut Vec<String>) -> anyhow::Resu
 /// Kills a holder that has leased all slots of a container, and shows that the slots become usable again.
 pub(super) async fn recovery(mesh: &mut LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let last = mesh.nodes.len() - 1;
-    let (held, lost) = tried(mesh, "slots", async || hold_slots(mesh).await).await?;
-    mesh.kill(last).await?;
+    let (held, lost) = with_retries(mesh, "slots", async || hold_slots(mesh).await).await?;
     let killed = Instant::now();
+    mesh.nodes[last].kill().await?;
     let (first, _) = split(mesh)?;
     loop {
         let left = leased(first, "slots").await?;
@@ -358,11 +358,11 @@ async fn hold_slots(mesh: &LocalMesh) -> anyhow::Result<(String, u64)> {
     let Some(holder) = others.last() else { bail!("there is no second node") };
     first.create("slots", "sleep", HELD_SLOTS as u32).await?;
     let warm = first.invoke("slots", &json!({})).await?;
-    holder.knows("slots").await?;
+    holder.await_action("slots").await?;
     until_remote(holder, "slots", &json!({})).await?;
     // Each call waits briefly for the others. Retry, because gossip may be slow to advertise the remaining slots.
     let params = json!({"ms": 1000, "until": HELD_SLOTS});
-    let given_up = Instant::now() + ADVERT;
+    let deadline = Instant::now() + ADVERT_TIMEOUT;
     loop {
         let ran = try_join_all((0..HELD_SLOTS).map(|_| holder.invoke("slots", &params))).await?;
         let there = ran.iter().filter(|r| r.proof.container == warm.proof.container);
@@ -372,7 +372,7 @@ async fn hold_slots(mesh: &LocalMesh) -> anyhow::Result<(String, u64)> {
             return Ok((warm.proof.container, together));
         }
         ensure!(
-            Instant::now() < given_up,
+            Instant::now() < deadline,
             "the holder has {leased} slots on lease; of its calls {together} at once were served by {}",
             warm.proof.container
         );
@@ -387,7 +387,7 @@ async fn leased(node: &LocalNode, name: &str) -> anyhow::Result<u32> {
 
 /// Tries a step up to `TRIES` times, each time with a new container. On a busy machine, a node may receive an advert
 /// too late and start its own container, which fails the step.
-async fn tried<T>(
+async fn with_retries<T>(
     mesh: &LocalMesh,
     action: &str,
     mut step: impl AsyncFnMut() -> anyhow::Result<T>,
@@ -398,12 +398,12 @@ async fn tried<T>(
             Ok(done) => return Ok(done),
             Err(error) => error,
         };
-        tracing::info!(action, error = %failed, "a step of the demo is done again");
+        tracing::info!(action, error = %failed, "retrying a step of the demo");
         if first.delete(action).await.is_err() {
             return Err(failed);
         }
         for node in &mesh.nodes {
-            node.rid_of(action).await?;
+            node.await_no_containers(action).await?;
         }
     }
     step().await
@@ -431,12 +431,12 @@ async fn calls_until_remote(node: &LocalNode, name: &str, params: &Value, calls:
         if ran.served.starts_with("leased") {
             return Ok(ran);
         }
-        ensure!(began.elapsed() < ADVERT, "{} never served {name} by a lease, but as {}", node.id, ran.served);
+        ensure!(began.elapsed() < ADVERT_TIMEOUT, "{} never served {name} by a lease, but as {}", node.id, ran.served);
         sleep(Duration::from_millis(50)).await;
     }
 }
 
-fn take(samples: &mut Samples, ran: Ran, served: &str) -> anyhow::Result<()> {
+fn add_sample(samples: &mut Samples, ran: Ran, served: &str) -> anyhow::Result<()> {
     ensure!(ran.served == served, "a call was served as `{}` instead of `{served}`", ran.served);
     samples.add(ran.took);
     Ok(())

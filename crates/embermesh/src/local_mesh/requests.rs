@@ -3,14 +3,15 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use embermesh_node::api_types::{Container, Containers, IntentOutcome, Leases};
 use hyper::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{DEADLINE, LocalNode, POLL};
+use super::{DEADLINE, LocalMesh, LocalNode};
+use crate::harness::{POLL_INTERVAL, eventually};
 
 /// A built-in action's report of where it ran.
 #[derive(Debug, Clone, Deserialize)]
@@ -32,9 +33,16 @@ pub(crate) struct Ran {
 
 impl Ran {
     /// Fails unless `container` served the activation.
-    pub(crate) fn by(self, container: &str) -> anyhow::Result<Self> {
+    pub(crate) fn served_by(self, container: &str) -> anyhow::Result<Self> {
         ensure!(self.proof.container == container, "{} answered instead of {container}", self.proof.container);
         Ok(self)
+    }
+}
+
+impl LocalMesh {
+    /// Waits until all nodes know the action.
+    pub(crate) async fn await_action(&self, name: &str) -> anyhow::Result<()> {
+        futures::future::try_join_all(self.nodes.iter().map(|node| node.await_action(name))).await.map(drop)
     }
 }
 
@@ -64,7 +72,8 @@ impl LocalNode {
         let took = began.elapsed();
         let record: Value = answer.ok()?.parse()?;
         let result = record["response"]["result"].clone();
-        let proof = serde_json::from_value(result).with_context(|| format!("{name} answered no proof: {record}"))?;
+        let proof = serde_json::from_value(result)
+            .with_context(|| format!("the result of {name} does not name its container: {record}"))?;
         let annotations = record["annotations"].as_array().cloned().unwrap_or_default();
         let served = annotations.iter().find(|a| a["key"] == "served").and_then(|a| a["value"].as_str());
         Ok(Ran { proof, served: served.unwrap_or_default().to_owned(), took })
@@ -90,23 +99,27 @@ impl LocalNode {
         self.until(|all| all.iter().any(paused)).await.with_context(|| format!("{container} was not paused"))
     }
 
+    pub(crate) async fn containers(&self) -> anyhow::Result<Vec<Container>> {
+        Ok(self.client.get("/mesh/v1/containers").await?.parse::<Containers>()?.containers)
+    }
+
     /// Counts this node's containers of an action, in any state.
     pub(crate) async fn containers_of(&self, action: &str) -> anyhow::Result<u64> {
-        let all = self.client.get("/mesh/v1/containers").await?.parse::<Containers>()?.containers;
+        let all = self.containers().await?;
         Ok(all.iter().filter(|c| c.action == action).count() as u64)
     }
 
     /// Waits until the containers of a deleted action are gone.
-    pub(crate) async fn rid_of(&self, action: &str) -> anyhow::Result<()> {
+    pub(crate) async fn await_no_containers(&self, action: &str) -> anyhow::Result<()> {
         let gone = self.until(|all| all.iter().all(|c| c.action != action)).await;
         gone.with_context(|| format!("containers of {action} were not removed"))
     }
 
     async fn until(&self, holds: impl Fn(&[Container]) -> bool) -> anyhow::Result<()> {
         let began = Instant::now();
-        while !holds(&self.client.get("/mesh/v1/containers").await?.parse::<Containers>()?.containers) {
-            ensure!(began.elapsed() < DEADLINE, "not within {DEADLINE:?}");
-            sleep(POLL).await;
+        while !holds(&self.containers().await?) {
+            ensure!(began.elapsed() < DEADLINE, "timed out after {DEADLINE:?}");
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -118,15 +131,10 @@ impl LocalNode {
     }
 
     /// Waits until this node knows the action.
-    pub(crate) async fn knows(&self, name: &str) -> anyhow::Result<()> {
-        let began = Instant::now();
+    pub(crate) async fn await_action(&self, name: &str) -> anyhow::Result<()> {
         let path = format!("/api/v1/namespaces/_/actions/{name}?code=false");
-        while self.client.get(&path).await.is_err() {
-            if began.elapsed() > DEADLINE {
-                bail!("node {} never heard of action {name}", self.id);
-            }
-            sleep(POLL).await;
-        }
+        let known = eventually(DEADLINE, async || self.client.get(&path).await.is_ok()).await;
+        ensure!(known, "{} did not receive the action {name} within {DEADLINE:?}", self.id);
         Ok(())
     }
 }
