@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::engine::{DockerMesh, born, docker, is_here};
 use crate::stock::StockImage;
 use crate::support::api::{action_path, blocking, container_path};
-use crate::support::{Clients, Settings, at_once, soon, until};
+use crate::support::{Agent, Clients, Settings, at_once, soon, until};
 
 /// What a run prints as it begins.
 const BEGUN: &str = "it has begun";
@@ -22,7 +22,7 @@ fn a_clean_stop_leaves_idle_containers_and_the_next_start_serves_with_them() {
     let first = mesh[1].run("kept", &json!({}));
     mesh.agent(1).halt();
     assert_eq!(mesh.docker.state(first.container()).as_deref(), Some("running"));
-    back(&mut mesh);
+    mesh.rejoin(1);
     until("it is adopted", || mesh[1].containers()[0]["state"] != "adopting");
     let again = mesh[1].run("kept", &json!({"n": 2}));
     assert_eq!((born(&again), again.annotation("served")), (born(&first), json!("local")), "{}", again.record);
@@ -100,7 +100,7 @@ fn peers_hear_of_a_container_that_was_adopted_before_anybody_uses_it() {
     mesh[1].post(&container_path(first.container(), "pause"), &json!({})).expect(200);
     until("the engine has paused it", || mesh.docker.state(first.container()).as_deref() == Some("paused"));
     mesh.agent(1).kill();
-    back(&mut mesh);
+    mesh.rejoin(1);
     until("it is adopted", || mesh[1].containers()[0]["state"] == "paused");
     mesh.await_all_live();
     assert_eq!(born(&mesh[2].run("frozen", &json!({}))), born(&first));
@@ -117,7 +117,7 @@ fn a_container_of_an_action_that_changed_meanwhile_is_not_kept() {
     mesh.agent(1).halt();
     let newer = json!({"exec": {"kind": "builtin:1", "main": "sleep"}, "limits": {"memory": 128}});
     mesh[2].put(&format!("{}?overwrite=true", action_path("changes")), &newer).expect(200);
-    back(&mut mesh);
+    mesh.rejoin(1);
     until("the old one is gone", || mesh.docker.state(first.container()).is_none());
     until("it serves the new code", || mesh[1].run("changes", &json!({})).result["slept_ms"] == 0);
 }
@@ -161,15 +161,7 @@ fn calls_go_on_through_a_rolling_restart_of_all_nodes() {
     let mut mesh = DockerMesh::of(3);
     mesh[1].create_builtin("steady", "sleep", 8);
     let first = mesh[1].run("steady", &json!({"ms": 0}));
-    let clients = Clients::of(&mesh);
-    let answered = clients.call("steady", &json!({"ms": 100, "log": BEGUN}), || {
-        clients.go_on();
-        for number in 1..=3 {
-            restart_in_turn(&mut mesh, number);
-            clients.moved(number, *mesh[number]);
-            clients.go_on();
-        }
-    });
+    let answered = Clients::rolling_restart(&mut mesh, "steady", &json!({"ms": 100, "log": BEGUN}), Agent::halt);
     let succeeded = answered.all_succeeded(&mesh);
     let begun = |printed: &str, id: &String| printed.matches(&format!("{id}\u{1f}{BEGUN}")).count();
     let printed = soon("all lines are there", || {
@@ -184,21 +176,4 @@ fn calls_go_on_through_a_rolling_restart_of_all_nodes() {
     assert_eq!(all, succeeded.len(), "what was refused or excused has run");
     let ran = at_once(16, |_| mesh[1].run("steady", &json!({"ms": 500})));
     assert!(ran.iter().any(|ran| born(ran) == born(&first)), "the container from before serves on");
-}
-
-/// Restarts one node as docs/operations.md describes.
-fn restart_in_turn(mesh: &mut DockerMesh, number: usize) {
-    mesh.agent(number).halt();
-    let seed = mesh[number % 3 + 1].mesh_addr();
-    mesh.agent(number).settings.join = vec![seed];
-    mesh.agent(number).restart();
-    until("it is ready", || mesh[number].get("/readyz").status == 200);
-    mesh.await_all_live();
-}
-
-/// Starts the first node again, with the second as its seed.
-fn back(mesh: &mut DockerMesh) {
-    let seed = mesh[2].mesh_addr();
-    mesh.agent(1).settings.join = vec![seed];
-    mesh.agent(1).restart();
 }

@@ -64,9 +64,7 @@ fn an_owner_killed_in_mid_run_leaves_its_caller_in_doubt_and_its_next_life_refus
     assert!(killed.elapsed() < SLACK, "told after {:?}", killed.elapsed());
     assert_eq!((ran.status, ran.annotation("indeterminate")), (500, json!(true)), "{}", ran.record);
     assert_eq!(mesh.docker.state(first.container()).as_deref(), Some("running"), "the container outlives its agent");
-    let seed = mesh[2].mesh_addr();
-    mesh.agent(1).settings.join = vec![seed];
-    mesh.agent(1).restart();
+    mesh.rejoin(1);
     mesh.heals("a kill");
     let next = soon("it serves again", || {
         let ran = mesh[2].invoke("scarce", &json!({"ms": 1}));

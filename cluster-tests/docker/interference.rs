@@ -141,9 +141,7 @@ fn what_a_killed_agent_left_is_taken_over_by_its_next_start_and_nothing_else_is_
     let peers = mesh[2].run("peers", &json!({})).container().to_owned();
     mesh.agent(1).kill();
     assert_eq!(mesh.docker.state(&left).as_deref(), Some("running"), "containers survive their agent");
-    let seed = mesh[2].mesh_addr();
-    mesh.agent(1).settings.join = vec![seed];
-    mesh.agent(1).restart();
+    mesh.rejoin(1);
     assert_eq!(mesh[1].containers().len(), 1, "it has its own, and nobody else's");
     until("it is adopted", || mesh[1].containers()[0]["state"] == "warm");
     assert_eq!(mesh[1].run("left", &json!({})).annotation("served"), json!("local"));

@@ -6,7 +6,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::support::{Agent, Mesh, until};
+use crate::support::{Agent, Mesh};
 
 /// The path inside the container.
 const FILE: &str = "/run/embermesh/notes";
@@ -19,9 +19,7 @@ pub(crate) struct Notes(Vec<Value>);
 pub(crate) fn create(mesh: &Mesh, name: &str, slots: u64) {
     let limits = json!({"memory": 128, "concurrency": slots});
     mesh[1].create(name, &json!({"exec": {"kind": "builtin:1", "main": "note"}, "limits": limits}));
-    for agent in &mesh.agents {
-        until("the action is known", || agent.get(&crate::support::api::action_path(name)).status == 200);
-    }
+    mesh.await_action(name);
 }
 
 /// The parameters for a run of `ms` milliseconds.

@@ -2,17 +2,13 @@
 //! agent.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::engine::{DockerMesh, is_here};
 use crate::notes::{self, Notes};
-use crate::support::api::{action_path, annotation, blocking, lacked_docker};
-use crate::support::clients::StopWhenDropped;
-use crate::support::{Answer, at_once, soon, until};
+use crate::support::api::{action_path, annotation, text};
+use crate::support::{Clients, at_once, soon, until};
 
 #[test]
 fn after_a_sigkill_each_accepted_activation_ends_once_and_none_runs_twice() {
@@ -69,61 +65,8 @@ fn a_drain_under_load_fails_no_call_and_keeps_every_promise() {
     }
     let mesh = DockerMesh::of(3);
     notes::create(&mesh, "note", 4);
-    let (stop, promised, served) = (AtomicBool::new(false), Mutex::new(Vec::new()), Mutex::new(0));
-    let stopped = || stop.load(Ordering::Relaxed);
-    // A 503 with Retry-After does not count as a failure if another node accepts the call.
-    let turned_away = |answer: &Answer| answer.status == 503 && answer.header("retry-after").is_some();
-    let promising = || {
-        while !stopped() {
-            until("not too many wait", || stopped() || mesh[1].status()["owed"].as_u64() < Some(20));
-            let answer = mesh[1].post(&action_path("note"), &json!({"ms": 50}));
-            if turned_away(&answer) {
-                return;
-            }
-            promised.lock().unwrap().push(text(&answer.expect(202), "activationId"));
-        }
-    };
-    let calling = |from: usize| {
-        let mut turn = from;
-        while !stopped() {
-            let answer = soon("some node takes it", || {
-                turn += 1;
-                let answer = mesh[turn % 3 + 1].post(&blocking("note"), &json!({"ms": 50}));
-                (!turned_away(&answer) && !lacked_docker(&answer.json())).then_some(answer)
-            });
-            let ran = answer.into_ran();
-            assert_eq!((ran.status, ran.text("activation_id")), (200, &*ran.activation_id), "{}", ran.record);
-            *served.lock().unwrap() += 1;
-        }
-    };
-    let drained = thread::scope(|scope| {
-        let callers: Vec<_> = (0..3).map(|from| scope.spawn(move || calling(from))).collect();
-        let promiser = scope.spawn(promising);
-        let stopping = StopWhenDropped(&stop);
-        until("calls are served and promises made", || {
-            promised.lock().unwrap().len() > 40 && *served.lock().unwrap() > 20
-        });
-        let drained = mesh[1].cli(&["drain", "--deadline", "60s", "-o", "json"]);
-        let so_far = *served.lock().unwrap();
-        until("calls are served elsewhere", || *served.lock().unwrap() > so_far + 10);
-        drop(stopping);
-        callers.into_iter().for_each(|caller| caller.join().unwrap());
-        promiser.join().unwrap();
-        drained
-    });
-    let outcome: Value = serde_json::from_slice(&drained.stdout).unwrap();
-    let all = json!({"drained": true, "left": [], "at_peers": 0, "owed": 0, "killed": 0, "given_up": 0});
-    assert_eq!(outcome, all, "{drained:?}");
-    for id in promised.into_inner().unwrap() {
-        let record = mesh[1].record(&id);
-        assert_eq!(record["response"]["status"], json!("success"), "{record}");
-        assert_eq!(text(&record["response"]["result"], "activation_id"), id);
-    }
+    Clients::drain_first(&mesh, "note", &json!({"ms": 50}), 20).all_succeeded(&mesh);
     let own = mesh.docker.name("n1-");
     let left: Vec<_> = mesh.docker.containers().into_iter().filter(|(name, _)| name.starts_with(&own)).collect();
     assert_eq!((mesh[1].containers(), left), (Vec::new(), Vec::new()));
-}
-
-fn text(value: &Value, field: &str) -> String {
-    value[field].as_str().unwrap_or_else(|| panic!("no text `{field}` in {value}")).to_owned()
 }

@@ -14,9 +14,9 @@ mod support;
 mod traffic;
 
 use embermesh::chaos::random_seed;
-use serde_json::{Value, json};
 
-use support::{Agent, Mesh, Plan};
+use support::faults::{cut, faults, heal};
+use support::{Mesh, Plan};
 
 /// A mesh with fault injection. `EMBERMESH_FAULT_SEED` repeats the random loss of datagrams.
 fn breakable(count: usize) -> Mesh {
@@ -24,23 +24,4 @@ fn breakable(count: usize) -> Mesh {
     let seed = given.unwrap_or_else(|| random_seed().to_string());
     eprintln!("EMBERMESH_FAULT_SEED={seed}");
     Plan::nodes(count).arg("--enable-fault-injection").arg("--fault-seed").arg(&seed).start()
-}
-
-/// Cuts the link to a peer at this end.
-#[track_caller]
-fn cut(at: &Agent, peer: &str, send: bool, receive: bool) {
-    let link = json!({"peer": peer, "send": {"cut": send}, "receive": {"cut": receive}});
-    faults(at, &json!({"links": [link]}));
-}
-
-#[track_caller]
-fn faults(at: &Agent, change: &Value) {
-    at.post("/mesh/v1/faults", change).expect(200);
-}
-
-#[track_caller]
-fn heal(mesh: &Mesh) {
-    for agent in &mesh.agents {
-        agent.delete("/mesh/v1/faults").expect(204);
-    }
 }

@@ -18,7 +18,7 @@ const LONGEST: Duration = Duration::from_secs(45);
 /// Traffic under way; calls go to every node, again and again.
 pub(crate) struct Traffic {
     ledger: PathBuf,
-    calls: ClosedLoop,
+    pub(crate) calls: ClosedLoop,
 }
 
 /// The results of all calls.

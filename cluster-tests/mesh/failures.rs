@@ -118,9 +118,7 @@ fn a_killed_agent_comes_back_on_its_folder_with_nothing_of_its_old_containers() 
     mesh[1].create_builtin("back", "echo", 1);
     let before = mesh[1].run("back", &json!({}));
     mesh.agent(1).kill();
-    let seed = mesh[2].mesh_addr();
-    mesh.agent(1).settings.join = vec![seed];
-    mesh.agent(1).restart();
+    mesh.rejoin(1);
     assert!(mesh[1].container_folders().is_empty(), "what the old one left is cleaned up");
     mesh.heals("a kill");
     let after = mesh[2].run("back", &json!({}));

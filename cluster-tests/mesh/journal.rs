@@ -4,16 +4,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::api::{action_path, annotation, blocking};
-use crate::support::clients::StopWhenDropped;
-use crate::support::{Agent, Answer, Clients, Place, Plan, Settings, Start as _, at_once, soon, until};
+use crate::support::api::{action_path, annotation, blocking, text};
+use crate::support::{Agent, Clients, Place, Plan, Settings, Start as _, at_once, until};
 
 #[test]
 fn after_a_sigkill_each_accepted_activation_ends_once_and_none_runs_twice() {
@@ -208,66 +204,11 @@ fn a_drain_under_load_fails_no_call_and_keeps_every_promise() {
     let mesh = Plan::nodes(3).memory("512MiB").start();
     let ran = mesh.place.file("ran");
     create_noting(&mesh[1], &ran, "sleep 0.05", false);
-    for agent in &mesh.agents {
-        until("the action is known", || agent.get(&action_path("note")).status == 200);
-    }
-    let (stop, promised, answered) = (AtomicBool::new(false), Mutex::default(), Mutex::default());
-    let stopped = || stop.load(Ordering::Relaxed);
-    let add = |ids: &Mutex<Vec<String>>, id: String| ids.lock().unwrap().push(id);
-    let count = |ids: &Mutex<Vec<String>>| ids.lock().unwrap().len();
-    // 503 is no failed call if it says when to come back, and somebody else takes it.
-    let turned_away = |answer: &Answer| answer.status == 503 && answer.header("retry-after").is_some();
-    let promising = || {
-        while !stopped() {
-            until("not too many wait", || stopped() || mesh[1].status()["owed"].as_u64() < Some(40));
-            let answer = mesh[1].post(&action_path("note"), &json!({}));
-            if turned_away(&answer) {
-                return;
-            }
-            add(&promised, text(&answer.expect(202), "activationId"));
-        }
-    };
-    let calling = |from: usize| {
-        let mut turn = from;
-        while !stopped() {
-            let answer = soon("some node takes it", || {
-                turn += 1;
-                let answer = mesh[turn % 3 + 1].post(&blocking("note"), &json!({}));
-                (!turned_away(&answer)).then_some(answer)
-            });
-            add(&answered, text(&answer.expect(200), "activationId"));
-        }
-    };
-    let drained = thread::scope(|scope| {
-        let callers: Vec<_> = (0..3).map(|from| scope.spawn(move || calling(from))).collect();
-        let promiser = scope.spawn(promising);
-        let stopping = StopWhenDropped(&stop);
-        until("calls are served and promises made", || count(&promised) > 60 && count(&answered) > 20);
-        let drained = mesh[1].cli(&["drain", "--deadline", "60s", "-o", "json"]);
-        let so_far = count(&answered);
-        until("calls are served elsewhere", || count(&answered) > so_far + 10);
-        drop(stopping);
-        callers.into_iter().for_each(|caller| caller.join().unwrap());
-        promiser.join().unwrap();
-        drained
-    });
-    let outcome: Value = serde_json::from_slice(&drained.stdout).unwrap();
-    assert_eq!(
-        outcome,
-        json!({"drained": true, "left": [], "at_peers": 0, "owed": 0, "killed": 0, "given_up": 0}),
-        "{drained:?}"
-    );
-    assert!(mesh[1].containers().is_empty() && mesh[1].status()["owed"] == 0);
-    let (promised, answered) = (promised.into_inner().unwrap(), answered.into_inner().unwrap());
-    for id in &promised {
-        let record = mesh[1].record(id);
-        assert_eq!(record["response"]["status"], json!("success"), "{record}");
-    }
+    mesh.await_action("note");
+    let succeeded = Clients::drain_first(&mesh, "note", &json!({}), 40).all_succeeded(&mesh);
     let mut begun = lines(&ran);
     begun.sort_unstable();
-    let mut expected = [promised, answered].concat();
-    expected.sort_unstable();
-    assert_eq!(begun, expected, "each ran once, and nothing else did");
+    assert_eq!(begun, succeeded, "each ran once, and nothing else did");
 }
 
 /// As docs/operations.md says; the nodes' containers end with them.
@@ -276,23 +217,8 @@ fn a_rolling_restart_of_all_nodes_under_load_fails_no_call_and_runs_each_once() 
     let mut mesh = Plan::nodes(3).memory("512MiB").set("EMBERMESH_PROTOCOL_DRAIN_DEADLINE", "20s").start();
     let ran = mesh.place.file("ran");
     create_noting(&mesh[1], &ran, "sleep 0.05", false);
-    for agent in &mesh.agents {
-        until("the action is known", || agent.get(&action_path("note")).status == 200);
-    }
-    let clients = Clients::of(&mesh);
-    let answered = clients.call("note", &json!({}), || {
-        clients.go_on();
-        for number in 1..=3 {
-            mesh.agent(number).stop();
-            let seed = mesh[number % 3 + 1].mesh_addr();
-            mesh.agent(number).settings.join = vec![seed];
-            mesh.agent(number).restart();
-            clients.moved(number, *mesh[number]);
-            until("it is ready", || mesh[number].get("/readyz").status == 200);
-            mesh.await_all_live();
-            clients.go_on();
-        }
-    });
+    mesh.await_action("note");
+    let answered = Clients::rolling_restart(&mut mesh, "note", &json!({}), Agent::stop);
     let succeeded = answered.all_succeeded(&mesh);
     let mut begun = lines(&ran);
     begun.sort_unstable();
@@ -352,10 +278,6 @@ fn a_damaged_store_is_refused_with_its_path_and_what_to_do() {
 #[track_caller]
 pub(crate) fn accept(agent: &Agent, action: &str, params: &Value) -> String {
     text(&agent.post(&action_path(action), params).expect(202), "activationId")
-}
-
-fn text(value: &Value, field: &str) -> String {
-    value[field].as_str().unwrap_or_else(|| panic!("no text `{field}` in {value}")).to_owned()
 }
 
 /// All records of an action, whole.

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::copies::copies;
 use crate::support::api::{action_path, annotation};
-use crate::support::clients::StopWhenDropped;
+use crate::support::clients::under_load;
 use crate::support::{Api, Mesh, Plan, distinct, until, within};
 
 const LIST: &str = "/api/v1/namespaces/_/activations";
@@ -77,21 +76,20 @@ fn lose_two(ends: [(usize, End); 2]) {
     mesh[ends[0].0].create("noted", &json!({"exec": {"kind": "actionloop:1", "code": script, "binary": false}}));
     let mut live: Vec<usize> = (1..=5).collect();
     let apis = Mutex::new(live.iter().map(|number| Api(mesh[*number].settings.api)).collect::<Vec<_>>());
-    let (accepted, stop) = (Mutex::new(Vec::new()), AtomicBool::new(false));
+    let accepted = Mutex::new(Vec::new());
     let call = |api: &Api| {
         let answer = api.try_call("POST", &action_path("noted"), b"{}").ok().filter(|answer| answer.status == 202);
         let id = answer.map(|answer| answer.json()["activationId"].as_str().unwrap().to_owned());
         accepted.lock().unwrap().extend(id);
     };
-    thread::scope(|scope| {
-        let _stop = StopWhenDropped(&stop);
-        scope.spawn(|| {
-            for turn in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-                let apis = apis.lock().unwrap().clone();
-                call(&apis[turn % apis.len()]);
-                thread::sleep(PACE);
-            }
-        });
+    let call_each = |_| {
+        let apis = apis.lock().unwrap().clone();
+        for api in &apis {
+            call(api);
+            thread::sleep(PACE);
+        }
+    };
+    under_load(1, call_each, || {
         until("the load has begun", || accepted.lock().unwrap().len() >= 20);
         for (number, end) in ends {
             (0..BURST).for_each(|_| call(&mesh[number]));

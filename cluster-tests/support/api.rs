@@ -328,6 +328,10 @@ fn members_in(answer: &Answer) -> Vec<(String, String)> {
     members.iter().map(|member| (text(&member["node_id"]), text(&member["state"]))).collect()
 }
 
+pub(crate) fn text(value: &Value, field: &str) -> String {
+    value[field].as_str().unwrap_or_else(|| panic!("no text `{field}` in {value}")).to_owned()
+}
+
 fn list(value: &Value, field: &str) -> Vec<Value> {
     value[field].as_array().cloned().unwrap_or_else(|| panic!("no list `{field}` in {value}"))
 }

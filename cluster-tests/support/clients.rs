@@ -1,5 +1,5 @@
 //! Clients with failover. They try the next node after a refusal with `Retry-After`, a failed connection or a Docker
-//! outage. Any other failure fails the test. Each client alternates blocking and non-blocking calls.
+//! outage. Any other failure fails the test.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -8,16 +8,17 @@ use std::thread;
 
 use serde_json::{Value, json};
 
-use super::api::{Answer, Api, action_path, blocking, lacked_docker};
-use super::{Mesh, Ran, soon, until};
+use super::api::{Answer, Api, action_path, blocking, lacked_docker, text};
+use super::{Agent, Mesh, POLL_INTERVAL, Ran, soon, until};
 
 const CLIENTS: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Clients {
     nodes: Mutex<Vec<Api>>,
-    stop: AtomicBool,
-    answered: AtomicUsize,
+    /// Decides which node gets the next try.
+    turn: AtomicUsize,
+    answered: Mutex<Answered>,
 }
 
 /// The responses of all clients.
@@ -29,60 +30,87 @@ pub(crate) struct Answered {
 }
 
 impl Clients {
-    pub(crate) fn of(mesh: &Mesh) -> Self {
+    fn of(mesh: &Mesh) -> Self {
         let nodes = mesh.agents.iter().map(|agent| **agent).collect();
-        Self { nodes: Mutex::new(nodes), stop: AtomicBool::new(false), answered: AtomicUsize::new(0) }
+        Self { nodes: Mutex::new(nodes), turn: AtomicUsize::new(0), answered: Mutex::default() }
     }
 
-    /// Calls the action while `during` goes on.
-    pub(crate) fn call(&self, action: &str, params: &Value, during: impl FnOnce()) -> Answered {
-        thread::scope(|scope| {
-            let client = |number| scope.spawn(move || self.call_again_and_again(number, action, params));
-            let clients: Vec<_> = (0..CLIENTS).map(client).collect();
-            let stopping = StopWhenDropped(&self.stop);
-            during();
-            drop(stopping);
-            let each = clients.into_iter().map(|client| client.join().unwrap());
-            each.fold(Answered::default(), |mut all, each| {
-                all.ran.extend(each.ran);
-                all.accepted.extend(each.accepted);
-                all
-            })
-        })
+    /// Ends each node with `stop` and restarts it, as docs/operations.md describes. Meanwhile each client alternates
+    /// blocking and non-blocking calls.
+    pub(crate) fn rolling_restart(mesh: &mut Mesh, action: &str, params: &Value, stop: fn(&mut Agent)) -> Answered {
+        let clients = Self::of(mesh);
+        let call = |_| {
+            clients.run(action, params);
+            let (node, answer) = clients.taken(&action_path(action), params);
+            clients.note_accepted(node, &answer);
+        };
+        under_load(CLIENTS, call, || {
+            clients.go_on();
+            for number in 1..=mesh.agents.len() {
+                stop(mesh.agent(number));
+                mesh.rejoin(number);
+                clients.nodes.lock().unwrap()[number - 1] = *mesh[number];
+                until("the node is ready", || mesh[number].get("/readyz").status == 200);
+                mesh.await_all_live();
+                clients.go_on();
+            }
+        });
+        clients.answered.into_inner().unwrap()
     }
 
-    /// Updates a node's address, which changes with each restart.
-    pub(crate) fn moved(&self, number: usize, to: Api) {
-        self.nodes.lock().unwrap()[number - 1] = to;
+    /// Drains the first node and expects a complete drain. One client keeps up to `backlog` non-blocking calls waiting
+    /// at that node. The other clients make blocking calls at all nodes.
+    pub(crate) fn drain_first(mesh: &Mesh, action: &str, params: &Value, backlog: usize) -> Answered {
+        let clients = Self::of(mesh);
+        let call = |client| {
+            if client > 0 {
+                return clients.run(action, params);
+            }
+            until("the backlog has room", || mesh[1].status()["owed"].as_u64() < Some(backlog as u64));
+            match mesh[1].post(&action_path(action), params) {
+                answer if asks_for_retry(&answer) => thread::sleep(POLL_INTERVAL),
+                answer => clients.note_accepted(1, &answer),
+            }
+        };
+        under_load(CLIENTS, call, || {
+            until("calls are served and accepted", || {
+                let answered = clients.answered.lock().unwrap();
+                answered.ran.len() > 20 && answered.accepted.len() > backlog + 20
+            });
+            let drained = mesh[1].cli(&["drain", "--deadline", "60s", "-o", "json"]);
+            let complete = json!({"drained": true, "left": [], "at_peers": 0, "owed": 0, "killed": 0, "given_up": 0});
+            assert_eq!(serde_json::from_slice::<Value>(&drained.stdout).ok(), Some(complete), "{drained:?}");
+            clients.go_on();
+        });
+        assert!(mesh[1].containers().is_empty() && mesh[1].status()["owed"] == 0);
+        clients.answered.into_inner().unwrap()
     }
 
     #[track_caller]
-    pub(crate) fn go_on(&self) {
-        let from = self.answered.load(Ordering::Relaxed);
-        until("calls are answered", || self.answered.load(Ordering::Relaxed) >= from + 5 * CLIENTS);
+    fn go_on(&self) {
+        let served = || self.answered.lock().unwrap().ran.len();
+        let from = served();
+        until("calls are served", || served() > from + 10);
     }
 
-    fn call_again_and_again(&self, number: usize, action: &str, params: &Value) -> Answered {
-        let (mut answered, mut turn) = (Answered::default(), number);
-        while !self.stop.load(Ordering::Relaxed) {
-            let (_, answer) = self.taken(&mut turn, &blocking(action), params);
-            answer.expect(200);
-            answered.ran.push(answer.into_ran());
-            let (node, answer) = self.taken(&mut turn, &action_path(action), params);
-            answered.accepted.push((node, answer.expect(202)["activationId"].as_str().unwrap().to_owned()));
-            self.answered.fetch_add(2, Ordering::Relaxed);
-        }
-        answered
+    fn run(&self, action: &str, params: &Value) {
+        let (_, answer) = self.taken(&blocking(action), params);
+        answer.expect(200);
+        self.answered.lock().unwrap().ran.push(answer.into_ran());
+    }
+
+    fn note_accepted(&self, node: usize, answer: &Answer) {
+        let id = text(&answer.expect(202), "activationId");
+        self.answered.lock().unwrap().accepted.push((node, id));
     }
 
     /// Tries nodes until one takes the call. Returns that node's number and response.
-    fn taken(&self, turn: &mut usize, path: &str, params: &Value) -> (usize, Answer) {
+    fn taken(&self, path: &str, params: &Value) -> (usize, Answer) {
         soon("some node takes it", || {
             let nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            *turn += 1;
-            let at = *turn % nodes.len();
+            let at = self.turn.fetch_add(1, Ordering::Relaxed) % nodes.len();
             match nodes[at].try_call("POST", path, params.to_string().as_bytes()) {
-                Ok(answer) if answer.status == 503 && answer.header("retry-after").is_some() => None,
+                Ok(answer) if asks_for_retry(&answer) => None,
                 Ok(answer) if lacked_docker(&answer.json()) => None,
                 Ok(answer) => Some((at + 1, answer)),
                 Err(error) if error.kind() == io::ErrorKind::NotConnected => None,
@@ -105,11 +133,29 @@ impl Answered {
         for (node, id) in &self.accepted {
             let record = mesh[*node].record(id);
             assert_eq!(record["response"]["status"], json!("success"), "{record}");
+            assert_eq!(text(&record["response"]["result"], "activation_id"), *id);
             all.push(id.clone());
         }
         all.sort_unstable();
         all
     }
+}
+
+fn asks_for_retry(answer: &Answer) -> bool {
+    answer.status == 503 && answer.header("retry-after").is_some()
+}
+
+/// Repeats `call` on `callers` threads while `during` runs. `call` gets the number of its caller. Returns all results.
+pub(crate) fn under_load<T: Send>(callers: usize, call: impl Fn(usize) -> T + Sync, during: impl FnOnce()) -> Vec<T> {
+    let stop = AtomicBool::new(false);
+    let repeat = |caller| Vec::from_iter(std::iter::from_fn(|| (!stop.load(Ordering::Relaxed)).then(|| call(caller))));
+    thread::scope(|scope| {
+        let stopping = StopWhenDropped(&stop);
+        let callers: Vec<_> = (0..callers).map(|caller| scope.spawn(move || repeat(caller))).collect();
+        during();
+        drop(stopping);
+        callers.into_iter().flat_map(|caller| caller.join().unwrap()).collect()
+    })
 }
 
 /// Sets a stop flag on drop, so that a failing test does not wait for its callers forever.

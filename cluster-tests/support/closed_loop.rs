@@ -1,12 +1,11 @@
 //! Closed-loop traffic: each caller makes one blocking call after another at its node.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::clients::StopWhenDropped;
+use super::clients::under_load;
 use super::{Api, Mesh, Ran, until};
 
 #[derive(Debug)]
@@ -25,15 +24,13 @@ impl ClosedLoop {
 
     /// Makes calls while `during` runs. Returns the result and the latency of each call.
     pub(crate) fn run(&self, during: impl FnOnce()) -> Vec<(Ran, Duration)> {
-        let stop = AtomicBool::new(false);
-        thread::scope(|scope| {
-            let callers: Vec<_> =
-                self.callers.iter().map(|(api, action)| scope.spawn(|| self.call_until(&stop, *api, action))).collect();
-            let stopping = StopWhenDropped(&stop);
-            during();
-            drop(stopping);
-            callers.into_iter().flat_map(|caller| caller.join().unwrap()).collect()
-        })
+        let call = |caller: usize| {
+            let ((api, action), began) = (self.callers[caller], Instant::now());
+            let ran = api.invoke(action, &self.params);
+            self.succeeded.fetch_add(usize::from(ran.status == 200), Ordering::Relaxed);
+            (ran, began.elapsed())
+        };
+        under_load(self.callers.len(), call, during)
     }
 
     /// Waits until `calls` more calls have succeeded.
@@ -43,14 +40,12 @@ impl ClosedLoop {
         until("calls succeed", || self.succeeded.load(Ordering::Relaxed) >= from + calls);
     }
 
-    fn call_until(&self, stop: &AtomicBool, api: Api, action: &str) -> Vec<(Ran, Duration)> {
-        let mut results = Vec::new();
-        while !stop.load(Ordering::Relaxed) {
-            let began = Instant::now();
-            let ran = api.invoke(action, &self.params);
-            self.succeeded.fetch_add(usize::from(ran.status == 200), Ordering::Relaxed);
-            results.push((ran, began.elapsed()));
+    /// Waits until each node has served the last of the actions. A call over a link that was just cut may fail.
+    #[track_caller]
+    pub(crate) fn all_serve(&self, mesh: &Mesh) {
+        let (_, action) = self.callers.last().unwrap();
+        for agent in &mesh.agents {
+            until("the node serves", || agent.invoke(action, &self.params).status == 200);
         }
-        results
     }
 }

@@ -10,6 +10,7 @@ use embermesh_node::history;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
+use super::api::action_path;
 use super::{Agent, POLL_INTERVAL, Place, SOON, Settings, Start as _, at_once, until};
 
 /// All nodes must see each other within this time after a fault.
@@ -104,6 +105,19 @@ impl Mesh {
         let settings = Settings { join: vec![self[1].mesh_addr()], ..Settings::new(&self.place, id) };
         self.agents.push(settings.start());
         self.await_all_live();
+    }
+
+    /// Restarts a node, with the next node as its seed.
+    #[track_caller]
+    pub(crate) fn rejoin(&mut self, number: usize) {
+        self.agent(number).settings.join = vec![self[number % self.agents.len() + 1].mesh_addr()];
+        self.agent(number).restart();
+    }
+
+    /// Waits until all nodes know the action.
+    #[track_caller]
+    pub(crate) fn await_action(&self, name: &str) {
+        until("the action is known", || self.agents.iter().all(|agent| agent.get(&action_path(name)).status == 200));
     }
 
     /// Waits until every agent sees all of them.

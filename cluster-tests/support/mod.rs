@@ -8,6 +8,7 @@ pub(crate) mod api;
 pub(crate) mod clients;
 pub(crate) mod closed_loop;
 pub(crate) mod disk;
+pub(crate) mod faults;
 pub(crate) mod gate;
 pub(crate) mod hosts;
 pub(crate) mod mesh;
