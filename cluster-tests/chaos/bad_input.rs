@@ -36,8 +36,8 @@ fn an_impossible_scenario_is_refused_with_every_reason_before_anything_starts() 
     for (text, reason) in [
         (fault("kind='kill'\nnodes=['n4']"), "there is no node `n4`: the mesh has n1 to n3"),
         (fault("kind='kill'\nnodes=['n1','n2','n3']"), "no node would be left"),
-        (fault("kind='partition'\nnodes=['n1','n2','n3']"), "nobody is left at the other end"),
-        (fault("kind='kill'\nnodes=['n1']\nppm=5"), "`ppm` means nothing here"),
+        (fault("kind='partition'\nnodes=['n1','n2','n3']"), "no node is left for the other end of the links"),
+        (fault("kind='kill'\nnodes=['n1']\nppm=5"), "`ppm` does not apply to this kind"),
         (fault("kind='clock'\nnodes=['n1']"), "give `ppm`"),
         (fault("kind='loss'\nnodes=['n1']\nloss=1.5"), "a share from 0 to 1"),
         (fault("kind='engine'\nnodes=['n1']\nhow='kill'"), "\"docker\""),
@@ -53,7 +53,7 @@ fn an_impossible_scenario_is_refused_with_every_reason_before_anything_starts() 
         ),
         (
             fault("kind='kill'\nnodes=['n1']").replace("for='2s'", "for='9s'"),
-            "it lasts until 11s, after the end at 10s",
+            "the fault lasts until 11s, after the end at 10s",
         ),
         (
             fault("kind='stop'\nnodes=['n1']").replace("for='2s'", "for='40s'").replace("'10s'", "'50s'"),

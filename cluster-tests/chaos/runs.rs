@@ -38,7 +38,7 @@ fn five_agents_under_all_faults_keep_every_promise_and_heal() {
     assert_eq!(again.status.code(), Some(0), "{again:?}");
     assert_eq!(String::from_utf8_lossy(&again.stdout), told);
     let page = std::fs::read_to_string(report.join("timeline.html")).unwrap();
-    assert!(page.contains("<svg") && page.contains("cut what goes") && page.contains("every promise"), "{page}");
+    assert!(page.contains("<svg") && page.contains("cut the traffic") && page.contains("every promise"), "{page}");
     for elsewhere in ["http://", "https://", "src=", "<link"] {
         assert!(!page.contains(elsewhere), "the page needs {elsewhere}");
     }

@@ -13,12 +13,15 @@ const NOBODY: u32 = 65534;
 fn without_root_the_disk_is_left_out_and_not_judged_and_alone_nothing_is_left_to_be_made() {
     let Some(tool) = of_nobody() else { return };
     let (code, said) = refused(&tool, &["run", "--faults", "disk", "--report", "report"]);
-    assert!(code == Some(2) && said.contains("no fault is left to be made: disk: it needs root"), "{said}");
+    assert!(
+        code == Some(2) && said.contains("none of the faults can be injected: disk: mounting a small disk needs root"),
+        "{said}"
+    );
     assert!(!tool.path("report").exists(), "nothing was begun");
 
     let run = ["run", "--nodes", "2", "--duration", "8s", "--faults", "clock,disk", "--report", "report"];
     let (code, said) = refused(&tool, &run);
-    assert!(code == Some(0) && said.contains("left out: disk, it needs root"), "{said}");
+    assert!(code == Some(0) && said.contains("left out: disk, mounting a small disk needs root"), "{said}");
     let verdicts = verdicts(&tool.path("report"));
     let of = |name: &str| verdicts.iter().filter(|(n, _)| n == name).map(|(_, v)| v.as_str()).collect::<Vec<_>>();
     assert_eq!(of("fault disk"), ["not_judged"]);
@@ -30,7 +33,7 @@ fn without_root_the_disk_is_left_out_and_not_judged_and_alone_nothing_is_left_to
     let checked = tool.run(&["check", "report"]);
     let told = String::from_utf8_lossy(&checked.stdout);
     let line = told.lines().find(|line| line.starts_with("fault disk")).unwrap_or_default();
-    assert!(line.contains("not judged") && line.contains("left out: it needs root"), "{told}");
+    assert!(line.contains("not judged") && line.contains("left out: mounting a small disk needs root"), "{told}");
     // The lock folder of unprivileged agents must be empty.
     std::fs::remove_dir(tool.path("tmp").join(format!("embermesh-{NOBODY}"))).unwrap();
     tool.expect_nothing_left();

@@ -17,8 +17,8 @@ const SLACK_MS: u64 = 2_000;
 /// A check lists at most this many violations.
 const EXAMPLES: usize = 5;
 const AT_REST_WITHIN_MS: u64 = 30_000;
-const UNSEEN: &str = "the histories do not record the runs inside containers";
-const NOTHING: &str = "nothing happened that it applies to";
+const RUNS_NOT_RECORDED: &str = "the histories do not record the runs inside containers";
+const NOT_EXERCISED: &str = "nothing happened that it applies to";
 
 #[derive(Debug, Clone, Serialize)]
 pub struct Check {
@@ -94,12 +94,12 @@ pub(crate) fn of_histories(judgement: &Judgement) -> Vec<Check> {
         judgement.violation.iter().chain(&judgement.further).map(|v| (v.invariant, v.to_string())).collect();
     let checks = INVARIANTS.iter().map(|invariant| {
         let inside = invariant.name == "L0_runs_within_slots" && !judgement.told_of_insides;
-        let told = if inside { FromRecords::Nothing(UNSEEN) } else { invariant.told };
+        let told = if inside { FromRecords::Nothing(RUNS_NOT_RECORDED) } else { invariant.told };
         let records = judgement.judged.get(invariant.name).copied().unwrap_or_default();
         let (verdict, seen) = match (violated.get(invariant.name), told) {
             (Some(what), _) => (Verdict::Violated, what.clone()),
             (None, FromRecords::Nothing(why)) => (Verdict::NotJudged, format!("records can't tell: {why}")),
-            (None, _) if records == 0 => (Verdict::NotJudged, NOTHING.to_owned()),
+            (None, _) if records == 0 => (Verdict::NotJudged, NOT_EXERCISED.to_owned()),
             (None, FromRecords::All) => (Verdict::Held, format!("{records} records")),
             (None, FromRecords::AllBut(rest)) => (Verdict::Held, format!("{records} records; they don't tell {rest}")),
         };
@@ -173,7 +173,7 @@ impl Evidence {
     /// The history of a killed or crashed agent may lack its last line.
     fn may_have_been_killed(&self, id: &str) -> bool {
         let killed = |made: &InjectedFault| made.kind == Kind::Kill && made.nodes.iter().any(|node| node == id);
-        self.faults.iter().any(killed) || !self.run.agents_astray.is_empty()
+        self.faults.iter().any(killed) || !self.run.agent_failures.is_empty()
     }
 
     fn takes_notes(&self) -> bool {
@@ -217,7 +217,7 @@ impl Evidence {
     /// A1, judged by the actions' notes.
     fn nothing_runs_twice(&self, runs: &NotedRuns<'_>) -> Check {
         let mut violations =
-            Violations::new("A1_started_at_most_once", "no call ran twice, as the actions themselves wrote down");
+            Violations::new("A1_started_at_most_once", "no call ran twice, according to the actions' notes");
         for (n, notes) in &runs.by_call {
             if notes.len() > 1 {
                 let places: Vec<String> =
@@ -227,7 +227,7 @@ impl Evidence {
         }
         violations.unless(
             self.takes_notes(),
-            "containers can't reach the notes here",
+            "Docker containers can't write notes",
             format!("{} runs", runs.by_call.len()),
         )
     }
@@ -236,7 +236,7 @@ impl Evidence {
     fn outcomes_are_true(&self, runs: &NotedRuns<'_>) -> Check {
         let mut violations = Violations::new(
             "A2_A3_outcomes_are_true",
-            "a success is that call's own run, begun and ended; what is refused or failed internally has not run",
+            "a successful call ran to its end; a call that was refused or failed internally did not run",
         );
         let records: BTreeMap<&str, &Record> = self.records.iter().map(|r| (r.activation_id.as_str(), r)).collect();
         for request in &self.requests {
@@ -271,14 +271,14 @@ impl Evidence {
                 ));
             }
         }
-        let why_not = "containers can't reach the notes here; each answer was that call's own";
+        let why_not = "Docker containers can't write notes; each response matched its call";
         violations.unless(self.takes_notes(), why_not, format!("{} calls", self.requests.len()))
     }
 
     /// L0, judged by the containers' own counts.
     fn within_slots(&self, runs: &NotedRuns<'_>) -> Check {
         let mut violations =
-            Violations::new("L0_runs_within_slots", "never more runs at once in a container than it has slots");
+            Violations::new("L0_runs_within_slots", "a container never has more concurrent runs than slots");
         let slots: BTreeMap<&str, u64> =
             self.scenario.workload.actions.iter().map(|a| (a.name.as_str(), u64::from(a.concurrency))).collect();
         let action_of: BTreeMap<u64, &str> = self.requests.iter().map(|r| (r.n, r.action.as_str())).collect();
@@ -298,10 +298,10 @@ impl Evidence {
         }
         // A full container rejects further runs with this message.
         for request in self.requests.iter().filter(|r| r.said.contains("runs are in progress")) {
-            violations.add(format!("call {} was one too many for its container: {}", request.n, request.said));
+            violations.add(format!("call {} exceeded the slots of its container: {}", request.n, request.said));
         }
         let seen = format!("{} runs in {} containers", runs.by_call.len(), inside.len());
-        violations.unless(self.takes_notes(), "containers can't reach the notes here", seen)
+        violations.unless(self.takes_notes(), "Docker containers can't write notes", seen)
     }
 
     /// A4: only a killed node may leave a call unanswered.
@@ -323,8 +323,8 @@ impl Evidence {
                 ));
             }
         }
-        if self.run.unended > 0 {
-            violations.add(format!("{} calls were still open long after the traffic stopped", self.run.unended));
+        if self.run.open_calls > 0 {
+            violations.add(format!("{} calls were still open long after the traffic stopped", self.run.open_calls));
         }
         violations.check(format!("{} calls", self.requests.len()))
     }
@@ -332,10 +332,10 @@ impl Evidence {
     /// Skipped calls mean that the mesh had less load than the scenario asked for.
     fn calls_came_when_due(&self) -> Check {
         let name = "calls came when due";
-        let violations = Violations::new(name, "calls were made when they were due, however long others took");
-        let held_back = self.run.held_back;
-        let why_not = format!("{held_back} calls were not made, since too many others were open");
-        violations.unless(held_back == 0, &why_not, format!("{} calls", self.requests.len()))
+        let violations = Violations::new(name, "each call started on schedule, however long earlier calls took");
+        let skipped_calls = self.run.skipped_calls;
+        let why_not = format!("{skipped_calls} calls were not made, since too many others were open");
+        violations.unless(skipped_calls == 0, &why_not, format!("{} calls", self.requests.len()))
     }
 
     /// Whether the call's node was killed while the call was open.
@@ -374,7 +374,7 @@ impl Evidence {
         if took.is_none_or(|took| took > AT_REST_WITHIN_MS) {
             violations.add(format!("the mesh is not idle: {}", self.run.not_at_rest.join("; ")));
         }
-        violations.check(format!("nothing left {} ms after the last call", took.unwrap_or_default()))
+        violations.check(format!("idle {} ms after the last call", took.unwrap_or_default()))
     }
 
     fn nothing_left_behind(&self) -> Check {
@@ -385,8 +385,8 @@ impl Evidence {
 
     fn agents_stay(&self) -> Check {
         let mut violations =
-            Violations::new("agents stay up", "no agent ends or panics by itself, and each ends when it is told to");
-        self.run.agents_astray.iter().chain(&self.run.panics).for_each(|what| violations.add(what.clone()));
+            Violations::new("agents stay up", "no agent crashes or panics, and each agent leaves on request");
+        self.run.agent_failures.iter().chain(&self.run.panics).for_each(|what| violations.add(what.clone()));
         violations.check(format!("{} agents", self.run.nodes.len()))
     }
 
@@ -422,22 +422,23 @@ impl Evidence {
         let succeeded = self.successes();
         let made = self.requests.len() as u64;
         if succeeded < expect.successes {
-            violations.add(format!("{succeeded} of {made} calls succeeded, expected were {}", expect.successes));
+            violations.add(format!("{succeeded} of {made} calls succeeded, the scenario expects {}", expect.successes));
         }
         let failed = (made - succeeded) as f64 / made.max(1) as f64;
         if failed > expect.failed_share {
-            violations.add(format!("{failed:.3} of the calls did not succeed, allowed are {}", expect.failed_share));
+            violations
+                .add(format!("{failed:.3} of the calls did not succeed, the scenario allows {}", expect.failed_share));
         }
         violations.check(format!("{succeeded} of {made} calls succeeded"))
     }
 
     /// Counts the calls whose response or record is a success.
     pub(super) fn successes(&self) -> u64 {
-        let well: BTreeSet<&str> =
+        let successful: BTreeSet<&str> =
             self.records.iter().filter(|r| r.status == 0).map(|r| r.activation_id.as_str()).collect();
         let succeeded = self.requests.iter().filter(|r| match r.outcome {
             Outcome::Answered => true,
-            Outcome::Accepted => r.activation_id.as_deref().is_some_and(|id| well.contains(id)),
+            Outcome::Accepted => r.activation_id.as_deref().is_some_and(|id| successful.contains(id)),
             _ => false,
         });
         succeeded.count() as u64

@@ -132,7 +132,7 @@ fn requested(args: &ChaosRunArgs) -> Result<Scenario, CommandError> {
         return Ok(generate::scenario(&options));
     };
     let wrong = |why: String| CommandError::Usage(format!("the scenario {}: {why}", path.display()));
-    let text = text::read(path).map_err(|e| wrong(format!("it can't be read: {e}")))?;
+    let text = text::read(path).map_err(|e| wrong(format!("the file can't be read: {e}")))?;
     let mut scenario = Scenario::parse(&text).map_err(wrong)?;
     scenario.seed = args.seed.unwrap_or(scenario.seed);
     scenario.mesh.engine = engine(args, Some(&scenario));
@@ -175,18 +175,18 @@ fn feasible(mut scenario: Scenario, args: &ChaosRunArgs) -> Result<(Scenario, BT
     scenario.faults.retain(|fault| !left_out.contains_key(&fault.kind));
     if scenario.faults.is_empty() && (had > 0 || args.scenario.is_none()) {
         let whys: Vec<String> = left_out.iter().map(|(kind, why)| format!("{}: {why}", kind.name())).collect();
-        return Err(CommandError::Usage(format!("no fault is left to be made: {}", whys.join("; "))));
+        return Err(CommandError::Usage(format!("none of the faults can be injected: {}", whys.join("; "))));
     }
     Ok((scenario, left_out))
 }
 
 fn create_report(folder: Option<&Path>) -> Result<Report, CommandError> {
     Report::create(folder).map_err(|error| match folder.map(Path::display) {
-        None => CommandError::Input(format!("no temporary folder: {error}")),
+        None => CommandError::Input(format!("a temporary folder can't be created: {error}")),
         Some(folder) if error.kind() == std::io::ErrorKind::AlreadyExists => CommandError::Conflict(format!(
             "the report {folder} exists already, and is not touched: name a new folder, or remove that one"
         )),
-        Some(folder) => CommandError::Input(format!("the report {folder} can't be made: {error}")),
+        Some(folder) => CommandError::Input(format!("the report {folder} can't be created: {error}")),
     })
 }
 

@@ -37,8 +37,8 @@ pub(super) fn unavailable_because(kind: Kind, scenario: &Scenario) -> Option<Str
             "the records of so many calls take more than the {MAX_DISK_MB} MB that a small disk may have: shorten the \
              run, or lower its rate"
         )),
-        Kind::Disk if !geteuid().is_root() => Some("it needs root, to mount a small disk".to_owned()),
-        Kind::Disk if !may_mount() => Some("it needs CAP_SYS_ADMIN, to mount a small disk".to_owned()),
+        Kind::Disk if !geteuid().is_root() => Some("mounting a small disk needs root".to_owned()),
+        Kind::Disk if !may_mount() => Some("mounting a small disk needs CAP_SYS_ADMIN".to_owned()),
         _ => None,
     }
 }

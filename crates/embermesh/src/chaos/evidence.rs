@@ -53,16 +53,18 @@ pub(super) struct Run {
     pub(super) not_healed: Vec<String>,
     pub(super) calls_ended_ms: u64,
     /// Calls that were still open long after the traffic stopped.
-    #[serde(default)]
-    pub(super) unended: u64,
+    #[serde(default, rename = "unended")]
+    pub(super) open_calls: u64,
     /// Calls that were skipped because too many others were open.
-    pub(super) held_back: u64,
+    #[serde(rename = "held_back")]
+    pub(super) skipped_calls: u64,
     /// Leases, runs and waiting calls that were there long after the last call.
     pub(super) not_at_rest: Vec<String>,
     /// When the mesh became idle.
     pub(super) at_rest_ms: Option<u64>,
     /// Agents that exited unexpectedly, did not respond, or did not shut down on request.
-    pub(super) agents_astray: Vec<String>,
+    #[serde(rename = "agents_astray")]
+    pub(super) agent_failures: Vec<String>,
     /// Nodes that did not return their records.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) silent: Vec<String>,
@@ -176,7 +178,7 @@ pub(crate) enum ReportError {
     Write { path: PathBuf, source: io::Error },
     #[error("{path} can't be read: {source}")]
     Read { path: PathBuf, source: io::Error },
-    #[error("{path} is no report of `embermesh chaos run`: it has no {RUN}")]
+    #[error("{path} is not a report of `embermesh chaos run`: it has no {RUN}")]
     NoReport { path: PathBuf },
     #[error("{path} can't be parsed: {why}")]
     Malformed { path: PathBuf, why: String },

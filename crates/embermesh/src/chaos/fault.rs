@@ -53,7 +53,7 @@ impl Fault {
         self.at < other.ends() && other.at < self.ends()
     }
 
-    pub(super) fn is_on(&self, at: Span) -> bool {
+    pub(super) fn is_active_at(&self, at: Span) -> bool {
         self.at <= at && at < self.ends()
     }
 
@@ -95,10 +95,10 @@ impl std::fmt::Display for Fault {
         match self.kind {
             Kind::Kill => write!(f, "kill {nodes}"),
             Kind::Stop => write!(f, "stop {nodes}"),
-            Kind::Partition => write!(f, "cut what goes {links}"),
-            Kind::Delay => write!(f, "delay what goes {links} by {}", self.delay.unwrap_or(Span::ms(0))),
+            Kind::Partition => write!(f, "cut the traffic {links}"),
+            Kind::Delay => write!(f, "delay the traffic {links} by {}", self.delay.unwrap_or(Span::ms(0))),
             Kind::Loss => {
-                write!(f, "lose {} % of gossip {links}, {} % comes twice", share(self.loss), share(self.duplicate))
+                write!(f, "lose {} % of gossip {links}, duplicate {} %", share(self.loss), share(self.duplicate))
             }
             Kind::Engine => match self.how.unwrap_or(How::Stall) {
                 How::Stall => write!(f, "stall the engine of {nodes}"),

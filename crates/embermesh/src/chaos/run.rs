@@ -19,7 +19,7 @@ use super::nemesis::Nemesis;
 use super::progress::Progress;
 use super::scenario::{Kind, Scenario};
 use super::testbed::Testbed;
-use super::traffic::{self, LONGEST, Traffic, TrafficHandle};
+use super::traffic::{self, CALL_TIMEOUT, Traffic, TrafficHandle};
 use super::{disk, leftovers};
 use crate::harness::Relay;
 use crate::local_mesh::{LEAVE_TIMEOUT, LocalMesh, LocalNode, Setup};
@@ -114,7 +114,7 @@ async fn observe(
     folder: &Path,
 ) -> anyhow::Result<()> {
     let forming = Progress::new(Instant::now());
-    forming.doing("the mesh forms");
+    forming.doing("starting the agents");
     testbed.start(mesh).await?;
     traffic::prepare(mesh, &scenario.workload.actions).await?;
     drop(forming);
@@ -135,7 +135,7 @@ async fn observe(
     background.spawn(progress.clone().follow(caller.clone(), scenario.duration.0));
     let mut flowing = JoinSet::new();
     flowing.spawn(async move {
-        traffic.flow().await;
+        traffic.run().await;
         traffic.settle().await;
     });
 
@@ -161,11 +161,11 @@ async fn observe(
     }
     sleep(scenario.duration.0.saturating_sub(began.elapsed())).await;
     caller.stop();
-    progress.say("no more calls; waiting for those under way");
-    if let Ok(Some(Err(error))) = timeout(LONGEST * 2, flowing.join_next()).await {
+    progress.say("the traffic has stopped; waiting for open calls");
+    if let Ok(Some(Err(error))) = timeout(CALL_TIMEOUT * 2, flowing.join_next()).await {
         run.panics.push(format!("the traffic task: {error}"));
     }
-    run.unended = caller.open();
+    run.open_calls = caller.open();
     run.calls_ended_ms = since(began);
     let rested = Instant::now();
     loop {
@@ -185,29 +185,29 @@ async fn observe(
             Ok(mut of_node) => records.append(&mut of_node),
             // The node's other evidence can still be judged.
             Err(error) => {
-                run.agents_astray.push(format!("{} did not return its records: {error}", node.id));
+                run.agent_failures.push(format!("{} did not return its records: {error}", node.id));
                 run.silent.push(node.id.clone());
             }
         }
     }
-    progress.say("the mesh ends");
+    progress.say("stopping the agents");
     let stopped = mesh.stop_agents(LEAVE_TIMEOUT).await;
     run.left_behind = testbed.leftovers(mesh).await;
     let removed = mesh.clean_up().await;
     // The nemesis owns the relays, which the agents need until they exit.
     let (faults, crashes) = nemesis.finish();
-    run.agents_astray.extend(crashes);
+    run.agent_failures.extend(crashes);
     for node in &mut mesh.nodes {
         let failure = node.exit_status().filter(|status| !status.success());
-        run.agents_astray.extend(failure.map(|status| format!("{} exited with {status}", node.id)));
+        run.agent_failures.extend(failure.map(|status| format!("{} exited with {status}", node.id)));
     }
     match stopped.and(removed) {
         Ok(0) => {}
         Ok(left) => run.left_behind.push(format!("{left} containers of the Docker engine")),
-        Err(error) => run.agents_astray.push(format!("{error:#}")),
+        Err(error) => run.agent_failures.push(format!("{error:#}")),
     }
     run.left_behind.extend(leftovers::kill_processes(mesh).await);
-    run.held_back = caller.held_back();
+    run.skipped_calls = caller.skipped_calls();
     run.panics.extend(logged_panics(mesh)?);
     let requests = caller.take_done();
     let mut seen = Evidence { run, scenario, faults, requests, records, notes: Vec::new() };

@@ -112,13 +112,13 @@ pub enum Kind {
     Partition,
     /// Links that are slow
     Delay,
-    /// Gossip that is lost or comes twice
+    /// Gossip that is lost or duplicated
     Loss,
-    /// A container engine that stands still; with Docker also containers killed or paused behind the agent's back
+    /// A container engine that hangs; with Docker also containers killed or paused without the agent's knowledge
     Engine,
     /// A clock that runs fast or slow
     Clock,
-    /// A data folder without room; needs root
+    /// A full disk under the data folder; needs root
     Disk,
 }
 

@@ -51,7 +51,7 @@ pub(super) fn draw(evidence: &Evidence, checks: &[Check]) -> String {
          <title>Embermesh chaos run, seed {seed}</title><style>{STYLE}</style>\
          <h1>Chaos run</h1><p>{verdict}</p>\
          <p>{nodes} nodes, {duration}, {faults} faults, {calls} calls of which {well} succeeded; {healed}.</p>\
-         <p class=\"dim\">Seed {seed}. The same again: <code>{again}</code></p>",
+         <p class=\"dim\">Seed {seed}. To repeat the run: <code>{again}</code></p>",
         again = escaped(run.again.as_deref().unwrap_or("embermesh chaos run --scenario scenario.toml")),
         seed = scenario.seed,
         nodes = run.nodes.len(),
@@ -64,7 +64,7 @@ pub(super) fn draw(evidence: &Evidence, checks: &[Check]) -> String {
         let _ = write!(page, "<p class=\"dim\">Left out: {}, {}.</p>", kind.name(), escaped(why));
     }
     page.push_str("<h2>Time line</h2>");
-    page.push_str(&key());
+    page.push_str(&legend());
     page.push_str(&lanes(evidence));
     page.push_str("<h2>Promises</h2>");
     page.push_str(&verdicts(checks));
@@ -89,13 +89,13 @@ fn colour(kind: Kind) -> &'static str {
     }
 }
 
-fn key() -> String {
+fn legend() -> String {
     use clap::ValueEnum as _;
     let mut text = String::from("<p class=\"key dim\">");
     for kind in Kind::value_variants() {
         let _ = write!(text, "<span><i style=\"background:{}\"></i>{}</span>", colour(*kind), kind.name());
     }
-    for (colour, what) in [("well", "calls that went well"), ("refused", "refused"), ("bad", "failed or unknown")] {
+    for (colour, what) in [("well", "successful calls"), ("refused", "refused"), ("bad", "failed or unknown")] {
         let _ = write!(text, "<span><i style=\"background:var(--{colour})\"></i>{what}</span>");
     }
     text.push_str("</p>");
@@ -251,9 +251,12 @@ fn outcomes(evidence: &Evidence) -> String {
         let _ = write!(text, "<tr><td>{outcome}</td><td>{}</td><td class=\"n\">{count}</td></tr>", escaped(action));
     }
     text.push_str("</table>");
-    if evidence.run.held_back > 0 {
-        let _ =
-            write!(text, "<p class=\"dim\">{} calls were not made: too many were open.</p>", evidence.run.held_back);
+    if evidence.run.skipped_calls > 0 {
+        let _ = write!(
+            text,
+            "<p class=\"dim\">{} calls were not made: too many were open.</p>",
+            evidence.run.skipped_calls
+        );
     }
     text
 }

@@ -23,7 +23,7 @@ use crate::harness::eventually;
 use crate::local_mesh::{LocalMesh, LocalNode};
 
 /// Longer than any call may take: an activation waits for at most 65 s in its queue, and its node may be stopped for 30.
-pub(super) const LONGEST: Duration = Duration::from_secs(100);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(100);
 /// Beyond this many open calls, further calls are skipped and counted.
 const MAX_OPEN: usize = 1_000;
 /// How often a caller polls for an activation record.
@@ -51,7 +51,7 @@ struct Shared {
     /// The file for the actions' notes. Docker containers can't reach one.
     notes: Option<PathBuf>,
     next: AtomicU64,
-    held_back: AtomicU64,
+    skipped_calls: AtomicU64,
     permits: Arc<Semaphore>,
     done: Mutex<Vec<Request>>,
     counts: Counts,
@@ -76,7 +76,7 @@ impl Traffic {
             actions: scenario.workload.actions.clone(),
             notes: (scenario.mesh.engine == EngineKind::Process).then_some(notes),
             next: AtomicU64::new(1),
-            held_back: AtomicU64::new(0),
+            skipped_calls: AtomicU64::new(0),
             permits: Arc::new(Semaphore::new(MAX_OPEN)),
             done: Mutex::default(),
             counts: Counts::default(),
@@ -93,7 +93,7 @@ impl Traffic {
     }
 
     /// Makes calls until [`TrafficHandle::stop`] is called.
-    pub(super) async fn flow(&mut self) {
+    pub(super) async fn run(&mut self) {
         let mut due = Instant::now();
         let mut stopped = self.shared.stopped.clone();
         while !*stopped.borrow() {
@@ -108,7 +108,7 @@ impl Traffic {
             let [least, most] = self.shared.actions[action].ms;
             let (ms, blocking) = (self.rng.between(least, most), self.rng.fraction() < self.blocking);
             let Ok(permit) = self.shared.permits.clone().try_acquire_owned() else {
-                self.shared.held_back.fetch_add(1, Ordering::Relaxed);
+                self.shared.skipped_calls.fetch_add(1, Ordering::Relaxed);
                 continue;
             };
             let shared = self.shared.clone();
@@ -161,7 +161,7 @@ pub(super) async fn prepare(mesh: &LocalMesh, actions: &[Action]) -> anyhow::Res
 }
 
 async fn answers(client: &Client, path: &str) -> bool {
-    let answer = client.send(Method::POST, path, Some(&json!({})), LONGEST).await;
+    let answer = client.send(Method::POST, path, Some(&json!({})), CALL_TIMEOUT).await;
     answer.is_ok_and(|answer| answer.status == StatusCode::OK)
 }
 
@@ -205,8 +205,8 @@ impl TrafficHandle {
         (MAX_OPEN - self.shared.permits.available_permits()) as u64
     }
 
-    pub(super) fn held_back(&self) -> u64 {
-        self.shared.held_back.load(Ordering::Relaxed)
+    pub(super) fn skipped_calls(&self) -> u64 {
+        self.shared.skipped_calls.load(Ordering::Relaxed)
     }
 
     pub(super) fn take_done(&self) -> Vec<Request> {
@@ -249,7 +249,7 @@ impl Shared {
             params["file"] = json!(notes);
         }
         let path = format!("{}?blocking={blocking}", path(name));
-        let answer = client.send(Method::POST, &path, Some(&params), LONGEST).await;
+        let answer = client.send(Method::POST, &path, Some(&params), CALL_TIMEOUT).await;
         request.to_ms = self.now_ms();
         classify(&mut request, answer);
         let count = match request.outcome {
@@ -390,7 +390,7 @@ mod tests {
         let mut mesh = LocalMesh::new(setup).await.unwrap();
         // With this flag in `Setup`, the mesh would need a real engine.
         mesh.docker = true;
-        mesh.nodes[0].client = server.client(LONGEST);
+        mesh.nodes[0].client = server.client(CALL_TIMEOUT);
         prepare(&mesh, &Workload::default().actions[..1]).await.unwrap();
         let calls = server.asked().iter().filter(|asked| asked.line.starts_with("POST")).count();
         assert_eq!(calls, 3);

@@ -51,7 +51,7 @@ impl Scenario {
         demand(!work.actions.is_empty(), "`workload.actions` is empty: nothing would be called".to_owned());
         let names: BTreeSet<&str> = work.actions.iter().map(|a| a.name.as_str()).collect();
         demand(names.len() == work.actions.len(), "two `workload.actions` have the same name".to_owned());
-        problems.extend(work.actions.iter().filter_map(wrong_action));
+        problems.extend(work.actions.iter().filter_map(action_problem));
         if let Err(why) = mesh.memory.parse::<ByteSize>() {
             problems.push(format!("`mesh.memory`: {why}"));
         }
@@ -60,7 +60,7 @@ impl Scenario {
         }
         for (n, fault) in self.faults.iter().enumerate() {
             problems.extend(
-                self.wrong_fault(fault)
+                self.fault_problems(fault)
                     .into_iter()
                     .map(|why| format!("fault {} ({}): {why}", n + 1, fault.kind.name())),
             );
@@ -69,7 +69,7 @@ impl Scenario {
         problems
     }
 
-    fn wrong_fault(&self, fault: &Fault) -> Vec<String> {
+    fn fault_problems(&self, fault: &Fault) -> Vec<String> {
         let mut problems = Vec::new();
         let ids = self.node_ids();
         if fault.nodes.is_empty() {
@@ -92,7 +92,7 @@ impl Scenario {
         }
         if fault.at.0 + fault.lasts.0 > self.duration.0 {
             problems.push(format!(
-                "it lasts until {}, after the end at {}",
+                "the fault lasts until {}, after the end at {}",
                 Span(fault.at.0 + fault.lasts.0),
                 self.duration
             ));
@@ -102,15 +102,15 @@ impl Scenario {
                 problems.push("a node is in `nodes` and in `from`: a link has two ends".to_owned());
             }
             if fault.from.is_empty() && nodes.len() == ids.len() {
-                problems.push("all nodes are in `nodes`: nobody is left at the other end".to_owned());
+                problems.push("all nodes are in `nodes`: no node is left for the other end of the links".to_owned());
             }
         }
-        problems.extend(self.wrong_keys(fault));
+        problems.extend(self.key_problems(fault));
         problems
     }
 
     /// Finds missing keys, and keys that don't apply to the fault's kind.
-    fn wrong_keys(&self, fault: &Fault) -> Vec<String> {
+    fn key_problems(&self, fault: &Fault) -> Vec<String> {
         let kind = fault.kind;
         let mut problems = Vec::new();
         let given = [
@@ -123,7 +123,7 @@ impl Scenario {
             ("how", fault.how.is_some(), kind == Kind::Engine),
         ];
         for (key, _, _) in given.iter().filter(|(_, given, fits)| *given && !fits) {
-            problems.push(format!("`{key}` means nothing here"));
+            problems.push(format!("`{key}` does not apply to this kind"));
         }
         match kind {
             Kind::Delay if fault.delay.is_none_or(|d| d.0.is_zero() || d > LONGEST_DELAY) => {
@@ -140,7 +140,7 @@ impl Scenario {
             }
             Kind::Engine if fault.is_container_fault() && self.mesh.engine != EngineKind::Docker => {
                 problems.push(
-                    "containers can be killed and paused where `mesh.engine` is \"docker\": use `how = \"stall\"`"
+                    "containers can be killed or paused only if `mesh.engine` is \"docker\": use `how = \"stall\"`"
                         .to_owned(),
                 );
             }
@@ -165,7 +165,7 @@ impl Scenario {
             let down: BTreeSet<&String> = self
                 .faults
                 .iter()
-                .filter(|f| f.makes_unavailable() && f.is_on(one.at))
+                .filter(|f| f.makes_unavailable() && f.is_active_at(one.at))
                 .flat_map(|f| &f.nodes)
                 .collect();
             if one.makes_unavailable() && down.len() >= self.mesh.nodes as usize {
@@ -176,11 +176,11 @@ impl Scenario {
     }
 }
 
-fn wrong_action(action: &Action) -> Option<String> {
+fn action_problem(action: &Action) -> Option<String> {
     let Action { name, concurrency, ms: [least, most], weight } = action;
     let plain = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
     let why = if !plain {
-        "its name takes letters, digits, - and _".to_owned()
+        "the name may contain only letters, digits, - and _".to_owned()
     } else if *concurrency == 0 || *concurrency > 100 {
         format!("`concurrency` is {concurrency}: give 1 to 100")
     } else if least > most || *most > LONGEST_RUN_MS {

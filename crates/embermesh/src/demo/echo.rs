@@ -79,7 +79,7 @@ impl Baseline {
         let stdout = child.stdout.take().context("the echo process has no output")?;
         let mut address = String::new();
         let read = tokio::io::BufReader::new(stdout).read_line(&mut address).await;
-        read.context("the echo process did not tell its address")?;
+        read.context("the echo process did not print its address")?;
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", address.trim()))?;
         let channel = endpoint.tcp_nodelay(true).timeout(Duration::from_secs(5)).connect().await?;
         let mut echo = Self { child, client: EchoClient::new(channel) };

@@ -117,17 +117,17 @@ fn print_figures(args: &DemoArgs, figures: &Figures) -> anyhow::Result<()> {
     };
     let samples = format!("{} samples", figures.samples);
     let mut times = vec![
-        quantiles("bare gRPC echo, 1 KB", figures.grpc_echo_us, "µs", "the yardstick".to_owned()),
+        quantiles("bare gRPC echo, 1 KB", figures.grpc_echo_us, "µs", "baseline".to_owned()),
         quantiles("local warm, over HTTP", figures.local_warm_us, "µs", samples),
         quantiles("remote, held lease", figures.remote_held_lease_us, "µs", beyond(figures.remote_held_lease_us)),
         quantiles("remote, new lease", figures.remote_new_lease_us, "µs", beyond(figures.remote_new_lease_us)),
         quantiles("cold start", figures.cold_start_ms, "ms", format!("{} samples", figures.cold_samples)),
     ];
     if let Some(bare) = figures.bare_start_ms {
-        times.push(quantiles("  of it Docker's create and start", bare, "ms", "beside them, bare".to_owned()));
+        times.push(quantiles("  Docker's create and start alone", bare, "ms", "baseline".to_owned()));
     }
     if let Some(resumed) = figures.resumed_ms {
-        times.push(quantiles("paused, to its first answer", resumed, "ms", format!("{} samples", steps::PAUSES)));
+        times.push(quantiles("call of a paused container", resumed, "ms", format!("{} samples", steps::PAUSES)));
     }
     let times = table(&["TIME", "P50", "P99", ""], times);
     let row = |what: &str, value: String| vec![what.to_owned(), value];
@@ -136,12 +136,12 @@ fn print_figures(args: &DemoArgs, figures: &Figures) -> anyhow::Result<()> {
         let pause = format!("{} ms", turns.pause_ms);
         vec![pause, turns.calls.to_string(), turns.containers.to_string(), format!("{:.1} ms", turns.slowest_ms)]
     });
-    let turns = table(&["IN TURN, APART BY", "CALLS", "CONTAINERS", "SLOWEST BUT THE FIRST"], turns);
+    let turns = table(&["ROUND-ROBIN PAUSE", "CALLS", "CONTAINERS", "SLOWEST WARM CALL"], turns);
     let facts = table(
         &["PROMISE", "SEEN"],
         [
             row("calls at other nodes, served by the first node's container", figures.reused_remotely.to_string()),
-            row("cold starts for all of them", figures.cold_starts.to_string()),
+            row("cold starts for these calls", figures.cold_starts.to_string()),
             row(
                 "200 at once, concurrency 200",
                 format!("{} ms, {} container, {} together", together.took_ms, together.containers, together.peak),
