@@ -9,6 +9,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use embermesh::harness::poll;
+use embermesh::harness::processes::processes_of;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -44,11 +46,10 @@ fn a_demo_of_which_a_step_can_not_happen_fails_and_says_which() {
     let cluster = format!("demo-{}", demo.id());
     let mut told = BufReader::new(demo.stderr.take().unwrap()).lines().map_while(Result::ok);
     assert!(told.any(|line| line.contains("the mesh has formed")));
-    let first = processes(|words| {
-        words.contains(&"agent") && words.iter().any(|word| word.contains(&cluster) && word.ends_with("/n1"))
-    });
+    let mut first = processes_of(cluster.as_ref());
+    first.retain(|process| process.args.contains(" agent --node-id n1 "));
     assert!(!first.is_empty());
-    first.into_iter().for_each(|pid| signal(pid, Signal::SIGKILL));
+    first.into_iter().for_each(|agent| signal(agent.pid.try_into().unwrap(), Signal::SIGKILL));
     let rest: Vec<String> = told.collect();
     let output = demo.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{rest:?}");
@@ -126,11 +127,7 @@ fn a_demo_that_is_kept_can_be_talked_to_and_ended_as_it_says() {
     talk.into_iter().for_each(shell);
     let printed = |starts: &str| how.lines().map(str::trim).find(|line| line.starts_with(starts)).unwrap();
     shell(printed("kill "));
-    let began = Instant::now();
-    while running(&cluster) {
-        assert!(began.elapsed() < Duration::from_secs(30), "something of {cluster} is left");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    poll(Duration::from_secs(30), || (!running(&cluster)).then_some(())).expect("the mesh ends");
     shell(printed("rm -r "));
 }
 
@@ -179,19 +176,7 @@ fn demo(options: &[&str]) -> (serde_json::Value, String) {
     (figures, cluster)
 }
 
-/// Whether a process is left of it: an agent by its command line, anything in a container by its node's folder, which
-/// both the supervisor's command line and the action's environment name.
+/// Whether a process of the mesh is left. The mesh's folder has the cluster in its name.
 fn running(cluster: &str) -> bool {
-    !processes(|words| words.iter().any(|word| word.contains(cluster))).is_empty()
-}
-
-/// Those with such words in their command line and environment.
-fn processes(are: impl Fn(&[&str]) -> bool) -> Vec<u32> {
-    let pids = std::fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    let those = pids.filter(|pid: &u32| {
-        let read = |what| std::fs::read(format!("/proc/{pid}/{what}")).unwrap_or_default();
-        let text = [read("cmdline"), read("environ")].concat();
-        are(&String::from_utf8_lossy(&text).split('\0').collect::<Vec<_>>())
-    });
-    those.collect()
+    !processes_of(cluster.as_ref()).is_empty()
 }
