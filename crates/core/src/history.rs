@@ -36,7 +36,7 @@ pub struct Record {
     /// The step number within the node's epoch, from 1. Records of one step are atomic. 0 for a record outside any
     /// step.
     pub step: u64,
-    pub what: What,
+    pub what: Fact,
 }
 
 /// The configured limits that the invariants hold a node to.
@@ -60,10 +60,10 @@ pub struct Premises {
     pub rounds_within_us: Micros,
 }
 
-/// Containers are named by their number where they are the node's own.
+/// What a history record states. Containers are named by their number where they are the node's own.
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum What {
+pub enum Fact {
     /// A new epoch of the node begins. The state of earlier epochs is gone.
     Began(Premises),
     /// The node shuts down and leaves its idle containers to its next epoch.
@@ -314,20 +314,20 @@ pub enum End {
     Withdrawn,
 }
 
-impl What {
+impl Fact {
     /// The record that follows from an input alone, before the node handles it.
-    pub(crate) fn of_input(input: &Input) -> Option<What> {
-        let heard = |request: &RequestId, heard| Some(What::Heard { request: request.clone(), heard });
+    pub(crate) fn of_input(input: &Input) -> Option<Fact> {
+        let heard = |request: &RequestId, heard| Some(Fact::Heard { request: request.clone(), heard });
         match input {
-            Input::InvokeRequested { activation, spec, attempt, .. } => Some(What::Invoked {
+            Input::InvokeRequested { activation, spec, attempt, .. } => Some(Fact::Invoked {
                 activation: *activation,
                 idempotent: spec.idempotent,
                 attempt: *attempt,
                 timeout_us: spec.timeout_us,
             }),
-            Input::PeerUp { peer, epoch } => Some(What::Shown { peer: peer.clone(), epoch: *epoch }),
+            Input::PeerUp { peer, epoch } => Some(Fact::Shown { peer: peer.clone(), epoch: *epoch }),
             Input::RunFinished { container, run, end } => {
-                Some(What::RunEnded { container: *container, run: *run, end: *end })
+                Some(Fact::RunEnded { container: *container, run: *run, end: *end })
             }
             Input::ReserveDenied { request, denial: Denial::WrongEpoch | Denial::StaleRequest } => {
                 heard(request, Heard::Refused)
@@ -347,37 +347,37 @@ impl What {
     }
 
     /// The record that follows from an output alone. The step itself emits records that need more data.
-    pub(crate) fn of_output(output: &Output) -> Option<What> {
+    pub(crate) fn of_output(output: &Output) -> Option<Fact> {
         match output {
             Output::SendRun(send) => {
-                Some(What::BodySent { attempt: send.attempt, request: send.request.clone(), lease: Some(send.fence) })
+                Some(Fact::BodySent { attempt: send.attempt, request: send.request.clone(), lease: Some(send.fence) })
             }
             Output::SendReserve(send) => {
                 let attempt = send.run?;
-                Some(What::BodySent { attempt, request: send.request.clone(), lease: None })
+                Some(Fact::BodySent { attempt, request: send.request.clone(), lease: None })
             }
             Output::Refuse { activation, maybe_ran, .. } => {
                 let end = if *maybe_ran { End::PutOff } else { End::Refused };
-                Some(What::Ended { activation: *activation, end })
+                Some(Fact::Ended { activation: *activation, end })
             }
             Output::Indeterminate { activation } => {
-                Some(What::Ended { activation: *activation, end: End::Indeterminate })
+                Some(Fact::Ended { activation: *activation, end: End::Indeterminate })
             }
             Output::AnswerReserve { request, answer: ReserveAnswer::Granted { granted, first: false, .. } } => {
-                Some(What::GrantRepeated { request: request.clone(), fence: granted.fence })
+                Some(Fact::GrantRepeated { request: request.clone(), fence: granted.fence })
             }
-            Output::Event(event) => What::of_event(event),
+            Output::Event(event) => Fact::of_event(event),
             _ => None,
         }
     }
 
-    fn of_event(event: &Event) -> Option<What> {
+    fn of_event(event: &Event) -> Option<Fact> {
         match event {
-            Event::PeerUp { peer, epoch } => Some(What::PeerUp { peer: peer.clone(), epoch: *epoch }),
+            Event::PeerUp { peer, epoch } => Some(Fact::PeerUp { peer: peer.clone(), epoch: *epoch }),
             Event::LeaseExpired { container, fence, .. } => {
-                Some(What::Expired { container: *container, fence: *fence })
+                Some(Fact::Expired { container: *container, fence: *fence })
             }
-            Event::ContainerRemoved { container, .. } => Some(What::Gone { container: *container }),
+            Event::ContainerRemoved { container, .. } => Some(Fact::Gone { container: *container }),
             _ => None,
         }
     }

@@ -50,7 +50,7 @@ use crate::config::Config;
 use crate::container::Container;
 use crate::estimates::Estimates;
 use crate::fair_queue::FairQueue;
-use crate::history::{Premises, Record, What};
+use crate::history::{Fact, Premises, Record};
 use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, RunId};
 use crate::input::Input;
 use crate::mutations::{Mutation, on};
@@ -324,7 +324,7 @@ impl Node {
 
     fn take(&mut self, input: Input) {
         if self.env.step.is_some()
-            && let Some(what) = What::of_input(&input)
+            && let Some(what) = Fact::of_input(&input)
         {
             self.record(|_| what);
         }
@@ -451,7 +451,7 @@ impl Node {
 
     fn emit(&mut self, output: Output) {
         if self.env.step.is_some()
-            && let Some(what) = What::of_output(&output)
+            && let Some(what) = Fact::of_output(&output)
         {
             self.record(|_| what);
         }
@@ -467,7 +467,7 @@ impl Node {
         *step += 1;
         if *step == 1 {
             self.record(|node| {
-                What::Began(Premises {
+                Fact::Began(Premises {
                     accepts_us: node.accepts_us(),
                     late_after_us: node.cfg().gossip_interval_us,
                     max_hold_us: node.cfg().max_hold_us,
@@ -481,7 +481,7 @@ impl Node {
     }
 
     /// Emits a history record, if history is enabled.
-    fn record(&mut self, what: impl FnOnce(&Node) -> What) {
+    fn record(&mut self, what: impl FnOnce(&Node) -> Fact) {
         let Some(step) = self.env.step else { return };
         let (at, node, epoch) = (self.now, self.id.clone(), self.epoch);
         let record = Record { at, node, epoch, step, what: what(self) };

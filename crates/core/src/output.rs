@@ -373,7 +373,7 @@ impl Advert {
     }
 }
 
-/// What happened, for people and for checkers.
+/// What happened, for metrics and for people who watch. The invariants are checked on [`crate::history::Fact`]s.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Event {
     PeerUp {

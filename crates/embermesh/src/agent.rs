@@ -17,7 +17,7 @@ use embermesh_node::faults::Faults;
 use embermesh_node::gossip::UdpDatagrams;
 use embermesh_node::local_nodes::Registration;
 use embermesh_node::net::HostNet;
-use embermesh_node::{Leaving, Node, Parts, StartError};
+use embermesh_node::{Dependencies, Leaving, Node, StartError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::cli::{AgentArgs, LogFormat};
@@ -174,7 +174,7 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
         EngineKind::Docker => (Arc::new(docker_engine(&config, &data_dir).await?), true),
     };
     let (clock, faults) = clock_and_faults(args, &config.node.id);
-    let parts = Parts {
+    let dependencies = Dependencies {
         engine,
         store: Arc::new(store),
         net: Arc::new(HostNet),
@@ -186,7 +186,7 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
         history: None,
     };
     drop(ports);
-    let node = Node::start(config, parts).await?;
+    let node = Node::start(config, dependencies).await?;
     registration.mark_serving(confined).context(NOT_REGISTERED)?;
     Ok((node, registration))
 }

@@ -2,41 +2,36 @@
 //! `exchange` repairs missed updates. Code is fetched by hash from any peer that has it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use embermesh_core::{ActionId, ActionSpec, Input, NodeId, Revision};
+use bytes::Bytes;
+use embermesh_core::{ActionId, Input, NodeId, Revision};
 use embermesh_proto::v1;
-use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
-use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 
 use crate::containers::EngineError;
 use crate::detached::Detached;
-use crate::local_containers::runtime_for;
 use crate::node::Node;
 use crate::peers::Client;
-use crate::registry::action::{self, ActionEntry, Collection, Kind};
+use crate::registry::action::{ActionEntry, Collection, EntryRevision, Kind};
 use crate::registry::wire::{self, DecodeError};
 use crate::registry::{ActionChange, CodeRef, Deleted, MAX_SEQUENCE_ACTIONS, Registry, RegistryError};
-use crate::store::{CodeError, code};
+use crate::store::CodeError;
 
-pub(crate) mod copies;
+mod code;
+mod copies;
 pub(crate) mod exchange;
 
 /// The timeout for pushing a change to a peer. Peers that miss the push learn of the change through gossip.
-const TELL_PEERS: Duration = Duration::from_secs(1);
+const PUSH: Duration = Duration::from_secs(1);
 const LOOK_UP: Duration = Duration::from_secs(1);
 /// For this long after its start a node waits for a first peer before it calls a name unknown.
 const FIRST_PEER: Duration = Duration::from_secs(3);
 /// How long to wait for a peer's entries to reach the disk. They are usable before that, and failed writes are retried.
 const STORE: Duration = Duration::from_secs(1);
-const FETCH_CODE: Duration = Duration::from_secs(30);
-/// If no chunk of code arrives for this long, another peer is asked in parallel, up to `MOST_ASKED` peers.
+/// If no chunk of code arrives for this long, another peer is asked in parallel.
 const SILENT: Duration = Duration::from_secs(2);
-const MOST_ASKED: usize = 3;
 
 /// How zip and gzip files begin.
 const ARCHIVE_MAGICS: [&[u8]; 2] = [b"PK\x03\x04", b"\x1f\x8b"];
@@ -64,10 +59,10 @@ impl Node {
         code: Option<Bytes>,
         overwrite: bool,
     ) -> BoxFuture<'a, Result<Arc<ActionEntry>, ActionError>> {
-        Box::pin(self.take_action(namespace, name, change, code, overwrite))
+        Box::pin(self.store_action(namespace, name, change, code, overwrite))
     }
 
-    async fn take_action(
+    async fn store_action(
         &self,
         namespace: &str,
         name: &str,
@@ -83,33 +78,34 @@ impl Node {
         let has_new_code = code.is_some();
         let (node, namespace, name) = (self.clone(), namespace.to_owned(), name.to_owned());
         let entry = self
-            .blocking(move || {
-                let known = node.registry().get(&namespace, &name);
+            .catalog()
+            .on_disk(move |catalog| {
+                let known = catalog.registry().get(&namespace, &name);
                 let kind = change.kind.or(known.as_ref().map(|k| k.kind)).unwrap_or(Kind::Builtin);
                 if let Some(code) = code {
                     let archive = ARCHIVE_MAGICS.iter().any(|magic| code.starts_with(magic));
-                    let hash = node.codes().put(&code)?;
+                    let hash = catalog.codes().put(&code)?;
                     change.code = Some(CodeRef { hash, bytes: code.len() as u64, archive });
                 }
                 let concurrency = change.limits.concurrency.unwrap_or(1);
                 // Check only without peers: a peer may support a runtime that this host lacks.
                 if node.peers().live().is_empty() {
-                    node.engine().supports(runtime_for(kind), concurrency)?;
+                    node.engine().supports(kind.runtime(), concurrency)?;
                 }
                 let now = node.wall_ms();
                 Ok(match overwrite {
-                    true => node.registry().update(&namespace, &name, change, true, now)?,
-                    false => node.registry().create(&namespace, &name, change, now)?,
+                    true => catalog.registry().update(&namespace, &name, change, true, now)?,
+                    false => catalog.registry().create(&namespace, &name, change, now)?,
                 })
             })
             .await?;
-        self.learned(&entry);
+        self.report_revision(&entry);
         let spread = async {
             if let Some(hash) = entry.code_hash.as_deref().filter(|_| has_new_code) {
-                self.spread_new_code(hash).await;
+                self.code_transfer().spread_new_code(hash).await;
             }
         };
-        tokio::join!(self.tell_peers(std::slice::from_ref(&entry)), spread);
+        tokio::join!(self.push_to_peers(std::slice::from_ref(&entry)), spread);
         Ok(entry)
     }
 
@@ -139,9 +135,12 @@ impl Node {
     ) -> Result<Arc<ActionEntry>, ActionError> {
         self.find_action(namespace, name).await;
         let (node, namespace, name) = (self.clone(), namespace.to_owned(), name.to_owned());
-        let deleted = self.blocking(move || Ok(delete(node.registry(), &namespace, &name, node.wall_ms())?)).await?;
-        deleted.tombstones.iter().for_each(|tombstone| self.learned(tombstone));
-        self.tell_peers(&deleted.tombstones).await;
+        let deleted = self
+            .catalog()
+            .on_disk(move |catalog| Ok(delete(catalog.registry(), &namespace, &name, node.wall_ms())?))
+            .await?;
+        deleted.tombstones.iter().for_each(|tombstone| self.report_revision(tombstone));
+        self.push_to_peers(&deleted.tombstones).await;
         Ok(deleted.last)
     }
 
@@ -167,15 +166,15 @@ impl Node {
     }
 
     async fn look_up_at_peers(&self, namespace: &str, name: &str) {
-        if self.uptime() < FIRST_PEER && !self.has_mesh() {
-            timeout(FIRST_PEER.saturating_sub(self.uptime()), self.await_mesh()).await.ok();
+        if self.lifecycle().uptime() < FIRST_PEER && !self.mesh_wait().is_over() {
+            timeout(FIRST_PEER.saturating_sub(self.lifecycle().uptime()), self.mesh_wait().over()).await.ok();
         }
         let ask = |(_, mut client): (NodeId, Client)| {
             let message = v1::LookupActionRequest { namespace: namespace.to_owned(), name: name.to_owned() };
             async move { timeout(LOOK_UP, client.lookup_action(message)).await.ok()?.ok().map(|r| r.into_inner().entry) }
         };
         let answers = join_all(self.peers().live().into_iter().map(ask)).await;
-        self.take_entries(answers.into_iter().flatten().collect()).await;
+        self.merge_entries(answers.into_iter().flatten().collect()).await;
     }
 
     /// Returns the action, after trying to fetch it from `from` if the local entry is missing or older than `revision`.
@@ -185,7 +184,7 @@ impl Node {
         revision: &Revision,
         from: &NodeId,
     ) -> Option<Arc<ActionEntry>> {
-        let wanted = action::Revision { counter: revision.counter, node_id: revision.node.to_string() };
+        let wanted = EntryRevision::from(revision);
         let known = || self.registry().get_any(action.namespace(), action.name());
         if known().is_none_or(|k| k.revision < wanted)
             && let Some(mut client) = self.peers().client(from)
@@ -193,7 +192,7 @@ impl Node {
             let message =
                 v1::LookupActionRequest { namespace: action.namespace().to_owned(), name: action.name().to_owned() };
             if let Ok(Ok(reply)) = timeout(LOOK_UP, client.lookup_action(message)).await {
-                self.take_entries(vec![reply.into_inner().entry]).await;
+                self.merge_entries(vec![reply.into_inner().entry]).await;
             }
         }
         known().filter(|k| !k.deleted && k.kind.has_containers())
@@ -209,150 +208,50 @@ impl Node {
 
     /// An action's code, from here or a peer.
     pub async fn code(&self, entry: &ActionEntry) -> Option<Bytes> {
-        self.code_by_hash(entry.code_hash.as_deref()?).await
-    }
-
-    async fn own_code(&self, hash: &str) -> Option<Bytes> {
-        let (node, hash) = (self.clone(), hash.to_owned());
-        self.blocking(move || Ok(node.codes().get(&hash)?)).await.ok().flatten()
-    }
-
-    pub(crate) async fn piece_of_code(&self, hash: &str, from: u64, most_bytes: u64) -> Option<Bytes> {
-        let (node, hash) = (self.clone(), hash.to_owned());
-        self.blocking(move || Ok(node.codes().piece(&hash, from, most_bytes)?)).await.ok().flatten()
-    }
-
-    pub(crate) async fn code_by_hash(&self, hash: &str) -> Option<Bytes> {
-        if let Some(code) = self.own_code(hash).await {
-            return Some(code);
-        }
-        // A node that has just started may not know any peers yet.
-        self.await_mesh().await;
-        // Each node starts with its successor, to spread the load.
-        let mut peers = self.peers().live();
-        let next = peers.partition_point(|(peer, _)| peer < self.id());
-        peers.rotate_left(next);
-        let mut peers = peers.into_iter();
-        let chunks = AtomicUsize::new(0);
-        let (mut asked, mut ask_another) = (FuturesUnordered::new(), true);
-        loop {
-            if ask_another
-                && asked.len() < MOST_ASKED
-                && let Some((peer, client)) = peers.next()
-            {
-                asked.push(self.fetch_code(hash, peer, client, &chunks));
-            }
-            if asked.is_empty() {
-                return None;
-            }
-            let before = chunks.load(Ordering::Relaxed);
-            ask_another = match timeout(SILENT, asked.next()).await {
-                Ok(Some(Some(code))) => return Some(code),
-                Ok(_) => true,
-                // While chunks are arriving, a second download would only compete for bandwidth.
-                Err(_) => chunks.load(Ordering::Relaxed) == before,
-            };
-        }
-    }
-
-    /// Downloads code from one peer. Returns `None` on a failure, a timeout or a hash mismatch.
-    async fn fetch_code(
-        &self,
-        hash: &str,
-        peer: NodeId,
-        mut client: Client,
-        chunks_so_far: &AtomicUsize,
-    ) -> Option<Bytes> {
-        let fetch = async {
-            let mut chunks = client.fetch_code(v1::FetchCodeRequest { hash: hash.to_owned() }).await.ok()?.into_inner();
-            let most = self.limits().code_max.bytes() as usize;
-            let mut code = BytesMut::new();
-            while let Some(chunk) = chunks.message().await.ok()? {
-                if code.len() + chunk.data.len() > most {
-                    return None;
-                }
-                code.extend_from_slice(&chunk.data);
-                chunks_so_far.fetch_add(1, Ordering::Relaxed);
-            }
-            Some(code.freeze())
-        };
-        let fetched = timeout(FETCH_CODE, fetch).await.ok()??;
-        let (node, kept, wanted) = (self.clone(), fetched.clone(), hash.to_owned());
-        let is_right = self.blocking(move || {
-            let is_right = code::hash(&kept) == wanted;
-            if is_right && let Err(error) = node.codes().put(&kept) {
-                tracing::warn!(hash = wanted, %error, "fetched code could not be kept");
-            }
-            Ok(is_right)
-        });
-        if is_right.await.ok()? {
-            return Some(fetched);
-        }
-        tracing::warn!(peer = %peer, hash, "a peer sent other code than was asked for");
-        None
-    }
-
-    /// The core's view of a revision, cached.
-    pub(crate) fn spec(&self, entry: &Arc<ActionEntry>) -> Arc<ActionSpec> {
-        self.specs().get(entry)
+        self.code_transfer().get(entry.code_hash.as_deref()?).await
     }
 
     /// Sends as many entries as one message takes; the next exchange brings the rest.
-    async fn tell_peers(&self, entries: &[Arc<ActionEntry>]) {
-        self.publish_facts();
+    async fn push_to_peers(&self, entries: &[Arc<ActionEntry>]) {
+        self.publish_status();
         let entries = exchange::fill_message(entries.iter().cloned());
-        let tell = |(peer, mut client): (NodeId, Client)| {
+        let push = |(peer, mut client): (NodeId, Client)| {
             let message = v1::SyncActionsRequest { known: Vec::new(), entries: entries.clone() };
             async move {
-                if !matches!(timeout(TELL_PEERS, client.sync_actions(message)).await, Ok(Ok(_))) {
+                if !matches!(timeout(PUSH, client.sync_actions(message)).await, Ok(Ok(_))) {
                     tracing::debug!(peer = %peer, "a peer will hear of a changed action by gossip only");
                 }
             }
         };
-        join_all(self.peers().live().into_iter().map(tell)).await;
+        join_all(self.peers().live().into_iter().map(push)).await;
     }
 
     /// Merges a peer's entries and returns how many were newer. The core and gossip are updated even if the caller is
     /// cancelled.
-    async fn take_entries(&self, entries: Vec<Vec<u8>>) -> usize {
+    async fn merge_entries(&self, entries: Vec<Vec<u8>>) -> usize {
         if entries.iter().all(Vec::is_empty) {
             return 0;
         }
         let node = self.clone();
         let news = Detached::new(async move {
             let newer = node.merge(entries).await;
-            newer.iter().for_each(|entry| node.learned(entry));
-            node.publish_facts();
+            newer.iter().for_each(|entry| node.report_revision(entry));
+            node.publish_status();
             newer.len()
         })
         .await;
         // A stalled or full disk must not block invocations of these actions.
-        timeout(STORE, self.store_taken()).await.ok();
+        timeout(STORE, self.catalog().store_merged()).await.ok();
         news
-    }
-
-    /// Writes entries received from peers to disk. The lock ensures that a stalled disk blocks only one thread.
-    pub(crate) async fn store_taken(&self) {
-        if !self.registry().has_unstored() {
-            return;
-        }
-        let turn = self.storing().lock_owned().await;
-        let node = self.clone();
-        let stored = self.blocking_work().run(move || {
-            let _turn = turn;
-            node.registry().store_taken()
-        });
-        if let Ok(Err(error)) = stored.await {
-            tracing::warn!(%error, "actions of peers are not on disk; it is tried again");
-        }
     }
 
     async fn merge(&self, entries: Vec<Vec<u8>>) -> Vec<Arc<ActionEntry>> {
         let node = self.clone();
         let merged = self
-            .blocking(move || {
+            .catalog()
+            .on_disk(move |catalog| {
                 let readable = entries.iter().filter_map(|json| node.readable(json)).collect();
-                Ok(node.registry().merge(readable))
+                Ok(catalog.registry().merge(readable))
             })
             .await;
         // The node is shutting down.
@@ -361,14 +260,6 @@ impl Node {
             tracing::warn!(%error, actions = merged.refused.len(), "actions of a peer can't be taken");
         }
         merged.newer
-    }
-
-    /// Runs blocking disk I/O.
-    async fn blocking<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> Result<T, ActionError> + Send + 'static,
-    ) -> Result<T, ActionError> {
-        self.blocking_work().run(work).await.unwrap_or(Err(ActionError::GoingDown))
     }
 
     /// Decodes a peer's entry. Skips kinds from newer versions, and counts malformed entries.
@@ -387,13 +278,13 @@ impl Node {
     }
 
     /// Reports a new revision to the core, which retires the containers of older ones.
-    pub(crate) fn learned(&self, entry: &Arc<ActionEntry>) {
-        let revision = Revision { counter: entry.revision.counter, node: NodeId::new(&entry.revision.node_id) };
+    pub(crate) fn report_revision(&self, entry: &Arc<ActionEntry>) {
+        let revision = Revision::from(&entry.revision);
         let action = ActionId::new(&entry.namespace, &entry.name);
         // The core treats an action that was replaced by a sequence or a package as deleted.
         self.step(match entry.deleted || !entry.kind.has_containers() {
             true => Input::ActionDeleted { action, revision },
-            false => Input::ActionChanged { spec: self.spec(entry) },
+            false => Input::ActionChanged { spec: self.catalog().spec(entry) },
         });
         tracing::debug!(action = %entry.name, revision = %entry.revision, "an action changed");
     }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::history::What;
+use embermesh_core::history::Fact;
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::Output;
 use embermesh_core::{ContainerId, Input};
@@ -58,12 +58,12 @@ impl Node {
 
     /// Decides whether to adopt or discard a container.
     fn settle(&self, number: u64, found: Found) -> Settled {
-        self.tell_of(&found, |container| What::Found { container });
+        self.record_found(&found, |container| Fact::Found { container });
         let entry = self.registry().get(&found.namespace, &found.action);
         let Some(entry) = entry.filter(|entry| entry.revision.to_string() == found.revision) else {
             return Settled::Discard(found);
         };
-        let spec = self.specs().get(&entry);
+        let spec = self.catalog().spec(&entry);
         let adopt = self.step_and_pick(Input::ContainerFound { found: number, spec }, |output| match output {
             Output::AdoptContainer { found, container } if *found == number => Some(*container),
             _ => None,
@@ -77,7 +77,7 @@ impl Node {
     async fn carry_out_settled(self, settled: Settled) {
         match settled {
             Settled::Adopt { found, container, entry } => {
-                self.tell_of(&found, |container| What::Settled { container });
+                self.record_found(&found, |container| Fact::Settled { container });
                 self.adopt(found, container, entry).await;
             }
             Settled::Discard(found) => self.discard(&found).await,
@@ -85,9 +85,9 @@ impl Node {
     }
 
     async fn adopt(self, found: Found, container: u64, entry: Arc<ActionEntry>) {
-        let spec = self.enlist(container, &entry);
-        if let Some(owned) = self.own_container(container) {
-            owned.log.had_runs();
+        let spec = self.register_container(container, &entry);
+        if let Some(local) = self.local_containers().get(container) {
+            local.log.had_runs();
         }
         match self.engine().adopt(&found, spec).await {
             Ok(0) => self.adopted(container, &found),
@@ -107,7 +107,7 @@ impl Node {
 
     /// Waits until the previous incarnation's runs in the container have ended.
     async fn quiet(&self, container: u64, mut left: u32, deadline: Instant) -> Result<(), EngineError> {
-        let id = self.container_id(container).to_string();
+        let id = self.identity().container_id(container).to_string();
         while left > 0 {
             if Instant::now() >= deadline {
                 return Err(EngineError::Refused(format!("{left} runs from before the restart did not end in time")));
@@ -116,14 +116,14 @@ impl Node {
             left = match self.engine().runs_left(&id).await {
                 // A CPU-bound handler may keep its runtime from responding.
                 Err(EngineError::Timeout(_)) => left,
-                told => told?,
+                answer => answer?,
             };
         }
         Ok(())
     }
 
     fn adopted(&self, container: u64, found: &Found) {
-        tracing::info!(was = found.id, container = %self.container_id(container), "a container is taken over");
+        tracing::info!(was = found.id, container = %self.identity().container_id(container), "a container is taken over");
         self.step(Input::ContainerAdopted { container, paused: found.paused });
     }
 
@@ -138,32 +138,16 @@ impl Node {
             return;
         }
         tracing::info!(was = found.id, action = found.action, "removing an unusable container of a previous run");
-        self.tell_of(found, |container| What::Settled { container });
+        self.record_found(found, |container| Fact::Settled { container });
         if let Err(error) = self.engine().discard(found).await {
             tracing::warn!(was = found.id, %error, "the container could not be removed yet");
         }
     }
 
-    fn tell_of(&self, found: &Found, what: impl FnOnce(ContainerId) -> What) {
+    fn record_found(&self, found: &Found, what: impl FnOnce(ContainerId) -> Fact) {
         match found.id.parse() {
             Ok(container) => self.record_history(what(container)),
             Err(_) => tracing::error!(was = found.id, "the engine found a container that no node has named"),
         }
-    }
-
-    /// Stops the node's work and leaves its containers to the next incarnation. That includes containers still in use
-    /// at the deadline, whose runs the next incarnation checks.
-    pub(crate) async fn hand_over(&self, within: Duration) {
-        let deadline_us = u64::try_from(within.as_micros()).unwrap_or(u64::MAX);
-        let in_use = self.drained_by(Input::HandOverRequested { deadline_us }, within).await;
-        if in_use.is_none_or(|end| !end.containers.is_empty()) {
-            tracing::warn!("runs that have not ended are left to the next start of this node");
-        }
-    }
-
-    /// The ids of containers that are idle and will get no more runs.
-    pub(crate) fn idle_for_next_life(&self) -> Vec<String> {
-        let idle = self.driver().look(|core| core.handed_over());
-        idle.into_iter().map(|number| self.container_id(number).to_string()).collect()
     }
 }

@@ -329,7 +329,7 @@ pub struct VetoRequest {
 
 /// One event of `GET /mesh/v1/events` (server-sent events, `data:` holds this as JSON).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
+pub struct EventView {
     pub at_ms: u64,
     pub node_id: String,
     /// e.g. `container_starting`, `container_warm`, `lease_granted`, `intent_opened`, `veto_received`, `intent_committed`, `peer_up`.

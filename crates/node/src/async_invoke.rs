@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use embermesh_core::history::What;
+use embermesh_core::history::Fact;
 use embermesh_core::input::{RemoteEnd, RunEnd};
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::{SendReserve, SendRun};
@@ -28,29 +28,29 @@ use crate::record::Ended;
 use crate::replication::Progress;
 use crate::rpc::convert;
 use crate::store::ActivationStatus;
-use crate::store::journal::{JournalError, Kept, Request, Started};
+use crate::store::journal::{AcceptedCall, JournalError, Request, Started};
 
 /// The longest backoff before an accepted activation retries a full queue.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
-const PASSING: u8 = 0;
+const IN_MEMORY: u8 = 0;
 const PROMISED: u8 = 1;
 const GIVEN_UP: u8 = 2;
 
 /// The journaling state of an activation.
 #[derive(Debug, Default)]
-pub(crate) struct Keeping {
+pub(crate) struct Durability {
     state: AtomicU8,
     /// The number of the current or next attempt.
     attempt: AtomicU32,
-    handed: Mutex<Option<Handed>>,
+    dispatch: Mutex<Option<Dispatch>>,
     /// Whether the activation was already resubmitted after a `Draining` refusal.
     asked_again: AtomicBool,
 }
 
 /// The target of a dispatch.
 #[derive(Debug, Clone)]
-pub(crate) enum Handed {
+pub(crate) enum Dispatch {
     Local { run: RunId, attempt: u32 },
     Run(Box<SendRun>),
     Reserve(Box<SendReserve>),
@@ -65,7 +65,7 @@ pub(crate) enum After {
     Gone(InvokeError),
 }
 
-impl Keeping {
+impl Durability {
     /// The state of an activation recovered after a restart or a takeover.
     pub(crate) fn promised(attempt: u32) -> Self {
         Self { state: AtomicU8::new(PROMISED), attempt: AtomicU32::new(attempt), ..Self::default() }
@@ -88,22 +88,22 @@ impl Keeping {
         self.state.store(PROMISED, Ordering::Release);
     }
 
-    fn note(&self, handed: Handed) {
-        self.attempt.store(handed.attempt(), Ordering::Relaxed);
-        *self.handed.lock().unwrap_or_else(PoisonError::into_inner) = Some(handed);
+    fn note(&self, dispatch: Dispatch) {
+        self.attempt.store(dispatch.attempt(), Ordering::Relaxed);
+        *self.dispatch.lock().unwrap_or_else(PoisonError::into_inner) = Some(dispatch);
     }
 
     /// Clears the last dispatch, which certainly did not run.
     fn came_back(&self) {
-        *self.handed.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.dispatch.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    fn handed(&self) -> Option<Handed> {
-        self.handed.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn dispatch(&self) -> Option<Dispatch> {
+        self.dispatch.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-impl Handed {
+impl Dispatch {
     pub(crate) fn by(assignment: &Assignment) -> Option<Self> {
         match assignment {
             Assignment::Local { run, attempt, .. } => Some(Self::Local { run: *run, attempt: *attempt }),
@@ -154,28 +154,28 @@ impl Node {
     /// task and continues even if the caller disconnects.
     pub(crate) async fn accept(&self, activation: Arc<Activation>) -> Result<(), InvokeError> {
         self.may_promise()?;
-        let (tell, told) = oneshot::channel();
-        self.track(self.clone().accept_and_run(activation, tell));
-        told.await.unwrap_or(Err(InvokeError::Draining))
+        let (reply, replied) = oneshot::channel();
+        self.lifecycle().track(self.clone().accept_and_run(activation, reply));
+        replied.await.unwrap_or(Err(InvokeError::Draining))
     }
 
-    async fn accept_and_run(self, activation: Arc<Activation>, tell: oneshot::Sender<Result<(), InvokeError>>) {
+    async fn accept_and_run(self, activation: Arc<Activation>, reply: oneshot::Sender<Result<(), InvokeError>>) {
         let first = self.ask(&activation, true);
         if let Mine::Now(Assignment::Refused(refusal)) = &first
             && let Err(error) = self.refused(&activation, *refusal)
         {
             self.metrics().refused();
             self.step(Input::BodyDropped { activation: activation.id });
-            tell.send(Err(error)).ok();
+            reply.send(Err(error)).ok();
             return;
         }
         // If a slot is free now, the acceptance and the dispatch share one transaction.
-        let handed = match &first {
-            Mine::Now(assignment) => Handed::by(assignment),
+        let dispatch = match &first {
+            Mine::Now(assignment) => Dispatch::by(assignment),
             Mine::Later(_) => None,
         };
-        let started = handed.as_ref().map(|handed| handed.started(&self));
-        let promise = self.journal_accept(activation.kept(), started);
+        let started = dispatch.as_ref().map(|dispatch| dispatch.started(&self));
+        let promise = self.journal_accept(activation.accepted(), started);
         let on_disk = if on(Mutation::PromisedBeforeDisk) {
             drop(tokio::spawn(promise));
             Ok(())
@@ -185,36 +185,37 @@ impl Node {
         if let Err(error) = on_disk {
             self.take_back(activation.id, first).await;
             self.step(Input::BodyDropped { activation: activation.id });
-            tell.send(Err(not_kept(&activation, error))).ok();
+            reply.send(Err(not_durable(&activation, error))).ok();
             return;
         }
-        if let Some(handed) = handed {
-            activation.keeping.note(handed);
+        if let Some(dispatch) = dispatch {
+            activation.durability.note(dispatch);
         }
         self.promised(&activation);
-        tell.send(Ok(())).ok();
+        reply.send(Ok(())).ok();
         self.run_to_end(activation, first).await.ok();
     }
 
     /// Converts a blocking call into an asynchronous activation. `rest` is not polled during the journal write, so no
     /// dispatch can happen meanwhile.
     pub(crate) async fn promise_rest(&self, activation: Arc<Activation>, rest: Rest) -> Result<(), InvokeError> {
-        let (tell, told) = oneshot::channel();
+        let (reply, replied) = oneshot::channel();
         let node = self.clone();
-        self.track(async move {
-            let keeping = &activation.keeping;
-            let nowhere = || Started::nowhere(keeping.attempt());
-            let started = keeping.handed().map_or_else(nowhere, |handed| Some(handed.started(&node)));
+        self.lifecycle().track(async move {
+            let durability = &activation.durability;
+            let nowhere = || Started::nowhere(durability.attempt());
+            let started = durability.dispatch().map_or_else(nowhere, |dispatch| Some(dispatch.started(&node)));
             let promised = match node.may_promise() {
                 Ok(()) => {
                     // Notify the core before the write, so that a drain that begins meanwhile finishes this activation.
-                    let (action, bytes) = (node.spec(&activation.entry).action.clone(), activation.call.params.len());
+                    let (action, bytes) =
+                        (node.catalog().spec(&activation.entry).action.clone(), activation.call.params.len());
                     node.step(Input::BodyKept { activation: activation.id, action, bytes: bytes as u64 });
-                    let on_disk = node.journal_accept(activation.kept(), started).await;
+                    let on_disk = node.journal_accept(activation.accepted(), started).await;
                     if on_disk.is_err() {
                         node.step(Input::BodyDropped { activation: activation.id });
                     }
-                    on_disk.map_err(|error| not_kept(&activation, error))
+                    on_disk.map_err(|error| not_durable(&activation, error))
                 }
                 Err(error) => Err(error),
             };
@@ -225,61 +226,61 @@ impl Node {
             });
             if promised.is_ok() {
                 node.promised(&activation);
-                tell.send(promised).ok();
+                reply.send(promised).ok();
                 rest.await.ok();
             } else {
                 // The entry may have reached the disk despite the error. A dispatch to a new target would make it
                 // stale.
-                activation.keeping.give_up();
+                activation.durability.give_up();
                 drop(HangUp { node, activation: &activation, rest: Some(rest) });
-                tell.send(promised).ok();
+                reply.send(promised).ok();
             }
         });
-        told.await.unwrap_or(Err(InvokeError::Draining))
+        replied.await.unwrap_or(Err(InvokeError::Draining))
     }
 
     /// Marks the activation as durable, just before the caller is acknowledged.
     fn promised(&self, activation: &Activation) {
-        self.record_history(What::Promised { activation: activation.id });
-        activation.keeping.promise();
+        self.record_history(Fact::Promised { activation: activation.id });
+        activation.durability.promise();
     }
 
     /// Records the target before a dispatch: in the journal for an asynchronous activation, in memory for a blocking
     /// one.
-    pub(crate) async fn note_handed(&self, activation: &Activation, handed: Handed) -> Result<(), InvokeError> {
-        let keeping = &activation.keeping;
-        match keeping.state.load(Ordering::Acquire) {
-            PASSING => {}
+    pub(crate) async fn note_dispatch(&self, activation: &Activation, dispatch: Dispatch) -> Result<(), InvokeError> {
+        let durability = &activation.durability;
+        match durability.state.load(Ordering::Acquire) {
+            IN_MEMORY => {}
             // An abandoned activation may still resend the request that is already recorded.
-            GIVEN_UP if keeping.handed().is_some_and(|before| before.is(&handed)) => {}
+            GIVEN_UP if durability.dispatch().is_some_and(|before| before.is(&dispatch)) => {}
             GIVEN_UP => {
-                keeping.attempt.store(handed.attempt(), Ordering::Relaxed);
+                durability.attempt.store(dispatch.attempt(), Ordering::Relaxed);
                 return Err(InvokeError::Cancelled);
             }
             _ => {
-                if !keeping.handed().is_some_and(|before| before.is(&handed)) {
-                    keeping.attempt.store(handed.attempt(), Ordering::Relaxed);
-                    let noted = Box::pin(self.journal_dispatch(activation.id, handed.started(self))).await;
+                if !durability.dispatch().is_some_and(|before| before.is(&dispatch)) {
+                    durability.attempt.store(dispatch.attempt(), Ordering::Relaxed);
+                    let noted = Box::pin(self.journal_dispatch(activation.id, dispatch.started(self))).await;
                     if let Err(error) = noted {
                         // The failed write may have reached the disk, or may still do so.
-                        self.note_back(activation);
-                        return Err(not_kept(activation, error));
+                        self.clear_dispatch(activation);
+                        return Err(not_durable(activation, error));
                     }
                 }
             }
         }
-        keeping.note(handed);
+        durability.note(dispatch);
         Ok(())
     }
 
     /// Discards the journal's note of a dispatch that certainly did not run, so that recovery does not query its
     /// target. The write is not awaited. If a crash loses it, recovery asks the target and learns the same, or at worst
     /// gets no answer.
-    pub(crate) fn note_back(&self, activation: &Activation) {
-        let keeping = &activation.keeping;
-        keeping.came_back();
-        if keeping.is_promised() {
-            self.journal_came_back(activation.id, keeping.attempt());
+    pub(crate) fn clear_dispatch(&self, activation: &Activation) {
+        let durability = &activation.durability;
+        durability.came_back();
+        if durability.is_promised() {
+            self.journal_came_back(activation.id, durability.attempt());
         }
     }
 
@@ -313,28 +314,30 @@ impl Node {
     /// Decides how to continue after `error` prevented a run. An accepted activation is retried after a transient
     /// error, and gets a failure record after any other.
     pub(crate) async fn after(&self, activation: &Activation, error: InvokeError) -> After {
-        let may_have_run = activation.keeping.attempt() > 0;
-        if !activation.keeping.is_promised() {
+        let may_have_run = activation.durability.attempt() > 0;
+        if !activation.durability.is_promised() {
             return match error {
                 // An earlier attempt may have run, and only this record will report it.
                 InvokeError::Cancelled if may_have_run => self.lost(activation, LOST),
                 error => After::Gone(error),
             };
         }
-        if error == InvokeError::Draining && self.is_stopping() || !self.is_still_owed(activation.id).await {
+        if error == InvokeError::Draining && self.lifecycle().is_stopping()
+            || !self.is_still_pending(activation.id).await
+        {
             return After::Gone(error);
         }
         match &error {
             // The drain began before the activation was accepted. Resubmit it, since a drain finishes accepted
             // activations.
-            InvokeError::Draining if !activation.keeping.asked_again.swap(true, Ordering::Relaxed) => {}
-            InvokeError::NotKept { .. } => tokio::select! {
+            InvokeError::Draining if !activation.durability.asked_again.swap(true, Ordering::Relaxed) => {}
+            InvokeError::NotDurable { .. } => tokio::select! {
                 () = self.journal().works() => {}
-                () = self.stopped() => return After::Gone(error),
+                () = self.lifecycle().stopped() => return After::Gone(error),
             },
             InvokeError::QueueFull { retry_after, .. } => tokio::select! {
                 () = tokio::time::sleep((*retry_after).min(LONGEST_PAUSE)) => {}
-                () = self.stopped() => return After::Gone(error),
+                () = self.lifecycle().stopped() => return After::Gone(error),
             },
             _ => {
                 if may_have_run {
@@ -357,47 +360,47 @@ impl Node {
     /// Makes the activation durable on as many nodes as `journal.copies` says.
     fn journal_accept(
         &self,
-        kept: Arc<Kept>,
+        accepted: Arc<AcceptedCall>,
         started: Option<Started>,
     ) -> BoxFuture<'static, Result<(), JournalError>> {
         if self.config().journal.copies == 1 {
-            return Box::pin(self.journal().accept(kept, started));
+            return Box::pin(self.journal().accept(accepted, started));
         }
         let node = self.clone();
-        Box::pin(async move { node.accept_replicated(kept, started).await })
+        Box::pin(async move { node.accept_replicated(accepted, started).await })
     }
 
     async fn journal_dispatch(&self, id: ActivationId, started: Started) -> Result<(), JournalError> {
-        match self.replication().owed(id) {
-            Some(owed) => owed.dispatch(started).await,
+        match self.replication().entry(id) {
+            Some(entry) => entry.dispatch(started).await,
             None => self.journal().started(id, started).await,
         }
     }
 
     pub(crate) fn journal_came_back(&self, id: ActivationId, attempt: u32) {
-        match self.replication().owed(id) {
-            Some(owed) => owed.set(Progress::Pending(Started::nowhere(attempt))),
+        match self.replication().entry(id) {
+            Some(entry) => entry.set(Progress::Pending(Started::nowhere(attempt))),
             None => drop(self.journal().came_back(id, attempt)),
         }
     }
 
     /// Waits for the verdict on a replicated entry, if one is due. Returns `false` if another node or the next
     /// incarnation resumes the activation.
-    pub(crate) async fn may_go_on(&self, id: ActivationId) -> bool {
-        let Some(owed) = self.replication().owed(id) else { return true };
+    pub(crate) async fn may_continue(&self, id: ActivationId) -> bool {
+        let Some(entry) = self.replication().entry(id) else { return true };
         tokio::select! {
-            () = owed.settled() => !owed.is_released(),
-            () = self.stopped() => false,
+            () = entry.settled() => !entry.is_released(),
+            () = self.lifecycle().stopped() => false,
         }
     }
 
-    /// Like `may_go_on`, for a caller that drops the activation without a record on `false`.
-    pub(crate) async fn is_still_owed(&self, id: ActivationId) -> bool {
-        if self.may_go_on(id).await {
+    /// Like `may_continue`, for a caller that drops the activation without a record on `false`.
+    pub(crate) async fn is_still_pending(&self, id: ActivationId) -> bool {
+        if self.may_continue(id).await {
             return true;
         }
-        if let Some(owed) = self.replication().owed(id).filter(|owed| owed.is_released()) {
-            owed.set(Progress::Withdrawn);
+        if let Some(entry) = self.replication().entry(id).filter(|entry| entry.is_released()) {
+            entry.set(Progress::Withdrawn);
         }
         false
     }
@@ -407,15 +410,15 @@ impl Node {
             return Err(InvokeError::Draining);
         }
         match self.journal().trouble() {
-            Some(reason) => Err(InvokeError::NotKept { reason }),
+            Some(reason) => Err(InvokeError::NotDurable { reason }),
             None => Ok(()),
         }
     }
 }
 
 impl Activation {
-    fn kept(&self) -> Arc<Kept> {
-        Arc::new(Kept {
+    fn accepted(&self) -> Arc<AcceptedCall> {
+        Arc::new(AcceptedCall {
             id: self.id,
             namespace: self.call.namespace.clone(),
             name: self.call.name.clone(),
@@ -428,10 +431,10 @@ impl Activation {
     }
 }
 
-fn not_kept(activation: &Activation, error: JournalError) -> InvokeError {
+fn not_durable(activation: &Activation, error: JournalError) -> InvokeError {
     match error {
         JournalError::Closed => InvokeError::Draining,
         JournalError::Unconfirmed => InvokeError::Unconfirmed { activation_id: activation.hex.clone() },
-        other => InvokeError::NotKept { reason: other.to_string() },
+        other => InvokeError::NotDurable { reason: other.to_string() },
     }
 }

@@ -177,8 +177,8 @@ impl Node {
             let under_way = core.knows_activation(id);
             let outputs = self.driver().step(&mut core, Input::InvokeCancelled { activation: id });
             // An activation that may have run is reported as indeterminate, and its task must create the record.
-            let told = outputs.iter().any(|output| assigned_to(output) == Some(id));
-            (under_way && !told && !core.knows_activation(id), outputs)
+            let is_assigned = outputs.iter().any(|output| assigned_to(output) == Some(id));
+            (under_way && !is_assigned && !core.knows_activation(id), outputs)
         };
         if gone {
             self.driver().waiting().activations.remove(&id);
@@ -273,10 +273,10 @@ impl Node {
                 Output::PauseContainer { container } => self.spawn_pause(container),
                 Output::ResumeContainer { container } => self.spawn_resume(container),
                 Output::RemoveContainer { container } => self.spawn_remove(container),
-                Output::PublishAdvert { slot, .. } => self.publish_advert(slot),
-                Output::Event(event) => self.publish_event(event),
-                Output::Drained(end) => self.drain_ended(end),
-                Output::History(record) => self.write_history(&record),
+                Output::PublishAdvert { slot, .. } => self.membership().publish_advert(self.driver(), slot),
+                Output::Event(event) => self.telemetry().publish_event(self.identity(), event),
+                Output::Drained(end) => self.lifecycle().drain_ended(end),
+                Output::History(record) => self.telemetry().write_history(&record),
             }
         }
     }

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::config::NodeConfig;
 use crate::gossip::Datagrams;
-use crate::known_peers::kept_peers;
+use crate::known_peers::saved_peers;
 use crate::net::Net;
 use crate::peers::client_on;
 use crate::rpc::channel::Channel;
@@ -53,11 +53,11 @@ pub(crate) async fn ask(
     let seeds = addresses(config, datagrams).await;
     let known = identify_all(config, net, seeds.iter().copied()).await;
     // The seeds may still list an agent that has just died, so ask that agent directly.
-    let said_to_live = known.iter().filter(|(_, reply)| reply.known_live).filter_map(|(_, r)| r.known_at.parse().ok());
+    let reported_live = known.iter().filter(|(_, reply)| reply.known_live).filter_map(|(_, r)| r.known_at.parse().ok());
     // An entry with this node's own address is its previous incarnation. If another agent ran there, binding the port
     // would fail.
     let own = own_addresses(config);
-    let lives: BTreeSet<SocketAddr> = said_to_live.filter(|at| !seeds.contains(at) && !own.contains(at)).collect();
+    let lives: BTreeSet<SocketAddr> = reported_live.filter(|at| !seeds.contains(at) && !own.contains(at)).collect();
     let lives = identify_all(config, net, lives.into_iter()).await;
     let taken = known.iter().chain(&lives).find(|(_, reply)| reply.node_id == config.node.id);
     if let Some((at, reply)) = taken {
@@ -102,7 +102,7 @@ pub(crate) async fn addresses(config: &NodeConfig, datagrams: &dyn Datagrams) ->
     }));
     let own = own_addresses(config);
     let mut addresses: Vec<SocketAddr> = Vec::new();
-    for address in found.await.into_iter().flatten().chain(kept_peers(&config.node.data_dir)) {
+    for address in found.await.into_iter().flatten().chain(saved_peers(&config.node.data_dir)) {
         if !own.contains(&address) && !addresses.contains(&address) {
             addresses.push(address);
         }

@@ -143,7 +143,7 @@ impl Faults {
         self.set_drift(0);
     }
 
-    pub(crate) fn links_shown(&self) -> BTreeMap<SocketAddr, LinkFault> {
+    pub(crate) fn link_faults(&self) -> BTreeMap<SocketAddr, LinkFault> {
         self.links().clone()
     }
 
@@ -201,7 +201,7 @@ mod tests {
         assert_eq!(faults.fate(peer(), Way::Receive).copies, 1);
         faults.heal();
         assert_eq!(faults.fate(peer(), Way::Send).copies, 1);
-        assert!(faults.links_shown().is_empty());
+        assert!(faults.link_faults().is_empty());
     }
 
     #[tokio::test]

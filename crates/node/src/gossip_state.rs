@@ -1,4 +1,4 @@
-//! The gossiped keys: `n` for static node metadata, `f` for slowly changing facts, `a/0` to `a/31` for adverts, `i/0`
+//! The gossiped keys: `n` for static node metadata, `f` for drain state and free memory, `a/0` to `a/31` for adverts, `i/0`
 //! to `i/7` for a ring of intents, `r` for the registry's digest and `t` for the trust state's. The core's `gossiped`
 //! module encodes adverts and intents. Malformed values are dropped and counted.
 
@@ -9,9 +9,11 @@ use std::sync::{Mutex, PoisonError};
 use embermesh_core::output::IntentNotice;
 use embermesh_core::{Epoch, Input, NodeId, gossiped};
 
+use crate::driver::Driver;
 use crate::duplicate_id::is_confirmed_twin;
-use crate::gossip::{Gossip, GossipError, GossipEvent, STATE_KEY, STATE_LEFT};
-use crate::node::Node;
+use crate::gossip::{GossipError, GossipEvent, STATE_KEY, STATE_LEFT};
+use crate::membership::Membership;
+use crate::node::{Leaving, Node};
 use crate::peers::About;
 
 const INTENT_SLOTS: u64 = 8;
@@ -19,16 +21,16 @@ const TWIN_CHECKS: u32 = 30;
 /// Free memory is rounded down to this step, so that not every container start causes a gossip update.
 const ROOM_STEP_MB: u64 = 128;
 
-/// State shared by the tasks that write to gossip.
+/// Orders the writes to the gossip keys of intents and adverts.
 #[derive(Debug, Default)]
-pub(crate) struct Publisher {
+pub(crate) struct GossipSlots {
     /// Intents gossiped so far, which gives the next one's place in the ring.
     intents: AtomicU64,
     /// Held from reading an advert slot in the core until gossip has its content.
     adverts: Mutex<()>,
 }
 
-impl Node {
+impl Membership {
     /// Gossips the node's static metadata.
     pub(crate) fn publish_about(&self, about: &About) {
         if let Ok(text) = serde_json::to_string(about) {
@@ -36,29 +38,50 @@ impl Node {
         }
     }
 
-    /// Gossips the slowly changing facts. Gossip ignores unchanged values.
-    pub(crate) fn publish_facts(&self) {
-        let (room_mb, draining) =
-            self.driver().look(|core| (self.memory_mb().saturating_sub(core.memory_used_mb()), core.draining()));
-        let room_mb = room_mb / ROOM_STEP_MB * ROOM_STEP_MB;
-        self.publish("f", &format!("{},{room_mb}", u8::from(draining)));
-        self.publish("r", &format!("{:016x}", self.registry().digest()));
-    }
-
     /// Gossips what an advert slot holds now. Outputs of two steps may arrive here in either order, so the content is read
     /// from the core and not from the output.
-    pub(crate) fn publish_advert(&self, slot: usize) {
-        let _in_order = self.publisher().adverts.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((hash, advert)) = self.driver().look(|core| core.advert_slots().get(slot).copied()) {
+    pub(crate) fn publish_advert(&self, driver: &Driver, slot: usize) {
+        let _in_order = self.slots().adverts.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((hash, advert)) = driver.look(|core| core.advert_slots().get(slot).copied()) {
             self.publish(&format!("a/{slot}"), &format!("{hash},{advert}"));
         }
     }
 
     /// Gossips all advert slots: adopted containers are advertised before gossip runs.
-    pub(crate) fn publish_adverts(&self) {
-        for slot in 0..self.driver().look(|core| core.advert_slots().len()) {
-            self.publish_advert(slot);
+    pub(crate) fn publish_adverts(&self, driver: &Driver) {
+        for slot in 0..driver.look(|core| core.advert_slots().len()) {
+            self.publish_advert(driver, slot);
         }
+    }
+
+    pub(crate) fn publish_trust(&self, digest: &str) {
+        self.publish("t", digest);
+    }
+
+    fn publish_intent(&self, notice: &IntentNotice) {
+        let place = self.slots().intents.fetch_add(1, Ordering::Relaxed) % INTENT_SLOTS;
+        self.publish(&format!("i/{place}"), &notice.to_string());
+    }
+
+    fn publish(&self, key: &str, value: &str) {
+        let Some(gossip) = self.gossip() else { return };
+        match gossip.set(key, value) {
+            // Gossip is closed during shutdown, when updates no longer matter.
+            Ok(_) | Err(GossipError::Closed) => {}
+            Err(error) => tracing::warn!(key, %error, "could not gossip a value"),
+        }
+    }
+}
+
+impl Node {
+    /// Gossips the drain state, the free memory and the registry's digest. Gossip ignores unchanged values.
+    pub(crate) fn publish_status(&self) {
+        let (room_mb, draining) = self
+            .driver()
+            .look(|core| (self.identity().memory_mb().saturating_sub(core.memory_used_mb()), core.draining()));
+        let room_mb = room_mb / ROOM_STEP_MB * ROOM_STEP_MB;
+        self.membership().publish("f", &format!("{},{room_mb}", u8::from(draining)));
+        self.membership().publish("r", &format!("{:016x}", self.registry().digest()));
     }
 
     /// Sends an intent directly to the peers in `to`. With `gossip`, also publishes it in the ring.
@@ -67,13 +90,8 @@ impl Node {
             self.spawn_intent(peer, &notice);
         }
         if gossip {
-            let place = self.publisher().intents.fetch_add(1, Ordering::Relaxed) % INTENT_SLOTS;
-            self.publish(&format!("i/{place}"), &notice.to_string());
+            self.membership().publish_intent(&notice);
         }
-    }
-
-    pub(crate) fn publish_trust(&self, digest: &str) {
-        self.publish("t", digest);
     }
 
     /// An ejected peer counts as one that has left.
@@ -89,7 +107,7 @@ impl Node {
     fn check_twin(&self, node_id: String, epoch: u64, at: SocketAddr) {
         let Some(trust) = self.trust().cloned() else { return self.on_twin(&node_id, epoch, at) };
         let node = self.clone();
-        self.until_stopped(async move {
+        self.lifecycle().until_stopped(async move {
             for check in 0..TWIN_CHECKS {
                 if is_confirmed_twin(node.config(), trust.dialer(), at, epoch).await {
                     return node.on_twin(&node_id, epoch, at);
@@ -102,11 +120,13 @@ impl Node {
         });
     }
 
-    fn publish(&self, key: &str, value: &str) {
-        match self.gossip(|gossip: &Gossip| gossip.set(key, value)) {
-            // Gossip is closed during shutdown, when updates no longer matter.
-            Ok(_) | Err(GossipError::Closed) => {}
-            Err(error) => tracing::warn!(key, %error, "a fact could not be gossiped"),
+    /// Another agent uses this node's id. The lower epoch stops serving.
+    fn on_twin(&self, node_id: &str, epoch: u64, at: SocketAddr) {
+        if epoch > self.epoch().0 {
+            tracing::error!(node = node_id, %at, "a newer agent answers for this node's id: this one stops");
+            self.lifecycle().request_shutdown(Leaving::Replaced { by_epoch: epoch, at });
+        } else {
+            tracing::warn!(node = node_id, %at, "an older agent still answers for this node's id");
         }
     }
 
@@ -129,7 +149,7 @@ impl Node {
             GossipEvent::Entry { node_id, epoch, key, value } => {
                 let (peer, epoch) = (NodeId::new(&node_id), Epoch(epoch));
                 if self.on_entry(peer.clone(), epoch, &key, &value).is_none() {
-                    self.metrics().malformed_facts.fetch_add(1, Ordering::Relaxed);
+                    self.metrics().malformed_gossip.fetch_add(1, Ordering::Relaxed);
                     tracing::debug!(peer = %peer, key, value, "dropped a malformed gossip value");
                 }
             }
@@ -149,14 +169,14 @@ impl Node {
             let about: About = serde_json::from_str(value).ok()?;
             self.peers().change(&peer, epoch, |p| p.about = about);
         } else if key == "f" {
-            let (draining, room_mb) = facts(value)?;
+            let (draining, room_mb) = parse_status(value)?;
             self.peers().change(&peer, epoch, |p| p.draining = draining);
             self.step(Input::PeerFacts { peer, epoch, draining, room_mb });
         } else if key == "t" {
             self.peers().change(&peer, epoch, |p| p.trust_digest = Some(value.to_owned()));
         } else if key == "r" {
             let digest = u64::from_str_radix(value, 16).ok()?;
-            self.on_actions_told(peer, epoch, digest);
+            self.on_registry_digest(peer, epoch, digest);
         } else if key == STATE_KEY && value == STATE_LEFT {
             self.peers().change(&peer, epoch, |p| p.goes(true));
             self.step(Input::PeerDown { peer, epoch });
@@ -167,7 +187,7 @@ impl Node {
 }
 
 /// Parses the value of `f`. Ignores fields that a newer version appends.
-fn facts(value: &str) -> Option<(bool, u64)> {
+fn parse_status(value: &str) -> Option<(bool, u64)> {
     let mut parts = value.split(',');
     Some((parts.next()? == "1", parts.next()?.parse().ok()?))
 }
@@ -178,8 +198,8 @@ mod tests {
 
     #[test]
     fn facts_of_a_newer_version_are_read_as_far_as_they_are_known() {
-        assert_eq!((facts("1,640"), facts("0,0")), (Some((true, 640)), Some((false, 0))));
-        assert_eq!(facts("1,640,x,7"), Some((true, 640)));
-        assert_eq!((facts("1"), facts("1,"), facts("")), (None, None, None));
+        assert_eq!((parse_status("1,640"), parse_status("0,0")), (Some((true, 640)), Some((false, 0))));
+        assert_eq!(parse_status("1,640,x,7"), Some((true, 640)));
+        assert_eq!((parse_status("1"), parse_status("1,"), parse_status("")), (None, None, None));
     }
 }

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use embermesh_core::history::{INVARIANTS, Invariant, Judge, Record, Violation, What};
+use embermesh_core::history::{Fact, INVARIANTS, Invariant, Judge, Record, Violation};
 use embermesh_core::time::SECOND;
 use embermesh_core::{Epoch, Micros, NodeId, Time};
 use nix::time::{ClockId, clock_gettime};
@@ -145,7 +145,7 @@ pub struct Judgement {
     /// Files without a final header: the node was killed or still runs, or the file was truncated.
     pub unfinished: Vec<PathBuf>,
     /// Whether the histories record runs entering and leaving containers, which invariant L0 needs.
-    pub told_of_insides: bool,
+    pub has_container_runs: bool,
     /// The number of relevant records for each invariant, by name.
     pub judged: BTreeMap<&'static str, usize>,
 }
@@ -253,14 +253,14 @@ fn is_unfinished(file: &mut File) -> io::Result<bool> {
 /// Merges the histories of one mesh's nodes and checks the invariants.
 pub fn judge(paths: &[PathBuf]) -> Result<Judgement, HistoryError> {
     let (mut files, mut unfinished, mut boots) = (Vec::new(), Vec::new(), Boots::default());
-    let mut lives: BTreeMap<(NodeId, Epoch), &Path> = BTreeMap::new();
+    let mut incarnations: BTreeMap<(NodeId, Epoch), &Path> = BTreeMap::new();
     for path in paths {
         let (records, ended) = read(path, &mut boots)?;
-        let began = records.iter().filter(|(_, record)| matches!(record.what, What::Began(_)));
-        let told: BTreeSet<_> = began.map(|(_, record)| (record.node.clone(), record.epoch)).collect();
-        for life in told {
-            if let Some(other) = lives.insert(life.clone(), path) {
-                let ((node, Epoch(epoch)), other) = (life, other.to_owned());
+        let began = records.iter().filter(|(_, record)| matches!(record.what, Fact::Began(_)));
+        let begun: BTreeSet<_> = began.map(|(_, record)| (record.node.clone(), record.epoch)).collect();
+        for incarnation in begun {
+            if let Some(other) = incarnations.insert(incarnation.clone(), path) {
+                let ((node, Epoch(epoch)), other) = (incarnation, other.to_owned());
                 return Err(HistoryError::Twice { path: path.clone(), other, node, epoch });
             }
         }
@@ -296,7 +296,7 @@ pub fn judge(paths: &[PathBuf]) -> Result<Judgement, HistoryError> {
         violation: violations.next(),
         further: violations.collect(),
         unfinished,
-        told_of_insides: all.iter().any(|(_, record)| matches!(record.what, What::Entered { .. })),
+        has_container_runs: all.iter().any(|(_, record)| matches!(record.what, Fact::Entered { .. })),
         judged: INVARIANTS.iter().map(|invariant| (invariant.name, about(invariant))).collect(),
     })
 }

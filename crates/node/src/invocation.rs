@@ -58,7 +58,7 @@ pub enum InvokeError {
     #[error(
         "this node can't promise to run asynchronous invocations ({reason}): call with blocking=true, or use another node; the node recovers automatically once the cause is gone"
     )]
-    NotKept { reason: String },
+    NotDurable { reason: String },
     #[error(
         "activation `{activation_id}` has not ended, and this node can't promise that it will ({reason}): if it has begun it goes on, else it was cancelled"
     )]

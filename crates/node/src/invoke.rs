@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use tracing::Instrument;
 
 use crate::activation_id::hex;
-use crate::async_invoke::{After, Handed, Keeping};
+use crate::async_invoke::{After, Dispatch, Durability};
 use crate::detached::Detached;
 use crate::driver::{Assignment, Mine};
 use crate::invocation::{Call, InvokeError, Invoked, Wait};
@@ -42,7 +42,7 @@ pub(crate) struct Activation {
     pub(crate) call: Call,
     pub(crate) arrived: Instant,
     pub(crate) arrived_ms: u64,
-    pub(crate) keeping: Keeping,
+    pub(crate) durability: Durability,
     /// The sequence that this activation is a component of.
     pub(crate) cause: Option<Arc<Activation>>,
 }
@@ -71,9 +71,9 @@ impl Activation {
         entry: Arc<ActionEntry>,
         call: Call,
         arrived_ms: u64,
-        keeping: Keeping,
+        durability: Durability,
     ) -> Arc<Self> {
-        Arc::new(Self { id, hex: hex(id), entry, call, arrived: Instant::now(), arrived_ms, keeping, cause: None })
+        Arc::new(Self { id, hex: hex(id), entry, call, arrived: Instant::now(), arrived_ms, durability, cause: None })
     }
 
     /// `namespace/binding`, if the action was called through one.
@@ -105,8 +105,8 @@ impl Node {
     pub(crate) async fn run_call(&self, target: Target, mut call: Call, wait: Wait) -> Result<Invoked, InvokeError> {
         target.check_overrides(&call.params)?;
         call.params = target.with_inherited(call.params);
-        let id = self.mark().new_id();
-        let activation = Activation::new(id, target.action, call, self.wall_ms(), Keeping::default());
+        let id = self.identity().new_activation_id();
+        let activation = Activation::new(id, target.action, call, self.wall_ms(), Durability::default());
         let accepted = || Invoked::Accepted { activation_id: activation.hex.clone() };
         let Wait::For(longest) = wait else {
             self.accept(activation.clone()).await?;
@@ -139,9 +139,9 @@ impl Node {
         }
         let input = Input::InvokeRequested {
             activation: activation.id,
-            spec: self.spec(&activation.entry),
+            spec: self.catalog().spec(&activation.entry),
             body_bytes: activation.call.params.len() as u64,
-            attempt: activation.keeping.attempt(),
+            attempt: activation.durability.attempt(),
             journaled,
         };
         self.step_for(input, activation.id)
@@ -186,8 +186,8 @@ impl Node {
                     None => return Err(InvokeError::Draining),
                 },
             };
-            if let Some(handed) = Handed::by(&assignment)
-                && let Err(error) = self.note_start(activation, handed).await
+            if let Some(dispatch) = Dispatch::by(&assignment)
+                && let Err(error) = self.note_start(activation, dispatch).await
             {
                 self.withdraw(assignment);
                 return Err(error);
@@ -204,7 +204,7 @@ impl Node {
                     Ok(ended) => Step::Ended(ended),
                     Err(error) => {
                         // An accepted asynchronous activation may be retried, so it does not count as refused yet.
-                        if !activation.keeping.is_promised() {
+                        if !activation.durability.is_promised() {
                             self.metrics().refused();
                         }
                         return Err(error);
@@ -223,12 +223,12 @@ impl Node {
     }
 
     /// Records a dispatch. A sequence has a single journal entry, which starts when its first component is dispatched.
-    async fn note_start(&self, activation: &Activation, handed: Handed) -> Result<(), InvokeError> {
+    async fn note_start(&self, activation: &Activation, dispatch: Dispatch) -> Result<(), InvokeError> {
         if activation.cause.is_none() {
-            return self.note_handed(activation, handed).await;
+            return self.note_dispatch(activation, dispatch).await;
         }
         let sequence = activation.topmost();
-        self.note_handed(sequence, Handed::Sequence { attempt: sequence.keeping.attempt() }).await
+        self.note_dispatch(sequence, Dispatch::Sequence { attempt: sequence.durability.attempt() }).await
     }
 
     async fn run_local(
@@ -240,15 +240,15 @@ impl Node {
     ) -> Step {
         let started_ms = self.wall_ms();
         let waited = activation.arrived.elapsed();
-        let (owned, call) = (self.own_container(container), &activation.call);
+        let (local, call) = (self.local_containers().get(container), &activation.call);
         let place = (container, run);
         let (outcome, end) =
-            self.run_in(owned.as_ref(), place, activation.id, &call.params, &call.transaction_id).await;
+            self.run_in(local.as_ref(), place, activation.id, &call.params, &call.transaction_id).await;
         let input = Input::RunFinished { container, run, end };
         // No outcome means that the run never started, so the activation returns to the queue.
         let Some(outcome) = outcome else { return self.not_run(activation, input) };
         self.step(input);
-        let init_ms = owned.as_ref().and_then(|owned| owned.init_ms).filter(|_| served == Served::Cold);
+        let init_ms = local.as_ref().and_then(|local| local.init_ms).filter(|_| served == Served::Cold);
         Step::Ended(Ended {
             outcome,
             served: Some(served),
@@ -256,7 +256,7 @@ impl Node {
             waited,
             init_ms,
             ran_at: None,
-            log: owned.map(|owned| owned.log),
+            log: local.map(|local| local.log),
             indeterminate: false,
             components: None,
         })
@@ -296,7 +296,7 @@ impl Node {
     fn not_run(&self, activation: &Activation, input: Input) -> Step {
         let (next, came_back) = self.step_run_end(input, activation.id);
         if came_back {
-            self.note_back(activation);
+            self.clear_dispatch(activation);
         }
         Step::Again(next)
     }
@@ -325,10 +325,14 @@ impl Node {
             Refusal::Cancelled => return Err(InvokeError::Cancelled),
             Refusal::Deleted => return Err(InvokeError::Deleted { namespace, name }),
             Refusal::GivenUp => Outcome::failed(ActivationStatus::InternalError, GIVEN_UP),
-            Refusal::InitFailed => self.start_failure(&activation.entry, ActivationStatus::DeveloperError),
-            Refusal::StartFailed => self.start_failure(&activation.entry, ActivationStatus::InternalError),
+            Refusal::InitFailed => {
+                self.local_containers().start_failure(&activation.entry, ActivationStatus::DeveloperError)
+            }
+            Refusal::StartFailed => {
+                self.local_containers().start_failure(&activation.entry, ActivationStatus::InternalError)
+            }
             Refusal::TooLarge { needs_mb } => {
-                let has_mb = self.memory_mb();
+                let has_mb = self.identity().memory_mb();
                 let cause = format!(
                     "The action needs {needs_mb} MB; all containers of this node may take {has_mb} MB (its `--memory`), \
                      and there is no peer that could start it."
@@ -346,7 +350,7 @@ impl Drop for HangUp<'_> {
             // The core queues only a sequence's components, so it can't cancel the sequence. A sequence that has not
             // begun ends when its first component gets a slot.
             if !self.activation.entry.kind.has_containers() {
-                self.activation.keeping.give_up();
+                self.activation.durability.give_up();
             }
             if self.node.cancel(self.activation.id) {
                 rest.abandon();

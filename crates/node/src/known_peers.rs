@@ -2,54 +2,52 @@
 //! that leaves the mesh deletes them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use embermesh_core::NodeId;
 
 use crate::config::NodeConfig;
 use crate::data_dir::write_durably;
-use crate::node::Node;
+use crate::node::{Lifecycle, NodeIdentity};
+use crate::peers::Peers;
 
 const FILE: &str = "peers";
-const MOST_KEPT: usize = 32;
+const MOST_SAVED: usize = 32;
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-impl Node {
-    /// Keeps the file up to date until the node stops. A write in progress is completed first.
-    pub(crate) async fn keep_peers(self) {
-        let mut kept = kept_peers(&self.data_dir());
-        let mut members = BTreeMap::new();
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(LOOK_EVERY) => {}
-                () = self.stopped() => return,
-            }
-            let current = self.peers().all().into_iter().map(|(id, peer)| (id, peer.mesh)).collect();
-            let mut forgotten = std::mem::replace(&mut members, current);
-            forgotten.retain(|id, _| !members.contains_key(id));
-            let before: Vec<_> = kept.iter().copied().filter(|at| !forgotten.values().any(|gone| gone == at)).collect();
-            let chosen = choose(self.id(), &self.peers().live_addresses(), &before);
-            if BTreeSet::from_iter(&chosen) == BTreeSet::from_iter(&kept) {
-                continue;
-            }
-            let (file, content) = (file(&self.data_dir()), chosen.clone());
-            match self.blocking_work().run(move || write(&file, &content)).await {
-                Ok(Ok(())) => kept = chosen,
-                Ok(Err(error)) => tracing::debug!(%error, "could not save the peer addresses"),
-                Err(_) => return,
-            }
+/// Keeps the file up to date until the node stops. A write in progress is completed first.
+pub(crate) async fn save_periodically(identity: &NodeIdentity, peers: &Peers, lifecycle: &Lifecycle) {
+    let mut saved = saved_peers(identity.data_dir());
+    let mut members = BTreeMap::new();
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = lifecycle.stopped() => return,
+        }
+        let current = peers.all().into_iter().map(|(id, peer)| (id, peer.mesh)).collect();
+        let mut forgotten = std::mem::replace(&mut members, current);
+        forgotten.retain(|id, _| !members.contains_key(id));
+        let before: Vec<_> = saved.iter().copied().filter(|at| !forgotten.values().any(|gone| gone == at)).collect();
+        let chosen = choose(identity.id(), &peers.live_addresses(), &before);
+        if BTreeSet::from_iter(&chosen) == BTreeSet::from_iter(&saved) {
+            continue;
+        }
+        let (file, content) = (file(identity.data_dir()), chosen.clone());
+        match lifecycle.blocking().run(move || write(&file, &content)).await {
+            Ok(Ok(())) => saved = chosen,
+            Ok(Err(error)) => tracing::debug!(%error, "could not save the peer addresses"),
+            Err(_) => return,
         }
     }
+}
 
-    pub(crate) fn forget_kept_peers(&self) {
-        // The usual error is that the file does not exist.
-        let _ = fs::remove_file(file(&self.data_dir()));
-    }
+pub(crate) fn forget(data_dir: &Path) {
+    // The usual error is that the file does not exist.
+    let _ = fs::remove_file(file(data_dir));
 }
 
 /// Whether the node has neither seeds nor saved peers, and so no mesh to wait for.
@@ -58,7 +56,7 @@ pub(crate) fn is_alone(config: &NodeConfig) -> bool {
 }
 
 /// The saved peer addresses. Empty if the file is missing or unreadable.
-pub(crate) fn kept_peers(data_dir: &Path) -> Vec<SocketAddr> {
+pub(crate) fn saved_peers(data_dir: &Path) -> Vec<SocketAddr> {
     let text = match fs::read_to_string(file(data_dir)) {
         Ok(text) => text,
         Err(error) => {
@@ -68,7 +66,7 @@ pub(crate) fn kept_peers(data_dir: &Path) -> Vec<SocketAddr> {
             return Vec::new();
         }
     };
-    text.lines().filter_map(|line| line.parse().ok()).take(MOST_KEPT).collect()
+    text.lines().filter_map(|line| line.parse().ok()).take(MOST_SAVED).collect()
 }
 
 /// Chooses the addresses to save. Live peers come first, in an order that differs per node to spread the load in a
@@ -82,7 +80,7 @@ fn choose(own: &NodeId, live: &[SocketAddr], before: &[SocketAddr]) -> Vec<Socke
     let mut chosen = live.to_vec();
     chosen.sort_by_cached_key(weight);
     chosen.extend(before.iter().filter(|peer| !live.contains(peer)));
-    chosen.truncate(MOST_KEPT);
+    chosen.truncate(MOST_SAVED);
     chosen
 }
 
@@ -114,22 +112,22 @@ mod tests {
         assert_eq!(choose(&n1, &[], &chosen), chosen, "alone, it forgets nobody");
 
         let many = addresses(1..200);
-        let kept = |node: &str| BTreeSet::from_iter(choose(&NodeId::new(node), &many, &others));
-        assert_eq!(kept("n1").len(), MOST_KEPT);
-        assert_ne!(kept("n1"), kept("n2"));
+        let saved = |node: &str| BTreeSet::from_iter(choose(&NodeId::new(node), &many, &others));
+        assert_eq!(saved("n1").len(), MOST_SAVED);
+        assert_ne!(saved("n1"), saved("n2"));
     }
 
     #[test]
     fn what_is_kept_is_read_again_and_rubbish_in_it_is_left_out() {
         let folder = tempfile::tempdir().unwrap();
-        assert_eq!(kept_peers(folder.path()), []);
+        assert_eq!(saved_peers(folder.path()), []);
         let peers = ["10.0.0.1:7411", "[fd00::1]:7411"].map(|p| p.parse().unwrap());
         write(&file(folder.path()), &peers).unwrap();
-        assert_eq!(kept_peers(folder.path()), peers);
+        assert_eq!(saved_peers(folder.path()), peers);
         let torn = format!("{}10.0.0", fs::read_to_string(file(folder.path())).unwrap());
         fs::write(file(folder.path()), torn).unwrap();
-        assert_eq!(kept_peers(folder.path()), peers);
+        assert_eq!(saved_peers(folder.path()), peers);
         fs::write(file(folder.path()), [0xff, 0xfe]).unwrap();
-        assert_eq!(kept_peers(folder.path()), []);
+        assert_eq!(saved_peers(folder.path()), []);
     }
 }

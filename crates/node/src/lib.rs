@@ -2,7 +2,7 @@
 //!
 //! | room | purpose |
 //! | --- | --- |
-//! | [`node`], `duplicate_id` | a node's state, startup and shutdown; the check that its id is unique |
+//! | [`node`], `duplicate_id` | a node's parts, startup and shutdown; the check that its id is unique |
 //! | `driver` | executes the core's outputs and feeds the results back |
 //! | `invoke` | the path of an activation at its origin |
 //! | `target`, `parameters`, `sequence` | which action a name means; its parameters; actions that run other actions |
@@ -11,10 +11,10 @@
 //! | `record`, `records`, `activation_id` | activation records and mesh-wide queries for them |
 //! | `local_containers`, `adoption`, [`containers`] | own containers; those from before a restart; the engines that run them |
 //! | `rpc`, `peers`, [`net`] | gRPC between peers, over a TCP seam |
-//! | [`trust`] | a secured mesh: identities, mutual TLS, sealed gossip |
+//! | `security`, [`trust`] | a secured mesh: identities, mutual TLS, sealed gossip |
 //! | `container_filter` | drops mesh traffic from the node's own containers |
-//! | [`gossip`], `gossip_state`, `known_peers` | membership and slowly changing facts, over a datagram seam; finding the mesh again |
-//! | [`registry`], `actions` | actions known to every node |
+//! | `membership`, [`gossip`], `gossip_state`, `known_peers` | members and their status, over a datagram seam; finding the mesh again |
+//! | `catalog`, [`registry`], `actions` | actions and their code, known to every node |
 //! | [`store`], [`data_dir`], `logbook` | persistent state; buffered log lines |
 //! | `async_invoke`, `recovery`, `replication` | activations accepted with a 202: in the journal, after a restart, at a second node |
 //! | [`json`] | users' JSON, passed through unchanged |
@@ -22,7 +22,7 @@
 //! | [`blocking`] | blocking disk I/O |
 //! | [`api`] | the HTTP API |
 //! | [`config`], [`quantity`], [`text`] | configuration, units and text encodings |
-//! | `operate`, `status`, [`api_types`], `metrics` | operator commands, status views and metrics |
+//! | `operate`, `status`, [`api_types`], `telemetry`, `metrics` | operator commands, status views, events and metrics |
 //! | [`faults`] | opt-in fault injection |
 //!
 //! Gossip, containers and rpc don't know each other: they meet in the driver.
@@ -35,6 +35,7 @@ pub mod api_keys;
 pub mod api_types;
 mod async_invoke;
 pub mod blocking;
+mod catalog;
 pub mod clock;
 mod cohort;
 pub mod config;
@@ -57,6 +58,7 @@ pub mod links;
 mod local_containers;
 pub mod local_nodes;
 mod logbook;
+mod membership;
 mod metrics;
 pub mod net;
 pub mod node;
@@ -72,15 +74,16 @@ pub mod registry;
 mod replication;
 mod rpc;
 mod runtime_request;
+mod security;
 mod sequence;
-mod specs;
 mod status;
 pub mod store;
 mod target;
+mod telemetry;
 pub mod text;
 pub mod trust;
 
 pub use actions::ActionError;
 pub use duplicate_id::Taken;
-pub use node::{Leaving, Node, Parts, StartError};
+pub use node::{Dependencies, Leaving, Node, StartError};
 pub use operate::OperatorError;

@@ -37,7 +37,7 @@ impl Links {
 
     /// What is wrong, each with its mend.
     pub(crate) fn problems(&self, node: &Node) -> Vec<Problem> {
-        let seeds = node.gossip_handle().map(Gossip::silent_seeds).unwrap_or_default();
+        let seeds = node.membership().gossip().map(Gossip::silent_seeds).unwrap_or_default();
         let unresolved = seeds.into_iter().filter_map(|(name, address)| Some((name, address.err()?)));
         let unresolved = unresolved.map(|(name, why)| Problem {
             found: format!("--join {name} has no usable address ({why})"),
@@ -65,21 +65,21 @@ impl Links {
 
 /// Probes the node's links in the background until it stops, and logs each new problem.
 pub fn monitor(node: &Node) {
-    node.until_stopped(probe_periodically(node.clone()));
+    node.lifecycle().until_stopped(probe_periodically(node.clone()));
 }
 
 async fn probe_periodically(node: Node) {
     let (node, mut logged) = (&node, Vec::new());
-    let period = node.links().lock().period;
+    let period = node.membership().links().lock().period;
     loop {
         let targets = targets(node);
-        let due = node.links().lock().due(targets, Instant::now());
+        let due = node.membership().links().lock().due(targets, Instant::now());
         join_all(due.into_iter().map(|(address, target)| async move {
             let finding = examine(node, address, &target).await;
-            node.links().lock().record(address, finding, Instant::now());
+            node.membership().links().lock().record(address, finding, Instant::now());
         }))
         .await;
-        let problems = node.links().problems(node);
+        let problems = node.membership().links().problems(node);
         for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
             tracing::warn!("{problem}");
         }
@@ -90,7 +90,7 @@ async fn probe_periodically(node: Node) {
 
 /// Of several targets at one address, the last counts.
 fn targets(node: &Node) -> Vec<(SocketAddr, Target)> {
-    let Some(gossip) = node.gossip_handle() else { return Vec::new() };
+    let Some(gossip) = node.membership().gossip() else { return Vec::new() };
     let peers = node.peers().all();
     let dead = peers.iter().filter(|(_, peer)| !peer.live && !peer.left).map(|(_, peer)| peer.mesh);
     let lost = dead.chain(gossip.silent_former_peers()).map(|address| (address, Target::Lost));
@@ -119,7 +119,7 @@ async fn probe(
     peer: Option<&NodeId>,
     padding: usize,
 ) -> Result<Option<v1::ProbeReply>, String> {
-    let misses_gossip = node.links().lock().confirmed(address) == Some(&Finding::NoUdp);
+    let misses_gossip = node.membership().links().lock().confirmed(address) == Some(&Finding::NoUdp);
     let (node_id, mesh_addr) = (node.id().to_string(), node.mesh_addr().to_string());
     let request = v1::ProbeRequest { node_id, mesh_addr, misses_gossip, padding: vec![0; padding] };
     match timeout(PROBE_TIMEOUT, service::client(node, address, peer).probe(request)).await {

@@ -5,14 +5,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 use std::time::Duration;
 
 use bytes::Bytes;
-use embermesh_core::history::What;
+use embermesh_core::history::Fact;
 use embermesh_core::input::{RunEnd, StartFailure};
 use embermesh_core::{ActionId, ActivationId, ContainerId, Input, Revision, RunId};
 use tokio::time::{Instant, timeout};
 
 use crate::api_keys::ActionKey;
-use crate::containers::{ContainerSpec, EngineError, EngineEvent, Reply, Runtime};
-use crate::logbook::{ContainerLog, Unmarked};
+use crate::blocking::Blocking;
+use crate::containers::{ContainerSpec, Engine, EngineError, EngineEvent, Reply};
+use crate::logbook::{ContainerLog, LogBook, Unmarked};
 use crate::node::Node;
 use crate::outcome::{Outcome, init_error};
 use crate::registry::action::{ActionEntry, Collection, Kind};
@@ -34,7 +35,7 @@ const SHUTTING_DOWN: &str =
 
 /// The driver's state for a local container.
 #[derive(Debug, Clone)]
-pub(crate) struct Owned {
+pub(crate) struct LocalContainer {
     id: Arc<str>,
     entry: Arc<ActionEntry>,
     pub(crate) log: Arc<ContainerLog>,
@@ -55,19 +56,100 @@ enum EngineCall {
     Remove,
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct OwnedTable {
+/// This node's containers, with the engine that runs them and their log lines.
+pub(crate) struct LocalContainers {
+    engine: Arc<dyn Engine>,
+    logbook: Arc<LogBook>,
     /// Invocations only read this table, so they don't block each other.
-    containers: RwLock<HashMap<u64, Owned>>,
+    containers: RwLock<HashMap<u64, LocalContainer>>,
     start_errors: Mutex<HashMap<(String, String), StartError>>,
 }
 
-impl OwnedTable {
-    fn read(&self) -> RwLockReadGuard<'_, HashMap<u64, Owned>> {
+impl LocalContainers {
+    pub(crate) fn new(engine: Arc<dyn Engine>, longest_run: Duration) -> Self {
+        let logbook = Arc::new(LogBook::new(longest_run));
+        Self { engine, logbook, containers: RwLock::default(), start_errors: Mutex::default() }
+    }
+
+    pub(crate) fn engine(&self) -> &dyn Engine {
+        self.engine.as_ref()
+    }
+
+    pub(crate) fn logbook(&self) -> &Arc<LogBook> {
+        &self.logbook
+    }
+
+    /// Looks up a local container. Returns `None` if it was removed.
+    pub(crate) fn get(&self, container: u64) -> Option<LocalContainer> {
+        self.read().get(&container).cloned()
+    }
+
+    /// The outcome of an activation whose action's containers do not start.
+    pub(crate) fn start_failure(&self, action: &ActionEntry, status: ActivationStatus) -> Outcome {
+        match self.errors().get(&(action.namespace.clone(), action.name.clone())) {
+            Some(error) => Outcome { start_logs: error.logs.clone(), ..Outcome::failed(status, &error.message) },
+            None => Outcome::failed(status, "The action's container could not be started."),
+        }
+    }
+
+    fn note_start_error(&self, namespace: &str, name: &str, message: String, logs: Vec<String>) {
+        let mut errors = self.errors();
+        if errors.len() >= MOST_START_ERRORS {
+            errors.clear();
+        }
+        errors.insert((namespace.to_owned(), name.to_owned()), StartError { message, logs });
+    }
+
+    /// The last lines that a container printed while it loaded.
+    async fn start_logs(&self, container: u64) -> Vec<String> {
+        let Some(local) = self.get(container) else { return Vec::new() };
+        tokio::time::sleep(START_LOGS_DELAY).await;
+        let mut lines = local.log.take_own();
+        let mut bytes = 0;
+        let last_cut = lines.iter().rposition(|line| {
+            bytes += line.len();
+            bytes > MOST_START_LOG_BYTES
+        });
+        lines.split_off(last_cut.map_or(0, |at| at + 1))
+    }
+
+    async fn engine_call(&self, container: u64, call: EngineCall) -> bool {
+        // The container failed before the engine was asked to start it.
+        let Some(id) = self.read().get(&container).map(|o| o.id.clone()) else { return true };
+        let ended = match call {
+            EngineCall::Pause => self.engine.pause(&id).await,
+            EngineCall::Resume => self.engine.resume(&id).await,
+            EngineCall::Remove => self.engine.remove(&id).await,
+        };
+        match ended {
+            Ok(()) | Err(EngineError::Unknown(_)) => true,
+            Err(error) => {
+                tracing::warn!(container = %id, ?call, %error, "an engine call failed");
+                false
+            }
+        }
+    }
+
+    async fn why_not_started(&self, entry: &ActionEntry, error: &EngineError, blocking: Blocking) -> StartFailure {
+        match error {
+            EngineError::Busy(_) => return StartFailure::Busy,
+            EngineError::Away(_) | EngineError::Indeterminate(_) => return StartFailure::Away,
+            _ => {}
+        }
+        let (engine, runtime, concurrency) = (self.engine.clone(), entry.kind.runtime(), entry.limits.concurrency);
+        // Probing for an interpreter may block for as long as the interpreter takes to start.
+        let supported = move || engine.supports(runtime, concurrency).is_ok();
+        match blocking.run(supported).await {
+            Ok(false) => StartFailure::Unfit,
+            _ => StartFailure::Engine,
+        }
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, HashMap<u64, LocalContainer>> {
         self.containers.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, HashMap<u64, Owned>> {
+    fn write(&self) -> RwLockWriteGuard<'_, HashMap<u64, LocalContainer>> {
         self.containers.write().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -85,10 +167,10 @@ impl Node {
                 Err((failure, error)) => {
                     tracing::warn!(container, action = %action, %error, "a container did not start");
                     let logs = match failure {
-                        StartFailure::Init => node.start_logs(container).await,
+                        StartFailure::Init => node.local_containers().start_logs(container).await,
                         _ => Vec::new(),
                     };
-                    node.note_start_error(action.namespace(), action.name(), error, logs);
+                    node.local_containers().note_start_error(action.namespace(), action.name(), error, logs);
                     Input::ContainerFailed { container, failure }
                 }
             };
@@ -103,29 +185,32 @@ impl Node {
         revision: &Revision,
     ) -> Result<(), (StartFailure, String)> {
         let newest = self.registry().get_any(action.namespace(), action.name());
-        let is_this = |e: &ActionEntry| {
-            !e.deleted && e.revision.counter == revision.counter && e.revision.node_id == revision.node.as_str()
-        };
+        let is_this = |e: &ActionEntry| !e.deleted && Revision::from(&e.revision) == *revision;
         let Some(entry) = newest.clone().filter(|entry| is_this(entry)) else {
             // The action changed just after the call read it. Update the core, so that queued calls use the newest
             // revision.
             if let Some(newest) = &newest {
-                self.learned(newest);
+                self.report_revision(newest);
             }
             return Err((StartFailure::Engine, format!("revision {revision} is no longer the newest")));
         };
-        let spec = self.enlist(container, &entry);
+        let spec = self.register_container(container, &entry);
         let id = spec.id.clone();
         let code = match &entry.code_hash {
             None => None,
-            Some(hash) => Some(timeout(FETCH_CODE, self.code_by_hash(hash)).await.ok().flatten().ok_or_else(|| {
-                (StartFailure::Away, format!("the code {hash} is neither here nor at any live peer"))
-            })?),
+            Some(hash) => {
+                Some(timeout(FETCH_CODE, self.code_transfer().get(hash)).await.ok().flatten().ok_or_else(|| {
+                    (StartFailure::Away, format!("the code {hash} is neither here nor at any live peer"))
+                })?)
+            }
         };
         if let Err(error) = self.engine().start(spec).await {
-            return Err((self.why_not_started(&entry, &error).await, error.to_string()));
+            return Err((
+                self.local_containers().why_not_started(&entry, &error, self.lifecycle().blocking()).await,
+                error.to_string(),
+            ));
         }
-        if !self.owned().read().contains_key(&container) {
+        if !self.local_containers().read().contains_key(&container) {
             // A forced drain dropped the container during its start. No other task would remove it.
             self.engine().remove(&id).await.ok();
             return Err((StartFailure::Engine, "the container was given up while it started".to_owned()));
@@ -134,7 +219,7 @@ impl Node {
         let began = Instant::now();
         let longest = Duration::from_millis(entry.limits.timeout).max(INIT_AT_LEAST);
         let deadline_ms = self.wall_ms() + u64::try_from(longest.as_millis()).unwrap_or(u64::MAX / 2);
-        let key = ActionKey::of(&entry, self.authenticator());
+        let key = ActionKey::of(&entry, self.security().authenticator());
         let body =
             self.prepare_init(entry.clone(), code, key.as_ref().map(|key| key.text.clone()), deadline_ms).await?;
         let reply = self.engine().init(&id, body, longest).await.map_err(|e| match e {
@@ -149,8 +234,8 @@ impl Node {
         if reply.status != 200 {
             return Err((StartFailure::Init, init_error(&reply)));
         }
-        if let Some(owned) = self.owned().write().get_mut(&container) {
-            owned.init_ms = Some(u64::try_from(began.elapsed().as_millis()).unwrap_or(0));
+        if let Some(local) = self.local_containers().write().get_mut(&container) {
+            local.init_ms = Some(u64::try_from(began.elapsed().as_millis()).unwrap_or(0));
         }
         Ok(())
     }
@@ -168,33 +253,22 @@ impl Node {
             None => None,
         };
         let encode = move || init_body(&action, package.as_deref(), code.as_deref(), api_key.as_deref(), deadline_ms);
-        self.blocking_work().run(encode).await.map_err(|_| (StartFailure::Engine, "this node is going down".to_owned()))
-    }
-
-    async fn why_not_started(&self, entry: &ActionEntry, error: &EngineError) -> StartFailure {
-        match error {
-            EngineError::Busy(_) => return StartFailure::Busy,
-            EngineError::Away(_) | EngineError::Indeterminate(_) => return StartFailure::Away,
-            _ => {}
-        }
-        let (node, runtime, concurrency) = (self.clone(), runtime_for(entry.kind), entry.limits.concurrency);
-        // Probing for an interpreter may block for as long as the interpreter takes to start.
-        let supported = move || node.engine().supports(runtime, concurrency).is_ok();
-        match self.blocking_work().run(supported).await {
-            Ok(false) => StartFailure::Unfit,
-            _ => StartFailure::Engine,
-        }
+        self.lifecycle()
+            .blocking()
+            .run(encode)
+            .await
+            .map_err(|_| (StartFailure::Engine, "this node is going down".to_owned()))
     }
 
     /// Adds a local container to the table and returns its specification for the engine.
-    pub(crate) fn enlist(&self, container: u64, entry: &Arc<ActionEntry>) -> ContainerSpec {
-        let id: Arc<str> = self.container_id(container).to_string().into();
+    pub(crate) fn register_container(&self, container: u64, entry: &Arc<ActionEntry>) -> ContainerSpec {
+        let id: Arc<str> = self.identity().container_id(container).to_string().into();
         let limit_bytes = usize::try_from(entry.limits.logs << 20).unwrap_or(usize::MAX);
-        let runtime = runtime_for(entry.kind);
+        let runtime = entry.kind.runtime();
         let unmarked = Unmarked::of(runtime, entry.limits.concurrency);
-        let log = self.logbook().container(id.clone(), unmarked, limit_bytes);
-        let owned = Owned { id: id.clone(), entry: entry.clone(), log: log.clone(), init_ms: None };
-        self.owned().write().insert(container, owned);
+        let log = self.local_containers().logbook().container(id.clone(), unmarked, limit_bytes);
+        let local = LocalContainer { id: id.clone(), entry: entry.clone(), log: log.clone(), init_ms: None };
+        self.local_containers().write().insert(container, local);
         ContainerSpec {
             id,
             namespace: entry.namespace.clone(),
@@ -213,7 +287,7 @@ impl Node {
     pub(crate) fn spawn_pause(&self, container: u64) {
         let node = self.clone();
         tokio::spawn(async move {
-            let ok = node.engine_call(container, EngineCall::Pause).await;
+            let ok = node.local_containers().engine_call(container, EngineCall::Pause).await;
             node.step(Input::PauseEnded { container, ok });
         });
     }
@@ -221,7 +295,7 @@ impl Node {
     pub(crate) fn spawn_resume(&self, container: u64) {
         let node = self.clone();
         tokio::spawn(async move {
-            let ok = node.engine_call(container, EngineCall::Resume).await;
+            let ok = node.local_containers().engine_call(container, EngineCall::Resume).await;
             node.step(Input::ResumeEnded { container, ok });
         });
     }
@@ -231,64 +305,52 @@ impl Node {
         let node = self.clone();
         tokio::spawn(async move {
             let mut pause = Duration::from_millis(100);
-            while !node.engine_call(container, EngineCall::Remove).await {
+            while !node.local_containers().engine_call(container, EngineCall::Remove).await {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(Duration::from_secs(10));
             }
             // Dropping the entry may be slow, so do it outside the lock.
-            let gone = node.owned().write().remove(&container);
+            let gone = node.local_containers().write().remove(&container);
             drop(gone);
             node.step(Input::RemoveEnded { container });
         });
     }
 
-    async fn engine_call(&self, container: u64, call: EngineCall) -> bool {
-        // The container failed before the engine was asked to start it.
-        let Some(id) = self.owned().read().get(&container).map(|o| o.id.clone()) else { return true };
-        let ended = match call {
-            EngineCall::Pause => self.engine().pause(&id).await,
-            EngineCall::Resume => self.engine().resume(&id).await,
-            EngineCall::Remove => self.engine().remove(&id).await,
-        };
-        match ended {
-            Ok(()) | Err(EngineError::Unknown(_)) => true,
-            Err(error) => {
-                tracing::warn!(container = %id, ?call, %error, "an engine call failed");
-                false
-            }
-        }
-    }
-
     /// Runs an activation in a local container. Returns no outcome if the run certainly never started.
     pub(crate) async fn run_in(
         &self,
-        owned: Option<&Owned>,
+        local: Option<&LocalContainer>,
         (container, run): (u64, RunId),
         activation: ActivationId,
         params: &Bytes,
         transaction_id: &str,
     ) -> (Option<Outcome>, RunEnd) {
-        let Some(owned) = owned else { return (None, RunEnd::NeverStarted) };
-        let limit = Duration::from_millis(owned.entry.limits.timeout);
+        let Some(local) = local else { return (None, RunEnd::NeverStarted) };
+        let limit = Duration::from_millis(local.entry.limits.timeout);
         let payload_bytes = self.payload_bytes();
         let hex = crate::activation_id::hex(activation);
-        owned.log.run_begins(&hex);
+        local.log.run_begins(&hex);
         let deadline_ms = self.wall_ms() + u64::try_from(limit.as_millis()).unwrap_or(u64::MAX / 2);
-        let key = ActionKey::of(&owned.entry, self.authenticator());
+        let key = ActionKey::of(&local.entry, self.security().authenticator());
         let body =
-            run_body(&owned.entry, params, &hex, transaction_id, key.as_ref().map(|key| &*key.text), deadline_ms);
+            run_body(&local.entry, params, &hex, transaction_id, key.as_ref().map(|key| &*key.text), deadline_ms);
         let began = Instant::now();
-        self.record_history(What::Entered { container, run });
-        let answer = self.engine().run(&owned.id, body, limit).await;
+        self.record_history(Fact::Entered { container, run });
+        let answer = self.engine().run(&local.id, body, limit).await;
         let took = began.elapsed();
         let (outcome, end) = match answer {
-            Ok(reply) if is_shutting_down(owned.entry.kind, &reply) => {
-                self.note_start_error(&owned.entry.namespace, &owned.entry.name, SHUTTING_DOWN.to_owned(), Vec::new());
+            Ok(reply) if is_shutting_down(local.entry.kind, &reply) => {
+                self.local_containers().note_start_error(
+                    &local.entry.namespace,
+                    &local.entry.name,
+                    SHUTTING_DOWN.to_owned(),
+                    Vec::new(),
+                );
                 (None, RunEnd::NeverStarted)
             }
             Ok(reply) => {
                 let outcome = Outcome::of_reply(reply, payload_bytes, took);
-                let end = end_of_answered(owned.entry.kind, outcome.status);
+                let end = end_of_answered(local.entry.kind, outcome.status);
                 (Some(outcome), end)
             }
             Err(EngineError::Refused(_) | EngineError::Busy(_) | EngineError::Away(_) | EngineError::Unknown(_)) => {
@@ -300,51 +362,17 @@ impl Node {
                     EngineError::TooLarge { .. } => RunEnd::Answered,
                     _ => RunEnd::Lost,
                 };
-                (Some(Outcome::of_error(&error, &owned.entry.limits, payload_bytes, took)), end)
+                (Some(Outcome::of_error(&error, &local.entry.limits, payload_bytes, took)), end)
             }
         };
         if matches!(end, RunEnd::NeverStarted) {
-            owned.log.run_never_began(&hex);
+            local.log.run_never_began(&hex);
         }
         // A run that timed out or was lost may still be executing.
         if !matches!(end, RunEnd::TimedOut | RunEnd::Lost) {
-            self.record_history(What::Left { container, run });
+            self.record_history(Fact::Left { container, run });
         }
         (outcome, end)
-    }
-
-    /// Looks up a local container. Returns `None` if it was removed.
-    pub(crate) fn own_container(&self, container: u64) -> Option<Owned> {
-        self.owned().read().get(&container).cloned()
-    }
-
-    /// The last lines that a container printed while it loaded.
-    async fn start_logs(&self, container: u64) -> Vec<String> {
-        let Some(owned) = self.own_container(container) else { return Vec::new() };
-        tokio::time::sleep(START_LOGS_DELAY).await;
-        let mut lines = owned.log.take_own();
-        let mut bytes = 0;
-        let last_cut = lines.iter().rposition(|line| {
-            bytes += line.len();
-            bytes > MOST_START_LOG_BYTES
-        });
-        lines.split_off(last_cut.map_or(0, |at| at + 1))
-    }
-
-    fn note_start_error(&self, namespace: &str, name: &str, message: String, logs: Vec<String>) {
-        let mut errors = self.owned().errors();
-        if errors.len() >= MOST_START_ERRORS {
-            errors.clear();
-        }
-        errors.insert((namespace.to_owned(), name.to_owned()), StartError { message, logs });
-    }
-
-    /// The outcome of an activation whose action's containers do not start.
-    pub(crate) fn start_failure(&self, action: &ActionEntry, status: ActivationStatus) -> Outcome {
-        match self.owned().errors().get(&(action.namespace.clone(), action.name.clone())) {
-            Some(error) => Outcome { start_logs: error.logs.clone(), ..Outcome::failed(status, &error.message) },
-            None => Outcome::failed(status, "The action's container could not be started."),
-        }
     }
 
     /// Reports containers that exit unexpectedly to the core.
@@ -371,18 +399,5 @@ fn end_of_answered(kind: Kind, status: ActivationStatus) -> RunEnd {
         ActivationStatus::Success | ActivationStatus::ApplicationError => RunEnd::Answered,
         _ if kind == Kind::Blackbox => RunEnd::Spoiled,
         _ => RunEnd::Answered,
-    }
-}
-
-/// The runtime that executes actions of this kind.
-pub(crate) fn runtime_for(kind: Kind) -> Runtime {
-    match kind {
-        // Sequences and packages start no container; like built-in actions they need nothing of the host.
-        Kind::Builtin | Kind::Sequence | Kind::Package => Runtime::Builtin,
-        Kind::Native => Runtime::Native,
-        Kind::ActionLoop => Runtime::ActionLoop,
-        Kind::Python => Runtime::Python,
-        Kind::NodeJs => Runtime::NodeJs,
-        Kind::Blackbox => Runtime::Image,
     }
 }

@@ -32,7 +32,7 @@ const MOST_LOGGED_CHARS: usize = 300;
 const MOST_RAN: usize = 1024;
 /// The minimum retention of an activation's lines, counted from the first line. It must cover the run and the origin's
 /// fetch.
-const KEPT: Duration = Duration::from_secs(600);
+const RETENTION: Duration = Duration::from_secs(600);
 /// How long to wait for the end marks of a run's lines.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How long to wait for lines that the runtime did not report.
@@ -69,7 +69,7 @@ struct Page {
 impl LogBook {
     /// Creates a log book whose retention covers runs of up to `longest_run`.
     pub(crate) fn new(longest_run: Duration) -> Self {
-        let kept = KEPT.max(2 * longest_run);
+        let kept = RETENTION.max(2 * longest_run);
         let pages = Pages { kept, by_activation: HashMap::new(), order: VecDeque::new(), bytes: 0 };
         Self { pages: Mutex::new(pages), ended: Notify::new() }
     }
@@ -240,16 +240,16 @@ struct ContainerState {
     /// The container's recent activations. Lines that name any other activation count as unattributed.
     ran: VecDeque<String>,
     /// The container's own output since the last record.
-    own: Kept,
+    own: LineBuffer,
     /// Lines from unidentified runs.
-    any_runs: Kept,
+    any_runs: LineBuffer,
     /// How many more runs wait for lines even if they report none.
     doubted: u32,
 }
 
 /// A bounded buffer of the most recent lines.
 #[derive(Debug, Default)]
-struct Kept {
+struct LineBuffer {
     lines: VecDeque<String>,
     /// How many older lines were evicted.
     dropped: usize,
@@ -328,7 +328,7 @@ impl ContainerState {
     }
 }
 
-impl Kept {
+impl LineBuffer {
     fn push(&mut self, line: String) {
         if self.lines.len() >= MOST_UNCLAIMED {
             self.lines.pop_front();

@@ -32,7 +32,7 @@ pub(crate) struct Metrics {
     pub(crate) served_for_peers: Both,
     pub(crate) malformed_calls: Both,
     /// Gossiped values that could not be parsed. Reported together with dropped datagrams.
-    pub(crate) malformed_facts: AtomicU64,
+    pub(crate) malformed_gossip: AtomicU64,
     pub(crate) invoke_seconds: Samples,
     pub(crate) wait_seconds: Samples,
     cold_start_seconds: Samples,
@@ -64,14 +64,14 @@ pub(crate) struct Gauges {
 
 /// A counter for Prometheus and for `status`.
 pub(crate) struct Both {
-    shown: Counter,
+    exported: Counter,
     value: AtomicU64,
 }
 
 /// A histogram of durations. The recorder buffers samples until a scrape, so `record` also aggregates them
 /// periodically.
 pub(crate) struct Samples {
-    shown: Histogram,
+    exported: Histogram,
     taken: AtomicU64,
     handle: PrometheusHandle,
 }
@@ -81,7 +81,7 @@ const UNCOUNTED: u64 = 1024;
 
 impl Samples {
     pub(crate) fn record(&self, took: Duration) {
-        self.shown.record(took.as_secs_f64());
+        self.exported.record(took.as_secs_f64());
         if self.taken.fetch_add(1, Ordering::Relaxed) % UNCOUNTED == UNCOUNTED - 1 {
             self.handle.run_upkeep();
         }
@@ -90,7 +90,7 @@ impl Samples {
 
 impl Both {
     pub(crate) fn add(&self) {
-        self.shown.increment(1);
+        self.exported.increment(1);
         self.value.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -119,7 +119,7 @@ impl Metrics {
         let r = &recorder;
         describe(r);
         let samples = |name| Samples {
-            shown: r.register_histogram(&key(name, "", ""), &META),
+            exported: r.register_histogram(&key(name, "", ""), &META),
             taken: AtomicU64::new(0),
             handle: r.handle(),
         };
@@ -139,7 +139,7 @@ impl Metrics {
             vetoes_counted: counter(r, "embermesh_vetoes_total", "outcome", "counted"),
             vetoes_ignored: counter(r, "embermesh_vetoes_total", "outcome", "ignored"),
             malformed_calls: counter(r, "embermesh_grpc_malformed_total", "", ""),
-            malformed_facts: AtomicU64::new(0),
+            malformed_gossip: AtomicU64::new(0),
             served_for_peers: counter(r, "embermesh_runs_for_peers_total", "", ""),
             invoke_seconds: samples("embermesh_invoke_seconds"),
             wait_seconds: samples("embermesh_queue_wait_seconds"),
@@ -219,7 +219,7 @@ impl Metrics {
     }
 
     /// For `status`.
-    pub(crate) fn shown(&self) -> api_types::Served {
+    pub(crate) fn served_view(&self) -> api_types::Served {
         api_types::Served {
             local: self.served[0].value(),
             leased: self.served[1].value() + self.served[2].value(),
@@ -248,7 +248,7 @@ fn key(name: &'static str, label: &'static str, value: &'static str) -> Key {
 }
 
 fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static str, value: &'static str) -> Both {
-    Both { shown: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
+    Both { exported: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
 }
 
 const COUNTERS: [(&str, &str); 17] = [
@@ -327,11 +327,11 @@ mod tests {
     fn every_metric_is_in_the_api_reference_and_in_the_operations_guide() {
         let metrics = Metrics::new();
         metrics.gauges.peers.set(1.0);
-        let shown = metrics.render();
-        let shown =
-            shown.lines().filter(|line| line.starts_with("# TYPE ")).map(|line| line.split(' ').nth(2).unwrap());
+        let exported = metrics.render();
+        let exported =
+            exported.lines().filter(|line| line.starts_with("# TYPE ")).map(|line| line.split(' ').nth(2).unwrap());
         let described = COUNTERS.iter().chain(&HISTOGRAMS).map(|(name, _)| *name);
-        let names: std::collections::BTreeSet<&str> = shown.chain(described).collect();
+        let names: std::collections::BTreeSet<&str> = exported.chain(described).collect();
         assert!(names.contains("embermesh_peers") && names.contains("embermesh_owed_activations"), "{names:?}");
         let reference = include_str!("../../../docs/api.md");
         let guide = include_str!("../../../docs/operations.md");

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use embermesh_core::ids::{IntentId, LeaseId};
 use embermesh_core::output::{DrainEnd, Event, IntentEnd, IntentKind, IntentProblem, Output};
-use embermesh_core::{ActivationId, ContainerId, Input};
+use embermesh_core::{ContainerId, Input};
 use futures::future::BoxFuture;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
@@ -21,13 +21,9 @@ use crate::api_types;
 use crate::faults::{Faults, LinkFault};
 use crate::node::Node;
 use crate::status::{end_words, kind_name, veto_views};
-use crate::store::{ActivationFilter, ActivationRecord, ActivationSummary, StoreError};
 
 /// How long to wait for an intent's outcome beyond its window, since the engine may be busy.
 const INTENT_PATIENCE: Duration = Duration::from_secs(30);
-
-/// How long a query waits for records that are about to be stored. Exceeds the timeouts for local and remote log lines.
-pub(crate) const RECORD_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The limit of injected drift: the clock still runs at half speed or more.
 const MAX_DRIFT_PPM: u64 = 500_000;
@@ -70,7 +66,7 @@ impl Node {
             return Err(not_found());
         }
         let retires = force && kind == IntentKind::Remove;
-        let mut events = self.core_events();
+        let mut events = self.telemetry().core_events();
         let input = Input::IntentRequested { container: id.number, kind, force };
         let answer = self.step_and_pick(input, |output| match output {
             Output::IntentAnswer { answer, .. } => Some(answer.clone()),
@@ -109,9 +105,9 @@ impl Node {
     }
 
     /// The faults currently injected at this node.
-    pub fn faults_shown(&self) -> Result<api_types::FaultsView, OperatorError> {
+    pub fn injected_faults(&self) -> Result<api_types::FaultsView, OperatorError> {
         let faults = self.fault_injection()?;
-        let links = faults.links_shown().into_iter().map(|(peer, fault)| api_types::LinkFaultView {
+        let links = faults.link_faults().into_iter().map(|(peer, fault)| api_types::LinkFaultView {
             peer: peer.to_string(),
             send: fault.send,
             receive: fault.receive,
@@ -150,7 +146,7 @@ impl Node {
             faults.set_drift(ppm);
             self.driver().clock_changed();
         }
-        tracing::warn!(faults = ?self.faults_shown()?, "faults were changed on purpose");
+        tracing::warn!(faults = ?self.injected_faults()?, "faults were changed on purpose");
         Ok(())
     }
 
@@ -190,7 +186,7 @@ impl Node {
             )));
         }
         let hold_us = hold.map(|h| u64::try_from(h.as_micros()).unwrap_or(u64::MAX));
-        let mut events = self.core_events();
+        let mut events = self.telemetry().core_events();
         self.step(Input::VetoRequested { container: id.container.clone(), round: id.round, hold_us });
         // For a local container, the step above has already counted or ignored the veto.
         while let Ok(event) = events.try_recv() {
@@ -245,13 +241,13 @@ impl Node {
     ) -> Result<api_types::DrainOutcome, OperatorError> {
         let deadline = deadline.unwrap_or(self.config().protocol.drain_deadline);
         let deadline_us = u64::try_from(deadline.as_micros()).unwrap_or(u64::MAX);
-        match self.drained_by(Input::DrainRequested { deadline_us, force }, deadline).await {
+        match self.drain_with(Input::DrainRequested { deadline_us, force }, deadline).await {
             Some(_) if !self.driver().look(|core| core.draining()) => {
                 Err(OperatorError::Conflict(format!("`undrain` ended the drain: node {} serves again", self.id())))
             }
             Some(end) => Ok(api_types::DrainOutcome {
                 drained: end.is_empty(),
-                left: end.containers.iter().map(|n| self.container_id(*n).to_string()).collect(),
+                left: end.containers.iter().map(|n| self.identity().container_id(*n).to_string()).collect(),
                 at_peers: end.at_peers,
                 owed: end.owed,
                 killed: end.killed,
@@ -261,22 +257,13 @@ impl Node {
         }
     }
 
-    /// Stops the node's work and removes its containers during shutdown.
-    pub(crate) async fn stop_work(&self, within: Duration) {
-        let deadline_us = u64::try_from(within.as_micros()).unwrap_or(u64::MAX);
-        let end = self.drained_by(Input::StopRequested { deadline_us }, within).await;
-        if let Some(end) = end.filter(|end| end.at_peers > 0) {
-            tracing::warn!(runs = end.at_peers, "calls that run at peers had not ended in time");
-        }
-    }
-
     /// Starts a drain with `input`. Returns the work that remains when it ends, or `None` if the core does not report
     /// in time.
-    pub(crate) async fn drained_by(&self, input: Input, deadline: Duration) -> Option<DrainEnd> {
-        let mut drained = self.drained();
+    pub(crate) async fn drain_with(&self, input: Input, deadline: Duration) -> Option<DrainEnd> {
+        let mut drained = self.lifecycle().drained();
         drained.mark_unchanged();
         self.step(input);
-        self.publish_facts();
+        self.publish_status();
         // The core reports at the deadline. A forced drain also needs time for the engine to remove containers.
         let ended = timeout(deadline + INTENT_PATIENCE, async {
             loop {
@@ -293,55 +280,7 @@ impl Node {
     /// Asks the process to drain, leave the mesh and exit. Without `force`, the node first finishes its pending
     /// activations and transfers its code and records to peers. Returns immediately.
     pub fn leave(&self, force: bool) {
-        self.departure().begin(self, force);
-    }
-
-    /// This node's record of an activation. Waits for a record that is about to be stored, since the client may already
-    /// have the response.
-    pub async fn activation(
-        &self,
-        namespace: &str,
-        id: &str,
-    ) -> Result<Option<std::sync::Arc<ActivationRecord>>, StoreError> {
-        if let Ok(number) = u128::from_str_radix(id, 16) {
-            self.records().coming().settled(ActivationId(number), RECORD_PATIENCE).await;
-        }
-        let (node, namespace, id) = (self.clone(), namespace.to_owned(), id.to_owned());
-        self.reading(move || node.records().get(&namespace, &id)).await
-    }
-
-    pub async fn activation_summaries(
-        &self,
-        namespace: &str,
-        filter: ActivationFilter,
-    ) -> Result<Vec<ActivationSummary>, StoreError> {
-        self.records().coming().all_settled(RECORD_PATIENCE).await;
-        let (node, namespace) = (self.clone(), namespace.to_owned());
-        self.reading(move || node.records().list_summaries(&namespace, &filter)).await
-    }
-
-    pub async fn activation_records(
-        &self,
-        namespace: &str,
-        filter: ActivationFilter,
-    ) -> Result<Vec<ActivationRecord>, StoreError> {
-        self.records().coming().all_settled(RECORD_PATIENCE).await;
-        let (node, namespace) = (self.clone(), namespace.to_owned());
-        self.reading(move || node.records().list(&namespace, &filter)).await
-    }
-
-    pub async fn activation_count(&self, namespace: &str, filter: ActivationFilter) -> Result<u64, StoreError> {
-        self.records().coming().all_settled(RECORD_PATIENCE).await;
-        let (node, namespace) = (self.clone(), namespace.to_owned());
-        self.reading(move || node.records().count(&namespace, &filter)).await
-    }
-
-    pub(crate) async fn reading<T: Send + 'static>(
-        &self,
-        read: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
-    ) -> Result<T, StoreError> {
-        let failed = |e: tokio::task::JoinError| StoreError::Failed { what: "read", reason: e.to_string() };
-        self.blocking_work().run(read).await.map_err(failed)?
+        self.lifecycle().departure().begin(self, force);
     }
 }
 

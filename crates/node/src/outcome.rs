@@ -119,12 +119,12 @@ impl Outcome {
 
     fn of_failure(status: u16, body: &Bytes) -> Self {
         #[derive(Deserialize)]
-        struct Told {
+        struct ErrorBody {
             error: Json,
         }
-        let told = serde_json::from_slice::<Told>(body).ok();
-        let told = told.map(|told| told.error.to_text());
-        let text = told.unwrap_or_else(|| format!("The action's runtime answered {status}: {}", excerpt(body)));
+        let reported = serde_json::from_slice::<ErrorBody>(body).ok();
+        let reported = reported.map(|reported| reported.error.to_text());
+        let text = reported.unwrap_or_else(|| format!("The action's runtime answered {status}: {}", excerpt(body)));
         Self::failed(ActivationStatus::DeveloperError, &text)
     }
 
@@ -142,8 +142,8 @@ impl Outcome {
 pub(crate) fn init_error(reply: &Reply) -> String {
     let failed = Outcome::of_failure(reply.status, &reply.body);
     let text = failed.result.and_then(|r| serde_json::from_str::<serde_json::Value>(r.get()).ok());
-    let told = text.and_then(|v| v.get("error").and_then(|e| e.as_str().map(str::to_owned)));
-    format!("Initialization has failed: {}", told.unwrap_or_default())
+    let reported = text.and_then(|v| v.get("error").and_then(|e| e.as_str().map(str::to_owned)));
+    format!("Initialization has failed: {}", reported.unwrap_or_default())
 }
 
 /// Advice for a container that may have run out of memory. A process aborts when allocation fails, and seldom reports
@@ -208,14 +208,14 @@ mod tests {
             assert_eq!((outcome.status, outcome.result.unwrap().get()), (ActivationStatus::Success, result));
         }
         assert_eq!(judge(200, r#"{"\u0065rror": "\ud83d"}"#).status, ActivationStatus::ApplicationError);
-        let told = judge(502, r#"{"error": "half \ud83d"}"#).result.unwrap();
-        assert!(told.get().starts_with(r#"{"error":"half "#), "{told}");
+        let reported = judge(502, r#"{"error": "half \ud83d"}"#).result.unwrap();
+        assert!(reported.get().starts_with(r#"{"error":"half "#), "{reported}");
     }
 
     #[test]
     fn what_is_no_json_is_told_with_its_place() {
-        let told = judge(200, r#"{"a": NaN}"#).result.unwrap();
-        assert!(told.get().contains("line 1 column 7"), "{told}");
+        let reported = judge(200, r#"{"a": NaN}"#).result.unwrap();
+        assert!(reported.get().contains("line 1 column 7"), "{reported}");
     }
 
     #[test]
@@ -228,14 +228,14 @@ mod tests {
     #[test]
     fn an_end_that_may_be_for_want_of_memory_names_the_limit_and_how_to_raise_it() {
         let limits = Limits { memory: 192, ..Limits::default() };
-        let told = |how: &str| {
+        let reported = |how: &str| {
             let outcome = Outcome::of_error(&EngineError::Died(how.to_owned()), &limits, 100, Duration::ZERO);
             outcome.result.map(|r| r.get().to_owned()).unwrap_or_default()
         };
         for how in ["killed by SIGABRT; it said: memory allocation failed", "out of memory: 200 MB over the limit"] {
-            assert!(told(how).contains("192 MB") && told(how).contains("--memory"), "{}", told(how));
+            assert!(reported(how).contains("192 MB") && reported(how).contains("--memory"), "{}", reported(how));
         }
-        assert!(!told("exit status 7").contains("--memory"));
+        assert!(!reported("exit status 7").contains("--memory"));
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub(crate) struct Peer {
     /// The digest of its trust state, in a secured mesh.
     pub(crate) trust_digest: Option<String>,
     /// The peer's version does not support queries for activation records.
-    pub(crate) tells_no_records: bool,
+    pub(crate) lacks_record_queries: bool,
     /// When the peer went down or left. Cleared when it returns.
     gone_since: Option<Instant>,
     client: Client,
@@ -132,7 +132,7 @@ impl Peers {
             about: About::default(),
             exchange: Exchange::default(),
             trust_digest: None,
-            tells_no_records: false,
+            lacks_record_queries: false,
             gone_since: None,
             run_batcher: RunBatcher::new(client.clone()),
             client,
@@ -192,12 +192,12 @@ impl Peers {
     }
 
     /// The peers to query for activation records, and the peers whose records are unavailable. The latter died within
-    /// `kept_for`, left recently (perhaps to restart), or don't support the query.
-    pub(crate) fn record_keepers(&self, kept_for: Duration) -> RecordKeepers {
+    /// `retention`, left recently (perhaps to restart), or don't support the query.
+    pub(crate) fn record_keepers(&self, retention: Duration) -> RecordKeepers {
         let mut keepers = RecordKeepers::default();
         for (id, peer) in self.lock().iter() {
-            let missed_for = if peer.left { COMES_BACK } else { kept_for };
-            if peer.live && !peer.tells_no_records {
+            let missed_for = if peer.left { COMES_BACK } else { retention };
+            if peer.live && !peer.lacks_record_queries {
                 keepers.to_ask.push((id.clone(), peer.epoch, peer.client.clone()));
             } else if peer.gone_since.is_none_or(|since| since.elapsed() < missed_for) {
                 keepers.silent.push(id.clone());
@@ -312,7 +312,7 @@ mod tests {
         for id in [&live, &old, &dead, &left] {
             assert!(peers.up(id, epoch, mesh));
         }
-        peers.change(&old, epoch, |peer| peer.tells_no_records = true);
+        peers.change(&old, epoch, |peer| peer.lacks_record_queries = true);
         peers.down(&dead, epoch);
         peers.change(&left, epoch, |peer| peer.goes(true));
         peers.down(&left, epoch);

@@ -37,7 +37,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         }
         Wrong::TooLarge => format!("`{text}` is too long a time"),
         Wrong::TooSmall => format!("`{text}` is too short a time: microseconds (us) are the finest"),
-        wrong => told(text, "a duration", &wrong, "\"250ms\", \"5s\", \"1.5h\" or \"1m30s\""),
+        wrong => explain(text, "a duration", &wrong, "\"250ms\", \"5s\", \"1.5h\" or \"1m30s\""),
     })?;
     Ok(Duration::from_micros(us))
 }
@@ -67,11 +67,11 @@ fn size(text: &str, kilo: u64, unit: u64) -> Result<u64, String> {
     read(text, |name| size_unit(name, kilo), unit).map_err(|wrong| match wrong {
         Wrong::TooLarge => format!("`{text}` is more than can be counted"),
         Wrong::TooSmall => format!("`{text}` is less than {}", if unit == 1 { "a byte" } else { "a megabyte" }),
-        wrong => told(text, "a size", &wrong, "\"512MiB\", \"4GiB\" or \"1.5g\""),
+        wrong => explain(text, "a size", &wrong, "\"512MiB\", \"4GiB\" or \"1.5g\""),
     })
 }
 
-fn told(text: &str, what: &str, wrong: &Wrong, examples: &str) -> String {
+fn explain(text: &str, what: &str, wrong: &Wrong, examples: &str) -> String {
     let why = match wrong {
         Wrong::Comma => "write a decimal point instead of the comma, as in",
         Wrong::Bare => "it needs a unit, as in",

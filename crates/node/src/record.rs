@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::history::What;
+use embermesh_core::history::Fact;
 use embermesh_core::output::Served;
 use embermesh_core::{ActivationId, Input, NodeId};
 
@@ -16,7 +16,7 @@ use crate::registry::action::Limits;
 use crate::replication::Progress;
 use crate::sequence::{self, Components};
 use crate::store::annotations::{Annotations, RecordedLimits, UsualAnnotations};
-use crate::store::journal::Kept;
+use crate::store::journal::AcceptedCall;
 use crate::store::{ActivationRecord, ActivationResponse, ActivationStatus};
 
 /// How an activation ended at its origin.
@@ -124,20 +124,20 @@ impl Node {
         };
         let record = Arc::new(record);
         let (node, id, mut stored) = (self.clone(), activation.id, record.clone());
-        if activation.keeping.is_promised() {
-            self.track(async move {
+        if activation.durability.is_promised() {
+            self.lifecycle().track(async move {
                 if !no_lines {
                     node.add_lines(Arc::make_mut(&mut stored), &ended).await;
                 }
-                node.end_owed(id, stored).await;
+                node.end_pending(id, stored).await;
             });
         } else if no_lines {
-            self.records().record(stored);
+            self.records().writer().record(stored);
         } else {
-            let announced = self.records().coming().announce(id);
-            self.track(async move {
+            let announced = self.records().writer().coming().announce(id);
+            self.lifecycle().track(async move {
                 node.add_lines(Arc::make_mut(&mut stored), &ended).await;
-                node.records().record(stored);
+                node.records().writer().record(stored);
                 drop(announced);
             });
         }
@@ -145,28 +145,28 @@ impl Node {
     }
 
     /// Records the failure of a pending activation whose action no longer exists.
-    pub(crate) async fn record_failed(&self, kept: &Kept, why: &str, indeterminate: bool) {
-        self.end_owed(kept.id, self.failure_record(kept, why, indeterminate).into()).await;
+    pub(crate) async fn record_failed(&self, accepted: &AcceptedCall, why: &str, indeterminate: bool) {
+        self.end_pending(accepted.id, self.failure_record(accepted, why, indeterminate).into()).await;
     }
 
-    pub(crate) fn failure_record(&self, kept: &Kept, why: &str, indeterminate: bool) -> ActivationRecord {
+    pub(crate) fn failure_record(&self, accepted: &AcceptedCall, why: &str, indeterminate: bool) -> ActivationRecord {
         let outcome = Outcome::failed(ActivationStatus::InternalError, why);
         let mut annotations = Annotations::default();
-        annotations.add("path", format!("{}/{}", kept.namespace, kept.name));
+        annotations.add("path", format!("{}/{}", accepted.namespace, accepted.name));
         if indeterminate {
             annotations.add("indeterminate", true);
         }
-        let end_ms = self.wall_ms().max(kept.accepted_ms);
+        let end_ms = self.wall_ms().max(accepted.accepted_ms);
         ActivationRecord {
-            activation_id: kept.id.to_string(),
-            namespace: kept.namespace.clone(),
-            name: kept.name.clone(),
+            activation_id: accepted.id.to_string(),
+            namespace: accepted.namespace.clone(),
+            name: accepted.name.clone(),
             cause: None,
-            version: kept.version.clone(),
-            subject: kept.subject.clone(),
-            start_ms: kept.accepted_ms,
+            version: accepted.version.clone(),
+            subject: accepted.subject.clone(),
+            start_ms: accepted.accepted_ms,
             end_ms,
-            duration_ms: end_ms - kept.accepted_ms,
+            duration_ms: end_ms - accepted.accepted_ms,
             publish: false,
             logs: Vec::new(),
             annotations,
@@ -175,14 +175,14 @@ impl Node {
     }
 
     /// Replaces the pending journal entry with the record. The record becomes visible once it is on disk.
-    async fn end_owed(&self, id: ActivationId, record: Arc<ActivationRecord>) {
-        if let Some(owed) = self.replication().owed(id) {
-            return owed.set(Progress::Ended(record));
+    async fn end_pending(&self, id: ActivationId, record: Arc<ActivationRecord>) {
+        if let Some(entry) = self.replication().entry(id) {
+            return entry.set(Progress::Ended(record));
         }
-        self.record_history(What::Recording { activation: id });
+        self.record_history(Fact::Recording { activation: id });
         match self.journal().end(id, record).await {
             Ok(()) => {
-                self.record_history(What::Recorded { activation: id });
+                self.record_history(Fact::Recorded { activation: id });
                 self.step(Input::BodyDropped { activation: id });
             }
             Err(error) => {
@@ -194,7 +194,7 @@ impl Node {
     async fn add_lines(&self, record: &mut ActivationRecord, ended: &Ended) {
         let id = &record.activation_id;
         record.logs = match (&ended.ran_at, &ended.log) {
-            (Some(peer), _) if peer == self.id() => self.logbook().fetch(id).await,
+            (Some(peer), _) if peer == self.id() => self.local_containers().logbook().fetch(id).await,
             (Some(peer), _) => self.call_logs(peer, id).await.unwrap_or_else(|| {
                 let at = log_stamp(self.wall_ms());
                 vec![format!("{at} stderr: [the log lines could not be fetched from node {peer}, where it ran]")]

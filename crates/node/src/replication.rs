@@ -25,12 +25,13 @@ use embermesh_core::{ActivationId, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
+use crate::config::JournalSection;
 use crate::node::Node;
 use crate::store::ActivationRecord;
-use crate::store::journal::{Entry, Kept, Started};
+use crate::store::journal::{AcceptedCall, Entry, Started};
 use backup::Copies;
 use pair::{Link, Pairing};
-pub(crate) use primary::Owed;
+pub(crate) use primary::ReplicatedEntry;
 pub(crate) use rows::{Stored, load};
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -44,7 +45,7 @@ pub(crate) struct Replication {
 
 #[derive(Debug, Default)]
 struct State {
-    owed: BTreeMap<ActivationId, Arc<Owed>>,
+    pending: BTreeMap<ActivationId, Arc<ReplicatedEntry>>,
     copies: BTreeMap<PairId, Copies>,
     votes: Votes,
     /// Backups that failed a batch, and when.
@@ -99,9 +100,9 @@ impl Pair {
 
 impl Progress {
     /// The entry to recover, if the activation is still pending.
-    fn entry(&self, kept: &Arc<Kept>) -> Option<Entry> {
+    fn entry(&self, accepted: &Arc<AcceptedCall>) -> Option<Entry> {
         let Self::Pending(started) = self else { return None };
-        Some(Entry { kept: kept.clone(), started: started.clone() })
+        Some(Entry { accepted: accepted.clone(), started: started.clone() })
     }
 
     fn is_final(&self) -> bool {
@@ -115,16 +116,35 @@ impl Replication {
     }
 
     /// The activation's entry, unless it was accepted with one copy.
-    pub(crate) fn owed(&self, id: ActivationId) -> Option<Arc<Owed>> {
-        self.lock().owed.get(&id).cloned()
+    pub(crate) fn entry(&self, id: ActivationId) -> Option<Arc<ReplicatedEntry>> {
+        self.lock().pending.get(&id).cloned()
     }
 
     pub(crate) fn figures(&self) -> Figures {
         let state = self.lock();
         Figures {
             copies: state.copies.values().map(Copies::len).sum(),
-            disputed: state.owed.values().filter(|owed| owed.is_disputed()).count(),
+            disputed: state.pending.values().filter(|entry| entry.is_disputed()).count(),
             taken_over: state.taken_over,
+        }
+    }
+
+    /// Before a stop: gives the last changes a moment to reach their backups.
+    pub(crate) async fn flush(&self, settings: &JournalSection) {
+        let flushed = self.until(|state| state.pending.values().all(|entry| entry.is_at_rest()));
+        timeout(settings.peer_timeout(), flushed).await.ok();
+    }
+
+    /// Before a leave: waits until the primaries have replaced this node, which they do when it refuses their next
+    /// heartbeat. Meanwhile this node can still vote for the backup of a primary that has just died.
+    pub(crate) async fn leave_pairs(&self, settings: &JournalSection) {
+        let linger = settings.takeover_after + 2 * settings.heartbeat();
+        self.until(|state| state.copies.is_empty() && state.stood_by.is_none_or(|at| at.elapsed() >= linger)).await;
+    }
+
+    async fn until(&self, holds: impl Fn(&State) -> bool) {
+        while !holds(&self.lock()) {
+            sleep(LOOK_EVERY).await;
         }
     }
 
@@ -135,9 +155,9 @@ impl Replication {
 
 impl Stored {
     /// The pending activations for which `folder` is the pair's primary.
-    pub(crate) fn owed_by(&self, folder: FolderId) -> impl Iterator<Item = ActivationId> {
+    pub(crate) fn pending_at(&self, folder: FolderId) -> impl Iterator<Item = ActivationId> {
         let own = self.entries.iter().filter(move |_| self.pair.primary.folder == folder);
-        own.filter(|(_, progress)| !matches!(progress, Progress::Withdrawn)).map(|(kept, _)| kept.id)
+        own.filter(|(_, progress)| !matches!(progress, Progress::Withdrawn)).map(|(accepted, _)| accepted.id)
     }
 }
 
@@ -147,40 +167,18 @@ impl Node {
     pub(crate) fn resume_replication(&self, stored: Vec<Stored>) -> Vec<Entry> {
         let mut pending = Vec::new();
         for Stored { pair, entries } in stored {
-            if pair.primary.folder == self.folder() {
+            if pair.primary.folder == self.identity().folder() {
                 let link = Link::new(pair, PairState::Disputed);
-                for (kept, progress) in entries {
-                    pending.extend(progress.entry(&kept));
-                    self.resume_entry(kept, progress, link.clone(), Role::Primary);
+                for (accepted, progress) in entries {
+                    pending.extend(progress.entry(&accepted));
+                    self.resume_entry(accepted, progress, link.clone(), Role::Primary);
                 }
-                self.until_stopped(self.clone().dispute(link));
+                self.lifecycle().until_stopped(self.clone().dispute(link));
             } else {
                 self.resume_copies(pair, entries);
             }
         }
         pending
-    }
-
-    /// Before a stop: gives the last changes a moment to reach their backups.
-    pub(crate) async fn flush_replication(&self) {
-        let flushed = self.until_replication(|state| state.owed.values().all(|owed| owed.is_at_rest()));
-        timeout(self.config().journal.peer_timeout(), flushed).await.ok();
-    }
-
-    /// Before a leave: waits until the primaries have replaced this node, which they do when it refuses their next
-    /// heartbeat. Meanwhile this node can still vote for the backup of a primary that has just died.
-    pub(crate) async fn leave_pairs(&self) {
-        let linger = self.config().journal.takeover_after + 2 * self.config().journal.heartbeat();
-        self.until_replication(|state| {
-            state.copies.is_empty() && state.stood_by.is_none_or(|at| at.elapsed() >= linger)
-        })
-        .await;
-    }
-
-    async fn until_replication(&self, holds: impl Fn(&State) -> bool) {
-        while !holds(&self.replication().lock()) {
-            sleep(LOOK_EVERY).await;
-        }
     }
 
     /// Fails unless this node can store copies for peers. `FAILED_PRECONDITION` means that it is draining or leaving.

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
-use crate::async_invoke::Keeping;
+use crate::async_invoke::Durability;
 use crate::config::NodeConfig;
 use crate::driver::Assignment;
 use crate::invocation::{Call, InvokeError};
@@ -85,7 +85,7 @@ impl Sequences {
 impl Node {
     /// Admits or refuses a sequence, as the core does for other activations.
     pub(crate) fn admit_sequence(&self, sequence: &Activation) -> Assignment {
-        if !sequence.keeping.is_promised() && self.driver().look(|core| core.draining()) {
+        if !sequence.durability.is_promised() && self.driver().look(|core| core.draining()) {
             return Assignment::Refused(Refusal::Draining);
         }
         let Some(permit) = self.sequences().admit(sequence.call.params.len()) else {
@@ -105,10 +105,10 @@ impl Node {
             let ended = Run { node: self, actions: 0 }.sequence(sequence, 1).await;
             drop(permit);
             if ended.is_err() {
-                self.note_back(sequence);
+                self.clear_dispatch(sequence);
             }
             // The body of an asynchronous sequence is retained until its record is on disk.
-            if !sequence.keeping.is_promised() {
+            if !sequence.durability.is_promised() {
                 self.step(Input::BodyDropped { activation: sequence.id });
             }
             ended
@@ -172,7 +172,7 @@ impl Run<'_> {
         }
         let missing = || Failure::Reference(ReferenceError::ComponentMissing(name.clone()));
         let target = self.node.resolve(&name.namespace, &name.name).await.map_err(|_| missing())?;
-        let id = self.node.mark().new_id();
+        let id = self.node.identity().new_activation_id();
         let EntityName { namespace, name } = name.clone();
         let component = Arc::new(Activation {
             id,
@@ -181,7 +181,7 @@ impl Run<'_> {
             entry: target.action,
             arrived: Instant::now(),
             arrived_ms: self.node.wall_ms(),
-            keeping: Keeping::default(),
+            durability: Durability::default(),
             cause: Some(sequence.clone()),
         });
         let record = match component.entry.kind {
@@ -199,11 +199,11 @@ impl Run<'_> {
     async fn action(&mut self, component: &Arc<Activation>) -> Result<Arc<ActivationRecord>, InvokeError> {
         let (node, has_begun) = (self.node, self.actions > 0);
         let sequence = component.topmost();
-        if sequence.keeping.is_promised() && !node.may_go_on(sequence.id).await {
+        if sequence.durability.is_promised() && !node.may_continue(sequence.id).await {
             return Err(InvokeError::Draining);
         }
         // With a retained body, the component may queue as long as an asynchronous activation, and a drain lets it run.
-        let must_finish = has_begun || sequence.keeping.is_promised();
+        let must_finish = has_begun || sequence.durability.is_promised();
         if must_finish {
             node.keep_body(component);
         }

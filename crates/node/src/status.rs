@@ -2,13 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
+use embermesh_core::NodeId;
 use embermesh_core::ids::{IntentId, LeaseId};
-use embermesh_core::output::{Event, IntentEnd, IntentKind};
-use embermesh_core::{ActionId, ContainerId, Fence, NodeId};
+use embermesh_core::output::{IntentEnd, IntentKind};
 use futures::future::join_all;
 
 use crate::api_types;
-use crate::clock::wall_ms;
 use crate::node::Node;
 use crate::trust::{Keyring, TrustError};
 
@@ -16,13 +15,13 @@ impl Node {
     pub fn members(&self) -> api_types::Members {
         let mut members = vec![api_types::Member {
             node_id: self.id().to_string(),
-            instance: self.instance().to_owned(),
+            instance: self.identity().instance().to_owned(),
             epoch: self.epoch().0,
             mesh_addr: self.mesh_addr().to_string(),
             api_addr: self.api_addr().to_string(),
             state: if self.driver().look(|c| c.draining()) { "draining" } else { "live" }.to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            memory_mb: self.memory_mb(),
+            memory_mb: self.identity().memory_mb(),
             zone: self.config().node.zone.clone(),
             rtt_us: 0,
             is_self: true,
@@ -137,19 +136,19 @@ impl Node {
                 core.running(),
             )
         });
-        let gossip = self.gossip_handle().map(|g| (g.counters().snapshot(), g.joining(), g.restarts()));
+        let gossip = self.membership().gossip().map(|g| (g.counters().snapshot(), g.joining(), g.restarts()));
         let (stats, joining, gossip_restarts) = gossip.unwrap_or_default();
         let not_ready = self.not_ready();
         api_types::Status {
             node_id: self.id().to_string(),
-            instance: self.instance().to_owned(),
+            instance: self.identity().instance().to_owned(),
             epoch: self.epoch().0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: self.config().node.cluster.clone(),
             engine: self.engine().name().to_owned(),
             mesh_addr: self.mesh_addr().to_string(),
             api_addr: self.api_addr().to_string(),
-            uptime_ms: u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX),
+            uptime_ms: u64::try_from(self.lifecycle().uptime().as_millis()).unwrap_or(u64::MAX),
             ready: not_ready.is_empty(),
             not_ready,
             slow: self.engine().slow(),
@@ -157,22 +156,22 @@ impl Node {
             fault_injection: self.faults().is_some(),
             peers_live: u32::try_from(peers_live).unwrap_or(u32::MAX),
             joining,
-            problems: self.links().problems(self),
-            leave_failed: self.departure().failure(),
+            problems: self.membership().links().problems(self),
+            leave_failed: self.lifecycle().departure().failure(),
             containers: u32::try_from(containers).unwrap_or(u32::MAX),
-            memory_mb: self.memory_mb(),
+            memory_mb: self.identity().memory_mb(),
             memory_used_mb,
             queued: queued as u64,
             running: running as u64,
-            owed: self.journal().owed() as u64,
+            owed: self.journal().pending() as u64,
             actions: self.registry().total() as u64,
             gossip_bytes_sent: stats.sent_bytes,
             gossip_bytes_received: stats.received_bytes,
-            gossip_dropped: stats.dropped_total() + self.metrics().malformed_facts.load(Ordering::Relaxed),
+            gossip_dropped: stats.dropped_total() + self.metrics().malformed_gossip.load(Ordering::Relaxed),
             gossip_restarts,
             gossip_overflowed: stats.overflowed,
             gossip_buffer: stats.small_buffer(),
-            served: self.metrics().shown(),
+            served: self.metrics().served_view(),
         }
     }
 
@@ -182,18 +181,18 @@ impl Node {
         if self.driver().look(|c| c.draining()) {
             reasons.push("draining".to_owned());
         } else if self.journal().promises_no_more() {
-            reasons.push(match self.journal().owed() {
+            reasons.push(match self.journal().pending() {
                 0 => "leaving, once other nodes have the code of its actions, its records and its copies of their journals".to_owned(),
                 owed => format!("leaving, once {owed} accepted activations have ended"),
             });
         }
-        if self.lacked_code() && !self.has_mesh() {
+        if self.catalog().lacked_code() && !self.mesh_wait().is_over() {
             reasons.push("looking for its mesh, which has the code of some actions".to_owned());
         }
         if let Some(trouble) = self.journal().trouble() {
             reasons.push(format!("only blocking invocations are accepted: {trouble}"));
         }
-        if !self.gossip_handle().is_some_and(|g| g.healthy()) {
+        if !self.membership().gossip().is_some_and(|g| g.healthy()) {
             reasons.push("gossip is not running".to_owned());
         }
         if self.keyring().is_some_and(Keyring::is_ejected) {
@@ -224,152 +223,10 @@ impl Node {
         gauges.gossip_received.absolute(status.gossip_bytes_received);
         gauges.gossip_dropped.absolute(status.gossip_dropped);
         gauges.gossip_overflowed.absolute(status.gossip_overflowed);
-        gauges.records_dropped.absolute(self.records().stats().dropped);
+        gauges.records_dropped.absolute(self.records().writer().stats().dropped);
         gauges.core_entered.absolute(self.driver().entered());
         self.metrics().render()
     }
-
-    /// Converts a core event to its API form.
-    pub(crate) fn event_view(&self, event: Event) -> api_types::Event {
-        let mut view = api_types::Event {
-            at_ms: wall_ms(),
-            node_id: self.id().to_string(),
-            kind: String::new(),
-            container_id: None,
-            action: None,
-            peer: None,
-            detail: None,
-        };
-        let own = |number: u64| Some(self.container_id(number).to_string());
-        let mut container = |kind: &str, number: u64, action: &ActionId| {
-            view.kind = kind.to_owned();
-            view.container_id = own(number);
-            view.action = Some(action.to_string());
-        };
-        match &event {
-            Event::ContainerStarting { container: n, action } => container("container_starting", *n, action),
-            Event::ContainerWarm { container: n, action, cold_us } => {
-                container("container_warm", *n, action);
-                view.detail = Some(format!("cold start took {} ms", cold_us / 1000));
-            }
-            Event::ContainerAdopted { container: n, action } => container("container_adopted", *n, action),
-            Event::ContainerFailed { container: n, action } => container("container_failed", *n, action),
-            Event::ContainerDied { container: n, action } => container("container_died", *n, action),
-            Event::ContainerPaused { container: n, action } => container("container_paused", *n, action),
-            Event::ContainerResumed { container: n, action } => container("container_resumed", *n, action),
-            Event::ContainerRetiring { container: n, action } => container("container_retiring", *n, action),
-            Event::ContainerRemoved { container: n, action } => container("container_removed", *n, action),
-            _ => self.other_event(&event, &mut view),
-        }
-        view
-    }
-
-    fn other_event(&self, event: &Event, view: &mut api_types::Event) {
-        let own = |number: &u64| Some(self.container_id(*number).to_string());
-        let intent = |id: &IntentId, view: &mut api_types::Event, kind: &str| {
-            view.kind = kind.to_owned();
-            view.container_id = Some(ContainerId::to_string(&id.container));
-        };
-        let lease = |view: &mut api_types::Event, kind: &str, holder: &NodeId, number: &u64, fence: &Fence| {
-            view.kind = kind.to_owned();
-            view.peer = Some(holder.to_string());
-            view.container_id = own(number);
-            view.detail = Some(LeaseId { owner: self.id().clone(), fence: *fence }.to_string());
-        };
-        let peer = |view: &mut api_types::Event, kind: &str, peer: &NodeId, detail: String| {
-            view.kind = kind.to_owned();
-            view.peer = Some(peer.to_string());
-            view.detail = Some(detail).filter(|d| !d.is_empty());
-        };
-        match event {
-            Event::PeerUp { peer: id, .. } => peer(view, "peer_up", id, String::new()),
-            Event::PeerDown { peer: id, .. } => peer(view, "peer_down", id, String::new()),
-            Event::LeaseGranted { holder, container, fence, slots } => {
-                lease(view, "lease_granted", holder, container, fence);
-                view.detail = view.detail.take().map(|d| format!("{d} for {slots} slots"));
-            }
-            Event::LeaseExpired { holder, container, fence } => lease(view, "lease_expired", holder, container, fence),
-            Event::LeaseReleased { holder, container, fence } => {
-                lease(view, "lease_released", holder, container, fence)
-            }
-            Event::LeaseTakenBack { holder, container, fence } => {
-                lease(view, "lease_taken_back", holder, container, fence)
-            }
-            Event::LeaseDenied { holder, action, denial } => {
-                peer(view, "lease_denied", holder, snake_case(denial));
-                view.action = Some(action.to_string());
-            }
-            Event::LeaseHeld { owner, container, fence, slots } => {
-                let id = LeaseId { owner: owner.clone(), fence: *fence };
-                peer(view, "lease_held", owner, format!("{id} for {slots} slots"));
-                view.container_id = Some(container.to_string());
-            }
-            Event::LeaseLost { owner, fence } => {
-                peer(view, "lease_lost", owner, LeaseId { owner: owner.clone(), fence: *fence }.to_string());
-            }
-            Event::RunRefused { holder, refusal } => peer(view, "run_refused", holder, snake_case(refusal)),
-            Event::IntentOpened { intent: id, kind, urgent, operator } => {
-                intent(id, view, "intent_opened");
-                let why = if *operator {
-                    " by hand"
-                } else if *urgent {
-                    " for memory"
-                } else {
-                    ""
-                };
-                view.detail = Some(format!("{id} to {}{why}", kind_name(*kind)));
-            }
-            Event::VetoCounted { intent: id, peer, hold_us } => {
-                intent(id, view, "veto_received");
-                view.peer = Some(peer.to_string());
-                view.detail = Some(format!("{id} for {} ms", hold_us / 1000));
-            }
-            Event::VetoIgnored { peer: id, container, round } => {
-                peer(view, "veto_ignored", id, format!("round {round} is not open"));
-                view.container_id = Some(container.to_string());
-            }
-            Event::VetoSent { owner, intent: id, hold_us } => {
-                intent(id, view, "veto_sent");
-                view.peer = Some(owner.to_string());
-                view.detail = Some(format!("{id} for {} ms", hold_us / 1000));
-            }
-            Event::IntentClosed { intent: id, kind, end } => {
-                let (name, _) = end_words(end);
-                intent(id, view, &format!("intent_{name}"));
-                view.detail = Some(format!("{id} to {}: {}", kind_name(*kind), end_words(end).1));
-            }
-            Event::Evicting { container, needed_mb } => {
-                view.kind = "evicting".to_owned();
-                view.container_id = own(container);
-                view.detail = Some(format!("{needed_mb} MB are needed"));
-            }
-            Event::HomeAsked { home, action } => {
-                peer(view, "home_asked", home, String::new());
-                view.action = Some(action.to_string());
-            }
-            Event::HomeSaidReserve { action, at } => {
-                peer(view, "home_said_reserve", at, String::new());
-                view.action = Some(action.to_string());
-            }
-            Event::Draining => view.kind = "draining".to_owned(),
-            Event::Drained => view.kind = "drained".to_owned(),
-            Event::Undrained => view.kind = "undrained".to_owned(),
-            // `event_view` handles container events.
-            _ => view.kind = "other".to_owned(),
-        }
-    }
-}
-
-/// The variant's name in snake case.
-fn snake_case(variant: &impl std::fmt::Debug) -> String {
-    let mut name = String::new();
-    for letter in format!("{variant:?}").chars() {
-        if letter.is_uppercase() && !name.is_empty() {
-            name.push('_');
-        }
-        name.extend(letter.to_lowercase());
-    }
-    name
 }
 
 pub(crate) fn kind_name(kind: IntentKind) -> &'static str {
@@ -394,16 +251,5 @@ pub(crate) fn end_words(end: &IntentEnd) -> (&'static str, String) {
         IntentEnd::Used => ("cancelled", "a lease or a run came first".to_owned()),
         IntentEnd::Late => ("cancelled", "this node was stalled past the window; a new round follows".to_owned()),
         IntentEnd::Overtaken => ("cancelled", "the container left the state that the intent was for".to_owned()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use embermesh_core::output::Denial;
-
-    #[test]
-    fn reasons_are_named_as_json_would_have_them() {
-        assert_eq!(super::snake_case(&Denial::NoCapacity), "no_capacity");
-        assert_eq!(super::snake_case(&Denial::Busy), "busy");
     }
 }

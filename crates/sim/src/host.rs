@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use embermesh_core::history::{Record, What};
+use embermesh_core::history::{Fact, Record};
 use embermesh_core::output::Advert;
 use embermesh_core::policy::{GreedyDual, VetoPolicy, VetoView};
 use embermesh_core::{ActionHash, Config, Epoch, Input, Node, NodeId, Time};
@@ -85,7 +85,7 @@ impl<D: Default> Host<D> {
     }
 
     /// The history record of a container-side event, which no step of the node reports.
-    pub(crate) fn record(&self, now: u64, what: What) -> Record {
+    pub(crate) fn record(&self, now: u64, what: Fact) -> Record {
         Record { at: self.clock.at(now), node: self.id.clone(), epoch: self.epoch, step: 0, what }
     }
 

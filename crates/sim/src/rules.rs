@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use embermesh_core::fair_queue::FairQueue;
-use embermesh_core::history::{Judge, LeftStage, Premises, Record, Violation, What};
+use embermesh_core::history::{Fact, Judge, LeftStage, Premises, Record, Violation};
 use embermesh_core::input::RunEnd;
 use embermesh_core::output::IntentKind;
 use embermesh_core::{ActionId, ActionSpec, ActivationId, Config, Epoch, Input, Node, NodeId, Output, Revision, Time};
@@ -23,15 +23,15 @@ pub fn fair_share(seed: u64) -> Result<(), Violation> {
         step += 1;
         judge.observe(&Record { at: Time(step), node: NodeId::new("n1"), epoch: Epoch(1), step, what })
     };
-    record(What::Began(Premises::default()))?;
+    record(Fact::Began(Premises::default()))?;
     for _ in 0..400 {
         if random.below(5) < 3 {
             let action = ActionId::new(names[(random.below(6).saturating_sub(3)) as usize], "a");
             let memory_mb = 128 << random.below(3);
             stage.push(action.namespace(), memory_mb, (action.clone(), memory_mb));
-            record(What::StartQueued { action, memory_mb })?;
+            record(Fact::StartQueued { action, memory_mb })?;
         } else if let Some((action, memory_mb)) = stage.pop() {
-            record(What::StartLeft { action, memory_mb, how: LeftStage::InTurn })?;
+            record(Fact::StartLeft { action, memory_mb, how: LeftStage::InTurn })?;
         }
     }
     Ok(())

@@ -36,7 +36,7 @@ mod s1_container_never_rebound;
 
 pub use g3_views_converge::believes;
 
-use super::{Glance, Ledger, Record, What};
+use super::{Fact, Glance, Ledger, Record};
 
 type Checked = Result<(), String>;
 
@@ -58,7 +58,7 @@ pub struct Invariant {
     /// How much of the invariant can be checked from records alone.
     pub told: FromRecords,
     /// Whether a record exercises the invariant. A history without such records has not tested it.
-    pub about: fn(&What) -> bool,
+    pub about: fn(&Fact) -> bool,
     pub(super) observe: fn(&Ledger, &Record) -> Checked,
     /// Runs after each step, if the nodes' state is accessible.
     pub(super) look: fn(&Ledger, &Glance<'_>) -> Checked,

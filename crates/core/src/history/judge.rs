@@ -130,7 +130,7 @@ impl Judge {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{End, Heard, Premises, What};
+    use super::super::{End, Fact, Heard, Premises};
     use super::*;
     use crate::container::Lifecycle::{Pausing, Warm};
     use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, IntentId, RequestId, Revision, RunId};
@@ -139,7 +139,7 @@ mod tests {
     const ONE: ActivationId = ActivationId(1);
 
     /// What is wrong with these, each a step of one node.
-    fn violations(all: impl IntoIterator<Item = What>) -> Vec<&'static str> {
+    fn violations(all: impl IntoIterator<Item = Fact>) -> Vec<&'static str> {
         let premises = Premises {
             accepts_us: 1,
             late_after_us: 1,
@@ -150,7 +150,7 @@ mod tests {
             rounds_within_us: 1,
         };
         let mut judge = Judge::default();
-        let records = std::iter::once(What::Began(premises)).chain(all).zip(1..).map(|(what, step)| Record {
+        let records = std::iter::once(Fact::Began(premises)).chain(all).zip(1..).map(|(what, step)| Record {
             at: Time(step),
             node: NodeId::new("n1"),
             epoch: Epoch(1),
@@ -160,12 +160,12 @@ mod tests {
         records.flat_map(|record| judge.observe_all(&record)).map(|violation| violation.invariant).collect()
     }
 
-    fn invoked() -> What {
-        What::Invoked { activation: ONE, idempotent: false, attempt: 0, timeout_us: 1 }
+    fn invoked() -> Fact {
+        Fact::Invoked { activation: ONE, idempotent: false, attempt: 0, timeout_us: 1 }
     }
 
-    fn ended(end: End) -> What {
-        What::Ended { activation: ONE, end }
+    fn ended(end: End) -> Fact {
+        Fact::Ended { activation: ONE, end }
     }
 
     #[test]
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn what_an_earlier_life_sent_and_nobody_took_may_be_asked_for_again_and_refused() {
         let request = RequestId { holder: NodeId::new("n1"), epoch: Epoch(1), number: 1 };
-        let sent = What::BodySent { attempt: Attempt { activation: ONE, attempt: 0 }, request, lease: None };
+        let sent = Fact::BodySent { attempt: Attempt { activation: ONE, attempt: 0 }, request, lease: None };
         let refused = violations([invoked(), sent.clone(), ended(End::Refused)]);
         assert_eq!(refused, ["A2_indeterminate_iff_unknown"], "it may have run");
         assert_eq!(violations([invoked(), sent, invoked(), ended(End::Refused)]), [""; 0]);
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn one_whose_earlier_attempt_may_have_run_is_put_off_as_often_as_need_be() {
-        let again = What::Invoked { activation: ONE, idempotent: true, attempt: 1, timeout_us: 1 };
+        let again = Fact::Invoked { activation: ONE, idempotent: true, attempt: 1, timeout_us: 1 };
         let kept = [again.clone(), ended(End::PutOff), again.clone(), ended(End::PutOff), again.clone()];
         assert_eq!(violations(kept.into_iter().chain([ended(End::Indeterminate)])), [""; 0]);
         assert_eq!(violations([again, ended(End::Refused)]), ["A2_indeterminate_iff_unknown"]);
@@ -195,11 +195,11 @@ mod tests {
     fn what_is_heard_once_more_of_a_request_that_was_settled_says_nothing_of_the_next_one() {
         let sent = |number| {
             let request = RequestId { holder: NodeId::new("n1"), epoch: Epoch(1), number };
-            What::BodySent { attempt: Attempt { activation: ONE, attempt: 0 }, request, lease: None }
+            Fact::BodySent { attempt: Attempt { activation: ONE, attempt: 0 }, request, lease: None }
         };
         let settled = || {
             let request = RequestId { holder: NodeId::new("n1"), epoch: Epoch(1), number: 1 };
-            What::Heard { request, heard: Heard::Settled }
+            Fact::Heard { request, heard: Heard::Settled }
         };
         assert_eq!(violations([invoked(), sent(1), settled(), sent(2), settled(), ended(End::Indeterminate)]), [""; 0]);
         let told = violations([invoked(), sent(1), settled(), ended(End::Indeterminate)]);
@@ -220,10 +220,10 @@ mod tests {
         let revision = Revision { counter: 1, node: NodeId::new("n1") };
         let made = |slots, memory_mb| {
             let action = ActionId::new("ns", "a");
-            What::Made { container: 1, action, revision: revision.clone(), slots, memory_mb }
+            Fact::Made { container: 1, action, revision: revision.clone(), slots, memory_mb }
         };
-        let moved = |to| What::Moved { container: 1, to };
-        let granted = |counter, slots, name| What::Granted {
+        let moved = |to| Fact::Moved { container: 1, to };
+        let granted = |counter, slots, name| Fact::Granted {
             request: RequestId { holder: NodeId::new("n2"), epoch: Epoch(1), number: counter },
             container: 1,
             fence: Fence { epoch: Epoch(1), counter },
@@ -235,13 +235,13 @@ mod tests {
         let intent = IntentId { container, round: 1 };
         let opened = |last_word| {
             let (intent, kind) = (intent.clone(), IntentKind::Pause);
-            What::Opened { intent, kind, window_us: 1, last_word, cause: crate::container::Cause::Idle }
+            Fact::Opened { intent, kind, window_us: 1, last_word, cause: crate::container::Cause::Idle }
         };
-        let closed = What::Closed { intent: intent.clone(), end: IntentEnd::Used, own_waits: false };
-        let entered = |run| What::Entered { container: 1, run: RunId(run) };
+        let closed = Fact::Closed { intent: intent.clone(), end: IntentEnd::Used, own_waits: false };
+        let entered = |run| Fact::Entered { container: 1, run: RunId(run) };
         // A step in which nothing happens to the round.
-        let idle = || What::Left { container: 1, run: RunId(9) };
-        let joined = What::RunJoined { run: RunId(9), attempt: Attempt { activation: ONE, attempt: 0 } };
+        let idle = || Fact::Left { container: 1, run: RunId(9) };
+        let joined = Fact::RunJoined { run: RunId(9), attempt: Attempt { activation: ONE, attempt: 0 } };
         for (promise, history) in [
             ("L0_runs_within_slots", vec![made(1, 1), moved(Warm), entered(1), entered(2)]),
             ("L1_owner_table_within_slots", vec![made(1, 1), moved(Warm), granted(1, 2, "a")]),

@@ -5,7 +5,7 @@ use std::hash::{Hash, Hasher};
 
 use super::shares::Shares;
 use super::table::Container;
-use super::{End, Heard, Premises, Record, What};
+use super::{End, Fact, Heard, Premises, Record};
 use crate::container::Lifecycle;
 use crate::ids::{ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, RunId};
 use crate::input::RunEnd;
@@ -141,13 +141,13 @@ impl Ledger {
 
     pub(super) fn apply(&mut self, record: &Record) {
         let node = &record.node;
-        if let What::Began(premises) = &record.what {
+        if let Fact::Began(premises) = &record.what {
             return self.begin(record, premises.clone());
         }
-        if let What::Granted { fence, .. } = &record.what {
+        if let Fact::Granted { fence, .. } = &record.what {
             self.fences.insert(node.clone(), *fence);
         }
-        if let What::Moved { container, to: Lifecycle::Removing } = &record.what {
+        if let Fact::Moved { container, to: Lifecycle::Removing } = &record.what {
             let id = ContainerId { owner: node.clone(), epoch: record.epoch, number: *container };
             self.removed.insert(id);
         }
@@ -158,7 +158,7 @@ impl Ledger {
             life.last = Aside((record.step, record.at));
         }
         match &record.what {
-            What::Invoked { activation, idempotent, attempt, timeout_us } => {
+            Fact::Invoked { activation, idempotent, attempt, timeout_us } => {
                 let activation = self.activations.entry(*activation).or_default();
                 activation.asked = Aside((record.at, *timeout_us));
                 activation.origin = Some(node.clone());
@@ -175,12 +175,12 @@ impl Ledger {
                     *sends = (*sends).max(1);
                 }
             }
-            What::BodySent { attempt, request, .. } => {
+            Fact::BodySent { attempt, request, .. } => {
                 life.bodies.insert(request.clone(), *attempt);
                 let activation = self.activations.entry(attempt.activation).or_default();
                 *activation.unsettled.entry(attempt.attempt).or_default() += 1;
             }
-            What::Heard { request, heard } => {
+            Fact::Heard { request, heard } => {
                 if let Some(attempt) = life.bodies.get(request)
                     && let Some(activation) = self.activations.get_mut(&attempt.activation)
                     && let Some(sends) = activation.unsettled.get_mut(&attempt.attempt)
@@ -192,31 +192,31 @@ impl Ledger {
                     }
                 }
             }
-            What::Ended { activation, end } => {
+            Fact::Ended { activation, end } => {
                 let activation = self.activations.entry(*activation).or_default();
                 (activation.end, activation.ended_in) = (Some(*end), Some(record.epoch));
             }
-            What::Shown { peer, epoch } => {
+            Fact::Shown { peer, epoch } => {
                 let known = life.shown.entry(peer.clone()).or_insert(*epoch);
                 *known = (*known).max(*epoch);
             }
-            What::HandsOver => life.hands_over = true,
-            What::StartQueued { action, memory_mb } => life.shares.queued(action.namespace(), *memory_mb),
-            What::StartLeft { action, memory_mb, how } => life.shares.left(action.namespace(), *memory_mb, *how),
-            What::Granted { request, fence, .. } => {
+            Fact::HandsOver => life.hands_over = true,
+            Fact::StartQueued { action, memory_mb } => life.shares.queued(action.namespace(), *memory_mb),
+            Fact::StartLeft { action, memory_mb, how } => life.shares.left(action.namespace(), *memory_mb, *how),
+            Fact::Granted { request, fence, .. } => {
                 life.grants.insert(request.clone(), *fence);
             }
-            What::RunBegan { run, attempt, .. } => {
+            Fact::RunBegan { run, attempt, .. } => {
                 life.attempts.insert(*run, *attempt);
                 life.outside.insert(*run);
                 let activation = self.activations.entry(attempt.activation).or_default();
                 *activation.begun.entry(attempt.attempt).or_default() += 1;
             }
-            What::Entered { run, .. } => {
+            Fact::Entered { run, .. } => {
                 life.outside.remove(run);
                 self.tells_insides = true;
             }
-            What::RunEnded { run, end, .. } => {
+            Fact::RunEnded { run, end, .. } => {
                 life.outside.remove(run);
                 if let (RunEnd::NeverStarted | RunEnd::Withdrawn, Some(attempt)) = (end, life.attempts.get(run)) {
                     never_ran(&mut self.activations, attempt);
@@ -236,16 +236,16 @@ impl Ledger {
             }
         };
         match &record.what {
-            What::Promised { activation } => keep(activation, Kept::Owed),
-            What::Recording { activation } => keep(activation, Kept::Recording),
-            What::Recorded { activation } => keep(activation, Kept::Recorded),
-            What::TakenOver { activation } => {
+            Fact::Promised { activation } => keep(activation, Kept::Owed),
+            Fact::Recording { activation } => keep(activation, Kept::Recording),
+            Fact::Recorded { activation } => keep(activation, Kept::Recorded),
+            Fact::TakenOver { activation } => {
                 self.taken_over.insert(*activation);
                 if self.promises.get(activation).is_some_and(|promise| promise.kept != Kept::Recorded) {
                     self.promises.remove(activation);
                 }
             }
-            What::Owes { folder, activations } => {
+            Fact::Owes { folder, activations } => {
                 for activation in activations {
                     keep(activation, Kept::Owed);
                 }
@@ -257,10 +257,10 @@ impl Ledger {
                 // A driver that records its journal also records container events.
                 self.tells_insides = true;
             }
-            What::Found { container } => {
+            Fact::Found { container } => {
                 self.found.insert(container.clone());
             }
-            What::Settled { container } => {
+            Fact::Settled { container } => {
                 self.found.remove(container);
             }
             _ => {}
@@ -317,7 +317,7 @@ mod tests {
     use std::sync::Arc;
 
     use crate::config::Config;
-    use crate::history::{End, Glance, Judge, Record, What};
+    use crate::history::{End, Fact, Glance, Judge, Record};
     use crate::ids::{ActionId, ActionSpec, ActivationId, Epoch, NodeId, Revision, RunId};
     use crate::input::RunEnd;
     use crate::output::Output;
@@ -380,7 +380,7 @@ mod tests {
         let run = run_of(&step(&mut judge, &mut second, 2_000_002, Input::ContainerReady { container: 1 }));
         step(&mut judge, &mut second, 2_000_003, Input::RunFinished { container: 1, run: run.expect("it runs"), end });
         // Twice without being asked for again is still wrong.
-        let again = What::Ended { activation: ID, end: End::Answered };
+        let again = Fact::Ended { activation: ID, end: End::Answered };
         let record = Record { at: Time(2_000_004), node: NodeId::new("n1"), epoch: Epoch(2), step: 9, what: again };
         assert!(judge.observe(&record).is_err_and(|v| v.invariant == "A4_every_request_answered"));
     }
@@ -402,7 +402,7 @@ mod tests {
             let run = warm(&mut judge, &mut node(1)).expect("it runs");
             // It is known that a container saw something.
             let run = if entered { run } else { RunId(run.0 + 1) };
-            let what = What::Entered { container: 1, run };
+            let what = Fact::Entered { container: 1, run };
             let record = Record { at: Time(2_000_003), node: NodeId::new("n1"), epoch: Epoch(1), step: 0, what };
             assert_eq!(judge.observe(&record), Ok(()));
             let mut second = node(2);
@@ -422,7 +422,7 @@ mod tests {
     fn a_run_that_was_never_handed_over_may_be_refused_in_the_next_life_though_no_container_ever_saw_one() {
         let mut judge = Judge::default();
         let owes = |epoch, activations| {
-            let what = What::Owes { folder: "data".to_owned(), activations };
+            let what = Fact::Owes { folder: "data".to_owned(), activations };
             Record { at: Time(1), node: NodeId::new("n1"), epoch: Epoch(epoch), step: 0, what }
         };
         assert_eq!(judge.observe(&owes(1, Vec::new())), Ok(()));
@@ -474,7 +474,7 @@ mod tests {
             node.handle(Time(2_000_000), invoke(0), &mut outputs);
             let records =
                 outputs.iter().filter_map(|o| if let Output::History(record) = o { Some(record) } else { None });
-            for record in records.filter(|record| !silent || !matches!(record.what, What::Made { .. })) {
+            for record in records.filter(|record| !silent || !matches!(record.what, Fact::Made { .. })) {
                 assert_eq!(judge.observe(record), Ok(()));
             }
             let looked = judge.look(&Glance { nodes: vec![(&node, node.now())], step: None });

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ledger::{Aside, Life};
-use super::{Record, What};
+use super::{Fact, Record};
 use crate::container::{Cause, Lifecycle};
 use crate::ids::{ActionId, Epoch, Fence, NodeId, Revision, RunId};
 use crate::input::RunEnd;
@@ -71,34 +71,34 @@ impl Life {
         let at = record.at;
         let expires_at = at + self.premises.accepts_us;
         let number = match &record.what {
-            What::Made { container, action, revision, slots, memory_mb } => {
+            Fact::Made { container, action, revision, slots, memory_mb } => {
                 let made = Container::new(action.clone(), revision.clone(), *slots, *memory_mb);
                 self.containers.insert(*container, made);
                 return;
             }
-            What::Gone { container } => {
+            Fact::Gone { container } => {
                 self.containers.remove(container);
                 return;
             }
-            What::Moved { container, .. }
-            | What::Granted { container, .. }
-            | What::RunBegan { container, .. }
-            | What::RunEnded { container, .. }
-            | What::Released { container, .. }
-            | What::TakenBack { container, .. }
-            | What::Expired { container, .. }
-            | What::Entered { container, .. }
-            | What::Left { container, .. } => *container,
-            What::Opened { intent, .. } | What::AwaitsPermit { intent } | What::Closed { intent, .. } => {
+            Fact::Moved { container, .. }
+            | Fact::Granted { container, .. }
+            | Fact::RunBegan { container, .. }
+            | Fact::RunEnded { container, .. }
+            | Fact::Released { container, .. }
+            | Fact::TakenBack { container, .. }
+            | Fact::Expired { container, .. }
+            | Fact::Entered { container, .. }
+            | Fact::Left { container, .. } => *container,
+            Fact::Opened { intent, .. } | Fact::AwaitsPermit { intent } | Fact::Closed { intent, .. } => {
                 intent.container.number
             }
-            What::Veto { container, counted: true, .. } => container.number,
+            Fact::Veto { container, counted: true, .. } => container.number,
             _ => return,
         };
         let Some(container) = self.containers.get_mut(&number) else { return };
         match &record.what {
-            What::Moved { to, .. } => container.moved(*to),
-            What::Granted { request, fence, slots, .. } => {
+            Fact::Moved { to, .. } => container.moved(*to),
+            Fact::Granted { request, fence, slots, .. } => {
                 container.explain(|end| *end == IntentEnd::Used, true);
                 let (holder, holder_epoch) = (request.holder.clone(), request.epoch);
                 let lease = Lease { holder, holder_epoch, slots: *slots, running: 0, expires_at };
@@ -106,7 +106,7 @@ impl Life {
                 // Between rounds there may be any number of them, each with its time.
                 container.rounds_since = Aside(None);
             }
-            What::RunBegan { run, lease, .. } => {
+            Fact::RunBegan { run, lease, .. } => {
                 container.explain(|end| *end == IntentEnd::Used, false);
                 (container.cancelled, container.in_vain, container.hold_until) = (0, 0, Time::default());
                 container.rounds_since = Aside(None);
@@ -122,16 +122,16 @@ impl Life {
                     }
                 }
             }
-            What::RunEnded { run, end, .. } => container.run_ended(*run, *end),
-            What::Released { fence, slots: 0, .. } => {
+            Fact::RunEnded { run, end, .. } => container.run_ended(*run, *end),
+            Fact::Released { fence, slots: 0, .. } => {
                 container.leases.remove(fence);
             }
-            What::Released { fence, slots, .. } => {
+            Fact::Released { fence, slots, .. } => {
                 if let Some(lease) = container.leases.get_mut(fence) {
                     lease.slots = *slots;
                 }
             }
-            What::TakenBack { fence, slots, .. } => {
+            Fact::TakenBack { fence, slots, .. } => {
                 if let Some(lease) = container.leases.get_mut(fence) {
                     lease.slots = *slots;
                     container.taken_back.0.retain(|_, ends_at| *ends_at > at);
@@ -141,19 +141,19 @@ impl Life {
                     container.leases.remove(fence);
                 }
             }
-            What::Expired { fence, .. } => {
+            Fact::Expired { fence, .. } => {
                 container.leases.remove(fence);
                 for run in container.runs.values_mut().filter(|r| r.lease == Some(*fence)) {
                     run.lease = None;
                 }
             }
-            What::Entered { run, .. } => {
+            Fact::Entered { run, .. } => {
                 container.inside.insert(*run);
             }
-            What::Left { run, .. } => {
+            Fact::Left { run, .. } => {
                 container.inside.remove(run);
             }
-            What::Opened { intent, window_us, last_word, cause, .. } => {
+            Fact::Opened { intent, window_us, last_word, cause, .. } => {
                 if *cause == Cause::Idle {
                     container.rounds_since.0.get_or_insert(at);
                 }
@@ -165,19 +165,19 @@ impl Life {
                     vetoes: BTreeMap::new(),
                 });
             }
-            What::AwaitsPermit { .. } => {
+            Fact::AwaitsPermit { .. } => {
                 if let Some(round) = &mut container.round {
                     round.awaits_permit = true;
                 }
             }
-            What::Veto { from, hold_us, .. } => {
+            Fact::Veto { from, hold_us, .. } => {
                 let hold_us = (*hold_us).min(self.premises.max_hold_us);
                 if let Some(round) = &mut container.round {
                     let hold = round.vetoes.entry(from.clone()).or_default();
                     *hold = (*hold).max(hold_us);
                 }
             }
-            What::Closed { end, own_waits, .. } => container.closed(end, *own_waits, at, self.hands_over),
+            Fact::Closed { end, own_waits, .. } => container.closed(end, *own_waits, at, self.hands_over),
             _ => {}
         }
     }

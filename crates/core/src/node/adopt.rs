@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Node;
 use crate::container::{Container, Lifecycle};
-use crate::history::What;
+use crate::history::Fact;
 use crate::ids::ActionSpec;
 use crate::output::{Event, Output};
 
@@ -23,7 +23,7 @@ impl Node {
         let container =
             Container::found(name.clone(), spec.revision.clone(), spec.concurrency, spec.memory_mb, self.now);
         self.record_made(number, &spec);
-        self.record(|_| What::Moved { container: number, to: Lifecycle::Adopting });
+        self.record(|_| Fact::Moved { container: number, to: Lifecycle::Adopting });
         self.memory_used_mb += spec.memory_mb;
         self.containers.insert(number, container);
         if let Some(action) = self.actions.get_mut(&name) {

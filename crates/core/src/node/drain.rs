@@ -6,7 +6,7 @@
 use super::requests::OutRequest;
 use super::{Node, Timer};
 use crate::container::{Container, Lifecycle};
-use crate::history::What;
+use crate::history::Fact;
 use crate::ids::{ActionId, ActivationId};
 use crate::output::{Denial, DrainEnd, Event, Output, Refusal};
 use crate::time::{Micros, SECOND, Time};
@@ -84,7 +84,7 @@ impl Node {
             self.note(Event::Draining);
         }
         if matches!(way, Way::HandOver) {
-            self.record(|_| What::HandsOver);
+            self.record(|_| Fact::HandsOver);
         }
         self.drain = Some(Drain { deadline, way, forced: None, ended: false });
         self.arm(deadline, Timer::Drain);

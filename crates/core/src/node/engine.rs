@@ -2,7 +2,7 @@
 
 use super::{Node, Timer};
 use crate::container::{Lifecycle, OpenIntent};
-use crate::history::What;
+use crate::history::Fact;
 use crate::ids::{ActionId, IntentId};
 use crate::input::StartFailure;
 use crate::output::{Denial, Event, IntentEnd, IntentKind, Output, Refusal, Served};
@@ -326,7 +326,7 @@ impl Node {
         let moved = self.containers.get_mut(&number).is_some_and(|c| c.transition(to, now).is_ok());
         if moved {
             self.env.stage_moved = true;
-            self.record(|_| What::Moved { container: number, to });
+            self.record(|_| Fact::Moved { container: number, to });
         }
         moved
     }

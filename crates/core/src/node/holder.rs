@@ -5,7 +5,7 @@
 
 use super::requests::{MOST_TRIES, OutRequest, OutReserve, OutRun, RETRY_AT_LEAST, left};
 use super::{LeaseKey, Node, Timer};
-use crate::history::What;
+use crate::history::Fact;
 use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision};
 use crate::input::RemoteEnd;
 use crate::message::{Granted, Recall, Release, Run};
@@ -91,7 +91,7 @@ impl Node {
             attempt: Attempt { activation: id, attempt },
         };
         let send = SendRun { to: key.0.clone(), message, timeout_us, served };
-        self.record(|_| What::Asked { to: send.to.clone(), owner_epoch: send.owner_epoch });
+        self.record(|_| Fact::Asked { to: send.to.clone(), owner_epoch: send.owner_epoch });
         self.emit(Output::SendRun(send.clone()));
         let run = OutRun { lease: key, sent_at: self.now, tries: 1, unsure: false, send };
         let number = run.send.request.number;

@@ -4,7 +4,7 @@
 
 use super::{Node, Timer};
 use crate::container::{Cause, Closing, Container, Lifecycle, OpenIntent};
-use crate::history::What;
+use crate::history::Fact;
 use crate::ids::{ContainerId, IntentId, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::output::{Event, IntentEnd, IntentKind, IntentNotice, IntentProblem, Output};
@@ -52,7 +52,7 @@ impl Node {
         let hash = crate::ids::ActionHash::of(&name, &revision);
         let intent = IntentId { container: id.clone(), round };
         self.arm(closes_at, Timer::Close(number));
-        self.record(|_| What::Opened { intent: intent.clone(), kind, window_us, last_word, cause });
+        self.record(|_| Fact::Opened { intent: intent.clone(), kind, window_us, last_word, cause });
         let operator = matches!(cause, Cause::Operator | Cause::Force);
         self.note(Event::IntentOpened { intent: intent.clone(), kind, urgent, operator });
         let notice = IntentNotice { container: id, hash, round, kind, urgent, window_us, last_copy };
@@ -134,7 +134,7 @@ impl Node {
         let counted = open
             .filter(|i| i.round == round || on(Mutation::OldRoundVeto))
             .is_some_and(|i| i.veto(&from, hold_us, max_hold, now));
-        self.record(|_| What::Veto { from: from.clone(), container: container.clone(), round, hold_us, counted });
+        self.record(|_| Fact::Veto { from: from.clone(), container: container.clone(), round, hold_us, counted });
         if counted {
             let hold_us = hold_us.min(max_hold);
             self.note(Event::VetoCounted { intent: IntentId { container, round }, peer: from, hold_us });
@@ -165,7 +165,7 @@ impl Node {
                 // Whether it is unused is looked at in the step that commits.
                 intent.awaits_permit = true;
                 let intent = IntentId { container: id, round: intent.round };
-                self.record(|_| What::AwaitsPermit { intent });
+                self.record(|_| Fact::AwaitsPermit { intent });
                 self.commit(number);
             }
             Closing::Vetoed => {
@@ -261,7 +261,7 @@ impl Node {
         then(container, now);
         let closed = IntentId { container: id, round: intent.round };
         let name = container.action.clone();
-        self.record(|node| What::Closed {
+        self.record(|node| Fact::Closed {
             intent: closed.clone(),
             end: end.clone(),
             own_waits: node.actions.get(&name).is_some_and(|a| !a.queue.is_empty()),

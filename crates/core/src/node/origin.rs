@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use super::{Node, Timer};
-use crate::history::{End, What};
+use crate::history::{End, Fact};
 use crate::ids::{ActionId, ActionSpec, ActivationId, NodeId, RunId};
 use crate::input::RunEnd;
 use crate::mutations::{Mutation, on};
@@ -213,21 +213,21 @@ impl Node {
         } else if activation.is_queued() {
             self.dequeue(id);
             self.activations.remove(&id);
-            self.record(|_| What::Ended { activation: id, end: End::Dropped });
+            self.record(|_| Fact::Ended { activation: id, end: End::Dropped });
         }
     }
 
     /// Ends an own activation that got a response, successful or not. Returns `None` for a peer's activation.
     pub(super) fn answered(&mut self, id: ActivationId) -> Option<ActionId> {
         let ended = self.activations.remove(&id)?;
-        self.record(|_| What::Ended { activation: id, end: End::Answered });
+        self.record(|_| Fact::Ended { activation: id, end: End::Answered });
         Some(ended.action)
     }
 
     /// Ends an activation that was withdrawn before dispatch.
     pub(super) fn withdrawn(&mut self, id: ActivationId) {
         if let Some(activation) = self.activations.remove(&id) {
-            self.record(|_| What::Ended { activation: id, end: End::Withdrawn });
+            self.record(|_| Fact::Ended { activation: id, end: End::Withdrawn });
             self.touch(&activation.action);
             self.await_kept(id, Some(activation.action));
         }
@@ -261,7 +261,7 @@ impl Node {
         let (action, revision) = (container.action.clone(), container.revision.clone());
         self.record(|_| {
             let attempt = Attempt { activation: id, attempt };
-            What::RunBegan { run, container: number, attempt, action, revision, lease: None }
+            Fact::RunBegan { run, container: number, attempt, action, revision, lease: None }
         });
         self.emit(Output::RunLocal { activation: id, run, container: number, attempt, served });
     }

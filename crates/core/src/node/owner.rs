@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::request_dedup::{Admission, Answer};
 use super::{Node, Timer};
 use crate::container::{Container, Lease, TakenBack};
-use crate::history::{OnLease, What};
+use crate::history::{Fact, OnLease};
 use crate::ids::{ActionId, ActionSpec, Fence, NodeId, RequestId, Revision, RunId};
 use crate::message::{Granted, Recall, Release, Reserve, Run};
 use crate::mutations::{Mutation, on};
@@ -30,7 +30,7 @@ impl Node {
                 if let ReserveAnswer::Granted { first, run, .. } = &mut answer {
                     *first = false;
                     if let (Some(run), Some(attempt)) = (*run, reserve.run) {
-                        self.record(|_| What::RunJoined { run, attempt });
+                        self.record(|_| Fact::RunJoined { run, attempt });
                     }
                 }
                 return self.answer_reserve(&request, answer);
@@ -104,7 +104,7 @@ impl Node {
             Admission::New => {}
             Admission::Again(_) if on(Mutation::RunTwice) => {}
             Admission::Again(Answer::Run { run: joined }) => {
-                self.record(|_| What::RunJoined { run: joined, attempt: run.attempt });
+                self.record(|_| Fact::RunJoined { run: joined, attempt: run.attempt });
                 let run = joined;
                 return self.answer_run(&request, RunAnswer::Joined { run });
             }
@@ -159,7 +159,7 @@ impl Node {
         let ttl_us = self.cfg().ttl_us;
         let Some(container) = self.containers.get_mut(&number) else { return Err(RunRefusal::UnknownContainer) };
         let renewed_us = if container.renew(run.fence, now, lasts, max_age, own_waits) { ttl_us } else { 0 };
-        self.record(|_| What::RunBegan {
+        self.record(|_| Fact::RunBegan {
             run: id,
             container: number,
             attempt: run.attempt,
@@ -186,7 +186,7 @@ impl Node {
         if container.release(fence, (&holder, holder_epoch), keep, now) {
             let slots = container.leases().get(&fence).map_or(0, |lease| lease.slots);
             let over = slots == 0;
-            self.record(|_| What::Released { container: number, fence, holder: holder.clone(), holder_epoch, slots });
+            self.record(|_| Fact::Released { container: number, fence, holder: holder.clone(), holder_epoch, slots });
             if over {
                 self.note(Event::LeaseReleased { holder: holder.clone(), container: number, fence });
             }
@@ -238,7 +238,7 @@ impl Node {
             && container.free() < wanted
             && let Some(TakenBack { fence, holder, slots }) = container.take_back()
         {
-            self.record(|_| What::TakenBack { container: number, fence, slots });
+            self.record(|_| Fact::TakenBack { container: number, fence, slots });
             self.send_recall(holder.clone(), fence);
             if slots == 0 {
                 self.note(Event::LeaseTakenBack { holder, container: number, fence });
@@ -304,7 +304,7 @@ impl Node {
         run: Option<(Attempt, RunId)>,
         (action, revision): (ActionId, Revision),
     ) {
-        self.record(|_| What::Granted {
+        self.record(|_| Fact::Granted {
             request: request.clone(),
             container,
             fence,
@@ -314,7 +314,7 @@ impl Node {
         });
         if let Some((attempt, run)) = run {
             let lease = Some(OnLease { request: request.clone(), fence, keep: slots, renewed: false });
-            self.record(|_| What::RunBegan { run, container, attempt, action, revision, lease });
+            self.record(|_| Fact::RunBegan { run, container, attempt, action, revision, lease });
         }
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::{Action, Node};
 use crate::config::MOST_PEERS;
 use crate::container::{Container, Lifecycle};
-use crate::history::What;
+use crate::history::Fact;
 use crate::ids::{ActionHash, ActionId, Epoch, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::output::{Advert, Event};
@@ -107,7 +107,7 @@ impl Node {
         if advert.is_empty() {
             return;
         }
-        self.record(|_| What::AdvertTaken { peer: name.clone(), epoch });
+        self.record(|_| Fact::AdvertTaken { peer: name.clone(), epoch });
         let before = self.adverts.entry(hash).or_default().insert(name.clone(), advert);
         let Some(action) = self.action_of(hash).map(|action| action.spec.action.clone()) else { return };
         let Some(state) = self.actions.get_mut(&action) else { return };

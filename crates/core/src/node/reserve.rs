@@ -4,7 +4,7 @@
 use super::acquire::{Supply, overdue_after};
 use super::requests::{OutRequest, OutReserve};
 use super::{Action, Activation, Node};
-use crate::history::What;
+use crate::history::Fact;
 use crate::ids::{ActionId, ActivationId, Epoch, NodeId};
 use crate::message::Reserve;
 use crate::output::{Advert, Attempt, Denial, Output, SendReserve};
@@ -165,7 +165,7 @@ impl Node {
         if let Some(run) = run {
             self.dequeue(run.activation);
         }
-        self.record(|_| What::Asked { to: to.clone(), owner_epoch });
+        self.record(|_| Fact::Asked { to: to.clone(), owner_epoch });
         let send = SendReserve { to, message, timeout_us };
         self.emit(Output::SendReserve(send.clone()));
         self.requests.insert(send.request.number, OutRequest::reserve(send, self.now));

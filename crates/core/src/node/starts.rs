@@ -3,7 +3,7 @@
 
 use super::{Node, Timer};
 use crate::container::{Cause, Container, Lifecycle};
-use crate::history::{LeftStage, What};
+use crate::history::{Fact, LeftStage};
 use crate::ids::{ActionId, ActionSpec};
 use crate::output::{Event, IntentKind, Output};
 use crate::policy::KeepView;
@@ -32,7 +32,7 @@ impl Node {
         let cost = action.spec.memory_mb;
         let request = StartRequest { action: name.clone(), memory_mb: cost, asked_at: self.now };
         self.starts.push(name.namespace(), cost, request);
-        self.record(|_| What::StartQueued { action: name.clone(), memory_mb: cost });
+        self.record(|_| Fact::StartQueued { action: name.clone(), memory_mb: cost });
         self.arm_stage(self.now + self.cfg().max_memory_wait_us);
         self.pump_starts();
         true
@@ -173,7 +173,7 @@ impl Node {
 
     fn start_left_queue(&mut self, request: &StartRequest, how: LeftStage) {
         let StartRequest { action: name, memory_mb, .. } = request;
-        self.record(|_| What::StartLeft { action: name.clone(), memory_mb: *memory_mb, how });
+        self.record(|_| Fact::StartLeft { action: name.clone(), memory_mb: *memory_mb, how });
         if let Some(action) = self.actions.get_mut(name) {
             action.starts_queued = action.starts_queued.saturating_sub(1);
             self.touch(name);
@@ -195,7 +195,7 @@ impl Node {
     }
 
     pub(super) fn record_made(&mut self, container: u64, spec: &ActionSpec) {
-        self.record(|_| What::Made {
+        self.record(|_| Fact::Made {
             container,
             action: spec.action.clone(),
             revision: spec.revision.clone(),

@@ -93,7 +93,7 @@ pub(crate) fn of_histories(judgement: &Judgement) -> Vec<Check> {
     let violated: BTreeMap<&str, String> =
         judgement.violation.iter().chain(&judgement.further).map(|v| (v.invariant, v.to_string())).collect();
     let checks = INVARIANTS.iter().map(|invariant| {
-        let inside = invariant.name == "L0_runs_within_slots" && !judgement.told_of_insides;
+        let inside = invariant.name == "L0_runs_within_slots" && !judgement.has_container_runs;
         let told = if inside { FromRecords::Nothing(RUNS_NOT_RECORDED) } else { invariant.told };
         let records = judgement.judged.get(invariant.name).copied().unwrap_or_default();
         let (verdict, seen) = match (violated.get(invariant.name), told) {

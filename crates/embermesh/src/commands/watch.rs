@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::future::Future;
 use std::time::Duration;
 
-use embermesh_node::api_types::Event;
+use embermesh_node::api_types::EventView;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use serde::de::IgnoredAny;
 
@@ -119,7 +119,7 @@ fn line(data: &str, format: Format) -> Result<String, serde_json::Error> {
     }
 }
 
-fn event_line(event: &Event) -> String {
+fn event_line(event: &EventView) -> String {
     let mut line = format!("{}  {:<6}  {:<20}", utc(event.at_ms), event.node_id, event.kind);
     let fields = [("container", &event.container_id), ("action", &event.action), ("peer", &event.peer)];
     for (name, value) in fields {
@@ -142,7 +142,7 @@ mod tests {
 
     /// An event stream with valid events, malformed data and an event from a newer version.
     fn events() -> &'static str {
-        let warm = Event {
+        let warm = EventView {
             at_ms: 1_735_689_600_000,
             node_id: "n1".to_owned(),
             kind: "container_warm".to_owned(),
@@ -151,7 +151,7 @@ mod tests {
             peer: None,
             detail: Some("cold start took 12 ms".to_owned()),
         };
-        let veto = Event {
+        let veto = EventView {
             at_ms: 1_735_689_600_250,
             kind: "veto_received".to_owned(),
             container_id: Some("n1-7-1".to_owned()),

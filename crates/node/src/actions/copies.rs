@@ -10,11 +10,12 @@ use embermesh_core::copies::{COPIES, in_order, keeps};
 use embermesh_proto::v1;
 use futures::StreamExt as _;
 use futures::stream::{self, FuturesUnordered};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::code::CodeTransfer;
 use super::{ActionError, SILENT};
 use crate::detached::Detached;
+use crate::driver::Driver;
 use crate::node::Node;
 use crate::peers::Client;
 use crate::store::CodeError;
@@ -24,8 +25,6 @@ const SPREAD: Duration = Duration::from_secs(30);
 /// Timeouts for one chunk of a code download, and for the whole download.
 const PIECE: Duration = Duration::from_secs(5);
 const WHOLE: Duration = Duration::from_secs(300);
-/// Maximum number of concurrent code downloads for replication.
-const AT_ONCE: usize = 2;
 /// Maximum number of concurrent code handovers before this node leaves.
 const HANDED_AT_ONCE: usize = 8;
 /// Interval between checks. The membership counts as stable when two consecutive checks agree.
@@ -33,26 +32,16 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// Upper bound of the exponential backoff after a failed transfer.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-/// Limits concurrent code downloads.
-#[derive(Debug)]
-pub(crate) struct Intake(Semaphore);
-
-impl Default for Intake {
-    fn default() -> Self {
-        Self(Semaphore::new(AT_ONCE))
-    }
-}
-
 /// The result of replicating one action's code.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Spread {
-    kept: usize,
+    stored: usize,
     /// Peers that failed to store the code, but may succeed later.
     failed: usize,
 }
 
 /// A peer's response to a request to store code.
-enum Kept {
+enum Stored {
     Yes,
     NotNow,
     /// The peer's version does not support code replication.
@@ -60,7 +49,7 @@ enum Kept {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum BringError {
+enum DownloadError {
     #[error("no peer sent the complete code")]
     Nobody,
     #[error("the code download timed out")]
@@ -71,42 +60,55 @@ enum BringError {
     Action(#[from] ActionError),
 }
 
-impl From<CodeError> for BringError {
+impl From<CodeError> for DownloadError {
     fn from(error: CodeError) -> Self {
         Self::Action(error.into())
     }
 }
 
 impl Node {
+    /// Handles a peer's request to store a copy of the code.
+    pub(crate) async fn on_keep_code(&self, hash: &str, from: &NodeId) -> Result<(), tonic::Status> {
+        let (node, hash, from) = (self.clone(), hash.to_owned(), from.clone());
+        // The download continues if the peer cancels its request.
+        let stored = Detached::new(async move {
+            let client = node.peers().client(&from).ok_or(DownloadError::Nobody)?;
+            node.code_transfer().download(&hash, client).await
+        });
+        stored.await.map_err(|error: DownloadError| tonic::Status::unavailable(error.to_string()))
+    }
+}
+
+impl CodeTransfer<'_> {
     /// Replicates new code. The local copy counts as one of the copies. A failing peer delays the caller only for a
     /// bounded time, and fetches the code itself once it recovers.
     pub(super) async fn spread_new_code(&self, hash: &str) {
         let spread = self.spread_code(hash, COPIES - 1).await;
-        if spread.failed > 0 && spread.kept < COPIES - 1 {
-            tracing::warn!(hash, copies = spread.kept + 1, "new code is temporarily under-replicated");
+        if spread.failed > 0 && spread.stored < COPIES - 1 {
+            tracing::warn!(hash, copies = spread.stored + 1, "new code is temporarily under-replicated");
         }
     }
 
     /// Asks peers in rendezvous order to store the code, until `copies` of them have it or all were asked.
     async fn spread_code(&self, hash: &str, copies: usize) -> Spread {
-        let peers = self.peers().staying();
+        let peers = self.peers.staying();
         let mut next = in_order(hash, peers.keys()).into_iter();
         let mut spread = Spread::default();
         let asking = async {
             let (mut asked, mut silent) = (FuturesUnordered::new(), 0);
             loop {
-                while spread.kept + asked.len() < copies + silent
+                while spread.stored + asked.len() < copies + silent
                     && let Some(peer) = next.next()
                 {
-                    asked.push(self.ask_to_keep(hash, peer, &peers[peer]));
+                    asked.push(self.ask_to_store(hash, peer, &peers[peer]));
                 }
-                if spread.kept >= copies {
+                if spread.stored >= copies {
                     return;
                 }
                 match timeout(SILENT, asked.next()).await {
-                    Ok(Some(Kept::Yes)) => spread.kept += 1,
-                    Ok(Some(Kept::NotNow)) => spread.failed += 1,
-                    Ok(Some(Kept::Never)) => {}
+                    Ok(Some(Stored::Yes)) => spread.stored += 1,
+                    Ok(Some(Stored::NotNow)) => spread.failed += 1,
+                    Ok(Some(Stored::Never)) => {}
                     Ok(None) => return,
                     // Ask one more peer for each peer that has not responded.
                     Err(_) => silent = (silent + 1).min(COPIES),
@@ -119,66 +121,55 @@ impl Node {
         spread
     }
 
-    async fn ask_to_keep(&self, hash: &str, peer: &NodeId, client: &Client) -> Kept {
-        let message = v1::KeepCodeRequest { hash: hash.to_owned(), from: self.id().to_string() };
+    async fn ask_to_store(&self, hash: &str, peer: &NodeId, client: &Client) -> Stored {
+        let message = v1::KeepCodeRequest { hash: hash.to_owned(), from: self.id.to_string() };
         match client.clone().keep_code(message).await {
-            Ok(_) => Kept::Yes,
-            Err(status) if status.code() == tonic::Code::Unimplemented => Kept::Never,
+            Ok(_) => Stored::Yes,
+            Err(status) if status.code() == tonic::Code::Unimplemented => Stored::Never,
             Err(status) => {
                 tracing::debug!(peer = %peer, hash, reason = status.message(), "a peer could not keep code");
-                Kept::NotNow
+                Stored::NotNow
             }
         }
     }
 
-    /// Handles a peer's request to store a copy of the code.
-    pub(crate) async fn keep_for_peer(&self, hash: &str, from: &NodeId) -> Result<(), tonic::Status> {
-        let (node, hash, from) = (self.clone(), hash.to_owned(), from.clone());
-        // The download continues if the peer cancels its request.
-        let kept = Detached::new(async move {
-            let client = node.peers().client(&from).ok_or(BringError::Nobody)?;
-            node.bring(&hash, client).await
-        });
-        kept.await.map_err(|error: BringError| tonic::Status::unavailable(error.to_string()))
-    }
-
     /// Fetches the copies assigned to this node whenever the membership or the actions change.
-    pub(crate) async fn keep_copies(self) {
+    pub(crate) async fn restore_copies(&self, driver: &Driver) {
         let (mut members, mut digest, mut done) = (None, None, false);
         let (mut rest, mut pause) = (Duration::ZERO, LOOK_EVERY);
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
-            let peers = self.peers().staying();
+            let peers = self.peers.staying();
             let now = Some(peers.keys().cloned().collect::<Vec<_>>());
             let settled = now == members;
             members = now;
-            let actions = Some(self.registry().digest());
+            let actions = Some(self.catalog.registry().digest());
             if !settled || actions != digest {
                 (digest, done, rest, pause) = (actions, false, Duration::ZERO, LOOK_EVERY);
             }
             rest = rest.saturating_sub(LOOK_EVERY);
-            if !settled || done || !rest.is_zero() || self.driver().look(|core| core.draining()) {
+            if !settled || done || !rest.is_zero() || driver.look(|core| core.draining()) {
                 continue;
             }
-            done = self.fetch_what_lacks(&peers).await;
+            done = self.fetch_missing(&peers).await;
             (rest, pause) = (pause, (pause * 2).min(LONGEST_PAUSE));
         }
     }
 
     /// Returns whether this node now has all copies assigned to it.
-    async fn fetch_what_lacks(&self, peers: &BTreeMap<NodeId, Client>) -> bool {
-        let (node, others) = (self.clone(), peers.keys().cloned().collect::<Vec<_>>());
-        let lacking = self.blocking(move || {
-            let used = node.registry().code_in_use().into_iter();
+    async fn fetch_missing(&self, peers: &BTreeMap<NodeId, Client>) -> bool {
+        let (own, others) = (self.id.clone(), peers.keys().cloned().collect::<Vec<_>>());
+        let lacking = self.catalog.on_disk(move |catalog| {
+            let used = catalog.registry().code_in_use().into_iter();
             let mut lacking: Vec<_> =
-                used.filter(|hash| !node.codes().has(hash) && keeps(node.id(), hash, &others)).collect();
+                used.filter(|hash| !catalog.codes().has(hash) && keeps(&own, hash, &others)).collect();
             lacking.sort_unstable();
             Ok(lacking)
         });
         let Ok(lacking) = lacking.await else { return false };
         let mut all = true;
         for hash in &lacking {
-            if let Err(error) = self.bring_from_any(hash, peers).await {
+            if let Err(error) = self.download_from_any(hash, peers).await {
                 tracing::debug!(hash, %error, "a copy of code could not be fetched");
                 all = false;
             }
@@ -189,10 +180,10 @@ impl Node {
         all
     }
 
-    async fn bring_from_any(&self, hash: &str, peers: &BTreeMap<NodeId, Client>) -> Result<(), BringError> {
-        let mut last = BringError::Nobody;
+    async fn download_from_any(&self, hash: &str, peers: &BTreeMap<NodeId, Client>) -> Result<(), DownloadError> {
+        let mut last = DownloadError::Nobody;
         for peer in in_order(hash, peers.keys()) {
-            match self.bring(hash, peers[peer].clone()).await {
+            match self.download(hash, peers[peer].clone()).await {
                 Ok(()) => return Ok(()),
                 Err(error) => last = error,
             }
@@ -201,38 +192,36 @@ impl Node {
     }
 
     /// Streams the code from a peer to disk. Does nothing if the code is already stored.
-    async fn bring(&self, hash: &str, mut client: Client) -> Result<(), BringError> {
-        let _place = self.code_intake().0.acquire().await;
-        let (node, wanted) = (self.clone(), hash.to_owned());
-        if self.own_code(hash).await.is_some() {
+    async fn download(&self, hash: &str, mut client: Client) -> Result<(), DownloadError> {
+        let _permit = self.catalog.download_permit().await;
+        if self.catalog.code(hash).await.is_some() {
             return Ok(());
         }
         let fetch = async {
-            let late = |_| BringError::Late;
+            let late = |_| DownloadError::Late;
             let request = v1::FetchCodeRequest { hash: hash.to_owned() };
             let mut pieces = timeout(PIECE, client.fetch_code(request)).await.map_err(late)??.into_inner();
             let mut coming = None;
             while let Some(piece) = timeout(PIECE, pieces.message()).await.map_err(late)?? {
-                let (node, wanted, before) = (node.clone(), wanted.clone(), coming.take());
-                let added = self.blocking(move || {
-                    let mut coming = before.map_or_else(|| node.codes().incoming(&wanted), Ok)?;
+                let (wanted, before) = (hash.to_owned(), coming.take());
+                let added = self.catalog.on_disk(move |catalog| {
+                    let mut coming = before.map_or_else(|| catalog.codes().incoming(&wanted), Ok)?;
                     coming.add(&piece.data)?;
                     Ok(coming)
                 });
                 coming = Some(added.await?);
             }
-            let coming = coming.ok_or(BringError::Nobody)?;
-            Ok(self.blocking(move || Ok(coming.finish()?)).await?)
+            let coming = coming.ok_or(DownloadError::Nobody)?;
+            Ok(self.catalog.on_disk(move |_| Ok(coming.finish()?)).await?)
         };
-        timeout(WHOLE, fetch).await.map_err(|_| BringError::Late)?
+        timeout(WHOLE, fetch).await.map_err(|_| DownloadError::Late)?
     }
 
     /// One try to bring this node's code to peers before a leave. One copy is enough: the mesh restores the others.
     pub(crate) async fn hand_code_over(&self) -> Result<(), String> {
-        let node = self.clone();
-        let own = self.blocking(move || {
-            let used = node.registry().code_in_use().into_iter();
-            let mut own: Vec<_> = used.filter(|hash| node.codes().has(hash)).collect();
+        let own = self.catalog.on_disk(move |catalog| {
+            let used = catalog.registry().code_in_use().into_iter();
+            let mut own: Vec<_> = used.filter(|hash| catalog.codes().has(hash)).collect();
             own.sort_unstable();
             Ok(own)
         });
@@ -241,7 +230,7 @@ impl Node {
             .map(|hash| async move { (self.spread_code(&hash, COPIES).await, hash) })
             .buffer_unordered(HANDED_AT_ONCE);
         while let Some((spread, hash)) = spreads.next().await {
-            if spread.kept == 0 && spread.failed > 0 {
+            if spread.stored == 0 && spread.failed > 0 {
                 return Err(format!("every peer failed to store code {hash}"));
             }
         }

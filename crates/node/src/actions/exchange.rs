@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::LOOK_UP;
 use crate::node::Node;
 use crate::peers::MAX_MESSAGE_BYTES;
-use crate::registry::action::{ActionEntry, Revision};
+use crate::registry::action::{ActionEntry, EntryRevision};
 use crate::registry::{SummaryItem, wire};
 
 const ANSWER: Duration = LOOK_UP.saturating_mul(5);
@@ -49,7 +49,7 @@ impl Exchange {
     }
 
     /// Records the peer's digest. Returns whether to start an exchange.
-    pub(crate) fn told(&mut self, theirs: u64, own: u64) -> bool {
+    pub(crate) fn on_digest(&mut self, theirs: u64, own: u64) -> bool {
         let news = self.theirs.replace(theirs) != Some(theirs);
         news && theirs != own && self.begin()
     }
@@ -98,10 +98,10 @@ impl Drop for UnderWay {
 
 impl Node {
     /// Handles a registry digest reported by a peer.
-    pub(crate) fn on_actions_told(&self, peer: NodeId, epoch: Epoch, digest: u64) {
+    pub(crate) fn on_registry_digest(&self, peer: NodeId, epoch: Epoch, digest: u64) {
         let own = self.registry().digest();
         let mut begins = false;
-        self.peers().change(&peer, epoch, |p| begins = p.exchange.told(digest, own));
+        self.peers().change(&peer, epoch, |p| begins = p.exchange.on_digest(digest, own));
         if begins {
             self.exchange_with(peer, epoch);
         }
@@ -144,7 +144,7 @@ impl Node {
             if reply.entries.is_empty() && wanted.is_empty() {
                 break;
             }
-            let learned = self.take_entries(reply.entries).await;
+            let learned = self.merge_entries(reply.entries).await;
             let found = wanted.iter().filter_map(|k| self.registry().get_any(&k.namespace, &k.name));
             entries = fill_message(found);
             if learned == 0 && entries.is_empty() {
@@ -156,10 +156,10 @@ impl Node {
     }
 
     /// Handles an exchange that a peer started.
-    pub(crate) async fn take_exchange(&self, request: v1::SyncActionsRequest) -> (Vec<Vec<u8>>, Vec<v1::Known>) {
-        let only_tells = request.known.is_empty() && !request.entries.is_empty();
-        self.take_entries(request.entries).await;
-        if only_tells {
+    pub(crate) async fn on_sync_actions(&self, request: v1::SyncActionsRequest) -> (Vec<Vec<u8>>, Vec<v1::Known>) {
+        let only_pushes = request.known.is_empty() && !request.entries.is_empty();
+        self.merge_entries(request.entries).await;
+        if only_pushes {
             // A request with entries but no summary only pushes changes.
             return (Vec::new(), Vec::new());
         }
@@ -193,7 +193,7 @@ pub(super) fn fill_message(entries: impl Iterator<Item = Arc<ActionEntry>>) -> V
 }
 
 fn summary_item(known: v1::Known) -> SummaryItem {
-    let revision = Revision { counter: known.revision_counter, node_id: known.revision_node };
+    let revision = EntryRevision { counter: known.revision_counter, node_id: known.revision_node };
     (known.namespace, known.name, revision)
 }
 
@@ -217,10 +217,10 @@ mod tests {
     fn a_change_that_reaches_all_directly_and_then_by_gossip_makes_no_exchange() {
         let mut exchange = Exchange::default();
         let now = Instant::now();
-        assert!(!exchange.told(1, 1));
+        assert!(!exchange.on_digest(1, 1));
         // This node has the change. Gossip has not yet reported that the peer has it too.
         assert!(!exchange.due(2, now) && !exchange.due(2, now + SECOND));
-        assert!(!exchange.told(2, 2));
+        assert!(!exchange.on_digest(2, 2));
         assert!(!exchange.due(2, now + 9 * SECOND));
     }
 
@@ -228,8 +228,8 @@ mod tests {
     fn digests_that_differ_make_an_exchange_at_once_and_then_again_after_pauses_that_grow() {
         let mut exchange = Exchange::default();
         let mut now = Instant::now();
-        assert!(exchange.told(2, 1));
-        assert!(!exchange.told(3, 1), "one is under way");
+        assert!(exchange.on_digest(2, 1));
+        assert!(!exchange.on_digest(3, 1), "one is under way");
         exchange.end(now);
         let mut pauses = Vec::new();
         for _ in 0..6 {
@@ -242,7 +242,7 @@ mod tests {
             exchange.end(now);
         }
         assert_eq!(pauses, [2, 4, 8, 16, 30, 30]);
-        assert!(exchange.told(4, 1), "news is not held up");
+        assert!(exchange.on_digest(4, 1), "news is not held up");
         exchange.end(now);
         assert!(exchange.begin(), "nor is who knows that the peer has what is newer");
     }

@@ -217,13 +217,13 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::registry::action::Revision;
+    use crate::registry::action::EntryRevision;
 
     fn entry(kind: Kind) -> ActionEntry {
         ActionEntry {
             namespace: "guest".to_owned(),
             name: "hello".to_owned(),
-            revision: Revision { counter: 3, node_id: "n1".to_owned() },
+            revision: EntryRevision { counter: 3, node_id: "n1".to_owned() },
             deleted: false,
             version: "0.0.2".to_owned(),
             kind,

@@ -19,18 +19,18 @@ pub(super) async fn list(front: Shared, request: Request) -> Answer {
     let (scope, query) = (scope(&request)?, request.query());
     let filter = filter(query)?;
     let (answer, silent) = match what(query)? {
-        What::Count => {
-            let count = front.node.count_records(scope, &filter).await?;
+        Listing::Count => {
+            let count = front.node.record_queries().count_records(scope, &filter).await?;
             (json(StatusCode::OK, &json!({ "activations": count.found })), count.unanswered)
         }
-        What::Records => {
-            let mut records = front.node.list_whole_records(scope, &filter).await?;
+        Listing::Records => {
+            let mut records = front.node.record_queries().list_whole_records(scope, &filter).await?;
             records.found = records.found.into_iter().map(shown).collect();
             let about_bytes = records.found.iter().map(|record| record.approximate_bytes()).sum();
             (json_large(StatusCode::OK, records.found, about_bytes).await, records.unanswered)
         }
-        What::Summaries { unfinished } => {
-            let mut summaries = front.node.list_records(scope, &filter, unfinished).await?;
+        Listing::Summaries { unfinished } => {
+            let mut summaries = front.node.record_queries().list_records(scope, &filter, unfinished).await?;
             summaries.found.iter_mut().for_each(|summary| strip_package(&mut summary.name));
             let about_bytes = 512 * summaries.found.len();
             (json_large(StatusCode::OK, summaries.found, about_bytes).await, summaries.unanswered)
@@ -73,7 +73,7 @@ fn shown(mut record: Arc<ActivationRecord>) -> Arc<ActivationRecord> {
 
 async fn find(front: &Shared, request: Request) -> Result<Arc<ActivationRecord>, ApiError> {
     let (scope, id) = (scope(&request)?, activation_id(request.path("id")?)?);
-    let Gathered { found, unanswered } = front.node.find_record(scope, id).await?;
+    let Gathered { found, unanswered } = front.node.record_queries().find_record(scope, id).await?;
     match found {
         Sought::Record(record) => Ok(record),
         // An unfinished activation may be another namespace's.
@@ -95,7 +95,7 @@ fn scope(request: &Request) -> Result<Scope<'_>, ApiError> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum What {
+enum Listing {
     /// `unfinished` includes activations that have not ended.
     Summaries {
         unfinished: bool,
@@ -104,14 +104,14 @@ enum What {
     Count,
 }
 
-fn what(query: Query<'_>) -> Result<What, ApiError> {
+fn what(query: Query<'_>) -> Result<Listing, ApiError> {
     let asked = |name| Ok::<_, ApiError>(query.flag(name, false)?.then_some(name));
     let wanted = [asked("count")?, asked("docs")?, asked("unfinished")?];
     match wanted.into_iter().flatten().collect::<Vec<_>>()[..] {
-        [] => Ok(What::Summaries { unfinished: false }),
-        ["unfinished"] => Ok(What::Summaries { unfinished: true }),
-        ["count"] => Ok(What::Count),
-        [_] => Ok(What::Records),
+        [] => Ok(Listing::Summaries { unfinished: false }),
+        ["unfinished"] => Ok(Listing::Summaries { unfinished: true }),
+        ["count"] => Ok(Listing::Count),
+        [_] => Ok(Listing::Records),
         [one, another, ..] => Err(ApiError::Excluding(one, another)),
     }
 }
@@ -138,7 +138,7 @@ mod tests {
     fn a_list_is_narrowed_by_its_query() {
         assert_eq!(filter(Query::new("")).unwrap(), ActivationFilter::default());
         let query = Query::new("docs=true&limit=0&skip=2&since=1000&upto=2000&name=a%20b");
-        assert_eq!(what(query).unwrap(), What::Records);
+        assert_eq!(what(query).unwrap(), Listing::Records);
         let expected = ActivationFilter {
             name: Some("a b".to_owned()),
             since_ms: Some(1_000),
@@ -153,8 +153,8 @@ mod tests {
 
     #[test]
     fn a_count_has_no_documents_and_what_has_not_ended_has_neither() {
-        assert_eq!(what(Query::new("count=true&docs=false")).unwrap(), What::Count);
-        assert_eq!(what(Query::new("unfinished=true")).unwrap(), What::Summaries { unfinished: true });
+        assert_eq!(what(Query::new("count=true&docs=false")).unwrap(), Listing::Count);
+        assert_eq!(what(Query::new("unfinished=true")).unwrap(), Listing::Summaries { unfinished: true });
         for (query, names) in [
             ("count=true&docs=true", ["`count`", "`docs`"]),
             ("unfinished=true&docs=true", ["`docs`", "`unfinished`"]),

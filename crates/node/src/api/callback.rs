@@ -27,7 +27,7 @@ impl CallbackApi for Node {
                     Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
                 },
                 Some(_) = connections.join_next() => {}
-                () = self.stopped() => return,
+                () = self.lifecycle().stopped() => return,
             }
         }
     }

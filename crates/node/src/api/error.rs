@@ -70,7 +70,10 @@ pub(super) enum ApiError {
     BodyBroken { what: &'static str, received: u64, cause: String },
     #[error("other actions with large code are being uploaded: try again in a moment")]
     UploadsBusy,
-    #[error("The requested resource does not exist. The activation `{id}` is not known here{}", unsaid(unanswered))]
+    #[error(
+        "The requested resource does not exist. The activation `{id}` is not known here{}",
+        unanswered_note(unanswered)
+    )]
     NoActivation { id: String, unanswered: Vec<NodeId> },
     #[error(
         "The requested resource does not exist. The activation `{id}` has not ended: node {at} has taken it, and its record comes with its end"
@@ -163,7 +166,7 @@ impl ApiError {
             Self::Invoke(
                 InvokeError::NoCapacity { .. }
                 | InvokeError::Draining
-                | InvokeError::NotKept { .. }
+                | InvokeError::NotDurable { .. }
                 | InvokeError::Unconfirmed { .. }
                 | InvokeError::NotPromised { .. },
             )
@@ -234,7 +237,7 @@ impl ApiError {
                 Some(*retry_after)
             }
             Self::Invoke(InvokeError::Draining) => Some(RETRY_AFTER_DRAIN),
-            Self::UploadsBusy | Self::Records(RecordsError::Busy) | Self::Invoke(InvokeError::NotKept { .. }) => {
+            Self::UploadsBusy | Self::Records(RecordsError::Busy) | Self::Invoke(InvokeError::NotDurable { .. }) => {
                 Some(RETRY_AFTER_BUSY)
             }
             _ => None,
@@ -243,7 +246,7 @@ impl ApiError {
 }
 
 /// The end of the message for an unknown activation. It names any nodes that did not respond.
-fn unsaid(unanswered: &[NodeId]) -> String {
+fn unanswered_note(unanswered: &[NodeId]) -> String {
     if unanswered.is_empty() {
         return ", nor at any other node: check the id and the namespace; records are kept for some days".to_owned();
     }

@@ -10,7 +10,7 @@ use crate::api_types::FaultsRequest;
 const MAX_BODY_BYTES: u64 = 64 << 10;
 
 pub(super) async fn shown(front: Shared, _request: Request) -> Answer {
-    json(StatusCode::OK, &front.node.faults_shown()?)
+    json(StatusCode::OK, &front.node.injected_faults()?)
 }
 
 /// Changes what the request names and leaves the rest as it is.
@@ -19,7 +19,7 @@ pub(super) async fn change(front: Shared, mut request: Request) -> Answer {
     let bytes = request.read(&intake).await?;
     let request: FaultsRequest = body::parse("the request", &bytes)?;
     front.node.change_faults(request)?;
-    json(StatusCode::OK, &front.node.faults_shown()?)
+    json(StatusCode::OK, &front.node.injected_faults()?)
 }
 
 pub(super) async fn heal(front: Shared, _request: Request) -> Answer {

@@ -24,11 +24,11 @@ pub(super) async fn readyz(front: Shared, request: Request) -> Answer {
         let hidden = || vec!["`embermesh status` tells an administrator why".to_owned()];
         return Err(ApiError::NotReady(if administers { not_ready } else { hidden() }));
     }
-    let mut told = json!({ "ready": true, "not_ready": not_ready });
+    let mut body = json!({ "ready": true, "not_ready": not_ready });
     if let Some(slow) = front.node.engine().slow().filter(|_| administers) {
-        told["slow"] = slow.into();
+        body["slow"] = slow.into();
     }
-    json(StatusCode::OK, &told)
+    json(StatusCode::OK, &body)
 }
 
 pub(super) async fn metrics(front: Shared, _request: Request) -> Answer {

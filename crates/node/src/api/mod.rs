@@ -99,7 +99,7 @@ pub(crate) async fn serve(
         Arc::new(Acceptor { certificate, strangers, refusals: node.metrics().api_refusals.clone() })
     });
     if let Some(acceptor) = acceptor.clone() {
-        node.until_stopped(async move { acceptor.certificate.follow_files().await });
+        node.lifecycle().until_stopped(async move { acceptor.certificate.follow_files().await });
     }
     server::run(listener, acceptor, router, move |from| node.engine().is_own_container(from), shutdown).await;
     Ok(())
@@ -116,7 +116,7 @@ type Shared = Arc<Front>;
 
 impl Front {
     fn new(node: Node, local_pages_only: bool) -> Self {
-        let state = match node.authenticator().cloned() {
+        let state = match node.security().authenticator().cloned() {
             Some(authenticator) => {
                 ApiState::secured(Guard { authenticator, refusals: node.metrics().api_refusals.clone() })
             }

@@ -64,7 +64,7 @@ pub(super) fn docker_socket() -> PathBuf {
 fn socket_of(docker_host: &str) -> PathBuf {
     match docker_host.trim() {
         "" => PathBuf::from("/var/run/docker.sock"),
-        told => PathBuf::from(told.strip_prefix("unix://").unwrap_or(told)),
+        given => PathBuf::from(given.strip_prefix("unix://").unwrap_or(given)),
     }
 }
 
@@ -87,12 +87,12 @@ mod tests {
 
     #[test]
     fn the_engine_is_where_other_tools_find_it() {
-        for (told, socket) in [
+        for (given, socket) in [
             ("", "/var/run/docker.sock"),
             ("unix:///run/user/1000/docker.sock", "/run/user/1000/docker.sock"),
             ("tcp://10.0.0.1:2375", "tcp://10.0.0.1:2375"),
         ] {
-            assert_eq!(socket_of(told), PathBuf::from(socket), "{told}");
+            assert_eq!(socket_of(given), PathBuf::from(socket), "{given}");
         }
     }
 

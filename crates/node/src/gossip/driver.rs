@@ -46,7 +46,7 @@ pub(super) struct Driver {
     shared: Arc<Shared>,
     config: GossipConfig,
     datagrams: Arc<dyn Datagrams>,
-    engine: Engine,
+    chitchat_state: ChitchatState,
     view: View,
     events: mpsc::Sender<GossipEvent>,
     farewells: mpsc::Receiver<Farewell>,
@@ -62,7 +62,7 @@ pub(super) struct Driver {
     _resolver: AbortOnDropHandle<()>,
 }
 
-enum Engine {
+enum ChitchatState {
     Running(Running),
     /// `None`: the generations of this epoch are used up; only a restart of the agent helps.
     Down(Option<Instant>),
@@ -89,7 +89,7 @@ impl Driver {
         let now = Instant::now();
         Ok(Self {
             view: View::new(chitchat_id(&config, 0), config.interval),
-            engine: Engine::Running(running),
+            chitchat_state: ChitchatState::Running(running),
             events,
             farewells,
             incarnation: 0,
@@ -118,7 +118,7 @@ impl Driver {
         loop {
             tokio::select! {
                 () = shared.stop.cancelled() => break,
-                end = self.engine.turn() => self.turn_over(end).await,
+                end = self.chitchat_state.turn() => self.turn_over(end).await,
                 _ = look.tick() => self.look().await,
                 () = shared.own.changed.notified() => self.publish().await,
                 Some(farewell) = self.farewells.recv() => self.say_farewell(farewell).await,
@@ -126,11 +126,11 @@ impl Driver {
                     if let (Ok(permit), Some(event)) = (permit, self.view.next_event()) {
                         permit.send(event);
                     }
-                    self.tell();
+                    self.send_events();
                 }
             }
         }
-        if let Engine::Running(running) = self.engine {
+        if let ChitchatState::Running(running) = self.chitchat_state {
             let _ = timeout(SHUTDOWN_TIMEOUT, running.handle.shutdown()).await;
         }
     }
@@ -147,27 +147,27 @@ impl Driver {
 
     fn went_down(&mut self, cause: &str) {
         self.shared.set_healthy(false);
-        if let Engine::Running(running) = &self.engine
+        if let ChitchatState::Running(running) = &self.chitchat_state
             && running.since.elapsed() >= HEALTHY_AFTER
         {
             self.back_off = FIRST_BACK_OFF;
         }
         let retry_in = self.back_off;
         self.back_off = (2 * self.back_off).min(MAX_BACK_OFF);
-        self.engine = Engine::Down(Some(Instant::now() + retry_in));
+        self.chitchat_state = ChitchatState::Down(Some(Instant::now() + retry_in));
         tracing::error!(cause, retry_in_ms = retry_in.as_millis() as u64, "gossip is down; it starts again by itself");
     }
 
     async fn start_again(&mut self) {
         if self.incarnation >= MAX_INCARNATION {
-            self.engine = Engine::Down(None);
+            self.chitchat_state = ChitchatState::Down(None);
             tracing::error!(restarts = self.incarnation, "gossip failed too often; restart the agent");
             return;
         }
         self.incarnation += 1;
         match launch(&self.shared, &self.config, &self.datagrams, self.incarnation).await {
             Ok(running) => {
-                self.engine = Engine::Running(running);
+                self.chitchat_state = ChitchatState::Running(running);
                 self.lost = self.view.addresses().collect();
                 self.shared.count_restart();
                 self.shared.set_healthy(true);
@@ -179,7 +179,7 @@ impl Driver {
 
     /// Reads chitchat's state and does the periodic work that is due.
     async fn look(&mut self) {
-        let Engine::Running(running) = &self.engine else {
+        let ChitchatState::Running(running) = &self.chitchat_state else {
             return;
         };
         let now = Instant::now();
@@ -194,7 +194,7 @@ impl Driver {
                 self.shared.wiring.with_roster(|roster| roster.refresh(nodes.keys(), now));
             }
         }
-        self.tell();
+        self.send_events();
         if now >= self.next_round {
             self.next_round = now + self.config.interval;
             self.greet(now);
@@ -204,7 +204,7 @@ impl Driver {
 
     /// Greets seeds that are not live. After a restart, also greets the former peers.
     fn greet(&mut self, now: Instant) {
-        let Engine::Running(running) = &self.engine else {
+        let ChitchatState::Running(running) = &self.chitchat_state else {
             return;
         };
         let live: HashSet<_> = self.view.addresses().collect();
@@ -276,7 +276,7 @@ impl Driver {
     /// Passes this node's changed keys to chitchat.
     async fn publish(&mut self) {
         // While chitchat is down the keys stay in the map. Its next start takes all of them.
-        let Engine::Running(running) = &self.engine else {
+        let ChitchatState::Running(running) = &self.chitchat_state else {
             return;
         };
         let mut chitchat = running.chitchat.lock().await;
@@ -289,7 +289,7 @@ impl Driver {
     async fn say_farewell(&mut self, farewell: Farewell) {
         self.publish().await;
         let acks = self.shared.wiring.counters.sent_acks();
-        let Engine::Running(running) = &self.engine else {
+        let ChitchatState::Running(running) = &self.chitchat_state else {
             return;
         };
         let peers = self.view.addresses().take(DIRECT_PEERS);
@@ -298,7 +298,7 @@ impl Driver {
     }
 
     /// Sends pending events until the channel is full.
-    fn tell(&mut self) {
+    fn send_events(&mut self) {
         while self.view.has_events() {
             let Ok(permit) = self.events.try_reserve() else {
                 return;
@@ -314,7 +314,7 @@ impl Driver {
 const MIN_LOOK: Duration = Duration::from_millis(5);
 const MAX_LOOK: Duration = Duration::from_millis(50);
 
-impl Engine {
+impl ChitchatState {
     /// Waits for the result of chitchat's task. While chitchat is down, returns `None` when its restart is due.
     async fn turn(&mut self) -> Option<anyhow::Result<()>> {
         match self {

@@ -42,7 +42,7 @@ pub(super) struct View {
     /// The peers with pending events, each listed once.
     waiting: VecDeque<Arc<str>>,
     twins: HashMap<ChitchatId, Twin>,
-    untold_twins: VecDeque<GossipEvent>,
+    unreported_twins: VecDeque<GossipEvent>,
     hold_until: Option<Instant>,
     last_look: Option<Instant>,
     look: u64,
@@ -57,15 +57,15 @@ struct Peer {
     risen_at: Instant,
     read_version: u64,
     /// Epoch and address that the consumer believes to be up.
-    told: Option<(u64, SocketAddr)>,
+    reported: Option<(u64, SocketAddr)>,
     /// Unreported changes in version order, at most one per key.
-    untold: VecDeque<Untold>,
+    unreported: VecDeque<Unreported>,
     waiting: bool,
     /// The last poll in which chitchat listed the peer as live.
     live_in_look: u64,
 }
 
-struct Untold {
+struct Unreported {
     version: u64,
     key: String,
     value: String,
@@ -74,7 +74,7 @@ struct Untold {
 struct Twin {
     heartbeat: u64,
     first_rise: Option<Instant>,
-    told: bool,
+    reported: bool,
 }
 
 impl View {
@@ -85,7 +85,7 @@ impl View {
             peers: BTreeMap::new(),
             waiting: VecDeque::new(),
             twins: HashMap::new(),
-            untold_twins: VecDeque::new(),
+            unreported_twins: VecDeque::new(),
             hold_until: None,
             last_look: None,
             look: 0,
@@ -124,12 +124,12 @@ impl View {
     }
 
     pub(super) fn has_events(&self) -> bool {
-        !self.waiting.is_empty() || !self.untold_twins.is_empty()
+        !self.waiting.is_empty() || !self.unreported_twins.is_empty()
     }
 
     /// Takes the next event. The caller must deliver it.
     pub(super) fn next_event(&mut self) -> Option<GossipEvent> {
-        if let Some(twin) = self.untold_twins.pop_front() {
+        if let Some(twin) = self.unreported_twins.pop_front() {
             return Some(twin);
         }
         while let Some(name) = self.waiting.pop_front() {
@@ -186,15 +186,15 @@ impl View {
             return;
         }
         let heartbeat = u64::from(state.heartbeat());
-        let twin = self.twins.entry(id.clone()).or_insert(Twin { heartbeat, first_rise: None, told: false });
+        let twin = self.twins.entry(id.clone()).or_insert(Twin { heartbeat, first_rise: None, reported: false });
         if heartbeat <= twin.heartbeat {
             return;
         }
         twin.heartbeat = heartbeat;
         let first_rise = *twin.first_rise.get_or_insert(now);
-        if !twin.told && now.saturating_duration_since(first_rise) >= TWIN_AFTER_INTERVALS * self.interval {
-            twin.told = true;
-            self.untold_twins.push_back(GossipEvent::Twin {
+        if !twin.reported && now.saturating_duration_since(first_rise) >= TWIN_AFTER_INTERVALS * self.interval {
+            twin.reported = true;
+            self.unreported_twins.push_back(GossipEvent::Twin {
                 node_id: id.node_id.to_string(),
                 epoch: epoch_of(id),
                 advertise: id.gossip_advertise_addr,
@@ -217,7 +217,7 @@ impl View {
             if peer.up && peer.live_in_look != self.look && silent {
                 peer.up = false;
                 // If the peer returns, all its keys are reported again, because the consumer may have dropped them.
-                peer.untold.clear();
+                peer.unreported.clear();
                 peer.read_version = 0;
                 enqueue(&mut self.waiting, name, peer);
             }
@@ -226,7 +226,7 @@ impl View {
 
     fn forget_oldest(&mut self) {
         while self.peers.len() > MAX_RECORDS {
-            let gone = self.peers.iter().filter(|(_, peer)| !peer.up && peer.told.is_none());
+            let gone = self.peers.iter().filter(|(_, peer)| !peer.up && peer.reported.is_none());
             let Some(oldest) = gone.min_by_key(|(_, peer)| peer.risen_at).map(|(name, _)| name.clone()) else {
                 return;
             };
@@ -244,8 +244,8 @@ impl Peer {
             heartbeat: 0,
             risen_at: now,
             read_version: 0,
-            told: None,
-            untold: VecDeque::new(),
+            reported: None,
+            unreported: VecDeque::new(),
             waiting: false,
             live_in_look: 0,
         }
@@ -253,7 +253,7 @@ impl Peer {
 
     /// Moves to a higher generation of the same node id, and remembers what was already reported.
     fn start_over(&mut self, id: &ChitchatId, now: Instant) {
-        *self = Self { told: self.told, waiting: self.waiting, ..Self::new(id, now) };
+        *self = Self { reported: self.reported, waiting: self.waiting, ..Self::new(id, now) };
     }
 
     fn read(&mut self, state: &NodeState) {
@@ -262,37 +262,37 @@ impl Peer {
         }
         for (key, entry) in state.key_values_including_deleted().take(MAX_KEYS) {
             if entry.version > self.read_version && !entry.is_deleted() {
-                self.untold.retain(|untold| untold.key != key);
-                self.untold.push_back(Untold {
+                self.unreported.retain(|unreported| unreported.key != key);
+                self.unreported.push_back(Unreported {
                     version: entry.version,
                     key: key.to_owned(),
                     value: entry.value.clone(),
                 });
             }
         }
-        self.untold.make_contiguous().sort_unstable_by_key(|untold| untold.version);
+        self.unreported.make_contiguous().sort_unstable_by_key(|unreported| unreported.version);
         self.read_version = state.max_version();
     }
 
     fn has_event(&self) -> bool {
         if !self.up {
-            return self.told.is_some();
+            return self.reported.is_some();
         }
-        self.told != Some((self.epoch(), self.advertise)) || !self.untold.is_empty()
+        self.reported != Some((self.epoch(), self.advertise)) || !self.unreported.is_empty()
     }
 
     fn next_event(&mut self, name: &Arc<str>) -> Option<GossipEvent> {
         let node_id = name.to_string();
         if !self.up {
-            return self.told.take().map(|(epoch, _)| GossipEvent::PeerDown { node_id, epoch });
+            return self.reported.take().map(|(epoch, _)| GossipEvent::PeerDown { node_id, epoch });
         }
         let epoch = self.epoch();
         let advertise = self.advertise;
-        if self.told != Some((epoch, advertise)) {
-            self.told = Some((epoch, advertise));
+        if self.reported != Some((epoch, advertise)) {
+            self.reported = Some((epoch, advertise));
             return Some(GossipEvent::PeerUp { node_id, epoch, advertise });
         }
-        let Untold { key, value, .. } = self.untold.pop_front()?;
+        let Unreported { key, value, .. } = self.unreported.pop_front()?;
         Some(GossipEvent::Entry { node_id, epoch, key, value })
     }
 

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
-use embermesh_core::history::{Record, What};
+use embermesh_core::history::{Fact, Record};
 use embermesh_core::{Epoch, NodeId};
 
 use super::{Header, HistoryError, Line, MARK, VERSION};
@@ -26,7 +26,7 @@ struct Boot {
     id: String,
     /// The wall-clock boot time according to the latest header. The clock may have been set since the first.
     began_unix_us: u64,
-    told_us: u64,
+    latest_us: u64,
 }
 
 impl Boots {
@@ -35,12 +35,12 @@ impl Boots {
         let us = if header.boot.is_empty() { header.wall_us } else { header.steady_us };
         let began_unix_us = header.wall_us.saturating_sub(us);
         let boot = self.0.iter().position(|boot| boot.id == header.boot).unwrap_or_else(|| {
-            self.0.push(Boot { id: header.boot.clone(), began_unix_us, told_us: us });
+            self.0.push(Boot { id: header.boot.clone(), began_unix_us, latest_us: us });
             self.0.len() - 1
         });
         let known = &mut self.0[boot];
-        if known.told_us <= us {
-            (known.told_us, known.began_unix_us) = (us, began_unix_us);
+        if known.latest_us <= us {
+            (known.latest_us, known.began_unix_us) = (us, began_unix_us);
         }
         Moment { boot, us }
     }
@@ -127,10 +127,10 @@ pub(super) fn read(path: &Path, boots: &mut Boots) -> Result<(Vec<(Moment, Recor
 /// Finds an incarnation without a `Began` record. Headers repeat, so a truncated file may still start with one. That
 /// incarnation would then go unchecked.
 fn headless(records: &[(Moment, Record)]) -> Option<(NodeId, Epoch)> {
-    let life = |record: &Record| (record.node.clone(), record.epoch);
-    let began = records.iter().filter(|(_, record)| matches!(record.what, What::Began(_)));
-    let began: BTreeSet<_> = began.map(|(_, record)| life(record)).collect();
-    records.iter().map(|(_, record)| life(record)).find(|life| !began.contains(life))
+    let incarnation = |record: &Record| (record.node.clone(), record.epoch);
+    let began = records.iter().filter(|(_, record)| matches!(record.what, Fact::Began(_)));
+    let began: BTreeSet<_> = began.map(|(_, record)| incarnation(record)).collect();
+    records.iter().map(|(_, record)| incarnation(record)).find(|incarnation| !began.contains(incarnation))
 }
 
 /// Corrects the records between two headers of one incarnation for the drift of the node's clock.

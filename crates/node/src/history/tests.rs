@@ -79,12 +79,12 @@ fn what_containers_saw_is_judged_between_the_steps_around_it() {
     let file = HistoryFile::open(&path, &NodeId::new("n1"), &Clock::default()).unwrap();
     play(&file, 1);
     let enters = |at: u64, run: u64| {
-        let (node, what) = (NodeId::new("n1"), What::Entered { container: 1, run: RunId(run) });
+        let (node, what) = (NodeId::new("n1"), Fact::Entered { container: 1, run: RunId(run) });
         file.write(&Record { at: Time(at), node, epoch: Epoch(1), step: 0, what });
     };
     // Before the container was made nothing is known of its slots.
     enters(1_999_999, 7);
-    assert!(judge(std::slice::from_ref(&path)).unwrap().told_of_insides);
+    assert!(judge(std::slice::from_ref(&path)).unwrap().has_container_runs);
     assert_eq!(judge(std::slice::from_ref(&path)).unwrap().violation, None);
     enters(3_000_000, 8);
     enters(3_000_001, 9);
@@ -99,7 +99,7 @@ fn a_clock_that_runs_fast_is_tied_to_the_walls_again_and_again() {
     let clock = Clock::with_drift(500_000);
     let file = HistoryFile::open(&path, &NodeId::new("n1"), &clock).unwrap();
     let record = |at: Time, what| Record { at, node: NodeId::new("n1"), epoch: Epoch(1), step: 0, what };
-    file.write(&record(clock.now() + 10_000_000, What::Left { container: 1, run: RunId(1) }));
+    file.write(&record(clock.now() + 10_000_000, Fact::Left { container: 1, run: RunId(1) }));
     let text = fs::read_to_string(&path).unwrap();
     assert_eq!(text.matches("embermesh_history").count(), 2, "{text}");
 }

@@ -33,13 +33,13 @@ impl Departure {
         node.journal().promise_no_more();
         if force {
             *state = State::Going;
-            node.go(Leaving::Asked);
+            node.lifecycle().request_shutdown(Leaving::Asked);
         } else if matches!(*state, State::Staying | State::Failed(_)) {
             let (attempt, leaver) = (CancellationToken::new(), node.clone());
             *state = State::Preparing(attempt.clone());
-            node.until_stopped(async move {
+            node.lifecycle().until_stopped(async move {
                 if let Some(prepared) = attempt.run_until_cancelled(prepare(&leaver)).await {
-                    leaver.departure().finish(&leaver, &attempt, prepared);
+                    leaver.lifecycle().departure().finish(&leaver, &attempt, prepared);
                 }
             });
         }
@@ -53,7 +53,7 @@ impl Departure {
         match prepared {
             Ok(()) => {
                 *state = State::Going;
-                node.go(Leaving::Asked);
+                node.lifecycle().request_shutdown(Leaving::Asked);
             }
             Err(reason) => {
                 tracing::error!("{reason}");
@@ -66,7 +66,7 @@ impl Departure {
     /// Ends a drain, and a leave that is still being prepared.
     pub(super) fn cancel(&self, node: &Node) -> Result<(), OperatorError> {
         let mut state = self.lock();
-        if matches!(*state, State::Going) || node.is_stopping() {
+        if matches!(*state, State::Going) || node.lifecycle().is_stopping() {
             let id = node.id();
             return Err(OperatorError::Conflict(format!(
                 "node {id} is shutting down: start it again once it has ended"
@@ -78,7 +78,7 @@ impl Departure {
         accept_again(node);
         drop(state);
         node.step(Input::UndrainRequested);
-        node.publish_facts();
+        node.publish_status();
         Ok(())
     }
 
@@ -98,16 +98,17 @@ impl Departure {
 fn accept_again(node: &Node) {
     node.journal().promise_again();
     // A signal may have begun the shutdown meanwhile.
-    if node.is_stopping() {
+    if node.lifecycle().is_stopping() {
         node.journal().promise_no_more();
     }
 }
 
 async fn prepare(node: &Node) -> Result<(), String> {
-    node.leave_pairs().await;
+    node.replication().leave_pairs(&node.config().journal).await;
     node.journal().emptied().await;
-    retry("code", || node.hand_code_over()).await?;
-    retry("activation records", || node.hand_records_over(node.config().journal.copies)).await
+    let (code, records) = (node.code_transfer(), node.record_transfer());
+    retry("code", || code.hand_code_over()).await?;
+    retry("activation records", || records.hand_records_over(node.config().journal.copies)).await
 }
 
 async fn retry<F: Future<Output = Result<(), String>>>(what: &str, hand_over: impl Fn() -> F) -> Result<(), String> {

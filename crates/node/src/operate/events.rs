@@ -5,16 +5,16 @@ use std::sync::Arc;
 use futures::{Stream, stream};
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 
-use crate::api_types::Event;
+use crate::api_types::EventView;
 use crate::clock::wall_ms;
 use crate::node::Node;
 
-pub(super) fn of(node: &Node) -> impl Stream<Item = Arc<Event>> + use<> {
+pub(super) fn of(node: &Node) -> impl Stream<Item = Arc<EventView>> + use<> {
     follow(node.events(), node.id().to_string())
 }
 
 /// Streams the events. Events that a slow reader missed are replaced by one `lagged` event with their count.
-fn follow(receiver: Receiver<Arc<Event>>, node_id: String) -> impl Stream<Item = Arc<Event>> {
+fn follow(receiver: Receiver<Arc<EventView>>, node_id: String) -> impl Stream<Item = Arc<EventView>> {
     stream::unfold((receiver, node_id), |(mut receiver, node_id)| async move {
         let event = match receiver.recv().await {
             Ok(event) => event,
@@ -25,8 +25,8 @@ fn follow(receiver: Receiver<Arc<Event>>, node_id: String) -> impl Stream<Item =
     })
 }
 
-fn lagged(node_id: &str, lost: u64) -> Event {
-    Event {
+fn lagged(node_id: &str, lost: u64) -> EventView {
+    EventView {
         at_ms: wall_ms(),
         node_id: node_id.to_owned(),
         kind: "lagged".to_owned(),
@@ -51,7 +51,7 @@ mod tests {
         let (sender, receiver) = broadcast::channel(2);
         for number in 0..5 {
             let kind = format!("event_{number}");
-            sender.send(Arc::new(Event { kind, ..lagged("n1", 0) })).unwrap();
+            sender.send(Arc::new(EventView { kind, ..lagged("n1", 0) })).unwrap();
         }
         drop(sender);
         let events: Vec<_> = follow(receiver, "n1".to_owned()).collect().await;

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 
 use super::{INTENT_PATIENCE, OperatorError, events, service};
-use crate::api_types::{self, DrainOutcome, DrainRequest, Event, Forgotten};
+use crate::api_types::{self, DrainOutcome, DrainRequest, EventView, Forgotten};
 use crate::node::Node;
 use crate::rpc::channel::Channel;
 
@@ -65,7 +65,7 @@ impl<'a> Member<'a> {
     }
 
     /// The member's events from now on. The stream ends when the connection does.
-    pub(crate) async fn events(&self) -> Result<BoxStream<'static, Arc<Event>>, OperatorError> {
+    pub(crate) async fn events(&self) -> Result<BoxStream<'static, Arc<EventView>>, OperatorError> {
         let Some(mut client) = self.client.clone() else { return Ok(events::of(self.node).boxed()) };
         let messages = self.reply(CALL_TIMEOUT, client.watch(v1::WatchRequest {})).await?;
         // The client keeps the connection open.

@@ -56,11 +56,11 @@ impl Operator for Service {
     async fn watch(&self, _: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let node = self.node.clone();
         let events = events::of(&node).map(|event| Ok(v1::WatchEvent { json: json!(event).to_string().into() }));
-        Ok(Response::new(events.take_until(async move { node.stopped().await }).boxed()))
+        Ok(Response::new(events.take_until(async move { node.lifecycle().stopped().await }).boxed()))
     }
 
     async fn probe(&self, request: Request<v1::ProbeRequest>) -> Result<Response<v1::ProbeReply>, Status> {
-        self.node.links().answer(&self.node, authorized(self.node.keyring(), request)?).map(Response::new)
+        self.node.membership().links().answer(&self.node, authorized(self.node.keyring(), request)?).map(Response::new)
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn run(node: &Node, command: Command) -> Result<Vec<u8>, Operat
             json!(Detached::new(async move { node.drain(deadline, force).await }).await?)
         }
         Command::Undrain(_) => {
-            node.departure().cancel(node)?;
+            node.lifecycle().departure().cancel(node)?;
             json!(null)
         }
         Command::Leave(v1::LeaveCommand { force }) => {

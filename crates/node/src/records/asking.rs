@@ -10,10 +10,11 @@ use futures::stream::{self, BoxStream, StreamExt as _};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
+use super::RECORD_PATIENCE;
 use super::here::{Found, Wanted};
 use super::merging::MOST_PAGE;
+use super::queries::RecordQueries;
 use crate::node::Node;
-use crate::operate::RECORD_PATIENCE;
 use crate::peers::Client;
 use crate::rpc::convert;
 use crate::store::{ActivationFilter, MAX_LIST_BYTES};
@@ -24,6 +25,28 @@ const PIECE_BYTES: usize = 1 << 20;
 pub(crate) type Pieces = BoxStream<'static, Result<v1::RecordsPiece, Status>>;
 
 impl Node {
+    /// Answers a peer's query from local records only.
+    pub(crate) async fn records_for_peer(&self, request: v1::RecordsRequest) -> Result<Pieces, Status> {
+        let namespace = request.namespace;
+        let wanted = wanted(request.wanted.ok_or_else(|| convert::missing("wanted"))?)?;
+        let turn = self.records().turns.for_peers().await?;
+        let node = self.clone();
+        let answer = async move {
+            let found = node
+                .record_queries()
+                .records_here(&namespace, wanted)
+                .await
+                .map_err(|e| Status::unavailable(e.to_string()))?;
+            let written = node.lifecycle().blocking().run(move || serde_json::to_vec(&found)).await;
+            drop(turn);
+            let json = written.map_err(|e| Status::unavailable(e.to_string()))?;
+            json.map(Bytes::from).map_err(|e| Status::unknown(e.to_string()))
+        };
+        Ok(stream::once(answer).flat_map(|json| stream::iter(pieces(json))).boxed())
+    }
+}
+
+impl RecordQueries<'_> {
     /// Queries a peer's records. Returns `None` on an error or a timeout.
     pub(super) async fn ask_for_records(
         &self,
@@ -50,28 +73,12 @@ impl Node {
             Ok(found) => Some(found),
             Err(status) => {
                 if status.code() == Code::Unimplemented {
-                    self.peers().change(&peer, epoch, |peer| peer.tells_no_records = true);
+                    self.peers.change(&peer, epoch, |peer| peer.lacks_record_queries = true);
                 }
                 tracing::debug!(peer = %peer, reason = status.message(), "a peer's activation record query failed");
                 None
             }
         }
-    }
-
-    /// Answers a peer's query from local records only.
-    pub(crate) async fn records_for_peer(&self, request: v1::RecordsRequest) -> Result<Pieces, Status> {
-        let namespace = request.namespace;
-        let wanted = wanted(request.wanted.ok_or_else(|| convert::missing("wanted"))?)?;
-        let turn = self.record_turns().for_peers().await?;
-        let node = self.clone();
-        let answer = async move {
-            let found = node.records_here(&namespace, wanted).await.map_err(|e| Status::unavailable(e.to_string()))?;
-            let written = node.blocking_work().run(move || serde_json::to_vec(&found)).await;
-            drop(turn);
-            let json = written.map_err(|e| Status::unavailable(e.to_string()))?;
-            json.map(Bytes::from).map_err(|e| Status::unknown(e.to_string()))
-        };
-        Ok(stream::once(answer).flat_map(|json| stream::iter(pieces(json))).boxed())
     }
 }
 

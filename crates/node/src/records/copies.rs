@@ -10,9 +10,12 @@ use embermesh_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
-use crate::node::Node;
-use crate::operate::RECORD_PATIENCE;
+use super::Records;
+use crate::config::NodeConfig;
+use crate::node::{Node, NodeIdentity};
+use crate::peers::Peers;
 use crate::replication::wire;
+use crate::store::Journal;
 use crate::store::copies::{Among, RecordCopy, Writes};
 
 /// How long a peer may take to store one batch.
@@ -45,21 +48,59 @@ impl Pass {
     }
 }
 
+/// The parts that copy records to peers.
+pub(crate) struct RecordTransfer<'a> {
+    config: &'a NodeConfig,
+    identity: &'a NodeIdentity,
+    records: &'a Records,
+    journal: &'a Journal,
+    peers: &'a Peers,
+}
+
 impl Node {
+    pub(crate) fn record_transfer(&self) -> RecordTransfer<'_> {
+        RecordTransfer {
+            config: self.config(),
+            identity: self.identity(),
+            records: self.records(),
+            journal: self.journal(),
+            peers: self.peers(),
+        }
+    }
+
+    /// Answers once the records are on disk.
+    pub(crate) async fn on_keep_records(
+        &self,
+        request: v1::KeepRecordsRequest,
+    ) -> Result<v1::KeepRecordsReply, Status> {
+        self.check_takes_copies()?;
+        let mut writes = Writes::default();
+        for copy in request.records {
+            let folders = copy.folders.into_iter().map(FolderId).chain([self.identity().folder()]).collect();
+            writes.records.push(RecordCopy { record: wire::record(&copy.json)?, folders });
+        }
+        self.journal().write(writes).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        // A leave that began during the write may have missed these records.
+        self.check_takes_copies()?;
+        Ok(v1::KeepRecordsReply { folder: self.identity().folder().0 })
+    }
+}
+
+impl RecordTransfer<'_> {
     /// Restores second copies as nodes come and go. A peer counts as gone after `journal.takeover_after`.
-    pub(crate) async fn keep_record_copies(self) {
-        let settings = &self.config().journal;
+    pub(crate) async fn restore_copies(&self) {
+        let settings = &self.config.journal;
         let (mut seen, mut before, mut next) = (BTreeMap::new(), BTreeSet::new(), 0);
         let (mut not_before, mut pause) = (Instant::now() + settings.takeover_after, FIRST_PAUSE);
         loop {
             sleep(settings.heartbeat()).await;
             let now = Instant::now();
-            seen.extend(self.peers().folders(|peer| peer.live).into_values().map(|folder| (folder, now)));
+            seen.extend(self.peers.folders(|peer| peer.live).into_values().map(|folder| (folder, now)));
             seen.retain(|_, at| now - *at < settings.takeover_after);
             if now < not_before || seen.is_empty() {
                 continue;
             }
-            let present: BTreeSet<_> = seen.keys().copied().chain([self.folder()]).collect();
+            let present: BTreeSet<_> = seen.keys().copied().chain([self.identity.folder()]).collect();
             if !present.is_superset(&before) {
                 next = 0;
             }
@@ -83,16 +124,14 @@ impl Node {
 
     /// One try to bring this node's records to peers before a leave. Fails if a peer that might take them failed.
     pub(crate) async fn hand_records_over(&self, copies: u32) -> Result<(), String> {
-        let staying: BTreeSet<_> = self.peers().folders(|peer| peer.stays()).into_values().collect();
+        let staying: BTreeSet<_> = self.peers.folders(|peer| peer.stays()).into_values().collect();
         if staying.is_empty() {
             tracing::warn!(reason = "no peer is live", "{STAY_BEHIND}");
             return Ok(());
         }
-        self.records().coming().all_settled(RECORD_PATIENCE).await;
-        let node = self.clone();
-        self.blocking_work().run(move || node.records().flush(RECORD_PATIENCE)).await.ok();
+        self.records.flush().await;
         // Peers remove their oldest records to make room. Where all stores are full, each node gives up the same share.
-        let (peers, bound) = (staying.len() as u64, self.config().store.retention_bytes.bytes());
+        let (peers, bound) = (staying.len() as u64, self.config.store.retention_bytes.bytes());
         let mut pass = Pass::new(Among::Newest { bytes: bound / (peers + 1) * peers }, copies, staying, 0);
         self.copy_records(&mut pass).await?;
         // Peers that run an older version or are also leaving will never accept the records.
@@ -110,14 +149,14 @@ impl Node {
     async fn copy_records(&self, pass: &mut Pass) -> Result<(), String> {
         let copies = pass.copies;
         loop {
-            let (node, present, among, from) = (self.clone(), pass.present.clone(), pass.among, pass.next);
-            let scanned = self.reading(move || {
-                node.records().copies().scan(from, among, &|folders| lacks_copy(folders, &present, copies))
+            let (present, among, from) = (pass.present.clone(), pass.among, pass.next);
+            let scanned = self.records.reading(move |writer| {
+                writer.copies().scan(from, among, &|folders| lacks_copy(folders, &present, copies))
             });
             let scanned = scanned.await.map_err(|error| error.to_string())?;
             let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
             for mut copy in scanned.records {
-                add_folders(&mut copy.folders, &[self.folder()]);
+                add_folders(&mut copy.folders, &[self.identity.folder()]);
                 groups.entry((copy.record.start_ms / SPAN_MS, copy.folders.clone())).or_default().push(copy);
             }
             for ((span, folders), mut records) in groups {
@@ -127,8 +166,8 @@ impl Node {
                 };
                 records.iter_mut().for_each(|copy| copy.folders.push(folder));
                 // Skip this write on a failing disk. The records are then sent again, which is harmless.
-                if self.journal().trouble().is_none() {
-                    timeout(BATCH_PATIENCE, self.journal().write(Writes { records, ..Writes::default() })).await.ok();
+                if self.journal.trouble().is_none() {
+                    timeout(BATCH_PATIENCE, self.journal.write(Writes { records, ..Writes::default() })).await.ok();
                 }
             }
             pass.next = scanned.next;
@@ -140,36 +179,19 @@ impl Node {
 
     /// Sends the records to the first peer in order that takes them.
     async fn place(&self, key: &str, have: &[FolderId], records: &[RecordCopy], pass: &mut Pass) -> Option<FolderId> {
-        let mut peers = self.peers().folders(|peer| peer.stays());
+        let mut peers = self.peers.folders(|peer| peer.stays());
         peers.retain(|peer, folder| !have.contains(folder) && !pass.refused.contains_key(peer));
         for peer in in_order(key, peers.keys()) {
             let folders: Vec<u64> = have.iter().map(|folder| folder.0).collect();
             let message =
                 |copy: &RecordCopy| v1::RecordCopy { json: wire::record_json(&copy.record), folders: folders.clone() };
             let request = v1::KeepRecordsRequest { records: records.iter().map(message).collect() };
-            let reply = timeout(BATCH_PATIENCE, self.peers().client(peer)?.keep_records(request)).await;
+            let reply = timeout(BATCH_PATIENCE, self.peers.client(peer)?.keep_records(request)).await;
             match reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
                 Ok(reply) => return Some(FolderId(reply.get_ref().folder)),
                 Err(status) => drop(pass.refused.insert(peer.clone(), status)),
             }
         }
         None
-    }
-
-    /// Answers once the records are on disk.
-    pub(crate) async fn on_keep_records(
-        &self,
-        request: v1::KeepRecordsRequest,
-    ) -> Result<v1::KeepRecordsReply, Status> {
-        self.check_takes_copies()?;
-        let mut writes = Writes::default();
-        for copy in request.records {
-            let folders = copy.folders.into_iter().map(FolderId).chain([self.folder()]).collect();
-            writes.records.push(RecordCopy { record: wire::record(&copy.json)?, folders });
-        }
-        self.journal().write(writes).await.map_err(|error| Status::unavailable(error.to_string()))?;
-        // A leave that began during the write may have missed these records.
-        self.check_takes_copies()?;
-        Ok(v1::KeepRecordsReply { folder: self.folder().0 })
     }
 }

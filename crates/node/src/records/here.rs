@@ -8,9 +8,9 @@ use embermesh_core::copies::counts_record;
 use embermesh_core::{ActionId, ActivationId};
 use serde::{Deserialize, Serialize};
 
+use super::RECORD_PATIENCE;
+use super::queries::RecordQueries;
 use crate::activation_id::{made_between, made_ms};
-use crate::node::Node;
-use crate::operate::RECORD_PATIENCE;
 use crate::store::{ActivationFilter, ActivationRecord, ActivationSummary, StoreError, Unfinished, UnfinishedState};
 
 /// A query for records.
@@ -38,28 +38,26 @@ pub(crate) enum Found {
     Count(u64),
 }
 
-impl Node {
+impl RecordQueries<'_> {
     /// Answers a query from local state. A mesh-wide query runs this on each node.
     pub(crate) async fn records_here(&self, namespace: &str, wanted: Wanted) -> Result<Found, StoreError> {
         Ok(match wanted {
             Wanted::Record(id) => {
                 // Check this first: an activation that ends in between then has its record in the store.
-                let is_owed = self.driver().look(|core| core.owes_record(id));
-                match self.activation(namespace, &id.to_string()).await? {
+                let is_pending = self.driver.look(|core| core.owes_record(id));
+                match self.records.get(namespace, &id.to_string()).await? {
                     Some(record) => Found::Record(record),
-                    None if is_owed => Found::Unfinished,
+                    None if is_pending => Found::Unfinished,
                     None => Found::Unknown,
                 }
             }
-            Wanted::Page { filter, unfinished: false } => {
-                Found::Page(self.activation_summaries(namespace, filter).await?)
-            }
+            Wanted::Page { filter, unfinished: false } => Found::Page(self.records.summaries(namespace, filter).await?),
             Wanted::Page { filter, unfinished: true } => {
                 let reaching = filter.skip.saturating_add(filter.limit);
                 let (skip, limit) = (filter.skip, filter.limit);
                 let filter = ActivationFilter { skip: 0, limit: reaching, ..filter };
                 let unfinished = self.unfinished(namespace, &filter);
-                let mut lines = self.activation_summaries(namespace, filter).await?;
+                let mut lines = self.records.summaries(namespace, filter).await?;
                 let ended: HashSet<_> = lines.iter().map(|line| line.activation_id.clone()).collect();
                 lines.extend(unfinished.into_iter().filter(|line| !ended.contains(&line.activation_id)));
                 lines.sort_by_key(|line| Reverse(line.start_ms));
@@ -71,13 +69,14 @@ impl Node {
 
     /// Counts the records that no live peer counts.
     async fn share_of_count(&self, namespace: &str, filter: ActivationFilter) -> Result<u64, StoreError> {
-        self.records().coming().all_settled(RECORD_PATIENCE).await;
-        let live = self.peers().folders(|peer| peer.live).into_values().collect();
-        let (node, namespace, own) = (self.clone(), namespace.to_owned(), self.folder());
-        self.reading(move || {
-            node.records().count_chosen(&namespace, &filter, &|folders| counts_record(own, folders, &live))
-        })
-        .await
+        self.records.writer.coming().all_settled(RECORD_PATIENCE).await;
+        let live = self.peers.folders(|peer| peer.live).into_values().collect();
+        let (namespace, own) = (namespace.to_owned(), self.identity.folder());
+        self.records
+            .reading(move |writer| {
+                writer.count_chosen(&namespace, &filter, &|folders| counts_record(own, folders, &live))
+            })
+            .await
     }
 
     /// This node's unfinished activations, newest first.
@@ -86,16 +85,16 @@ impl Node {
         let wanted = |action: &ActionId| {
             action.namespace() == namespace && filter.name.as_ref().is_none_or(|name| name == action.name())
         };
-        let now_ms = self.wall_ms();
-        let views = self.driver().look(|core| core.unfinished(ids, filter.limit, wanted));
+        let now_ms = self.driver.clock.wall_ms();
+        let views = self.driver.look(|core| core.unfinished(ids, filter.limit, wanted));
         let line = |view: embermesh_core::node::UnfinishedView| {
             let (namespace, name) = (view.action.namespace().to_owned(), view.action.name().to_owned());
             let state = if view.runs_at.is_some() { UnfinishedState::Running } else { UnfinishedState::Waiting };
-            let node = view.runs_at.as_ref().unwrap_or(self.id()).to_string();
+            let node = view.runs_at.as_ref().unwrap_or(self.identity.id()).to_string();
             let start_ms = made_ms(view.id);
             ActivationSummary {
                 activation_id: view.id.to_string(),
-                version: self.registry().get_any(&namespace, &name).map_or_else(String::new, |a| a.version.clone()),
+                version: self.registry.get_any(&namespace, &name).map_or_else(String::new, |a| a.version.clone()),
                 namespace,
                 name,
                 cause: None,

@@ -40,7 +40,7 @@ impl List {
     }
 
     /// Whether the next page is needed, because it may hold entries at least as new as `head`.
-    fn may_go_on(&self, head: Option<&ActivationSummary>) -> bool {
+    fn may_continue(&self, head: Option<&ActivationSummary>) -> bool {
         let reaches = |head: &ActivationSummary| self.next.upto_ms.is_none_or(|upto| upto >= head.start_ms);
         !self.has_ended && self.head().is_none() && (!self.has_begun || head.is_none_or(reaches))
     }
@@ -66,9 +66,9 @@ impl Merging {
             let heads = self.lists.iter().enumerate().filter_map(|(number, list)| Some((number, list.head()?)));
             let newest = heads.max_by_key(|(_, line)| (line.start_ms, line.activation_id.as_str()));
             let head = newest.map(|(_, line)| line);
-            if self.lists.iter().any(|list| list.may_go_on(head)) {
+            if self.lists.iter().any(|list| list.may_continue(head)) {
                 let size = self.page_size();
-                let behind = self.lists.iter().enumerate().filter(|(_, list)| list.may_go_on(head));
+                let behind = self.lists.iter().enumerate().filter(|(_, list)| list.may_continue(head));
                 return behind.map(|(n, list)| (n, ActivationFilter { limit: size, ..list.next.clone() })).collect();
             }
             let Some(number) = newest.map(|(number, _)| number) else { break };

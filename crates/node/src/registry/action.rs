@@ -5,19 +5,36 @@ use std::fmt;
 use std::ops::Not;
 use std::str::FromStr;
 
+use embermesh_core::{NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::name::EntityName;
+use crate::containers::Runtime;
 use crate::json::Json;
 
 /// Orders all states an action ever had across the mesh: (counter, node that wrote it). Never reused.
+///
+/// The stored form of the core's [`Revision`]. Its field names are on disk and on the wire, and its decimal text is in
+/// the labels of containers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Revision {
+pub struct EntryRevision {
     pub counter: u64,
     pub node_id: String,
 }
 
-impl fmt::Display for Revision {
+impl From<&Revision> for EntryRevision {
+    fn from(revision: &Revision) -> Self {
+        Self { counter: revision.counter, node_id: revision.node.to_string() }
+    }
+}
+
+impl From<&EntryRevision> for Revision {
+    fn from(revision: &EntryRevision) -> Self {
+        Self { counter: revision.counter, node: NodeId::new(&revision.node_id) }
+    }
+}
+
+impl fmt::Display for EntryRevision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.counter, self.node_id)
     }
@@ -30,7 +47,7 @@ pub struct ActionEntry {
     pub namespace: String,
     /// `package/action` for an action in a package.
     pub name: String,
-    pub revision: Revision,
+    pub revision: EntryRevision,
     #[serde(default)]
     pub deleted: bool,
     /// The version users see, `0.0.1` at first; an update raises its last part.
@@ -187,6 +204,19 @@ impl Kind {
             Kind::Python => &["python:3.9", "python:3.10", "python:3.11", "python:3.12", "python:3.13"],
             Kind::NodeJs => &["nodejs:14", "nodejs:16", "nodejs:18", "nodejs:22", "nodejs:24"],
             _ => &[],
+        }
+    }
+
+    /// The runtime that executes actions of this kind.
+    pub(crate) fn runtime(self) -> Runtime {
+        match self {
+            // Sequences and packages start no container; like built-in actions they need nothing of the host.
+            Self::Builtin | Self::Sequence | Self::Package => Runtime::Builtin,
+            Self::Native => Runtime::Native,
+            Self::ActionLoop => Runtime::ActionLoop,
+            Self::Python => Runtime::Python,
+            Self::NodeJs => Runtime::NodeJs,
+            Self::Blackbox => Runtime::Image,
         }
     }
 }

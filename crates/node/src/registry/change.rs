@@ -1,6 +1,6 @@
 //! Validates a user's change and builds the entry's next revision from it.
 
-use crate::registry::action::{ActionEntry, Collection, KeyValue, Kind, Limits, Revision};
+use crate::registry::action::{ActionEntry, Collection, EntryRevision, KeyValue, Kind, Limits};
 use crate::store::code::is_hash;
 
 use super::name::{self, EntityName};
@@ -69,7 +69,7 @@ impl ActionChange {
         self,
         (namespace, name): (&str, &str),
         before: Option<&ActionEntry>,
-        revision: Revision,
+        revision: EntryRevision,
         now_ms: u64,
     ) -> Result<ActionEntry, RegistryError> {
         let kind = self.kind.or(before.map(|b| b.kind)).ok_or(RegistryError::KindMissing)?;

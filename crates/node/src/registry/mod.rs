@@ -21,7 +21,7 @@ pub mod name;
 mod references;
 pub(crate) mod wire;
 
-use action::{ActionEntry, Collection, Revision};
+use action::{ActionEntry, Collection, EntryRevision};
 use name::EntityName;
 
 pub use change::{ActionChange, BUILTINS, CodeRef, LimitsChange, MAX_METADATA_BYTES};
@@ -77,7 +77,7 @@ pub struct Deleted {
 }
 
 /// (namespace, name, revision) of an action, tombstones included.
-pub type SummaryItem = (String, String, Revision);
+pub type SummaryItem = (String, String, EntryRevision);
 
 impl Registry {
     /// Loads the entries from the store. Revisions made here carry `node_id` and a counter of at least the node's
@@ -222,7 +222,7 @@ impl Registry {
     }
 
     /// Merges a peer's entries. Returns the newer ones, which are visible at once, and an error for each refused entry.
-    /// Does no disk I/O: [`Registry::store_taken`] persists the entries.
+    /// Does no disk I/O: [`Registry::store_merged`] persists the entries.
     pub fn merge(&self, entries: Vec<ActionEntry>) -> Merged {
         let mut merged = Merged::default();
         let check = |entry: ActionEntry| change::check_shape(&entry).and_then(|()| self.verified(entry));
@@ -259,7 +259,7 @@ impl Registry {
     }
 
     /// Persists the entries merged from peers. After an error they stay pending for the next call. Blocks.
-    pub fn store_taken(&self) -> Result<(), StoreError> {
+    pub fn store_merged(&self) -> Result<(), StoreError> {
         let _serial = self.serialise();
         let taken: Vec<_> = {
             let known = self.read();
@@ -288,7 +288,7 @@ impl Registry {
     /// The entries that a peer with this summary lacks. Updates come before entries that are new to the peer, so that
     /// entries it can't accept never block an update.
     pub fn newer_than(&self, theirs: &[SummaryItem]) -> Vec<Arc<ActionEntry>> {
-        let mut highest: HashMap<(&str, &str), &Revision> = HashMap::with_capacity(theirs.len());
+        let mut highest: HashMap<(&str, &str), &EntryRevision> = HashMap::with_capacity(theirs.len());
         for (namespace, name, revision) in theirs {
             let known = highest.entry((namespace, name)).or_insert(revision);
             *known = revision.max(known);
@@ -359,14 +359,14 @@ impl Registry {
         entries
     }
 
-    fn revision_after(&self, before: Option<&ActionEntry>) -> Result<Revision, RegistryError> {
+    fn revision_after(&self, before: Option<&ActionEntry>) -> Result<EntryRevision, RegistryError> {
         let next = before.map_or(Ok(1), |entry| {
             entry.revision.counter.checked_add(1).ok_or_else(|| RegistryError::RevisionsExhausted {
                 namespace: entry.namespace.clone(),
                 name: entry.name.clone(),
             })
         })?;
-        Ok(Revision { counter: next.max(self.epoch), node_id: self.node_id.clone() })
+        Ok(EntryRevision { counter: next.max(self.epoch), node_id: self.node_id.clone() })
     }
 
     /// Makes a local change durable, then visible.

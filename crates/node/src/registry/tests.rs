@@ -52,7 +52,7 @@ fn a_new_action_has_the_first_version_and_the_defaults() {
     let registry = registry_of("n1");
     let entry = registry.create("guest", "hello", echo(), 77).unwrap();
     assert_eq!((entry.version.as_str(), entry.updated_ms, entry.deleted), ("0.0.1", 77, false));
-    assert_eq!(entry.revision, Revision { counter: 1, node_id: "n1".to_owned() });
+    assert_eq!(entry.revision, EntryRevision { counter: 1, node_id: "n1".to_owned() });
     assert_eq!(entry.limits, action::Limits::default());
     assert!(Arc::ptr_eq(&registry.get("guest", "hello").unwrap(), &entry));
     assert!(registry.get("guest", "hell").is_none() && registry.get("other", "hello").is_none());
@@ -161,10 +161,10 @@ fn of_what_a_full_disk_refuses_that_of_peers_is_known_and_written_later() {
     assert_eq!(registry.digest(), digest);
     let foreign = create(echo()).unwrap();
     assert_eq!(take(&registry, &foreign), std::slice::from_ref(&foreign));
-    registry.store_taken().unwrap_err();
+    registry.store_merged().unwrap_err();
     assert!(registry.get_any("guest", "a").as_ref() == Some(&foreign) && registry.has_unstored());
     store.full.store(false, Ordering::Relaxed);
-    registry.store_taken().unwrap();
+    registry.store_merged().unwrap();
     assert!(!registry.has_unstored());
     let again = Registry::load(store, "n1", 2, limits()).unwrap();
     assert_eq!(again.get_any("guest", "a"), Some(foreign));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use embermesh_core::ActivationId;
-use embermesh_core::history::What;
+use embermesh_core::history::Fact;
 use embermesh_core::replication::{PairId, PairState, Role};
 use embermesh_proto::v1;
 use tokio::time::{Instant, sleep};
@@ -14,7 +14,7 @@ use super::{Link, Pair, Progress, State, wire};
 use crate::node::Node;
 use crate::rpc::convert::{activation_id, bad, missing};
 use crate::store::copies::{RecordCopy, Writes};
-use crate::store::journal::Kept;
+use crate::store::journal::AcceptedCall;
 
 /// Maximum entries that a node holds for all primaries together.
 const MOST_COPIES: usize = 1 << 18;
@@ -24,7 +24,7 @@ const MOST_QUEUES: u64 = 4;
 /// The entries that this node holds for one pair.
 #[derive(Debug)]
 pub(super) struct Copies {
-    entries: BTreeMap<ActivationId, (Arc<Kept>, Progress)>,
+    entries: BTreeMap<ActivationId, (Arc<AcceptedCall>, Progress)>,
     bytes: u64,
     heard: Instant,
     is_claimed: bool,
@@ -32,7 +32,7 @@ pub(super) struct Copies {
 
 struct Change {
     id: ActivationId,
-    call: Option<Arc<Kept>>,
+    call: Option<Arc<AcceptedCall>>,
     progress: Progress,
 }
 
@@ -45,22 +45,22 @@ impl Copies {
         self.entries.keys().copied()
     }
 
-    fn insert(&mut self, kept: Arc<Kept>, progress: Progress) {
-        self.bytes += kept.params.len() as u64;
-        self.entries.insert(kept.id, (kept, progress));
+    fn insert(&mut self, accepted: Arc<AcceptedCall>, progress: Progress) {
+        self.bytes += accepted.params.len() as u64;
+        self.entries.insert(accepted.id, (accepted, progress));
     }
 
     fn apply(&mut self, pair: &Pair, Change { id, call, progress }: Change, writes: &mut Writes) {
-        let known = self.entries.remove(&id).map(|(kept, _)| kept);
-        self.bytes -= known.as_ref().map_or(0, |kept| kept.params.len() as u64);
+        let known = self.entries.remove(&id).map(|(accepted, _)| accepted);
+        self.bytes -= known.as_ref().map_or(0, |accepted| accepted.params.len() as u64);
         if progress.is_final() {
             writes.remove_entry(pair.id, id);
             if let Progress::Ended(record) = progress {
                 writes.records.push(RecordCopy { record, folders: vec![pair.primary.folder, pair.backup.folder] });
             }
-        } else if let Some(kept) = known.or_else(|| call.inspect(|kept| writes.put_call(pair, kept))) {
+        } else if let Some(accepted) = known.or_else(|| call.inspect(|accepted| writes.put_call(pair, accepted))) {
             writes.put_progress(pair.id, id, &progress);
-            self.insert(kept, progress);
+            self.insert(accepted, progress);
         }
     }
 }
@@ -86,7 +86,7 @@ impl State {
                 self.copies.get(&pair).and_then(|copies| copies.entries.get(id)).ok_or_else(|| missing("call"))?;
             } else if is_full {
                 return Err(Status::resource_exhausted("the backup holds as many copies as it may"));
-            } else if self.owed.get(id).is_some_and(|owed| !owed.is_released()) {
+            } else if self.pending.get(id).is_some_and(|entry| !entry.is_released()) {
                 return Err(Status::aborted("the backup has yet to learn that it lost one of the activations"));
             }
         }
@@ -101,17 +101,17 @@ impl Node {
         let mut state = self.replication().lock();
         if request.pair.is_some() {
             let pair = wire::pair(request.pair)?;
-            pair.role_of(self.folder())?;
+            pair.role_of(self.identity().folder())?;
             state.hear(pair.id)?;
         }
         state.stood_by = Some(Instant::now());
-        Ok(v1::StandbyReply { folder: self.folder().0 })
+        Ok(v1::StandbyReply { folder: self.identity().folder().0 })
     }
 
     /// Answers once the batch is on disk.
     pub(crate) async fn on_copy_journal(&self, request: v1::CopyJournalRequest) -> Result<(), Status> {
         let pair = wire::pair(request.pair)?;
-        if pair.role_of(self.folder())? != Role::Backup {
+        if pair.role_of(self.identity().folder())? != Role::Backup {
             return Err(bad("pair.backup", "the node that is called"));
         }
         let changes = request.changes.into_iter().map(|change| {
@@ -136,15 +136,15 @@ impl Node {
         durable.await.map_err(|error| Status::unavailable(error.to_string()))
     }
 
-    pub(super) fn resume_copies(&self, pair: Pair, entries: Vec<(Arc<Kept>, Progress)>) {
+    pub(super) fn resume_copies(&self, pair: Pair, entries: Vec<(Arc<AcceptedCall>, Progress)>) {
         let mut state = self.replication().lock();
         let copies = self.copies_of(&mut state, &pair);
-        entries.into_iter().for_each(|(kept, progress)| copies.insert(kept, progress));
+        entries.into_iter().for_each(|(accepted, progress)| copies.insert(accepted, progress));
     }
 
     fn copies_of<'s>(&self, state: &'s mut State, pair: &Pair) -> &'s mut Copies {
         state.copies.entry(pair.id).or_insert_with(|| {
-            self.until_stopped(self.clone().watch_primary(pair.clone()));
+            self.lifecycle().until_stopped(self.clone().watch_primary(pair.clone()));
             Copies { entries: BTreeMap::new(), bytes: 0, heard: Instant::now(), is_claimed: false }
         })
     }
@@ -160,7 +160,7 @@ impl Node {
                 return;
             };
             let is_silent = copies.heard.elapsed() >= settings.takeover_after;
-            if is_silent && !self.is_stopping() || votes.get(pair.id).is_some() {
+            if is_silent && !self.lifecycle().is_stopping() || votes.get(pair.id).is_some() {
                 copies.is_claimed = true;
                 break copies.entries.values().cloned().collect();
             }
@@ -171,11 +171,11 @@ impl Node {
     }
 
     /// Resumes the entries that the verdict assigns to this node, and removes the others.
-    async fn take_over(&self, pair: &Pair, verdict: PairState, mut entries: Vec<(Arc<Kept>, Progress)>) {
+    async fn take_over(&self, pair: &Pair, verdict: PairState, mut entries: Vec<(Arc<AcceptedCall>, Progress)>) {
         if let PairState::Decided(vote) = &verdict {
             let mut writes = Writes::default();
-            for (kept, _) in entries.extract_if(.., |(kept, _)| !vote.leaves_to(Role::Backup, kept.id)) {
-                writes.remove_entry(pair.id, kept.id);
+            for (accepted, _) in entries.extract_if(.., |(accepted, _)| !vote.leaves_to(Role::Backup, accepted.id)) {
+                writes.remove_entry(pair.id, accepted.id);
             }
             drop(self.journal().write(writes));
             if !entries.is_empty() {
@@ -188,11 +188,11 @@ impl Node {
         while !entries.is_empty() {
             // This node may still be running an activation that it lost in an earlier takeover. That entry must wait.
             let mut pending = Vec::new();
-            entries.retain(|(kept, progress)| {
-                let is_resumed = self.resume_entry(kept.clone(), progress.clone(), link.clone(), Role::Backup);
+            entries.retain(|(accepted, progress)| {
+                let is_resumed = self.resume_entry(accepted.clone(), progress.clone(), link.clone(), Role::Backup);
                 if is_resumed {
-                    self.record_history(What::TakenOver { activation: kept.id });
-                    pending.extend(progress.entry(kept));
+                    self.record_history(Fact::TakenOver { activation: accepted.id });
+                    pending.extend(progress.entry(accepted));
                 }
                 !is_resumed
             });

@@ -93,7 +93,7 @@ impl Node {
         let mut members = members.into_iter();
         let is_rested = |backup: &Member| failed_at(backup).is_none_or(|at| at.elapsed() >= settings.heartbeat());
         let link = members.next().filter(is_rested).map(|backup| {
-            let primary = Member { node: self.id().clone(), folder: self.folder() };
+            let primary = Member { node: self.id().clone(), folder: self.identity().folder() };
             let mut pair = Pair { id: PairId::default(), primary, backup, witness: members.next() };
             pair.id = wire::new_id(&pair);
             if pair.witness.is_none() && !pairing.lacked_witness {
@@ -105,7 +105,7 @@ impl Node {
             pairing.lacked_witness = pair.witness.is_none();
             let (link, (changes, queue)) = (Link::new(pair, PairState::Open), mpsc::channel(BATCH_CHANGES));
             link.changes.set(changes).ok();
-            self.until_stopped(self.clone().run_pair(link.clone(), queue));
+            self.lifecycle().until_stopped(self.clone().run_pair(link.clone(), queue));
             link
         });
         pairing.last = Some((Instant::now(), link.clone()));

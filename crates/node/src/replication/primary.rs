@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use embermesh_core::Input;
 use embermesh_core::copies::FolderId;
-use embermesh_core::history::What;
+use embermesh_core::history::Fact;
 use embermesh_core::replication::{Next, Replica, Role};
 use embermesh_proto::v1;
 use tokio::sync::watch;
@@ -18,14 +18,14 @@ use crate::node::Node;
 use crate::rpc::peer_authorization::add_mandate;
 use crate::store::ActivationRecord;
 use crate::store::copies::{RecordCopy, Writes};
-use crate::store::journal::{JournalError, Kept, PATIENCE, Started};
+use crate::store::journal::{AcceptedCall, JournalError, PATIENCE, Started};
 
 const ABANDONED: &str =
     "The other nodes that knew of this activation stayed out of reach: whether it ran is not known.";
 
 /// A replicated entry, as the activation's task sees it.
 #[derive(Debug)]
-pub(crate) struct Owed {
+pub(crate) struct ReplicatedEntry {
     /// The latest progress and its version.
     latest: watch::Sender<(u64, Progress)>,
     status: watch::Sender<Status>,
@@ -45,13 +45,13 @@ struct Status {
 /// The entry's own task.
 struct Replicator {
     node: Node,
-    kept: Arc<Kept>,
-    owed: Arc<Owed>,
+    accepted: Arc<AcceptedCall>,
+    entry: Arc<ReplicatedEntry>,
     link: Arc<Link>,
     replica: Replica,
 }
 
-impl Owed {
+impl ReplicatedEntry {
     /// Updates the entry's progress, unless it is already final.
     pub(crate) fn set(&self, progress: Progress) {
         self.latest.send_modify(|latest| {
@@ -106,46 +106,61 @@ impl Node {
     /// Succeeds once the activation is on the disks of this node and of a backup.
     pub(crate) async fn accept_replicated(
         &self,
-        kept: Arc<Kept>,
+        accepted: Arc<AcceptedCall>,
         started: Option<Started>,
     ) -> Result<(), JournalError> {
         let link = match self.open_pair().await {
             Some(link) => link,
             None => {
                 // A node that has just started may know no peer yet.
-                self.await_mesh().await;
+                self.mesh_wait().over().await;
                 sleep(self.config().journal.heartbeat() / 4).await;
                 self.open_pair().await.ok_or(JournalError::NoBackup)?
             }
         };
-        let replica = Replica { activation: kept.id, side: Role::Primary, stored: 0, copied: 0 };
-        self.journal().admit(kept.id)?;
-        let owed = self.replicate(kept, Progress::Pending(started), link, replica).ok_or(JournalError::Closed)?;
+        let replica = Replica { activation: accepted.id, side: Role::Primary, stored: 0, copied: 0 };
+        self.journal().admit(accepted.id)?;
+        let entry = self.replicate(accepted, Progress::Pending(started), link, replica).ok_or(JournalError::Closed)?;
         // Long enough to replace a silent backup.
         let patience = PATIENCE + 2 * self.config().journal.peer_timeout();
-        let answered = timeout(patience, owed.status_once(|status| status.confirmed > 0 || status.is_released)).await;
+        let answered = timeout(patience, entry.status_once(|status| status.confirmed > 0 || status.is_released)).await;
         if answered.is_ok_and(|status| status.was_copied) {
             return Ok(());
         }
-        owed.set(Progress::Withdrawn);
+        entry.set(Progress::Withdrawn);
         Err(JournalError::Unconfirmed)
     }
 
     /// Resumes an entry from this node's disk. Returns false while the node has another entry for that activation.
-    pub(super) fn resume_entry(&self, kept: Arc<Kept>, progress: Progress, link: Arc<Link>, side: Role) -> bool {
-        let replica = Replica { activation: kept.id, side, stored: 1, copied: 0 };
-        self.replicate(kept, progress, link, replica).is_some()
+    pub(super) fn resume_entry(
+        &self,
+        accepted: Arc<AcceptedCall>,
+        progress: Progress,
+        link: Arc<Link>,
+        side: Role,
+    ) -> bool {
+        let replica = Replica { activation: accepted.id, side, stored: 1, copied: 0 };
+        self.replicate(accepted, progress, link, replica).is_some()
     }
 
-    fn replicate(&self, kept: Arc<Kept>, progress: Progress, link: Arc<Link>, replica: Replica) -> Option<Arc<Owed>> {
-        let owed = Arc::new(Owed { latest: watch::Sender::new((1, progress)), status: watch::Sender::default() });
-        match self.replication().lock().owed.entry(kept.id) {
-            btree_map::Entry::Vacant(place) => place.insert(owed.clone()),
+    fn replicate(
+        &self,
+        accepted: Arc<AcceptedCall>,
+        progress: Progress,
+        link: Arc<Link>,
+        replica: Replica,
+    ) -> Option<Arc<ReplicatedEntry>> {
+        let entry =
+            Arc::new(ReplicatedEntry { latest: watch::Sender::new((1, progress)), status: watch::Sender::default() });
+        match self.replication().lock().pending.entry(accepted.id) {
+            btree_map::Entry::Vacant(place) => place.insert(entry.clone()),
             btree_map::Entry::Occupied(_) => return None,
         };
-        self.journal().set_owed(kept.id, true);
-        self.until_stopped(Box::pin(Replicator { node: self.clone(), kept, owed: owed.clone(), link, replica }.run()));
-        Some(owed)
+        self.journal().set_pending(accepted.id, true);
+        self.lifecycle().until_stopped(Box::pin(
+            Replicator { node: self.clone(), accepted, entry: entry.clone(), link, replica }.run(),
+        ));
+        Some(entry)
     }
 }
 
@@ -153,18 +168,18 @@ impl Replicator {
     async fn run(mut self) {
         // A write fails only when the journal has closed. The next incarnation resumes the entry.
         if self.replicate().await.is_ok() {
-            let activation = self.kept.id;
+            let activation = self.accepted.id;
             self.node.step(Input::BodyDropped { activation });
-            self.node.journal().set_owed(activation, false);
-            self.node.replication().lock().owed.remove(&activation);
+            self.node.journal().set_pending(activation, false);
+            self.node.replication().lock().pending.remove(&activation);
         }
     }
 
     /// Runs until the entry is removed from this node's disk.
     async fn replicate(&mut self) -> Result<(), JournalError> {
-        let own = self.node.folder();
+        let own = self.node.identity().folder();
         loop {
-            let (mut latest, mut pair) = (self.owed.latest.subscribe(), self.link.state.subscribe());
+            let (mut latest, mut pair) = (self.entry.latest.subscribe(), self.link.state.subscribe());
             let (version, progress) = latest.borrow().clone();
             let next = self.replica.next(version, &pair.borrow());
             match next {
@@ -183,7 +198,7 @@ impl Replicator {
                     return self.finish(progress, vec![own, self.link.pair.backup.folder]).await;
                 }
                 Next::Confirm => self.confirm(version, true),
-                Next::AwaitVerdict => self.owed.status.send_modify(|status| status.is_disputed = true),
+                Next::AwaitVerdict => self.entry.status.send_modify(|status| status.is_disputed = true),
                 Next::Move => match Box::pin(self.node.open_pair()).await {
                     Some(link) => {
                         self.move_to(link, &progress).await?;
@@ -205,9 +220,9 @@ impl Replicator {
 
     async fn store(&self, progress: &Progress, is_first: bool, mut writes: Writes) -> Result<(), JournalError> {
         if is_first {
-            writes.put_call(&self.link.pair, &self.kept);
+            writes.put_call(&self.link.pair, &self.accepted);
         }
-        writes.put_progress(self.link.pair.id, self.kept.id, progress);
+        writes.put_progress(self.link.pair.id, self.accepted.id, progress);
         self.node.journal().write(writes).await
     }
 
@@ -220,14 +235,14 @@ impl Replicator {
             add_mandate(keyring, request);
         }
         v1::JournalChange {
-            activation_id: self.kept.id.0.to_be_bytes().to_vec(),
-            call: (self.replica.copied == 0).then(|| wire::call_message(&self.kept)),
+            activation_id: self.accepted.id.0.to_be_bytes().to_vec(),
+            call: (self.replica.copied == 0).then(|| wire::call_message(&self.accepted)),
             progress: Some(progress),
         }
     }
 
     fn confirm(&self, version: u64, is_copied: bool) {
-        self.owed.status.send_modify(|status| {
+        self.entry.status.send_modify(|status| {
             (status.confirmed, status.is_disputed) = (version, false);
             status.was_copied |= is_copied;
         });
@@ -243,10 +258,10 @@ impl Replicator {
     /// The record, if there is one, takes the entry's place.
     async fn finish(&self, progress: Progress, folders: Vec<FolderId>) -> Result<(), JournalError> {
         let Progress::Ended(record) = progress else { return self.node.journal().write(self.removal(None)).await };
-        let activation = self.kept.id;
-        self.node.record_history(What::Recording { activation });
+        let activation = self.accepted.id;
+        self.node.record_history(Fact::Recording { activation });
         self.node.journal().write(self.removal(Some(RecordCopy { record, folders }))).await?;
-        self.node.record_history(What::Recorded { activation });
+        self.node.record_history(Fact::Recorded { activation });
         Ok(())
     }
 
@@ -254,11 +269,11 @@ impl Replicator {
     async fn abandon(&self, progress: Progress) -> Result<(), JournalError> {
         let record = match progress {
             Progress::Withdrawn => None,
-            _ if self.node.is_known_to_peers(&self.kept.namespace, self.kept.id).await => None,
+            _ if self.node.record_queries().is_known_to_peers(&self.accepted.namespace, self.accepted.id).await => None,
             Progress::Ended(record) => Some(record),
             Progress::Pending(_) => {
                 self.node.metrics().indeterminate();
-                Some(Arc::new(self.node.failure_record(&self.kept, ABANDONED, true)))
+                Some(Arc::new(self.node.failure_record(&self.accepted, ABANDONED, true)))
             }
         };
         self.release(record).await
@@ -266,18 +281,18 @@ impl Replicator {
 
     /// Removes the entry, and waits until the activation's task has set a final progress.
     async fn release(&self, record: Option<Arc<ActivationRecord>>) -> Result<(), JournalError> {
-        self.node.record_history(What::TakenOver { activation: self.kept.id });
-        let record = record.map(|record| RecordCopy { record, folders: vec![self.node.folder()] });
+        self.node.record_history(Fact::TakenOver { activation: self.accepted.id });
+        let record = record.map(|record| RecordCopy { record, folders: vec![self.node.identity().folder()] });
         self.node.journal().write(self.removal(record)).await?;
-        self.owed.status.send_modify(|status| (status.is_released, status.is_disputed) = (true, false));
-        self.node.cancel(self.kept.id);
-        self.owed.latest.subscribe().wait_for(|(_, progress)| progress.is_final()).await.ok();
+        self.entry.status.send_modify(|status| (status.is_released, status.is_disputed) = (true, false));
+        self.node.cancel(self.accepted.id);
+        self.entry.latest.subscribe().wait_for(|(_, progress)| progress.is_final()).await.ok();
         Ok(())
     }
 
     fn removal(&self, record: Option<RecordCopy>) -> Writes {
         let mut writes = Writes { records: Vec::from_iter(record), ..Writes::default() };
-        writes.remove_entry(self.link.pair.id, self.kept.id);
+        writes.remove_entry(self.link.pair.id, self.accepted.id);
         writes
     }
 }

@@ -14,7 +14,7 @@ use prost::Message;
 use super::{Pair, Progress, wire};
 use crate::store::StoreError;
 use crate::store::copies::{CopyStore, RowKey, Writes};
-use crate::store::journal::Kept;
+use crate::store::journal::AcceptedCall;
 
 const CALL: u8 = 0;
 const PROGRESS: u8 = 1;
@@ -25,13 +25,13 @@ const HORIZON: u8 = 3;
 #[derive(Debug)]
 pub(crate) struct Stored {
     pub(super) pair: Pair,
-    pub(super) entries: Vec<(Arc<Kept>, Progress)>,
+    pub(super) entries: Vec<(Arc<AcceptedCall>, Progress)>,
 }
 
 impl Writes {
-    pub(super) fn put_call(&mut self, pair: &Pair, kept: &Kept) {
-        let call = v1::JournalCall { pair: Some(wire::pair_message(pair)), ..wire::call_message(kept) };
-        self.put((pair.id.0, kept.id.0, CALL), &call);
+    pub(super) fn put_call(&mut self, pair: &Pair, accepted: &AcceptedCall) {
+        let call = v1::JournalCall { pair: Some(wire::pair_message(pair)), ..wire::call_message(accepted) };
+        self.put((pair.id.0, accepted.id.0, CALL), &call);
     }
 
     pub(super) fn put_progress(&mut self, pair: PairId, id: ActivationId, progress: &Progress) {

@@ -56,14 +56,14 @@ impl Node {
     }
 
     async fn ask_vote(&self, pair: &Pair, role: Role, voter: &Member) -> Option<(Role, Vote)> {
-        let claim = v1::ClaimRequest { pair: Some(wire::pair_message(pair)), claimant: self.folder().0 };
+        let claim = v1::ClaimRequest { pair: Some(wire::pair_message(pair)), claimant: self.identity().folder().0 };
         let reply = self.call_member(&voter.node, |mut client| async move { client.claim(claim).await }).await.ok()?;
         Some((role, wire::vote(&reply).ok()?))
     }
 
     pub(crate) async fn on_claim(&self, claim: v1::ClaimRequest) -> Result<v1::Vote, Status> {
         let pair = wire::pair(claim.pair)?;
-        let (own, claimant) = (pair.role_of(self.folder())?, pair.role_of(FolderId(claim.claimant))?);
+        let (own, claimant) = (pair.role_of(self.identity().folder())?, pair.role_of(FolderId(claim.claimant))?);
         self.check_journal()?;
         let vote = self.vote(pair.id, |state| state.votes.on_claim(pair.id, own, claimant).cloned()).await;
         Ok(vote.as_ref().map(wire::vote_message).unwrap_or_default())

@@ -19,7 +19,7 @@ use crate::clock::{log_stamp, wall_ms};
 use crate::peers::MAX_MESSAGE_BYTES;
 use crate::rpc::convert::{activation_id, bad, missing, node_id};
 use crate::store::ActivationRecord;
-use crate::store::journal::{Kept, Request, Started};
+use crate::store::journal::{AcceptedCall, Request, Started};
 
 /// Leaves room in a message for the rest of a batch.
 const MOST_RECORD_BYTES: usize = MAX_MESSAGE_BYTES / 4 * 3;
@@ -67,16 +67,17 @@ pub(super) fn pair(message: Option<v1::Pair>) -> Result<Pair, Status> {
     })
 }
 
-pub(super) fn call_message(kept: &Kept) -> v1::JournalCall {
-    let Kept { id: _, namespace, name, version, subject, transaction_id, accepted_ms, params } = kept.clone();
+pub(super) fn call_message(accepted: &AcceptedCall) -> v1::JournalCall {
+    let AcceptedCall { id: _, namespace, name, version, subject, transaction_id, accepted_ms, params } =
+        accepted.clone();
     v1::JournalCall { namespace, name, version, subject, transaction_id, accepted_ms, params, pair: None }
 }
 
-pub(super) fn call(id: ActivationId, message: v1::JournalCall) -> Arc<Kept> {
+pub(super) fn call(id: ActivationId, message: v1::JournalCall) -> Arc<AcceptedCall> {
     let v1::JournalCall { namespace, name, version, subject, transaction_id, accepted_ms, params, pair: _ } = message;
     // A slice would keep its whole batch in memory.
     let params = Bytes::copy_from_slice(&params);
-    Arc::new(Kept { id, namespace, name, version, subject, transaction_id, accepted_ms, params })
+    Arc::new(AcceptedCall { id, namespace, name, version, subject, transaction_id, accepted_ms, params })
 }
 
 pub(super) fn progress_message(progress: &Progress) -> v1::JournalProgress {

@@ -159,9 +159,9 @@ impl Shared {
                 Link::Open(open) => return Ok((open.clone(), false)),
                 Link::Connecting(connected) => connected.clone(),
                 Link::None => {
-                    let (tell, connected) = watch::channel(None);
+                    let (notify, connected) = watch::channel(None);
                     *link = Link::Connecting(connected.clone());
-                    tokio::spawn(self.clone().connect(tell));
+                    tokio::spawn(self.clone().connect(notify));
                     connected
                 }
             }
@@ -175,7 +175,7 @@ impl Shared {
         }
     }
 
-    async fn connect(self: Arc<Self>, tell: watch::Sender<Option<Connected>>) {
+    async fn connect(self: Arc<Self>, notify: watch::Sender<Option<Connected>>) {
         let connected = async {
             let heard = Arc::new(Heard::default());
             let stream = self.net.connect(self.to).await.map_err(|e| e.to_string())?;
@@ -192,7 +192,7 @@ impl Shared {
         };
         let connected = timeout(CONNECT, connected).await;
         let connected = connected.unwrap_or_else(|_| Err(format!("it does not answer within {CONNECT:?}")));
-        let told = match connected {
+        let outcome = match connected {
             Ok((open, connection)) => {
                 *self.lock() = Link::Open(open.clone());
                 tokio::spawn(drive(connection, open.heard.clone(), Arc::downgrade(&self)));
@@ -203,7 +203,7 @@ impl Shared {
                 Err(why.into())
             }
         };
-        tell.send_replace(Some(told));
+        notify.send_replace(Some(outcome));
     }
 
     /// Discards the connection that `heard` identifies, if it is still the current one.

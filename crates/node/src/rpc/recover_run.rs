@@ -20,7 +20,7 @@ use super::{Answered, convert, reserve_input, run_end};
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::peers::{Client, never_sent};
-use crate::store::journal::{Kept, Request, Started};
+use crate::store::journal::{AcceptedCall, Request, Started};
 
 /// How long to wait for the owner to appear in the membership.
 const OWNER_PATIENCE: Duration = Duration::from_secs(10);
@@ -42,20 +42,25 @@ pub(crate) enum RecoveredRun {
 }
 
 impl Node {
-    pub(crate) async fn recover_run(&self, kept: &Kept, started: &Started, longest: Duration) -> RecoveredRun {
+    pub(crate) async fn recover_run(
+        &self,
+        accepted: &AcceptedCall,
+        started: &Started,
+        longest: Duration,
+    ) -> RecoveredRun {
         let (owner, epoch) = (NodeId::new(&started.owner), Epoch(started.epoch));
         let client = tokio::select! {
             client = self.owner_at(&owner, epoch) => client,
-            () = self.stopped() => return RecoveredRun::Stopped,
+            () = self.lifecycle().stopped() => return RecoveredRun::Stopped,
         };
         let Some(client) = client else { return RecoveredRun::Unknown };
         let longest = self.run_patience(longest);
         let asking = async {
             let body = v1::Activation {
-                activation_id: kept.id.0.to_be_bytes().to_vec(),
+                activation_id: accepted.id.0.to_be_bytes().to_vec(),
                 attempt: started.attempt,
-                body: kept.params.clone(),
-                transaction_id: kept.transaction_id.clone(),
+                body: accepted.params.clone(),
+                transaction_id: accepted.transaction_id.clone(),
             };
             let (mut tries, mut unreached_since) = (0, None);
             while tries < MOST_TRIES {
@@ -84,7 +89,7 @@ impl Node {
         };
         tokio::select! {
             asked = asking => asked,
-            () = self.stopped() => RecoveredRun::Stopped,
+            () = self.lifecycle().stopped() => RecoveredRun::Stopped,
         }
     }
 

@@ -187,7 +187,7 @@ impl Mesh for Service {
         let (id, run) = (reserve.request.clone(), reserve.run);
         let node = self.node.clone();
         let entry = node.known_at_least(&reserve.action, &reserve.revision, &id.holder).await;
-        let spec = entry.as_ref().map(|e| node.spec(e));
+        let spec = entry.as_ref().map(|e| node.catalog().spec(e));
         let input = Input::ReserveReceived { reserve, spec };
         // A grant starts its run even if the holder has disconnected, because the holder may retry.
         let answered = Detached::new(async move {
@@ -276,7 +276,7 @@ impl Mesh for Service {
     }
 
     async fn sync_actions(&self, request: Request<v1::SyncActionsRequest>) -> Reply<v1::SyncActionsReply> {
-        let (entries, wanted) = self.node.take_exchange(request.into_inner()).await;
+        let (entries, wanted) = self.node.on_sync_actions(request.into_inner()).await;
         Ok(Response::new(v1::SyncActionsReply { entries, wanted }))
     }
 
@@ -287,7 +287,7 @@ impl Mesh for Service {
             let (node, hash) = (node.clone(), hash.clone());
             async move {
                 let Some(from) = from else { return Ok(None) };
-                let data = node.piece_of_code(&hash, from, CODE_CHUNK_BYTES).await;
+                let data = node.catalog().code_chunk(&hash, from, CODE_CHUNK_BYTES).await;
                 let data = data.ok_or_else(|| Status::not_found(format!("no code `{hash}` here")))?;
                 let next = (data.len() as u64 == CODE_CHUNK_BYTES).then_some(from + CODE_CHUNK_BYTES);
                 Ok(Some((v1::CodeChunk { data }, next)))
@@ -301,13 +301,13 @@ impl Mesh for Service {
         if !code::is_hash(&hash) {
             return Err(Status::invalid_argument("`hash` is no code hash"));
         }
-        self.node.keep_for_peer(&hash, &convert::node_id(&from, "from")?).await?;
+        self.node.on_keep_code(&hash, &convert::node_id(&from, "from")?).await?;
         Ok(Response::new(v1::Ack {}))
     }
 
     async fn logs(&self, request: Request<v1::LogsRequest>) -> Reply<v1::LogsReply> {
         let id = convert::activation_id(&request.into_inner().activation_id)?;
-        let lines = self.node.logbook().fetch(&id.to_string()).await;
+        let lines = self.node.local_containers().logbook().fetch(&id.to_string()).await;
         Ok(Response::new(v1::LogsReply { lines }))
     }
 
@@ -352,7 +352,7 @@ impl Mesh for Service {
         Ok(Response::new(v1::IdentifyReply {
             node_id: self.node.id().to_string(),
             cluster: self.node.config().node.cluster.clone(),
-            instance: self.node.instance().to_owned(),
+            instance: self.node.identity().instance().to_owned(),
             known_epoch: epoch.0,
             known_live: at.is_some(),
             known_at: at.map(|at| at.to_string()).unwrap_or_default(),
@@ -417,12 +417,12 @@ impl Node {
     ) -> Result<v1::RunReply, Status> {
         let end = self.runs_for_peers().begin(run);
         self.metrics().served_for_peers.add();
-        let owned = self.own_container(container);
+        let local = self.local_containers().get(container);
         let place = (container, run);
         let (mut outcome, run_end) =
-            self.run_in(owned.as_ref(), place, attempt.activation, &body.body, &body.transaction_id).await;
-        if let (Some(outcome), Some(owned)) = (&mut outcome, owned) {
-            self.leave_lines(&hex(attempt.activation), &owned.log, outcome);
+            self.run_in(local.as_ref(), place, attempt.activation, &body.body, &body.transaction_id).await;
+        if let (Some(outcome), Some(local)) = (&mut outcome, local) {
+            self.leave_lines(&hex(attempt.activation), &local.log, outcome);
         }
         self.step(Input::RunFinished { container, run, end: run_end });
         let reply = match &outcome {
@@ -439,7 +439,7 @@ impl Node {
     /// lines.
     fn leave_lines(&self, activation: &str, log: &Arc<ContainerLog>, outcome: &mut Outcome) {
         if !log.was_silent(activation, outcome.log_lines) {
-            self.logbook().leave(activation, log, outcome.log_lines);
+            self.local_containers().logbook().leave(activation, log, outcome.log_lines);
             outcome.log_lines.take_if(|own| *own == 0);
         }
     }

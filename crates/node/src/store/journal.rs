@@ -28,7 +28,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
 /// All that is needed to run an activation again after a restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kept {
+pub struct AcceptedCall {
     pub id: ActivationId,
     pub namespace: String,
     pub name: String,
@@ -71,7 +71,7 @@ pub enum Request {
 /// A pending activation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    pub kept: Arc<Kept>,
+    pub accepted: Arc<AcceptedCall>,
     pub started: Option<Started>,
 }
 
@@ -80,7 +80,7 @@ pub struct Entry {
 pub enum Step {
     /// The activation is pending. It already has a target if a blocking invocation became asynchronous, or if a slot
     /// was free.
-    Accepted(Arc<Kept>, Option<Started>),
+    Accepted(Arc<AcceptedCall>, Option<Started>),
     Started(ActivationId, Started),
     /// The activation did not run at its last target. Carries the number of the next attempt.
     CameBack(ActivationId, u32),
@@ -158,13 +158,13 @@ struct Shared {
     /// The failure that currently prevents accepting activations.
     trouble: watch::Sender<Option<String>>,
     /// The number of pending activations.
-    owed: watch::Sender<usize>,
+    pending: watch::Sender<usize>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     queue: VecDeque<Ask>,
-    owed: HashSet<ActivationId>,
+    pending: HashSet<ActivationId>,
     trouble: bool,
     /// A commit is in progress.
     committing: bool,
@@ -195,7 +195,7 @@ impl Step {
 impl Ask {
     fn bytes(&self) -> usize {
         match &self.step {
-            Step::Accepted(kept, _) => kept.params.len(),
+            Step::Accepted(accepted, _) => accepted.params.len(),
             Step::Ended(_, record) => record.approximate_bytes(),
             Step::Copies(writes) => writes.bytes(),
             Step::Started(..) | Step::CameBack(..) | Step::Forgotten(_) => 0,
@@ -207,12 +207,12 @@ impl Journal {
     /// Loads the pending activations and starts the writing thread.
     pub fn start(store: Arc<dyn Store>, options: JournalOptions) -> Result<(Self, Vec<Entry>), StoreError> {
         let entries = store.load_journal()?;
-        let owed: HashSet<_> = entries.iter().map(|entry| entry.kept.id).collect();
+        let pending: HashSet<_> = entries.iter().map(|entry| entry.accepted.id).collect();
         let shared = Arc::new(Shared {
             store,
             options,
-            owed: watch::channel(owed.len()).0,
-            state: Mutex::new(State { owed, ..State::default() }),
+            pending: watch::channel(pending.len()).0,
+            state: Mutex::new(State { pending, ..State::default() }),
             work: Notify::new(),
             ended: watch::channel(false).0,
             trouble: watch::channel(None).0,
@@ -229,10 +229,10 @@ impl Journal {
     /// Adds a pending activation. It is durable when the future returns `Ok`.
     pub fn accept(
         &self,
-        kept: Arc<Kept>,
+        accepted: Arc<AcceptedCall>,
         started: Option<Started>,
     ) -> impl Future<Output = Result<(), JournalError>> + Send + use<> {
-        self.step(Step::Accepted(kept, started))
+        self.step(Step::Accepted(accepted, started))
     }
 
     /// Records an activation's target. Call this before the dispatch.
@@ -283,11 +283,11 @@ impl Journal {
     }
 
     /// Adds a replicated entry to the pending set, or removes it.
-    pub(crate) fn set_owed(&self, id: ActivationId, is_owed: bool) {
+    pub(crate) fn set_pending(&self, id: ActivationId, is_pending: bool) {
         let mut state = self.shared.lock();
-        let has_changed = if is_owed { state.owed.insert(id) } else { state.owed.remove(&id) };
+        let has_changed = if is_pending { state.pending.insert(id) } else { state.pending.remove(&id) };
         if has_changed {
-            self.shared.owed.send_replace(state.owed.len());
+            self.shared.pending.send_replace(state.pending.len());
         }
     }
 
@@ -306,14 +306,14 @@ impl Journal {
     }
 
     /// The number of pending activations.
-    pub fn owed(&self) -> usize {
-        self.shared.lock().owed.len()
+    pub fn pending(&self) -> usize {
+        self.shared.lock().pending.len()
     }
 
     /// Waits until no activation is pending.
     pub async fn emptied(&self) {
-        let mut owed = self.shared.owed.subscribe();
-        owed.wait_for(|owed| *owed == 0).await.ok();
+        let mut pending = self.shared.pending.subscribe();
+        pending.wait_for(|pending| *pending == 0).await.ok();
     }
 
     /// The failure that currently prevents accepting activations, if any.
@@ -376,8 +376,8 @@ impl Journal {
         if state.closing {
             return Err(JournalError::Closed);
         }
-        if let Step::Accepted(kept, _) = &ask.step {
-            self.shared.admit(&mut state, kept.id)?;
+        if let Step::Accepted(accepted, _) = &ask.step {
+            self.shared.admit(&mut state, accepted.id)?;
         }
         state.queue.push_back(ask);
         drop(state);
@@ -407,8 +407,8 @@ impl Shared {
         if waiting >= self.options.most_waiting {
             return Err(JournalError::Busy { waiting });
         }
-        state.owed.insert(id);
-        self.owed.send_replace(state.owed.len());
+        state.pending.insert(id);
+        self.pending.send_replace(state.pending.len());
         Ok(())
     }
 
@@ -497,13 +497,13 @@ impl Writing {
         state.steps += group.len() as u64;
         for ask in &group {
             if let Step::Ended(id, _) | Step::Forgotten(id) = &ask.step {
-                state.owed.remove(id);
+                state.pending.remove(id);
             }
         }
-        self.shared.owed.send_replace(state.owed.len());
+        self.shared.pending.send_replace(state.pending.len());
         drop(state);
         for ask in group {
-            let promised = if let Step::Accepted(kept, _) = &ask.step { Some(kept.id) } else { None };
+            let promised = if let Step::Accepted(accepted, _) = &ask.step { Some(accepted.id) } else { None };
             if ask.done.send(Ok(())).is_err()
                 && let Some(id) = promised
             {
@@ -530,15 +530,15 @@ impl Writing {
         let written = group.len();
         let waiting: Vec<Ask> = state.queue.drain(..).collect();
         for (place, ask) in group.into_iter().chain(waiting).enumerate() {
-            if let Step::Accepted(kept, _) = &ask.step {
-                state.owed.remove(&kept.id);
+            if let Step::Accepted(accepted, _) = &ask.step {
+                state.pending.remove(&accepted.id);
                 if place < written {
-                    self.doubtful.push(Step::Forgotten(kept.id));
+                    self.doubtful.push(Step::Forgotten(accepted.id));
                 }
             }
             if ask.step.is_promise() { refused.push(ask) } else { state.queue.push_back(ask) }
         }
-        self.shared.owed.send_replace(state.owed.len());
+        self.shared.pending.send_replace(state.pending.len());
         drop(state);
         for ask in refused {
             ask.done.send(Err(JournalError::Failed(reason.clone()))).ok();

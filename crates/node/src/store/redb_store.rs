@@ -5,7 +5,7 @@
 //! actions     (namespace, name)               -> ActionEntry, JSON
 //! blocks      first record number             -> activation records (`record_log`)
 //! block_ids, block_starts, periods            -> their indexes (`record_index`)
-//! journal     activation id                   -> what is needed to run it (`journal::Kept`)
+//! journal     activation id                   -> what is needed to run it (`journal::AcceptedCall`)
 //! started     activation id                   -> where it was dispatched (`journal::Started`)
 //! ages        total agent uptime              -> the next record's number then (`retention`)
 //! replicated  (pair, activation id, kind)     -> entries with two copies, and votes (`replication::rows`)

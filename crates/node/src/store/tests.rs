@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::activation::tests::record;
 use super::*;
-use crate::registry::action::{KeyValue, Kind, Limits, Revision};
+use crate::registry::action::{EntryRevision, KeyValue, Kind, Limits};
 
 /// redb's page size.
 const PAGE: usize = 4096;
@@ -15,7 +15,7 @@ fn action(name: &str, counter: u64) -> Arc<ActionEntry> {
     Arc::new(ActionEntry {
         namespace: "guest".to_owned(),
         name: name.to_owned(),
-        revision: Revision { counter, node_id: "n1".to_owned() },
+        revision: EntryRevision { counter, node_id: "n1".to_owned() },
         deleted: false,
         version: "0.0.1".to_owned(),
         kind: Kind::Builtin,
@@ -309,12 +309,12 @@ fn a_store_in_use_or_out_of_reach_says_so() {
 }
 
 fn owed(store: &RedbStore) -> Vec<u128> {
-    store.load_journal().unwrap().iter().map(|entry| entry.kept.id.0).collect()
+    store.load_journal().unwrap().iter().map(|entry| entry.accepted.id.0).collect()
 }
 
 fn promise(id: u128) -> journal::Step {
     journal::Step::Accepted(
-        Arc::new(journal::Kept {
+        Arc::new(journal::AcceptedCall {
             id: embermesh_core::ActivationId(id),
             namespace: "guest".to_owned(),
             name: "hello".to_owned(),

@@ -20,7 +20,7 @@ use super::views::{Backup, NewToken};
 use super::{CaPin, Token, TokenTerms, TrustError, client, random, verify};
 use crate::config::NodeConfig;
 use crate::data_dir::DataDir;
-use crate::known_peers::kept_peers;
+use crate::known_peers::saved_peers;
 use crate::net::Net;
 
 /// The key of a join whose reply has not been stored. With it the joiner can ask again, although its token is spent.
@@ -79,7 +79,7 @@ impl Enrolment<'_> {
         };
         let mut own = self.credentials(PrivateKey::generate()?, state);
         self.make_issuer(&mut own, authority_key)?;
-        let mut peers = kept_peers(self.folder.path());
+        let mut peers = saved_peers(self.folder.path());
         peers.extend(self.config.join.iter().filter_map(|seed| seed.parse::<SocketAddr>().ok()));
         if !peers.is_empty() && self.was_open() {
             own.declare(Fact::Open { loopback_only: peers.iter().all(|peer| peer.ip().is_loopback()) })?;

@@ -57,7 +57,7 @@ impl Upkeep {
         loop {
             let current = changes.borrow_and_update().clone();
             self.trust.keyring.metrics.certificate_expiry.set((current.leaf.expires_ms / 1000) as f64);
-            self.node.publish_trust(&current.digest);
+            self.node.membership().publish_trust(&current.digest);
             let ejected = ejected_names(current.membership());
             ejected.difference(&known).for_each(|node| self.node.on_ejected(node));
             for node in known.difference(&ejected).filter(|_| current.membership().generation() != ca) {

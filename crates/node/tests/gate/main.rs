@@ -98,7 +98,7 @@ async fn journal(round: usize) -> Verdict {
     rig.store.fail(Fails::Nothing);
     rig.node.shutdown().await;
     match told {
-        Ok(Invoked::Accepted { activation_id }) if !kept.iter().any(|e| e.kept.id.to_string() == activation_id) => {
+        Ok(Invoked::Accepted { activation_id }) if !kept.iter().any(|e| e.accepted.id.to_string() == activation_id) => {
             Err("A5_accepted_has_one_outcome".to_owned())
         }
         _ => Ok(()),

@@ -10,7 +10,7 @@ use embermesh_core::ActivationId;
 use embermesh_node::Node;
 use embermesh_node::invocation::{Call, InvokeError, Invoked, Wait};
 use embermesh_node::registry::{ActionChange, LimitsChange};
-use embermesh_node::store::journal::{Kept, Request, Started, Step};
+use embermesh_node::store::journal::{AcceptedCall, Request, Started, Step};
 use embermesh_node::store::{ActivationStatus, Store};
 use embermesh_proto::v1;
 use futures::poll;
@@ -28,7 +28,7 @@ async fn what_can_not_be_promised_is_refused_and_does_not_run() {
     let rig = Rig::new().await;
     rig.store.fail(Fails::Accepted);
     let refused = rig.call(Wait::No).await.unwrap_err();
-    assert!(matches!(&refused, InvokeError::NotKept { reason } if reason.contains("no space left")), "{refused}");
+    assert!(matches!(&refused, InvokeError::NotDurable { reason } if reason.contains("no space left")), "{refused}");
     assert!(rig.troubled());
     rig.runs_at_once().await;
     assert_eq!(rig.engine.runs(), 2, "the two that somebody waited for");
@@ -356,12 +356,12 @@ async fn one_that_ends_while_its_promise_fails_has_a_record_all_the_same() {
     rig.end().await;
 }
 
-fn promise(id: u128) -> Arc<Kept> {
+fn promise(id: u128) -> Arc<AcceptedCall> {
     promise_of(id, node::ACTION)
 }
 
-fn promise_of(id: u128, action: &str) -> Arc<Kept> {
-    Arc::new(Kept {
+fn promise_of(id: u128, action: &str) -> Arc<AcceptedCall> {
+    Arc::new(AcceptedCall {
         id: ActivationId(id),
         namespace: "guest".to_owned(),
         name: action.to_owned(),

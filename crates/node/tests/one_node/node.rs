@@ -15,7 +15,7 @@ use embermesh_node::invocation::{Call, InvokeError, Invoked, Wait};
 use embermesh_node::net::HostNet;
 use embermesh_node::registry::action::{ActionEntry, Kind};
 use embermesh_node::registry::{ActionChange, LimitsChange};
-use embermesh_node::{Node, Parts, StartError};
+use embermesh_node::{Dependencies, Node, StartError};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -113,7 +113,7 @@ pub(crate) async fn start_as(
             },
             ..NodeConfig::default()
         };
-        let parts = Parts {
+        let dependencies = Dependencies {
             engine: engine.clone(),
             store: store.clone(),
             net: Arc::new(HostNet),
@@ -124,7 +124,7 @@ pub(crate) async fn start_as(
             blocking: Blocking::Threads,
             history: None,
         };
-        match Node::start(config, parts).await {
+        match Node::start(config, dependencies).await {
             Ok(node) => return node,
             Err(StartError::Listen { .. } | StartError::Gossip(_)) => {}
             Err(error) => panic!("{error}"),

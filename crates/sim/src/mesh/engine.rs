@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use embermesh_core::history::What;
+use embermesh_core::history::Fact;
 use embermesh_core::input::{RunEnd, StartFailure};
 use embermesh_core::time::MS;
 use embermesh_core::{ActivationId, Input, RunId};
@@ -75,7 +75,7 @@ impl World {
             return self.engine_after(host, delay, EngineEvent::Ends { container, run, end: RunEnd::NeverStarted });
         };
         entry.runs.insert(run, false);
-        self.record(host, What::Entered { container, run });
+        self.record(host, Fact::Entered { container, run });
         let event = match fate {
             Fate::TooLong => EngineEvent::TimesOut { container, run },
             Fate::Lost => EngineEvent::Breaks { container, run },
@@ -100,7 +100,7 @@ impl World {
         let Some(entry) = self.hosts[host].driver.containers.get_mut(&container) else { return };
         entry.dead = true;
         for (run, given_up) in std::mem::take(&mut entry.runs) {
-            self.record(host, What::Left { container, run });
+            self.record(host, Fact::Left { container, run });
             if !given_up {
                 let delay = self.random.below(10 * MS);
                 self.engine_after(host, delay, EngineEvent::Ends { container, run, end: RunEnd::Lost });
@@ -133,7 +133,7 @@ impl World {
                     return;
                 }
                 let end = RunEnd::Answered;
-                self.record(host, What::Left { container, run });
+                self.record(host, Fact::Left { container, run });
                 let delay = self.random.below(5 * MS);
                 self.engine_after(host, delay, EngineEvent::Ends { container, run, end });
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use embermesh_core::history::{Glance, Judge, Violation, What};
+use embermesh_core::history::{Fact, Glance, Judge, Violation};
 use embermesh_core::message::{Release, Reserve, Run};
 use embermesh_core::output::{Attempt, Event as CoreEvent, IntentEnd, IntentKind, ReserveAnswer, RunAnswer};
 use embermesh_core::time::{MS, SECOND};
@@ -350,7 +350,7 @@ impl World {
         Glance { nodes: up.collect(), step }
     }
 
-    pub(crate) fn record(&mut self, host: usize, what: What) {
+    pub(crate) fn record(&mut self, host: usize, what: Fact) {
         if let Err(violation) = self.judge.observe(&self.hosts[host].record(self.now, what)) {
             self.violated(violation);
         }

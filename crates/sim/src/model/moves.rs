@@ -1,6 +1,6 @@
 //! The transitions of the model: which moves are enabled, and their effects.
 
-use embermesh_core::history::What;
+use embermesh_core::history::Fact;
 use embermesh_core::input::RunEnd;
 use embermesh_core::output::IntentKind;
 use embermesh_core::{ActivationId, Epoch, Input, RunId};
@@ -275,7 +275,7 @@ impl State {
 
     fn end_run(&mut self, host: usize, container: u64, run: RunId, end: RunEnd) {
         if matches!(end, RunEnd::Answered | RunEnd::NeverStarted) {
-            self.record(host, What::Left { container, run });
+            self.record(host, Fact::Left { container, run });
         }
         self.step(host, Input::RunFinished { container, run, end });
         self.peer_run_ended(host, run, end);

@@ -6,7 +6,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use embermesh_core::history::What;
+use embermesh_core::history::Fact;
 use embermesh_core::input::{RemoteEnd, RunEnd};
 use embermesh_core::{Epoch, Input, NodeId, RequestId, RunId};
 
@@ -82,7 +82,7 @@ impl State {
 
     fn begin_run(&mut self, host: usize, container: u64, run: RunId) {
         self.begin_op(host, container, Op::Run(run));
-        self.record(host, What::Entered { container, run });
+        self.record(host, Fact::Entered { container, run });
     }
 
     fn send(&mut self, to: &NodeId, message: Message) {

@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use embermesh_core::estimates::Estimates;
-use embermesh_core::history::{Glance, Judge, Violation, What};
+use embermesh_core::history::{Fact, Glance, Judge, Violation};
 use embermesh_core::message::Run;
 use embermesh_core::output::{IntentEnd, Output, RunAnswer, RunRefusal};
 use embermesh_core::{ActionSpec, Input, Node, RequestId, RunId, Time};
@@ -139,7 +139,7 @@ impl State {
         for output in &outputs {
             if let Output::History(record) = output {
                 self.note_record(&record.what);
-                if races && matches!(&record.what, What::RunBegan { lease: Some(lease), .. } if lease.renewed) {
+                if races && matches!(&record.what, Fact::RunBegan { lease: Some(lease), .. } if lease.renewed) {
                     self.reached(Goal::RenewedLate);
                 }
                 if let Err(violation) = self.judge.observe(record) {
@@ -162,7 +162,7 @@ impl State {
         }
     }
 
-    pub(super) fn record(&mut self, host: usize, what: What) {
+    pub(super) fn record(&mut self, host: usize, what: Fact) {
         if let Err(violation) = self.judge.observe(&self.hosts[host].record(self.now, what)) {
             self.violation.get_or_insert(violation);
         }
@@ -239,9 +239,9 @@ impl State {
         std::mem::take(&mut self.goals)
     }
 
-    fn note_record(&mut self, what: &What) {
+    fn note_record(&mut self, what: &Fact) {
         let reached = match what {
-            What::Granted { request, .. } => {
+            Fact::Granted { request, .. } => {
                 let mut granted = self.hosts[0].node.iter().flat_map(Node::granted_leases);
                 let two = granted.any(|lease| lease.holder != request.holder);
                 drop(granted);
@@ -250,12 +250,12 @@ impl State {
                 }
                 Goal::Grant
             }
-            What::GrantRepeated { .. } => Goal::GrantRepeated,
-            What::TakenBack { .. } => Goal::TakenBack,
-            What::RunBegan { lease: Some(lease), .. } if lease.renewed => Goal::Renewed,
-            What::RunJoined { .. } => Goal::RunJoined,
-            What::RunEnded { end: embermesh_core::input::RunEnd::NeverStarted, .. } => Goal::NotBegun,
-            What::Expired { container, .. } => {
+            Fact::GrantRepeated { .. } => Goal::GrantRepeated,
+            Fact::TakenBack { .. } => Goal::TakenBack,
+            Fact::RunBegan { lease: Some(lease), .. } if lease.renewed => Goal::Renewed,
+            Fact::RunJoined { .. } => Goal::RunJoined,
+            Fact::RunEnded { end: embermesh_core::input::RunEnd::NeverStarted, .. } => Goal::NotBegun,
+            Fact::Expired { container, .. } => {
                 let node = self.hosts[0].node.as_ref();
                 let there = node.and_then(|n| n.containers().find(|c| c.id.number == *container));
                 if there.is_some_and(|c| !c.container.runs().is_empty()) {
@@ -263,15 +263,15 @@ impl State {
                 }
                 Goal::Expired
             }
-            What::Opened { last_word: true, .. } => Goal::LastWord,
-            What::Closed { end, .. } => match end {
+            Fact::Opened { last_word: true, .. } => Goal::LastWord,
+            Fact::Closed { end, .. } => match end {
                 IntentEnd::Committed => Goal::Committed,
                 IntentEnd::Vetoed { .. } => Goal::Vetoed,
                 IntentEnd::Used => Goal::GrantInWindow,
                 IntentEnd::Late => Goal::LateRound,
                 IntentEnd::Overtaken => return,
             },
-            What::Gone { .. } => Goal::Removed,
+            Fact::Gone { .. } => Goal::Removed,
             _ => return,
         };
         self.reached(reached);

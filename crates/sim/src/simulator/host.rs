@@ -13,7 +13,7 @@ use embermesh_node::clock::Clock;
 use embermesh_node::config::{ByteSize, EngineSection, GossipSection, ListenSection, NodeConfig, NodeSection};
 use embermesh_node::data_dir::DataDir;
 use embermesh_node::trust::enrol::Enrolment;
-use embermesh_node::{Node, Parts};
+use embermesh_node::{Dependencies, Node};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
 
@@ -144,7 +144,7 @@ impl Host {
                 .enrol(Enrolment { config: &config, folder: &data_dir, now_ms: clock.wall_us() / 1000 }, lost_disk)
                 .await?;
         }
-        let parts = Parts {
+        let dependencies = Dependencies {
             engine: Arc::new(self.engine.clone()),
             store,
             net: Arc::new(SimulatedNet),
@@ -155,7 +155,7 @@ impl Host {
             blocking: Blocking::Inline,
             history: Some(self.observer.clone()),
         };
-        let node = Node::start(config, parts).await?;
+        let node = Node::start(config, dependencies).await?;
         if let Some(operator) = &self.operator {
             operator.back_up(&node);
         }

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use embermesh_core::history::{Glance, Judge, Record, Violation, What};
+use embermesh_core::history::{Fact, Glance, Judge, Record, Violation};
 use embermesh_core::output::IntentEnd;
 use embermesh_core::time::SECOND;
 use embermesh_core::{ActivationId, Micros, Node as Core, Time};
@@ -172,9 +172,9 @@ impl Observer {
                 state.count(&format!("refused: {}", name_of(error)));
                 // An asynchronous activation may be on disk even though accepting it failed.
                 let certain = match error {
-                    InvokeError::NotKept { .. } | InvokeError::Unconfirmed { .. } | InvokeError::NotPromised { .. } => {
-                        false
-                    }
+                    InvokeError::NotDurable { .. }
+                    | InvokeError::Unconfirmed { .. }
+                    | InvokeError::NotPromised { .. } => false,
                     InvokeError::Draining => waited,
                     _ => true,
                 };
@@ -322,24 +322,24 @@ impl State {
 }
 
 /// The coverage counter for a history record. A campaign must reach every counter.
-fn counter_of(what: &What) -> Option<&'static str> {
+fn counter_of(what: &Fact) -> Option<&'static str> {
     Some(match what {
-        What::Granted { .. } => "lease granted",
-        What::GrantRepeated { .. } => "grant repeated",
-        What::RunJoined { .. } => "run joined",
-        What::Expired { .. } => "lease expired",
-        What::Released { .. } => "lease released",
-        What::TakenBack { .. } => "slot taken back",
-        What::Veto { counted: true, .. } => "veto counted",
-        What::Veto { counted: false, .. } => "veto not counted",
-        What::Closed { end: IntentEnd::Committed, .. } => "round committed",
-        What::Closed { end: IntentEnd::Vetoed { .. }, .. } => "round vetoed",
-        What::Closed { end: IntentEnd::Used, .. } => "round cancelled by use",
-        What::Closed { end: IntentEnd::Late, .. } => "round late",
-        What::TakenOver { .. } => "activation taken over",
-        What::Began(_) => "life of a node",
-        What::RunBegan { lease: Some(_), .. } => "run on a lease",
-        What::RunBegan { lease: None, .. } => "run without a lease",
+        Fact::Granted { .. } => "lease granted",
+        Fact::GrantRepeated { .. } => "grant repeated",
+        Fact::RunJoined { .. } => "run joined",
+        Fact::Expired { .. } => "lease expired",
+        Fact::Released { .. } => "lease released",
+        Fact::TakenBack { .. } => "slot taken back",
+        Fact::Veto { counted: true, .. } => "veto counted",
+        Fact::Veto { counted: false, .. } => "veto not counted",
+        Fact::Closed { end: IntentEnd::Committed, .. } => "round committed",
+        Fact::Closed { end: IntentEnd::Vetoed { .. }, .. } => "round vetoed",
+        Fact::Closed { end: IntentEnd::Used, .. } => "round cancelled by use",
+        Fact::Closed { end: IntentEnd::Late, .. } => "round late",
+        Fact::TakenOver { .. } => "activation taken over",
+        Fact::Began(_) => "life of a node",
+        Fact::RunBegan { lease: Some(_), .. } => "run on a lease",
+        Fact::RunBegan { lease: None, .. } => "run without a lease",
         _ => return None,
     })
 }
@@ -353,7 +353,7 @@ fn name_of(error: &InvokeError) -> &'static str {
         InvokeError::Draining => "draining",
         InvokeError::Deleted { .. } => "deleted",
         InvokeError::Cancelled => "cancelled",
-        InvokeError::NotKept { .. } => "not kept",
+        InvokeError::NotDurable { .. } => "not kept",
         InvokeError::NotPromised { .. } => "not promised",
         InvokeError::Unconfirmed { .. } => "copy unconfirmed",
     }

@@ -66,7 +66,7 @@ impl SimulatedStore {
     pub(super) fn answers_for(&self, id: ActivationId) -> bool {
         let hex = id.to_string();
         let disk = self.disk();
-        disk.journal.iter().any(|entry| entry.kept.id == id)
+        disk.journal.iter().any(|entry| entry.accepted.id == id)
             || disk.replicated.keys().any(|(_, known, _)| *known == id.0)
             || disk.records.keys().any(|(_, known)| *known == hex)
     }
@@ -104,22 +104,22 @@ impl Disk {
     fn carry_out(&mut self, step: &Step) {
         match step {
             Step::Accepted(kept, started) => {
-                if !self.journal.iter().any(|entry| entry.kept.id == kept.id) {
-                    self.journal.push(Entry { kept: kept.clone(), started: started.clone() });
+                if !self.journal.iter().any(|entry| entry.accepted.id == kept.id) {
+                    self.journal.push(Entry { accepted: kept.clone(), started: started.clone() });
                 }
             }
             Step::Started(id, started) => {
-                if let Some(entry) = self.journal.iter_mut().find(|entry| entry.kept.id == *id) {
+                if let Some(entry) = self.journal.iter_mut().find(|entry| entry.accepted.id == *id) {
                     entry.started = Some(started.clone());
                 }
             }
             Step::CameBack(id, attempt) => {
-                if let Some(entry) = self.journal.iter_mut().find(|entry| entry.kept.id == *id) {
+                if let Some(entry) = self.journal.iter_mut().find(|entry| entry.accepted.id == *id) {
                     entry.started = Started::nowhere(*attempt);
                 }
             }
             Step::Ended(id, record) => {
-                self.journal.retain(|entry| entry.kept.id != *id);
+                self.journal.retain(|entry| entry.accepted.id != *id);
                 self.add(record);
             }
             Step::Copies(writes) => {
@@ -134,7 +134,7 @@ impl Disk {
                     add_folders(self.folders.entry(key).or_default(), &copy.folders);
                 }
             }
-            Step::Forgotten(id) => self.journal.retain(|entry| entry.kept.id != *id),
+            Step::Forgotten(id) => self.journal.retain(|entry| entry.accepted.id != *id),
         }
     }
 

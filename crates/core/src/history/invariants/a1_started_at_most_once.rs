@@ -1,11 +1,11 @@
 //! A1_started_at_most_once
 
 use super::{Checked, Invariant};
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 use crate::output::Attempt;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::RunBegan { .. }),
+    about: |what| matches!(what, Fact::RunBegan { .. }),
     observe,
     ..Invariant::named(
         "A1_started_at_most_once",
@@ -18,11 +18,11 @@ pub(super) const INVARIANT: Invariant = Invariant {
 const MOST_ATTEMPTS: u32 = 3;
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    if let What::Entered { run, .. } = &record.what {
+    if let Fact::Entered { run, .. } = &record.what {
         let attempt = before.life(record).and_then(|life| life.attempts.get(run));
         return attempt.map_or(Ok(()), |attempt| enters_once(before, *attempt));
     }
-    let What::RunBegan { run, attempt, .. } = &record.what else { return Ok(()) };
+    let Fact::RunBegan { run, attempt, .. } = &record.what else { return Ok(()) };
     if before.life(record).is_some_and(|life| life.attempts.contains_key(run)) {
         return Err(format!("{run:?} begins twice"));
     }

@@ -1,10 +1,10 @@
 //! A2_indeterminate_iff_unknown
 
 use super::{Checked, Invariant};
-use crate::history::{End, Ledger, Record, What};
+use crate::history::{End, Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Ended { .. }),
+    about: |what| matches!(what, Fact::Ended { .. }),
     observe,
     ..Invariant::named(
         "A2_indeterminate_iff_unknown",
@@ -14,7 +14,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    let What::Ended { activation, end } = &record.what else { return Ok(()) };
+    let Fact::Ended { activation, end } = &record.what else { return Ok(()) };
     if before.taken_over.contains(activation) {
         return Ok(());
     }

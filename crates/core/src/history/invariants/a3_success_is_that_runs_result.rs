@@ -1,11 +1,11 @@
 //! A3_success_is_that_runs_result
 
 use super::{Checked, FromRecords, Invariant};
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::AllBut("whose answer a caller got"),
-    about: |what| matches!(what, What::RunJoined { .. }),
+    about: |what| matches!(what, Fact::RunJoined { .. }),
     observe,
     ..Invariant::named(
         "A3_success_is_that_runs_result",
@@ -14,7 +14,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    let What::RunJoined { run, attempt } = &record.what else { return Ok(()) };
+    let Fact::RunJoined { run, attempt } = &record.what else { return Ok(()) };
     match before.life(record).and_then(|life| life.attempts.get(run)) {
         Some(began) if began == attempt => Ok(()),
         began => Err(format!("{attempt:?} joins {run:?}, which is {began:?}")),

@@ -1,13 +1,13 @@
 //! A4_every_request_answered
 
 use super::{Checked, FromRecords, Invariant};
-use crate::history::{Glance, Ledger, Record, What};
+use crate::history::{Fact, Glance, Ledger, Record};
 use crate::ids::ActivationId;
 use crate::time::MS;
 
 pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::AllBut("that each activation has an end at all"),
-    about: |what| matches!(what, What::Ended { .. }),
+    about: |what| matches!(what, Fact::Ended { .. }),
     observe,
     at_rest,
     ..Invariant::named(
@@ -21,7 +21,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 const MOST_RUNS: u64 = 3;
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    let What::Ended { activation, end } = &record.what else { return Ok(()) };
+    let Fact::Ended { activation, end } = &record.what else { return Ok(()) };
     if before.taken_over.contains(activation) {
         return Ok(());
     }

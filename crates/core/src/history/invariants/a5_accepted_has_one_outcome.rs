@@ -2,11 +2,11 @@
 
 use super::{Checked, FromRecords, Invariant};
 use crate::history::ledger::Kept;
-use crate::history::{Glance, Ledger, Record, What};
+use crate::history::{Fact, Glance, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::AllBut("that what is still owed at their end gets its record later"),
-    about: |what| matches!(what, What::Promised { .. } | What::Recorded { .. }),
+    about: |what| matches!(what, Fact::Promised { .. } | Fact::Recorded { .. }),
     observe,
     at_rest,
     ..Invariant::named(
@@ -18,12 +18,12 @@ pub(super) const INVARIANT: Invariant = Invariant {
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
     match &record.what {
-        What::Recording { activation } | What::Recorded { activation }
+        Fact::Recording { activation } | Fact::Recorded { activation }
             if before.promises.get(activation).is_some_and(|promise| promise.kept == Kept::Recorded) =>
         {
             Err(format!("{activation} gets another record"))
         }
-        What::Owes { folder, activations } => {
+        Fact::Owes { folder, activations } => {
             let of_folder = |node| before.folders.get(node).is_some_and(|known| known == folder);
             for (id, promise) in before.promises.iter().filter(|(_, promise)| promise.node == record.node) {
                 let owed = activations.contains(id);

@@ -2,10 +2,10 @@
 
 use super::{Checked, Invariant};
 use crate::container::Lifecycle;
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Granted { .. } | What::RunBegan { .. }),
+    about: |what| matches!(what, Fact::Granted { .. } | Fact::RunBegan { .. }),
     observe,
     ..Invariant::named(
         "G1_advert_is_hint_only",
@@ -15,7 +15,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
     let number = match &record.what {
-        What::Granted { container, .. } | What::RunBegan { container, .. } => *container,
+        Fact::Granted { container, .. } | Fact::RunBegan { container, .. } => *container,
         _ => return Ok(()),
     };
     if before.life(record).is_none() {

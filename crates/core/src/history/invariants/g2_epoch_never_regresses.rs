@@ -1,10 +1,10 @@
 //! G2_epoch_never_regresses
 
 use super::{Checked, Invariant};
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Began(_) | What::PeerUp { .. } | What::Asked { .. }),
+    about: |what| matches!(what, Fact::Began(_) | Fact::PeerUp { .. } | Fact::Asked { .. }),
     observe,
     ..Invariant::named(
         "G2_epoch_never_regresses",
@@ -15,7 +15,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
     let (peer, epoch) = match &record.what {
-        What::Began(_) => {
+        Fact::Began(_) => {
             return match before.lives.get(&record.node) {
                 Some(life) if life.epoch >= record.epoch => {
                     Err(format!("{} begins epoch {} after {}", record.node, record.epoch.0, life.epoch.0))
@@ -23,8 +23,8 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
                 _ => Ok(()),
             };
         }
-        What::PeerUp { peer, epoch } | What::AdvertTaken { peer, epoch } => (peer, epoch),
-        What::Asked { to, owner_epoch } => (to, owner_epoch),
+        Fact::PeerUp { peer, epoch } | Fact::AdvertTaken { peer, epoch } => (peer, epoch),
+        Fact::Asked { to, owner_epoch } => (to, owner_epoch),
         _ => return Ok(()),
     };
     match before.life(record).and_then(|life| life.shown.get(peer)) {

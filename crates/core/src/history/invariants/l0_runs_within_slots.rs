@@ -1,10 +1,10 @@
 //! L0_runs_within_slots
 
 use super::{Checked, Invariant};
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Entered { .. }),
+    about: |what| matches!(what, Fact::Entered { .. }),
     observe,
     ..Invariant::named(
         "L0_runs_within_slots",
@@ -13,7 +13,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    let What::Entered { container, run } = &record.what else { return Ok(()) };
+    let Fact::Entered { container, run } = &record.what else { return Ok(()) };
     match before.container(record, *container) {
         Some(there) if there.inside.len() >= there.slots as usize => {
             Err(format!("{run:?} enters container {container} of {} slots with {:?} inside", there.slots, there.inside))

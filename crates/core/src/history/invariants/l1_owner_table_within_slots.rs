@@ -1,10 +1,10 @@
 //! L1_owner_table_within_slots
 
 use super::{Checked, Invariant};
-use crate::history::{Glance, Ledger, Record, What};
+use crate::history::{Fact, Glance, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Granted { .. } | What::RunBegan { lease: None, .. }),
+    about: |what| matches!(what, Fact::Granted { .. } | Fact::RunBegan { lease: None, .. }),
     observe,
     look,
     ..Invariant::named(
@@ -15,8 +15,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
     let (number, more) = match &record.what {
-        What::Granted { container, slots, .. } => (*container, *slots),
-        What::RunBegan { container, lease: None, .. } => (*container, 1),
+        Fact::Granted { container, slots, .. } => (*container, *slots),
+        Fact::RunBegan { container, lease: None, .. } => (*container, 1),
         _ => return Ok(()),
     };
     match before.container(record, number) {

@@ -1,10 +1,10 @@
 //! L2_fence_monotonic
 
 use super::{Checked, Invariant};
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Granted { .. }),
+    about: |what| matches!(what, Fact::Granted { .. }),
     observe,
     ..Invariant::named(
         "L2_fence_monotonic",
@@ -13,7 +13,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    let What::Granted { fence, .. } = &record.what else { return Ok(()) };
+    let Fact::Granted { fence, .. } = &record.what else { return Ok(()) };
     if fence.epoch != record.epoch {
         return Err(format!("{fence:?} is granted in epoch {}", record.epoch.0));
     }

@@ -1,10 +1,10 @@
 //! L4_one_grant_per_request_id
 
 use super::{Checked, Invariant};
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Granted { .. }),
+    about: |what| matches!(what, Fact::Granted { .. }),
     observe,
     ..Invariant::named(
         "L4_one_grant_per_request_id",
@@ -15,11 +15,11 @@ pub(super) const INVARIANT: Invariant = Invariant {
 fn observe(before: &Ledger, record: &Record) -> Checked {
     let Some(life) = before.life(record) else { return Ok(()) };
     match &record.what {
-        What::Granted { request, fence, .. } => match life.grants.get(request) {
+        Fact::Granted { request, fence, .. } => match life.grants.get(request) {
             Some(first) => Err(format!("{request:?} was granted {first:?} and gets {fence:?} as well")),
             None => Ok(()),
         },
-        What::GrantRepeated { request, fence } if life.grants.get(request) != Some(fence) => {
+        Fact::GrantRepeated { request, fence } if life.grants.get(request) != Some(fence) => {
             Err(format!("a copy of {request:?} is told {fence:?}, granted was {:?}", life.grants.get(request)))
         }
         _ => Ok(()),

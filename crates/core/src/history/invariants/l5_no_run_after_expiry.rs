@@ -1,10 +1,10 @@
 //! L5_no_run_after_expiry
 
 use super::{Checked, Invariant};
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::RunBegan { lease: Some(_), .. }),
+    about: |what| matches!(what, Fact::RunBegan { lease: Some(_), .. }),
     observe,
     ..Invariant::named(
         "L5_no_run_after_expiry",
@@ -13,7 +13,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    let What::RunBegan { container, lease: Some(shown), .. } = &record.what else { return Ok(()) };
+    let Fact::RunBegan { container, lease: Some(shown), .. } = &record.what else { return Ok(()) };
     let Some(there) = before.container(record, *container) else { return Ok(()) };
     let Some(lease) = there.leases.get(&shown.fence) else {
         return Err(format!("a run begins on {:?}, which container {container} does not have", shown.fence));

@@ -1,12 +1,12 @@
 //! L6_release_matches_fence
 
 use super::{Checked, Invariant};
-use crate::history::{Glance, Ledger, Record, What};
+use crate::history::{Fact, Glance, Ledger, Record};
 use crate::input::Input;
 use crate::message::Release;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Released { .. }),
+    about: |what| matches!(what, Fact::Released { .. }),
     observe,
     look,
     ..Invariant::named(
@@ -16,7 +16,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    let What::Released { container, fence, holder, holder_epoch, slots } = &record.what else { return Ok(()) };
+    let Fact::Released { container, fence, holder, holder_epoch, slots } = &record.what else { return Ok(()) };
     let lease = before.container(record, *container).and_then(|c| c.leases.get(fence));
     match lease {
         Some(l) if (&l.holder, l.holder_epoch) == (holder, *holder_epoch) && (l.running..=l.slots).contains(slots) => {

@@ -1,11 +1,11 @@
 //! L7_no_slot_leak
 
 use super::{Checked, FromRecords, Invariant};
-use crate::history::{Glance, Ledger, Record, What};
+use crate::history::{Fact, Glance, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::AllBut("that nothing is left in the end"),
-    about: |what| matches!(what, What::Granted { .. }),
+    about: |what| matches!(what, Fact::Granted { .. }),
     observe,
     look,
     at_rest,

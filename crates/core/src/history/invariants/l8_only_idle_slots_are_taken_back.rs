@@ -1,10 +1,10 @@
 //! L8_only_idle_slots_are_taken_back
 
 use super::{Checked, Invariant};
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::TakenBack { .. }),
+    about: |what| matches!(what, Fact::TakenBack { .. }),
     observe,
     ..Invariant::named(
         "L8_only_idle_slots_are_taken_back",
@@ -13,7 +13,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    let What::TakenBack { container, fence, slots } = &record.what else { return Ok(()) };
+    let Fact::TakenBack { container, fence, slots } = &record.what else { return Ok(()) };
     match before.container(record, *container).and_then(|there| there.leases.get(fence)) {
         Some(lease) if (lease.running..lease.slots).contains(slots) => Ok(()),
         lease => Err(format!("{fence:?} is left with {slots} slots, it was {lease:?}")),

@@ -1,10 +1,10 @@
 //! M1_memory_within_limit
 
 use super::{Checked, Invariant};
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Made { .. }),
+    about: |what| matches!(what, Fact::Made { .. }),
     observe,
     ..Invariant::named(
         "M1_memory_within_limit",
@@ -13,7 +13,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    let What::Made { memory_mb, .. } = &record.what else { return Ok(()) };
+    let Fact::Made { memory_mb, .. } = &record.what else { return Ok(()) };
     let Some(life) = before.life(record) else { return Ok(()) };
     let used: u64 = life.containers.values().map(|c| c.memory_mb).sum();
     let limit = life.premises.memory_mb;

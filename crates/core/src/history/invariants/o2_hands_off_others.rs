@@ -1,11 +1,11 @@
 //! O2_hands_off_others
 
 use super::{Checked, FromRecords, Invariant};
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::AllBut("what else is on the host"),
-    about: |what| matches!(what, What::Found { .. } | What::Settled { .. }),
+    about: |what| matches!(what, Fact::Found { .. } | Fact::Settled { .. }),
     observe,
     ..Invariant::named(
         "O2_hands_off_others",
@@ -15,7 +15,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 };
 
 fn observe(_: &Ledger, record: &Record) -> Checked {
-    let (What::Found { container } | What::Settled { container }) = &record.what else { return Ok(()) };
+    let (Fact::Found { container } | Fact::Settled { container }) = &record.what else { return Ok(()) };
     if container.owner == record.node && container.epoch < record.epoch {
         Ok(())
     } else {

@@ -2,10 +2,10 @@
 
 use super::{Checked, Invariant};
 use crate::container::Lifecycle;
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Moved { to: Lifecycle::Pausing | Lifecycle::Removing, .. }),
+    about: |what| matches!(what, Fact::Moved { to: Lifecycle::Pausing | Lifecycle::Removing, .. }),
     observe,
     ..Invariant::named(
         "R1_nothing_begins_on_a_used_container",
@@ -15,7 +15,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    let What::Moved { container, to: to @ (Lifecycle::Pausing | Lifecycle::Removing) } = &record.what else {
+    let Fact::Moved { container, to: to @ (Lifecycle::Pausing | Lifecycle::Removing) } = &record.what else {
         return Ok(());
     };
     let Some(there) = before.container(record, *container) else { return Ok(()) };

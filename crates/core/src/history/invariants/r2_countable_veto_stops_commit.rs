@@ -2,12 +2,12 @@
 
 use super::{Checked, Invariant};
 use crate::container::Cause;
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 use crate::ids::ContainerId;
 use crate::output::IntentEnd;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Opened { .. } | What::Veto { .. }),
+    about: |what| matches!(what, Fact::Opened { .. } | Fact::Veto { .. }),
     observe,
     ..Invariant::named(
         "R2_countable_veto_stops_commit",
@@ -18,17 +18,17 @@ pub(super) const INVARIANT: Invariant = Invariant {
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
     match &record.what {
-        What::Veto { container, round, counted: false, .. } if is_countable(before, record, container, *round) => {
+        Fact::Veto { container, round, counted: false, .. } if is_countable(before, record, container, *round) => {
             Err(format!("a veto of round {round} of {container} does not count"))
         }
-        What::Closed { intent, end: IntentEnd::Committed, .. } => {
+        Fact::Closed { intent, end: IntentEnd::Committed, .. } => {
             let container = before.container(record, intent.container.number);
             match container.and_then(|c| c.round.as_ref()) {
                 Some(round) if !round.vetoes.is_empty() => Err(format!("{intent} committed over {:?}", round.vetoes)),
                 _ => Ok(()),
             }
         }
-        What::Opened { intent, cause, .. } if *cause != Cause::Force => {
+        Fact::Opened { intent, cause, .. } if *cause != Cause::Force => {
             match before.container(record, intent.container.number) {
                 Some(c) if record.at < c.hold_until => {
                     Err(format!("{intent} opens while a veto holds until {:?}", c.hold_until))

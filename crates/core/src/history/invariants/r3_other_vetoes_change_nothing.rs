@@ -2,13 +2,13 @@
 
 use super::r2_countable_veto_stops_commit::is_countable;
 use super::{Checked, Invariant};
-use crate::history::{Glance, Ledger, Record, What};
+use crate::history::{Fact, Glance, Ledger, Record};
 use crate::input::Input;
 use crate::output::IntentEnd;
 use std::collections::BTreeMap;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Veto { .. }),
+    about: |what| matches!(what, Fact::Veto { .. }),
     observe,
     look,
     ..Invariant::named(
@@ -19,10 +19,10 @@ pub(super) const INVARIANT: Invariant = Invariant {
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
     match &record.what {
-        What::Veto { container, round, counted: true, .. } if !is_countable(before, record, container, *round) => {
+        Fact::Veto { container, round, counted: true, .. } if !is_countable(before, record, container, *round) => {
             Err(format!("a veto of round {round} of {container} counts"))
         }
-        What::Closed { intent, end: IntentEnd::Vetoed { by }, .. } => {
+        Fact::Closed { intent, end: IntentEnd::Vetoed { by }, .. } => {
             let open = before.container(record, intent.container.number).and_then(|c| c.round.as_ref());
             let counted: BTreeMap<_, _> = open.map(|r| r.vetoes.clone()).unwrap_or_default();
             let told: BTreeMap<_, _> = by.iter().cloned().collect();

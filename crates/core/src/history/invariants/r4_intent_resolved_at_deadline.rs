@@ -1,10 +1,10 @@
 //! R4_intent_resolved_at_deadline
 
 use super::{Checked, Invariant};
-use crate::history::{Glance, Ledger, Record, What};
+use crate::history::{Fact, Glance, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Opened { .. }),
+    about: |what| matches!(what, Fact::Opened { .. }),
     observe,
     look,
     ..Invariant::named(

@@ -1,11 +1,11 @@
 //! R5_unopposed_intent_commits
 
 use super::{Checked, Invariant};
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 use crate::output::IntentEnd;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Closed { .. }),
+    about: |what| matches!(what, Fact::Closed { .. }),
     observe,
     ..Invariant::named(
         "R5_unopposed_intent_commits",
@@ -22,7 +22,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
             }
         }
     }
-    let What::Closed { intent, end, .. } = &record.what else { return Ok(()) };
+    let Fact::Closed { intent, end, .. } = &record.what else { return Ok(()) };
     let Some(life) = before.life(record) else { return Ok(()) };
     let Some(round) = life.containers.get(&intent.container.number).and_then(|c| c.round.as_ref()) else {
         return Err(format!("{intent} is closed and was not open"));

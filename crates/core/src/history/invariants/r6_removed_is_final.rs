@@ -2,11 +2,11 @@
 
 use super::{Checked, Invariant};
 use crate::container::Lifecycle;
-use crate::history::{Glance, Ledger, Record, What};
+use crate::history::{Fact, Glance, Ledger, Record};
 use crate::ids::ContainerId;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Moved { to: Lifecycle::Removing, .. }),
+    about: |what| matches!(what, Fact::Moved { to: Lifecycle::Removing, .. }),
     observe,
     look,
     ..Invariant::named(
@@ -17,8 +17,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
     let number = match &record.what {
-        What::Granted { container, .. } | What::RunBegan { container, .. } | What::Made { container, .. } => *container,
-        What::Moved { container, to } if *to != Lifecycle::Removed => *container,
+        Fact::Granted { container, .. } | Fact::RunBegan { container, .. } | Fact::Made { container, .. } => *container,
+        Fact::Moved { container, to } if *to != Lifecycle::Removed => *container,
         _ => return Ok(()),
     };
     let id = ContainerId { owner: record.node.clone(), epoch: record.epoch, number };

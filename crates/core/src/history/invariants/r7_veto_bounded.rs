@@ -2,12 +2,12 @@
 
 use super::{Checked, FromRecords, Invariant};
 use crate::container::Cause;
-use crate::history::{Glance, Ledger, Record, What};
+use crate::history::{Fact, Glance, Ledger, Record};
 use crate::time::MS;
 
 pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::AllBut("that an unused container goes in the end"),
-    about: |what| matches!(what, What::Opened { .. }),
+    about: |what| matches!(what, Fact::Opened { .. }),
     observe,
     at_rest,
     ..Invariant::named(
@@ -26,7 +26,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
     {
         return Err(format!("{} rounds of container {number} were in vain", container.in_vain));
     }
-    let What::Opened { intent, window_us, last_word, cause, .. } = &record.what else { return Ok(()) };
+    let Fact::Opened { intent, window_us, last_word, cause, .. } = &record.what else { return Ok(()) };
     let container = before.container(record, intent.container.number);
     if let (Some(life), Some(since)) = (before.life(record), container.and_then(|c| c.rounds_since.0))
         && *cause == Cause::Idle

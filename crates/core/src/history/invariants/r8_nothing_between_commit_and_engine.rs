@@ -2,10 +2,10 @@
 
 use super::{Checked, Invariant};
 use crate::container::Lifecycle;
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Moved { to: Lifecycle::Pausing | Lifecycle::Removing, .. }),
+    about: |what| matches!(what, Fact::Moved { to: Lifecycle::Pausing | Lifecycle::Removing, .. }),
     observe,
     ..Invariant::named(
         "R8_nothing_between_commit_and_engine",
@@ -15,7 +15,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
     let number = match &record.what {
-        What::Granted { container, .. } | What::RunBegan { container, .. } => *container,
+        Fact::Granted { container, .. } | Fact::RunBegan { container, .. } => *container,
         _ => return Ok(()),
     };
     match before.container(record, number).map(|c| c.state) {

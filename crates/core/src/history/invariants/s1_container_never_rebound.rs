@@ -1,10 +1,10 @@
 //! S1_container_never_rebound
 
 use super::{Checked, Invariant};
-use crate::history::{Ledger, Record, What};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, What::Granted { .. } | What::RunBegan { .. }),
+    about: |what| matches!(what, Fact::Granted { .. } | Fact::RunBegan { .. }),
     observe,
     ..Invariant::named(
         "S1_container_never_rebound",
@@ -14,7 +14,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
     let (number, action, revision) = match &record.what {
-        What::Granted { container, action, revision, .. } | What::RunBegan { container, action, revision, .. } => {
+        Fact::Granted { container, action, revision, .. } | Fact::RunBegan { container, action, revision, .. } => {
             (*container, action, revision)
         }
         _ => return Ok(()),

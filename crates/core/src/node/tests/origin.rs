@@ -1,7 +1,7 @@
 //! Own activations: queue, cancellation, return to the old place, refusal.
 
 use super::*;
-use crate::history::{End, What};
+use crate::history::{End, Fact};
 use crate::input::StartFailure;
 use crate::output::{Refusal, Served};
 
@@ -523,7 +523,7 @@ fn a_history_that_nobody_wants_costs_one_look_at_a_flag() {
     let mut rig = Rig::new();
     rig.node.record(|_| unreachable!("a record is made for nobody"));
     rig.node = rig.node.with_history();
-    rig.node.record(|_| What::HandsOver);
+    rig.node.record(|_| Fact::HandsOver);
     assert!(matches!(rig.node.env.out[..], [Output::History(_)]));
 }
 
@@ -541,7 +541,7 @@ fn one_that_is_taken_back_from_a_container_that_died_has_no_answer_in_its_histor
         _ => None,
     });
     let ends = ends.filter_map(|what| match what {
-        What::Ended { end, .. } => Some(*end),
+        Fact::Ended { end, .. } => Some(*end),
         _ => None,
     });
     assert_eq!(ends.collect::<Vec<_>>(), [End::Withdrawn]);

@@ -2,7 +2,7 @@
 
 use embermesh_node::api::action_json;
 use embermesh_node::api_types::DrainOutcome;
-use embermesh_node::registry::action::{ActionEntry, Further, KeyValue, Kind, Limits, Revision};
+use embermesh_node::registry::action::{ActionEntry, EntryRevision, Further, KeyValue, Kind, Limits};
 use embermesh_node::store::{ActivationLogs, ActivationRecord, ActivationResponse, ActivationStatus};
 use serde_json::value::to_raw_value;
 
@@ -19,7 +19,7 @@ fn action() -> ActionEntry {
     ActionEntry {
         namespace: "guest".to_owned(),
         name: "hello".to_owned(),
-        revision: Revision { counter: 2, node_id: "n1".to_owned() },
+        revision: EntryRevision { counter: 2, node_id: "n1".to_owned() },
         deleted: false,
         version: "0.0.2".to_owned(),
         kind: Kind::Python,

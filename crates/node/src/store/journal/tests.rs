@@ -121,8 +121,8 @@ fn start_with(store: &Arc<Flaky>, options: JournalOptions) -> Journal {
     Journal::start(Arc::clone(store) as Arc<dyn Store>, options).unwrap().0
 }
 
-fn kept(id: u64) -> Arc<Kept> {
-    Arc::new(Kept {
+fn kept(id: u64) -> Arc<AcceptedCall> {
+    Arc::new(AcceptedCall {
         id: ActivationId(id.into()),
         namespace: "guest".to_owned(),
         name: "hello".to_owned(),
@@ -138,8 +138,8 @@ fn here(attempt: u32) -> Started {
     Started { owner: "n1".to_owned(), epoch: 7, attempt, request: None }
 }
 
-fn owed(store: &Flaky) -> Vec<u64> {
-    store.load_journal().unwrap().iter().map(|entry| u64::try_from(entry.kept.id.0).unwrap()).collect()
+fn pending(store: &Flaky) -> Vec<u64> {
+    store.load_journal().unwrap().iter().map(|entry| u64::try_from(entry.accepted.id.0).unwrap()).collect()
 }
 
 async fn in_time<T>(future: impl Future<Output = T>) -> T {
@@ -159,18 +159,18 @@ async fn what_is_promised_is_there_after_a_restart_until_its_record_takes_its_pl
     in_time(journal.accept(kept(4), Some(reserved.clone()))).await.unwrap();
     in_time(journal.started(ActivationId(3), here(0))).await.unwrap();
     in_time(journal.started(ActivationId(3), at_peer.clone())).await.unwrap();
-    assert_eq!(journal.owed(), 4);
+    assert_eq!(journal.pending(), 4);
     drop(journal);
     let (journal, entries) = Journal::start(store.clone() as Arc<dyn Store>, JournalOptions::default()).unwrap();
     let expected = [(1, None), (2, Some(here(0))), (3, Some(at_peer)), (4, Some(reserved))];
-    assert_eq!(entries, expected.map(|(id, started)| Entry { kept: kept(id), started }));
-    assert_eq!(journal.owed(), 4);
+    assert_eq!(entries, expected.map(|(id, started)| Entry { accepted: kept(id), started }));
+    assert_eq!(journal.pending(), 4);
     for id in 1..=4 {
         in_time(journal.end(ActivationId(id.into()), record("guest", "hello", id, 5).into())).await.unwrap();
         assert!(store.activation("guest", &format!("{id:032x}")).unwrap().is_some());
     }
     in_time(journal.emptied()).await;
-    assert_eq!(owed(&store), [0; 0]);
+    assert_eq!(pending(&store), [0; 0]);
 }
 
 #[tokio::test]
@@ -198,7 +198,7 @@ async fn what_gathers_while_the_disk_is_busy_shares_one_transaction() {
         in_time(other).await.unwrap();
     }
     assert_eq!(store.commits.load(Ordering::SeqCst), 2);
-    assert_eq!(owed(&store).len(), 501);
+    assert_eq!(pending(&store).len(), 501);
 }
 
 #[tokio::test]
@@ -208,7 +208,7 @@ async fn large_bodies_are_spread_over_transactions_and_each_goes_into_one() {
     let held = store.hang.lock().unwrap();
     let large = |id| {
         let params = Bytes::from(format!("{{\"x\": \"{}\"}}", "y".repeat(if id == 3 { 5_000 } else { 600 })));
-        journal.accept(Arc::new(Kept { params, ..(*kept(id)).clone() }), None)
+        journal.accept(Arc::new(AcceptedCall { params, ..(*kept(id)).clone() }), None)
     };
     let all: Vec<_> = (0..6).map(large).collect();
     drop(held);
@@ -232,7 +232,7 @@ async fn a_promise_that_finds_too_many_waiting_is_refused_and_is_not_owed() {
     for taken in [first, second, third] {
         in_time(taken).await.unwrap();
     }
-    assert_eq!((journal.owed(), owed(&store)), (3, vec![0, 1, 2]));
+    assert_eq!((journal.pending(), pending(&store)), (3, vec![0, 1, 2]));
 }
 
 #[tokio::test]
@@ -252,9 +252,9 @@ async fn a_disk_that_fails_stops_promises_and_ends_wait_until_it_works_again() {
     store.refuse.store(false, Ordering::SeqCst);
     in_time(journal.works()).await;
     in_time(ended).await.unwrap().unwrap();
-    assert_eq!((journal.trouble(), journal.owed(), owed(&store)), (None, 0, vec![]));
+    assert_eq!((journal.trouble(), journal.pending(), pending(&store)), (None, 0, vec![]));
     in_time(journal.accept(kept(3), None)).await.unwrap();
-    assert_eq!(owed(&store), [3]);
+    assert_eq!(pending(&store), [3]);
 }
 
 #[tokio::test]
@@ -263,10 +263,10 @@ async fn a_refused_promise_that_reached_the_disk_all_the_same_is_taken_out_again
     let journal = start(&store);
     store.lie.store(true, Ordering::SeqCst);
     assert!(in_time(journal.accept(kept(1), None)).await.is_err());
-    assert_eq!((owed(&store), journal.owed()), (vec![1], 0));
+    assert_eq!((pending(&store), journal.pending()), (vec![1], 0));
     store.refuse.store(false, Ordering::SeqCst);
     in_time(journal.works()).await;
-    assert_eq!(owed(&store), [0; 0]);
+    assert_eq!(pending(&store), [0; 0]);
 }
 
 #[tokio::test]
@@ -280,7 +280,7 @@ async fn an_end_whose_transaction_failed_but_reached_the_disk_is_still_one_end()
     store.refuse.store(false, Ordering::SeqCst);
     in_time(ended).await.unwrap().unwrap();
     assert_eq!(store.count_activations("guest", &ActivationFilter::default()).unwrap(), 1);
-    assert_eq!((journal.owed(), owed(&store)), (0, vec![]));
+    assert_eq!((journal.pending(), pending(&store)), (0, vec![]));
 }
 
 #[tokio::test]
@@ -307,7 +307,7 @@ async fn a_disk_that_does_not_answer_holds_nobody_up_and_what_it_writes_late_is_
     assert!(matches!(in_time(journal.started(ActivationId(1), here(0))).await, Err(JournalError::Failed(_))));
     drop(held);
     in_time(journal.works()).await;
-    eventually(|| owed(&store) == [1] && journal.owed() == 1);
+    eventually(|| pending(&store) == [1] && journal.pending() == 1);
     in_time(journal.accept(kept(3), None)).await.unwrap();
 }
 
@@ -323,7 +323,7 @@ async fn closing_writes_what_waits_and_takes_nothing_more() {
         in_time(promise).await.unwrap();
     }
     assert_eq!(in_time(journal.accept(kept(99), None)).await, Err(JournalError::Closed));
-    assert_eq!(owed(&store).len(), 50);
+    assert_eq!(pending(&store).len(), 50);
 }
 
 #[tokio::test]
@@ -336,7 +336,7 @@ async fn closing_while_the_disk_fails_says_that_something_is_lost_and_leaves_it_
     eventually(|| journal.trouble().is_some());
     assert!(!journal.close(DEADLINE).await);
     assert!(in_time(ended).await.unwrap().is_err());
-    assert_eq!(owed(&store), [1]);
+    assert_eq!(pending(&store), [1]);
 }
 
 #[test]

@@ -11,14 +11,14 @@ use redb::{ReadableTable, StorageError, Table, TableDefinition, WriteTransaction
 use super::{META, RedbStore, copies, failed};
 use crate::store::StoreError;
 use crate::store::copies::RowKey;
-use crate::store::journal::{Entry, Kept, Request, Started, Step};
+use crate::store::journal::{AcceptedCall, Entry, Request, Started, Step};
 
 /// Namespace, name, version, subject, transaction id, when it was accepted, parameters.
-type KeptRow = (&'static str, &'static str, &'static str, &'static str, &'static str, u64, &'static [u8]);
+type AcceptedRow = (&'static str, &'static str, &'static str, &'static str, &'static str, u64, &'static [u8]);
 /// Owner, its epoch, attempt, which request, the request.
 type StartedRow = (&'static str, u64, u32, u8, &'static [u8]);
 
-const JOURNAL: TableDefinition<'_, u128, KeptRow> = TableDefinition::new("journal");
+const JOURNAL: TableDefinition<'_, u128, AcceptedRow> = TableDefinition::new("journal");
 const STARTED: TableDefinition<'_, u128, StartedRow> = TableDefinition::new("started");
 /// Counts transactions that had nothing else to write.
 const META_PROBES: &str = "probes";
@@ -31,7 +31,7 @@ const WRITE: &str = "write the journal";
 const READ: &str = "read the journal";
 
 pub(super) struct Tables<'t> {
-    journal: Table<'t, u128, KeptRow>,
+    journal: Table<'t, u128, AcceptedRow>,
     started: Table<'t, u128, StartedRow>,
     replicated: Table<'t, RowKey, &'static [u8]>,
 }
@@ -45,17 +45,17 @@ impl<'t> Tables<'t> {
         })
     }
 
-    fn accept(&mut self, kept: &Kept) -> Result<(), StorageError> {
+    fn accept(&mut self, accepted: &AcceptedCall) -> Result<(), StorageError> {
         let row = (
-            kept.namespace.as_str(),
-            kept.name.as_str(),
-            kept.version.as_str(),
-            kept.subject.as_str(),
-            kept.transaction_id.as_str(),
-            kept.accepted_ms,
-            &kept.params[..],
+            accepted.namespace.as_str(),
+            accepted.name.as_str(),
+            accepted.version.as_str(),
+            accepted.subject.as_str(),
+            accepted.transaction_id.as_str(),
+            accepted.accepted_ms,
+            &accepted.params[..],
         );
-        self.journal.insert(kept.id.0, row)?;
+        self.journal.insert(accepted.id.0, row)?;
         Ok(())
     }
 
@@ -90,10 +90,10 @@ pub(super) fn commit(store: &RedbStore, steps: &[Step]) -> Result<(), StoreError
         let (mut records, mut copied_to) = (Vec::new(), Vec::new());
         for step in steps {
             match step {
-                Step::Accepted(kept, started) => {
-                    tables.accept(kept).map_err(failed(WRITE))?;
+                Step::Accepted(accepted, started) => {
+                    tables.accept(accepted).map_err(failed(WRITE))?;
                     if let Some(started) = started {
-                        tables.start(kept.id, started).map_err(failed(WRITE))?;
+                        tables.start(accepted.id, started).map_err(failed(WRITE))?;
                     }
                 }
                 Step::Started(id, started) => tables.start(*id, started).map_err(failed(WRITE))?,
@@ -141,9 +141,10 @@ pub(super) fn load(store: &RedbStore) -> Result<Vec<Entry>, StoreError> {
     }
     let table = transaction.open_table(JOURNAL).map_err(failed(READ))?;
     let entry = |row: Result<_, StorageError>| {
-        let (id, value): (redb::AccessGuard<'_, u128>, redb::AccessGuard<'_, KeptRow>) = row.map_err(failed(READ))?;
+        let (id, value): (redb::AccessGuard<'_, u128>, redb::AccessGuard<'_, AcceptedRow>) =
+            row.map_err(failed(READ))?;
         let (namespace, name, version, subject, transaction_id, accepted_ms, params) = value.value();
-        let kept = Kept {
+        let accepted = AcceptedCall {
             id: ActivationId(id.value()),
             namespace: namespace.to_owned(),
             name: name.to_owned(),
@@ -153,7 +154,7 @@ pub(super) fn load(store: &RedbStore) -> Result<Vec<Entry>, StoreError> {
             accepted_ms,
             params: Bytes::copy_from_slice(params),
         };
-        Ok(Entry { started: started.remove(&id.value()), kept: Arc::new(kept) })
+        Ok(Entry { started: started.remove(&id.value()), accepted: Arc::new(accepted) })
     };
     table.iter().map_err(failed(READ))?.map(entry).collect()
 }

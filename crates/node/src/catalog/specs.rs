@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
+use embermesh_core::{ActionId, ActionSpec, Revision};
 
 use crate::registry::action::ActionEntry;
 
@@ -11,18 +11,18 @@ const MOST_SPECS: usize = 10_000;
 
 /// Keyed by the address of the registry entry. The cache holds the entry, so that address can't be reused.
 #[derive(Debug, Default)]
-pub(crate) struct Specs(RwLock<HashMap<usize, Known>>);
+pub(super) struct Specs(RwLock<HashMap<usize, Known>>);
 
 type Known = (Arc<ActionEntry>, Arc<ActionSpec>);
 
 impl Specs {
-    pub(crate) fn get(&self, entry: &Arc<ActionEntry>) -> Arc<ActionSpec> {
+    pub(super) fn get(&self, entry: &Arc<ActionEntry>) -> Arc<ActionSpec> {
         let key = Arc::as_ptr(entry).addr();
         let known = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&key).map(|(_, spec)| spec.clone());
         known.unwrap_or_else(|| {
             let spec = Arc::new(ActionSpec {
                 action: ActionId::new(&entry.namespace, &entry.name),
-                revision: Revision { counter: entry.revision.counter, node: NodeId::new(&entry.revision.node_id) },
+                revision: Revision::from(&entry.revision),
                 concurrency: entry.limits.concurrency,
                 memory_mb: entry.limits.memory,
                 timeout_us: entry.limits.timeout.saturating_mul(1000),

@@ -1,0 +1,79 @@
+//! What a node reports about itself: metrics, events for subscribers, and the history for checkers.
+
+mod event_view;
+
+use std::sync::Arc;
+
+use embermesh_core::history::{Fact, Record};
+use embermesh_core::output::Event;
+use tokio::sync::broadcast;
+
+use crate::api_types;
+use crate::clock::Clock;
+use crate::history::HistorySink;
+use crate::metrics::Metrics;
+use crate::node::NodeIdentity;
+
+/// How many events a slow subscriber may lag behind.
+const EVENT_BACKLOG: usize = 1024;
+
+pub(crate) struct Telemetry {
+    metrics: Metrics,
+    events: broadcast::Sender<Arc<api_types::EventView>>,
+    core_events: broadcast::Sender<Event>,
+    history: Option<Arc<dyn HistorySink>>,
+}
+
+impl Telemetry {
+    pub(crate) fn new(metrics: Metrics, history: Option<Arc<dyn HistorySink>>) -> Self {
+        Self {
+            metrics,
+            events: broadcast::channel(EVENT_BACKLOG).0,
+            core_events: broadcast::channel(EVENT_BACKLOG).0,
+            history,
+        }
+    }
+
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+
+    /// Subscribes to this node's events.
+    pub(crate) fn events(&self) -> broadcast::Receiver<Arc<api_types::EventView>> {
+        self.events.subscribe()
+    }
+
+    pub(crate) fn core_events(&self) -> broadcast::Receiver<Event> {
+        self.core_events.subscribe()
+    }
+
+    pub(crate) fn publish_event(&self, identity: &NodeIdentity, event: Event) {
+        self.metrics.event(&event);
+        if self.core_events.receiver_count() > 0 {
+            self.core_events.send(event.clone()).ok();
+        }
+        if self.events.receiver_count() > 0 {
+            self.events.send(Arc::new(event_view::of(identity, event))).ok();
+        }
+    }
+
+    pub(crate) fn write_history(&self, record: &Record) {
+        if let Some(history) = &self.history {
+            history.write(record);
+        }
+    }
+
+    /// Adds an event that happened outside the core's steps to the history.
+    pub(crate) fn record_history(&self, identity: &NodeIdentity, clock: &Clock, what: Fact) {
+        if let Some(history) = &self.history {
+            let (at, node, epoch) = (clock.now(), identity.id().clone(), identity.epoch());
+            history.write(&Record { at, node, epoch, step: 0, what });
+        }
+    }
+
+    pub(crate) fn end_history(&self) {
+        if let Some(history) = &self.history {
+            history.end();
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Converts the core's events to their API form.
+
+use embermesh_core::ids::{IntentId, LeaseId};
+use embermesh_core::output::Event;
+use embermesh_core::{ActionId, ContainerId, Fence, NodeId};
+
+use crate::api_types;
+use crate::clock::wall_ms;
+use crate::node::NodeIdentity;
+use crate::status::{end_words, kind_name};
+
+pub(super) fn of(identity: &NodeIdentity, event: Event) -> api_types::EventView {
+    let mut view = api_types::EventView {
+        at_ms: wall_ms(),
+        node_id: identity.id().to_string(),
+        kind: String::new(),
+        container_id: None,
+        action: None,
+        peer: None,
+        detail: None,
+    };
+    let own = |number: u64| Some(identity.container_id(number).to_string());
+    let mut container = |kind: &str, number: u64, action: &ActionId| {
+        view.kind = kind.to_owned();
+        view.container_id = own(number);
+        view.action = Some(action.to_string());
+    };
+    match &event {
+        Event::ContainerStarting { container: n, action } => container("container_starting", *n, action),
+        Event::ContainerWarm { container: n, action, cold_us } => {
+            container("container_warm", *n, action);
+            view.detail = Some(format!("cold start took {} ms", cold_us / 1000));
+        }
+        Event::ContainerAdopted { container: n, action } => container("container_adopted", *n, action),
+        Event::ContainerFailed { container: n, action } => container("container_failed", *n, action),
+        Event::ContainerDied { container: n, action } => container("container_died", *n, action),
+        Event::ContainerPaused { container: n, action } => container("container_paused", *n, action),
+        Event::ContainerResumed { container: n, action } => container("container_resumed", *n, action),
+        Event::ContainerRetiring { container: n, action } => container("container_retiring", *n, action),
+        Event::ContainerRemoved { container: n, action } => container("container_removed", *n, action),
+        _ => other_event(identity, &event, &mut view),
+    }
+    view
+}
+
+fn other_event(identity: &NodeIdentity, event: &Event, view: &mut api_types::EventView) {
+    let own = |number: &u64| Some(identity.container_id(*number).to_string());
+    let intent = |id: &IntentId, view: &mut api_types::EventView, kind: &str| {
+        view.kind = kind.to_owned();
+        view.container_id = Some(ContainerId::to_string(&id.container));
+    };
+    let lease = |view: &mut api_types::EventView, kind: &str, holder: &NodeId, number: &u64, fence: &Fence| {
+        view.kind = kind.to_owned();
+        view.peer = Some(holder.to_string());
+        view.container_id = own(number);
+        view.detail = Some(LeaseId { owner: identity.id().clone(), fence: *fence }.to_string());
+    };
+    let peer = |view: &mut api_types::EventView, kind: &str, peer: &NodeId, detail: String| {
+        view.kind = kind.to_owned();
+        view.peer = Some(peer.to_string());
+        view.detail = Some(detail).filter(|d| !d.is_empty());
+    };
+    match event {
+        Event::PeerUp { peer: id, .. } => peer(view, "peer_up", id, String::new()),
+        Event::PeerDown { peer: id, .. } => peer(view, "peer_down", id, String::new()),
+        Event::LeaseGranted { holder, container, fence, slots } => {
+            lease(view, "lease_granted", holder, container, fence);
+            view.detail = view.detail.take().map(|d| format!("{d} for {slots} slots"));
+        }
+        Event::LeaseExpired { holder, container, fence } => lease(view, "lease_expired", holder, container, fence),
+        Event::LeaseReleased { holder, container, fence } => lease(view, "lease_released", holder, container, fence),
+        Event::LeaseTakenBack { holder, container, fence } => lease(view, "lease_taken_back", holder, container, fence),
+        Event::LeaseDenied { holder, action, denial } => {
+            peer(view, "lease_denied", holder, snake_case(denial));
+            view.action = Some(action.to_string());
+        }
+        Event::LeaseHeld { owner, container, fence, slots } => {
+            let id = LeaseId { owner: owner.clone(), fence: *fence };
+            peer(view, "lease_held", owner, format!("{id} for {slots} slots"));
+            view.container_id = Some(container.to_string());
+        }
+        Event::LeaseLost { owner, fence } => {
+            peer(view, "lease_lost", owner, LeaseId { owner: owner.clone(), fence: *fence }.to_string());
+        }
+        Event::RunRefused { holder, refusal } => peer(view, "run_refused", holder, snake_case(refusal)),
+        Event::IntentOpened { intent: id, kind, urgent, operator } => {
+            intent(id, view, "intent_opened");
+            let why = if *operator {
+                " by hand"
+            } else if *urgent {
+                " for memory"
+            } else {
+                ""
+            };
+            view.detail = Some(format!("{id} to {}{why}", kind_name(*kind)));
+        }
+        Event::VetoCounted { intent: id, peer, hold_us } => {
+            intent(id, view, "veto_received");
+            view.peer = Some(peer.to_string());
+            view.detail = Some(format!("{id} for {} ms", hold_us / 1000));
+        }
+        Event::VetoIgnored { peer: id, container, round } => {
+            peer(view, "veto_ignored", id, format!("round {round} is not open"));
+            view.container_id = Some(container.to_string());
+        }
+        Event::VetoSent { owner, intent: id, hold_us } => {
+            intent(id, view, "veto_sent");
+            view.peer = Some(owner.to_string());
+            view.detail = Some(format!("{id} for {} ms", hold_us / 1000));
+        }
+        Event::IntentClosed { intent: id, kind, end } => {
+            let (name, _) = end_words(end);
+            intent(id, view, &format!("intent_{name}"));
+            view.detail = Some(format!("{id} to {}: {}", kind_name(*kind), end_words(end).1));
+        }
+        Event::Evicting { container, needed_mb } => {
+            view.kind = "evicting".to_owned();
+            view.container_id = own(container);
+            view.detail = Some(format!("{needed_mb} MB are needed"));
+        }
+        Event::HomeAsked { home, action } => {
+            peer(view, "home_asked", home, String::new());
+            view.action = Some(action.to_string());
+        }
+        Event::HomeSaidReserve { action, at } => {
+            peer(view, "home_said_reserve", at, String::new());
+            view.action = Some(action.to_string());
+        }
+        Event::Draining => view.kind = "draining".to_owned(),
+        Event::Drained => view.kind = "drained".to_owned(),
+        Event::Undrained => view.kind = "undrained".to_owned(),
+        // `of` handles container events.
+        _ => view.kind = "other".to_owned(),
+    }
+}
+
+/// The variant's name in snake case.
+fn snake_case(variant: &impl std::fmt::Debug) -> String {
+    let mut name = String::new();
+    for letter in format!("{variant:?}").chars() {
+        if letter.is_uppercase() && !name.is_empty() {
+            name.push('_');
+        }
+        name.extend(letter.to_lowercase());
+    }
+    name
+}
+
+#[cfg(test)]
+mod tests {
+    use embermesh_core::output::Denial;
+
+    #[test]
+    fn reasons_are_named_as_json_would_have_them() {
+        assert_eq!(super::snake_case(&Denial::NoCapacity), "no_capacity");
+        assert_eq!(super::snake_case(&Denial::Busy), "busy");
+    }
+}
