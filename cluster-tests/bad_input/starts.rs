@@ -86,7 +86,7 @@ fn a_history_that_is_some_other_file_is_named_and_not_touched() {
     fs::write(place.file("n1.history"), "dear diary\n").unwrap();
     let (code, said) = settings.refused();
     assert_eq!(code, FAILURE, "{said}");
-    expect_words(&said, &["n1.history", "does not begin as a history does", "name another file"]);
+    expect_words(&said, &["n1.history", "has no history header", "name another file"]);
     assert_eq!(fs::read_to_string(place.file("n1.history")).unwrap(), "dear diary\n");
 }
 

@@ -58,9 +58,9 @@ fn faults_are_made_shown_and_healed_on_the_command_line() {
     assert!(code == Some(0) && said.contains("stands still") && said.contains("-5000 ppm"), "{said}");
     assert_eq!(mesh[1].get("/mesh/v1/faults").expect(200)["engine_stalled"], json!(true));
     assert_eq!(chaos(&["heal"]).0, Some(0));
-    assert_eq!(chaos(&["show"]), (Some(0), "nothing was made to go wrong\n".to_owned()));
+    assert_eq!(chaos(&["show"]), (Some(0), "no faults are injected\n".to_owned()));
     let (code, said) = chaos(&["partition", "n2", "--for", "300ms"]);
-    assert!(code == Some(0) && said.contains("cut") && said.contains("whole again"), "{said}");
+    assert!(code == Some(0) && said.contains("cut") && said.contains("all faults are healed"), "{said}");
     assert_eq!(chaos(&["partition", "n9"]).0, Some(3));
     assert_eq!(chaos(&["partition"]).0, Some(2));
     cut(&mesh[1], "n2", true, true);

@@ -52,7 +52,7 @@ fn a_full_disk_refuses_new_promises_and_nothing_else_until_there_is_room_again()
     assert_eq!(refused(&promise).status, 503);
     // One that waits too long is told what becomes of it.
     let turned = refused(&|| agent.post(&format!("{}&timeout=100", blocking("sleep")), &json!({"ms": 10_000})));
-    assert!(turned.refusal(503).contains("if it has begun it goes on"), "{turned}");
+    assert!(turned.refusal(503).contains("continues if it has started"), "{turned}");
     disk.make_room();
     healed("it is ready again once there is room", |_| agent.get("/readyz").status == 200);
     let id = accept(&agent, "echo", &json!({"after": 1}));

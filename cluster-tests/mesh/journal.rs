@@ -250,7 +250,7 @@ fn a_node_leaves_only_when_it_owes_nothing_unless_it_is_forced() {
     until("it waits", || mesh[2].get("/readyz").status == 503);
     assert_eq!(mesh[2].cli(&["leave", "--force"]).status.code(), Some(0));
     mesh.agent(2).expect_clean_end();
-    assert!(mesh[2].log().contains("the next start on this data folder goes on"), "{}", mesh[2].log());
+    assert!(mesh[2].log().contains("the next start on this data folder resumes them"), "{}", mesh[2].log());
 }
 
 #[test]

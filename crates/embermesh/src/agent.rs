@@ -90,7 +90,7 @@ pub(crate) fn allow_all_files() {
 
 async fn serve(config: NodeConfig, args: &AgentArgs) -> anyhow::Result<ExitCode> {
     // Install the handlers first, so that a signal during startup is not lost.
-    let mut signals = StopSignals::watch().context("signals can't be watched")?;
+    let mut signals = StopSignals::watch().context("signal handlers can't be installed")?;
     let (node, _registration) = tokio::select! {
         started = start(config, args) => started?,
         () = signals.first() => return Ok(ExitCode::SUCCESS),

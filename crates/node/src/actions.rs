@@ -43,9 +43,9 @@ pub enum ActionError {
     Registry(#[from] RegistryError),
     #[error(transparent)]
     Code(#[from] CodeError),
-    #[error("this node can't run that: {0}")]
+    #[error("this node can't run the action: {0}")]
     Unsupported(#[from] EngineError),
-    #[error("the change was given up: this node is going down")]
+    #[error("the change was aborted: this node is going down")]
     GoingDown,
 }
 
@@ -219,7 +219,7 @@ impl Node {
             let message = v1::SyncActionsRequest { known: Vec::new(), entries: entries.clone() };
             async move {
                 if !matches!(timeout(PUSH, client.sync_actions(message)).await, Ok(Ok(_))) {
-                    tracing::debug!(peer = %peer, "a peer will hear of a changed action by gossip only");
+                    tracing::debug!(peer = %peer, "could not push a changed action; the peer will learn of it by gossip");
                 }
             }
         };
@@ -257,7 +257,7 @@ impl Node {
         // The node is shutting down.
         let Ok(merged) = merged else { return Vec::new() };
         if let Some(error) = merged.refused.first() {
-            tracing::warn!(%error, actions = merged.refused.len(), "actions of a peer can't be taken");
+            tracing::warn!(%error, actions = merged.refused.len(), "the registry refused actions from a peer");
         }
         merged.newer
     }
@@ -271,7 +271,7 @@ impl Node {
                 if matches!(error, DecodeError::Malformed(_)) {
                     self.metrics().malformed_calls.add();
                 }
-                tracing::warn!(%error, "an action of a peer can't be read here");
+                tracing::warn!(%error, "could not decode an action from a peer");
                 None
             }
         }

@@ -147,7 +147,7 @@ impl Node {
     fn record_found(&self, found: &Found, what: impl FnOnce(ContainerId) -> Fact) {
         match found.id.parse() {
             Ok(container) => self.record_history(what(container)),
-            Err(_) => tracing::error!(was = found.id, "the engine found a container that no node has named"),
+            Err(_) => tracing::error!(was = found.id, "the engine found a container with a malformed id"),
         }
     }
 }

@@ -44,7 +44,7 @@ impl Catalog {
     ) -> Result<Arc<Self>, StoreError> {
         match codes.forget_unused(&registry.code_in_use(), store.ran_ms()?, UNUSED_CODE) {
             Ok(0) => {}
-            Ok(files) => tracing::info!(files, "code that no action uses any more was removed"),
+            Ok(files) => tracing::info!(files, "removed unused action code"),
             Err(error) => tracing::warn!(%error, "could not remove unused action code"),
         }
         Ok(Arc::new(Self {
@@ -100,7 +100,7 @@ impl Catalog {
             Ok(catalog.registry.store_merged())
         });
         if let Ok(Err(error)) = stored.await {
-            tracing::warn!(%error, "actions of peers are not on disk; it is tried again");
+            tracing::warn!(%error, "could not store actions from peers; retrying");
         }
     }
 

@@ -27,7 +27,7 @@ impl<T> ContainerFilter<T> {
     fn admits(&self, from: SocketAddr) -> bool {
         let barred = self.engine.is_own_container(from.ip());
         if barred {
-            tracing::debug!(%from, "a container spoke to the mesh port: it gets no answer");
+            tracing::debug!(%from, "dropped traffic from a container to the mesh port");
         }
         !barred
     }

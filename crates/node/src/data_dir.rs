@@ -75,7 +75,7 @@ pub enum DataDirError {
     )]
     Corrupt { path: PathBuf, reason: String },
     #[error(
-        "no epoch is left above {highest}: a peer or {path} tells a value that no clock gives; find out which, and leave the cluster with that node"
+        "no epoch is left above {highest}: a peer or {path} reports an impossibly high epoch; find out which, and leave the cluster with that node"
     )]
     EpochExhausted { path: PathBuf, highest: u64 },
     #[error("{path}: {source}: check the disk and the permissions")]

@@ -82,7 +82,7 @@ impl Direction {
     pub fn check(&self) -> Result<(), String> {
         for (name, share) in [("loss", self.loss), ("duplicate", self.duplicate)] {
             if !(0.0..=1.0).contains(&share) {
-                return Err(format!("`{name}` {share} is no share: give 0 to 1"));
+                return Err(format!("`{name}` {share} is not a fraction: give 0 to 1"));
             }
         }
         if self.delay() > MAX_DELAY {

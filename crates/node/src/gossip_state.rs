@@ -123,10 +123,10 @@ impl Node {
     /// Another agent uses this node's id. The lower epoch stops serving.
     fn on_twin(&self, node_id: &str, epoch: u64, at: SocketAddr) {
         if epoch > self.epoch().0 {
-            tracing::error!(node = node_id, %at, "a newer agent answers for this node's id: this one stops");
+            tracing::error!(node = node_id, %at, "a newer agent uses this node's id: this agent stops");
             self.lifecycle().request_shutdown(Leaving::Replaced { by_epoch: epoch, at });
         } else {
-            tracing::warn!(node = node_id, %at, "an older agent still answers for this node's id");
+            tracing::warn!(node = node_id, %at, "an older agent still uses this node's id");
         }
     }
 

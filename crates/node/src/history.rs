@@ -114,22 +114,20 @@ pub enum HistoryError {
     Version { path: PathBuf, version: u32 },
     #[error("{path} has a record before any header: its beginning is missing; give the whole file")]
     NoHeader { path: PathBuf },
-    #[error("{path} lacks the beginning of {node}'s life under epoch {epoch}: it was cut off; give the whole file")]
+    #[error("{path} lacks the beginning of {node}'s epoch {epoch}: the file was cut off; give the whole file")]
     Headless { path: PathBuf, node: NodeId, epoch: u64 },
-    #[error(
-        "line {line} of {path} is half a line, and no life begins behind it: a piece is missing; give the whole file"
-    )]
+    #[error("line {line} of {path} is half a line, and no restart follows it: a piece is missing; give the whole file")]
     Torn { path: PathBuf, line: usize },
     #[error(
-        "before line {line} of {path} are not as many records as were written: lines are missing; give the whole file"
+        "{path} has fewer or more records before line {line} than were written: lines are missing; give the whole file"
     )]
     Missing { path: PathBuf, line: usize },
-    #[error("{path} and {other} both tell of {node}'s life under epoch {epoch}: give each history once")]
+    #[error("{path} and {other} both contain {node}'s epoch {epoch}: give each history once")]
     Twice { path: PathBuf, other: PathBuf, node: NodeId, epoch: u64 },
     #[error("{path} is empty: no agent has written its history there")]
     Empty { path: PathBuf },
     #[error(
-        "{path} is there and no history of {node} that this build can go on with ({why}): name another file, or move that one away"
+        "{path} exists and is no history of {node} that this build can continue ({why}): name another file, or move that one away"
     )]
     Foreign { path: PathBuf, node: NodeId, why: String },
 }
@@ -231,11 +229,13 @@ fn foreign(file: &File, node: &NodeId) -> io::Result<Option<String>> {
     Ok(match serde_json::from_slice::<Header>(first) {
         // An incarnation died while writing its first header. The next one starts with its own.
         Err(error) if error.is_eof() && first.starts_with(HEAD) => None,
-        Err(_) => Some("it does not begin as a history does".to_owned()),
+        Err(_) => Some("the file has no history header".to_owned()),
         Ok(Header { embermesh_history: VERSION, node: of, .. }) if of == *node => None,
-        Ok(Header { embermesh_history: VERSION, node: of, .. }) => Some(format!("it is of node {of}")),
+        Ok(Header { embermesh_history: VERSION, node: of, .. }) => {
+            Some(format!("the file is the history of node {of}"))
+        }
         Ok(Header { embermesh_history: version, .. }) => {
-            Some(format!("it is of version {version}, this build writes {VERSION}"))
+            Some(format!("the file is of version {version}, this build writes {VERSION}"))
         }
     })
 }

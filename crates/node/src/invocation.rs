@@ -53,14 +53,14 @@ pub enum InvokeError {
     Draining,
     #[error("action `{namespace}/{name}` was deleted while the activation waited")]
     Deleted { namespace: String, name: String },
-    #[error("the caller left before it could run")]
+    #[error("the caller disconnected before the activation could run")]
     Cancelled,
     #[error(
         "this node can't promise to run asynchronous invocations ({reason}): call with blocking=true, or use another node; the node recovers automatically once the cause is gone"
     )]
     NotDurable { reason: String },
     #[error(
-        "activation `{activation_id}` has not ended, and this node can't promise that it will ({reason}): if it has begun it goes on, else it was cancelled"
+        "activation `{activation_id}` has not ended, and this node can't promise that it will ({reason}): the activation continues if it has started, and is cancelled otherwise"
     )]
     NotPromised { activation_id: String, reason: String },
     #[error(

@@ -82,7 +82,9 @@ impl Node {
         };
         let Ok(Some(end)) = timeout(self.config().protocol.window + INTENT_PATIENCE, ended).await else {
             return Err(OperatorError::Unavailable(match retires {
-                true => format!("container {id} takes no new runs, and goes when those in it have ended"),
+                true => {
+                    format!("container {id} takes no new runs, and will be removed when its current runs have ended")
+                }
                 false => format!("intent {intent} has not ended yet: see `embermesh intents`"),
             }));
         };
@@ -128,7 +130,7 @@ impl Node {
                 direction.check().map_err(OperatorError::BadRequest)?;
             }
             if link.receive.delay_ms > 0 || link.receive.duplicate > 0.0 {
-                let said = "`receive` takes `cut` and `loss`: what comes late or twice is its sender's `send`";
+                let said = "`receive` takes `cut` and `loss`: set delay and duplication in the sender's `send`";
                 return Err(OperatorError::BadRequest(said.to_owned()));
             }
             links.push((self.link_to(&link.peer)?, LinkFault { send: link.send, receive: link.receive }));
@@ -146,19 +148,20 @@ impl Node {
             faults.set_drift(ppm);
             self.driver().clock_changed();
         }
-        tracing::warn!(faults = ?self.injected_faults()?, "faults were changed on purpose");
+        tracing::warn!(faults = ?self.injected_faults()?, "the injected faults were changed");
         Ok(())
     }
 
     pub fn heal_faults(&self) -> Result<(), OperatorError> {
         self.fault_injection()?.heal();
         self.driver().clock_changed();
-        tracing::warn!("all faults that were made on purpose are healed");
+        tracing::warn!("all injected faults are healed");
         Ok(())
     }
 
     fn fault_injection(&self) -> Result<&Arc<Faults>, OperatorError> {
-        let refused = "this agent takes no faults: start one with --enable-fault-injection, and never where it matters";
+        let refused =
+            "fault injection is disabled: start the agent with --enable-fault-injection, but never in production";
         self.faults().ok_or_else(|| OperatorError::Forbidden(refused.to_owned()))
     }
 
@@ -193,7 +196,7 @@ impl Node {
             if matches!(&event, Event::VetoIgnored { container, round, .. } if (container, *round) == (&id.container, id.round))
             {
                 return Err(OperatorError::Conflict(format!(
-                    "intent {intent} takes no veto: it was forced, follows too many that were cancelled, or its window has closed"
+                    "intent {intent} takes no veto: it was forced, follows too many cancelled rounds, or its window has closed"
                 )));
             }
         }

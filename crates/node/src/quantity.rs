@@ -65,7 +65,7 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
 /// In units of `unit` bytes; a `KB` has `kilo` bytes.
 fn size(text: &str, kilo: u64, unit: u64) -> Result<u64, String> {
     read(text, |name| size_unit(name, kilo), unit).map_err(|wrong| match wrong {
-        Wrong::TooLarge => format!("`{text}` is more than can be counted"),
+        Wrong::TooLarge => format!("`{text}` is too large"),
         Wrong::TooSmall => format!("`{text}` is less than {}", if unit == 1 { "a byte" } else { "a megabyte" }),
         wrong => explain(text, "a size", &wrong, "\"512MiB\", \"4GiB\" or \"1.5g\""),
     })
@@ -260,7 +260,7 @@ mod tests {
             ("512", "needs a unit"),
             ("0,5GB", "decimal point"),
             ("0.1B", "less than a byte"),
-            ("99999999999999TiB", "more than can be counted"),
+            ("99999999999999TiB", "is too large"),
         ] {
             let error = bytes(text).unwrap_err();
             assert!(error.contains(&format!("`{text}`")) && error.contains(said), "{text}: {error}");

@@ -25,9 +25,10 @@ const AT_ONCE: usize = 256;
 /// The maximum number of attempts of an idempotent activation, as in the core.
 const MOST_ATTEMPTS: u32 = 3;
 
-const RESTARTED: &str = "The node that accepted the activation ended while it ran in a container of its own: whether it ran to its end is not known.";
+const RESTARTED: &str =
+    "The node that accepted the activation stopped while running it: whether it ran to its end is not known.";
 const OWNER_UNSURE: &str = "The node that accepted the activation was restarted or lost, and the node that was handed the activation can't tell how it ended: whether it ran is not known.";
-const UNKNOWN_ACTION: &str = "The action is gone: it did not run.";
+const UNKNOWN_ACTION: &str = "The action is gone: the activation did not run.";
 
 impl Node {
     /// Counts the pending activations against the queue limits. Call this before accepting new ones.

@@ -184,7 +184,7 @@ impl Node {
     /// Fails unless this node can store copies for peers. `FAILED_PRECONDITION` means that it is draining or leaving.
     pub(crate) fn check_takes_copies(&self) -> Result<(), Status> {
         if self.journal().promises_no_more() || self.driver().look(|core| core.draining()) {
-            return Err(Status::failed_precondition("the node drains or leaves"));
+            return Err(Status::failed_precondition("the node is draining or leaving"));
         }
         self.check_journal()
     }

@@ -107,12 +107,16 @@ fn not_asked_for(before: &Value, after: &Action, settings: &SettingsArgs) -> Vec
         return changed;
     }
     if settings.kind.is_none() && settings.image.is_none() && kind != after.kind() {
-        changed
-            .push(format!("its kind was {kind}, which the new code can't be: it is {} (--kind sets it)", after.kind()));
+        changed.push(format!(
+            "the new code does not fit kind {kind}: the action's kind is now {} (--kind sets it)",
+            after.kind()
+        ));
     }
     let had_function = !main.is_empty() && !code::is_builtin(kind) && !code::is_builtin(after.kind());
     if had_function && settings.main.is_none() && main != after.exec.main {
-        changed.push(format!("its function was `{main}`: it is the usual one of its kind (--main names another)"));
+        changed.push(format!(
+            "the action's function changes from `{main}` to the default of its kind (--main names another)"
+        ));
     }
     changed
 }

@@ -73,8 +73,7 @@ pub(super) fn result_text(result: Option<&Json>) -> String {
 async fn fetch(client: &Client, args: &ActivationArgs, part: &str) -> Result<Answer, CommandError> {
     let path = format!("{}{part}", path(&args.place.namespace, &args.activation_id));
     client.get(&path).await.hint_on(StatusCode::NOT_FOUND, || {
-        "`embermesh activation list` shows those that there are, in your own namespace or in that of --namespace"
-            .to_owned()
+        "`embermesh activation list` shows the activations in your own namespace or in that of --namespace".to_owned()
     })
 }
 

@@ -66,7 +66,7 @@ fn link(peer: String, direction: Direction, way: Way) -> LinkFaultView {
 async fn heal(client: &Client, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let answer = client.send(Method::DELETE, PATH, None::<&()>, client.deadline()).await?.ok();
     let answer = answer.hint_on(StatusCode::FORBIDDEN, hint)?;
-    confirm(&answer, output, || "everything is whole again".to_owned())
+    confirm(&answer, output, || "all faults are healed".to_owned())
 }
 
 fn show(answer: &Answer, output: &mut Output<'_>) -> Result<Exit, CommandError> {
@@ -94,7 +94,7 @@ fn faults_table(view: &FaultsView) -> String {
     if view.clock_drift_ppm != 0 {
         rows.push(vec!["clock".to_owned(), format!("{:+} ppm", view.clock_drift_ppm)]);
     }
-    if rows.is_empty() { "nothing was made to go wrong".to_owned() } else { table(&["WHERE", "FAULT"], rows) }
+    if rows.is_empty() { "no faults are injected".to_owned() } else { table(&["WHERE", "FAULT"], rows) }
 }
 
 fn direction_words(direction: Direction) -> String {

@@ -138,7 +138,7 @@ mod tests {
         }
         let said = check(&[file, copy], false).unwrap_err().to_string();
         assert!(
-            said.contains("n1.history both tell of n1's life") && said.contains("give each history once"),
+            said.contains("n1.history both contain n1's epoch") && said.contains("give each history once"),
             "{said}"
         );
     }

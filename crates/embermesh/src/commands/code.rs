@@ -66,7 +66,7 @@ pub(super) fn exec(
     let kind = match kind.or(told) {
         Some(kind) => kind,
         None => {
-            return Err(CommandError::Usage(format!("`{file}` does not tell its kind: give --kind {KINDS}")));
+            return Err(CommandError::Usage(format!("the kind of `{file}` can't be detected: give --kind {KINDS}")));
         }
     };
     let mut exec = json!({ "kind": kind });
@@ -108,8 +108,8 @@ fn check_format(file: &str, bytes: &[u8], kind: Option<&str>) -> Result<(), Comm
             "`{file}` is {what} or a folder, which only python:default and nodejs:default take: give the executable itself"
         ))),
         (Some(_), None) => Err(CommandError::Usage(format!(
-            "`{file}` does not tell its kind, as a folder or zip does by __main__.py, package.json or index.js at its \
-             top: give --kind python:default or nodejs:default"
+            "the kind of `{file}` can't be detected, since it has no __main__.py, package.json or index.js at \
+             its top: give --kind python:default or nodejs:default"
         ))),
         (None, _) => Err(CommandError::Input(format!(
             "`{file}` is {what}: give a source file, an executable, a folder, a zip or a tar.gz"

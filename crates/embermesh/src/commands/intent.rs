@@ -30,8 +30,8 @@ pub(super) async fn open(
         (StatusCode::OK | StatusCode::CONFLICT, Ok(outcome)) => outcome,
         (_, parsed) => {
             answer.clone().ok().hint_on(StatusCode::NOT_FOUND, || {
-                "`embermesh containers --all-nodes` shows them; only its owner can pause or remove a container: ask \
-                 that node, with --api"
+                "`embermesh containers --all-nodes` shows the containers; only the owner can pause or remove a \
+                 container: ask that node, with --api"
                     .to_owned()
             })?;
             parsed?
@@ -47,7 +47,7 @@ pub(super) async fn veto(client: &Client, args: &VetoArgs, output: &mut Output<'
     let hold_ms = args.hold.map(|hold| u64::try_from(hold.as_millis()).unwrap_or(u64::MAX));
     let answer = client.post(&path, &VetoRequest { hold_ms }).await;
     let answer = answer.hint_on(StatusCode::NOT_FOUND, || {
-        "`embermesh intents` shows the open ones; each stays open for its window only".to_owned()
+        "`embermesh intents` shows the open intents; each stays open for its window only".to_owned()
     })?;
     let hold = args
         .hold
@@ -63,7 +63,7 @@ pub(super) async fn release(
     let path = format!("/mesh/v1/leases/{}/release", encoded(&args.lease_id.to_string()));
     let answer = client.send(Method::POST, &path, None::<&()>, client.deadline()).await?.ok();
     let answer = answer.hint_on(StatusCode::NOT_FOUND, || {
-        "`embermesh leases` shows them; a lease that nobody uses ends by itself after some seconds".to_owned()
+        "`embermesh leases` shows the leases; an unused lease expires after some seconds".to_owned()
     })?;
     confirm(&answer, output, || format!("released lease {}", args.lease_id))
 }

@@ -45,7 +45,7 @@ pub(super) async fn run(client: &Client, args: InvokeArgs, output: &mut Output<'
         Outcome::Ended(record, body) => show(&args, &record, &body, output),
         Outcome::Running(id) => {
             // Print the id now, so that a user who interrupts the wait can fetch the record later.
-            output.remark(&format!("activation {id} goes on; waiting for it to end"));
+            output.remark(&format!("activation {id} is still running; waiting for it to end"));
             if let Some((record, body)) = poll(client, namespace, &id, until).await? {
                 return show(&args, &record, &body, output);
             }
@@ -104,7 +104,7 @@ async fn poll(
             Err(e) if matches!(e.status().map(|s| s.as_u16()), Some(429 | 503)) => {}
             Err(e) => {
                 let later = activation::command("get", namespace, id);
-                let hint = format!("activation {id} may go on; ask later with {later}");
+                let hint = format!("activation {id} may still be running; ask later with {later}");
                 return Err(CommandError::Hinted(e, hint));
             }
         }
@@ -126,7 +126,7 @@ fn show(args: &InvokeArgs, record: &Record, body: &Bytes, output: &mut Output<'_
     }
     if record.ran() {
         let logs = activation::command("logs", &args.name.namespace, id);
-        output.remark(&format!("hint: {logs} shows what it wrote"));
+        output.remark(&format!("hint: {logs} shows the activation's log"));
     }
     Ok(Exit::Failure)
 }

@@ -195,7 +195,7 @@ fn problems(s: &Status) -> impl Iterator<Item = String> {
 fn status_details(s: &Status) -> String {
     let v = &s.served;
     let joining = if s.joining.is_empty() { "-".to_owned() } else { s.joining.join(", ") };
-    let faults = s.fault_injection.then_some("can be made on purpose: see `embermesh chaos inject show`");
+    let faults = s.fault_injection.then_some("can be injected: see `embermesh chaos inject show`");
     let mut rows = vec![("node", s.node_id.clone()), ("ready", readiness(s))];
     rows.extend(problems(s).map(|problem| ("problem", problem)));
     rows.extend(s.slow.clone().map(|slow| ("slow", slow)));

@@ -38,7 +38,7 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     }
     output.remark(match args.force {
         true => "hint: runs at peers continue, and their activations stay pending until they end; ask again",
-        false => "hint: the node goes on draining; ask again, or end what is left with --force",
+        false => "hint: the node is still draining; ask again, or end the remaining work with --force",
     });
     Ok(Exit::Unavailable)
 }

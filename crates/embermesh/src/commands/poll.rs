@@ -74,7 +74,7 @@ async fn follow(
             Ok(()) => {}
             // Retry: the node may recover, or the next request may reach another node.
             Err(CommandError::Client(error)) if seen.starts.is_some() => {
-                output.remark(&format!("{error}; it is tried again"));
+                output.remark(&format!("{error}; retrying"));
             }
             Err(error) => return Err(error),
         }

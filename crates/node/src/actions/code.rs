@@ -105,14 +105,14 @@ impl CodeTransfer<'_> {
         let is_right = self.catalog.on_disk(move |catalog| {
             let is_right = code::hash(&bytes) == wanted;
             if is_right && let Err(error) = catalog.codes().put(&bytes) {
-                tracing::warn!(hash = wanted, %error, "fetched code could not be kept");
+                tracing::warn!(hash = wanted, %error, "could not store downloaded code");
             }
             Ok(is_right)
         });
         if is_right.await.ok()? {
             return Some(fetched);
         }
-        tracing::warn!(peer = %peer, hash, "a peer sent other code than was asked for");
+        tracing::warn!(peer = %peer, hash, "code from a peer does not match its hash");
         None
     }
 }

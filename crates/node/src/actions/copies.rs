@@ -127,7 +127,7 @@ impl CodeTransfer<'_> {
             Ok(_) => Stored::Yes,
             Err(status) if status.code() == tonic::Code::Unimplemented => Stored::Never,
             Err(status) => {
-                tracing::debug!(peer = %peer, hash, reason = status.message(), "a peer could not keep code");
+                tracing::debug!(peer = %peer, hash, reason = status.message(), "a peer could not store a copy of code");
                 Stored::NotNow
             }
         }
@@ -175,7 +175,7 @@ impl CodeTransfer<'_> {
             }
         }
         if !lacking.is_empty() && all {
-            tracing::info!(copies = lacking.len(), "copies of code that other nodes had were fetched");
+            tracing::info!(copies = lacking.len(), "downloaded missing copies of code");
         }
         all
     }

@@ -37,11 +37,11 @@ pub(super) enum ApiError {
     #[error("the path can't be understood: {reason}")]
     BadPath { reason: String },
     #[error(
-        "a page of `{origin}` called, and only pages of this host may while users don't authenticate: call from a program, which sends no `Origin`"
+        "a page of `{origin}` sent this request, but an API without authentication accepts only pages of this host: call from a program, which sends no `Origin`"
     )]
     ForeignPage { origin: String },
     #[error(
-        "the API was called as `{host}`, and only names of this host are answered while users don't authenticate: call it as 127.0.0.1 or localhost (a proxy has to send that as `Host`)"
+        "the API was called as `{host}`, but an API without authentication accepts only names of this host: call it as 127.0.0.1 or localhost (a proxy has to send that as `Host`)"
     )]
     ForeignHost { host: String },
     #[error("{feature} are not supported by Embermesh: invoke the action directly, or make it a web action")]
@@ -76,7 +76,7 @@ pub(super) enum ApiError {
     )]
     NoActivation { id: String, unanswered: Vec<NodeId> },
     #[error(
-        "The requested resource does not exist. The activation `{id}` has not ended: node {at} has taken it, and its record comes with its end"
+        "The requested resource does not exist. The activation `{id}` has not ended: node {at} has accepted it, and writes its record when it ends"
     )]
     NotEnded { id: String, at: NodeId },
     #[error("`{id}` is no activation id: it has 32 digits of 0-9 and a-f")]

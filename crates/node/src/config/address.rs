@@ -34,7 +34,7 @@ pub fn host_and_port(text: &str, usual_port: u16) -> Result<String, String> {
     let wrong = |why: &str| format!("`{text}` is not HOST:PORT ({why}): write e.g. 127.0.0.1:{usual_port}");
     let (host, port) = split(text).map_err(wrong)?;
     match (host, port.unwrap_or(usual_port)) {
-        (_, 0) => Err(wrong("nobody listens on port 0")),
+        (_, 0) => Err(wrong("port 0 can't be connected to")),
         (Host::Ip(ip), port) => Ok(SocketAddr::new(ip, port).to_string()),
         (Host::Name(name), port) => Ok(format!("{name}:{port}")),
     }

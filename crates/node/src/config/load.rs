@@ -249,7 +249,7 @@ fn syntax(text: &str, error: &toml::de::Error) -> String {
     let line = text.lines().nth(line_of(text, error.span()) - 1).unwrap_or_default();
     let odd = |c: &char| c.is_whitespace() && !c.is_ascii() || "“”„‘’".contains(*c);
     if let Some(odd) = line.chars().find(odd) {
-        return format!("{odd:?} is not a plain space or quote, as TOML needs it: type it anew");
+        return format!("{odd:?} is not a plain space or quote, which TOML requires: retype it");
     }
     let value_of = |rest: &str| rest.split(" #").next().unwrap_or_default().trim().to_owned();
     let bare = line.split_once('=').map(|(key, rest)| (key.trim(), value_of(rest)));

@@ -156,7 +156,7 @@ impl Problems {
                 )
             }),
             None => self.unless(!listen.mesh.ip().is_unspecified(), || {
-                format!("listen.mesh {} is no address that peers can call: tell them one with --advertise", listen.mesh)
+                format!("listen.mesh {} is no address that peers can call: give one with --advertise", listen.mesh)
             }),
         }
     }

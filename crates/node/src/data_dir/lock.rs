@@ -60,7 +60,7 @@ impl LockFile {
             write_holder(file.deref_mut(), text).map_err(failed)?;
             return Ok(Self { path: path.to_owned(), remove_on_drop: false, _file: file });
         }
-        Err(failed(io::Error::other("the lock file is replaced again and again")))
+        Err(failed(io::Error::other("the lock file keeps being replaced")))
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -141,7 +141,11 @@ pub(crate) fn check_owner(dir: &Path) -> io::Result<()> {
     }
     let found = fs::symlink_metadata(dir)?;
     let is_own = found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw() && found.mode() & 0o022 == 0;
-    if is_own { Ok(()) } else { Err(io::Error::new(io::ErrorKind::PermissionDenied, "it is not this user's alone")) }
+    if is_own {
+        Ok(())
+    } else {
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, "the folder is not private to this user"))
+    }
 }
 
 fn still_at(path: &Path, file: &File) -> io::Result<bool> {

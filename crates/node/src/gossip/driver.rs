@@ -138,7 +138,9 @@ impl Driver {
     async fn turn_over(&mut self, end: Option<anyhow::Result<()>>) {
         match end {
             Some(end) => {
-                let cause = end.err().map_or_else(|| "it ended by itself".to_owned(), |error| error.to_string());
+                let cause = end
+                    .err()
+                    .map_or_else(|| "the gossip task ended unexpectedly".to_owned(), |error| error.to_string());
                 self.went_down(&cause);
             }
             None => self.start_again().await,
@@ -155,7 +157,7 @@ impl Driver {
         let retry_in = self.back_off;
         self.back_off = (2 * self.back_off).min(MAX_BACK_OFF);
         self.chitchat_state = ChitchatState::Down(Some(Instant::now() + retry_in));
-        tracing::error!(cause, retry_in_ms = retry_in.as_millis() as u64, "gossip is down; it starts again by itself");
+        tracing::error!(cause, retry_in_ms = retry_in.as_millis() as u64, "gossip is down; restarting it");
     }
 
     async fn start_again(&mut self) {

@@ -152,7 +152,7 @@ fn files_that_are_empty_or_of_another_version_or_lack_their_beginning_are_refuse
         (text.replace("\"embermesh_history\":1", "\"embermesh_history\":9"), "version 9"),
         (records.clone(), "beginning is missing"),
         // Lines are missing before a repeated header, and in the middle.
-        (without("\"began\""), "lacks the beginning of n1's life under epoch 1"),
+        (without("\"began\""), "lacks the beginning of n1's epoch 1"),
         (without("\"made\""), "lines are missing"),
         (format!("{header}\n{half}\n{records}"), "line 2 of"),
         (format!("{header}\n{records}{half}\n{half}"), "is no record"),
@@ -172,8 +172,8 @@ fn a_node_writes_into_no_file_that_is_not_its_own_history() {
         format!("{{\"embermesh_history\":{version},\"node\":\"{node}\",\"wall_us\":1,\"at\":1}}\n")
     };
     for (content, said) in [
-        ("dear diary\n".to_owned(), "does not begin as a history"),
-        ("x".repeat(1 << 20), "does not begin as a history"),
+        ("dear diary\n".to_owned(), "has no history header"),
+        ("x".repeat(1 << 20), "has no history header"),
         (header(9, "n1"), "of version 9"),
         (header(1, "n2"), "of node n2"),
     ] {

@@ -60,7 +60,10 @@ impl Node {
         match self.journal().pending() {
             0 => {}
             owed => {
-                tracing::warn!(owed, "accepted activations have not ended: the next start on this data folder goes on")
+                tracing::warn!(
+                    owed,
+                    "accepted activations have not ended: the next start on this data folder resumes them"
+                )
             }
         }
         self.telemetry().end_history();

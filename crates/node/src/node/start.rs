@@ -89,7 +89,7 @@ pub enum StartError {
     Gossip(#[from] GossipError),
     #[error("{what} can't listen on {at}; is another agent running there? give another address")]
     Listen { what: &'static str, at: SocketAddr, source: std::io::Error },
-    #[error("the protocol's numbers contradict one another: {0}")]
+    #[error("the protocol settings contradict one another: {0}")]
     Protocol(#[from] embermesh_core::config::ConfigError),
     #[error(transparent)]
     History(#[from] HistoryError),

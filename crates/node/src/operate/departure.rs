@@ -114,7 +114,7 @@ async fn prepare(node: &Node) -> Result<(), String> {
 async fn retry<F: Future<Output = Result<(), String>>>(what: &str, hand_over: impl Fn() -> F) -> Result<(), String> {
     for retry in 0..HAND_OVER_TRIES - 1 {
         let Err(reason) = hand_over().await else { return Ok(()) };
-        tracing::warn!(reason, "this node can't leave before peers have its {what}; it tries again");
+        tracing::warn!(reason, "this node can't leave before peers have its {what}; retrying");
         tokio::time::sleep(FIRST_PAUSE * (1 << retry)).await;
     }
     hand_over().await.map_err(|reason| {

@@ -57,13 +57,13 @@ impl RecordQueries<'_> {
     ) -> Option<Found> {
         let message = v1::RecordsRequest { namespace: namespace.to_owned(), wanted: Some(message(wanted)) };
         let answer = async {
-            let late = |_| Status::deadline_exceeded("it does not answer in time");
+            let late = |_| Status::deadline_exceeded("the peer did not answer in time");
             let mut pieces = timeout(patience, client.records(message)).await.map_err(late)??.into_inner();
             let mut json = BytesMut::new();
             // Like this node, the peer may wait for records that are still being written.
             while let Some(piece) = timeout(RECORD_PATIENCE + patience, pieces.message()).await.map_err(late)?? {
                 if json.len() + piece.json.len() > MAX_LIST_BYTES {
-                    return Err(Status::out_of_range("its answer is too large"));
+                    return Err(Status::out_of_range("the peer's answer is too large"));
                 }
                 json.extend_from_slice(&piece.json);
             }

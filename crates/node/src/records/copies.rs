@@ -25,7 +25,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 /// Records that began in the same span go to the same peer, so that a batch needs few calls.
 const SPAN_MS: u64 = 60_000;
 
-const STAY_BEHIND: &str = "activation records that no peer has stay in this node's data folder only";
+const STAY_BEHIND: &str = "some activation records were not handed over and stay in this node's data folder only";
 
 /// One pass over the records.
 struct Pass {
@@ -117,7 +117,7 @@ impl RecordTransfer<'_> {
     /// After the drain of a leave: hands over the records that no peer has yet, those of the last calls.
     pub(crate) async fn hand_last_records_over(&self) {
         let handed = timeout(BATCH_PATIENCE, self.hand_records_over(1)).await;
-        if let Err(reason) = handed.unwrap_or_else(|_| Err("the time is up".to_owned())) {
+        if let Err(reason) = handed.unwrap_or_else(|_| Err("the hand-over timed out".to_owned())) {
             tracing::warn!(reason, "{STAY_BEHIND}");
         }
     }
@@ -140,7 +140,7 @@ impl RecordTransfer<'_> {
             return Err(format!("{peer}: {}", status.message()));
         }
         if pass.unplaced > 0 && copies == 1 {
-            tracing::warn!(records = pass.unplaced, reason = "no peer takes them", "{STAY_BEHIND}");
+            tracing::warn!(records = pass.unplaced, reason = "no peer accepts the records", "{STAY_BEHIND}");
         }
         Ok(())
     }

@@ -68,7 +68,7 @@ impl RecordTurns {
 
     pub(super) async fn for_peers(&self) -> Result<OwnedSemaphorePermit, Status> {
         let turn = self.answers.clone().acquire_owned().await;
-        turn.map_err(|_| Status::unavailable("this node goes down"))
+        turn.map_err(|_| Status::unavailable("this node is shutting down"))
     }
 }
 
@@ -77,10 +77,10 @@ impl RecordTurns {
 pub(crate) enum RecordsError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("this node gathers activations for {CALLERS} callers already: try again in a moment")]
+    #[error("this node is already serving {CALLERS} activation queries: try again in a moment")]
     Busy,
     #[error(
-        "the list did not come together within {} s: it reaches too far back; narrow it with `upto`, `since` or `name` instead of a large `skip`",
+        "the list was not complete within {} s: the query reaches too far back; narrow it with `upto`, `since` or `name` instead of a large `skip`",
         LONGEST_LIST.as_secs()
     )]
     TooFar,

@@ -20,7 +20,7 @@ struct Envelope<T> {
 /// Why an entry of a peer can't be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DecodeError {
-    #[error("its kind is one of a newer version")]
+    #[error("the action's kind needs a newer version")]
     Newer,
     #[error(transparent)]
     Malformed(#[from] serde_json::Error),

@@ -85,7 +85,7 @@ impl State {
             if call.is_none() {
                 self.copies.get(&pair).and_then(|copies| copies.entries.get(id)).ok_or_else(|| missing("call"))?;
             } else if is_full {
-                return Err(Status::resource_exhausted("the backup holds as many copies as it may"));
+                return Err(Status::resource_exhausted("the backup has reached its limit of copies"));
             } else if self.pending.get(id).is_some_and(|entry| !entry.is_released()) {
                 return Err(Status::aborted("the backup has yet to learn that it lost one of the activations"));
             }

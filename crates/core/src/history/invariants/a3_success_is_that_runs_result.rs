@@ -4,7 +4,7 @@ use super::{Checked, FromRecords, Invariant};
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    told: FromRecords::AllBut("whose answer a caller got"),
+    told: FromRecords::AllBut("which run's result a caller received"),
     about: |what| matches!(what, Fact::RunJoined { .. }),
     observe,
     ..Invariant::named(

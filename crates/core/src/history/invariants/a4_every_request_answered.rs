@@ -41,7 +41,7 @@ fn in_time(before: &Ledger, record: &Record, id: ActivationId) -> Checked {
     let longest_us = MOST_RUNS * (wait_us + timeout_us + before.late_us);
     let took_us = record.at.since(asked_at);
     if wait_us > 0 && timeout_us > 0 && took_us > longest_us {
-        return Err(format!("{id} ends after {} ms, {} ms is the most", took_us / MS, longest_us / MS));
+        return Err(format!("{id} ends after {} ms; the limit is {} ms", took_us / MS, longest_us / MS));
     }
     Ok(())
 }
@@ -57,7 +57,7 @@ fn at_rest(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
     for (node, _) in &glance.nodes {
         let known = ledger.activations.keys().find(|id| node.knows_activation(**id));
         if node.queued() > 0 || known.is_some() {
-            return Err(format!("{:?} has {} waiting and knows {known:?}", node.id(), node.queued()));
+            return Err(format!("{:?} still has {} queued activations and tracks {known:?}", node.id(), node.queued()));
         }
     }
     Ok(())

@@ -5,7 +5,7 @@ use crate::history::ledger::Kept;
 use crate::history::{Fact, Glance, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    told: FromRecords::AllBut("that what is still owed at their end gets its record later"),
+    told: FromRecords::AllBut("that activations still pending at the end get their records later"),
     about: |what| matches!(what, Fact::Promised { .. } | Fact::Recorded { .. }),
     observe,
     at_rest,
@@ -21,17 +21,17 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         Fact::Recording { activation } | Fact::Recorded { activation }
             if before.promises.get(activation).is_some_and(|promise| promise.kept == Kept::Recorded) =>
         {
-            Err(format!("{activation} gets another record"))
+            Err(format!("{activation} gets a second record"))
         }
         Fact::Owes { folder, activations } => {
             let of_folder = |node| before.folders.get(node).is_some_and(|known| known == folder);
             for (id, promise) in before.promises.iter().filter(|(_, promise)| promise.node == record.node) {
                 let owed = activations.contains(id);
                 if promise.kept == Kept::Recorded && owed {
-                    return Err(format!("{id} has its record and is owed all the same"));
+                    return Err(format!("{id} has a record but is still pending"));
                 }
                 if promise.kept == Kept::Owed && !owed && of_folder(&record.node) {
-                    return Err(format!("{id} was promised, has no record, and nobody knows of it any more"));
+                    return Err(format!("{id} was accepted, has no record, and is in no journal"));
                 }
             }
             Ok(())
@@ -42,7 +42,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
 
 fn at_rest(ledger: &Ledger, _: &Glance<'_>) -> Checked {
     match ledger.promises.iter().find(|(_, promise)| promise.kept != Kept::Recorded) {
-        Some((id, promise)) => Err(format!("{id}, which {} promised, has no record", promise.node)),
+        Some((id, promise)) => Err(format!("{id}, which {} accepted, has no record", promise.node)),
         None => Ok(()),
     }
 }

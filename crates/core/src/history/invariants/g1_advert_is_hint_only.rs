@@ -19,7 +19,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         _ => return Ok(()),
     };
     if before.life(record).is_none() {
-        return Err(format!("{:?} by a life that is over", record.what));
+        return Err(format!("{:?} comes from an epoch that has ended", record.what));
     }
     match before.container(record, number).map(|c| c.state) {
         Some(Lifecycle::Warm) => Ok(()),

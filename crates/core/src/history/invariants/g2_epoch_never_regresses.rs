@@ -28,7 +28,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         _ => return Ok(()),
     };
     match before.life(record).and_then(|life| life.shown.get(peer)) {
-        Some(shown) if epoch < shown => Err(format!("{peer} is taken for epoch {} after {}", epoch.0, shown.0)),
+        Some(shown) if epoch < shown => Err(format!("the known epoch of {peer} becomes {} after {}", epoch.0, shown.0)),
         _ => Ok(()),
     }
 }

@@ -8,7 +8,7 @@ use crate::node::Node;
 use crate::output::Advert;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    told: FromRecords::Nothing("they don't tell when links were whole again"),
+    told: FromRecords::Nothing("the time when the network healed is not recorded"),
     at_rest,
     ..Invariant::named(
         "G3_views_converge",
@@ -29,7 +29,7 @@ fn at_rest(_: &Ledger, glance: &Glance<'_>) -> Checked {
 /// Whether a node takes that peer to have what it has published, no more and no less.
 pub fn believes(node: &Node, peer: &Node) -> Result<(), String> {
     let Some(view) = node.view_of(peer.id(), peer.epoch()) else {
-        return Err(format!("{} does not take {} for live", node.id(), peer.id()));
+        return Err(format!("{} does not consider {} live", node.id(), peer.id()));
     };
     let (believed, published) = (view.collect::<BTreeMap<_, _>>(), peer.published().collect::<BTreeMap<_, _>>());
     // Free slots are counted on as they are asked for; that a container is there is gossip's word.
@@ -38,7 +38,11 @@ pub fn believes(node: &Node, peer: &Node) -> Result<(), String> {
     for hash in believed.keys().chain(published.keys()) {
         let (believed, published) = (believed.get(hash), published.get(hash));
         if there(believed) != there(published) {
-            return Err(format!("{} takes {published:?} of {} for {believed:?}", node.id(), peer.id()));
+            return Err(format!(
+                "{} has a stale view: {} published {published:?}, but the view holds {believed:?}",
+                node.id(),
+                peer.id()
+            ));
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use crate::ids::ContainerId;
 
 pub(super) const INVARIANT: Invariant = Invariant {
     look,
-    told: FromRecords::Nothing("they are what is to be compared"),
+    told: FromRecords::Nothing("the check needs the nodes' own tables"),
     ..Invariant::named(
         "the history is faithful",
         "the containers, leases, runs and rounds derived from the history match each node's own table",
@@ -22,12 +22,12 @@ fn look(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
         let mut told = life.containers.iter();
         for view in node.containers() {
             let Some((_, by_records)) = told.next().filter(|(number, _)| **number == view.id.number) else {
-                return Err(format!("{} is not told of", view.id));
+                return Err(format!("{} is missing from the history", view.id));
             };
             differs(&view.id, view.container, by_records)?;
         }
         if let Some((number, _)) = told.next() {
-            return Err(format!("{:?} does not have container {number}, which is told of", node.id()));
+            return Err(format!("{:?} does not have container {number}, which the history has", node.id()));
         }
         node.check()?;
     }
@@ -36,21 +36,21 @@ fn look(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
 
 fn differs(id: &ContainerId, own: &Container, told: &Told) -> Checked {
     if own.state() != told.state {
-        return Err(format!("{id} is {}, told is {}", own.state(), told.state));
+        return Err(format!("{id} is {}, but the history says {}", own.state(), told.state));
     }
     let has = own.leases().iter().map(|(fence, l)| (*fence, l.slots, l.running, l.expires_at));
     let is_told = told.leases.iter().map(|(fence, l)| (*fence, l.slots, l.running, l.expires_at));
     if !has.clone().eq(is_told.clone()) {
         let (has, is_told): (Vec<_>, Vec<_>) = (has.collect(), is_told.collect());
-        return Err(format!("{id} has {has:?}, told is {is_told:?}"));
+        return Err(format!("{id} has {has:?}, but the history says {is_told:?}"));
     }
     let runs = own.runs().iter().map(|(run, r)| (*run, r.lease, r.overdue));
     if !runs.clone().eq(told.runs.iter().map(|(run, r)| (*run, r.lease, r.overdue))) {
-        return Err(format!("{id} has runs {:?}, told is {:?}", own.runs(), told.runs));
+        return Err(format!("{id} has runs {:?}, but the history says {:?}", own.runs(), told.runs));
     }
     let round = own.intent.as_ref().map(|i| (i.round, i.closes_at, i.last_word));
     if round != told.round.as_ref().map(|r| (r.number, r.closes_at, r.last_word)) {
-        return Err(format!("{id} has {:?}, told is {:?}", own.intent, told.round));
+        return Err(format!("{id} has {:?}, but the history says {:?}", own.intent, told.round));
     }
     Ok(())
 }

@@ -33,7 +33,10 @@ fn look(_: &Ledger, glance: &Glance<'_>) -> Checked {
         let leased: u32 = view.container.leases().values().map(|l| l.slots).sum();
         let outside = view.container.runs().values().filter(|r| r.lease.is_none()).count() as u32;
         if leased + outside > view.container.slots {
-            return Err(format!("{}: {leased} + {outside} of {}", view.id, view.container.slots));
+            return Err(format!(
+                "{}: {leased} leased slots + {outside} runs outside leases exceed {} slots",
+                view.id, view.container.slots
+            ));
         }
     }
     Ok(())

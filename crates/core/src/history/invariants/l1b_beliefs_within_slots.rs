@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 pub(super) const INVARIANT: Invariant = Invariant {
     look,
-    told: FromRecords::Nothing("they don't tell what holders believe"),
+    told: FromRecords::Nothing("the holders' view of their leases is not recorded"),
     ..Invariant::named(
         "L1b_beliefs_within_slots",
         "with clock rates within the bound, the leases that holders consider unexpired never add up to more than a \
@@ -25,7 +25,7 @@ fn look(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
         let mut containers = glance.nodes.iter().flat_map(|(node, _)| node.containers());
         let there = containers.find(|c| c.id == id);
         if there.is_some_and(|c| c.container.state() == Lifecycle::Warm && slots > c.container.slots) {
-            return Err(format!("{slots} slots of {id} are believed in"));
+            return Err(format!("holders consider leases on {slots} slots of {id} valid"));
         }
     }
     Ok(())

@@ -7,7 +7,7 @@ use crate::history::{Glance, Ledger};
 
 pub(super) const INVARIANT: Invariant = Invariant {
     look,
-    told: FromRecords::Nothing("they don't tell what holders believe"),
+    told: FromRecords::Nothing("the holders' view of their leases is not recorded"),
     ..Invariant::named(
         "L3_holder_stops_before_owner_frees",
         "with clock rates within the bound, a holder stops using a lease before the lease expires at its owner",
@@ -27,7 +27,7 @@ fn look(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
         }
         let lease = view.container.leases().get(&belief.fence);
         if !lease.is_some_and(|l| l.slots >= belief.slots && *clock < l.expires_at) {
-            return Err(format!("{belief:?}, the owner has {lease:?} at {clock:?}"));
+            return Err(format!("the holder still relies on {belief:?}, but the owner has {lease:?} at {clock:?}"));
         }
     }
     Ok(())

@@ -19,9 +19,10 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
             Some(first) => Err(format!("{request:?} was granted {first:?} and gets {fence:?} as well")),
             None => Ok(()),
         },
-        Fact::GrantRepeated { request, fence } if life.grants.get(request) != Some(fence) => {
-            Err(format!("a copy of {request:?} is told {fence:?}, granted was {:?}", life.grants.get(request)))
-        }
+        Fact::GrantRepeated { request, fence } if life.grants.get(request) != Some(fence) => Err(format!(
+            "a duplicate of {request:?} is answered with {fence:?}, but the grant was {:?}",
+            life.grants.get(request)
+        )),
         _ => Ok(()),
     }
 }

@@ -25,7 +25,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         return Err(format!("a run begins on {:?} with all its {} slots busy", shown.fence, lease.slots));
     }
     if record.at >= lease.expires_at {
-        return Err(format!("a run begins on {:?}, which was over at {:?}", shown.fence, lease.expires_at));
+        return Err(format!("a run begins on {:?}, which expired at {:?}", shown.fence, lease.expires_at));
     }
     Ok(())
 }

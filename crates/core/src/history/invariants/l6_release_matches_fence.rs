@@ -23,7 +23,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
             Ok(())
         }
         _ => Err(format!(
-            "{holder:?} of epoch {} gives {fence:?} back down to {slots}, it was {lease:?}",
+            "{holder:?} of epoch {} releases {fence:?} down to {slots} slots, but the lease was {lease:?}",
             holder_epoch.0
         )),
     }

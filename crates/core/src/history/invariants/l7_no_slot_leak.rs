@@ -4,7 +4,7 @@ use super::{Checked, FromRecords, Invariant};
 use crate::history::{Fact, Glance, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    told: FromRecords::AllBut("that nothing is left in the end"),
+    told: FromRecords::AllBut("that all slots are free in the end"),
     about: |what| matches!(what, Fact::Granted { .. }),
     observe,
     look,

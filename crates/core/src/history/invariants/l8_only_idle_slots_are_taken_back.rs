@@ -16,6 +16,6 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
     let Fact::TakenBack { container, fence, slots } = &record.what else { return Ok(()) };
     match before.container(record, *container).and_then(|there| there.leases.get(fence)) {
         Some(lease) if (lease.running..lease.slots).contains(slots) => Ok(()),
-        lease => Err(format!("{fence:?} is left with {slots} slots, it was {lease:?}")),
+        lease => Err(format!("{fence:?} is left with {slots} slots, but the lease was {lease:?}")),
     }
 }

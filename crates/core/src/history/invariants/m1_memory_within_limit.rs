@@ -17,5 +17,9 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
     let Some(life) = before.life(record) else { return Ok(()) };
     let used: u64 = life.containers.values().map(|c| c.memory_mb).sum();
     let limit = life.premises.memory_mb;
-    if used + memory_mb > limit { Err(format!("{used} + {memory_mb} MB of {limit} MB")) } else { Ok(()) }
+    if used + memory_mb > limit {
+        Err(format!("{used} MB in use + {memory_mb} MB exceed the limit of {limit} MB"))
+    } else {
+        Ok(())
+    }
 }

@@ -4,7 +4,7 @@ use super::{Checked, FromRecords, Invariant};
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    told: FromRecords::AllBut("what else is on the host"),
+    told: FromRecords::AllBut("which other containers are on the host"),
     about: |what| matches!(what, Fact::Found { .. } | Fact::Settled { .. }),
     observe,
     ..Invariant::named(
@@ -19,6 +19,6 @@ fn observe(_: &Ledger, record: &Record) -> Checked {
     if container.owner == record.node && container.epoch < record.epoch {
         Ok(())
     } else {
-        Err(format!("{} under epoch {} takes {container} for its own", record.node, record.epoch.0))
+        Err(format!("{} in epoch {} treats {container} as its own", record.node, record.epoch.0))
     }
 }

@@ -26,7 +26,11 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
             let open = before.container(record, intent.container.number).and_then(|c| c.round.as_ref());
             let counted: BTreeMap<_, _> = open.map(|r| r.vetoes.clone()).unwrap_or_default();
             let told: BTreeMap<_, _> = by.iter().cloned().collect();
-            if told == counted { Ok(()) } else { Err(format!("{intent} ends by {told:?}, counted were {counted:?}")) }
+            if told == counted {
+                Ok(())
+            } else {
+                Err(format!("{intent} ends as vetoed by {told:?}, but the counted vetoes were {counted:?}"))
+            }
         }
         _ => Ok(()),
     }

@@ -18,7 +18,10 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
     if let Some(life) = before.after_last_step(record) {
         for (number, container) in &life.containers {
             if let Some(closing) = &container.closing {
-                return Err(format!("a round of container {number} ended as {:?} and nothing came of it", closing.end));
+                return Err(format!(
+                    "a round of container {number} ended as {:?} without a matching change to the container",
+                    closing.end
+                ));
             }
         }
     }
@@ -33,7 +36,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         IntentEnd::Committed if record.at < round.closes_at => {
             Err(format!("{intent} commits before {:?}", round.closes_at))
         }
-        IntentEnd::Late if !late => Err(format!("{intent} is called late, it was due at {:?}", round.closes_at)),
+        IntentEnd::Late if !late => Err(format!("{intent} is closed as late, but was due at {:?}", round.closes_at)),
         _ => Ok(()),
     }
 }

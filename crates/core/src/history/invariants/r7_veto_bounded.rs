@@ -6,7 +6,7 @@ use crate::history::{Fact, Glance, Ledger, Record};
 use crate::time::MS;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    told: FromRecords::AllBut("that an unused container goes in the end"),
+    told: FromRecords::AllBut("that an unused container is eventually removed"),
     about: |what| matches!(what, Fact::Opened { .. }),
     observe,
     at_rest,
@@ -24,7 +24,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
     if let Some(life) = before.after_last_step(record)
         && let Some((number, container)) = life.containers.iter().find(|(_, c)| c.in_vain > MOST_IN_VAIN)
     {
-        return Err(format!("{} rounds of container {number} were in vain", container.in_vain));
+        return Err(format!("{} rounds of container {number} were cancelled", container.in_vain));
     }
     let Fact::Opened { intent, window_us, last_word, cause, .. } = &record.what else { return Ok(()) };
     let container = before.container(record, intent.container.number);
@@ -36,7 +36,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         let took_us = (record.at + *window_us).since(since);
         if within_us > 0 && took_us > within_us + ahead * window_us + before.late_us {
             return Err(format!(
-                "{intent} closes {} ms after the first round, {} ms is the most",
+                "{intent} closes {} ms after the first round; the limit is {} ms",
                 took_us / MS,
                 within_us / MS
             ));

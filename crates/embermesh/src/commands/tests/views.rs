@@ -306,7 +306,7 @@ async fn status_as_table_and_json() {
     ready          no: draining; no gossip for 5 s
     slow           the Docker engine is slow
     draining       yes
-    faults         can be made on purpose: see `embermesh chaos inject show`
+    faults         can be injected: see `embermesh chaos inject show`
     up for         2h05m
     version        0.1.0
     cluster        default
