@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use serde_json::Value;
 
 use crate::members;
-use crate::support::{Host, Hosts, expect_words, program};
+use crate::support::{Host, Hosts, expect_words, program, until};
 
 /// Runs a line that ends in `doctor …`. Returns the findings of one check at one level, with their mends.
 #[track_caller]
@@ -88,4 +88,13 @@ fn a_path_that_loses_full_sized_packets_is_found() {
         &findings(first, "embermesh doctor")("mtu", "failed"),
         &["host2", "full-sized ones are lost", "mtu 1400"],
     );
+}
+
+#[test]
+fn a_seed_that_is_gone_is_no_failure_of_a_node_with_peers() {
+    let Some(hosts) = Hosts::new(2) else { return };
+    let [_, second] = members(&hosts);
+    second.stop();
+    second.start_with("embermesh agent --join 10.9.0.1:9");
+    until("doctor warns", || findings(second, "embermesh doctor")("ports", "warning").contains("10.9.0.1:9"));
 }

@@ -23,6 +23,7 @@ use serde_json::{Value, json};
 use crate::cli::trust::{EnrolCommand, InitArgs, JoinArgs, RestoreArgs};
 use crate::cli::{Format, LaunchArgs};
 use crate::commands::Exit;
+use crate::confinement::UNCONFINED;
 use crate::output::{utc, with_causes};
 use crate::secret_file::SecretFile;
 use crate::{launch, settings};
@@ -96,6 +97,9 @@ fn start(Ready { config, text, json }: Ready, args: &LaunchArgs, format: Format)
     match format {
         Format::Json => eprintln!("{notice}"),
         Format::Table => drop(writeln!(io::stdout(), "{notice}")),
+    }
+    if running_on(&config.node.data_dir).is_some_and(|node| node.serving && !node.confined) {
+        eprintln!("warning: {UNCONFINED}: `embermesh doctor` gives the cause and the mend");
     }
     Ok(ExitCode::SUCCESS)
 }

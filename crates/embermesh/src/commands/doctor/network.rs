@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
-use embermesh_node::api_types::{LinkCheck, Status};
+use embermesh_node::api_types::{LinkCheck, Problem, Status};
 use embermesh_node::config::ListenSection;
 use futures::future::join_all;
 use tokio::net::TcpStream;
@@ -58,7 +58,12 @@ pub(super) async fn seeds(seeds: &[String]) -> Vec<Finding> {
 
 /// What a running node has found out about its links.
 pub(super) fn open_ports(status: &Status, links: &[LinkCheck]) -> Vec<Finding> {
-    let mut findings: Vec<_> = status.problems.iter().map(|it| Finding::failed("ports", &it.found, &it.mend)).collect();
+    // A node with peers no longer needs the one that it joined by.
+    let judge = |Problem { found, mend }: &Problem| match status.peers_live > 0 && found.starts_with("--join ") {
+        true => Finding::warning("ports", found, format!("if that node is gone, remove it from `join`; else {mend}")),
+        false => Finding::failed("ports", found, mend),
+    };
+    let mut findings: Vec<_> = status.problems.iter().map(judge).collect();
     for LinkCheck { node_id, mesh_addr, error, .. } in links {
         let mend = format!("open TCP port {} at {}", mesh_addr.port(), mesh_addr.ip());
         let is_told = status.problems.iter().any(|problem| problem.mend.starts_with(&format!("{mend}.")));
