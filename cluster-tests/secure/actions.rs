@@ -57,7 +57,7 @@ def main(args):
     }
 "#;
 
-/// Runs the action on a secured node of the user that `wrapper` selects. Python lives in that user's closed home folder.
+/// Runs the action on a secured node of the user that `wrapper` selects. Python lives in the closed home folder.
 /// The data folders lie among the modules, which actions may read.
 fn run_action(host: &Host, wrapper: &str, confined: bool) -> Value {
     let _service = UnixListener::bind(host.home.join("service.sock")).unwrap();
@@ -120,7 +120,7 @@ fn confined_actions_start_from_a_private_program_that_was_removed_since() {
 fn a_host_that_refuses_confinement_serves_with_a_warning_unless_confinement_is_required() {
     let Some(hosts) = Hosts::new(1) else { return };
     let host = hosts.host(1);
-    host.sh(&format!("{WITHOUT_NAMESPACES} embermesh init 2>&1"));
+    expect_words(&host.sh(&format!("{WITHOUT_NAMESPACES} embermesh init 2>&1")), &["NOT confined", "embermesh doctor"]);
     host.sh("embermesh action create hello builtin:echo; embermesh invoke hello");
     for text in [host.log(), host.ok(&["doctor"])] {
         expect_words(&text, &["NOT confined", "--engine docker"]);

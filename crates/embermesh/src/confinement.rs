@@ -46,6 +46,6 @@ pub(crate) fn mend() -> &'static str {
         "use --engine docker, or run the agent with all of root's capabilities (a container has to be privileged)"
     } else {
         "use --engine docker, run the agent as root, or allow user namespaces (sysctl user.max_user_namespaces; on \
-         Ubuntu, kernel.apparmor_restrict_unprivileged_userns)"
+         Ubuntu, kernel.apparmor_restrict_unprivileged_userns) and leave all of /proc uncovered"
     }
 }

@@ -161,8 +161,8 @@ impl Folder {
         self.path.join("tmp")
     }
 
-    /// The socket that `path` names, if it lies directly in this folder. The action could later replace a subfolder by a
-    /// link, and so lead the agent to any socket of the host.
+    /// The socket that `path` names, if it lies directly in this folder. The action could later replace a subfolder by
+    /// a link, and so lead the agent to any socket of the host.
     pub(super) fn own_socket(&self, path: &Path) -> Option<PathBuf> {
         let socket = self.path.join(path.file_name()?);
         let is_here = path.parent()?.canonicalize().ok()? == self.path.canonicalize().ok()?;

@@ -5,8 +5,8 @@
 //!     └────────────── any failure: what was made is removed ───────────────┘
 //! ```
 //!
-//! `start_container` runs in its own task, so the caller of a start may be cancelled. The monitor reports changes that the agent
-//! did not request through [`Container::died`] and [`reconcile_pause`].
+//! `start_container` runs in its own task, so the caller of a start may be cancelled. The monitor reports changes that
+//! the agent did not request through [`Container::died`] and [`reconcile_pause`].
 
 mod adopted;
 mod freezer_state;

@@ -5,8 +5,9 @@
 //!     └─ failed ──────────┴─ remove ──────────────── terminate ───────────────┘
 //! ```
 //!
-//! One task, `run_lifecycle`, owns the container's process and folder throughout. Other tasks only send it requests through
-//! [`Container`]: `remove`, or `kill_over_limit` from the memory watcher. Callers may therefore be cancelled at any time.
+//! One task, `run_lifecycle`, owns the container's process and folder throughout. Other tasks only send it requests
+//! through [`Container`]: `remove`, or `kill_over_limit` from the memory watcher. Callers may therefore be cancelled at
+//! any time.
 
 use std::io;
 use std::process::ExitStatus;

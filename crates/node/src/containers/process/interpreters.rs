@@ -72,7 +72,7 @@ impl Interpreters {
         }
     }
 
-    /// The installed interpreters that code of `runtime` may start. An ActionLoop executable may be a script for either.
+    /// The installed interpreters that code of `runtime` may start. ActionLoop code may be a script for either.
     pub(super) fn used_by(&self, runtime: Runtime) -> Vec<Interpreter> {
         match runtime {
             Runtime::ActionLoop => self.python.find().into_iter().chain(self.nodejs.find()).collect(),

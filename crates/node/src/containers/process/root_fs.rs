@@ -125,8 +125,8 @@ impl RootFs {
 }
 
 impl Entry {
-    /// Creates the entry at `path` in the new root. Mounts that must stay writable until the root is complete are pushed
-    /// to `read_only`.
+    /// Creates the entry at `path` in the new root. Mounts that must stay writable until the root is complete are
+    /// pushed to `read_only`.
     fn add(&self, path: &Path, host_mounts: &[PathBuf], read_only: &mut Vec<PathBuf>) -> io::Result<()> {
         let target = &staged(path);
         let is_visible = target.symlink_metadata().is_ok();
@@ -179,7 +179,7 @@ fn staged(path: &Path) -> PathBuf {
     Path::new(STAGING).join(path.strip_prefix("/").unwrap_or(path))
 }
 
-/// The proxy runs from a read-only mount, because `/proc/1/exe` would otherwise let an action change the agent's program.
+/// The proxy runs from a read-only mount. Otherwise `/proc/1/exe` would let an action change the agent's program.
 fn add_program(target: &Path) -> io::Result<()> {
     let file = fs::read_link(OWN_BINARY)?;
     if file.metadata().is_ok_and(|file| file.permissions().mode() & 0o005 == 0o005) {
