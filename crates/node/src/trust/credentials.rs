@@ -159,6 +159,8 @@ impl Credentials {
         if self.authority_key.is_none() {
             return Ok(());
         }
+        // The maker of a new CA may have missed these.
+        self.ejections.clone().into_iter().try_for_each(|key| self.declare(Fact::Ejected { key }))?;
         // A promotion and an ejection have crossed. Only one issuer acts, because two successors would be a fork.
         if self.is_first_issuer() {
             self.replace_exposed_authority()?;

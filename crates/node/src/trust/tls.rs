@@ -12,8 +12,8 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{
-    ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, ServerConfig,
-    SignatureScheme,
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error, NamedGroup, PeerIncompatible,
+    ServerConfig, SignatureScheme,
 };
 
 use super::certificates::Leaf;
@@ -28,8 +28,15 @@ pub(super) const TRUST: &[u8] = b"trust/1";
 pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
+/// Without the slow key exchange on P-384, which any stranger could ask for.
+fn server_provider() -> Arc<CryptoProvider> {
+    let mut provider = CryptoProvider::clone(&PROVIDER);
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+    Arc::new(provider)
+}
+
 pub(super) fn peer_server(own: Arc<CertifiedKey>) -> Result<Arc<ServerConfig>, TrustError> {
-    let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())
+    let mut config = ServerConfig::builder_with_provider(server_provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(TrustError::crypto)?
         .with_client_cert_verifier(Arc::new(KeyPossession))
@@ -40,7 +47,7 @@ pub(super) fn peer_server(own: Arc<CertifiedKey>) -> Result<Arc<ServerConfig>, T
 }
 
 pub(super) fn api_server(own: Arc<CertifiedKey>) -> Result<Arc<ServerConfig>, TrustError> {
-    let config = ServerConfig::builder_with_provider(PROVIDER.clone())
+    let config = ServerConfig::builder_with_provider(server_provider())
         .with_safe_default_protocol_versions()
         .map_err(TrustError::crypto)?
         .with_no_client_auth()
