@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_http::server::{Body, Connection, Request};
-use embermesh_http::{BodyError, Response, Stream};
+use embermesh_http::{BodyError, Response, Stream, UnixSocket};
 use http::{Method, StatusCode};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -67,7 +67,10 @@ pub(crate) async fn serve(listener: Listener, server: Arc<Server>) -> Infallible
         // The semaphore is never closed.
         let Ok(place) = places.clone().acquire_owned().await else { continue };
         let accepted = match &listener {
-            Listener::Unix(listener) => listener.accept().await.map(|(stream, _)| spawn(stream, server.clone(), place)),
+            Listener::Unix(listener) => {
+                let socket = listener.accept().await.and_then(|(stream, _)| UnixSocket::new(stream));
+                socket.map(|socket| spawn(socket, server.clone(), place))
+            }
             Listener::Tcp(listener) => listener.accept().await.map(|(stream, _)| {
                 // Without it small answers may wait for the peer's delayed acknowledgement.
                 let _ = stream.set_nodelay(true);

@@ -8,9 +8,11 @@ mod framing;
 mod headers;
 mod response;
 pub mod server;
+mod unix;
 mod wire;
 
 pub use framing::BodyError;
 pub use headers::Headers;
 pub use response::{Content, Response};
+pub use unix::UnixSocket;
 pub use wire::Stream;

@@ -7,7 +7,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, Bytes};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop::unconstrained;
 
 /// The bound of the input buffer, and so of a head, a chunk's first line and trailers.
@@ -24,7 +24,9 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 pub(crate) struct Wire {
     pub(crate) stream: Box<dyn Stream>,
     input: Vec<u8>,
+    /// The part of `input` between these two is unread.
     consumed: usize,
+    filled: usize,
     output: Vec<u8>,
     /// How much of `output` has left.
     pub(crate) written: usize,
@@ -34,14 +36,14 @@ pub(crate) struct Wire {
 
 impl Wire {
     pub(crate) fn new(stream: Box<dyn Stream>) -> Self {
-        let input = Vec::with_capacity(FIRST_INPUT_BYTES);
-        Self { stream, input, consumed: 0, output: Vec::new(), written: 0, tail: Bytes::new() }
+        let input = vec![0; FIRST_INPUT_BYTES];
+        Self { stream, input, consumed: 0, filled: 0, output: Vec::new(), written: 0, tail: Bytes::new() }
     }
 
     /// What has been read and not consumed.
     #[inline]
     pub(crate) fn input(&self) -> &[u8] {
-        &self.input[self.consumed..]
+        &self.input[self.consumed..self.filled]
     }
 
     #[inline]
@@ -58,12 +60,17 @@ impl Wire {
         if self.is_full() {
             return Poll::Ready(Err(malformed("a head or a line is longer than 64 KiB")));
         }
-        let was_filled = self.input.len() == self.input.capacity();
-        self.input.drain(..std::mem::take(&mut self.consumed));
-        if was_filled {
-            self.input.reserve_exact((2 * self.input.capacity()).min(MAX_INPUT_BYTES) - self.input.len());
+        if self.filled == self.input.len() {
+            self.input.resize((2 * self.filled).min(MAX_INPUT_BYTES), 0);
         }
-        pin!(self.stream.read_buf(&mut self.input)).poll(context)
+        if (1..self.filled).contains(&self.consumed) {
+            self.input.copy_within(self.consumed..self.filled, 0);
+        }
+        self.filled -= std::mem::take(&mut self.consumed);
+        let mut room = ReadBuf::new(&mut self.input[self.filled..]);
+        ready!(Pin::new(&mut self.stream).poll_read(context, &mut room))?;
+        self.filled += room.filled().len();
+        Poll::Ready(Ok(room.filled().len()))
     }
 
     /// Reads until parsing again may succeed. Waiting for the end of a line keeps the work on a trickle linear.

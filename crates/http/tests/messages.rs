@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use embermesh_http::{BodyError, Content, Headers, Response, client, server};
+use embermesh_http::{BodyError, Content, Headers, Response, UnixSocket, client, server};
 use futures::StreamExt;
 use http::StatusCode;
 use proptest::prelude::*;
@@ -210,4 +210,29 @@ fn a_header_value_can_not_split_a_response() {
     headers.append("a", "1\r\nb: 2");
     headers.append("a", "3");
     assert_eq!((headers.text("A"), headers.to_map().len()), (Some("3"), 1));
+}
+
+#[tokio::test]
+async fn a_unix_socket_carries_messages_larger_than_its_buffer_and_reports_its_end() {
+    let (near, far) = tokio::net::UnixStream::pair().unwrap();
+    let mut client = client::Connection::new(UnixSocket::new(near).unwrap());
+    let mut server = server::Connection::new(UnixSocket::new(far).unwrap());
+    let echo = tokio::spawn(async move {
+        while let Some(mut request) = server.next_request().await {
+            let mut body = Vec::new();
+            request.body.read_to_end(&mut body, u64::MAX).await.unwrap();
+            server.respond(Response::new(StatusCode::OK, body)).await;
+        }
+    });
+    let calls = async move {
+        // Some of the first sizes fill the input buffer exactly.
+        for bytes in (1_950..2_050).chain([4 << 20, 1, 4 << 20]) {
+            let body = Bytes::from_iter((0..251).cycle().take(bytes));
+            assert!(client.is_usable());
+            assert!(client.post("/", &Headers::default(), &body, usize::MAX).await.unwrap().body == body);
+        }
+        drop(client);
+        echo.await.unwrap();
+    };
+    tokio::time::timeout(Duration::from_secs(60), calls).await.unwrap();
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_http::client::{self, Connection};
-use embermesh_http::{Headers, Response};
+use embermesh_http::{Headers, Response, UnixSocket};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use tokio::net::{TcpStream, UnixStream};
@@ -217,7 +217,7 @@ impl fmt::Debug for Client {
 
 async fn open(address: &Address) -> io::Result<Connection> {
     Ok(match address {
-        Address::Unix(path) => Connection::new(open_unix(path).await?),
+        Address::Unix(path) => Connection::new(UnixSocket::new(open_unix(path).await?)?),
         Address::Tcp(address) => {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
