@@ -312,6 +312,10 @@ impl Node {
             if !self.hashes.get(&action.hash).is_some_and(|names| names.contains(id)) {
                 return Err(format!("{id} is not found by its hash"));
             }
+            let has_room = |key: &&LeaseKey| self.held.get(key).is_some_and(|lease| lease.running < lease.slots);
+            if !action.held.iter().filter(has_room).eq(&action.held_with_room) {
+                return Err(format!("the index of {id}'s leases with room is out of date"));
+            }
             for (seq, activation) in &action.queue {
                 let known = self.activations.get(activation).is_some_and(|a| a.queued_at(*seq, id));
                 if !known {

@@ -22,6 +22,8 @@ pub(super) struct Action {
     pub(super) queue: BTreeMap<u64, ActivationId>,
     pub(super) containers: BTreeSet<u64>,
     pub(super) held: BTreeSet<LeaseKey>,
+    /// The held leases that have a slot without a run. A busy holder has hundreds that have none.
+    pub(super) held_with_room: BTreeSet<LeaseKey>,
     /// Reserves under way.
     pub(super) reserving: BTreeSet<u64>,
     /// Requests whose runs are believed to be in progress at peers.
@@ -61,6 +63,7 @@ impl Action {
             queue: BTreeMap::new(),
             containers: BTreeSet::new(),
             held: BTreeSet::new(),
+            held_with_room: BTreeSet::new(),
             reserving: BTreeSet::new(),
             out: BTreeSet::new(),
             waiting: BTreeMap::new(),

@@ -40,16 +40,25 @@ impl Node {
         let action = self.actions.get(name)?;
         // The first usable lease at each owner is enough, because the choice is between owners.
         let mut owner = None;
-        let usable = action.held.iter().filter(|&key| {
-            let is_usable = owner != Some(&key.0)
-                && self.held.get(key).is_some_and(|l| l.running < l.slots)
-                && self.serves(key, action);
+        let usable = action.held_with_room.iter().filter(|&key| {
+            let is_usable = owner != Some(&key.0) && self.serves(key, action);
             if is_usable {
                 owner = Some(&key.0);
             }
             is_usable
         });
         usable.min_by_key(|key| self.env.estimates.rtt(&key.0)).cloned()
+    }
+
+    /// Updates `held_with_room` after a change of the lease's slots or runs.
+    fn index_room(&mut self, key: &LeaseKey) {
+        let Some(lease) = self.held.get(key) else { return };
+        let Some(action) = self.actions.get_mut(&lease.action) else { return };
+        if lease.running < lease.slots {
+            action.held_with_room.insert(key.clone());
+        } else {
+            action.held_with_room.remove(key);
+        }
     }
 
     /// Whether runs may still be sent on a lease: of the newest revision, not recalled, not expired, and its owner
@@ -90,6 +99,7 @@ impl Node {
             keep: lease.slots,
             attempt: Attempt { activation: id, attempt },
         };
+        self.index_room(&key);
         let send = SendRun { to: key.0.clone(), message, timeout_us, served };
         self.record(|_| Fact::Asked { to: send.to.clone(), owner_epoch: send.owner_epoch });
         self.emit(Output::SendRun(send.clone()));
@@ -158,6 +168,7 @@ impl Node {
             fresh: !with_run,
         };
         self.held.insert(key.clone(), lease);
+        self.index_room(&key);
         self.serve_queue(&name);
         if recalled {
             self.release_held(&key.0, fence);
@@ -276,16 +287,17 @@ impl Node {
                     let message = SendRun { timeout_us, ..run.send.clone() };
                     return self.emit(Output::SendRun(message));
                 }
-                let run = run.clone();
+                let OutRun { sent_at, unsure, send: SendRun { served, .. }, .. } = *run;
+                let (id, key, action) = (run.send.attempt.activation, run.lease.clone(), run.send.action.clone());
                 if end == RemoteEnd::Withdrawn {
                     self.drop_request(request.number);
-                    if let Some(lease) = self.held.get_mut(&run.lease) {
-                        lease.fresh = run.send.served == Served::NewLease;
+                    if let Some(lease) = self.held.get_mut(&key) {
+                        lease.fresh = served == Served::NewLease;
                     }
                 } else {
                     self.close_request(request.number);
                 }
-                self.run_ended(run.send.attempt.activation, &run.lease, &run.send.action, run.sent_at, end, run.unsure);
+                self.run_ended(id, &key, &action, sent_at, end, unsure);
             }
             // A run's result arrived without a grant. Treat the outcome as unknown.
             Some(OutRequest::Reserve(_)) => self.on_reserve_failed(request, false),
@@ -323,6 +335,7 @@ impl Node {
                 }
             }
         }
+        self.index_room(key);
         match end {
             RemoteEnd::Answered { .. } => {
                 self.env.estimates.served(name, now.since(sent_at));
@@ -413,6 +426,7 @@ impl Node {
             let (container, keep) = (lease.container.clone(), lease.running);
             let release = Release { holder: self.id.clone(), holder_epoch: self.epoch, container, fence: key.1, keep };
             self.emit(Output::SendRelease { to: key.0.clone(), release });
+            self.index_room(key);
         }
         if self.held.get(key).is_some_and(|l| l.running == 0) {
             self.drop_held(key);
@@ -447,6 +461,7 @@ impl Node {
             && let Some(action) = self.actions.get_mut(&lease.action)
         {
             action.held.remove(key);
+            action.held_with_room.remove(key);
             let name = lease.action;
             self.touch(&name);
         }

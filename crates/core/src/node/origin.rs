@@ -135,6 +135,8 @@ impl Node {
         // A warm call needs neither a place in the queue nor a timer.
         if let Some(number) = self.idle_container(&name, |_| queued == 0) {
             self.bind_local(id, number);
+        } else if let Some(lease) = self.usable_lease(&name).filter(|_| queued == 0) {
+            self.bind_leased(id, lease);
         } else {
             self.enqueue(id);
             self.serve_queue(&name);

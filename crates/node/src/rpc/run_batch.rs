@@ -57,14 +57,15 @@ impl RunBatcher {
         let is_alone = Arc::strong_count(&self.in_flight) == 1;
         let _in_flight = self.in_flight.clone();
         let reply = async {
-            if !is_alone && let Some(delivery) = self.enqueue(request(), longest) {
-                match delivery.await.map_err(|_| RemoteEnd::Unknown)? {
+            let mut message = request();
+            if !is_alone && self.may_share(&message) {
+                match self.enqueue(message, longest).await.map_err(|_| RemoteEnd::Unknown)? {
                     Delivery::Answered(reply) => return Ok(reply),
                     Delivery::NeverSent => return Err(RemoteEnd::NeverSent),
-                    Delivery::Returned => {}
+                    Delivery::Returned => message = request(),
                 }
             }
-            match Box::pin(self.client.clone().run(request())).await {
+            match Box::pin(self.client.clone().run(message)).await {
                 Ok(reply) => Ok(reply.into_inner()),
                 Err(status) if never_sent(&status) => Err(RemoteEnd::NeverSent),
                 Err(_) => Err(RemoteEnd::Unknown),
@@ -73,11 +74,13 @@ impl RunBatcher {
         timeout(longest, reply).await.unwrap_or(Err(RemoteEnd::Unknown))
     }
 
-    /// Adds a run to the next batch, unless it has to travel alone.
-    fn enqueue(self: &Arc<Self>, request: v1::RunRequest, longest: Duration) -> Option<oneshot::Receiver<Delivery>> {
-        if self.is_unsupported.load(Ordering::Relaxed) || request.run.as_ref()?.body.len() > MAX_BODY_BYTES {
-            return None;
-        }
+    fn may_share(&self, request: &v1::RunRequest) -> bool {
+        !self.is_unsupported.load(Ordering::Relaxed)
+            && request.run.as_ref().is_some_and(|run| run.body.len() <= MAX_BODY_BYTES)
+    }
+
+    /// Adds a run to the next batch.
+    fn enqueue(self: &Arc<Self>, request: v1::RunRequest, longest: Duration) -> oneshot::Receiver<Delivery> {
         let ((caller, delivery), mut next) = (oneshot::channel(), self.next());
         next.runs.push(request);
         next.callers.push(Some(caller));
@@ -92,7 +95,7 @@ impl RunBatcher {
                 batcher.send(batch).await;
             });
         }
-        Some(delivery)
+        delivery
     }
 
     async fn send(self: Arc<Self>, Batch { runs, mut callers, longest }: Batch) {
