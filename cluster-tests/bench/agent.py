@@ -10,8 +10,10 @@ from contextlib import contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
-ACTION = "/api/v1/namespaces/_/actions/noop"
-BLOCKING = ACTION + "?blocking=true&result=true"
+ACTIONS = "/api/v1/namespaces/_/actions/"
+ACTION = ACTIONS + "noop"
+WAIT = "?blocking=true&result=true"
+BLOCKING = ACTION + WAIT
 PATIENCE_S = 120
 
 
@@ -44,7 +46,7 @@ def accepts(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def call(api: HTTPConnection, method: str, path: str, body: object) -> None:
+def call(api: HTTPConnection, method: str, path: str, body: object) -> str:
     """Sends head and body in one write, so that the server reads every call in the same way."""
     text = json.dumps(body)
     head = f"{method} {path} HTTP/1.1\r\nHost: 127.0.0.1:{api.port}\r\nContent-Length: {len(text)}\r\n\r\n"
@@ -54,18 +56,26 @@ def call(api: HTTPConnection, method: str, path: str, body: object) -> None:
     answer = response.read().decode()
     if response.status != 200:
         raise SystemExit(f"error: {method} {path} was answered with {response.status}: {answer}")
+    return answer
+
+
+def warm_function(api: HTTPConnection, name: str, builtin: str) -> str:
+    """Creates a function and returns the id of its container."""
+    call(api, "PUT", ACTIONS + name, {"exec": {"kind": "builtin:1", "main": builtin}, "limits": {"concurrency": 500}})
+    return str(json.loads(call(api, "POST", ACTIONS + name + WAIT, {}))["container"])
 
 
 @contextmanager
-def warm_agent(program: Sequence[str], data: Path) -> Iterator[HTTPConnection]:
+def warm_agent(program: Sequence[str], data: Path, containers: int = 1) -> Iterator[HTTPConnection]:
     port = free_port()
-    options = ["--node-id", f"bench-{port}", "--data-dir", str(data), "--memory", "256MiB"]
+    options = ["--node-id", f"bench-{port}", "--data-dir", str(data), "--memory", f"{256 * containers}MiB"]
     addresses = ["--api", f"127.0.0.1:{port}", "--mesh", f"127.0.0.1:{free_port()}"]
     inherited = [f"--unset={name}" for name in os.environ if name.startswith("EMBERMESH_")]
     # One thread, as the proxies have.
-    environment = ["env", *inherited, "EMBERMESH_LOG=warn", "EMBERMESH_NODE_THREADS=1"]
+    environment = ["env", *inherited, "EMBERMESH_LOG=error", "EMBERMESH_NODE_THREADS=1"]
+    # The agent does not see calls through a proxy, and would pause their containers.
+    environment.append("EMBERMESH_PROTOCOL_CONCURRENT_GRACE=24h")
     with serving([*environment, *program, "agent", *options, *addresses], port):
         api = HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
-        call(api, "PUT", ACTION, {"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"concurrency": 500}})
-        call(api, "POST", BLOCKING, {})
+        warm_function(api, "noop", "echo")
         yield api
