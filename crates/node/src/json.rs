@@ -10,6 +10,10 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use crate::text;
 
+mod template;
+
+pub(crate) use template::Template;
+
 /// One JSON value, as it was written.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(transparent)]

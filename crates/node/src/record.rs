@@ -132,12 +132,12 @@ impl Node {
                 node.end_pending(id, stored).await;
             });
         } else if no_lines {
-            self.records().writer().record(stored);
+            self.records().writer().record(&stored);
         } else {
             let announced = self.records().writer().coming().announce(id);
             self.lifecycle().track(async move {
                 node.add_lines(Arc::make_mut(&mut stored), &ended).await;
-                node.records().writer().record(stored);
+                node.records().writer().record(&stored);
                 drop(announced);
             });
         }

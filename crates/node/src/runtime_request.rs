@@ -7,7 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
-use crate::json::ObjectWriter;
+use crate::json::{ObjectWriter, Template};
 use crate::parameters;
 use crate::registry::action::{ActionEntry, Kind};
 use crate::registry::name;
@@ -95,21 +95,17 @@ pub(crate) fn run_body(
 ) -> Bytes {
     let params = parameters::with_defaults(&entry.parameters, params);
     let mut body = Vec::with_capacity(params.len() + 256);
-    let mut text = |key: &str, value: &str| {
-        body.extend_from_slice(key.as_bytes());
-        // Names may hold anything that JSON has to escape.
-        serde_json::to_writer(&mut body, value).ok();
-    };
-    text("{\"namespace\":", &entry.namespace);
-    text(",\"action_name\":", &["/", &entry.namespace, "/", &entry.name].concat());
-    text(",\"action_version\":", &entry.version);
-    text(",\"activation_id\":", activation);
-    text(",\"transaction_id\":", transaction_id);
-    text(",\"deadline\":", &deadline_ms.to_string());
+    let mut json = Template(&mut body);
+    json.text(r#"{"namespace":"#, &entry.namespace)
+        .text(r#","action_name":"#, &["/", &entry.namespace, "/", &entry.name].concat())
+        .text(r#","action_version":"#, &entry.version)
+        .text(r#","activation_id":"#, activation)
+        .text(r#","transaction_id":"#, transaction_id)
+        .text(r#","deadline":"#, itoa::Buffer::new().format(deadline_ms));
     if let Some(key) = api_key {
-        text(",\"api_key\":", key);
+        json.text(r#","api_key":"#, key);
     }
-    body.extend_from_slice(b",\"value\":");
+    json.literal(r#","value":"#);
     body.extend_from_slice(&params);
     body.push(b'}');
     Bytes::from(body)

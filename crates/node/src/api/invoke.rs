@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::body::{self, Intake};
-use super::request::{Answer, Request, json, json_sized};
+use super::request::{Answer, JSON, Request, json, with_body};
 use super::{Shared, actions, activations};
 use crate::invocation::{Call, Invoked, Wait};
 use crate::store::{ActivationRecord, ActivationStatus};
@@ -42,7 +42,7 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
             if !only_result && record.name.contains('/') {
                 activations::strip_package(&mut Arc::make_mut(&mut record).name);
             }
-            ended(&record, only_result)
+            Ok(ended(&record, only_result))
         }
         Invoked::Accepted { activation_id } => accepted(&activation_id),
     }
@@ -57,18 +57,20 @@ fn parameters(body: Bytes) -> Result<Bytes, super::error::ApiError> {
     Ok(body)
 }
 
-fn ended(record: &ActivationRecord, only_result: bool) -> Answer {
+fn ended(record: &ActivationRecord, only_result: bool) -> Response {
     let status = match record.response.status {
         ActivationStatus::Success => StatusCode::OK,
         ActivationStatus::ApplicationError | ActivationStatus::DeveloperError => StatusCode::BAD_GATEWAY,
         ActivationStatus::InternalError => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    let response = if only_result {
-        json(status, &BareResult(record.response.result.as_deref()))
+    let body = if only_result {
+        record.response.result.as_deref().map_or("{}", RawValue::get).into()
     } else {
-        json_sized(status, record, record.approximate_bytes() + 512)
+        let mut json = Vec::with_capacity(record.approximate_bytes() + 256);
+        record.write_json(&mut json);
+        json
     };
-    Ok(of_activation(response?, &record.activation_id))
+    of_activation(with_body(status, JSON, body), &record.activation_id)
 }
 
 fn accepted(activation_id: &str) -> Answer {
@@ -85,18 +87,6 @@ pub(super) fn of_activation(mut response: Response, id: &str) -> Response {
     response
 }
 
-/// Serializes a missing result as `{}`.
-struct BareResult<'a>(Option<&'a RawValue>);
-
-impl Serialize for BareResult<'_> {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.0 {
-            Some(result) => result.serialize(serializer),
-            None => serializer.collect_map(std::iter::empty::<((), ())>()),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -106,8 +96,7 @@ mod tests {
     use crate::store::ActivationResponse;
     use crate::store::activation::tests::record;
 
-    fn shown(answer: Answer) -> (u16, String, String) {
-        let response = answer.unwrap();
+    fn shown(response: Response) -> (u16, String, String) {
         (response.status.as_u16(), response.headers.text(ACTIVATION_ID).unwrap().to_owned(), text_of(&response))
     }
 
@@ -143,7 +132,7 @@ mod tests {
     #[test]
     fn an_accepted_call_answers_202_and_where_to_look() {
         let id = "0".repeat(32);
-        let (status, header, body) = shown(accepted(&id));
+        let (status, header, body) = shown(accepted(&id).unwrap());
         assert_eq!((status, header, body), (202, id.clone(), format!("{{\"activationId\":\"{id}\"}}")));
     }
 

@@ -516,7 +516,7 @@ impl Store for Refusing {
         }
         self.inner.put_actions(entries)
     }
-    fn append_activations(&self, records: &[Arc<crate::store::ActivationRecord>]) -> Result<(), StoreError> {
+    fn append_activations(&self, records: &[crate::store::EncodedRecord]) -> Result<(), StoreError> {
         self.inner.append_activations(records)
     }
     fn sync(&self) -> Result<(), StoreError> {

@@ -4,10 +4,11 @@ use std::ops::Deref;
 use std::sync::OnceLock;
 
 use embermesh_core::NodeId;
-use serde::ser::SerializeSeq;
+use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
+use serde_json::value::RawValue;
 
-use crate::json::Json;
+use crate::json::{Json, Template};
 use crate::registry::action::KeyValue;
 
 /// Reads as a list of keys and values, which is also its JSON.
@@ -32,18 +33,12 @@ pub(crate) struct UsualAnnotations {
     pub(crate) node: Option<NodeId>,
 }
 
-#[derive(Debug, Clone, Copy, Serialize)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct RecordedLimits {
     pub(crate) concurrency: u32,
     pub(crate) logs: u64,
     pub(crate) memory: u64,
     pub(crate) timeout: u64,
-}
-
-#[derive(Serialize)]
-struct Pair<T> {
-    key: &'static str,
-    value: T,
 }
 
 impl Annotations {
@@ -54,6 +49,35 @@ impl Annotations {
     pub(crate) fn add(&mut self, key: &str, value: impl Serialize) {
         self.others.push(KeyValue::new(key, Json::of(&value)));
         self.all.take();
+    }
+
+    pub(super) fn write(&self, json: &mut Template<'_>) {
+        let Some(usual) = &self.usual else {
+            json.value("", &self.others);
+            return;
+        };
+        json.text(r#"[{"key":"path","value":"#, &usual.path)
+            .text(r#"},{"key":"kind","value":"#, usual.kind)
+            .flag(r#"},{"key":"timeout","value":"#, usual.timed_out)
+            .number(r#"},{"key":"waitTime","value":"#, usual.wait_ms)
+            .number(r#"},{"key":"limits","value":{"concurrency":"#, usual.limits.concurrency.into())
+            .number(r#","logs":"#, usual.limits.logs)
+            .number(r#","memory":"#, usual.limits.memory)
+            .number(r#","timeout":"#, usual.limits.timeout)
+            .literal("}}");
+        if let Some(init_ms) = usual.init_ms {
+            json.number(r#",{"key":"initTime","value":"#, init_ms).literal("}");
+        }
+        if let Some(served) = usual.served {
+            json.text(r#",{"key":"served","value":"#, served).literal("}");
+        }
+        if let Some(node) = &usual.node {
+            json.text(r#",{"key":"node","value":"#, node.as_str()).literal("}");
+        }
+        for other in &self.others {
+            json.value(",", other);
+        }
+        json.literal("]");
     }
 }
 
@@ -76,24 +100,11 @@ impl Deref for Annotations {
 
 impl Serialize for Annotations {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut list = serializer.serialize_seq(None)?;
-        if let Some(usual) = &self.usual {
-            list.serialize_element(&Pair { key: "path", value: &usual.path })?;
-            list.serialize_element(&Pair { key: "kind", value: usual.kind })?;
-            list.serialize_element(&Pair { key: "timeout", value: usual.timed_out })?;
-            list.serialize_element(&Pair { key: "waitTime", value: usual.wait_ms })?;
-            list.serialize_element(&Pair { key: "limits", value: usual.limits })?;
-            if let Some(value) = usual.init_ms {
-                list.serialize_element(&Pair { key: "initTime", value })?;
-            }
-            if let Some(value) = usual.served {
-                list.serialize_element(&Pair { key: "served", value })?;
-            }
-            if let Some(node) = &usual.node {
-                list.serialize_element(&Pair { key: "node", value: node.as_str() })?;
-            }
+        if self.usual.is_none() {
+            return self.others.serialize(serializer);
         }
-        self.others.iter().try_for_each(|other| list.serialize_element(other))?;
-        list.end()
+        let mut json = Vec::with_capacity(512);
+        self.write(&mut Template(&mut json));
+        serde_json::from_slice::<&RawValue>(&json).map_err(S::Error::custom)?.serialize(serializer)
     }
 }

@@ -478,6 +478,13 @@ impl Writing {
         if state.queue.is_empty() && !state.closing {
             return None;
         }
+        let group = self.drain_group(&mut state);
+        state.committing = true;
+        Some((group, state.closing))
+    }
+
+    /// Takes as many queued steps as one transaction may have.
+    fn drain_group(&self, state: &mut State) -> Vec<Ask> {
         let mut bytes = 0;
         let fits = |ask: &&Ask| {
             bytes += ask.bytes();
@@ -485,9 +492,7 @@ impl Writing {
         };
         let most = state.queue.len().min(self.shared.options.group_steps);
         let count = state.queue.iter().take(most).take_while(fits).count().max(most.min(1));
-        let group = state.queue.drain(..count).collect();
-        state.committing = true;
-        Some((group, state.closing))
+        state.queue.drain(..count).collect()
     }
 
     fn settle(&self, group: Vec<Ask>) {
@@ -545,13 +550,13 @@ impl Writing {
         }
     }
 
-    /// Retries with backoff. Each attempt rolls back the acceptances in doubt and writes the queued steps. If the
+    /// Retries with backoff. Each attempt rolls back the acceptances in doubt and writes the next group. If the
     /// journal closes, makes one last attempt and returns false if that fails.
     async fn try_until_it_works(&mut self, pause: &mut Duration) -> bool {
         loop {
             let last = !self.sleep(*pause).await;
             *pause = (*pause * 2).min(self.shared.options.longest_pause);
-            let ends: Vec<Ask> = self.shared.lock().queue.drain(..).collect();
+            let ends = self.drain_group(&mut self.shared.lock());
             let mut all = self.doubtful.clone();
             all.extend(steps(&ends));
             let tried = self.shared.store.commit_journal(&all);

@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
+
 use crate::registry::action::ActionEntry;
 
 pub mod activation;
@@ -17,6 +19,7 @@ pub mod annotations;
 pub mod code;
 pub mod coming;
 pub mod copies;
+mod encoded;
 pub mod journal;
 mod redb_store;
 pub mod writer;
@@ -27,6 +30,7 @@ pub use activation::{
 };
 pub use code::{CodeError, CodeStore, MAX_CODE_BYTES};
 pub use copies::CopyStore;
+pub use encoded::EncodedRecord;
 pub use journal::Journal;
 pub use redb_store::RedbStore;
 pub use writer::{RecordWriter, WriterOptions, WriterStats};
@@ -41,7 +45,7 @@ pub trait Store: Send + Sync + Debug + 'static {
 
     /// Appends records in order, in one transaction. They become durable with the next `sync` or `put_actions`. A
     /// record whose (namespace, id) already exists is ignored, because an outcome is final.
-    fn append_activations(&self, records: &[Arc<ActivationRecord>]) -> Result<(), StoreError>;
+    fn append_activations(&self, records: &[EncodedRecord]) -> Result<(), StoreError>;
 
     /// Makes all appended records durable. After an error, the records appended since the last successful sync may be
     /// lost and must be appended again.
@@ -138,6 +142,10 @@ pub enum StoreError {
     Failed { what: &'static str, reason: String },
     #[error("{what} in the store can't be read ({reason}): it was written by another version or is damaged")]
     Entry { what: String, reason: String },
+}
+
+fn decode<T: DeserializeOwned>(content: &[u8], what: impl FnOnce() -> String) -> Result<T, StoreError> {
+    serde_json::from_slice(content).map_err(|error| StoreError::Entry { what: what(), reason: error.to_string() })
 }
 
 /// Joins a writing thread that has finished its work, so that it has released the store.

@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 
 use super::activation::{ActivationRecord, ActivationStatus, ActivationSummary};
 use super::journal::{Entry, Step};
-use super::{ActivationFilter, CopyStore, MAX_LIST_BYTES, Pruned, Retention, Store, StoreError};
+use super::{ActivationFilter, CopyStore, EncodedRecord, MAX_LIST_BYTES, Pruned, Retention, Store, StoreError, decode};
 use crate::registry::action::ActionEntry;
 
 mod copies;
@@ -189,12 +189,11 @@ impl Store for RedbStore {
         transaction.commit(WHAT)
     }
 
-    fn append_activations(&self, records: &[Arc<ActivationRecord>]) -> Result<(), StoreError> {
+    fn append_activations(&self, records: &[EncodedRecord]) -> Result<(), StoreError> {
         const WHAT: &str = "write activation records";
         let mut transaction = self.begin_write(WHAT)?;
         transaction.set_durability(Durability::None).map_err(failed(WHAT))?;
-        let records: Vec<_> = records.iter().map(Arc::as_ref).collect();
-        LogWriter::open(&transaction).and_then(|mut log| log.append(&records)).map_err(failed(WHAT))?;
+        LogWriter::open(&transaction).and_then(|mut log| log.append(records)).map_err(failed(WHAT))?;
         transaction.commit(WHAT)
     }
 
@@ -294,10 +293,6 @@ impl Stored {
 /// A number in the `meta` table; 0 if it was never written.
 fn figure(meta: &impl ReadableTable<&'static str, u64>, key: &str) -> Result<u64, StorageError> {
     Ok(meta.get(key)?.map_or(0, |figure| figure.value()))
-}
-
-fn decode<T: DeserializeOwned>(content: &[u8], what: impl FnOnce() -> String) -> Result<T, StoreError> {
-    serde_json::from_slice(content).map_err(|error| StoreError::Entry { what: what(), reason: error.to_string() })
 }
 
 fn failed<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> StoreError {

@@ -41,7 +41,7 @@ fn filled() -> RedbStore {
     let records: Vec<_> = (0..30)
         .map(|n| {
             let namespace = if n % 3 == 2 { "other" } else { "guest" };
-            Arc::new(record(namespace, if n % 2 == 0 { "even" } else { "odd" }, n, n * 10))
+            record(namespace, if n % 2 == 0 { "even" } else { "odd" }, n, n * 10).encode()
         })
         .collect();
     store.append_activations(&records).unwrap();
@@ -75,7 +75,7 @@ fn activations_survive_a_restart_after_a_sync() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("store.redb");
     let store = RedbStore::open(&path).unwrap();
-    store.append_activations(&[Arc::new(record("guest", "hello", 7, 1_000))]).unwrap();
+    store.append_activations(&[record("guest", "hello", 7, 1_000).encode()]).unwrap();
     store.sync().unwrap();
     // As a crash would leave it: no orderly close.
     let copy = dir.path().join("copy.redb");
@@ -96,8 +96,8 @@ fn an_activation_is_found_in_its_namespace_only() {
 #[test]
 fn an_outcome_that_is_stored_never_changes() {
     let store = RedbStore::in_memory().unwrap();
-    store.append_activations(&[Arc::new(record("guest", "first", 1, 10))]).unwrap();
-    store.append_activations(&[Arc::new(record("guest", "second", 1, 20))]).unwrap();
+    store.append_activations(&[record("guest", "first", 1, 10).encode()]).unwrap();
+    store.append_activations(&[record("guest", "second", 1, 20).encode()]).unwrap();
     assert_eq!(store.activation("guest", &format!("{:032x}", 1)).unwrap().unwrap().name, "first");
     assert_eq!(store.count_activations("guest", &ActivationFilter::default()).unwrap(), 1);
 }
@@ -140,7 +140,7 @@ fn pruning_by_age_removes_the_oldest_from_every_index() {
     let store = filled();
     let retention = Retention { max_age: Duration::from_secs(1), max_bytes: u64::MAX };
     assert_eq!(store.prune(0, retention).unwrap(), Pruned::default());
-    store.append_activations(&[Arc::new(record("guest", "odd", 30, 300))]).unwrap();
+    store.append_activations(&[record("guest", "odd", 30, 300).encode()]).unwrap();
     assert_eq!(store.prune(999, retention).unwrap(), Pruned::default());
     let pruned = store.prune(1, retention).unwrap();
     assert_eq!(pruned.records, 30);
@@ -162,7 +162,7 @@ fn records_go_after_the_time_that_agents_ran_whatever_their_dates_say() {
     for n in 0..9 {
         store.prune(10_000, retention).unwrap();
         let start_ms = [0, 1_790_000_000_000, 100_000_000_000_000][n % 3];
-        store.append_activations(&[Arc::new(record("guest", "a", n as u64, start_ms))]).unwrap();
+        store.append_activations(&[record("guest", "a", n as u64, start_ms).encode()]).unwrap();
         drop(store);
         store = open();
     }
@@ -192,7 +192,7 @@ fn pruning_by_size_keeps_the_newest() {
 #[test]
 fn more_than_one_batch_is_pruned_in_one_call() {
     let store = RedbStore::in_memory().unwrap();
-    let records: Vec<_> = (0..2_500).map(|n| Arc::new(record("guest", "a", n, 10))).collect();
+    let records: Vec<_> = (0..2_500).map(|n| record("guest", "a", n, 10).encode()).collect();
     store.append_activations(&records).unwrap();
     let retention = Retention { max_age: Duration::from_secs(1), max_bytes: u64::MAX };
     store.prune(0, retention).unwrap();
@@ -206,7 +206,7 @@ fn a_list_ends_at_its_bound_in_bytes_but_shows_at_least_one() {
     for n in 0..4 {
         let mut large = record("guest", "a", n, n);
         large.logs = vec!["x".repeat(30_000)];
-        store.append_activations(&[Arc::new(large)]).unwrap();
+        store.append_activations(&[large.encode()]).unwrap();
     }
     let shown =
         |max_bytes| store.list::<ActivationRecord>("guest", &ActivationFilter::default(), max_bytes).unwrap().len();

@@ -14,7 +14,9 @@ use crate::blocking::Blocking;
 
 use super::coming::Coming;
 use super::copies::Choose;
-use super::{ActivationFilter, ActivationRecord, ActivationSummary, CopyStore, Retention, Store, StoreError, join};
+use super::{
+    ActivationFilter, ActivationRecord, ActivationSummary, CopyStore, EncodedRecord, Retention, Store, StoreError, join,
+};
 
 /// Attempts to write a batch before it is dropped.
 const MAX_TRIES: u32 = 3;
@@ -95,10 +97,10 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     /// Not yet written, oldest first.
-    queue: VecDeque<Arc<ActivationRecord>>,
+    queue: VecDeque<EncodedRecord>,
     queue_bytes: usize,
     /// Written (or given up), oldest first.
-    recent: VecDeque<Arc<ActivationRecord>>,
+    recent: VecDeque<EncodedRecord>,
     recent_bytes: usize,
     /// Counts of records that have entered and left the queue. A flush waits until `left` catches up with `entered`.
     entered: u64,
@@ -143,10 +145,10 @@ impl RecordWriter {
     }
 
     /// Queues the record. Never waits for the store.
-    pub fn record(&self, record: impl Into<Arc<ActivationRecord>>) {
+    pub fn record(&self, record: &ActivationRecord) {
         let options = &self.shared.options;
-        let record = record.into();
-        let bytes = record.approximate_bytes();
+        let record = record.encode();
+        let bytes = record.size();
         let mut state = self.shared.lock();
         if options.blocking == Blocking::Inline {
             match self.shared.store.append_activations(std::slice::from_ref(&record)) {
@@ -180,7 +182,7 @@ impl RecordWriter {
     pub fn get(&self, namespace: &str, id: &str) -> Result<Option<Arc<ActivationRecord>>, StoreError> {
         let recent = self.shared.lock().find(namespace, id).cloned();
         match recent {
-            Some(record) => Ok(Some(record)),
+            Some(record) => Ok(Some(Arc::new(record.decode()?))),
             None => Ok(self.shared.store.activation(namespace, id)?.map(Arc::new)),
         }
     }
@@ -287,22 +289,22 @@ impl Shared {
 
 impl State {
     /// Searches, because an index would cost every activation more than it saves the few that are looked up.
-    fn find(&self, namespace: &str, id: &str) -> Option<&Arc<ActivationRecord>> {
+    fn find(&self, namespace: &str, id: &str) -> Option<&EncodedRecord> {
         self.recent
             .iter()
             .chain(&self.queue)
-            .rfind(|record| record.activation_id == id && record.namespace == namespace)
+            .rfind(|record| record.id() == id.as_bytes() && record.namespace() == namespace.as_bytes())
     }
 
     /// Keeps a record that left the queue, and forgets the oldest ones beyond the bounds.
-    fn remember(&mut self, record: Arc<ActivationRecord>, options: &WriterOptions) {
-        self.recent_bytes += record.approximate_bytes();
+    fn remember(&mut self, record: EncodedRecord, options: &WriterOptions) {
+        self.recent_bytes += record.size();
         self.recent.push_back(record);
         while self.recent.len() > options.recent_records || self.recent_bytes > options.recent_bytes {
             let Some(oldest) = self.recent.pop_front() else {
                 break;
             };
-            self.recent_bytes = self.recent_bytes.saturating_sub(oldest.approximate_bytes());
+            self.recent_bytes = self.recent_bytes.saturating_sub(oldest.size());
         }
     }
 
@@ -320,7 +322,7 @@ impl State {
 struct Thread {
     shared: Arc<Shared>,
     /// Records written since the last sync. An I/O error may lose them.
-    unsynced: Vec<Arc<ActivationRecord>>,
+    unsynced: Vec<EncodedRecord>,
     unsynced_bytes: usize,
     synced_at: Instant,
     pruned_at: Option<Instant>,
@@ -337,7 +339,7 @@ impl Thread {
                 let written = self.write(&batch);
                 self.settle(&batch, written);
                 if written {
-                    self.unsynced_bytes += batch.iter().map(|record| record.approximate_bytes()).sum::<usize>();
+                    self.unsynced_bytes += batch.iter().map(EncodedRecord::size).sum::<usize>();
                     self.unsynced.extend(batch);
                 }
             }
@@ -357,7 +359,7 @@ impl Thread {
 
     /// Waits until a batch is full or the batch delay has passed. The records stay in the queue, where `get` finds
     /// them, until they are written.
-    fn next_batch(&self) -> Vec<Arc<ActivationRecord>> {
+    fn next_batch(&self) -> Vec<EncodedRecord> {
         let options = &self.shared.options;
         let mut state = self.shared.lock();
         let mut since: Option<Instant> = None;
@@ -386,7 +388,7 @@ impl Thread {
         batch
     }
 
-    fn write(&self, batch: &[Arc<ActivationRecord>]) -> bool {
+    fn write(&self, batch: &[EncodedRecord]) -> bool {
         for attempt in 1..=MAX_TRIES {
             match self.shared.store.append_activations(batch) {
                 Ok(()) => return true,
@@ -404,12 +406,12 @@ impl Thread {
     }
 
     /// Removes the batch from the queue.
-    fn settle(&self, batch: &[Arc<ActivationRecord>], written: bool) {
+    fn settle(&self, batch: &[EncodedRecord], written: bool) {
         let mut state = self.shared.lock();
         let count = batch.len() as u64;
         for _ in batch {
             if let Some(record) = state.queue.pop_front() {
-                state.queue_bytes = state.queue_bytes.saturating_sub(record.approximate_bytes());
+                state.queue_bytes = state.queue_bytes.saturating_sub(record.size());
                 state.remember(record, &self.shared.options);
             }
         }

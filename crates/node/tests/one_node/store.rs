@@ -9,7 +9,8 @@ use embermesh_core::ActivationId;
 use embermesh_node::registry::action::ActionEntry;
 use embermesh_node::store::journal::{Entry, Step};
 use embermesh_node::store::{
-    ActivationFilter, ActivationRecord, ActivationSummary, Pruned, RedbStore, Retention, Store, StoreError,
+    ActivationFilter, ActivationRecord, ActivationSummary, EncodedRecord, Pruned, RedbStore, Retention, Store,
+    StoreError,
 };
 
 /// Which transactions of the journal fail: those that hold such a step.
@@ -106,7 +107,7 @@ impl Store for FailingStore {
         self.inner.put_actions(entries)
     }
 
-    fn append_activations(&self, records: &[Arc<ActivationRecord>]) -> Result<(), StoreError> {
+    fn append_activations(&self, records: &[EncodedRecord]) -> Result<(), StoreError> {
         self.used();
         self.inner.append_activations(records)
     }

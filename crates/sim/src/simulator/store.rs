@@ -11,7 +11,7 @@ use embermesh_node::registry::action::ActionEntry;
 use embermesh_node::store::copies::{Among, Choose, CopyStore, RecordCopy, RowKey, Scanned};
 use embermesh_node::store::journal::{Entry, Started, Step};
 use embermesh_node::store::{
-    ActivationFilter, ActivationRecord, ActivationSummary, Pruned, Retention, Store, StoreError,
+    ActivationFilter, ActivationRecord, ActivationSummary, EncodedRecord, Pruned, Retention, Store, StoreError,
 };
 
 type Key = (String, String);
@@ -178,11 +178,11 @@ impl Store for SimulatedStore {
         Ok(())
     }
 
-    fn append_activations(&self, records: &[Arc<ActivationRecord>]) -> Result<(), StoreError> {
+    fn append_activations(&self, records: &[EncodedRecord]) -> Result<(), StoreError> {
         let mut disk = self.disk();
         disk.writable("write activation records")?;
         for record in records {
-            let key = disk.add(record);
+            let key = disk.add(&Arc::new(record.decode()?));
             disk.unsynced.push(key);
         }
         Ok(())

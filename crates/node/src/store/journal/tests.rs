@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use super::*;
 use crate::registry::action::ActionEntry;
 use crate::store::activation::tests::record;
-use crate::store::{ActivationFilter, ActivationSummary, Pruned, RedbStore, Retention};
+use crate::store::{ActivationFilter, ActivationSummary, EncodedRecord, Pruned, RedbStore, Retention};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -44,7 +44,7 @@ impl Store for Flaky {
     fn put_actions(&self, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
         self.inner.put_actions(entries)
     }
-    fn append_activations(&self, records: &[Arc<ActivationRecord>]) -> Result<(), StoreError> {
+    fn append_activations(&self, records: &[EncodedRecord]) -> Result<(), StoreError> {
         self.inner.append_activations(records)
     }
     fn sync(&self) -> Result<(), StoreError> {
@@ -355,7 +355,7 @@ fn what_came_back_is_nowhere_and_keeps_the_number_of_its_attempt() {
 fn pruning_records_leaves_the_journal_alone() {
     let store = RedbStore::in_memory().unwrap();
     store.commit_journal(&[Step::Accepted(kept(1), None), Step::Accepted(kept(2), Some(here(0)))]).unwrap();
-    store.append_activations(&[Arc::new(record("guest", "old", 9, 5))]).unwrap();
+    store.append_activations(&[record("guest", "old", 9, 5).encode()]).unwrap();
     let pruned = store.prune(1 << 40, Retention { max_age: Duration::ZERO, max_bytes: 0 }).unwrap();
     assert_eq!(pruned.records, 1);
     assert_eq!(store.load_journal().unwrap().len(), 2);
@@ -367,4 +367,17 @@ fn eventually(mut holds: impl FnMut() -> bool) {
         assert!(Instant::now() < until, "still not so after {DEADLINE:?}");
         thread::yield_now();
     }
+}
+
+#[tokio::test]
+async fn steps_that_gathered_during_a_failure_are_written_in_groups_of_the_usual_size() {
+    let store = Flaky::new();
+    let options = JournalOptions { group_steps: 2, first_pause: Duration::from_millis(5), ..JournalOptions::default() };
+    let journal = start_with(&store, options);
+    store.refuse.store(true, Ordering::SeqCst);
+    journal.accept(kept(9), None).await.unwrap_err();
+    let steps = Vec::from_iter((0..20).map(|id| journal.came_back(ActivationId(id), 0)));
+    store.refuse.store(false, Ordering::SeqCst);
+    futures::future::try_join_all(steps).await.unwrap();
+    assert!(store.commits.load(Ordering::SeqCst) >= 10);
 }

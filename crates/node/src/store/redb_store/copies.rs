@@ -7,7 +7,7 @@ use redb::{ReadableTable, StorageError, Table, TableDefinition, WriteTransaction
 use super::record_log::{LogReader, LogWriter};
 use super::{RedbStore, decode, failed};
 use crate::store::copies::{Among, Choose, CopyStore, RecordCopy, RowKey, Scanned, Writes};
-use crate::store::{ActivationFilter, ActivationRecord, StoreError};
+use crate::store::{ActivationFilter, EncodedRecord, StoreError};
 
 pub(super) const REPLICATED: TableDefinition<'_, RowKey, &[u8]> = TableDefinition::new("replicated");
 pub(super) const RECORD_FOLDERS: TableDefinition<'_, u64, Vec<u64>> = TableDefinition::new("record_folders");
@@ -34,7 +34,7 @@ pub(super) fn write_rows(table: &mut Table<'_, RowKey, &'static [u8]>, writes: &
 /// Appends records to the log, each with the data folders that have a copy, if it is a copied one.
 pub(super) fn write_records(
     transaction: &WriteTransaction,
-    records: &[&ActivationRecord],
+    records: &[EncodedRecord],
     copied_to: &[Option<&[FolderId]>],
 ) -> Result<(), redb::Error> {
     let numbers = LogWriter::open(transaction)?.append(records)?;
@@ -117,8 +117,6 @@ fn folders_of(table: &impl ReadableTable<u64, Vec<u64>>, number: u64) -> Result<
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use std::sync::Arc;
-
     use super::*;
     use crate::store::Store as _;
     use crate::store::activation::tests::record;
@@ -129,7 +127,7 @@ mod tests {
         for id in 0..10 {
             let mut record = record("guest", "loud", id, id);
             record.logs = vec!["x".repeat(SCAN_BYTES * 2 / 5)];
-            store.append_activations(&[Arc::new(record)]).unwrap();
+            store.append_activations(&[record.encode()]).unwrap();
         }
         let scan = |from| {
             let scanned = store.scan(from, Among::Newest { bytes: SCAN_BYTES as u64 * 7 / 5 }, &|_| true).unwrap();

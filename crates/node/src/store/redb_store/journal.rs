@@ -99,14 +99,14 @@ pub(super) fn commit(store: &RedbStore, steps: &[Step]) -> Result<(), StoreError
                 Step::Started(id, started) => tables.start(*id, started).map_err(failed(WRITE))?,
                 Step::CameBack(id, attempt) => tables.came_back(*id, *attempt).map_err(failed(WRITE))?,
                 Step::Ended(id, record) => {
-                    records.push(&**record);
+                    records.push(record.encode());
                     copied_to.push(None);
                     tables.forget(*id).map_err(failed(WRITE))?;
                 }
                 Step::Copies(writes) => {
                     copies::write_rows(&mut tables.replicated, writes)?;
                     for copy in &writes.records {
-                        records.push(&*copy.record);
+                        records.push(copy.record.encode());
                         copied_to.push(Some(&copy.folders[..]));
                     }
                 }

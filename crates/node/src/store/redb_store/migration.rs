@@ -64,7 +64,7 @@ fn move_part(transaction: &WriteTransaction) -> Result<Option<f64>, Error> {
         let OldRecord { activation_id, namespace, name, start } =
             serde_json::from_slice(json.value()).unwrap_or_default();
         block.json.extend_from_slice(json.value());
-        block.end_record(Keys::new(&activation_id, &namespace, &name, start));
+        block.end_record(Keys::new(activation_id.as_bytes(), namespace.as_bytes(), name.as_bytes(), start));
     }
     log.store(&mut block)?;
     Ok(old.first()?.map(|_| (block.first - first) as f64 / next.saturating_sub(first) as f64))

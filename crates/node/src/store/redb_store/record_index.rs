@@ -37,21 +37,21 @@ pub(super) struct Rows {
 }
 
 impl Keys {
-    pub(super) fn new(id: &str, namespace: &str, action: &str, start_ms: u64) -> Self {
+    pub(super) fn new(id: &[u8], namespace: &[u8], action: &[u8], start_ms: u64) -> Self {
         Self { id: id_key(id), namespace: hash(namespace), action: action_key(namespace, action), start_ms }
     }
 }
 
-pub(super) fn id_key(id: &str) -> u128 {
-    uuid::Uuid::try_parse(id).map_or_else(|_| hash(id).into(), |id| id.as_u128())
+pub(super) fn id_key(id: &[u8]) -> u128 {
+    uuid::Uuid::try_parse_ascii(id).map_or_else(|_| hash(id).into(), |id| id.as_u128())
 }
 
-fn action_key(namespace: &str, action: &str) -> u64 {
-    hash(&[namespace, action].join("\0"))
+fn action_key(namespace: &[u8], action: &[u8]) -> u64 {
+    hash(&[namespace, action].join(&0))
 }
 
-fn hash(text: &str) -> u64 {
-    blake3::hash(text.as_bytes()).as_bytes().as_slice().get_u64()
+fn hash(text: &[u8]) -> u64 {
+    blake3::hash(text).as_bytes().as_slice().get_u64()
 }
 
 pub(super) struct IndexWriter<'t> {
@@ -135,7 +135,7 @@ impl<'t> IndexWriter<'t> {
 
 /// The number of an activation's record, if that is `first` or higher.
 pub(super) fn find(transaction: &ReadTransaction, namespace: &str, id: &str, first: u64) -> Result<Option<u64>, Error> {
-    Ok(find_all(&transaction.open_table(BY_ID)?, &[Keys::new(id, namespace, "", 0)], first)?[0])
+    Ok(find_all(&transaction.open_table(BY_ID)?, &[Keys::new(id.as_bytes(), namespace.as_bytes(), b"", 0)], first)?[0])
 }
 
 /// Reads only rows that reach up to one of the ids. For new records these are few or none.
@@ -178,8 +178,8 @@ pub(super) fn for_each_match(
     if since > upto {
         return Ok(());
     }
-    let action = filter.name.as_ref().map(|action| action_key(namespace, action));
-    let namespace = hash(namespace);
+    let action = filter.name.as_ref().map(|action| action_key(namespace.as_bytes(), action.as_bytes()));
+    let namespace = hash(namespace.as_bytes());
     let (periods, by_start) = (transaction.open_table(PERIODS)?, transaction.open_table(BY_START)?);
     let (mut to_skip, mut matches) = (filter.skip, Vec::new());
     for period in directed(periods.range(since >> PERIOD_BITS..=upto >> PERIOD_BITS)?, filter) {

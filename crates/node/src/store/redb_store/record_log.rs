@@ -11,7 +11,7 @@ use zstd::bulk::Compressor;
 
 use super::record_index::{self, IndexWriter, Keys, Rows, id_key};
 use super::{META, figure};
-use crate::store::{ActivationFilter, ActivationRecord, Pruned};
+use crate::store::{ActivationFilter, EncodedRecord, Pruned};
 
 /// Where each record ends, the block's [`Rows`], and the records in zstd.
 type BlockRow = (Vec<u64>, Vec<u128>, Vec<u64>, &'static [u8]);
@@ -67,10 +67,11 @@ impl<'t> LogWriter<'t> {
     }
 
     /// Appends the records that the log does not have yet. Returns the numbers of all.
-    pub(super) fn append(&mut self, records: &[&ActivationRecord]) -> Result<Vec<u64>, Error> {
+    pub(super) fn append(&mut self, records: &[EncodedRecord]) -> Result<Vec<u64>, Error> {
         let keys = keys_of(records);
         let stored = self.index.find(&keys, figure(&self.meta, META_FIRST)?)?;
         let mut block = Block { first: figure(&self.meta, META_NEXT)?, ..Block::default() };
+        block.json.reserve(records.iter().map(EncodedRecord::size).sum::<usize>().min(2 * BLOCK_BYTES));
         let mut bytes = figure(&self.meta, META_BYTES)?;
         let (mut numbers, mut appended) = (Vec::with_capacity(keys.len()), HashMap::with_capacity(keys.len()));
         for ((record, keys), stored) in records.iter().zip(keys).zip(stored) {
@@ -78,7 +79,7 @@ impl<'t> LogWriter<'t> {
             let number = stored.unwrap_or_else(|| *appended.entry((keys.id, keys.namespace)).or_insert(next));
             numbers.push(number);
             if number == next {
-                serde_json::to_writer(&mut block.json, record).map_err(io::Error::from)?;
+                block.json.extend_from_slice(record.json());
                 block.end_record(keys);
             }
             if block.is_full() {
@@ -193,16 +194,11 @@ fn place(ends: &[u64], index: u64) -> Option<Range<usize>> {
     Some(before.last().map_or(0, |start| *start as usize)..*end as usize)
 }
 
-fn keys_of(records: &[&ActivationRecord]) -> Vec<Keys> {
+fn keys_of(records: &[EncodedRecord]) -> Vec<Keys> {
     let mut all = Vec::with_capacity(records.len());
-    for run in records.chunk_by(|a, b| a.name == b.name && a.namespace == b.namespace) {
-        let ActivationRecord { activation_id, namespace, name, start_ms, .. } = run[0];
-        let keys = Keys::new(activation_id, namespace, name, *start_ms);
-        all.extend(run.iter().map(|record| Keys {
-            id: id_key(&record.activation_id),
-            start_ms: record.start_ms,
-            ..keys
-        }));
+    for run in records.chunk_by(|a, b| a.name() == b.name() && a.namespace() == b.namespace()) {
+        let keys = Keys::new(run[0].id(), run[0].namespace(), run[0].name(), run[0].start_ms);
+        all.extend(run.iter().map(|record| Keys { id: id_key(record.id()), start_ms: record.start_ms, ..keys }));
     }
     all
 }

@@ -55,7 +55,7 @@ proptest! {
         let (store, mut list) = (RedbStore::in_memory().unwrap(), Vec::<Arc<ActivationRecord>>::new());
         let same = |a: &ActivationRecord, b: &ActivationRecord| (&a.namespace, &a.activation_id) == (&b.namespace, &b.activation_id);
         for (batch, max_bytes, filter) in &steps {
-            store.append_activations(batch).unwrap();
+            store.append_activations(&Vec::from_iter(batch.iter().map(|record| record.encode()))).unwrap();
             keep(&store, *max_bytes);
             for new in batch {
                 list.extend(Some(new.clone()).filter(|new| !list.iter().any(|old| same(old, new))));
@@ -110,7 +110,7 @@ fn records_of_schema_2_come_over_whole_even_if_the_migration_is_interrupted() {
     let (from, to) = (path.clone(), crashed.clone());
     RedbStore::open_with_progress(&path, move |_| assert!(std::fs::copy(&from, &to).is_ok())).unwrap();
     let store = RedbStore::open(&crashed).unwrap();
-    store.append_activations(&[Arc::new(old(5)), Arc::new(old(numbers.end))]).unwrap();
+    store.append_activations(&[old(5).encode(), old(numbers.end).encode()]).unwrap();
     let filter = ActivationFilter { limit: 1_000, descending: false, ..ActivationFilter::default() };
     let all = store.list_activations("guest", &filter).unwrap();
     let whole = |record: ActivationRecord| (record.summary(), record.logs);

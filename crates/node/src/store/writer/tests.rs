@@ -54,7 +54,7 @@ impl Store for Flaky {
     fn put_actions(&self, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
         self.inner().put_actions(entries)
     }
-    fn append_activations(&self, records: &[Arc<ActivationRecord>]) -> Result<(), StoreError> {
+    fn append_activations(&self, records: &[EncodedRecord]) -> Result<(), StoreError> {
         self.appends.fetch_add(1, Ordering::SeqCst);
         drop(self.hang.lock().unwrap());
         if self.refuse.load(Ordering::SeqCst) {
@@ -125,7 +125,7 @@ fn a_record_is_found_at_once_and_after_it_was_written() {
     let store = Flaky::new();
     let writer = start(&store, |_| {});
     let held = store.hang.lock().unwrap();
-    writer.record(record("guest", "hello", 1, 1_000));
+    writer.record(&record("guest", "hello", 1, 1_000));
     assert_eq!(writer.get("guest", &id(1)).unwrap().unwrap().name, "hello");
     assert!(writer.get("other", &id(1)).unwrap().is_none());
     assert!(writer.get("guest", &id(2)).unwrap().is_none());
@@ -141,7 +141,7 @@ fn records_are_written_in_groups_and_in_order() {
     let writer = start(&store, |o| o.batch_records = 100);
     let held = store.hang.lock().unwrap();
     for number in 0..1_000 {
-        writer.record(record("guest", "hello", number, 1_000));
+        writer.record(&record("guest", "hello", number, 1_000));
     }
     drop(held);
     assert!(writer.flush(DEADLINE));
@@ -160,7 +160,7 @@ fn without_a_flush_records_are_written_and_synced_by_themselves() {
         o.batch_delay = Duration::from_millis(1);
         o.sync_interval = Duration::from_millis(1);
     });
-    writer.record(record("guest", "hello", 1, 1_000));
+    writer.record(&record("guest", "hello", 1, 1_000));
     eventually(|| store.inner().activation("guest", &id(1)).unwrap().is_some());
     eventually(|| store.syncs.load(Ordering::SeqCst) > 0);
 }
@@ -172,7 +172,7 @@ fn a_list_shows_what_was_just_recorded() {
         o.batch_delay = Duration::from_secs(3600);
         o.sync_interval = Duration::from_secs(3600);
     });
-    writer.record(record("guest", "hello", 1, 1_000));
+    writer.record(&record("guest", "hello", 1, 1_000));
     let filter = ActivationFilter::default();
     assert_eq!(writer.list_summaries("guest", &filter).unwrap().len(), 1);
     assert_eq!(writer.count("guest", &filter).unwrap(), 1);
@@ -188,7 +188,7 @@ fn a_full_queue_drops_and_counts_but_never_waits() {
     });
     let held = store.hang.lock().unwrap();
     for number in 0..25 {
-        writer.record(record("guest", "hello", number, 1_000));
+        writer.record(&record("guest", "hello", number, 1_000));
     }
     let stats = writer.stats();
     assert_eq!((stats.dropped, stats.queued), (15, 10));
@@ -206,7 +206,7 @@ fn the_queue_is_bounded_in_bytes() {
     for number in 0..10 {
         let mut large = record("guest", "hello", number, 1_000);
         large.logs = vec!["x".repeat(30_000)];
-        writer.record(large);
+        writer.record(&large);
     }
     let stats = writer.stats();
     assert_eq!((stats.queued, stats.dropped), (3, 7));
@@ -218,12 +218,12 @@ fn a_store_that_refuses_costs_records_and_nothing_else() {
     let store = Flaky::new();
     let writer = start(&store, |_| {});
     store.refuse.store(true, Ordering::SeqCst);
-    writer.record(record("guest", "hello", 1, 1_000));
+    writer.record(&record("guest", "hello", 1, 1_000));
     eventually(|| writer.stats().dropped == 1);
     assert_eq!(store.appends.load(Ordering::SeqCst), MAX_TRIES);
     assert!(writer.get("guest", &id(1)).unwrap().is_some());
     store.refuse.store(false, Ordering::SeqCst);
-    writer.record(record("guest", "hello", 2, 1_000));
+    writer.record(&record("guest", "hello", 2, 1_000));
     assert!(writer.flush(DEADLINE));
     assert_eq!(writer.stats(), WriterStats { written: 1, dropped: 1, ..WriterStats::default() });
 }
@@ -232,7 +232,7 @@ fn a_store_that_refuses_costs_records_and_nothing_else() {
 fn records_that_a_failure_took_back_before_they_were_on_disk_are_written_again() {
     let store = Flaky::new();
     let writer = start(&store, |options| options.sync_interval = DEADLINE);
-    (0..10).for_each(|n| writer.record(record("guest", "hello", n, 1_000)));
+    (0..10).for_each(|n| writer.record(&record("guest", "hello", n, 1_000)));
     eventually(|| writer.stats().written == 10);
     store.failing_syncs.store(2, Ordering::SeqCst);
     assert!(writer.flush(DEADLINE));
@@ -246,12 +246,12 @@ fn memory_holds_a_bounded_number_of_recent_records() {
     let store = Flaky::new();
     let writer = start(&store, |o| o.recent_records = 5);
     for number in 0..50 {
-        writer.record(record("guest", "hello", number, 1_000));
+        writer.record(&record("guest", "hello", number, 1_000));
     }
     assert!(writer.flush(DEADLINE));
     let state = writer.shared.lock();
     assert_eq!(state.recent.len(), 5);
-    let bytes: usize = state.recent.iter().map(|r| r.approximate_bytes()).sum();
+    let bytes: usize = state.recent.iter().map(EncodedRecord::size).sum();
     assert_eq!(state.recent_bytes, bytes);
     drop(state);
     assert!(writer.get("guest", &id(0)).unwrap().is_some(), "from the store");
@@ -262,7 +262,7 @@ fn a_flush_that_can_not_finish_says_so() {
     let store = Flaky::new();
     let writer = start(&store, |_| {});
     let held = store.hang.lock().unwrap();
-    writer.record(record("guest", "hello", 1, 1_000));
+    writer.record(&record("guest", "hello", 1, 1_000));
     assert!(!writer.flush(Duration::from_millis(20)));
     drop(held);
     assert!(writer.flush(DEADLINE));
@@ -276,11 +276,11 @@ fn close_writes_what_is_left_and_later_records_are_dropped() {
         o.batch_records = 10;
     });
     for number in 0..25 {
-        writer.record(record("guest", "hello", number, 1_000));
+        writer.record(&record("guest", "hello", number, 1_000));
     }
     assert!(writer.close(DEADLINE));
     assert_eq!(writer.stats().written, 25);
-    writer.record(record("guest", "hello", 99, 1_000));
+    writer.record(&record("guest", "hello", 99, 1_000));
     assert_eq!(writer.stats().dropped, 1);
     assert!(writer.flush(DEADLINE), "nothing is left to be written");
 }
@@ -290,7 +290,7 @@ fn after_close_the_file_can_be_opened_again() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("store.redb");
     let writer = RecordWriter::start(Arc::new(RedbStore::open(&path).unwrap()), WriterOptions::new(KEEP)).unwrap();
-    writer.record(record("guest", "hello", 1, 1_000));
+    writer.record(&record("guest", "hello", 1, 1_000));
     assert!(writer.close(DEADLINE));
     drop(writer);
     assert!(RedbStore::open(&path).unwrap().activation("guest", &id(1)).unwrap().is_some());
@@ -300,7 +300,7 @@ fn after_close_the_file_can_be_opened_again() {
 fn a_dropped_writer_still_writes_what_it_took() {
     let store = Flaky::new();
     let writer = start(&store, |o| o.batch_delay = Duration::from_secs(3600));
-    writer.record(record("guest", "hello", 1, 1_000));
+    writer.record(&record("guest", "hello", 1, 1_000));
     drop(writer);
     eventually(|| store.inner().activation("guest", &id(1)).unwrap().is_some());
 }
@@ -312,7 +312,7 @@ fn old_records_are_removed_by_the_thread() {
         o.retention.max_age = Duration::from_millis(20);
         o.prune_interval = Duration::from_millis(5);
     });
-    writer.record(record("guest", "hello", 1, 1_000));
+    writer.record(&record("guest", "hello", 1, 1_000));
     assert!(writer.flush(DEADLINE));
     eventually(|| store.inner().activation("guest", &id(1)).unwrap().is_none());
 }
@@ -320,7 +320,7 @@ fn old_records_are_removed_by_the_thread() {
 #[test]
 fn more_old_records_than_one_call_removes_go_without_a_pause() {
     let store = Flaky::new();
-    let old: Vec<_> = (0..10_500).map(|n| Arc::new(record("guest", "old", n, 1_000))).collect();
+    let old: Vec<_> = (0..10_500).map(|n| record("guest", "old", n, 1_000).encode()).collect();
     store.inner().append_activations(&old).unwrap();
     store.inner().prune(0, KEEP).unwrap();
     store.inner().prune(KEEP.max_age.as_millis() as u64, Retention { max_age: Duration::MAX, ..KEEP }).unwrap();

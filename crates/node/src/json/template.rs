@@ -1,0 +1,36 @@
+//! Writes JSON of a fixed shape on the warm path. Unlike serde, it copies member names without looking for escapes.
+
+/// Each method appends a literal piece of JSON, and then a value.
+pub(crate) struct Template<'a>(pub(crate) &'a mut Vec<u8>);
+
+impl Template<'_> {
+    #[inline]
+    pub(crate) fn literal(&mut self, json: &str) -> &mut Self {
+        self.0.extend_from_slice(json.as_bytes());
+        self
+    }
+
+    #[inline]
+    pub(crate) fn number(&mut self, before: &str, number: u64) -> &mut Self {
+        self.literal(before).literal(itoa::Buffer::new().format(number))
+    }
+
+    #[inline]
+    pub(crate) fn flag(&mut self, before: &str, flag: bool) -> &mut Self {
+        self.literal(before).literal(if flag { "true" } else { "false" })
+    }
+
+    pub(crate) fn text(&mut self, before: &str, text: &str) -> &mut Self {
+        // Without an early exit the compiler checks many bytes at once.
+        if text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\')) {
+            return self.value(before, &text);
+        }
+        self.literal(before).literal("\"").literal(text).literal("\"")
+    }
+
+    /// `value` must have no map with keys other than strings, so that it can't fail to serialize.
+    pub(crate) fn value(&mut self, before: &str, value: &impl serde::Serialize) -> &mut Self {
+        serde_json::to_writer(&mut *self.literal(before).0, value).ok();
+        self
+    }
+}
