@@ -83,7 +83,7 @@ fn a_report_is_judged_by_what_is_in_it_and_refused_if_it_was_damaged() {
     // This history begins at one of the periodic clock sync points.
     let tie = without_end(&history).rfind("{\"embermesh_history\"").unwrap();
     let (code, said) = tool.refused(&["check", &tool.file("headless.history", &history[tie..]).display().to_string()]);
-    assert!(code == Some(1) && said.contains("headless.history lacks the beginning of n1's life"), "{said}");
+    assert!(code == Some(1) && said.contains("headless.history lacks the beginning of n1's epoch"), "{said}");
     fs::write(report.join("history/n1.history"), &history).unwrap();
     // Only the history of a killed agent may lack its last line.
     let endless = |node: &str| {

@@ -19,7 +19,7 @@ use crate::registry::wire::{self, DecodeError};
 use crate::registry::{ActionChange, CodeRef, Deleted, MAX_SEQUENCE_ACTIONS, Registry, RegistryError};
 use crate::store::CodeError;
 
-mod code;
+mod code_transfer;
 mod copies;
 pub(crate) mod exchange;
 

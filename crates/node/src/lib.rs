@@ -37,7 +37,6 @@ mod async_invoke;
 pub mod blocking;
 mod catalog;
 pub mod clock;
-mod cohort;
 pub mod config;
 mod container_filter;
 pub mod containers;
@@ -82,6 +81,7 @@ mod target;
 mod telemetry;
 pub mod text;
 pub mod trust;
+mod write_batching;
 
 pub use actions::ActionError;
 pub use duplicate_id::Taken;

@@ -134,7 +134,7 @@ impl Node {
         } else if no_lines {
             self.records().writer().record(&stored);
         } else {
-            let announced = self.records().writer().coming().announce(id);
+            let announced = self.records().writer().awaiting_logs().announce(id);
             self.lifecycle().track(async move {
                 node.add_lines(Arc::make_mut(&mut stored), &ended).await;
                 node.records().writer().record(&stored);

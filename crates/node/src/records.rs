@@ -1,10 +1,10 @@
 //! Activation records: this node's own, `queries` of those of the whole mesh, and their `copies` at peers.
 
-mod asking;
 mod copies;
-mod here;
+mod local;
 mod merging;
 mod queries;
+mod remote;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::store::{
     ActivationFilter, ActivationRecord, ActivationSummary, RecordWriter, Retention, Store, StoreError, WriterOptions,
 };
 
-pub(crate) use asking::Pieces;
 pub(crate) use queries::{Gathered, RecordsError, Scope, Sought};
+pub(crate) use remote::Pieces;
 
 /// How long a query waits for records that are about to be stored. Exceeds the timeouts for local and remote log lines.
 const RECORD_PATIENCE: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ impl Records {
     /// have the response.
     pub(crate) async fn get(&self, namespace: &str, id: &str) -> Result<Option<Arc<ActivationRecord>>, StoreError> {
         if let Ok(number) = u128::from_str_radix(id, 16) {
-            self.writer.coming().settled(ActivationId(number), RECORD_PATIENCE).await;
+            self.writer.awaiting_logs().settled(ActivationId(number), RECORD_PATIENCE).await;
         }
         let (namespace, id) = (namespace.to_owned(), id.to_owned());
         self.reading(move |writer| writer.get(&namespace, &id)).await
@@ -59,13 +59,13 @@ impl Records {
         namespace: &str,
         filter: ActivationFilter,
     ) -> Result<Vec<ActivationSummary>, StoreError> {
-        self.writer.coming().all_settled(RECORD_PATIENCE).await;
+        self.writer.awaiting_logs().all_settled(RECORD_PATIENCE).await;
         let namespace = namespace.to_owned();
         self.reading(move |writer| writer.list_summaries(&namespace, &filter)).await
     }
 
     pub(crate) async fn count(&self, namespace: &str, filter: ActivationFilter) -> Result<u64, StoreError> {
-        self.writer.coming().all_settled(RECORD_PATIENCE).await;
+        self.writer.awaiting_logs().all_settled(RECORD_PATIENCE).await;
         let namespace = namespace.to_owned();
         self.reading(move |writer| writer.count(&namespace, &filter)).await
     }
@@ -81,7 +81,7 @@ impl Records {
 
     /// Waits until the records of all activations that have ended are on disk.
     async fn flush(&self) {
-        self.writer.coming().all_settled(RECORD_PATIENCE).await;
+        self.writer.awaiting_logs().all_settled(RECORD_PATIENCE).await;
         let writer = self.writer.clone();
         self.blocking.run(move || writer.flush(RECORD_PATIENCE)).await.ok();
     }

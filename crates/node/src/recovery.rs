@@ -29,6 +29,7 @@ const RESTARTED: &str =
     "The node that accepted the activation stopped while running it: whether it ran to its end is not known.";
 const OWNER_UNSURE: &str = "The node that accepted the activation was restarted or lost, and the node that was handed the activation can't tell how it ended: whether it ran is not known.";
 const UNKNOWN_ACTION: &str = "The action is gone: the activation did not run.";
+const UNKNOWN_ACTION_AFTER_ATTEMPT: &str = "The action is gone: whether an earlier attempt ran is not known.";
 
 impl Node {
     /// Counts the pending activations against the queue limits. Call this before accepting new ones.
@@ -137,7 +138,8 @@ impl Node {
                 // The result can be ignored: the activation either has a record or is still pending.
                 self.clone().run_to_end(activation, first).await.ok();
             }
-            _ => self.record_failed(accepted, UNKNOWN_ACTION, attempt > 0).await,
+            _ if attempt > 0 => self.record_failed(accepted, UNKNOWN_ACTION_AFTER_ATTEMPT, true).await,
+            _ => self.record_failed(accepted, UNKNOWN_ACTION, false).await,
         }
         drop(permit);
     }

@@ -21,7 +21,7 @@ use super::child::Child;
 use super::line_buffer::{Line, LineBuffer};
 use super::output::Output;
 use super::pump::read_now;
-use super::{Host, code, misfit};
+use super::{Host, code, diagnose};
 use crate::contract::{InitRequest, MAX_RESULT_BYTES};
 use crate::gate;
 use crate::sdk::too_large;
@@ -68,7 +68,7 @@ impl ActionLoop {
         let mut command = self.host.command(&path);
         command.envs(init.env()).env("__OW_WAIT_FOR_ACK", "true");
         let process = self.spawn(command).await?;
-        process.await_readiness(misfit::why_not_started(&path)).await?;
+        process.await_readiness(diagnose::why_not_started(&path)).await?;
         process.output.ready();
         self.follow(&process);
         self.process.get_or_init(|| process);

@@ -18,7 +18,7 @@ use nix::unistd::Pid;
 use tokio::signal::unix::{SignalKind, signal as on_signal};
 use tokio::sync::watch;
 
-use super::misfit;
+use super::diagnose;
 
 /// A file just written may still be open for writing in a process that another thread is forking.
 const BUSY_RETRIES: u32 = 20;
@@ -121,7 +121,7 @@ impl Child {
 
 fn spawn_error(command: &Command, error: &io::Error) -> String {
     let program = command.get_program();
-    if let Some(why) = misfit::why_not_started(program.as_ref()) {
+    if let Some(why) = diagnose::why_not_started(program.as_ref()) {
         return format!("the code can't be started: {why}");
     }
     let advice = match error.kind() {

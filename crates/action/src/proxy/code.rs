@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use base64::read::DecoderReader;
 
 use super::archive::{self, ArchiveFormat};
-use super::misfit;
+use super::diagnose;
 use crate::contract::InitRequest;
 
 const EXECUTABLE: u32 = 0o755;
@@ -26,7 +26,7 @@ pub(super) fn write_executable(init: &InitRequest<'_>, path: &Path) -> Result<()
     copy(init, &mut file).map_err(|e| write_error(path, &e))?;
     let mut head = [0; HEAD_BYTES];
     let read = File::open(path).and_then(|mut file| file.read(&mut head)).map_err(|e| write_error(path, &e))?;
-    match misfit::other_file(&head[..read]) {
+    match diagnose::other_file(&head[..read]) {
         Some(what) => Err(format!("the code is {what}: give the executable file itself, or a script")),
         None => Ok(()),
     }
@@ -55,7 +55,7 @@ pub(super) fn write_source(init: &InitRequest<'_>, path: &Path) -> Result<(), St
     }
     let mut source = Vec::new();
     copy(init, &mut source).map_err(|e| write_error(path, &e))?;
-    if let Some(what) = misfit::other_file(&source) {
+    if let Some(what) = diagnose::other_file(&source) {
         return Err(format!("the code is {what}, which is not supported: give a source file, a zip or a tar.gz"));
     }
     if source.starts_with(b"\x7fELF") {

@@ -31,10 +31,10 @@ mod archive;
 mod channel;
 mod child;
 mod code;
+mod diagnose;
 mod launched;
 mod left_behind;
 mod line_buffer;
-mod misfit;
 mod native;
 mod options;
 mod output;
@@ -62,7 +62,7 @@ use crate::server::{Server, Target};
 use crate::short_name::short_name;
 
 pub use archive::ArchiveFormat;
-pub use misfit::other_file;
+pub use diagnose::other_file;
 pub use options::{ContainerOptions, Runtime};
 
 pub(crate) use child::ChildPid;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::net::UnixStream;
 
 use super::child::Child;
-use super::{Host, code, init_patience, misfit};
+use super::{Host, code, diagnose, init_patience};
 use crate::contract::{
     CONCURRENCY_VARIABLE, EPOCH_HEADER, InitRequest, LOG_LINES_HEADER, MAX_RESULT_BYTES, NOT_BEGUN_HEADER,
     SOCKET_VARIABLE, WATCH_STDIN_VARIABLE,
@@ -69,7 +69,7 @@ impl Native {
             outcome = tokio::time::timeout(patience, started) => outcome.unwrap_or_else(|_| Err(format!(
                 "it did not serve on the socket that {SOCKET_VARIABLE} names within {patience:?}: is it made with the SDK?"
             ))),
-            how = process.child.ended() => Err(match misfit::why_not_started(&path) {
+            how = process.child.ended() => Err(match diagnose::why_not_started(&path) {
                 Some(why) => format!("the code can't be started: {why}"),
                 None => format!("the executable ended at its start: {how}; its log may say why"),
             }),

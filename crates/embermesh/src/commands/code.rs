@@ -108,7 +108,7 @@ fn check_format(file: &str, bytes: &[u8], kind: Option<&str>) -> Result<(), Comm
             "`{file}` is {what} or a folder, which only python:default and nodejs:default take: give the executable itself"
         ))),
         (Some(_), None) => Err(CommandError::Usage(format!(
-            "the kind of `{file}` can't be detected, since it has no __main__.py, package.json or index.js at \
+            "the kind of `{file}` can't be detected, since it is no folder or zip with __main__.py, package.json or index.js at \
              its top: give --kind python:default or nodejs:default"
         ))),
         (None, _) => Err(CommandError::Input(format!(

@@ -45,7 +45,7 @@ pub(super) async fn run(client: &Client, args: InvokeArgs, output: &mut Output<'
         Outcome::Ended(record, body) => show(&args, &record, &body, output),
         Outcome::Running(id) => {
             // Print the id now, so that a user who interrupts the wait can fetch the record later.
-            output.remark(&format!("activation {id} is still running; waiting for it to end"));
+            output.remark(&format!("activation {id} has not ended yet; waiting for it to end"));
             if let Some((record, body)) = poll(client, namespace, &id, until).await? {
                 return show(&args, &record, &body, output);
             }

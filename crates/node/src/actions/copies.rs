@@ -12,7 +12,7 @@ use futures::StreamExt as _;
 use futures::stream::{self, FuturesUnordered};
 use tokio::time::timeout;
 
-use super::code::CodeTransfer;
+use super::code_transfer::CodeTransfer;
 use super::{ActionError, SILENT};
 use crate::detached::Detached;
 use crate::driver::Driver;

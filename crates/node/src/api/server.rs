@@ -19,7 +19,7 @@ use super::acceptor::{Acceptor, Client, is_remote};
 use super::request::ApiState;
 use super::router::Router;
 use super::strangers::Stranger;
-use crate::cohort::Cohort;
+use crate::write_batching::Cohort;
 
 /// Further connections wait in the listener's backlog.
 pub(super) const MAX_CONNECTIONS: usize = 4096;

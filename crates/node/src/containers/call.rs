@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::EngineError;
 use super::http::{Answer, CallError, Client, Connecting};
-use crate::cohort::Cohort;
+use crate::write_batching::Cohort;
 
 /// A result of 1 MB plus its envelope.
 pub(super) const MAX_ANSWER_BYTES: usize = (1 << 20) + 64 * 1024;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::Records;
-use super::here::{Found, Wanted};
+use super::local::{Found, Wanted};
 use super::merging::Merging;
 use crate::activation_id::Mark;
 use crate::config::NodeConfig;

@@ -16,8 +16,8 @@ use crate::registry::action::ActionEntry;
 
 pub mod activation;
 pub mod annotations;
+pub mod awaiting_logs;
 pub mod code;
-pub mod coming;
 pub mod copies;
 mod encoded;
 pub mod journal;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use crate::blocking::Blocking;
 
-use super::coming::Coming;
+use super::awaiting_logs::AwaitingLogs;
 use super::copies::Choose;
 use super::{
     ActivationFilter, ActivationRecord, ActivationSummary, CopyStore, EncodedRecord, Retention, Store, StoreError, join,
@@ -80,7 +80,7 @@ pub struct WriterStats {
 pub struct RecordWriter {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
-    coming: Arc<Coming>,
+    awaiting_logs: Arc<AwaitingLogs>,
 }
 
 #[derive(Debug)]
@@ -125,7 +125,7 @@ impl RecordWriter {
             Arc::new(Shared { store, options, state: Mutex::default(), work: Condvar::new(), done: Condvar::new() });
         if options.blocking == Blocking::Inline {
             shared.lock().ended = true;
-            return Ok(Self { shared, thread: Mutex::default(), coming: Arc::default() });
+            return Ok(Self { shared, thread: Mutex::default(), awaiting_logs: Arc::default() });
         }
         let mut thread = Thread {
             shared: Arc::clone(&shared),
@@ -136,12 +136,12 @@ impl RecordWriter {
             counted_until: Instant::now(),
         };
         let handle = thread::Builder::new().name("record-writer".to_owned()).spawn(move || thread.run())?;
-        Ok(Self { shared, thread: Mutex::new(Some(handle)), coming: Arc::default() })
+        Ok(Self { shared, thread: Mutex::new(Some(handle)), awaiting_logs: Arc::default() })
     }
 
     /// Records that will be submitted soon.
-    pub fn coming(&self) -> &Arc<Coming> {
-        &self.coming
+    pub fn awaiting_logs(&self) -> &Arc<AwaitingLogs> {
+        &self.awaiting_logs
     }
 
     /// Queues the record. Never waits for the store.
@@ -185,12 +185,6 @@ impl RecordWriter {
             Some(record) => Ok(Some(Arc::new(record.decode()?))),
             None => Ok(self.shared.store.activation(namespace, id)?.map(Arc::new)),
         }
-    }
-
-    /// Lists whole records, including those just queued. Blocks.
-    pub fn list(&self, namespace: &str, filter: &ActivationFilter) -> Result<Vec<ActivationRecord>, StoreError> {
-        self.flush_queue(LIST_FLUSH);
-        self.shared.store.list_activations(namespace, filter)
     }
 
     /// Lists summaries, including those of records just queued. Blocks.

@@ -31,7 +31,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
                     return Err(format!("{id} has a record but is still pending"));
                 }
                 if promise.kept == Kept::Owed && !owed && of_folder(&record.node) {
-                    return Err(format!("{id} was accepted, has no record, and is in no journal"));
+                    return Err(format!("{id} was accepted, has no record, and is not in its node's journal"));
                 }
             }
             Ok(())

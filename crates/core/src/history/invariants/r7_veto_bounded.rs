@@ -24,7 +24,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
     if let Some(life) = before.after_last_step(record)
         && let Some((number, container)) = life.containers.iter().find(|(_, c)| c.in_vain > MOST_IN_VAIN)
     {
-        return Err(format!("{} rounds of container {number} were cancelled", container.in_vain));
+        return Err(format!("{} rounds of container {number} were cancelled in vain", container.in_vain));
     }
     let Fact::Opened { intent, window_us, last_word, cause, .. } = &record.what else { return Ok(()) };
     let container = before.container(record, intent.container.number);

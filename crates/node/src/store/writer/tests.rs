@@ -149,7 +149,7 @@ fn records_are_written_in_groups_and_in_order() {
     let appends = store.appends.load(Ordering::SeqCst);
     assert!((10..=12).contains(&appends), "{appends} transactions");
     let filter = ActivationFilter { limit: 2_000, descending: false, ..ActivationFilter::default() };
-    let ids: Vec<_> = writer.list("guest", &filter).unwrap().into_iter().map(|r| r.activation_id).collect();
+    let ids: Vec<_> = writer.list_summaries("guest", &filter).unwrap().into_iter().map(|r| r.activation_id).collect();
     assert_eq!(ids, (0..1_000).map(id).collect::<Vec<_>>());
 }
 

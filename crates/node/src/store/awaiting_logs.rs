@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 #[derive(Debug, Default)]
-pub struct Coming {
+pub struct AwaitingLogs {
     ids: Mutex<HashSet<ActivationId>>,
     one_less: Notify,
 }
@@ -18,14 +18,14 @@ pub struct Coming {
 /// Marks a record as outstanding. Drop it when the record is readable or will never be written.
 #[derive(Debug)]
 pub struct Announced {
-    coming: Arc<Coming>,
+    awaiting_logs: Arc<AwaitingLogs>,
     id: ActivationId,
 }
 
-impl Coming {
+impl AwaitingLogs {
     pub fn announce(self: &Arc<Self>, id: ActivationId) -> Announced {
         self.ids().insert(id);
-        Announced { coming: self.clone(), id }
+        Announced { awaiting_logs: self.clone(), id }
     }
 
     /// Waits at most `longest` until the record is no longer outstanding.
@@ -61,8 +61,8 @@ impl Coming {
 
 impl Drop for Announced {
     fn drop(&mut self) {
-        self.coming.ids().remove(&self.id);
-        self.coming.one_less.notify_waiters();
+        self.awaiting_logs.ids().remove(&self.id);
+        self.awaiting_logs.one_less.notify_waiters();
     }
 }
 
@@ -76,31 +76,31 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_reader_waits_for_what_was_announced_and_for_nothing_else() {
-        let coming = Arc::new(Coming::default());
+        let awaiting_logs = Arc::new(AwaitingLogs::default());
         let [first, second, other] = [1, 2, 3].map(ActivationId);
         let begun = Instant::now();
         for (id, after_ms) in [(first, 10), (second, 20)] {
-            let announced = coming.announce(id);
+            let announced = awaiting_logs.announce(id);
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(after_ms)).await;
                 drop(announced);
             });
         }
-        coming.settled(other, LONGEST).await;
+        awaiting_logs.settled(other, LONGEST).await;
         assert_eq!(begun.elapsed(), Duration::ZERO);
-        coming.settled(first, LONGEST).await;
+        awaiting_logs.settled(first, LONGEST).await;
         assert_eq!(begun.elapsed().as_millis(), 10);
-        coming.all_settled(LONGEST).await;
+        awaiting_logs.all_settled(LONGEST).await;
         assert_eq!(begun.elapsed().as_millis(), 20);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_record_that_does_not_come_is_waited_for_no_longer_than_asked() {
-        let coming = Arc::new(Coming::default());
-        let _never = coming.announce(ActivationId(1));
+        let awaiting_logs = Arc::new(AwaitingLogs::default());
+        let _never = awaiting_logs.announce(ActivationId(1));
         let begun = Instant::now();
-        coming.settled(ActivationId(1), LONGEST).await;
-        coming.all_settled(LONGEST).await;
+        awaiting_logs.settled(ActivationId(1), LONGEST).await;
+        awaiting_logs.all_settled(LONGEST).await;
         assert_eq!(begun.elapsed(), 2 * LONGEST);
     }
 }

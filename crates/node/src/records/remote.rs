@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::RECORD_PATIENCE;
-use super::here::{Found, Wanted};
+use super::local::{Found, Wanted};
 use super::merging::MOST_PAGE;
 use super::queries::RecordQueries;
 use crate::node::Node;

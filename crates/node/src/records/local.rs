@@ -69,7 +69,7 @@ impl RecordQueries<'_> {
 
     /// Counts the records that no live peer counts.
     async fn share_of_count(&self, namespace: &str, filter: ActivationFilter) -> Result<u64, StoreError> {
-        self.records.writer.coming().all_settled(RECORD_PATIENCE).await;
+        self.records.writer.awaiting_logs().all_settled(RECORD_PATIENCE).await;
         let live = self.peers.folders(|peer| peer.live).into_values().collect();
         let (namespace, own) = (namespace.to_owned(), self.identity.folder());
         self.records
