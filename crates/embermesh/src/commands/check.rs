@@ -66,7 +66,7 @@ mod tests {
         for (files, said) in [
             (vec![missing], "missing"),
             (vec![empty.clone()], "empty: no agent"),
-            (vec![folder.path().to_owned()], "no report"),
+            (vec![folder.path().to_owned()], "not a report"),
             (vec![empty, folder.path().to_owned()], "is a folder"),
         ] {
             let error = check(&files, false).unwrap_err().to_string();
