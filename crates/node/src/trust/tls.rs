@@ -28,15 +28,15 @@ pub(super) const TRUST: &[u8] = b"trust/1";
 pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
-/// Without the slow key exchange on P-384, which any stranger could ask for.
-fn server_provider() -> Arc<CryptoProvider> {
+/// Without the slow key exchange on P-384, which the provider prefers and any stranger could ask for.
+fn fast_provider() -> Arc<CryptoProvider> {
     let mut provider = CryptoProvider::clone(&PROVIDER);
     provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
     Arc::new(provider)
 }
 
 pub(super) fn peer_server(own: Arc<CertifiedKey>) -> Result<Arc<ServerConfig>, TrustError> {
-    let mut config = ServerConfig::builder_with_provider(server_provider())
+    let mut config = ServerConfig::builder_with_provider(fast_provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(TrustError::crypto)?
         .with_client_cert_verifier(Arc::new(KeyPossession))
@@ -47,7 +47,7 @@ pub(super) fn peer_server(own: Arc<CertifiedKey>) -> Result<Arc<ServerConfig>, T
 }
 
 pub(super) fn api_server(own: Arc<CertifiedKey>) -> Result<Arc<ServerConfig>, TrustError> {
-    let config = ServerConfig::builder_with_provider(server_provider())
+    let config = ServerConfig::builder_with_provider(fast_provider())
         .with_safe_default_protocol_versions()
         .map_err(TrustError::crypto)?
         .with_no_client_auth()
@@ -73,7 +73,7 @@ impl CaPin {
 }
 
 fn client(server: Expected) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TrustError> {
-    let builder = ClientConfig::builder_with_provider(PROVIDER.clone()).with_protocol_versions(&[&TLS13]);
+    let builder = ClientConfig::builder_with_provider(fast_provider()).with_protocol_versions(&[&TLS13]);
     Ok(builder.map_err(TrustError::crypto)?.dangerous().with_custom_certificate_verifier(Arc::new(server)))
 }
 
