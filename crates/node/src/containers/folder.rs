@@ -9,10 +9,10 @@
 //! ROOT/ID/tmp       /tmp of a confined process
 //! ```
 
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,8 @@ use tokio::net::UnixListener;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
+
+use super::remove_tree::remove_tree;
 
 /// A disk with less free space counts as full.
 const LEAST_FREE_BYTES: u64 = 4 << 20;
@@ -222,7 +224,7 @@ impl Folder {
     }
 
     fn remove_now(&self) -> io::Result<()> {
-        remove_folder(&self.path)?;
+        remove_tree(&self.path)?;
         if let Some(spare) = &self.spare {
             // Fails harmlessly if other folders remain.
             fs::remove_dir(spare).ok();
@@ -236,33 +238,7 @@ fn clear_root(root: &Path, stay: impl Fn(&str) -> bool) -> io::Result<()> {
         let entry = entry?;
         let stays = entry.file_name().to_str().is_some_and(&stay);
         if entry.file_type()?.is_dir() && !stays {
-            remove_folder(&entry.path())?;
-        }
-    }
-    Ok(())
-}
-
-fn remove_folder(path: &Path) -> io::Result<()> {
-    let outcome = match fs::remove_dir_all(path) {
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            restore_permissions(path)?;
-            fs::remove_dir_all(path)
-        }
-        outcome => outcome,
-    };
-    match outcome {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        outcome => outcome,
-    }
-}
-
-/// Restores permissions recursively. An action may have made its own folders read-only.
-fn restore_permissions(folder: &Path) -> io::Result<()> {
-    fs::set_permissions(folder, Permissions::from_mode(0o700))?;
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            restore_permissions(&entry.path())?;
+            remove_tree(&entry.path())?;
         }
     }
     Ok(())
@@ -272,6 +248,8 @@ fn restore_permissions(folder: &Path) -> io::Result<()> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt;
     use std::os::unix::net::UnixListener;
 
     use super::*;

@@ -7,10 +7,9 @@
 //!    supervisor's user namespace, and becomes that user again in a nested one, which has no rights over the mounts.
 //! 3. Landlock cuts it off from the host's abstract Unix sockets, which have no file to hide (Linux 6.12 and newer).
 
-use std::error::Error;
 use std::os::unix::fs::{FileTypeExt, chown};
 use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::{env, fs, io};
 
 use landlock::{Ruleset, RulesetAttr, Scope};
 use nix::sched::{CloneFlags, unshare};
@@ -19,6 +18,7 @@ use nix::unistd::{getegid, geteuid, setgid, setgroups, setuid};
 use serde::{Deserialize, Serialize};
 
 use super::Isolation;
+use super::failure::Failure;
 use super::root_fs::RootFs;
 use super::supervisor::enter_user_namespace;
 use crate::containers::ACTION_USER;
@@ -52,20 +52,22 @@ impl Confinement {
     }
 
     /// Confines this process, which must have one thread. Its next `exec` drops the last capabilities.
-    pub(super) fn apply(&self) -> Result<(), Box<dyn Error>> {
-        let workdir = env::current_dir()?;
+    pub(super) fn apply(&self) -> Result<(), Failure> {
+        let no_folder = |error: io::Error| format!("cannot use the container's folder: {error}");
+        let workdir = env::current_dir().map_err(no_folder)?;
         unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC)
-            .map_err(|error| format!("mount and IPC namespaces were refused: {error}"))?;
+            .map_err(|error| Failure::of("mount and IPC namespaces were refused", error))?;
         // The action's user must be able to pass the folders that lead to each mount.
         umask(Mode::S_IWGRP | Mode::S_IWOTH);
-        self.root_fs(&workdir)?.enter()?;
-        env::set_current_dir(workdir)?;
-        self.change_user().map_err(|error| format!("cannot become user {}: {error}", self.user.0))?;
-        Ruleset::default().scope(Scope::AbstractUnixSocket)?.create()?.restrict_self()?;
+        self.root_fs(&workdir).map_err(no_folder)?.enter()?;
+        env::set_current_dir(workdir).map_err(no_folder)?;
+        self.change_user().map_err(|error| Failure::of(format!("cannot become user {}", self.user.0), error))?;
+        let restrict = || Ruleset::default().scope(Scope::AbstractUnixSocket)?.create()?.restrict_self();
+        restrict().map_err(|error| format!("cannot apply Landlock: {error}"))?;
         Ok(())
     }
 
-    fn root_fs(&self, home: &Path) -> Result<RootFs, Box<dyn Error>> {
+    fn root_fs(&self, home: &Path) -> io::Result<RootFs> {
         let mut root = RootFs::new();
         self.shown.iter().for_each(|path| root.show(path));
         self.hidden.iter().for_each(|path| root.hide(path));
@@ -78,9 +80,9 @@ impl Confinement {
         Ok(root)
     }
 
-    fn change_user(&self) -> Result<(), Box<dyn Error>> {
+    fn change_user(&self) -> io::Result<()> {
         if self.isolation == Isolation::UserAndPidNamespace {
-            return Ok(enter_user_namespace(self.user)?);
+            return enter_user_namespace(self.user);
         }
         let (user, group) = self.user;
         // Scripts open their pipes again by these names, which only the owner may do.
@@ -93,7 +95,7 @@ impl Confinement {
         setgid(group.into())?;
         setuid(user.into())?;
         if !fs::read_to_string("/proc/self/status")?.contains("CapPrm:\t0000000000000000") {
-            return Err("the agent's securebits preserve its capabilities".into());
+            return Err(io::Error::new(io::ErrorKind::Unsupported, "the agent's securebits preserve its capabilities"));
         }
         Ok(())
     }

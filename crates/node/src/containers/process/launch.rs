@@ -5,14 +5,17 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Once;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Isolation;
 use super::confinement::Confinement;
 use super::engine::Shared;
+use super::failure::is_refusal;
 use super::interpreters::Interpreter;
 use super::supervisor::{self, spawn_retrying};
 use crate::containers::folder::Folder;
@@ -70,7 +73,8 @@ impl Binary {
                 Some(status) => {
                     let stderr = child.stderr.take().map(io::read_to_string).transpose()?.unwrap_or_default();
                     let reason = stderr.lines().find_map(|line| line.strip_prefix("supervisor: "));
-                    return Ok(Some(reason.map_or_else(|| format!("the probe ended with {status}"), str::to_owned)));
+                    let reason = reason.map_or_else(|| format!("the probe ended with {status}"), str::to_owned);
+                    return if is_refusal(status) { Ok(Some(reason)) } else { Err(io::Error::other(reason)) };
                 }
                 None if Instant::now() < deadline => thread::sleep(PROBE_POLL),
                 None => {
@@ -149,11 +153,25 @@ fn confinement(engine: &Shared, runtime: Runtime, interpreters: &[Interpreter], 
         }
     }
     shown.retain(|path| path.is_absolute());
+    if nix::unistd::geteuid().is_root() {
+        warn_if_private(&shown);
+    }
     let mut hidden = engine.config.hidden.clone();
     hidden.extend([engine.roots.usual().to_owned(), engine.config.spare_root.clone()]);
     hidden.extend(env::home_dir());
     hidden.extend(local_nodes::running().into_iter().map(|node| node.data_dir));
     Confinement { own_folders: Some([folder.path().to_owned(), folder.tmp()]), shown, hidden, ..Confinement::new() }
+}
+
+/// The actions of root's agent run as another user, who can't read what was installed under a strict umask.
+fn warn_if_private(shown: &[PathBuf]) {
+    static WARNED: Once = Once::new();
+    let paths: Vec<_> = shown.iter().filter(|path| path.metadata().is_ok_and(|it| it.mode() & 0o004 == 0)).collect();
+    if !paths.is_empty() {
+        WARNED.call_once(|| {
+            tracing::warn!(?paths, "confined actions can't read these interpreter files: run `chmod -R o+rX` on them");
+        });
+    }
 }
 
 /// The variables by which an interpreter finds the modules that are installed for the agent's user.

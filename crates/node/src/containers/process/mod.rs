@@ -9,6 +9,7 @@
 //! - `container`: one container as the agent sees it: its lifecycle and its calls.
 //! - `launch`: starts its supervisor; `output` reads what it prints.
 //! - `supervisor`: the program between agent and container; owns the namespace, the limits and the teardown.
+//! - `failure`: the supervisor's exit status for a container that can't start.
 //! - `confinement`, `root_fs`: keep an action from the files, sockets and processes of the host.
 //! - `members`, `freeze`: which processes are in a container; stopping, continuing, killing them.
 //! - `memory`: kills containers that exceed their limits.
@@ -20,6 +21,7 @@
 mod confinement;
 mod container;
 mod engine;
+mod failure;
 mod freeze;
 mod interpreters;
 mod launch;

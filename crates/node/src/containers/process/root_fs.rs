@@ -12,6 +12,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::{chdir, pivot_root};
 
+use super::failure::Failure;
 use super::supervisor::OWN_BINARY;
 
 /// This program's path in the new root.
@@ -25,6 +26,8 @@ const SYSTEM: &str = "/usr /bin /sbin /lib /lib32 /lib64 /nix/store /gnu/store /
 const ETC: &str = "alternatives ca-certificates crypto-policies fonts gai.conf host.conf hosts ld.so.cache localtime \
                    mime.types nsswitch.conf os-release pki/ca-trust pki/tls/cert.pem pki/tls/certs pki/tls/openssl.cnf \
                    protocols resolv.conf services ssl/ca-bundle.pem ssl/cert.pem ssl/certs ssl/openssl.cnf timezone";
+/// How the names of versioned folders in `/etc` begin, into which installed runtimes link.
+const ETC_PREFIXES: [&str; 2] = ["java", "python3"];
 const DEVICES: [&str; 5] = ["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom"];
 const DEVICE_LINKS: [(&str, &str); 4] =
     [("/dev/fd", "/proc/self/fd"), ("/dev/stdin", "fd/0"), ("/dev/stdout", "fd/1"), ("/dev/stderr", "fd/2")];
@@ -60,6 +63,11 @@ impl RootFs {
         root.0.extend(DEVICE_LINKS.map(|(link, target)| (link.into(), Entry::Link(target.into()))));
         SYSTEM.split_whitespace().for_each(|path| root.show(Path::new(path)));
         ETC.split_whitespace().for_each(|name| root.show(&Path::new("/etc").join(name)));
+        for entry in fs::read_dir("/etc").into_iter().flatten().flatten() {
+            if ETC_PREFIXES.iter().any(|prefix| entry.file_name().to_string_lossy().starts_with(prefix)) {
+                root.show(&entry.path());
+            }
+        }
         root
     }
 
@@ -105,12 +113,12 @@ impl RootFs {
     }
 
     /// Builds the root, and replaces the host's by it. The process must have a mount namespace of its own.
-    pub(super) fn enter(self) -> Result<(), String> {
-        let host_mounts = stage().map_err(|error| format!("cannot mount an empty root: {error}"))?;
+    pub(super) fn enter(self) -> Result<(), Failure> {
+        let host_mounts = stage().map_err(|error| Failure::of("cannot mount an empty root", error))?;
         let mut read_only = vec![PathBuf::from(STAGING)];
         for (path, entry) in &self.0 {
             let added = entry.add(path, &host_mounts, &mut read_only);
-            added.map_err(|error| format!("cannot mount {}: {error}", path.display()))?;
+            added.map_err(|error| Failure::of(format!("cannot mount {}", path.display()), error))?;
         }
         let switch = || {
             read_only.iter().try_for_each(|mount| make_read_only(mount))?;
@@ -120,7 +128,7 @@ impl RootFs {
             umount2(".", MntFlags::MNT_DETACH)?;
             chdir("/")
         };
-        switch().map_err(|error| format!("cannot change the root: {error}"))
+        switch().map_err(|error| Failure::of("cannot change the root", error))
     }
 }
 

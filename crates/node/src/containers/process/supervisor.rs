@@ -28,6 +28,7 @@ use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::confinement::Confinement;
+use super::failure::{FAILED, Failure, REFUSED, is_refusal};
 use super::members::Scope;
 use super::{Isolation, freeze, root_fs};
 
@@ -38,8 +39,6 @@ pub(super) const OWN_BINARY: &str = "/proc/self/exe";
 /// How much an action may reserve for thread stacks beyond its memory limit. Stacks stay mostly untouched, so the
 /// runtime raises the soft limit for each thread.
 const STACKS_MB: u64 = 256 * 8;
-/// Exit status of a supervisor that could not start its container.
-const FAILED: u8 = 125;
 /// Makes the OOM killer prefer containers when the host runs out of memory.
 const OOM_SCORE: &str = "500";
 const BUSY_ATTEMPTS: u32 = 50;
@@ -55,13 +54,13 @@ pub fn supervise(args: impl Iterator<Item = String>) -> ExitCode {
         Ok(Task::Probe(isolation, confinement)) => probe(isolation, confinement.as_deref()).map(|()| 0),
         Ok(Task::Enter(confinement, args)) => Err(enter(&confinement, &args)),
         Ok(Task::Run(options)) => run(&options),
-        Err(message) => Err(message),
+        Err(message) => Err(message.into()),
     };
     match outcome {
         Ok(status) => ExitCode::from(status),
-        Err(message) => {
+        Err(Failure { message, status }) => {
             eprintln!("supervisor: {message}");
-            ExitCode::from(FAILED)
+            ExitCode::from(status)
         }
     }
 }
@@ -135,7 +134,7 @@ impl Task {
     }
 }
 
-fn run(options: &Options) -> Result<u8, String> {
+fn run(options: &Options) -> Result<u8, Failure> {
     prepare(options)?;
     isolate(options.isolation, options.confinement.is_some())?;
     if options.isolation == Isolation::UserAndPidNamespace {
@@ -201,16 +200,16 @@ fn limit(resource: Resource, value: u64, most: u64) -> Result<(), String> {
 }
 
 /// Takes effect for the processes that are started from now on.
-fn isolate(isolation: Isolation, confined: bool) -> Result<(), String> {
-    let failed = |error: &dyn std::fmt::Display| format!("isolation {isolation} was refused: {error}");
+fn isolate(isolation: Isolation, confined: bool) -> Result<(), Failure> {
+    let context = format!("isolation {isolation} was refused");
     match isolation {
         Isolation::ProcessGroup => Ok(()),
-        Isolation::PidNamespace => unshare(CloneFlags::CLONE_NEWPID).map_err(|error| failed(&error)),
+        Isolation::PidNamespace => unshare(CloneFlags::CLONE_NEWPID).map_err(|error| Failure::of(&context, error)),
         Isolation::UserAndPidNamespace => {
             // Only root of the namespace keeps its capabilities over `exec`, and confinement needs them for its mounts.
             let ids = if confined { (0, 0) } else { (getuid().as_raw(), getgid().as_raw()) };
-            enter_user_namespace(ids).map_err(|error| failed(&error))?;
-            unshare(CloneFlags::CLONE_NEWPID).map_err(|error| failed(&error))
+            enter_user_namespace(ids).map_err(|error| Failure::of(&context, error))?;
+            unshare(CloneFlags::CLONE_NEWPID).map_err(|error| Failure::of(&context, error))
         }
     }
 }
@@ -225,7 +224,7 @@ pub(super) fn enter_user_namespace((user, group): (u32, u32)) -> io::Result<()> 
 }
 
 /// Tests an isolation by applying it to this disposable process.
-fn probe(isolation: Isolation, confinement: Option<&str>) -> Result<(), String> {
+fn probe(isolation: Isolation, confinement: Option<&str>) -> Result<(), Failure> {
     isolate(isolation, confinement.is_some())?;
     if isolation == Isolation::ProcessGroup {
         return Ok(());
@@ -235,8 +234,11 @@ fn probe(isolation: Isolation, confinement: Option<&str>) -> Result<(), String> 
     });
     match inside.and_then(|mut child| child.wait()) {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("isolation {isolation}: its first process ended with {status}")),
-        Err(error) => Err(format!("isolation {isolation}: no process can be started in it: {error}")),
+        Ok(status) => Err(Failure {
+            message: format!("isolation {isolation}: its first process ended with {status}"),
+            status: if is_refusal(status) { REFUSED } else { FAILED },
+        }),
+        Err(error) => Err(Failure::of(format!("isolation {isolation}: no process can be started in it"), error)),
     }
 }
 
@@ -252,12 +254,12 @@ fn first_process(confinement: Option<&str>) -> Command {
 }
 
 /// Returns only on failure. The change of user clears the parent-death signal, which the proxy sets afterwards.
-fn enter(confinement: &Confinement, args: &[String]) -> String {
+fn enter(confinement: &Confinement, args: &[String]) -> Failure {
     if let Err(error) = confinement.apply() {
-        return error.to_string();
+        return error;
     }
     let error = Command::new(root_fs::PROGRAM).arg0("embermesh").args(args).exec();
-    format!("cannot run this program in the confined root: {error}")
+    Failure::of("cannot run this program in the confined root", error)
 }
 
 fn spawn_container(options: &Options) -> Result<Child, String> {
