@@ -7,12 +7,12 @@ mod scenarios;
 
 use std::process::ExitCode;
 
-use anyhow::{Context as _, anyhow};
-use tokio::signal::unix::{SignalKind, signal};
+use anyhow::Context as _;
 
 use crate::cli::bench::{BenchArgs, Scenario};
 use crate::cli::{Format, TargetArgs};
 use crate::demo::print;
+use crate::harness::interruption;
 use crate::output::with_causes;
 use report::Report;
 
@@ -48,12 +48,11 @@ fn mistake(target: &TargetArgs, args: &BenchArgs) -> Option<String> {
 }
 
 async fn measure(args: &BenchArgs) -> anyhow::Result<Report> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let interrupted = interruption()?;
     let mut mesh = scenarios::mesh_for(args.scenario).await?;
     let rows = tokio::select! {
         rows = Box::pin(scenarios::run(&mut mesh, args)) => rows,
-        _ = interrupt.recv() => Err(anyhow!("interrupted")),
-        _ = terminate.recv() => Err(anyhow!("terminated")),
+        error = interrupted => Err(error),
     };
     // Containers end with their agent, and no record is worth a hand-over.
     mesh.abort().await;

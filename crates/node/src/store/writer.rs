@@ -15,7 +15,8 @@ use crate::blocking::Blocking;
 use super::awaiting_logs::AwaitingLogs;
 use super::copies::Choose;
 use super::{
-    ActivationFilter, ActivationRecord, ActivationSummary, CopyStore, EncodedRecord, Retention, Store, StoreError, join,
+    ActivationFilter, ActivationRecord, ActivationSummary, CopyStore, EncodedRecord, Retention, Store, StoreError,
+    join, pace,
 };
 
 /// Attempts to write a batch before it is dropped.
@@ -51,8 +52,8 @@ pub struct WriterOptions {
 impl WriterOptions {
     pub fn new(retention: Retention) -> Self {
         Self {
-            batch_records: 1_024,
-            batch_delay: Duration::from_millis(50),
+            batch_records: 2_048,
+            batch_delay: Duration::from_millis(100),
             queue_records: 20_000,
             queue_bytes: 64 << 20,
             recent_records: 1_000,
@@ -62,6 +63,11 @@ impl WriterOptions {
             prune_interval: (retention.max_age / 8).clamp(Duration::from_secs(1), Duration::from_secs(60)),
             blocking: Blocking::Threads,
         }
+    }
+
+    /// Records of this size together are written without the batch delay.
+    fn batch_bytes(&self) -> usize {
+        self.queue_bytes / 16
     }
 }
 
@@ -171,7 +177,9 @@ impl RecordWriter {
         state.queue.push_back(record);
         state.queue_bytes += bytes;
         state.entered += 1;
-        let wake = state.queue.len() == 1 || state.queue.len() == options.batch_records;
+        let wake = state.queue.len() == 1
+            || state.queue.len() == options.batch_records
+            || state.queue_bytes >= options.batch_bytes();
         drop(state);
         if wake {
             self.shared.work.notify_one();
@@ -261,7 +269,9 @@ impl RecordWriter {
             state.hurry = true;
             state.sync_wanted |= sync;
             self.shared.work.notify_one();
-            state = self.shared.done.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            state = pace::suspended(|| self.shared.done.wait_timeout(state, left))
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
         true
     }
@@ -328,16 +338,16 @@ impl Thread {
     fn run(&mut self) {
         let _ended = Ended(Arc::downgrade(&self.shared));
         loop {
-            let batch = self.next_batch();
+            let (batch, has_time) = self.next_batch();
             if !batch.is_empty() {
-                let written = self.write(&batch);
+                let written = pace::run(has_time, || self.write(&batch));
                 self.settle(&batch, written);
                 if written {
                     self.unsynced_bytes += batch.iter().map(EncodedRecord::size).sum::<usize>();
                     self.unsynced.extend(batch);
                 }
             }
-            self.sync_when_due();
+            pace::run(has_time, || self.sync_when_due());
             let state = self.shared.lock();
             let ends = state.closing && state.queue.is_empty();
             drop(state);
@@ -352,14 +362,15 @@ impl Thread {
     }
 
     /// Waits until a batch is full or the batch delay has passed. The records stay in the queue, where `get` finds
-    /// them, until they are written.
-    fn next_batch(&self) -> Vec<EncodedRecord> {
+    /// them, until they are written. Also returns whether the writer keeps up easily.
+    fn next_batch(&self) -> (Vec<EncodedRecord>, bool) {
         let options = &self.shared.options;
         let mut state = self.shared.lock();
         let mut since: Option<Instant> = None;
         loop {
             let pending = state.queue.len();
-            if pending >= options.batch_records || state.hurry || state.sync_wanted || state.closing {
+            let is_full = pending >= options.batch_records || state.queue_bytes >= options.batch_bytes();
+            if is_full || state.hurry || state.sync_wanted || state.closing {
                 break;
             }
             if pending > 0 && since.is_none() {
@@ -379,7 +390,8 @@ impl Thread {
         let batch: Vec<_> = state.queue.iter().take(options.batch_records).cloned().collect();
         // Clear `hurry` with the batch that empties the queue.
         state.hurry &= batch.len() < state.queue.len();
-        batch
+        let has_time = batch.len() < options.batch_records && state.queue_bytes < options.batch_bytes();
+        (batch, has_time)
     }
 
     fn write(&self, batch: &[EncodedRecord]) -> bool {
@@ -474,7 +486,7 @@ impl Thread {
     /// Clears the list of unsynced records and returns their number.
     fn forget_unsynced(&mut self) -> u64 {
         self.unsynced_bytes = 0;
-        self.unsynced.drain(..).count() as u64
+        self.unsynced.drain(..).inspect(|_| pace::give_way()).count() as u64
     }
 
     fn prune(&mut self) {

@@ -16,7 +16,7 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use redb::{Builder, Database, DatabaseError, ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use super::{CACHE_BYTES, failed, open_error};
-use crate::store::StoreError;
+use crate::store::{StoreError, pace};
 
 /// From this file size on, each durable commit saves redb's allocator state, at the cost of a second fsync. Such a file
 /// opens at once after a crash. A smaller file is scanned in full.
@@ -75,7 +75,7 @@ impl Opened {
     }
 
     pub(super) fn begin_write(&self, what: &'static str) -> Result<Writing<'_>, StoreError> {
-        let turn = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = pace::suspended(|| self.writer.lock()).unwrap_or_else(PoisonError::into_inner);
         if !self.broken.load(Ordering::Relaxed)
             && let Ok((transaction, open)) = self.try_write(what)
         {
@@ -137,6 +137,7 @@ impl Opened {
 
 impl Writing<'_> {
     pub(super) fn commit(self, what: &'static str) -> Result<(), StoreError> {
+        pace::give_way();
         let Self { transaction, _open, broken, _turn } = self;
         // redb panics if an operation has failed since this transaction began.
         let committed = catch_unwind(AssertUnwindSafe(|| {

@@ -11,7 +11,7 @@ use zstd::bulk::Compressor;
 
 use super::record_index::{self, IndexWriter, Keys, Rows, id_key};
 use super::{META, figure};
-use crate::store::{ActivationFilter, EncodedRecord, Pruned};
+use crate::store::{ActivationFilter, EncodedRecord, Pruned, pace};
 
 /// Where each record ends, the block's [`Rows`], and the records in zstd.
 type BlockRow = (Vec<u64>, Vec<u128>, Vec<u64>, &'static [u8]);
@@ -27,6 +27,8 @@ pub(super) const META_BYTES: &str = "record_bytes";
 /// Reading one record unpacks its whole block.
 const BLOCK_BYTES: usize = 256 << 10;
 const BLOCK_RECORDS: usize = 4096;
+/// A block is compressed in frames of this size, between which the writer can pause.
+const FRAME_BYTES: usize = 32 << 10;
 const ZSTD_LEVEL: i32 = -1;
 
 /// A block in memory. Only one that is being filled has its keys.
@@ -75,6 +77,7 @@ impl<'t> LogWriter<'t> {
         let mut bytes = figure(&self.meta, META_BYTES)?;
         let (mut numbers, mut appended) = (Vec::with_capacity(keys.len()), HashMap::with_capacity(keys.len()));
         for ((record, keys), stored) in records.iter().zip(keys).zip(stored) {
+            pace::give_way();
             let next = block.next_number();
             let number = stored.unwrap_or_else(|| *appended.entry((keys.id, keys.namespace)).or_insert(next));
             numbers.push(number);
@@ -96,6 +99,7 @@ impl<'t> LogWriter<'t> {
     pub(super) fn store(&mut self, block: &mut Block) -> Result<u64, Error> {
         let Some(&bytes) = block.ends.last() else { return Ok(0) };
         let Rows { highest_ids, spans } = self.index.add(block.first, &block.keys)?;
+        pace::give_way();
         self.blocks
             .insert(block.first, (std::mem::take(&mut block.ends), highest_ids, spans, &compress(&block.json)?[..]))?;
         block.first = block.next_number();
@@ -196,9 +200,17 @@ fn place(ends: &[u64], index: u64) -> Option<Range<usize>> {
 
 fn keys_of(records: &[EncodedRecord]) -> Vec<Keys> {
     let mut all = Vec::with_capacity(records.len());
-    for run in records.chunk_by(|a, b| a.name() == b.name() && a.namespace() == b.namespace()) {
-        let keys = Keys::new(run[0].id(), run[0].namespace(), run[0].name(), run[0].start_ms);
-        all.extend(run.iter().map(|record| Keys { id: id_key(record.id()), start_ms: record.start_ms, ..keys }));
+    let mut last: Option<(&EncodedRecord, Keys)> = None;
+    for record in records {
+        pace::give_way();
+        // Neighbours are often of one action, whose names need not be hashed again.
+        let keys = match last.filter(|(last, _)| (last.name(), last.namespace()) == (record.name(), record.namespace()))
+        {
+            Some((_, keys)) => Keys { id: id_key(record.id()), start_ms: record.start_ms, ..keys },
+            None => Keys::new(record.id(), record.namespace(), record.name(), record.start_ms),
+        };
+        last = Some((record, keys));
+        all.push(keys);
     }
     all
 }
@@ -209,6 +221,11 @@ fn compress(json: &[u8]) -> io::Result<Vec<u8>> {
     }
     COMPRESSOR.with_borrow_mut(|compressor| {
         compressor.set_compression_level(ZSTD_LEVEL)?;
-        compressor.compress(json)
+        let mut packed = Vec::with_capacity(json.len() / 8);
+        for frame in json.chunks(FRAME_BYTES) {
+            packed.extend(compressor.compress(frame)?);
+            pace::give_way();
+        }
+        Ok(packed)
     })
 }
