@@ -53,23 +53,13 @@ impl std::fmt::Debug for GossipKey {
 impl TrustState {
     /// Merges the states of peers. Memberships come first, so nothing unsigned is taken from a peer that any of the
     /// others knows to be ejected.
-    ///
-    /// `own_ejections` are the keys that this node has ejected itself. Only their ejections outlast a change of the CA.
-    pub fn merge(&mut self, states: &[(Presented, Self)], own_ejections: &[String], verify: Verify) {
-        let former_ca = self.membership.generation();
+    pub fn merge(&mut self, states: &[(Presented, Self)], verify: Verify) {
         for (_, theirs) in states {
-            self.membership.merge(&theirs.membership, own_ejections, verify);
-        }
-        if self.membership.generation() != former_ca {
-            // The ejected issuer knows this key, and may have made it outrank the new one by false ejections.
-            self.gossip_key.ejections = 0;
+            self.membership.merge(&theirs.membership, verify);
         }
         let bounded = |theirs: u64, own: u64| theirs.min(own.saturating_add(MOST_AHEAD));
         for (_, theirs) in states.iter().filter(|(sender, _)| self.membership.includes(sender)) {
-            if theirs.gossip_key > self.gossip_key
-                && theirs.gossip_key.ejections <= self.membership.ejections()
-                && theirs.membership.generation() >= self.membership.generation()
-            {
+            if theirs.gossip_key > self.gossip_key && theirs.gossip_key.ejections <= self.membership.ejections() {
                 let generation = bounded(theirs.gossip_key.generation, self.gossip_key.generation);
                 self.gossip_key = GossipKey { generation, ..theirs.gossip_key };
             }

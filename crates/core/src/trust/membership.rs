@@ -276,17 +276,15 @@ impl Membership {
     }
 
     /// A node never leaves a successor for another one, because an ejected issuer can endorse its own at any time.
-    pub(super) fn merge(&mut self, theirs: &Self, own_ejections: &[String], verify: Verify) {
+    pub(super) fn merge(&mut self, theirs: &Self, verify: Verify) {
         for next in theirs.successors.iter().skip(self.generation()) {
             if !verify(&self.authority().key, next.text().as_bytes(), &next.endorsement) {
                 break;
             }
             self.successors.push(next.clone());
-            // Facts from the old CA may be the ejected issuer's work.
-            self.statements.retain(|statement| match &statement.fact {
-                Fact::Ejected { key } => own_ejections.contains(key),
-                fact => *fact == Fact::Sealed,
-            });
+            // Rights from the old CA may be the ejected issuer's work. So may ejections, but a false one only costs a
+            // join, while a true one that is dropped lets a thief back in.
+            self.statements.retain(|statement| matches!(statement.fact, Fact::Ejected { .. } | Fact::Sealed));
         }
         if self.authority().key != theirs.authority().key {
             return;

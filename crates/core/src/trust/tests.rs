@@ -52,7 +52,7 @@ fn without(name: &str) -> TrustState {
 }
 
 fn merged(mut own: TrustState, from: &str, theirs: TrustState) -> TrustState {
-    own.merge(&[(peer(from), theirs)], &[], verify);
+    own.merge(&[(peer(from), theirs)], verify);
     own
 }
 
@@ -76,7 +76,7 @@ fn rotations_that_missed_an_ejection_do_not_replace_its_gossip_key() {
 #[test]
 fn a_node_that_was_away_takes_nothing_from_a_peer_that_another_knows_as_ejected() {
     let mut away = mesh();
-    away.merge(&[(peer("c"), TrustState { renewals: 9, ..mesh() }), (peer("d"), without("c"))], &[], verify);
+    away.merge(&[(peer("c"), TrustState { renewals: 9, ..mesh() }), (peer("d"), without("c"))], verify);
     assert_eq!(away, without("c"));
 }
 
@@ -103,9 +103,8 @@ fn an_ejected_issuer_admits_nobody_even_through_a_node_that_was_away() {
 }
 
 #[test]
-fn an_issuers_own_ejection_survives_a_concurrent_change_of_the_ca() {
-    let mut state = without("c");
-    state.merge(&[(peer("a"), without("b"))], &["c".to_owned()], verify);
+fn an_ejection_survives_a_concurrent_change_of_the_ca() {
+    let state = merged(without("c"), "a", without("b"));
     assert_eq!(state.membership.stale_facts(), [Fact::Ejected { key: "c".to_owned() }]);
 }
 
@@ -180,16 +179,6 @@ fn a_rotation_replaces_a_gossip_key_that_claimed_the_highest_generation() {
     let mut rotated = misled.clone();
     rotated.rotate([1; 32]);
     assert_eq!(merged(misled, "a", rotated).gossip_key.secret, [1; 32]);
-}
-
-#[test]
-fn a_node_that_an_ejected_issuer_misled_neither_keeps_nor_spreads_the_false_ejection_and_its_key() {
-    let mut lie = without("c");
-    lie.rotate([255; 32]);
-    let misled = merged(mesh(), "b", lie);
-    assert!(misled.membership.is_ejected("c"));
-    assert_eq!(merged(without("b"), "d", misled.clone()), without("b"));
-    assert_eq!(merged(misled, "a", without("b")), without("b"));
 }
 
 #[test]

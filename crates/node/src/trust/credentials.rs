@@ -37,9 +37,6 @@ pub(super) struct Credentials {
     pub(super) tokens: Tokens,
     /// The id of the token with which the node joined.
     pub(super) joined_with: Option<String>,
-    /// The keys that this node has ejected.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) ejections: Vec<String>,
     pub(super) state: TrustState,
 }
 
@@ -145,8 +142,6 @@ impl Credentials {
         if keys.is_empty() {
             return Err(TrustError::NoMember(node.to_owned()));
         }
-        self.ejections.retain(|key| !keys.contains(key));
-        self.ejections.extend_from_slice(&keys);
         keys.into_iter().try_for_each(|key| self.declare(Fact::Ejected { key }))?;
         self.replace_exposed_authority()
     }
@@ -159,8 +154,6 @@ impl Credentials {
         if self.authority_key.is_none() {
             return Ok(());
         }
-        // The maker of a new CA may have missed these.
-        self.ejections.clone().into_iter().try_for_each(|key| self.declare(Fact::Ejected { key }))?;
         // A promotion and an ejection have crossed. Only one issuer acts, because two successors would be a fork.
         if self.is_first_issuer() {
             self.replace_exposed_authority()?;

@@ -103,7 +103,7 @@ impl Enrolment<'_> {
         };
         if let Some(former) = former.filter(|former| former.key == own.key) {
             merge_own(&mut own, former.state);
-            (own.tokens, own.ejections) = (former.tokens, former.ejections);
+            own.tokens = former.tokens;
         }
         self.store(own)?;
         // The credentials have the same key, so a file that stays does no harm.
@@ -182,7 +182,6 @@ impl Enrolment<'_> {
             authority_key: None,
             tokens: Tokens::default(),
             joined_with: None,
-            ejections: Vec::new(),
             state,
         }
     }
@@ -210,5 +209,5 @@ impl Enrolment<'_> {
 
 fn merge_own(own: &mut Credentials, state: TrustState) {
     let sender = Presented { identity: own.identity.clone(), authority: None, is_expired: false };
-    own.state.merge(&[(sender, state)], &own.ejections, verify);
+    own.state.merge(&[(sender, state)], verify);
 }

@@ -172,7 +172,7 @@ impl Keyring {
                     );
                 }
                 let api_keys = own.state.api_keys.clone();
-                own.state.merge(&states, &own.ejections, verify);
+                own.state.merge(&states, verify);
                 if to_json(&own.state.api_keys)?.len() > MOST_API_KEY_BYTES {
                     tracing::error!(limit = MOST_API_KEY_BYTES, "a peer's API keys are too large, and were ignored");
                     own.state.api_keys = api_keys;

@@ -53,17 +53,14 @@ impl Upkeep {
     /// Gossips the state's digest, and drops ejected peers without waiting for the failure detector.
     async fn follow_changes(&self) {
         let mut changes = self.trust.keyring.subscribe();
-        let (mut known, mut ca) = (BTreeSet::<String>::new(), 0);
+        let mut known = BTreeSet::new();
         loop {
             let current = changes.borrow_and_update().clone();
             self.trust.keyring.metrics.certificate_expiry.set((current.leaf.expires_ms / 1000) as f64);
             self.node.membership().publish_trust(&current.digest);
             let ejected = ejected_names(current.membership());
             ejected.difference(&known).for_each(|node| self.node.on_ejected(node));
-            for node in known.difference(&ejected).filter(|_| current.membership().generation() != ca) {
-                tracing::warn!(node, "the new CA lists an ejected node as a member: eject it again, or restart it");
-            }
-            (known, ca) = (ejected, current.membership().generation());
+            known = ejected;
             if changes.changed().await.is_err() {
                 return;
             }

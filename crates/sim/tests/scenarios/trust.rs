@@ -9,7 +9,6 @@ use super::trust_rules::{self as rules, Verdict, connect, connect_at, eject, joi
 use super::*;
 
 const N4: usize = 3;
-const N5: usize = 4;
 const DAY_S: i64 = 86_400;
 
 #[test]
@@ -161,26 +160,6 @@ fn a_second_issuer_ejects_the_first_and_a_node_that_was_away_follows() -> Verdic
         for member in [N2, N3, N4] {
             assert!(connect(mesh, N1, member).is_err() && connect(mesh, member, N1).is_err());
         }
-        connect(mesh, N4, N3).map(drop)
-    })
-}
-
-#[test]
-fn an_issuer_drops_a_false_ejection_and_keeps_its_own_when_it_learns_of_the_new_ca() -> Verdict {
-    secured(5, |mesh| {
-        for issuer in ["n2", "n3"] {
-            on(mesh, N1, move |node| async move { node.trust().unwrap().add_issuer(issuer.into()).await.unwrap() });
-        }
-        mesh.pass(PROMPT)?;
-        mesh.isolate(N2, true);
-        for (at, whom) in [(N2, N1), (N1, N4), (N3, N5)] {
-            eject(mesh, at, whom).unwrap();
-        }
-        let roles = |mesh: &World, at| Vec::from_iter(view(mesh, at).nodes.into_iter().map(|node| node.role));
-        assert_eq!(roles(mesh, N3), ["issuer", "issuer", "issuer", "ejected", "ejected"]);
-        mesh.isolate(N2, false);
-        let truth = ["ejected", "issuer", "issuer", "member", "ejected"];
-        mesh.until("all know the truth", PATIENCE, |mesh| [N2, N3, N4].iter().all(|&at| roles(mesh, at) == truth))?;
         connect(mesh, N4, N3).map(drop)
     })
 }
