@@ -99,7 +99,7 @@ pub fn clear_host(folder: &Path, node_id: &str, cluster: &str) {
     crate::local_nodes::running();
     let identity = read_identity(folder).ok().flatten();
     if let Some(instance) = identity.and_then(|identity| Uuid::parse_str(&identity.instance).ok()) {
-        fs::remove_dir_all(spare_containers_dir(&lock, instance)).ok();
+        crate::containers::remove_tree::remove_tree(&spare_containers_dir(&lock, instance)).ok();
     }
 }
 

@@ -137,7 +137,7 @@ impl Node {
             let announced = self.records().writer().awaiting_logs().announce(id);
             self.lifecycle().track(async move {
                 node.add_lines(Arc::make_mut(&mut stored), &ended).await;
-                node.records().writer().record(&stored);
+                node.records().add(stored).await;
                 drop(announced);
             });
         }

@@ -24,6 +24,8 @@ pub(crate) use remote::Pieces;
 
 /// How long a query waits for records that are about to be stored. Exceeds the timeouts for local and remote log lines.
 const RECORD_PATIENCE: Duration = Duration::from_secs(5);
+/// Encoding a record of this size would delay other calls.
+const LARGE_RECORD_BYTES: usize = 256 << 10;
 
 /// The activation records that this node stores.
 pub(crate) struct Records {
@@ -42,6 +44,15 @@ impl Records {
 
     pub(crate) fn writer(&self) -> &RecordWriter {
         &self.writer
+    }
+
+    /// Queues a record whose log lines may be many.
+    pub(crate) async fn add(&self, record: Arc<ActivationRecord>) {
+        if record.approximate_bytes() < LARGE_RECORD_BYTES {
+            return self.writer.record(&record);
+        }
+        let writer = self.writer.clone();
+        self.blocking.run(move || writer.record(&record)).await.ok();
     }
 
     /// This node's record of an activation. Waits for a record that is about to be stored, since the client may already

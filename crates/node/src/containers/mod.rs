@@ -9,7 +9,7 @@ pub mod http;
 mod last_lines;
 pub mod logs;
 pub mod process;
-mod remove_tree;
+pub(crate) mod remove_tree;
 mod table;
 
 use std::net::IpAddr;

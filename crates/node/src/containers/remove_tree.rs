@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::OFlag;
 
 /// A missing folder counts as removed.
-pub(super) fn remove_tree(path: &Path) -> io::Result<()> {
+pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
     match open(path).and_then(empty).and_then(|()| fs::remove_dir(path)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(_) if path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) => Ok(()),
         outcome => outcome,
     }
 }

@@ -525,13 +525,6 @@ impl Store for Refusing {
     fn activation(&self, namespace: &str, id: &str) -> Result<Option<crate::store::ActivationRecord>, StoreError> {
         self.inner.activation(namespace, id)
     }
-    fn list_activations(
-        &self,
-        namespace: &str,
-        filter: &crate::store::ActivationFilter,
-    ) -> Result<Vec<crate::store::ActivationRecord>, StoreError> {
-        self.inner.list_activations(namespace, filter)
-    }
     fn list_summaries(
         &self,
         namespace: &str,

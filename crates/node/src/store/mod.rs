@@ -54,11 +54,7 @@ pub trait Store: Send + Sync + Debug + 'static {
 
     fn activation(&self, namespace: &str, id: &str) -> Result<Option<ActivationRecord>, StoreError>;
 
-    /// Whole records, of at most `MAX_LIST_BYTES` together.
-    fn list_activations(&self, namespace: &str, filter: &ActivationFilter)
-    -> Result<Vec<ActivationRecord>, StoreError>;
-
-    /// Like `list_activations`, without logs and results, which are not read into memory.
+    /// The matching records without logs and results, which are not read into memory.
     fn list_summaries(&self, namespace: &str, filter: &ActivationFilter) -> Result<Vec<ActivationSummary>, StoreError>;
 
     /// Counts the matching records after the first `skip`. Ignores `limit`.

@@ -19,11 +19,10 @@ use std::sync::Arc;
 
 use redb::backends::InMemoryBackend;
 use redb::{Database, DatabaseError, Durability, ReadableTable, StorageBackend, StorageError, TableDefinition};
-use serde::de::DeserializeOwned;
 
 use super::activation::{ActivationRecord, ActivationStatus, ActivationSummary};
 use super::journal::{Entry, Step};
-use super::{ActivationFilter, CopyStore, EncodedRecord, MAX_LIST_BYTES, Pruned, Retention, Store, StoreError, decode};
+use super::{ActivationFilter, CopyStore, EncodedRecord, Pruned, Retention, Store, StoreError, decode};
 use crate::registry::action::ActionEntry;
 
 mod copies;
@@ -133,28 +132,6 @@ impl RedbStore {
     ) -> Result<T, StoreError> {
         LogReader::open(&*self.begin_read(what)?).and_then(read).map_err(failed(what))
     }
-
-    /// Reads the matching records as `T`, up to the filter's limit or `max_bytes` in total.
-    pub(super) fn list<T: DeserializeOwned>(
-        &self,
-        namespace: &str,
-        filter: &ActivationFilter,
-        max_bytes: usize,
-    ) -> Result<Vec<T>, StoreError> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        self.read_log("list activations", |log| {
-            log.for_each_match(namespace, filter, |number| {
-                let json = log.json(number)?;
-                bytes += json.len();
-                if filter.limit == 0 || (bytes > max_bytes && !found.is_empty()) {
-                    return Ok(false);
-                }
-                found.push(decode(&json, || format!("activation record {number}")));
-                Ok(found.len() < filter.limit)
-            })
-        })?;
-        found.into_iter().collect()
-    }
 }
 
 impl Store for RedbStore {
@@ -213,17 +190,15 @@ impl Store for RedbStore {
         Ok(record.transpose()?.filter(|record| record.namespace == namespace && record.activation_id == id))
     }
 
-    fn list_activations(
-        &self,
-        namespace: &str,
-        filter: &ActivationFilter,
-    ) -> Result<Vec<ActivationRecord>, StoreError> {
-        self.list(namespace, filter, MAX_LIST_BYTES)
-    }
-
     fn list_summaries(&self, namespace: &str, filter: &ActivationFilter) -> Result<Vec<ActivationSummary>, StoreError> {
-        let stored: Vec<Stored> = self.list(namespace, filter, usize::MAX)?;
-        Ok(stored.into_iter().map(Stored::into_summary).collect())
+        let mut found = Vec::new();
+        self.read_log("list activations", |log| {
+            log.for_each_match(namespace, filter, |number| {
+                found.push(decode(&log.json(number)?, || format!("activation record {number}")));
+                Ok(found.len() < filter.limit)
+            })
+        })?;
+        found.into_iter().take(filter.limit).map(|stored| stored.map(Stored::into_summary)).collect()
     }
 
     fn count_activations(&self, namespace: &str, filter: &ActivationFilter) -> Result<u64, StoreError> {

@@ -51,8 +51,9 @@ fn filled() -> RedbStore {
 fn starts(store: &RedbStore, namespace: &str, change: impl FnOnce(&mut ActivationFilter)) -> Vec<u64> {
     let mut filter = ActivationFilter { limit: 1_000, ..ActivationFilter::default() };
     change(&mut filter);
-    let whole: Vec<_> = store.list_activations(namespace, &filter).unwrap().iter().map(|r| r.summary()).collect();
+    let read = |id: &str| store.activation(namespace, id).unwrap().unwrap().summary();
     let summaries = store.list_summaries(namespace, &filter).unwrap();
+    let whole: Vec<_> = summaries.iter().map(|summary| read(&summary.activation_id)).collect();
     assert_eq!(whole, summaries);
     summaries.iter().map(|summary| summary.start_ms).collect()
 }
@@ -198,20 +199,6 @@ fn more_than_one_batch_is_pruned_in_one_call() {
     store.prune(0, retention).unwrap();
     let pruned = store.prune(10_000, retention).unwrap();
     assert_eq!((pruned.records, pruned.goes_on), (2_500, false));
-}
-
-#[test]
-fn a_list_ends_at_its_bound_in_bytes_but_shows_at_least_one() {
-    let store = RedbStore::in_memory().unwrap();
-    for n in 0..4 {
-        let mut large = record("guest", "a", n, n);
-        large.logs = vec!["x".repeat(30_000)];
-        store.append_activations(&[large.encode()]).unwrap();
-    }
-    let shown =
-        |max_bytes| store.list::<ActivationRecord>("guest", &ActivationFilter::default(), max_bytes).unwrap().len();
-    assert_eq!((shown(100_000), shown(70_000), shown(10)), (3, 2, 1));
-    assert_eq!(store.list_summaries("guest", &ActivationFilter::default()).unwrap().len(), 4);
 }
 
 #[test]

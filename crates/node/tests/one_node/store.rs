@@ -122,10 +122,6 @@ impl Store for FailingStore {
         self.inner.activation(namespace, id)
     }
 
-    fn list_activations(&self, ns: &str, filter: &ActivationFilter) -> Result<Vec<ActivationRecord>, StoreError> {
-        self.inner.list_activations(ns, filter)
-    }
-
     fn list_summaries(&self, ns: &str, filter: &ActivationFilter) -> Result<Vec<ActivationSummary>, StoreError> {
         self.inner.list_summaries(ns, filter)
     }

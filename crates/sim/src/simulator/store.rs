@@ -200,11 +200,6 @@ impl Store for SimulatedStore {
         Ok(self.disk().records.get(&key).map(|record| ActivationRecord::clone(record)))
     }
 
-    fn list_activations(&self, ns: &str, filter: &ActivationFilter) -> Result<Vec<ActivationRecord>, StoreError> {
-        let listed = self.disk().listed(ns, filter);
-        Ok(listed.iter().take(filter.limit).map(|record| ActivationRecord::clone(record)).collect())
-    }
-
     fn list_summaries(&self, ns: &str, filter: &ActivationFilter) -> Result<Vec<ActivationSummary>, StoreError> {
         let listed = self.disk().listed(ns, filter);
         Ok(listed.iter().take(filter.limit).map(|record| record.summary()).collect())

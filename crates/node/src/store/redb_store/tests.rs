@@ -112,9 +112,10 @@ fn records_of_schema_2_come_over_whole_even_if_the_migration_is_interrupted() {
     let store = RedbStore::open(&crashed).unwrap();
     store.append_activations(&[old(5).encode(), old(numbers.end).encode()]).unwrap();
     let filter = ActivationFilter { limit: 1_000, descending: false, ..ActivationFilter::default() };
-    let all = store.list_activations("guest", &filter).unwrap();
+    let listed = store.list_summaries("guest", &filter).unwrap();
+    let all = listed.iter().map(|summary| store.activation("guest", &summary.activation_id).unwrap().unwrap());
     let whole = |record: ActivationRecord| (record.summary(), record.logs);
-    assert!(all.into_iter().map(whole).eq((5..=numbers.end).map(old).map(whole)));
+    assert!(all.map(whole).eq((5..=numbers.end).map(old).map(whole)));
     keep(&store, 0);
     assert_eq!(tables_with_rows(&store), ["ages", "meta"]);
 }

@@ -77,13 +77,6 @@ impl Store for Flaky {
     fn activation(&self, namespace: &str, id: &str) -> Result<Option<ActivationRecord>, StoreError> {
         self.inner().activation(namespace, id)
     }
-    fn list_activations(
-        &self,
-        namespace: &str,
-        filter: &ActivationFilter,
-    ) -> Result<Vec<ActivationRecord>, StoreError> {
-        self.inner().list_activations(namespace, filter)
-    }
     fn list_summaries(&self, namespace: &str, filter: &ActivationFilter) -> Result<Vec<ActivationSummary>, StoreError> {
         self.inner().list_summaries(namespace, filter)
     }
