@@ -1,6 +1,6 @@
 //! Narrows the faults of `embermesh chaos run` to those with a measurable effect, and adds reordering.
 
-use embermesh::chaos::generate::{Pace, random_fault, schedule};
+use embermesh::chaos::generate::{FaultTiming, random_fault, schedule};
 use embermesh::chaos::scenario::{Fault, How, Kind, Scenario, Span, Way};
 use embermesh_node::config::EngineKind;
 use embermesh_node::faults::Rng;
@@ -9,7 +9,7 @@ use crate::NODES;
 use crate::packets::{HELD_MS, Impairment};
 
 /// A run of the default length has time for each variant, and for some postponements.
-const PACE: Pace = Pace { warm_up_ms: 4_000, gap_ms: [1_700, 2_400], postpones: true };
+const TIMING: FaultTiming = FaultTiming { warm_up_ms: 4_000, gap_ms: [1_700, 2_400], postpones: true };
 /// A killed node serves again within this time.
 const RECOVERY_MS: u64 = 3_000;
 /// A smaller drift or loss may not show in a few seconds.
@@ -40,7 +40,7 @@ pub(crate) fn plan(scenario: &Scenario) -> Vec<Planned> {
     variants.extend(plain.map(Variant::Plain).into_iter().chain([How::Kill, How::Pause].map(Variant::Engine)));
     // Only Docker has a socket to stall.
     variants.extend((scenario.mesh.engine == EngineKind::Docker).then_some(Variant::Engine(How::Stall)));
-    let (variants, faults) = schedule(scenario, &variants, &PACE, |rng, variant, at, earlier| {
+    let (variants, faults) = schedule(scenario, &variants, &TIMING, |rng, variant, at, earlier| {
         Some(fault(rng, variant, at, scenario)).filter(|new| fits(earlier, new))
     });
     let mut rng = Rng::new(scenario.seed);

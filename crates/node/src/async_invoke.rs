@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use prost::Message as _;
 use tokio::sync::oneshot;
 
-use crate::driver::{Assignment, Mine};
+use crate::driver::{Assignment, StepOutput};
 use crate::invocation::InvokeError;
 use crate::invoke::{Activation, HangUp, LOST, Next, Rest};
 use crate::node::Node;
@@ -161,7 +161,7 @@ impl Node {
 
     async fn accept_and_run(self, activation: Arc<Activation>, reply: oneshot::Sender<Result<(), InvokeError>>) {
         let first = self.ask(&activation, true);
-        if let Mine::Now(Assignment::Refused(refusal)) = &first
+        if let StepOutput::Now(Assignment::Refused(refusal)) = &first
             && let Err(error) = self.refused(&activation, *refusal)
         {
             self.metrics().refused();
@@ -171,8 +171,8 @@ impl Node {
         }
         // If a slot is free now, the acceptance and the dispatch share one transaction.
         let dispatch = match &first {
-            Mine::Now(assignment) => Dispatch::by(assignment),
-            Mine::Later(_) => None,
+            StepOutput::Now(assignment) => Dispatch::by(assignment),
+            StepOutput::Later(_) => None,
         };
         let started = dispatch.as_ref().map(|dispatch| dispatch.started(&self));
         let promise = self.journal_accept(activation.accepted(), started);
@@ -300,8 +300,8 @@ impl Node {
 
     async fn take_back(&self, id: ActivationId, next: Next) {
         match next {
-            Mine::Now(assignment) => self.withdraw(assignment),
-            Mine::Later(mut mailbox) => {
+            StepOutput::Now(assignment) => self.withdraw(assignment),
+            StepOutput::Later(mut mailbox) => {
                 if !self.cancel(id)
                     && let Some(assignment) = mailbox.recv().await
                 {

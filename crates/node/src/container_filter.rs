@@ -25,11 +25,11 @@ impl<T> ContainerFilter<T> {
     }
 
     fn admits(&self, from: SocketAddr) -> bool {
-        let barred = self.engine.is_own_container(from.ip());
-        if barred {
+        let is_own_container = self.engine.is_own_container(from.ip());
+        if is_own_container {
             tracing::debug!(%from, "dropped traffic from a container to the mesh port");
         }
-        !barred
+        !is_own_container
     }
 }
 

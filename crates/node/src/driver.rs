@@ -55,7 +55,7 @@ pub(crate) enum Assignment {
 
 /// An output for the caller of the step, or the channel on which it will arrive.
 #[derive(Debug)]
-pub(crate) enum Mine<T, W> {
+pub(crate) enum StepOutput<T, W> {
     Now(T),
     Later(W),
 }
@@ -99,20 +99,20 @@ impl Driver {
         &self,
         input: Input,
         id: ActivationId,
-    ) -> (Mine<Assignment, mpsc::Receiver<Assignment>>, Vec<Output>) {
+    ) -> (StepOutput<Assignment, mpsc::Receiver<Assignment>>, Vec<Output>) {
         let mut core = self.lock();
         let mut outputs = self.step(&mut core, input);
-        let mine = take_out(&mut outputs, |output| assigned_to(output) == Some(id));
-        let mine = match mine.and_then(assignment) {
-            Some((_, assignment)) => Mine::Now(assignment),
+        let own = take_out(&mut outputs, |output| assigned_to(output) == Some(id));
+        let own = match own.and_then(assignment) {
+            Some((_, assignment)) => StepOutput::Now(assignment),
             None => {
                 // Register under the core's lock, so that the next step finds the channel.
                 let (sender, receiver) = mpsc::channel(1);
                 self.waiting().activations.insert(id, sender);
-                Mine::Later(receiver)
+                StepOutput::Later(receiver)
             }
         };
-        (mine, outputs)
+        (own, outputs)
     }
 
     /// How many times the core was stepped or read.
@@ -149,10 +149,14 @@ impl Node {
     }
 
     /// Feeds an input from an activation's task to the core. Returns the next assignment or a channel for it.
-    pub(crate) fn step_for(&self, input: Input, id: ActivationId) -> Mine<Assignment, mpsc::Receiver<Assignment>> {
-        let (mine, outputs) = self.driver().step_activation(input, id);
+    pub(crate) fn step_for(
+        &self,
+        input: Input,
+        id: ActivationId,
+    ) -> StepOutput<Assignment, mpsc::Receiver<Assignment>> {
+        let (own, outputs) = self.driver().step_activation(input, id);
         self.carry_out(outputs);
-        mine
+        own
     }
 
     /// Like `step_for`, for the end of a dispatch. The flag is `true` if that dispatch certainly did not run.
@@ -160,12 +164,12 @@ impl Node {
         &self,
         input: Input,
         id: ActivationId,
-    ) -> (Mine<Assignment, mpsc::Receiver<Assignment>>, bool) {
-        let (mine, outputs) = self.driver().step_activation(input, id);
+    ) -> (StepOutput<Assignment, mpsc::Receiver<Assignment>>, bool) {
+        let (own, outputs) = self.driver().step_activation(input, id);
         let came_back = |output: &Output| matches!(output, Output::CameBack { activation } if *activation == id);
         let came_back = outputs.iter().any(came_back);
         self.carry_out(outputs);
-        (mine, came_back)
+        (own, came_back)
     }
 
     /// Cancels an activation whose caller has disconnected. Returns `true` if it will not run and its task can be
@@ -192,27 +196,27 @@ impl Node {
         &self,
         input: Input,
         request: &RequestId,
-    ) -> Mine<ReserveAnswer, oneshot::Receiver<ReserveAnswer>> {
-        let (mine, outputs) = {
+    ) -> StepOutput<ReserveAnswer, oneshot::Receiver<ReserveAnswer>> {
+        let (own, outputs) = {
             let mut core = self.driver().lock();
             let mut outputs = self.driver().step(&mut core, input);
-            let is_mine = |o: &Output| matches!(o, Output::AnswerReserve { request: r, .. } if r == request);
-            let mine = take_out(&mut outputs, is_mine);
-            let mine = match mine {
-                Some(Output::AnswerReserve { answer, .. }) => Mine::Now(answer),
+            let is_own = |o: &Output| matches!(o, Output::AnswerReserve { request: r, .. } if r == request);
+            let own = take_out(&mut outputs, is_own);
+            let own = match own {
+                Some(Output::AnswerReserve { answer, .. }) => StepOutput::Now(answer),
                 _ => {
                     let (sender, receiver) = oneshot::channel();
                     self.driver().waiting().reserves.entry(request.clone()).or_default().push(sender);
-                    Mine::Later(receiver)
+                    StepOutput::Later(receiver)
                 }
             };
-            (mine, outputs)
+            (own, outputs)
         };
-        if let Mine::Now(answer) = &mine {
+        if let StepOutput::Now(answer) = &own {
             self.answer_waiting(request, &repeated(answer));
         }
         self.carry_out(outputs);
-        mine
+        own
     }
 
     /// Feeds an input to the core, returns the first output that `pick` accepts, and dispatches the others.
@@ -312,8 +316,8 @@ fn repeated(answer: &ReserveAnswer) -> ReserveAnswer {
 }
 
 /// Removes the caller's output. The others keep their order, because the history is written in that order.
-fn take_out(outputs: &mut Vec<Output>, is_mine: impl Fn(&Output) -> bool) -> Option<Output> {
-    outputs.iter().position(is_mine).map(|at| outputs.remove(at))
+fn take_out(outputs: &mut Vec<Output>, is_own: impl Fn(&Output) -> bool) -> Option<Output> {
+    outputs.iter().position(is_own).map(|at| outputs.remove(at))
 }
 
 fn assigned_to(output: &Output) -> Option<ActivationId> {

@@ -21,7 +21,7 @@ use tracing::Instrument;
 use crate::activation_id::hex;
 use crate::async_invoke::{After, Dispatch, Durability};
 use crate::detached::Detached;
-use crate::driver::{Assignment, Mine};
+use crate::driver::{Assignment, StepOutput};
 use crate::invocation::{Call, InvokeError, Invoked, Wait};
 use crate::node::Node;
 use crate::outcome::Outcome;
@@ -48,7 +48,7 @@ pub(crate) struct Activation {
 }
 
 /// An assignment, or the channel on which it will arrive.
-pub(crate) type Next = Mine<Assignment, mpsc::Receiver<Assignment>>;
+pub(crate) type Next = StepOutput<Assignment, mpsc::Receiver<Assignment>>;
 
 /// The remaining work of a blocking activation.
 pub(crate) type Rest = Detached<Result<Arc<ActivationRecord>, InvokeError>>;
@@ -135,7 +135,7 @@ impl Node {
     /// Asks the core for the first assignment.
     pub(crate) fn ask(&self, activation: &Activation, journaled: bool) -> Next {
         if activation.entry.kind == Kind::Sequence {
-            return Mine::Now(self.admit_sequence(activation));
+            return StepOutput::Now(self.admit_sequence(activation));
         }
         let input = Input::InvokeRequested {
             activation: activation.id,
@@ -179,8 +179,8 @@ impl Node {
         let mut next = first;
         loop {
             let assignment = match next {
-                Mine::Now(assignment) => assignment,
-                Mine::Later(mut mailbox) => match mailbox.recv().await {
+                StepOutput::Now(assignment) => assignment,
+                StepOutput::Later(mut mailbox) => match mailbox.recv().await {
                     Some(assignment) => assignment,
                     // The node is shutting down while the activation is still queued.
                     None => return Err(InvokeError::Draining),

@@ -353,11 +353,11 @@ impl Drop for ContainerLog {
         let left: Vec<String> = own.take().chain(any_runs.take()).collect();
         let skipped = left.len().saturating_sub(MOST_LOGGED);
         if skipped > 0 {
-            tracing::info!(container = %self.id, lines = skipped, "a container wrote more that is in no record");
+            tracing::info!(container = %self.id, lines = skipped, "earlier unattributed lines of a container are omitted");
         }
         for line in &left[skipped..] {
             let line: String = line.chars().take(MOST_LOGGED_CHARS).collect();
-            tracing::info!(container = %self.id, line, "a container wrote this, which is in no record");
+            tracing::info!(container = %self.id, line, "unattributed container output");
         }
     }
 }

@@ -297,7 +297,7 @@ fn judged(line: Vec<u8>) -> Answer {
     let is_container = matches!(line.trim_ascii_start().first(), Some(b'{' | b'['));
     match serde_json::from_slice::<&RawValue>(&line) {
         Ok(_) if is_container => Answer::new(200, line),
-        _ => Answer::error(502, format!("the action answered what is not a JSON object or array: {}", shown(&line))),
+        _ => Answer::error(502, format!("the action's answer is not a JSON object or array: {}", shown(&line))),
     }
 }
 

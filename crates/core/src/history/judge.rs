@@ -51,14 +51,14 @@ pub struct Glance<'a> {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Judge {
     ledger: Ledger,
-    tells: bool,
+    keeps_story: bool,
     story: VecDeque<Record>,
 }
 
 impl Judge {
     /// A judge that reports the preceding records with each violation.
     pub fn with_story() -> Self {
-        Self { tells: true, ..Self::default() }
+        Self { keeps_story: true, ..Self::default() }
     }
 
     /// Allows nodes to act up to `late_us` late, as on a busy or stalled machine. The default is no tolerance.
@@ -72,7 +72,7 @@ impl Judge {
     }
 
     pub fn observe(&mut self, record: &Record) -> Result<(), Violation> {
-        self.tell(record);
+        self.add_to_story(record);
         for invariant in INVARIANTS {
             (invariant.observe)(&self.ledger, record).map_err(|what| self.violation(invariant.name, what))?;
         }
@@ -82,7 +82,7 @@ impl Judge {
 
     /// Returns all violations of this record. The record is applied anyway, so that checking can continue.
     pub fn observe_all(&mut self, record: &Record) -> Vec<Violation> {
-        self.tell(record);
+        self.add_to_story(record);
         let broken = INVARIANTS.iter().filter_map(|invariant| {
             let what = (invariant.observe)(&self.ledger, record).err()?;
             Some(self.violation(invariant.name, what))
@@ -114,8 +114,8 @@ impl Judge {
         Ok(())
     }
 
-    fn tell(&mut self, record: &Record) {
-        if self.tells {
+    fn add_to_story(&mut self, record: &Record) {
+        if self.keeps_story {
             if self.story.len() >= LONGEST_STORY {
                 self.story.pop_front();
             }

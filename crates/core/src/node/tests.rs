@@ -61,7 +61,7 @@ impl Rig {
         Self { node: Node::new(NodeId::new("n1"), Epoch(1), Arc::new(config), 1), now: Time(100 * SECOND) }
     }
 
-    fn tell(&mut self, input: Input) -> Vec<Output> {
+    fn step(&mut self, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
         self.node.handle(self.now, input, &mut out);
         out
@@ -75,10 +75,10 @@ impl Rig {
             && at <= until
         {
             self.now = self.now.max(at);
-            out.extend(self.tell(Input::Tick));
+            out.extend(self.step(Input::Tick));
         }
         self.now = until;
-        out.extend(self.tell(Input::Tick));
+        out.extend(self.step(Input::Tick));
         out
     }
 
@@ -88,24 +88,24 @@ impl Rig {
 
     fn invoke_sized(&mut self, id: u128, spec: &Arc<ActionSpec>, body_bytes: u64) -> Vec<Output> {
         let (activation, spec) = (ActivationId(id), spec.clone());
-        self.tell(Input::InvokeRequested { activation, spec, body_bytes, attempt: 0, journaled: false })
+        self.step(Input::InvokeRequested { activation, spec, body_bytes, attempt: 0, journaled: false })
     }
 
     fn invoke_journaled(&mut self, id: u128, spec: &Arc<ActionSpec>, body_bytes: u64, attempt: u32) -> Vec<Output> {
         let (activation, spec) = (ActivationId(id), spec.clone());
-        self.tell(Input::InvokeRequested { activation, spec, body_bytes, attempt, journaled: true })
+        self.step(Input::InvokeRequested { activation, spec, body_bytes, attempt, journaled: true })
     }
 
     fn finish(&mut self, container: u64, run: RunId, end: RunEnd) -> Vec<Output> {
-        self.tell(Input::RunFinished { container, run, end })
+        self.step(Input::RunFinished { container, run, end })
     }
 
     fn created(&mut self, container: u64) {
-        self.tell(Input::ContainerCreated { container });
+        self.step(Input::ContainerCreated { container });
     }
 
     fn ready(&mut self, container: u64) -> Vec<Output> {
-        self.tell(Input::ContainerReady { container })
+        self.step(Input::ContainerReady { container })
     }
 
     /// A warm, idle container that has served one run; to be called before there are peers.
@@ -136,13 +136,13 @@ impl Rig {
     }
 
     fn peer(&mut self, name: &str) {
-        self.tell(Input::PeerUp { peer: NodeId::new(name), epoch: Epoch(1) });
+        self.step(Input::PeerUp { peer: NodeId::new(name), epoch: Epoch(1) });
     }
 
     /// Fills the first advert slot of a peer.
     fn advert(&mut self, name: &str, spec: &ActionSpec, advert: Advert) -> Vec<Output> {
         let (peer, hash) = (NodeId::new(name), spec.action_hash());
-        self.tell(Input::AdvertReceived { peer, epoch: Epoch(1), slot: 0, hash, advert })
+        self.step(Input::AdvertReceived { peer, epoch: Epoch(1), slot: 0, hash, advert })
     }
 
     fn published(&self, spec: &ActionSpec) -> Advert {
@@ -164,7 +164,7 @@ impl Rig {
     }
 
     fn reserve_out(&mut self, holder: &str, spec: &Arc<ActionSpec>, ask: Ask) -> Vec<Output> {
-        self.tell(Input::ReserveReceived {
+        self.step(Input::ReserveReceived {
             reserve: Reserve {
                 request: RequestId { holder: NodeId::new(holder), epoch: Epoch(ask.epoch), number: ask.number },
                 owner_epoch: Epoch(ask.owner_epoch),
@@ -183,7 +183,7 @@ impl Rig {
     /// A run of `n2` on a lease that was granted here.
     fn run(&mut self, spec: &ActionSpec, number: u64, container: u64, fence: Fence, keep: u32) -> RunAnswer {
         let input = self.run_input(spec, number, container, fence, keep);
-        run_answered(&self.tell(input)).unwrap()
+        run_answered(&self.step(input)).unwrap()
     }
 
     fn run_input(&self, spec: &ActionSpec, number: u64, container: u64, fence: Fence, keep: u32) -> Input {
@@ -210,7 +210,7 @@ impl Rig {
 
     fn release(&mut self, container: u64, fence: Fence, keep: u32) -> Vec<Output> {
         let (holder, holder_epoch) = (NodeId::new("n2"), Epoch(1));
-        self.tell(Input::ReleaseReceived(Release { holder, holder_epoch, container: own(container), fence, keep }))
+        self.step(Input::ReleaseReceived(Release { holder, holder_epoch, container: own(container), fence, keep }))
     }
 
     /// A lease of `slots` at `n2`, held here and without a run on it: made for `id`, whose run has ended.
@@ -226,13 +226,13 @@ impl Rig {
 
     fn grant_held(&mut self, reserve: &SendReserve, slots: u32) -> Fence {
         let fence = Fence { epoch: Epoch(1), counter: reserve.request.number };
-        self.tell(granted_by("n2", reserve, fence, slots));
+        self.step(granted_by("n2", reserve, fence, slots));
         fence
     }
 
     fn run_ended(&mut self, request: &RequestId, renewed_us: Micros) -> Vec<Output> {
         let end = crate::input::RemoteEnd::Answered { renewed_us };
-        self.tell(Input::RunAnswered { request: request.clone(), end })
+        self.step(Input::RunAnswered { request: request.clone(), end })
     }
 
     fn state(&self, container: u64) -> Option<Lifecycle> {
@@ -374,7 +374,7 @@ fn a_node_is_a_value_that_can_be_copied_compared_and_hashed() {
 fn each_step_of_a_debug_build_ends_with_the_nodes_own_check() {
     let mut rig = Rig::new();
     rig.node.memory_used_mb = 1;
-    rig.tell(Input::Tick);
+    rig.step(Input::Tick);
 }
 
 #[test]
@@ -389,9 +389,9 @@ fn the_check_names_the_invariant_that_is_broken() {
 #[test]
 fn a_clock_that_goes_back_does_not_take_the_node_with_it() {
     let mut rig = Rig::new();
-    rig.tell(Input::Tick);
+    rig.step(Input::Tick);
     let now = rig.node.now;
     rig.now = Time(1);
-    rig.tell(Input::Tick);
+    rig.step(Input::Tick);
     assert_eq!(rig.node.now, now);
 }

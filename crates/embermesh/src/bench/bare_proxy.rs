@@ -1,4 +1,4 @@
-//! `embermesh __proxy ADDRESS SOCKET`, a yardstick: hyper on one thread, forwarding requests and doing nothing else.
+//! `embermesh __proxy ADDRESS SOCKET`, a baseline: hyper on one thread, forwarding requests and doing nothing else.
 
 use std::process::ExitCode;
 use std::sync::Arc;

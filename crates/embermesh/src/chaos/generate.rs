@@ -9,7 +9,7 @@ use embermesh_node::faults::Rng;
 
 use super::scenario::{Expect, Fault, How, Kind, MeshPlan, Scenario, Span, Way, Workload};
 
-const PACE: Pace = Pace { warm_up_ms: 3_000, gap_ms: [1_500, 5_000], postpones: false };
+const TIMING: FaultTiming = FaultTiming { warm_up_ms: 3_000, gap_ms: [1_500, 5_000], postpones: false };
 /// The time after the last fault.
 const COOL_DOWN_MS: u64 = 1_000;
 const LASTS_MS: [u64; 2] = [1_500, 5_000];
@@ -24,7 +24,7 @@ const TRIES: usize = 20;
 
 /// When the faults of a schedule begin.
 #[derive(Debug)]
-pub struct Pace {
+pub struct FaultTiming {
     /// The time before the first fault, in which containers start and leases are granted.
     pub warm_up_ms: u64,
     /// From the beginning of one fault to that of the next.
@@ -63,7 +63,7 @@ pub fn random_seed() -> u64 {
 /// The same options give the same scenario.
 pub(crate) fn scenario(options: &Options) -> Scenario {
     let calm = options.without_faults();
-    let (_, faults) = schedule(&calm, &options.kinds, &PACE, |rng, kind, at, earlier| {
+    let (_, faults) = schedule(&calm, &options.kinds, &TIMING, |rng, kind, at, earlier| {
         Some(random_fault(rng, kind, at, &calm)).filter(|new| fits(earlier, new, options.nodes as usize))
     });
     Scenario { faults, ..calm }
@@ -74,12 +74,12 @@ pub(crate) fn scenario(options: &Options) -> Scenario {
 pub fn schedule<K: Copy>(
     scenario: &Scenario,
     kinds: &[K],
-    pace: &Pace,
+    timing: &FaultTiming,
     propose: impl Fn(&mut Rng, K, u64, &[Fault]) -> Option<Fault>,
 ) -> (Vec<K>, Vec<Fault>) {
     let mut rng = Rng::new(scenario.seed);
     let last_end = scenario.duration.as_ms().saturating_sub(COOL_DOWN_MS);
-    let (mut chosen, mut faults, mut round, mut at) = (Vec::new(), Vec::new(), Vec::new(), pace.warm_up_ms);
+    let (mut chosen, mut faults, mut round, mut at) = (Vec::new(), Vec::new(), Vec::new(), timing.warm_up_ms);
     while at + LASTS_MS[0] <= last_end {
         if round.is_empty() {
             round = kinds.to_vec();
@@ -90,10 +90,10 @@ pub fn schedule<K: Copy>(
         if let Some(fault) = candidates.find(|fault| fault.ends().as_ms() <= last_end) {
             chosen.push(kind);
             faults.push(fault);
-        } else if pace.postpones {
+        } else if timing.postpones {
             round.insert(round.len().saturating_sub(1), kind);
         }
-        at += rng.between(pace.gap_ms[0], pace.gap_ms[1]);
+        at += rng.between(timing.gap_ms[0], timing.gap_ms[1]);
     }
     (chosen, faults)
 }

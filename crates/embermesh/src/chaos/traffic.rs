@@ -392,7 +392,7 @@ mod tests {
         mesh.docker = true;
         mesh.nodes[0].client = server.client(CALL_TIMEOUT);
         prepare(&mesh, &Workload::default().actions[..1]).await.unwrap();
-        let calls = server.asked().iter().filter(|asked| asked.line.starts_with("POST")).count();
+        let calls = server.received().iter().filter(|request| request.line.starts_with("POST")).count();
         assert_eq!(calls, 3);
     }
 }

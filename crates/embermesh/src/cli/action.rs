@@ -10,11 +10,11 @@ use super::values::{self, ActionName};
 
 const CREATE_EXAMPLES: &str = "\
 FILE is source code, an executable, or builtin:NAME for an action that ships with Embermesh.
-Without --kind the file tells: .py is python:default; .js, .mjs and .cjs are nodejs:default; an
+The default kind depends on FILE: .py is python:default; .js, .mjs and .cjs are nodejs:default; an
 ELF executable is native:default. An ActionLoop executable needs --kind actionloop:default.
 FILE may also be a folder, a zip or a tar.gz with __main__.py (Python), or with package.json or
 index.js (Node.js). A folder is packed without .git and caches.
-With --image the image runs the action, and FILE is what it gets as code, if it wants any.
+With --image, the image runs the action. FILE is then optional, and is passed to it as code.
 
 Examples:
   embermesh action create hello hello.py

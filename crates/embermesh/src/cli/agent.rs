@@ -10,8 +10,8 @@ use serde::Deserialize as _;
 
 use super::values;
 
-/// The agent's flags, all optional. A missing value comes from the environment, the configuration file or the defaults,
-/// in that order.
+/// The agent's flags, all optional. A missing value comes from the environment, the configuration file, the data
+/// folder's `agent.toml` or the defaults, in that order.
 #[derive(Debug, Clone, Default, Args)]
 #[command(after_help = "\
 Needs no option. A node that `init` or `join` made starts with the settings saved in its data

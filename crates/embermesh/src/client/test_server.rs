@@ -22,7 +22,7 @@ use super::{BaseUrl, Client};
 
 /// A recorded request: `METHOD /path?query` and the body.
 #[derive(Debug, Clone)]
-pub(crate) struct Asked {
+pub(crate) struct ReceivedRequest {
     pub(crate) line: String,
     pub(crate) body: Value,
 }
@@ -44,7 +44,7 @@ pub(crate) enum Reply {
 #[derive(Debug)]
 pub(crate) struct TestServer {
     pub(crate) url: String,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    received: Arc<Mutex<Vec<ReceivedRequest>>>,
     _tasks: JoinSet<()>,
 }
 
@@ -53,8 +53,8 @@ impl TestServer {
     pub(crate) async fn start(answer: impl Fn(&str, usize) -> Reply + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let asked = Arc::new(Mutex::new(Vec::new()));
-        let (answer, seen) = (Arc::new(answer), asked.clone());
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let (answer, seen) = (Arc::new(answer), received.clone());
         let mut tasks = JoinSet::new();
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
@@ -68,7 +68,7 @@ impl TestServer {
                 });
             }
         });
-        Self { url, asked, _tasks: tasks }
+        Self { url, received, _tasks: tasks }
     }
 
     /// A server that gives every request the same answer.
@@ -81,22 +81,23 @@ impl TestServer {
         Client::new(self.url.parse::<BaseUrl>().unwrap(), deadline)
     }
 
-    pub(crate) fn asked(&self) -> Vec<Asked> {
-        self.asked.lock().unwrap().clone()
+    pub(crate) fn received(&self) -> Vec<ReceivedRequest> {
+        self.received.lock().unwrap().clone()
     }
 }
 
 async fn respond(
     request: Request<Incoming>,
     answer: Arc<impl Fn(&str, usize) -> Reply>,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    received: Arc<Mutex<Vec<ReceivedRequest>>>,
 ) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
     let line = format!("{} {}", request.method(), request.uri());
     let body = request.into_body().collect().await.map(|b| b.to_bytes()).unwrap_or_default();
     let before = {
-        let mut asked = asked.lock().unwrap();
-        asked.push(Asked { line: line.clone(), body: serde_json::from_slice(&body).unwrap_or(Value::Null) });
-        asked.len() - 1
+        let mut received = received.lock().unwrap();
+        received
+            .push(ReceivedRequest { line: line.clone(), body: serde_json::from_slice(&body).unwrap_or(Value::Null) });
+        received.len() - 1
     };
     let response = Response::builder();
     Ok(match answer(&line, before) {

@@ -140,7 +140,7 @@ async fn a_request_carries_its_body_and_its_path_below_the_base() {
     let base = format!("{}/prefix/", server.url).parse().unwrap();
     let client = Client::new(base, LONG);
     client.post("/mesh/v1/drain", &json!({"force": true})).await.unwrap();
-    let asked = server.asked();
+    let asked = server.received();
     assert_eq!(asked[0].line, "POST /prefix/mesh/v1/drain");
     assert_eq!(asked[0].body, json!({"force": true}));
 }

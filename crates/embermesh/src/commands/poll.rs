@@ -214,7 +214,8 @@ mod tests {
         let mut output = Output::new(cli.target.format, &mut answers, &mut remarks);
         let client = server.client(Duration::from_secs(20));
         let ended = async {
-            while (server.asked().iter().filter(|asked| asked.line.contains("limit=200")).count() as u64) < looks {
+            while (server.received().iter().filter(|request| request.line.contains("limit=200")).count() as u64) < looks
+            {
                 sleep(Duration::from_millis(5)).await;
             }
         };

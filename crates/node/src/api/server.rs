@@ -41,16 +41,16 @@ const NO_NEW_CONNECTIONS: [SockFilter; 4] = [
     SockFilter::new(0x06, 0, 0, u32::MAX),
 ];
 
-/// Serves clients that are not `barred` until `shutdown`. Then stops accepting, closes the state, and waits briefly
+/// Serves all clients but own containers until `shutdown`. Then stops accepting, closes the state, and waits briefly
 /// for in-flight requests.
 pub(super) async fn run<S: AsRef<ApiState> + Send + Sync + 'static>(
     listener: TcpListener,
     acceptor: Option<Arc<Acceptor>>,
     router: Arc<Router<S>>,
-    barred: impl Fn(IpAddr) -> bool + Send + Sync,
+    is_own_container: impl Fn(IpAddr) -> bool + Send + Sync,
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    let mut connections = Connections { acceptor, router, barred, all: JoinSet::new() };
+    let mut connections = Connections { acceptor, router, is_own_container, all: JoinSet::new() };
     tokio::select! {
         () = shutdown => {}
         never = connections.accept(&listener) => match never {},
@@ -70,7 +70,7 @@ struct Connections<S, B> {
     acceptor: Option<Arc<Acceptor>>,
     router: Arc<Router<S>>,
     /// Selects the client addresses whose connections are closed without a response.
-    barred: B,
+    is_own_container: B,
     all: JoinSet<()>,
 }
 
@@ -116,7 +116,7 @@ impl<S: AsRef<ApiState> + Send + Sync + 'static, B: Fn(IpAddr) -> bool> Connecti
     }
 
     fn take(&mut self, stream: TcpStream, from: SocketAddr) {
-        if (self.barred)(from.ip()) {
+        if (self.is_own_container)(from.ip()) {
             tracing::debug!(%from, "a container called the API: it gets no answer");
             return;
         }
@@ -256,17 +256,17 @@ mod tests {
     }
 
     async fn start(routes: Vec<Route<ApiState>>) -> Server {
-        start_barring(routes, |_| false).await
+        start_with_filter(routes, |_| false).await
     }
 
-    async fn start_barring(routes: Vec<Route<ApiState>>, barred: fn(IpAddr) -> bool) -> Server {
+    async fn start_with_filter(routes: Vec<Route<ApiState>>, is_own_container: fn(IpAddr) -> bool) -> Server {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel();
         let router = Router::new(routes, ApiState::new(true));
         let closing = router.state().closing().clone();
         let shutdown = async { stopped.await.unwrap_or(()) };
-        let task = tokio::spawn(run(listener, None, router, barred, shutdown));
+        let task = tokio::spawn(run(listener, None, router, is_own_container, shutdown));
         Server { address, stop, closing, task }
     }
 
@@ -328,11 +328,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_barred_is_hung_up_on_and_others_are_served() {
-        const BARRED: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 2));
-        let server = start_barring(vec![get("/", async || "ok")], |from| from == BARRED).await;
+    async fn an_own_container_is_disconnected_and_other_clients_are_served() {
+        const CONTAINER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 2));
+        let server = start_with_filter(vec![get("/", async || "ok")], |from| from == CONTAINER).await;
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
-        socket.bind(SocketAddr::new(BARRED, 0)).unwrap();
+        socket.bind(SocketAddr::new(CONTAINER, 0)).unwrap();
         // The client sends nothing, because a close with unread data would cause a reset.
         assert_eq!(all_of(socket.connect(server.address).await.unwrap()).await, "");
         let call = "GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";

@@ -106,7 +106,7 @@ impl Transport for Seam {
             outgoing: Vec::new(),
             incoming: vec![0; MAX_DATAGRAM_BYTES + 1].into_boxed_slice(),
             errors_in_a_row: 0,
-            pace: Pace { interval: self.interval, free_at: Instant::now(), round: 0, is_sent: true },
+            limiter: RoundLimiter { interval: self.interval, free_at: Instant::now(), round: 0, is_sent: true },
         }))
     }
 }
@@ -119,12 +119,12 @@ struct SeamSocket {
     outgoing: Vec<u8>,
     incoming: Box<[u8]>,
     errors_in_a_row: u32,
-    pace: Pace,
+    limiter: RoundLimiter,
 }
 
 /// After a pause of this process, chitchat runs all missed rounds at once. Only two are sent. The others would repeat
 /// them and fill the peers' buffers.
-struct Pace {
+struct RoundLimiter {
     interval: Duration,
     /// The time at which the rounds sent so far would have ended at the normal pace.
     free_at: Instant,
@@ -132,7 +132,7 @@ struct Pace {
     is_sent: bool,
 }
 
-impl Pace {
+impl RoundLimiter {
     fn sends(&mut self, round: u64) -> bool {
         if self.round != round {
             let now = Instant::now();
@@ -154,7 +154,7 @@ impl Socket for SeamSocket {
         message.serialize(&mut self.outgoing);
         if matches!(message, ChitchatMessage::Syn { .. })
             && let Some(round) = wire::round(&self.outgoing[HEADER_BYTES..], &self.me)
-            && !self.pace.sends(round)
+            && !self.limiter.sends(round)
         {
             return Ok(());
         }

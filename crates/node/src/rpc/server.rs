@@ -26,7 +26,7 @@ use super::run_batch::MAX_RUNS;
 use super::{cluster, convert, result_message};
 use crate::activation_id::hex;
 use crate::detached::Detached;
-use crate::driver::Mine;
+use crate::driver::StepOutput;
 use crate::logbook::ContainerLog;
 use crate::net::{self, Accepted, Listener};
 use crate::node::Node;
@@ -192,8 +192,10 @@ impl Mesh for Service {
         // A grant starts its run even if the holder has disconnected, because the holder may retry.
         let answered = Detached::new(async move {
             let answer = match node.step_reserve(input, &id) {
-                Mine::Now(answer) => answer,
-                Mine::Later(later) => later.await.map_err(|_| Status::unavailable("this node is shutting down"))?,
+                StepOutput::Now(answer) => answer,
+                StepOutput::Later(later) => {
+                    later.await.map_err(|_| Status::unavailable("this node is shutting down"))?
+                }
             };
             Ok::<_, Status>(node.reserve_replies(answer, run, body))
         });

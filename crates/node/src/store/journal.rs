@@ -607,7 +607,7 @@ fn steps(asks: &[Ask]) -> Vec<Step> {
 struct Ended(Weak<Shared>);
 
 impl Ended {
-    fn tell_panic(&self, shared: &Shared) {
+    fn report_panic(&self, shared: &Shared) {
         let reason = "the thread that writes the journal has ended by a fault: restart the agent, and report it";
         shared.trouble.send_replace(Some(reason.to_owned()));
     }
@@ -623,7 +623,7 @@ impl Drop for Ended {
             state.lost |= !left.is_empty();
             if thread::panicking() {
                 state.trouble = true;
-                self.tell_panic(&shared);
+                self.report_panic(&shared);
             }
             // An activation whose end was not written stays pending on disk.
             if !left.is_empty() {

@@ -22,17 +22,17 @@ fn drained(out: &[Output]) -> Option<Vec<u64>> {
 fn a_draining_node_retires_its_containers_and_says_when_they_are_gone() {
     let mut rig = Rig::new();
     let container = rig.warm(&spec(1));
-    let out = rig.tell(drain(10 * SECOND, false));
+    let out = rig.step(drain(10 * SECOND, false));
     assert!(out.contains(&Output::RemoveContainer { container }));
     assert_eq!(drained(&out), None, "it blocks until it is empty");
     assert!(rig.node.draining());
-    assert_eq!(drained(&rig.tell(Input::RemoveEnded { container })), Some(Vec::new()));
+    assert_eq!(drained(&rig.step(Input::RemoveEnded { container })), Some(Vec::new()));
 }
 
 #[test]
 fn an_empty_node_is_drained_at_once() {
     let mut rig = Rig::new();
-    assert_eq!(drained(&rig.tell(drain(10 * SECOND, false))), Some(Vec::new()));
+    assert_eq!(drained(&rig.step(drain(10 * SECOND, false))), Some(Vec::new()));
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn a_draining_node_refuses_what_is_new_and_what_waits() {
     rig.warm(&spec);
     rig.invoke(1, &spec);
     rig.invoke(2, &spec);
-    assert_eq!(refused(&rig.tell(drain(10 * SECOND, false))), [(2, Refusal::Draining)]);
+    assert_eq!(refused(&rig.step(drain(10 * SECOND, false))), [(2, Refusal::Draining)]);
     assert_eq!(refused(&rig.invoke(3, &spec)), [(3, Refusal::Draining)]);
 }
 
@@ -53,7 +53,7 @@ fn a_draining_node_denies_the_peers_that_wait_here() {
     rig.warm(&spec);
     rig.invoke(1, &spec);
     rig.reserve(&spec, Ask { wait_us: SECOND, ..Ask::default() });
-    assert_eq!(denial(answered(&rig.tell(drain(10 * SECOND, false)))), Some(Denial::Draining));
+    assert_eq!(denial(answered(&rig.step(drain(10 * SECOND, false)))), Some(Denial::Draining));
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_draining_node_lets_runs_finish() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
-    rig.tell(drain(10 * SECOND, false));
+    rig.step(drain(10 * SECOND, false));
     assert_eq!(rig.state(container), Some(Lifecycle::Retiring));
     let out = rig.finish(container, run, RunEnd::Answered);
     assert!(out.contains(&Output::RemoveContainer { container }));
@@ -72,7 +72,7 @@ fn a_draining_node_lets_runs_finish() {
 fn a_draining_node_gives_its_leases_back() {
     let mut rig = Rig::new();
     rig.held(1, &spec(1), 1);
-    let out = rig.tell(drain(10 * SECOND, false));
+    let out = rig.step(drain(10 * SECOND, false));
     assert!(out.iter().any(|o| matches!(o, Output::SendRelease { release: Release { keep: 0, .. }, .. })));
     assert_eq!(rig.node.held_leases().count(), 0);
 }
@@ -83,7 +83,7 @@ fn at_its_deadline_a_drain_reports_what_is_left_and_kills_nothing() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     rig.invoke(1, &spec);
-    rig.tell(drain(2 * SECOND, false));
+    rig.step(drain(2 * SECOND, false));
     assert_eq!(drained(&rig.pass(2 * SECOND - 1)), None);
     let out = rig.pass(1);
     assert_eq!(drained(&out), Some(vec![container]));
@@ -96,11 +96,11 @@ fn with_force_a_drain_kills_what_is_left_at_its_deadline() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     rig.invoke(1, &spec);
-    rig.tell(drain(2 * SECOND, true));
+    rig.step(drain(2 * SECOND, true));
     let out = rig.pass(2 * SECOND);
     assert!(out.contains(&Output::RemoveContainer { container }));
     assert_eq!(end(&out), None, "it is not gone yet");
-    let out = rig.tell(Input::RemoveEnded { container });
+    let out = rig.step(Input::RemoveEnded { container });
     assert_eq!(end(&out), Some(DrainEnd { killed: 1, ..DrainEnd::default() }));
 }
 
@@ -109,7 +109,7 @@ fn a_drain_by_force_tells_what_the_engine_has_not_removed_soon_after_its_deadlin
     let mut rig = Rig::new();
     let container = rig.warm(&spec(1));
     rig.invoke(1, &spec(1));
-    rig.tell(drain(2 * SECOND, true));
+    rig.step(drain(2 * SECOND, true));
     assert_eq!(end(&rig.pass(6 * SECOND)), None);
     let left = DrainEnd { containers: vec![container], killed: 1, ..DrainEnd::default() };
     assert_eq!(end(&rig.pass(SECOND)), Some(left));
@@ -119,10 +119,10 @@ fn a_drain_by_force_tells_what_the_engine_has_not_removed_soon_after_its_deadlin
 fn a_container_that_comes_up_while_its_node_drains_goes_at_once() {
     let mut rig = Rig::new();
     let container = started(&rig.invoke(1, &spec(1))).unwrap();
-    rig.tell(drain(10 * SECOND, false));
+    rig.step(drain(10 * SECOND, false));
     rig.created(container);
     assert!(rig.ready(container).contains(&Output::RemoveContainer { container }));
-    assert_eq!(drained(&rig.tell(Input::RemoveEnded { container })), Some(Vec::new()));
+    assert_eq!(drained(&rig.step(Input::RemoveEnded { container })), Some(Vec::new()));
 }
 
 #[test]
@@ -131,9 +131,9 @@ fn a_container_that_died_with_its_run_does_not_keep_a_drain_from_its_end() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
-    rig.tell(Input::ContainerDied { container });
-    rig.tell(drain(10 * SECOND, false));
-    rig.tell(Input::RemoveEnded { container });
+    rig.step(Input::ContainerDied { container });
+    rig.step(drain(10 * SECOND, false));
+    rig.step(Input::RemoveEnded { container });
     assert_eq!(drained(&rig.finish(container, run, RunEnd::Lost)), Some(Vec::new()));
 }
 
@@ -153,15 +153,15 @@ fn what_was_promised_is_finished_before_a_drain_ends_its_container() {
     let (_, run) = ran(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
     rig.invoke_journaled(2, &spec, 100, 0);
     rig.invoke(3, &spec);
-    assert_eq!(refused(&rig.tell(drain(10 * SECOND, false))), [(3, Refusal::Draining)], "nobody was promised that");
+    assert_eq!(refused(&rig.step(drain(10 * SECOND, false))), [(3, Refusal::Draining)], "nobody was promised that");
     assert_eq!(refused(&rig.invoke_journaled(4, &spec, 100, 0)), [(4, Refusal::Draining)], "nor is it now");
     let out = rig.finish(container, run, RunEnd::Answered);
     let (id, run) = ran(&out).unwrap();
     assert_eq!((id, rig.state(container)), (ActivationId(2), Some(Lifecycle::Retiring)), "with its last run");
-    rig.tell(dropped(1));
+    rig.step(dropped(1));
     assert!(rig.finish(container, run, RunEnd::Answered).contains(&Output::RemoveContainer { container }));
-    assert_eq!(drained(&rig.tell(Input::RemoveEnded { container })), None, "its record is not on disk yet");
-    assert_eq!(drained(&rig.tell(dropped(2))), Some(Vec::new()));
+    assert_eq!(drained(&rig.step(Input::RemoveEnded { container })), None, "its record is not on disk yet");
+    assert_eq!(drained(&rig.step(dropped(2))), Some(Vec::new()));
 }
 
 #[test]
@@ -169,11 +169,11 @@ fn what_was_promised_is_started_for_by_a_node_that_drains() {
     let mut rig = Rig::new();
     let spec = spec(1);
     let container = started(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
-    rig.tell(drain(10 * SECOND, false));
+    rig.step(drain(10 * SECOND, false));
     rig.created(container);
     assert_eq!(ran(&rig.ready(container)).map(|(id, _)| id), Some(ActivationId(1)));
     // One that its journal could not note before comes back late.
-    rig.tell(kept(2, &spec));
+    rig.step(kept(2, &spec));
     assert!(started(&rig.invoke_journaled(2, &spec, 100, 0)).is_some());
 }
 
@@ -186,7 +186,7 @@ fn at_its_deadline_a_drain_tells_of_runs_at_peers_and_of_what_is_owed() {
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     rig.grant_held(&reserve, 1);
     rig.invoke_journaled(2, &spec, 100, 0);
-    rig.tell(drain(SECOND, false));
+    rig.step(drain(SECOND, false));
     let out = rig.pass(SECOND);
     assert_eq!(end(&out), Some(DrainEnd { at_peers: 2, owed: 1, ..DrainEnd::default() }), "{out:?}");
     assert!(!noted(&out, |event| *event == Event::Drained));
@@ -197,17 +197,17 @@ fn with_force_a_drain_gives_up_what_was_promised_at_its_deadline_and_tells_how_m
     let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
     let spec = spec(1);
     let container = rig.warm(&spec);
-    rig.tell(kept(3, &spec));
+    rig.step(kept(3, &spec));
     let (_, run) = ran(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
     rig.invoke_journaled(2, &spec, 100, 0);
-    assert_eq!(refused(&rig.tell(drain(SECOND, true))), []);
+    assert_eq!(refused(&rig.step(drain(SECOND, true))), []);
     assert_eq!(refused(&rig.pass(SECOND)), [(2, Refusal::GivenUp)]);
     assert_eq!(refused(&rig.invoke_journaled(3, &spec, 100, 0)), [(3, Refusal::GivenUp)], "one that comes late");
     rig.finish(container, run, RunEnd::Lost);
-    rig.tell(Input::RemoveEnded { container });
-    rig.tell(dropped(1));
-    assert_eq!(end(&rig.tell(dropped(2))), None, "one has no record yet");
-    assert_eq!(end(&rig.tell(dropped(3))), Some(DrainEnd { killed: 1, given_up: 2, ..DrainEnd::default() }));
+    rig.step(Input::RemoveEnded { container });
+    rig.step(dropped(1));
+    assert_eq!(end(&rig.step(dropped(2))), None, "one has no record yet");
+    assert_eq!(end(&rig.step(dropped(3))), Some(DrainEnd { killed: 1, given_up: 2, ..DrainEnd::default() }));
 }
 
 #[test]
@@ -215,19 +215,19 @@ fn what_may_have_run_before_is_not_counted_as_given_up_by_force() {
     let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
     let spec = spec(1);
     let container = rig.warm(&spec);
-    rig.tell(kept(3, &spec));
+    rig.step(kept(3, &spec));
     let (_, run) = ran(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
     rig.invoke_journaled(2, &spec, 100, 1);
-    rig.tell(drain(SECOND, true));
+    rig.step(drain(SECOND, true));
     let out = rig.pass(SECOND);
     assert!(out.contains(&Output::Indeterminate { activation: ActivationId(2) }), "it waited: {out:?}");
     let out = rig.invoke_journaled(3, &spec, 100, 1);
     assert!(out.contains(&Output::Indeterminate { activation: ActivationId(3) }), "it came late: {out:?}");
     rig.finish(container, run, RunEnd::Lost);
-    rig.tell(Input::RemoveEnded { container });
-    rig.tell(dropped(1));
-    rig.tell(dropped(2));
-    assert_eq!(end(&rig.tell(dropped(3))), Some(DrainEnd { killed: 1, ..DrainEnd::default() }));
+    rig.step(Input::RemoveEnded { container });
+    rig.step(dropped(1));
+    rig.step(dropped(2));
+    assert_eq!(end(&rig.step(dropped(3))), Some(DrainEnd { killed: 1, ..DrainEnd::default() }));
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn a_drain_by_force_leaves_promises_that_run_at_peers_and_counts_them() {
     rig.advert("n2", &spec, FREE);
     let reserve = reserved(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
     rig.grant_held(&reserve, 1);
-    rig.tell(drain(SECOND, true));
+    rig.step(drain(SECOND, true));
     assert_eq!(end(&rig.pass(SECOND)), Some(DrainEnd { at_peers: 1, owed: 1, ..DrainEnd::default() }));
 }
 
@@ -248,9 +248,9 @@ fn a_node_that_drains_runs_a_thousand_promises_of_its_life_before_in_one_contain
     const AT_ONCE: u128 = 256;
     let (mut rig, spec) = (Rig::new(), spec(AT_ONCE as u32));
     for id in 1..=PROMISED {
-        rig.tell(kept(id, &spec));
+        rig.step(kept(id, &spec));
     }
-    rig.tell(drain(60 * SECOND, false));
+    rig.step(drain(60 * SECOND, false));
     let mut started_in_all = 0;
     for first in (1..=PROMISED).step_by(AT_ONCE as usize) {
         let ids = first..=(first + AT_ONCE - 1).min(PROMISED);
@@ -270,7 +270,7 @@ fn a_node_that_drains_runs_a_thousand_promises_of_its_life_before_in_one_contain
             rig.finish(container, run, RunEnd::Answered);
         }
         for id in ids {
-            rig.tell(dropped(id));
+            rig.step(dropped(id));
         }
     }
     assert_eq!(started_in_all, 1);
@@ -283,10 +283,10 @@ fn an_operators_drain_changes_nothing_for_a_node_that_hands_over() {
     let mut rig = Rig::new();
     let spec = spec(1);
     rig.warm(&spec);
-    rig.tell(Input::HandOverRequested { deadline_us: SECOND });
+    rig.step(Input::HandOverRequested { deadline_us: SECOND });
     let handed_over = rig.node.handed_over();
     assert_eq!(handed_over.len(), 1);
-    rig.tell(drain(SECOND, true));
+    rig.step(drain(SECOND, true));
     assert_eq!(rig.node.handed_over(), handed_over);
 }
 
@@ -298,7 +298,7 @@ fn a_node_that_stops_leaves_what_was_promised_to_its_next_life() {
         rig.warm(&spec);
         rig.invoke(1, &spec);
         rig.invoke_journaled(2, &spec, 100, 0);
-        assert_eq!(refused(&rig.tell(stop)), [(2, Refusal::Draining)]);
+        assert_eq!(refused(&rig.step(stop)), [(2, Refusal::Draining)]);
     }
 }
 
@@ -308,8 +308,8 @@ fn undrain_ends_a_drain_and_its_deadline_kills_nothing() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     rig.invoke(1, &spec);
-    rig.tell(drain(SECOND, true));
-    assert_eq!(drained(&rig.tell(Input::UndrainRequested)), Some(vec![container]));
+    rig.step(drain(SECOND, true));
+    assert_eq!(drained(&rig.step(Input::UndrainRequested)), Some(vec![container]));
     assert!(!rig.pass(2 * SECOND).contains(&Output::RemoveContainer { container }));
     assert_eq!(refused(&rig.invoke(2, &spec)), []);
 }
@@ -317,7 +317,7 @@ fn undrain_ends_a_drain_and_its_deadline_kills_nothing() {
 #[test]
 fn undrain_does_not_end_a_stop() {
     let mut rig = Rig::new();
-    rig.tell(Input::StopRequested { deadline_us: SECOND });
-    rig.tell(Input::UndrainRequested);
+    rig.step(Input::StopRequested { deadline_us: SECOND });
+    rig.step(Input::UndrainRequested);
     assert!(rig.node.draining());
 }

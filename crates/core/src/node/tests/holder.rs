@@ -49,7 +49,7 @@ fn a_holder_counts_from_its_first_send_and_stops_a_margin_early() {
     let spec = spec(1);
     let reserve = carried(&mut rig, &spec);
     rig.pass(SECOND);
-    let again = reserved(&rig.tell(failed(&reserve.request, false))).unwrap();
+    let again = reserved(&rig.step(failed(&reserve.request, false))).unwrap();
     assert_eq!(again.request, reserve.request, "a retry is the same request");
     rig.pass(SECOND);
     rig.grant_held(&reserve, 1);
@@ -112,9 +112,9 @@ fn a_grant_that_the_queue_needs_no_more_goes_back_at_once() {
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
-    rig.tell(Input::InvokeCancelled { activation: ActivationId(1) });
+    rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     let fence = Fence { epoch: Epoch(1), counter: 9 };
-    let out = rig.tell(granted_by("n2", &reserve, fence, 1));
+    let out = rig.step(granted_by("n2", &reserve, fence, 1));
     assert_eq!(released(&out), Some((fence, 0)));
     assert_eq!(left(&rig), None);
 }
@@ -128,9 +128,9 @@ fn slots_granted_beside_a_run_that_the_queue_needs_no_more_go_back_at_once() {
     rig.peer("n2");
     let reserve = reserved(&rig.advert("n2", &spec, FREE)).unwrap();
     assert_eq!((reserve.slots, reserve.run), (2, Some(attempt(1))));
-    rig.tell(Input::InvokeCancelled { activation: ActivationId(2) });
+    rig.step(Input::InvokeCancelled { activation: ActivationId(2) });
     let fence = Fence { epoch: Epoch(1), counter: 9 };
-    assert_eq!(released(&rig.tell(granted_by("n2", &reserve, fence, 2))), Some((fence, 1)));
+    assert_eq!(released(&rig.step(granted_by("n2", &reserve, fence, 2))), Some((fence, 1)));
 }
 
 #[test]
@@ -138,10 +138,10 @@ fn a_refusal_of_an_owners_life_before_says_nothing_of_what_gossip_shows_of_it_no
     let mut rig = Rig::without_memory();
     let spec = spec(50);
     let reserve = carried(&mut rig, &spec);
-    rig.tell(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
+    rig.step(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
     let (peer, hash) = (NodeId::new("n2"), spec.action_hash());
-    rig.tell(Input::AdvertReceived { peer, epoch: Epoch(2), slot: 0, hash, advert: FREE });
-    let again = reserved(&rig.tell(failed(&reserve.request, true))).unwrap();
+    rig.step(Input::AdvertReceived { peer, epoch: Epoch(2), slot: 0, hash, advert: FREE });
+    let again = reserved(&rig.step(failed(&reserve.request, true))).unwrap();
     assert_eq!((again.owner_epoch, again.run), (Epoch(2), Some(attempt(1))));
 }
 
@@ -151,7 +151,7 @@ fn a_recalled_lease_goes_back_when_its_run_has_ended_and_takes_no_other() {
     let spec = spec(1);
     let reserve = carried(&mut rig, &spec);
     let fence = rig.grant_held(&reserve, 1);
-    let out = rig.tell(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence }));
+    let out = rig.step(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence }));
     assert_eq!(released(&out), None, "the run keeps its slot");
     assert_eq!(sent_run(&rig.invoke(2, &spec)), None);
     let out = rig.run_ended(&reserve.request, 5 * SECOND);
@@ -167,8 +167,8 @@ fn a_recall_that_overtakes_its_grant_is_kept_for_it() {
     rig.advert("n2", &spec, FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
     let fence = Fence { epoch: Epoch(1), counter: 9 };
-    rig.tell(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence }));
-    let out = rig.tell(granted_by("n2", &reserve, fence, 2));
+    rig.step(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence }));
+    let out = rig.step(granted_by("n2", &reserve, fence, 2));
     let run = sent_run(&out).unwrap();
     assert_eq!(run.attempt.activation, ActivationId(1), "what waits runs on it");
     let out = rig.run_ended(&run.request, 0);
@@ -181,8 +181,8 @@ fn a_recall_of_another_lease_changes_nothing() {
     let spec = spec(1);
     let fence = rig.held(1, &spec, 1);
     let other = Fence { counter: fence.counter + 1, ..fence };
-    rig.tell(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence: other }));
-    rig.tell(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(2), fence }));
+    rig.step(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence: other }));
+    rig.step(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(2), fence }));
     assert!(left(&rig).is_some());
 }
 
@@ -191,7 +191,7 @@ fn an_operator_can_give_a_lease_back() {
     let mut rig = Rig::new();
     let spec = spec(1);
     let fence = rig.held(1, &spec, 2);
-    let out = rig.tell(Input::ReleaseRequested { owner: NodeId::new("n2"), fence });
+    let out = rig.step(Input::ReleaseRequested { owner: NodeId::new("n2"), fence });
     assert_eq!(released(&out), Some((fence, 0)));
     assert_eq!(left(&rig), None);
 }
@@ -205,7 +205,7 @@ fn three_runs(rig: &mut Rig, spec: &Arc<ActionSpec>) -> (Fence, Vec<SendRun>) {
     let reserve = reserved(&rig.advert("n2", spec, FREE)).unwrap();
     assert_eq!(reserve.slots, 3, "what is queued, in one request");
     let fence = Fence { epoch: Epoch(1), counter: 9 };
-    let out = rig.tell(granted_by("n2", &reserve, fence, 3));
+    let out = rig.step(granted_by("n2", &reserve, fence, 3));
     let runs = out.into_iter().filter_map(|o| match o {
         Output::SendRun(run) => Some(run),
         _ => None,
@@ -236,7 +236,7 @@ fn a_recall_gives_the_slots_back_that_no_run_uses() {
     let spec = spec(4);
     let (fence, runs) = three_runs(&mut rig, &spec);
     rig.run_ended(&runs[0].request, 5 * SECOND);
-    let out = rig.tell(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence }));
+    let out = rig.step(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence }));
     assert_eq!(released(&out), Some((fence, 2)));
     let out = rig.run_ended(&runs[1].request, 5 * SECOND);
     assert_eq!(released(&out), Some((fence, 1)));
@@ -250,10 +250,10 @@ fn a_run_of_unknown_outcome_is_asked_for_once_more_and_then_indeterminate() {
     let spec = spec(1);
     rig.held(1, &spec, 1);
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
-    let out = rig.tell(ended(&run.request, RemoteEnd::Unknown));
+    let out = rig.step(ended(&run.request, RemoteEnd::Unknown));
     assert_eq!(sent_run(&out).map(|r| (r.request.clone(), r.attempt.attempt)), Some((run.request.clone(), 0)));
     assert!(!indeterminate(&out));
-    assert!(indeterminate(&rig.tell(ended(&run.request, RemoteEnd::Unknown))));
+    assert!(indeterminate(&rig.step(ended(&run.request, RemoteEnd::Unknown))));
     assert!(!rig.node.knows_activation(ActivationId(2)));
 }
 
@@ -263,7 +263,7 @@ fn a_run_that_was_refused_is_not_indeterminate_but_waits_again() {
     let spec = spec(1);
     rig.held(1, &spec, 1);
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
-    let out = rig.tell(ended(&run.request, RemoteEnd::Refused(RunRefusal::UnknownLease)));
+    let out = rig.step(ended(&run.request, RemoteEnd::Refused(RunRefusal::UnknownLease)));
     assert!(!indeterminate(&out) && refused(&out).is_empty());
     assert!(rig.node.knows_activation(ActivationId(2)));
     assert_eq!(sent_run(&out), None, "the lease is lost");
@@ -275,7 +275,7 @@ fn a_body_that_never_left_is_not_indeterminate() {
     let spec = spec(1);
     rig.held(1, &spec, 1);
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
-    let out = rig.tell(ended(&run.request, RemoteEnd::NeverSent));
+    let out = rig.step(ended(&run.request, RemoteEnd::NeverSent));
     assert!(!indeterminate(&out));
     assert!(rig.node.knows_activation(ActivationId(2)));
 }
@@ -287,7 +287,7 @@ fn one_that_is_taken_back_leaves_its_lease_as_it_was() {
     rig.held(1, &spec, 1);
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
     rig.invoke(3, &spec);
-    let out = rig.tell(ended(&run.request, RemoteEnd::Withdrawn));
+    let out = rig.step(ended(&run.request, RemoteEnd::Withdrawn));
     assert!(!rig.node.knows_activation(ActivationId(2)));
     assert_eq!(sent_run(&out).map(|r| (r.attempt.activation, r.fence)), Some((ActivationId(3), run.fence)), "{out:?}");
 }
@@ -298,8 +298,8 @@ fn a_retry_that_never_left_says_nothing_of_the_send_before() {
     let spec = spec(1);
     rig.held(1, &spec, 1);
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
-    rig.tell(ended(&run.request, RemoteEnd::Unknown));
-    assert!(indeterminate(&rig.tell(ended(&run.request, RemoteEnd::NeverSent))));
+    rig.step(ended(&run.request, RemoteEnd::Unknown));
+    assert!(indeterminate(&rig.step(ended(&run.request, RemoteEnd::NeverSent))));
 }
 
 #[test]
@@ -308,8 +308,8 @@ fn another_epochs_refusal_says_nothing_of_a_send_that_may_have_reached_the_one_b
     let spec = spec(1);
     rig.held(1, &spec, 1);
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
-    rig.tell(ended(&run.request, RemoteEnd::Unknown));
-    let out = rig.tell(ended(&run.request, RemoteEnd::Refused(RunRefusal::WrongEpoch)));
+    rig.step(ended(&run.request, RemoteEnd::Unknown));
+    let out = rig.step(ended(&run.request, RemoteEnd::Refused(RunRefusal::WrongEpoch)));
     assert!(indeterminate(&out));
 }
 
@@ -319,8 +319,8 @@ fn the_same_epochs_refusal_settles_a_send_of_unknown_fate() {
     let spec = spec(1);
     rig.held(1, &spec, 1);
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
-    rig.tell(ended(&run.request, RemoteEnd::Unknown));
-    let out = rig.tell(ended(&run.request, RemoteEnd::Refused(RunRefusal::UnknownLease)));
+    rig.step(ended(&run.request, RemoteEnd::Unknown));
+    let out = rig.step(ended(&run.request, RemoteEnd::Refused(RunRefusal::UnknownLease)));
     assert!(!indeterminate(&out));
     assert!(rig.node.knows_activation(ActivationId(2)));
 }
@@ -331,8 +331,8 @@ fn an_idempotent_action_runs_again_under_the_next_attempt() {
     let spec = idempotent();
     rig.held(1, &spec, 1);
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
-    rig.tell(ended(&run.request, RemoteEnd::Unknown));
-    let out = rig.tell(ended(&run.request, RemoteEnd::Unknown));
+    rig.step(ended(&run.request, RemoteEnd::Unknown));
+    let out = rig.step(ended(&run.request, RemoteEnd::Unknown));
     assert!(!indeterminate(&out));
     rig.advert("n2", &spec, FREE);
     rig.pass(SECOND);
@@ -349,8 +349,8 @@ fn an_idempotent_action_is_indeterminate_after_its_third_attempt() {
         attempts.push(reserve.run.unwrap().attempt);
         rig.peer(peer);
         rig.advert(peer, &spec, FREE);
-        rig.tell(failed(&reserve.request, false));
-        let out = rig.tell(failed(&reserve.request, false));
+        rig.step(failed(&reserve.request, false));
+        let out = rig.step(failed(&reserve.request, false));
         match reserved(&out) {
             Some(next) => reserve = next,
             None => assert!(indeterminate(&out), "{out:?}"),
@@ -365,7 +365,7 @@ fn a_reservation_whose_body_never_left_returns_it_to_the_queue() {
     let mut rig = Rig::new();
     let spec = spec(1);
     let reserve = carried(&mut rig, &spec);
-    let out = rig.tell(failed(&reserve.request, true));
+    let out = rig.step(failed(&reserve.request, true));
     assert!(!indeterminate(&out));
     assert_eq!(rig.node.queued(), 1);
 }
@@ -375,8 +375,8 @@ fn a_reservation_with_a_body_of_unknown_fate_ends_as_indeterminate() {
     let mut rig = Rig::new();
     let spec = spec(1);
     let reserve = carried(&mut rig, &spec);
-    assert!(reserved(&rig.tell(failed(&reserve.request, false))).is_some());
-    assert!(indeterminate(&rig.tell(failed(&reserve.request, false))));
+    assert!(reserved(&rig.step(failed(&reserve.request, false))).is_some());
+    assert!(indeterminate(&rig.step(failed(&reserve.request, false))));
 }
 
 #[test]
@@ -386,7 +386,7 @@ fn a_reservation_without_a_body_may_be_lost_and_nothing_is_known_less() {
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
-    let out = rig.tell(failed(&reserve.request, false));
+    let out = rig.step(failed(&reserve.request, false));
     assert!(!indeterminate(&out));
     assert_eq!(rig.node.queued(), 1);
 }
@@ -396,7 +396,7 @@ fn a_denied_body_returns_to_the_queue() {
     let mut rig = Rig::new();
     let spec = spec(1);
     let reserve = carried(&mut rig, &spec);
-    let out = rig.tell(denied(&reserve.request, Denial::Full));
+    let out = rig.step(denied(&reserve.request, Denial::Full));
     assert!(!indeterminate(&out));
     assert_eq!(rig.node.queued(), 1);
 }
@@ -407,9 +407,9 @@ fn a_granted_run_whose_answer_is_lost_and_whose_owner_began_anew_is_indeterminat
     let spec = spec(1);
     let reserve = carried(&mut rig, &spec);
     rig.grant_held(&reserve, 1);
-    let out = rig.tell(failed(&reserve.request, false));
+    let out = rig.step(failed(&reserve.request, false));
     assert_eq!(reserved(&out).map(|r| r.request.clone()), Some(reserve.request.clone()));
-    assert!(indeterminate(&rig.tell(denied(&reserve.request, Denial::WrongEpoch))));
+    assert!(indeterminate(&rig.step(denied(&reserve.request, Denial::WrongEpoch))));
 }
 
 #[test]
@@ -417,10 +417,10 @@ fn a_run_refused_after_its_owner_began_anew_waits_again() {
     let mut rig = Rig::new();
     let spec = spec(1);
     let reserve = carried(&mut rig, &spec);
-    rig.tell(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
+    rig.step(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
     rig.grant_held(&reserve, 1);
     assert_eq!(left(&rig), None, "the grant is void");
-    rig.tell(ended(&reserve.request, RemoteEnd::Refused(RunRefusal::NotStarted)));
+    rig.step(ended(&reserve.request, RemoteEnd::Refused(RunRefusal::NotStarted)));
     assert_eq!(rig.node.queued(), 1);
 }
 
@@ -431,7 +431,7 @@ fn one_that_three_containers_of_peers_did_not_take_is_given_up() {
     let mut reserve = carried(&mut rig, &spec);
     for n in 1..=3 {
         rig.grant_held(&reserve, n);
-        let out = rig.tell(ended(&reserve.request, RemoteEnd::Refused(RunRefusal::NotStarted)));
+        let out = rig.step(ended(&reserve.request, RemoteEnd::Refused(RunRefusal::NotStarted)));
         if n == 3 {
             assert_eq!(refused(&out), [(1, Refusal::StartFailed)]);
         } else {
@@ -448,7 +448,7 @@ fn the_second_copy_of_a_grant_changes_nothing() {
     let reserve = carried(&mut rig, &spec);
     let fence = rig.grant_held(&reserve, 1);
     let before = rig.node.clone();
-    rig.tell(granted_by("n2", &reserve, fence, 1));
+    rig.step(granted_by("n2", &reserve, fence, 1));
     assert_eq!(rig.node, before);
 }
 
@@ -459,9 +459,9 @@ fn an_answer_to_a_request_of_a_life_before_changes_nothing() {
     let reserve = carried(&mut rig, &spec);
     let before = rig.node.clone();
     let older = RequestId { epoch: Epoch(0), ..reserve.message.request };
-    rig.tell(denied(&older, Denial::Busy));
-    rig.tell(failed(&older, false));
-    rig.tell(ended(&older, RemoteEnd::Unknown));
+    rig.step(denied(&older, Denial::Busy));
+    rig.step(failed(&older, false));
+    rig.step(ended(&older, RemoteEnd::Unknown));
     assert_eq!(rig.node, before);
 }
 
@@ -472,8 +472,8 @@ fn a_requests_number_stays_open_as_long_as_it_may_be_retried() {
     let first = carried(&mut rig, &spec);
     let second = reserved(&rig.invoke(2, &spec)).unwrap();
     assert_eq!((first.open_from, second.open_from), (1, 1));
-    rig.tell(denied(&first.request, Denial::Full));
-    rig.tell(denied(&second.request, Denial::Full));
+    rig.step(denied(&first.request, Denial::Full));
+    rig.step(denied(&second.request, Denial::Full));
     let third = reserved(&rig.advert("n2", &spec, FREE)).unwrap();
     assert_eq!(third.open_from, third.request.number);
 }
@@ -485,7 +485,7 @@ fn a_grant_that_is_not_what_was_asked_for_ends_the_activation_as_indeterminate()
     rig.advert("n2", &spec, FREE);
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     let foreign = Fence { epoch: Epoch(9), counter: 1 };
-    let out = rig.tell(granted_by("n2", &reserve, foreign, 1));
+    let out = rig.step(granted_by("n2", &reserve, foreign, 1));
     assert!(out.contains(&Output::Indeterminate { activation: ActivationId(1) }), "{out:?}");
     assert_eq!(rig.node.held_leases().count(), 0);
 }
@@ -498,25 +498,25 @@ fn many_requests_to_one_peer_do_not_cost_a_run_at_another_its_retry() {
     rig.advert("n2", &spec, FREE);
     let long = reserved(&rig.invoke(1, &spec)).unwrap();
     rig.grant_held(&long, 1);
-    rig.tell(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
+    rig.step(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
     rig.peer("n3");
     for id in 2..20 {
         rig.advert("n3", &spec, Advert { free_bucket: 2, ..FREE });
         let reserve = reserved(&rig.invoke(id, &spec)).unwrap();
-        rig.tell(Input::InvokeCancelled { activation: ActivationId(id) });
+        rig.step(Input::InvokeCancelled { activation: ActivationId(id) });
         let (request, denial) = (reserve.request.clone(), crate::output::Denial::NoCapacity);
-        rig.tell(Input::ReserveDenied { request, denial });
+        rig.step(Input::ReserveDenied { request, denial });
     }
     rig.pass(SECOND);
     // The next request to the first peer is where the oldest may be given up.
-    rig.tell(Input::PeerDown { peer: NodeId::new("n3"), epoch: Epoch(1) });
+    rig.step(Input::PeerDown { peer: NodeId::new("n3"), epoch: Epoch(1) });
     rig.peer("n2");
     let mut out = rig.advert("n2", &spec, FREE);
     out.extend(rig.invoke(50, &spec));
     let next = reserved(&out).unwrap();
     assert_eq!((next.to.as_str(), next.open_from), ("n2", long.request.number));
     let end = crate::input::RemoteEnd::Unknown;
-    let out = rig.tell(Input::RunAnswered { request: long.request.clone(), end });
+    let out = rig.step(Input::RunAnswered { request: long.request.clone(), end });
     assert_eq!(reserved(&out).map(|r| r.request.clone()), Some(long.request.clone()), "it is tried again: {out:?}");
 }
 
@@ -531,7 +531,7 @@ fn a_request_that_the_journal_noted_stays_open_until_its_record_is_on_disk() {
     rig.run_ended(&first.request, 5 * SECOND);
     let second = sent_run(&rig.invoke(2, &spec)).unwrap();
     assert_eq!(second.open_from, first.request.number, "a crash would ask for it again");
-    rig.tell(Input::BodyDropped { activation: ActivationId(1) });
+    rig.step(Input::BodyDropped { activation: ActivationId(1) });
     rig.run_ended(&second.request, 5 * SECOND);
     let third = sent_run(&rig.invoke(3, &spec)).unwrap();
     assert_eq!(third.open_from, third.request.number);
@@ -544,10 +544,10 @@ fn of_the_requests_of_one_that_the_journal_keeps_only_the_last_stays_open() {
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
     let first = reserved(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
-    rig.tell(denied(&first.request, Denial::Full));
+    rig.step(denied(&first.request, Denial::Full));
     let again = reserved(&rig.advert("n2", &spec, FREE)).unwrap();
     assert_eq!(again.open_from, first.request.number);
-    rig.tell(denied(&again.request, Denial::Full));
+    rig.step(denied(&again.request, Denial::Full));
     let third = reserved(&rig.advert("n2", &spec, FREE)).unwrap();
     assert_eq!(third.open_from, again.request.number);
 }
@@ -557,7 +557,7 @@ fn a_reserve_that_is_withdrawn_says_nothing_against_its_peer() {
     let mut rig = Rig::without_memory();
     let spec = spec(1);
     let before = carried(&mut rig, &spec);
-    rig.tell(Input::ReserveWithdrawn { request: before.request.clone() });
+    rig.step(Input::ReserveWithdrawn { request: before.request.clone() });
     assert!(!rig.node.knows_activation(ActivationId(1)));
     let again = reserved(&rig.invoke(1, &spec)).unwrap();
     assert_eq!((&again.to, again.open_from), (&before.to, again.request.number), "it is asked at once, and first");
@@ -570,9 +570,9 @@ fn a_lease_whose_first_run_is_withdrawn_is_as_new_for_the_next() {
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
-    let out = rig.tell(granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 1));
+    let out = rig.step(granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 1));
     let first = sent_run(&out).unwrap();
-    rig.tell(ended(&first.request, RemoteEnd::Withdrawn));
+    rig.step(ended(&first.request, RemoteEnd::Withdrawn));
     let second = sent_run(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
     assert_eq!((first.served, second.served), (Served::NewLease, Served::NewLease));
 }
@@ -592,12 +592,12 @@ fn whoever_noted_where_a_body_went_is_told_when_it_certainly_did_not_run_there()
     for denial in [Denial::Busy, Denial::NotTaken, Denial::StaleRequest, Denial::WrongEpoch] {
         let (mut rig, spec) = (Rig::without_memory(), spec(1));
         let reserve = carried(&mut rig, &spec);
-        assert!(came_back(&rig.tell(denied(&reserve.request, denial))), "{denial:?}");
+        assert!(came_back(&rig.step(denied(&reserve.request, denial))), "{denial:?}");
     }
     for end in [RemoteEnd::NeverSent, RemoteEnd::Refused(RunRefusal::StaleRequest)] {
         let (mut rig, spec) = (Rig::without_memory(), spec(1));
         let run = leased(&mut rig, &spec);
-        assert!(came_back(&rig.tell(ended(&run.request, end))), "{end:?}");
+        assert!(came_back(&rig.step(ended(&run.request, end))), "{end:?}");
     }
 }
 
@@ -605,13 +605,13 @@ fn whoever_noted_where_a_body_went_is_told_when_it_certainly_did_not_run_there()
 fn nobody_is_told_that_it_did_not_run_as_long_as_a_copy_of_it_may_have() {
     let (mut rig, spec) = (Rig::without_memory(), idempotent());
     let reserve = carried(&mut rig, &spec);
-    assert!(!came_back(&rig.tell(failed(&reserve.request, false))), "it is asked for once more");
-    assert!(!came_back(&rig.tell(denied(&reserve.request, Denial::StaleRequest))), "nor if it is run again");
+    assert!(!came_back(&rig.step(failed(&reserve.request, false))), "it is asked for once more");
+    assert!(!came_back(&rig.step(denied(&reserve.request, Denial::StaleRequest))), "nor if it is run again");
     assert!(rig.node.knows_activation(ActivationId(1)));
     let (mut rig, spec) = (Rig::without_memory(), idempotent());
     let run = leased(&mut rig, &spec);
-    assert!(!came_back(&rig.tell(ended(&run.request, RemoteEnd::Unknown))));
-    assert!(!came_back(&rig.tell(ended(&run.request, RemoteEnd::NeverSent))));
+    assert!(!came_back(&rig.step(ended(&run.request, RemoteEnd::Unknown))));
+    assert!(!came_back(&rig.step(ended(&run.request, RemoteEnd::NeverSent))));
     assert!(rig.node.knows_activation(ActivationId(1)));
 }
 
@@ -619,7 +619,7 @@ fn nobody_is_told_that_it_did_not_run_as_long_as_a_copy_of_it_may_have() {
 fn a_late_answer_of_an_owners_life_before_does_not_bring_its_lease_back() {
     let (mut rig, spec) = (Rig::without_memory(), spec(1));
     let run = leased(&mut rig, &spec);
-    rig.tell(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
+    rig.step(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
     rig.run_ended(&run.request, 5 * SECOND);
     assert_eq!(rig.node.held_leases().count(), 0);
     assert_eq!(sent_run(&rig.invoke(2, &spec)), None);

@@ -49,7 +49,7 @@ fn a_first_start_is_told_to_the_home_and_waits_for_its_word() {
     let spec = action_with_home_here(false);
     let out = rig.invoke(1, &spec);
     assert_eq!((asked(&out), starts(&out)), (Some(NodeId::new("n2")), 0));
-    let out = rig.tell(Input::NoticeAnswered { hash: spec.action_hash(), advice: Advice::Start });
+    let out = rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: Advice::Start });
     assert_eq!(starts(&out), 1);
 }
 
@@ -60,7 +60,7 @@ fn where_the_home_sends_a_long_queue_no_more_slots_are_asked_for_than_one_reserv
     let spec = Arc::new(ActionSpec { concurrency: 200, ..(*action_with_home_here(false)).clone() });
     (1..=100).for_each(|id| drop(rig.invoke(id, &spec)));
     let there = Advice::ReserveAt { peer: NodeId::new("n2"), epoch: Epoch(1) };
-    let out = rig.tell(Input::NoticeAnswered { hash: spec.action_hash(), advice: there });
+    let out = rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: there });
     assert_eq!(reserved(&out).map(|reserve| reserve.slots), Some(64));
 }
 
@@ -79,7 +79,7 @@ fn whoever_is_sent_to_another_reserves_there_with_a_wait_and_does_not_start() {
     let spec = action_with_home_here(false);
     rig.invoke(1, &spec);
     let there = Advice::ReserveAt { peer: NodeId::new("n2"), epoch: Epoch(1) };
-    let out = rig.tell(Input::NoticeAnswered { hash: spec.action_hash(), advice: there });
+    let out = rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: there });
     let reserve = reserved(&out).unwrap();
     assert!(reserve.wait_us > 0);
     assert_eq!((reserve.run, starts(&out)), (None, 0));
@@ -92,7 +92,7 @@ fn a_word_that_names_another_life_of_the_peer_is_taken_for_start() {
     let spec = action_with_home_here(false);
     rig.invoke(1, &spec);
     let there = Advice::ReserveAt { peer: NodeId::new("n2"), epoch: Epoch(9) };
-    let out = rig.tell(Input::NoticeAnswered { hash: spec.action_hash(), advice: there });
+    let out = rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: there });
     assert_eq!((reserved(&out), starts(&out)), (None, 1));
 }
 
@@ -102,7 +102,7 @@ fn a_word_that_nobody_waits_for_changes_nothing() {
     rig.peer("n2");
     let spec = action_with_home_here(false);
     let before = rig.node.clone();
-    rig.tell(Input::NoticeAnswered { hash: spec.action_hash(), advice: Advice::Start });
+    rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: Advice::Start });
     assert_eq!(rig.node, before);
 }
 
@@ -110,9 +110,9 @@ fn a_word_that_nobody_waits_for_changes_nothing() {
 fn a_home_sends_the_second_to_the_first() {
     let mut rig = Rig::new();
     let spec = spec(1);
-    assert_eq!(advice(&rig.tell(notice("n2", &spec))), Some(Advice::Start));
+    assert_eq!(advice(&rig.step(notice("n2", &spec))), Some(Advice::Start));
     let there = Advice::ReserveAt { peer: NodeId::new("n2"), epoch: Epoch(1) };
-    assert_eq!(advice(&rig.tell(notice("n3", &spec))), Some(there));
+    assert_eq!(advice(&rig.step(notice("n3", &spec))), Some(there));
 }
 
 #[test]
@@ -122,15 +122,15 @@ fn a_home_that_starts_one_itself_sends_others_to_itself() {
     let spec = action_with_home_here(true);
     rig.invoke(1, &spec);
     let here = Advice::ReserveAt { peer: NodeId::new("n1"), epoch: Epoch(1) };
-    assert_eq!(advice(&rig.tell(notice("n2", &spec))), Some(here));
+    assert_eq!(advice(&rig.step(notice("n2", &spec))), Some(here));
 }
 
 #[test]
 fn a_home_forgets_a_start_that_is_overdue() {
     let (mut rig, spec) = (Rig::new(), spec(1));
-    rig.tell(notice("n2", &spec));
+    rig.step(notice("n2", &spec));
     rig.pass(2 * SECOND);
-    assert_eq!(advice(&rig.tell(notice("n3", &spec))), Some(Advice::Start));
+    assert_eq!(advice(&rig.step(notice("n3", &spec))), Some(Advice::Start));
 }
 
 #[test]
@@ -138,9 +138,9 @@ fn a_home_forgets_what_a_node_told_it_before_that_went_down() {
     let mut rig = Rig::new();
     let spec = spec(1);
     rig.peer("n2");
-    rig.tell(notice("n2", &spec));
-    rig.tell(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
-    assert_eq!(advice(&rig.tell(notice("n3", &spec))), Some(Advice::Start));
+    rig.step(notice("n2", &spec));
+    rig.step(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
+    assert_eq!(advice(&rig.step(notice("n3", &spec))), Some(Advice::Start));
 }
 
 #[test]
@@ -159,10 +159,10 @@ fn a_node_that_knows_of_a_warm_copy_asks_its_owner_for_a_slot_before_it_starts_a
     rig.advert("n2", &spec, Advert { free_bucket: 0, ..FREE });
     let out = rig.invoke(1, &spec);
     assert_eq!((asked(&out), starts(&out)), (None, 0), "the home has nothing to say to that");
-    let out = rig.tell(denied(&reserved(&out).unwrap(), crate::output::Denial::NoCapacity));
+    let out = rig.step(denied(&reserved(&out).unwrap(), crate::output::Denial::NoCapacity));
     let Reserve { request, wait_us, .. } = reserved(&out).unwrap().message;
     assert_eq!(wait_us, rig.node.estimates().start(&spec.image), "a run may end sooner");
-    let out = rig.tell(Input::ReserveDenied { request, denial: crate::output::Denial::NoCapacity });
+    let out = rig.step(Input::ReserveDenied { request, denial: crate::output::Denial::NoCapacity });
     assert_eq!((asked(&out), starts(&out)), (None, 1));
 }
 
@@ -171,7 +171,7 @@ fn sent_there(rig: &mut Rig, spec: &Arc<ActionSpec>) -> SendReserve {
     rig.peer("n2");
     rig.invoke(1, spec);
     let there = Advice::ReserveAt { peer: NodeId::new("n2"), epoch: Epoch(1) };
-    reserved(&rig.tell(Input::NoticeAnswered { hash: spec.action_hash(), advice: there })).unwrap()
+    reserved(&rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: there })).unwrap()
 }
 
 fn denied(reserve: &SendReserve, denial: crate::output::Denial) -> Input {
@@ -184,11 +184,11 @@ fn whoever_is_told_that_it_is_still_coming_waits_again_and_does_not_start() {
     let spec = action_with_home_here(false);
     let first = sent_there(&mut rig, &spec);
     rig.pass(SECOND);
-    let out = rig.tell(denied(&first, crate::output::Denial::StillComing));
+    let out = rig.step(denied(&first, crate::output::Denial::StillComing));
     let second = reserved(&out).unwrap();
     assert_eq!((second.to.as_str(), second.wait_us, starts(&out)), ("n2", first.wait_us, 0));
     assert!(second.request.number > first.request.number, "the first has its answer");
-    let out = rig.tell(granted_by("n2", &second, Fence { epoch: Epoch(1), counter: 1 }, 1));
+    let out = rig.step(granted_by("n2", &second, Fence { epoch: Epoch(1), counter: 1 }, 1));
     assert!(sent_run(&out).is_some(), "{out:?}");
 }
 
@@ -200,7 +200,7 @@ fn nobody_waits_for_what_comes_for_ever() {
     for asked in 1.. {
         assert!(asked < 20, "it still waits");
         rig.pass(SECOND / 2);
-        let out = rig.tell(denied(&waiting, crate::output::Denial::StillComing));
+        let out = rig.step(denied(&waiting, crate::output::Denial::StillComing));
         match reserved(&out) {
             Some(again) => waiting = again,
             None => return assert_eq!((asked > 2, starts(&out)), (true, 1)),
@@ -213,6 +213,6 @@ fn whoever_is_told_that_nothing_comes_starts_at_once() {
     let mut rig = Rig::new();
     let spec = action_with_home_here(false);
     let waiting = sent_there(&mut rig, &spec);
-    let out = rig.tell(denied(&waiting, crate::output::Denial::NoCapacity));
+    let out = rig.step(denied(&waiting, crate::output::Denial::NoCapacity));
     assert_eq!((reserved(&out), starts(&out)), (None, 1));
 }

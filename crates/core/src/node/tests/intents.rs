@@ -67,11 +67,11 @@ fn a_container_of_concurrent_runs_has_its_own_grace() {
 fn a_container_paused_for_long_is_removed() {
     let (mut rig, _, container) = idle();
     rig.pass(SECOND);
-    rig.tell(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, ok: true });
     let out = rig.pass(600 * SECOND);
     assert_eq!(opened(&out), Some((2, IntentKind::Remove)));
     assert!(rig.pass(SECOND).contains(&Output::RemoveContainer { container }));
-    rig.tell(Input::RemoveEnded { container });
+    rig.step(Input::RemoveEnded { container });
     assert_eq!(rig.node.memory_used_mb(), 0);
 }
 
@@ -83,11 +83,11 @@ fn of_two_copies_of_one_node_the_elder_is_kept_longer_whichever_is_paused_first(
         rig.pass(11 * SECOND);
         for container in if elder_first { [elder, other] } else { [other, elder] } {
             assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
-            rig.tell(Input::PauseEnded { container, ok: true });
+            rig.step(Input::PauseEnded { container, ok: true });
         }
         let spare_goes = rig.pass(301 * SECOND);
         assert!(spare_goes.contains(&Output::RemoveContainer { container: other }), "{elder_first}: {spare_goes:?}");
-        rig.tell(Input::RemoveEnded { container: other });
+        rig.step(Input::RemoveEnded { container: other });
         assert_eq!(opened(&rig.pass(299 * SECOND - 1)), None);
         assert!(rig.pass(SECOND + 1).contains(&Output::RemoveContainer { container: elder }));
     }
@@ -105,8 +105,8 @@ fn a_pause_intent_goes_to_recent_askers_and_a_remove_intent_to_everyone() {
     let (to, gossip, _) = notice(&rig.pass(10 * SECOND)).unwrap();
     assert_eq!((to, gossip), (vec![NodeId::new("n2")], false));
     rig.pass(SECOND);
-    rig.tell(Input::PauseEnded { container, ok: true });
-    let (_, gossip, notice) = notice(&rig.tell(ask(container, IntentKind::Remove))).unwrap();
+    rig.step(Input::PauseEnded { container, ok: true });
+    let (_, gossip, notice) = notice(&rig.step(ask(container, IntentKind::Remove))).unwrap();
     assert!(gossip);
     assert_eq!((notice.kind, notice.round, notice.window_us), (IntentKind::Remove, 2, SECOND));
 }
@@ -114,7 +114,7 @@ fn a_pause_intent_goes_to_recent_askers_and_a_remove_intent_to_everyone() {
 #[test]
 fn a_veto_cancels_the_round_and_holds_the_next() {
     let (mut rig, _, container) = idle();
-    assert!(noted(&rig.tell(veto(1, container)), |e| matches!(e, Event::VetoCounted { .. })));
+    assert!(noted(&rig.step(veto(1, container)), |e| matches!(e, Event::VetoCounted { .. })));
     let out = rig.pass(SECOND);
     let by = vec![(NodeId::new("n2"), 3 * SECOND)];
     assert_eq!(closed(&out), [IntentEnd::Vetoed { by }]);
@@ -126,7 +126,7 @@ fn a_veto_cancels_the_round_and_holds_the_next() {
 fn a_hold_is_no_longer_than_the_bound() {
     let (mut rig, _, container) = idle();
     let hold_us = 600 * SECOND;
-    rig.tell(Input::VetoReceived { from: NodeId::new("n2"), container: own(container), round: 1, hold_us });
+    rig.step(Input::VetoReceived { from: NodeId::new("n2"), container: own(container), round: 1, hold_us });
     rig.pass(SECOND);
     assert_eq!(opened(&rig.pass(30 * SECOND)), Some((2, IntentKind::Pause)));
 }
@@ -146,7 +146,7 @@ fn a_veto_of_another_round_epoch_or_container_changes_nothing() {
     ];
     let before = rig.node.clone();
     for veto in astray {
-        let out = rig.tell(veto);
+        let out = rig.step(veto);
         assert!(noted(&out, |e| matches!(e, Event::VetoIgnored { .. })));
         assert_eq!(rig.node, before);
     }
@@ -157,7 +157,7 @@ fn a_veto_of_another_round_epoch_or_container_changes_nothing() {
 fn a_veto_after_the_close_comes_too_late() {
     let (mut rig, _, container) = idle();
     rig.pass(SECOND);
-    let out = rig.tell(veto(1, container));
+    let out = rig.step(veto(1, container));
     assert!(noted(&out, |e| matches!(e, Event::VetoIgnored { .. })));
     assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
 }
@@ -187,11 +187,11 @@ fn a_grant_in_the_window_cancels_at_once() {
 fn after_three_rounds_in_vain_the_next_has_the_last_word() {
     let (mut rig, spec, container) = idle();
     for round in 1..=3 {
-        rig.tell(veto(round, container));
+        rig.step(veto(round, container));
         rig.pass(SECOND);
         assert_eq!(opened(&rig.pass(3 * SECOND)), Some((round + 1, IntentKind::Pause)));
     }
-    assert!(noted(&rig.tell(veto(4, container)), |e| matches!(e, Event::VetoIgnored { .. })));
+    assert!(noted(&rig.step(veto(4, container)), |e| matches!(e, Event::VetoIgnored { .. })));
     let answer = rig.reserve(&spec, Ask::default());
     assert!(denial(answer).is_some(), "no grant keeps it either");
     assert_eq!(closed(&rig.pass(SECOND)), [IntentEnd::Committed]);
@@ -202,25 +202,25 @@ fn after_three_rounds_in_vain_the_next_has_the_last_word() {
 fn a_run_between_two_rounds_begins_the_count_anew() {
     let (mut rig, spec, container) = idle();
     for round in 1..=3 {
-        rig.tell(veto(round, container));
+        rig.step(veto(round, container));
         rig.pass(4 * SECOND);
     }
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
     rig.finish(container, run, RunEnd::Answered);
     let (round, _) = opened(&rig.pass(10 * SECOND)).unwrap();
-    assert!(noted(&rig.tell(veto(round, container)), |e| matches!(e, Event::VetoCounted { .. })));
+    assert!(noted(&rig.step(veto(round, container)), |e| matches!(e, Event::VetoCounted { .. })));
 }
 
 #[test]
 fn peers_that_only_ask_do_not_keep_a_paused_container_from_its_last_word() {
     let (mut rig, spec, container) = idle();
     for round in 1..=3 {
-        rig.tell(veto(round, container));
+        rig.step(veto(round, container));
         rig.pass(4 * SECOND);
     }
     rig.pass(SECOND);
-    rig.tell(Input::PauseEnded { container, ok: true });
-    rig.tell(ask(container, IntentKind::Remove));
+    rig.step(Input::PauseEnded { container, ok: true });
+    rig.step(ask(container, IntentKind::Remove));
     let out = rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, ..Ask::default() });
     assert!(!out.contains(&Output::ResumeContainer { container }));
     assert!(rig.pass(SECOND).contains(&Output::RemoveContainer { container }));
@@ -230,7 +230,7 @@ fn peers_that_only_ask_do_not_keep_a_paused_container_from_its_last_word() {
 fn a_window_that_closes_late_is_cancelled_and_opened_anew() {
     let (mut rig, _, container) = idle();
     rig.now = rig.now + SECOND + 250 * MS + 1;
-    let out = rig.tell(Input::Tick);
+    let out = rig.step(Input::Tick);
     assert_eq!(closed(&out), [IntentEnd::Late]);
     assert_eq!(opened(&out), Some((2, IntentKind::Pause)));
     assert_eq!(rig.state(container), Some(Lifecycle::Warm));
@@ -241,7 +241,7 @@ fn a_window_that_closes_late_is_cancelled_and_opened_anew() {
 fn a_window_that_closes_a_gossip_interval_late_still_commits() {
     let (mut rig, _, _) = idle();
     rig.now = rig.now + SECOND + 250 * MS;
-    assert_eq!(closed(&rig.tell(Input::Tick)), [IntentEnd::Committed]);
+    assert_eq!(closed(&rig.step(Input::Tick)), [IntentEnd::Committed]);
 }
 
 #[test]
@@ -253,7 +253,7 @@ fn a_commit_waits_for_the_engines_permit_with_the_container_still_usable() {
     assert_eq!((rig.state(a), rig.state(b)), (Some(Lifecycle::Pausing), Some(Lifecycle::Warm)));
     let (_, run) = ran(&rig.invoke(1, &second)).unwrap();
     rig.finish(b, run, RunEnd::Answered);
-    assert!(!rig.tell(Input::PauseEnded { container: a, ok: true }).contains(&Output::PauseContainer { container: b }));
+    assert!(!rig.step(Input::PauseEnded { container: a, ok: true }).contains(&Output::PauseContainer { container: b }));
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn a_commit_that_waited_for_its_permit_is_made_when_one_comes_free() {
     let mut rig = Rig::with(Config { parallel_starts: 1, ..Config::default() });
     let (a, b) = (rig.warm(&spec(1)), rig.warm(&named("ns", "b", 1)));
     rig.pass(11 * SECOND);
-    let out = rig.tell(Input::PauseEnded { container: a, ok: true });
+    let out = rig.step(Input::PauseEnded { container: a, ok: true });
     assert!(out.contains(&Output::PauseContainer { container: b }));
 }
 
@@ -275,7 +275,7 @@ fn commits_that_wait_for_a_permit_get_it_from_namespace_to_namespace_in_turn() {
     while let Some(container) = containers.into_iter().find(|c| out.contains(&Output::PauseContainer { container: *c }))
     {
         turns.push(names[container as usize - 1].0);
-        out = rig.tell(Input::PauseEnded { container, ok: true });
+        out = rig.step(Input::PauseEnded { container, ok: true });
     }
     assert_eq!(turns, ["red", "blue", "green", "red", "red"]);
 }
@@ -284,7 +284,7 @@ fn commits_that_wait_for_a_permit_get_it_from_namespace_to_namespace_in_turn() {
 fn a_pause_of_unknown_outcome_ends_the_container() {
     let (mut rig, _, container) = idle();
     rig.pass(SECOND);
-    let out = rig.tell(Input::PauseEnded { container, ok: false });
+    let out = rig.step(Input::PauseEnded { container, ok: false });
     assert!(out.contains(&Output::RemoveContainer { container }));
     assert_eq!(rig.state(container), Some(Lifecycle::Removing));
 }
@@ -303,7 +303,7 @@ fn nothing_is_granted_or_started_while_the_engine_pauses_it() {
 fn an_operator_opens_an_intent_and_hears_of_its_round() {
     let mut rig = Rig::new();
     let container = rig.warm(&spec(1));
-    let out = rig.tell(ask(container, IntentKind::Remove));
+    let out = rig.step(ask(container, IntentKind::Remove));
     assert!(out.iter().any(|o| matches!(o, Output::IntentAnswer { answer: Ok(id), .. } if id.round == 1)));
     assert!(rig.pass(SECOND).contains(&Output::RemoveContainer { container }));
 }
@@ -318,23 +318,23 @@ fn an_operators_intent_that_cannot_be_says_why() {
             _ => None,
         })
     };
-    assert_eq!(problem(rig.tell(ask(77, IntentKind::Pause))), Some(IntentProblem::UnknownContainer));
-    rig.tell(ask(container, IntentKind::Pause));
-    assert_eq!(problem(rig.tell(ask(container, IntentKind::Pause))), Some(IntentProblem::AlreadyOpen(1)));
-    rig.tell(veto(1, container));
+    assert_eq!(problem(rig.step(ask(77, IntentKind::Pause))), Some(IntentProblem::UnknownContainer));
+    rig.step(ask(container, IntentKind::Pause));
+    assert_eq!(problem(rig.step(ask(container, IntentKind::Pause))), Some(IntentProblem::AlreadyOpen(1)));
+    rig.step(veto(1, container));
     rig.pass(SECOND);
-    assert_eq!(problem(rig.tell(ask(container, IntentKind::Pause))), Some(IntentProblem::Held(3_000)));
+    assert_eq!(problem(rig.step(ask(container, IntentKind::Pause))), Some(IntentProblem::Held(3_000)));
     rig.pass(30 * SECOND);
-    rig.tell(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, ok: true });
     let wrong = IntentProblem::WrongState(Lifecycle::Paused);
-    assert_eq!(problem(rig.tell(ask(container, IntentKind::Pause))), Some(wrong));
+    assert_eq!(problem(rig.step(ask(container, IntentKind::Pause))), Some(wrong));
 }
 
 #[test]
 fn with_force_an_operator_asks_nobody() {
     let mut rig = Rig::new();
     let container = rig.warm(&spec(1));
-    let out = rig.tell(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
+    let out = rig.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
     assert!(out.contains(&Output::RemoveContainer { container }));
     assert_eq!(notice(&out), None);
 }
@@ -345,10 +345,10 @@ const INSIST_ON_PAUSE: fn(u64) -> Input =
 #[test]
 fn a_pause_that_an_operator_insists_on_has_the_last_word_even_while_a_veto_holds() {
     let (mut rig, spec, container) = idle();
-    rig.tell(veto(1, container));
+    rig.step(veto(1, container));
     rig.pass(SECOND);
-    assert_eq!(opened(&rig.tell(INSIST_ON_PAUSE(container))), Some((2, IntentKind::Pause)));
-    assert!(noted(&rig.tell(veto(2, container)), |e| matches!(e, Event::VetoIgnored { .. })));
+    assert_eq!(opened(&rig.step(INSIST_ON_PAUSE(container))), Some((2, IntentKind::Pause)));
+    assert!(noted(&rig.step(veto(2, container)), |e| matches!(e, Event::VetoIgnored { .. })));
     assert!(denial(rig.reserve(&spec, Ask::default())).is_some(), "no grant keeps it either");
     assert_eq!(closed(&rig.pass(SECOND)), [IntentEnd::Committed]);
     assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
@@ -365,12 +365,12 @@ fn a_pause_that_an_operator_insists_on_takes_leases_back_and_ends_no_run() {
         to: NodeId::new("n2"),
         recall: Recall { owner: NodeId::new("n1"), owner_epoch: Epoch(1), fence },
     };
-    assert!(rig.tell(INSIST_ON_PAUSE(container)).contains(&recall));
+    assert!(rig.step(INSIST_ON_PAUSE(container)).contains(&recall));
     // Its holder does not give it back: a run on it may be on the way.
     assert_eq!(closed(&rig.pass(SECOND)), [IntentEnd::Used]);
     assert_eq!(rig.state(container), Some(Lifecycle::Warm));
     rig.release(container, fence, 0);
-    rig.tell(INSIST_ON_PAUSE(container));
+    rig.step(INSIST_ON_PAUSE(container));
     assert_eq!(closed(&rig.pass(SECOND)), [IntentEnd::Committed]);
 }
 
@@ -389,17 +389,17 @@ fn a_peer_with_work_on_the_way_vetoes_and_one_without_does_not() {
         last_copy: true,
     };
     let sent = |out: &[Output]| out.iter().any(|o| matches!(o, Output::SendVeto { .. }));
-    assert!(!sent(&rig.tell(Input::IntentReceived { notice: heard(1) })));
+    assert!(!sent(&rig.step(Input::IntentReceived { notice: heard(1) })));
     rig.invoke(1, &spec);
-    assert!(sent(&rig.tell(Input::IntentReceived { notice: heard(2) })));
-    assert!(!sent(&rig.tell(Input::IntentReceived { notice: heard(2) })), "hearing it twice changes nothing");
+    assert!(sent(&rig.step(Input::IntentReceived { notice: heard(2) })));
+    assert!(!sent(&rig.step(Input::IntentReceived { notice: heard(2) })), "hearing it twice changes nothing");
 }
 
 #[test]
 fn an_operator_can_veto_what_this_node_heard_of() {
     let mut rig = Rig::new();
     let container = ContainerId { owner: NodeId::new("n2"), epoch: Epoch(1), number: 5 };
-    let out = rig.tell(Input::VetoRequested { container: container.clone(), round: 4, hold_us: None });
+    let out = rig.step(Input::VetoRequested { container: container.clone(), round: 4, hold_us: None });
     assert!(out.contains(&Output::SendVeto { to: NodeId::new("n2"), container, round: 4, hold_us: 30 * SECOND }));
 }
 
@@ -411,7 +411,7 @@ fn of_two_copies_one_owner_is_the_keeper_and_the_other_counts_its_own_as_spare()
         let container = rig.warm(&spec);
         rig.peer(name);
         rig.advert(name, &spec, FREE);
-        notice(&rig.tell(ask(container, IntentKind::Remove))).unwrap().2.last_copy
+        notice(&rig.step(ask(container, IntentKind::Remove))).unwrap().2.last_copy
     };
     let hash = spec.action_hash();
     let own_weight = hash.weight(&NodeId::new("n1"));
@@ -429,7 +429,7 @@ fn of_two_copies_one_owner_is_the_keeper_and_the_other_counts_its_own_as_spare()
 fn a_paused_copy_that_becomes_spare_is_kept_no_longer_than_a_spare_one() {
     let (mut rig, spec, container) = idle();
     rig.pass(SECOND);
-    rig.tell(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, ok: true });
     rig.pass(100 * SECOND);
     let weight = |name: &str| spec.action_hash().weight(&NodeId::new(name));
     let keeper = (2..).map(|n| format!("n{n}")).find(|name| weight(name) > weight("n1")).unwrap();
@@ -448,7 +448,7 @@ fn a_copy_that_only_a_grant_told_of_makes_none_here_spare() {
     rig.advert(&keeper, &spec, FREE);
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     rig.advert(&keeper, &spec, Advert::default());
-    rig.tell(granted_by(&keeper, &reserve, Fence { epoch: Epoch(1), counter: 1 }, 1));
+    rig.step(granted_by(&keeper, &reserve, Fence { epoch: Epoch(1), counter: 1 }, 1));
     let container = started(&rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, start: true, ..Ask::default() }));
     let container = container.unwrap();
     rig.created(container);
@@ -456,7 +456,7 @@ fn a_copy_that_only_a_grant_told_of_makes_none_here_spare() {
         panic!()
     };
     rig.release(container, fence, 0);
-    assert!(notice(&rig.tell(ask(container, IntentKind::Remove))).unwrap().2.last_copy);
+    assert!(notice(&rig.step(ask(container, IntentKind::Remove))).unwrap().2.last_copy);
 }
 
 #[test]
@@ -464,15 +464,15 @@ fn a_copy_that_nobody_else_shows_is_the_last() {
     let mut rig = Rig::new();
     let container = rig.warm(&spec(1));
     rig.peer("n2");
-    assert!(notice(&rig.tell(ask(container, IntentKind::Remove))).unwrap().2.last_copy);
+    assert!(notice(&rig.step(ask(container, IntentKind::Remove))).unwrap().2.last_copy);
 }
 
 #[test]
 fn an_intent_on_a_container_that_ends_is_told_to_be_over() {
     let mut rig = Rig::new();
     let container = rig.warm(&spec(1));
-    rig.tell(ask(container, IntentKind::Remove));
-    let out = rig.tell(Input::ContainerDied { container });
+    rig.step(ask(container, IntentKind::Remove));
+    let out = rig.step(Input::ContainerDied { container });
     assert!(noted(&out, |e| matches!(e, Event::IntentClosed { end: IntentEnd::Overtaken, .. })), "{out:?}");
 }
 
@@ -493,9 +493,9 @@ fn who_hears_of_more_intents_than_it_remembers_still_objects() {
     };
     let other = named("ns", "other", 1).action_hash();
     for number in 0..300 {
-        rig.tell(Input::IntentReceived { notice: heard(number, other) });
+        rig.step(Input::IntentReceived { notice: heard(number, other) });
     }
-    let out = rig.tell(Input::IntentReceived { notice: heard(300, spec.action_hash()) });
+    let out = rig.step(Input::IntentReceived { notice: heard(300, spec.action_hash()) });
     assert!(out.iter().any(|o| matches!(o, Output::SendVeto { .. })), "{out:?}");
 }
 
@@ -506,7 +506,7 @@ fn of_nine_removals_that_are_due_together_the_last_begins_when_the_first_have_en
     let containers: Vec<u64> = specs.iter().map(|spec| rig.warm(spec)).collect();
     rig.pass(20 * SECOND);
     for container in &containers {
-        rig.tell(Input::PauseEnded { container: *container, ok: true });
+        rig.step(Input::PauseEnded { container: *container, ok: true });
     }
     let opened = |out: &[Output]| out.iter().filter(|o| matches!(o, Output::Event(Event::IntentOpened { .. }))).count();
     let idle_us = rig.node.cfg().idle_timeout_us;

@@ -9,9 +9,9 @@ fn denied(reserve: &SendReserve) -> Input {
 
 /// The peer has no slot now, and none that is worth waiting for.
 fn denied_twice(rig: &mut Rig, reserve: &SendReserve) -> Vec<Output> {
-    let waits = reserved(&rig.tell(denied(reserve))).unwrap();
+    let waits = reserved(&rig.step(denied(reserve))).unwrap();
     assert!(waits.to == reserve.to && waits.wait_us > 0, "{waits:?}");
-    rig.tell(denied(&waits))
+    rig.step(denied(&waits))
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn a_large_body_follows_its_grant() {
     assert_eq!(reserve.run, None);
     assert_eq!(rig.node.queued(), 1);
     let fence = Fence { epoch: Epoch(1), counter: 1 };
-    let out = rig.tell(granted_by("n2", &reserve, fence, 1));
+    let out = rig.step(granted_by("n2", &reserve, fence, 1));
     let run = sent_run(&out).unwrap();
     assert_eq!((run.attempt.activation, run.fence), (ActivationId(1), fence));
 }
@@ -76,7 +76,7 @@ fn denied_everywhere(rtt_us: Micros) -> Vec<SendReserve> {
     while starts(&out) == 0 {
         let reserve = reserved(&out).unwrap();
         rig.pass(rtt_us + reserve.wait_us);
-        out = rig.tell(denied(&reserve));
+        out = rig.step(denied(&reserve));
         asked.push(reserve);
         assert!(asked.len() <= 10, "{asked:?}");
     }
@@ -102,11 +102,11 @@ fn a_paused_container_is_resumed_before_another_is_started() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     rig.pass(12 * SECOND);
-    rig.tell(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, ok: true });
     let out = rig.invoke(1, &spec);
     assert!(out.contains(&Output::ResumeContainer { container }));
     assert_eq!(starts(&out), 0);
-    let out = rig.tell(Input::ResumeEnded { container, ok: true });
+    let out = rig.step(Input::ResumeEnded { container, ok: true });
     assert!(out.iter().any(|o| matches!(o, Output::RunLocal { served: crate::output::Served::Resumed, .. })));
 }
 
@@ -169,7 +169,7 @@ fn a_slow_run_at_a_peer_makes_a_start_worth_it_as_well() {
     rig.advert("n2", &spec, Advert { free_bucket: 0, ..FREE });
     rig.invoke(2, &spec);
     let waits = reserved(&rig.pass(SECOND)).unwrap();
-    assert_eq!(starts(&rig.tell(denied(&waits))), 1, "its owner knows how long the run takes");
+    assert_eq!(starts(&rig.step(denied(&waits))), 1, "its owner knows how long the run takes");
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn a_node_short_of_memory_asks_a_peer_with_room_to_start_one() {
     let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
     rig.warm(&named("ns", "other", 1));
     rig.peer("n2");
-    rig.tell(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 1_000 });
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 1_000 });
     let reserve = reserved(&rig.invoke(1, &spec(1))).unwrap();
     assert!(reserve.start && reserve.wait_us > 0);
     assert_eq!(reserve.run, None);
@@ -203,8 +203,8 @@ fn a_draining_peer_and_a_dead_one_are_not_asked() {
         rig.peer(peer);
         rig.advert(peer, &spec, FREE);
     }
-    rig.tell(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: true, room_mb: 0 });
-    rig.tell(Input::PeerDown { peer: NodeId::new("n3"), epoch: Epoch(1) });
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: true, room_mb: 0 });
+    rig.step(Input::PeerDown { peer: NodeId::new("n3"), epoch: Epoch(1) });
     assert_eq!(reserved(&rig.invoke(1, &spec)), None);
 }
 
@@ -236,7 +236,7 @@ fn who_waited_in_vain_for_a_peer_that_might_have_had_more_starts_a_container() {
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
     let asked: Vec<SendReserve> = (1..=5).filter_map(|id| reserved(&rig.invoke(id, &spec))).collect();
-    assert!(begins(&rig.tell(denied(&asked[4]))), "it has none");
+    assert!(begins(&rig.step(denied(&asked[4]))), "it has none");
     let mut rig = Rig::new();
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
@@ -285,7 +285,7 @@ fn a_peer_whose_grant_is_useless_is_not_asked_again_at_once() {
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
-    assert_eq!(reserved(&rig.tell(granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 0))), None);
+    assert_eq!(reserved(&rig.step(granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 0))), None);
     assert!(reserved(&rig.pass(2 * SECOND)).is_some());
 }
 
@@ -323,7 +323,7 @@ fn what_an_owner_granted_in_an_earlier_life_tells_nothing_of_this_one() {
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
-    rig.tell(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
+    rig.step(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
     rig.grant_held(&reserve, 1);
     assert_eq!(reserved(&rig.invoke(2, &spec)), None);
 }
@@ -336,7 +336,7 @@ fn what_an_owner_granted_of_an_older_revision_tells_nothing_of_the_new_one() {
     rig.advert("n2", &spec, FREE);
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     let newer = newer(&spec);
-    rig.tell(Input::ActionChanged { spec: newer.clone() });
+    rig.step(Input::ActionChanged { spec: newer.clone() });
     rig.grant_held(&reserve, 1);
     let out = rig.invoke(2, &newer);
     assert_eq!((reserved(&out), begins(&out)), (None, true));
@@ -369,7 +369,7 @@ fn who_asked_in_vain_asks_again_at_once_where_gossip_has_shown_a_paused_containe
     rig.advert("n2", &spec, Advert { free_bucket: 1, ..FREE });
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     rig.advert("n2", &spec, Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 });
-    let again = reserved(&rig.tell(denied(&reserve))).unwrap();
+    let again = reserved(&rig.step(denied(&reserve))).unwrap();
     assert!(again.wait_us > 0, "{again:?}");
 }
 
@@ -381,7 +381,7 @@ fn a_busy_owner_is_asked_again_after_pauses_that_double_up_to_a_limit() {
         let mut out = rig.pass(100 * MS);
         asked_at.extend(reserved(&out).map(|_| tenths));
         while let Some(reserve) = reserved(&out) {
-            out = rig.tell(denied(&reserve));
+            out = rig.step(denied(&reserve));
         }
     }
     assert_eq!(asked_at, [1, 2, 4, 8, 16, 31, 46, 61]);
@@ -399,7 +399,7 @@ fn full_of_work() -> Rig {
 }
 
 fn room(rig: &mut Rig, room_mb: u64) -> Vec<Output> {
-    rig.tell(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb })
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb })
 }
 
 #[test]
@@ -421,10 +421,10 @@ fn a_peers_start_gets_its_time_however_long_the_call_has_waited_for_room() {
     let coming =
         |reserve: SendReserve| Input::ReserveDenied { request: reserve.message.request, denial: Denial::StillComing };
     let first = reserved(&room(&mut rig, 256)).unwrap();
-    let second = reserved(&rig.tell(coming(first))).unwrap();
+    let second = reserved(&rig.step(coming(first))).unwrap();
     assert!(second.start);
     rig.pass(4_500 * MS);
-    assert_eq!(reserved(&rig.tell(coming(second))), None, "now the start is overdue");
+    assert_eq!(reserved(&rig.step(coming(second))), None, "now the start is overdue");
 }
 
 #[test]
@@ -434,7 +434,7 @@ fn a_peer_that_comes_to_have_room_is_asked_once_more_to_start_one() {
     room(&mut rig, 256);
     let reserve = reserved(&rig.invoke(2, &spec)).unwrap();
     assert!(reserve.start);
-    assert_eq!(reserved(&rig.tell(denied(&reserve))), None);
+    assert_eq!(reserved(&rig.step(denied(&reserve))), None);
     assert_eq!(reserved(&room(&mut rig, 128)), None);
     assert!(reserved(&room(&mut rig, 384)).is_some_and(|again| again.start));
 }
@@ -447,7 +447,7 @@ fn a_call_that_comes_as_its_container_is_being_paused_has_it_resumed_and_starts_
     rig.pass(11 * SECOND + 100 * MS);
     assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
     assert!(!begins(&rig.invoke(1, &spec)));
-    let out = rig.tell(Input::PauseEnded { container, ok: true });
+    let out = rig.step(Input::PauseEnded { container, ok: true });
     assert_eq!((out.contains(&Output::ResumeContainer { container }), begins(&out)), (true, false));
 }
 
@@ -467,7 +467,7 @@ fn an_engine_that_hangs_over_a_resume_is_not_waited_for() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     rig.pass(12 * SECOND);
-    rig.tell(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, ok: true });
     assert!(rig.invoke(1, &spec).contains(&Output::ResumeContainer { container }));
     assert_eq!(starts(&rig.pass(SECOND)), 0);
     assert_eq!(starts(&rig.pass(3 * SECOND)), 1);
@@ -485,7 +485,7 @@ fn a_paused_container_is_resumed_for_a_queue_that_has_planned_starts_already() {
     let mut out = rig.invoke(1, &spec);
     (2..=3).for_each(|id| out.extend(rig.invoke(id, &spec)));
     assert_eq!(starts(&out), 1);
-    assert!(rig.tell(Input::PauseEnded { container, ok: true }).contains(&Output::ResumeContainer { container }));
+    assert!(rig.step(Input::PauseEnded { container, ok: true }).contains(&Output::ResumeContainer { container }));
 }
 
 #[test]
@@ -495,10 +495,10 @@ fn a_slow_resume_is_not_the_last_one() {
     let container = rig.warm(&spec);
     for id in 1..=3 {
         rig.pass(12 * SECOND);
-        rig.tell(Input::PauseEnded { container, ok: true });
+        rig.step(Input::PauseEnded { container, ok: true });
         assert!(rig.invoke(id, &spec).contains(&Output::ResumeContainer { container }), "{id}");
         rig.now = rig.now + 2 * SECOND;
-        let (_, run) = ran(&rig.tell(Input::ResumeEnded { container, ok: true })).unwrap();
+        let (_, run) = ran(&rig.step(Input::ResumeEnded { container, ok: true })).unwrap();
         rig.finish(container, run, RunEnd::Answered);
     }
     assert!(rig.node.env.estimates.resume(Micros::MAX) <= 300 * MS, "peers' paused containers are worth asking for");

@@ -33,7 +33,7 @@ fn one_asked_for_again_that_may_have_run_is_put_off_and_no_more_is_said_of_it() 
     let put_off = |out: &[Output]| matches!(out, [.., Output::Refuse { maybe_ran: true, .. }]);
     let full = rig.invoke_journaled(2, &spec, 100, 1);
     assert!(put_off(&full), "{full:?}");
-    rig.tell(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
+    rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
     let deleted = rig.invoke_journaled(2, &spec, 100, 1);
     assert!(
         deleted.contains(&Output::Indeterminate { activation: ActivationId(2) }),
@@ -53,7 +53,7 @@ fn an_activation_over_the_nodes_bytes_is_refused_though_its_action_has_room() {
 fn bytes_are_given_back_when_an_activation_leaves_the_queue() {
     let mut rig = Rig::with(Config { queue_bytes: 1_000, ..Config::default() });
     rig.invoke_sized(1, &spec(1), 900);
-    rig.tell(Input::InvokeCancelled { activation: ActivationId(1) });
+    rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     assert_eq!(rig.node.queued_bytes, 0);
     assert!(refused(&rig.invoke_sized(2, &spec(1), 900)).is_empty());
 }
@@ -64,7 +64,7 @@ fn a_caller_that_leaves_takes_its_activation_out_of_the_queue() {
     let spec = spec(1);
     let container = started(&rig.invoke(1, &spec)).unwrap();
     rig.invoke(2, &spec);
-    rig.tell(Input::InvokeCancelled { activation: ActivationId(1) });
+    rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     rig.created(container);
     let out = rig.ready(container);
     assert_eq!(ran(&out).map(|(id, _)| id), Some(ActivationId(2)));
@@ -77,7 +77,7 @@ fn a_caller_that_leaves_does_not_end_a_run() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
-    let out = rig.tell(Input::InvokeCancelled { activation: ActivationId(1) });
+    let out = rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     assert!(out.is_empty(), "{out:?}");
     assert_eq!(rig.free(container), 0);
     rig.finish(container, run, RunEnd::Answered);
@@ -104,7 +104,7 @@ fn one_whose_caller_left_does_not_return_to_the_queue() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
-    rig.tell(Input::InvokeCancelled { activation: ActivationId(1) });
+    rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     let out = rig.finish(container, run, RunEnd::NeverStarted);
     assert_eq!(refused(&out), [(1, Refusal::Cancelled)], "its task still waits for an end");
     assert_eq!(rig.node.queued(), 0);
@@ -152,7 +152,7 @@ fn one_whose_container_died_before_taking_it_returns_to_the_queue() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
-    rig.tell(Input::ContainerDied { container });
+    rig.step(Input::ContainerDied { container });
     rig.finish(container, run, RunEnd::NeverStarted);
     assert_eq!(rig.node.queued(), 1);
 }
@@ -163,8 +163,8 @@ fn it_returns_to_the_queue_however_long_its_container_is_gone() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
-    rig.tell(Input::ContainerDied { container });
-    rig.tell(Input::RemoveEnded { container });
+    rig.step(Input::ContainerDied { container });
+    rig.step(Input::RemoveEnded { container });
     rig.pass(20 * SECOND);
     rig.finish(container, run, RunEnd::NeverStarted);
     assert_eq!(rig.node.queued(), 1);
@@ -178,7 +178,7 @@ fn a_run_that_ends_after_its_container_died_leaves_nothing_behind() {
     let (_, first) = ran(&rig.invoke(1, &spec)).unwrap();
     let (_, second) = ran(&rig.invoke(2, &spec)).unwrap();
     rig.finish(container, first, RunEnd::Lost);
-    rig.tell(Input::RemoveEnded { container });
+    rig.step(Input::RemoveEnded { container });
     rig.finish(container, second, RunEnd::Answered);
     assert!(!rig.node.knows_activation(ActivationId(1)));
     assert!(!rig.node.knows_activation(ActivationId(2)));
@@ -209,7 +209,7 @@ fn what_was_promised_waits_for_a_slot_longer_than_a_caller() {
     rig.invoke(4, &spec);
     // The API waits for so long, and turns a call into a promise then.
     rig.pass(60 * SECOND);
-    rig.tell(Input::BodyKept { activation: ActivationId(4), action: spec.action.clone(), bytes: 100 });
+    rig.step(Input::BodyKept { activation: ActivationId(4), action: spec.action.clone(), bytes: 100 });
     assert!(matches!(refused(&rig.pass(wait - 60 * SECOND))[..], [(3, Refusal::NoCapacity { .. })]));
     let out = rig.pass(wait);
     assert!(matches!(refused(&out)[..], [(2, Refusal::NoCapacity { .. }), (4, Refusal::NoCapacity { .. })]), "{out:?}");
@@ -226,8 +226,8 @@ fn what_was_promised_waits_for_memory_longer_than_a_caller() {
     let out = rig.pass(Config::default().max_memory_wait_us + SECOND);
     assert!(matches!(refused(&out)[..], [(3, Refusal::NoCapacity { .. })]), "{out:?}");
     rig.finish(container, run, RunEnd::Answered);
-    let mut out = rig.tell(Input::ContainerDied { container });
-    out.extend(rig.tell(Input::RemoveEnded { container }));
+    let mut out = rig.step(Input::ContainerDied { container });
+    out.extend(rig.step(Input::RemoveEnded { container }));
     assert_eq!(starts(&out), 1, "{out:?}");
 }
 
@@ -238,8 +238,8 @@ fn what_was_promised_waits_for_an_engine_that_is_away() {
     rig.invoke_journaled(2, &spec, 100, 0);
     for _ in 0..3 {
         let container = started(&out).unwrap();
-        out = rig.tell(Input::ContainerFailed { container, failure: StartFailure::Away });
-        out.extend(rig.tell(Input::RemoveEnded { container }));
+        out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Away });
+        out.extend(rig.step(Input::RemoveEnded { container }));
     }
     assert_eq!((starts(&out), refused(&out)), (0, vec![(1, Refusal::StartFailed)]));
     let container = started(&rig.pass(3 * SECOND)).unwrap();
@@ -251,14 +251,14 @@ fn what_was_promised_waits_for_an_engine_that_is_away() {
 fn while_the_engine_is_away_a_peer_with_room_starts_what_was_promised() {
     let (mut rig, spec) = (Rig::new(), spec(1));
     rig.peer("n2");
-    rig.tell(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 4096 });
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 4096 });
     let mut out = rig.invoke_journaled(1, &spec, 100, 0);
     // Its home may have been asked before.
     out.extend(rig.pass(SECOND));
     for _ in 0..3 {
         let container = started(&out).unwrap();
-        out = rig.tell(Input::ContainerFailed { container, failure: StartFailure::Away });
-        out.extend(rig.tell(Input::RemoveEnded { container }));
+        out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Away });
+        out.extend(rig.step(Input::RemoveEnded { container }));
     }
     assert!(reserved(&out).is_some_and(|reserve| reserve.start), "{out:?}");
 }
@@ -270,7 +270,7 @@ fn a_promise_that_all_peers_refused_asks_them_again_after_a_minute() {
     out.extend(rig.pass(SECOND));
     let request = reserved(&out).unwrap().request.clone();
     let denial = crate::output::Denial::NoCapacity;
-    let mut out = rig.tell(Input::ReserveDenied { request, denial });
+    let mut out = rig.step(Input::ReserveDenied { request, denial });
     out.extend(rig.pass(30 * SECOND));
     assert!(reserved(&out).is_none() && refused(&out).is_empty(), "{out:?}");
     assert!(reserved(&rig.pass(40 * SECOND)).is_some());
@@ -280,7 +280,7 @@ fn a_promise_that_all_peers_refused_asks_them_again_after_a_minute() {
 fn beside_a_roomy_peer() -> Rig {
     let mut rig = Rig::with(Config { memory_mb: 64, ..Config::default() });
     rig.peer("n2");
-    rig.tell(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 4096 });
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 4096 });
     rig
 }
 
@@ -291,7 +291,7 @@ fn a_call_asks_the_peer_that_an_earlier_one_asked_in_vain() {
     out.extend(rig.pass(SECOND));
     let request = reserved(&out).unwrap().request.clone();
     let denial = crate::output::Denial::NoCapacity;
-    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denial })).is_none());
+    assert!(reserved(&rig.step(Input::ReserveDenied { request, denial })).is_none());
     assert!(reserved(&rig.invoke(2, &spec(1))).unwrap().start);
 }
 
@@ -303,7 +303,7 @@ fn calls_that_wait_do_not_all_ask_one_peer_for_a_start_at_once() {
     let request = reserved(&out).unwrap().request.clone();
     assert!(reserved(&rig.invoke(2, &spec(1))).is_none());
     let denial = crate::output::Denial::NoCapacity;
-    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denial })).is_none(), "the denial is for both");
+    assert!(reserved(&rig.step(Input::ReserveDenied { request, denial })).is_none(), "the denial is for both");
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn a_start_at_a_peer_that_may_never_have_heard_of_it_is_asked_for_again() {
     let mut out = rig.invoke(1, &spec(1));
     out.extend(rig.pass(SECOND));
     let request = reserved(&out).unwrap().request.clone();
-    let out = rig.tell(Input::ReserveFailed { request, never_sent: false });
+    let out = rig.step(Input::ReserveFailed { request, never_sent: false });
     assert!(reserved(&out).is_none() && refused(&out).is_empty(), "{out:?}");
     assert!(reserved(&rig.pass(2 * SECOND)).unwrap().start);
 }
@@ -327,9 +327,9 @@ fn a_peer_that_has_not_the_slot_that_gossip_showed_is_asked_to_start_a_container
         let denial = crate::output::Denial::NoCapacity;
         Input::ReserveDenied { request: reserve.request.clone(), denial }
     };
-    let waits = reserved(&rig.tell(denied(reserve))).unwrap();
+    let waits = reserved(&rig.step(denied(reserve))).unwrap();
     assert!(waits.wait_us > 0 && !waits.start, "a slot that comes free is sooner there: {waits:?}");
-    let mut out = rig.tell(denied(waits));
+    let mut out = rig.step(denied(waits));
     out.extend(rig.pass(SECOND));
     assert!(refused(&out).is_empty(), "{out:?}");
     assert!(reserved(&out).unwrap().start);
@@ -342,9 +342,9 @@ fn a_new_revision_is_asked_for_where_the_old_one_was_refused() {
     out.extend(rig.pass(SECOND));
     let request = reserved(&out).unwrap().request.clone();
     let denial = crate::output::Denial::StaleRevision;
-    assert!(reserved(&rig.tell(Input::ReserveDenied { request, denial })).is_none());
+    assert!(reserved(&rig.step(Input::ReserveDenied { request, denial })).is_none());
     let newer = ActionSpec { revision: revision(2), ..(*spec(1)).clone() };
-    assert!(reserved(&rig.tell(Input::ActionChanged { spec: Arc::new(newer) })).is_some());
+    assert!(reserved(&rig.step(Input::ActionChanged { spec: Arc::new(newer) })).is_some());
 }
 
 #[test]
@@ -354,7 +354,7 @@ fn code_that_fails_to_initialise_refuses_all_that_wait_for_it() {
     let container = started(&rig.invoke(1, &spec)).unwrap();
     rig.invoke(2, &spec);
     rig.created(container);
-    let out = rig.tell(Input::ContainerFailed { container, failure: StartFailure::Init });
+    let out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Init });
     assert_eq!(refused(&out), [(1, Refusal::InitFailed), (2, Refusal::InitFailed)]);
     assert_eq!(rig.state(container), Some(Lifecycle::Removing));
 }
@@ -366,7 +366,7 @@ fn an_engine_that_fails_three_times_in_a_row_refuses_the_queue() {
     for _ in 0..3 {
         assert!(refused(&out).is_empty());
         let container = started(&out).unwrap();
-        out = rig.tell(Input::ContainerFailed { container, failure: StartFailure::Engine });
+        out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Engine });
     }
     assert_eq!(refused(&out), [(1, Refusal::StartFailed)]);
     assert_eq!(starts(&out), 0);
@@ -375,8 +375,8 @@ fn an_engine_that_fails_three_times_in_a_row_refuses_the_queue() {
 /// The first start here has shown that this host can't run the action.
 fn unfit(rig: &mut Rig, spec: &Arc<ActionSpec>) -> Vec<Output> {
     let container = started(&rig.invoke(1, spec)).unwrap();
-    let mut out = rig.tell(Input::ContainerFailed { container, failure: StartFailure::Unfit });
-    out.extend(rig.tell(Input::RemoveEnded { container }));
+    let mut out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Unfit });
+    out.extend(rig.step(Input::RemoveEnded { container }));
     out
 }
 
@@ -395,17 +395,17 @@ fn a_node_that_lacks_what_an_action_needs_asks_a_peer_to_start_it() {
     let mut rig = Rig::new();
     rig.peer("n2");
     let room = Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 4096 };
-    rig.tell(room);
+    rig.step(room);
     let spec = spec(1);
     rig.invoke(1, &spec);
     // Its home may have been asked before.
     let container = started(&rig.pass(SECOND)).unwrap_or(1);
-    let out = rig.tell(Input::ContainerFailed { container, failure: StartFailure::Unfit });
+    let out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Unfit });
     let reserve = reserved(&out).unwrap();
     assert!(reserve.start, "{reserve:?}");
     assert_eq!((starts(&out), refused(&out)), (0, Vec::new()));
     let denied = Input::ReserveDenied { request: reserve.request.clone(), denial: crate::output::Denial::NoCapacity };
-    assert_eq!(refused(&rig.tell(denied)), [(1, Refusal::StartFailed)], "nobody is left to ask");
+    assert_eq!(refused(&rig.step(denied)), [(1, Refusal::StartFailed)], "nobody is left to ask");
 }
 
 #[test]
@@ -415,16 +415,16 @@ fn a_node_that_lacks_what_an_action_needs_waits_for_a_peer_that_has_no_room_at_t
     let spec = spec(1);
     let out = rig.invoke(1, &spec);
     let container = started(&out).or_else(|| started(&rig.pass(SECOND))).unwrap();
-    let mut out = rig.tell(Input::ContainerFailed { container, failure: StartFailure::Unfit });
-    out.extend(rig.tell(Input::RemoveEnded { container }));
+    let mut out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Unfit });
+    out.extend(rig.step(Input::RemoveEnded { container }));
     out.extend(rig.pass(SECOND));
     assert!(refused(&out).is_empty() && reserved(&out).is_none(), "{out:?}");
     let mut later = Rig { node: rig.node.clone(), now: rig.now };
     assert!(matches!(refused(&later.pass(10 * SECOND))[..], [(1, Refusal::NoCapacity { .. })]));
     let room = Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 4096 };
-    let request = reserved(&rig.tell(room)).unwrap().request.clone();
+    let request = reserved(&rig.step(room)).unwrap().request.clone();
     // Somebody else was faster.
-    let out = rig.tell(Input::ReserveDenied { request, denial: crate::output::Denial::NoRoom });
+    let out = rig.step(Input::ReserveDenied { request, denial: crate::output::Denial::NoRoom });
     assert!(refused(&out).is_empty() && reserved(&out).is_none(), "{out:?}");
     // Gossip says nothing again that has not changed.
     assert_eq!(reserved(&rig.pass(SECOND)), None);
@@ -440,11 +440,11 @@ fn starts_that_fail_beside_a_warm_container_rest_for_a_while() {
     out.extend(rig.pass(5 * SECOND));
     for _ in 0..3 {
         let container = started(&out).unwrap();
-        out = rig.tell(Input::ContainerFailed { container, failure: StartFailure::Engine });
-        out.extend(rig.tell(Input::RemoveEnded { container }));
+        out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Engine });
+        out.extend(rig.step(Input::RemoveEnded { container }));
     }
     out.extend(rig.pass(SECOND));
-    out.extend(rig.tell(Input::ContainerDied { container: warm }));
+    out.extend(rig.step(Input::ContainerDied { container: warm }));
     assert_eq!((starts(&out), refused(&out)), (0, Vec::new()), "nobody is refused meanwhile");
     assert_eq!(starts(&rig.pass(SECOND + 100 * MS)), 1);
 }
@@ -456,8 +456,8 @@ fn a_queue_whose_starts_wait_for_other_images_is_not_refused_however_often() {
     let mut out = rig.invoke(1, &spec);
     for _ in 0..5 {
         let container = started(&out).unwrap();
-        out = rig.tell(Input::ContainerFailed { container, failure: StartFailure::Busy });
-        out.extend(rig.tell(Input::RemoveEnded { container }));
+        out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Busy });
+        out.extend(rig.step(Input::RemoveEnded { container }));
         assert!(!out.iter().any(|o| matches!(o, Output::Refuse { .. })), "{out:?}");
     }
     let container = started(&out).unwrap();
@@ -499,9 +499,9 @@ fn an_activation_that_may_have_run_ends_as_that_even_when_its_caller_leaves_whil
     rig.advert("n2", &spec, FREE);
     let request = reserved(&rig.invoke(1, &spec)).unwrap().request.clone();
     for _ in 0..2 {
-        rig.tell(Input::ReserveFailed { request: request.clone(), never_sent: false });
+        rig.step(Input::ReserveFailed { request: request.clone(), never_sent: false });
     }
-    let out = rig.tell(Input::InvokeCancelled { activation: ActivationId(1) });
+    let out = rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     assert!(out.contains(&Output::Indeterminate { activation: ActivationId(1) }), "{out:?}");
 }
 
@@ -534,7 +534,7 @@ fn one_that_is_taken_back_from_a_container_that_died_has_no_answer_in_its_histor
     let spec = spec(1);
     let container = rig.warm(&spec);
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
-    rig.tell(Input::ContainerDied { container });
+    rig.step(Input::ContainerDied { container });
     let out = rig.finish(container, run, RunEnd::Withdrawn);
     let ends = out.iter().filter_map(|output| match output {
         Output::History(record) => Some(&record.what),
@@ -557,8 +557,8 @@ fn bodies_in_the_journal_count_against_the_nodes_bytes_until_they_are_dropped() 
     let (_, run) = ran(&rig.invoke_journaled(1, &spec, 500, 0)).unwrap();
     rig.finish(container, run, RunEnd::Answered);
     assert!(matches!(refused(&rig.invoke_sized(2, &spec, 501))[..], [(2, Refusal::QueueFull { .. })]));
-    rig.tell(Input::BodyDropped { activation: ActivationId(1) });
-    rig.tell(Input::BodyDropped { activation: ActivationId(1) });
+    rig.step(Input::BodyDropped { activation: ActivationId(1) });
+    rig.step(Input::BodyDropped { activation: ActivationId(1) });
     assert!(refused(&rig.invoke_sized(3, &spec, 900)).is_empty());
 }
 
@@ -567,8 +567,8 @@ fn a_body_that_the_journal_has_already_is_counted_once_and_never_refused_for_its
     let mut rig = Rig::with(Config { queue_bytes: 1_000, ..Config::default() });
     let spec = spec(1);
     let action = spec.action.clone();
-    rig.tell(Input::BodyKept { activation: ActivationId(1), action: action.clone(), bytes: 900 });
-    rig.tell(Input::BodyKept { activation: ActivationId(2), action, bytes: 900 });
+    rig.step(Input::BodyKept { activation: ActivationId(1), action: action.clone(), bytes: 900 });
+    rig.step(Input::BodyKept { activation: ActivationId(2), action, bytes: 900 });
     assert!(refused(&rig.invoke_journaled(1, &spec, 900, 0)).is_empty());
     assert_eq!((rig.node.queued_bytes, rig.node.kept_bytes), (0, 1_800));
 }
@@ -578,9 +578,9 @@ fn a_body_that_the_journal_takes_over_is_counted_once() {
     let (mut rig, spec) = (Rig::new(), spec(1));
     rig.invoke_sized(1, &spec, 100);
     assert_eq!((rig.node.queued_bytes, rig.node.kept_bytes), (100, 0));
-    rig.tell(Input::BodyKept { activation: ActivationId(1), action: spec.action.clone(), bytes: 100 });
+    rig.step(Input::BodyKept { activation: ActivationId(1), action: spec.action.clone(), bytes: 100 });
     assert_eq!((rig.node.queued_bytes, rig.node.kept_bytes), (0, 100));
-    rig.tell(Input::InvokeCancelled { activation: ActivationId(1) });
+    rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     assert_eq!((rig.node.queued_bytes, rig.node.kept_bytes), (0, 100));
 }
 
@@ -640,10 +640,10 @@ fn one_that_is_withdrawn_or_refused_and_asked_for_again_has_one_end_in_its_histo
         out
     };
     let container = started(&judged(rig.invoke_journaled(1, &spec, 100, 0))).unwrap();
-    judged(rig.tell(Input::ContainerCreated { container }));
+    judged(rig.step(Input::ContainerCreated { container }));
     let (_, run) = ran(&judged(rig.ready(container))).unwrap();
     judged(rig.finish(container, run, RunEnd::Withdrawn));
-    judged(rig.tell(Input::StopRequested { deadline_us: SECOND }));
+    judged(rig.step(Input::StopRequested { deadline_us: SECOND }));
     let out = judged(rig.invoke_journaled(1, &spec, 100, 0));
     assert_eq!(refused(&out), [(1, Refusal::Draining)]);
 }

@@ -64,7 +64,7 @@ fn a_container_on_its_way_that_can_not_serve_all_who_wait_is_no_reason_to_wait_o
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
     rig.pass(2 * SECOND);
     rig.finish(container, run, RunEnd::Answered);
-    rig.tell(Input::ContainerDied { container });
+    rig.step(Input::ContainerDied { container });
     rig.invoke(2, &spec);
     let answer = rig.reserve(&spec, Ask { wait_us: 300 * MS, ..Ask::default() });
     assert_eq!(denial(answer), Some(Denial::Busy));
@@ -87,7 +87,7 @@ fn an_action_that_the_owner_does_not_know_is_denied() {
         },
         spec: None,
     };
-    assert_eq!(denial(answered(&rig.tell(unknown))), Some(Denial::UnknownAction));
+    assert_eq!(denial(answered(&rig.step(unknown))), Some(Denial::UnknownAction));
     let newer_than_known = rig.reserve(&spec(1), Ask { number: 2, revision: 2, ..Ask::default() });
     assert_eq!(denial(newer_than_known), Some(Denial::UnknownAction));
 }
@@ -126,7 +126,7 @@ fn while_an_own_activation_waits_a_run_is_accepted_and_its_lease_not_renewed() {
 #[test]
 fn a_draining_owner_denies() {
     let mut rig = Rig::new();
-    rig.tell(Input::DrainRequested { deadline_us: SECOND, force: false });
+    rig.step(Input::DrainRequested { deadline_us: SECOND, force: false });
     assert_eq!(denial(rig.reserve(&spec(1), Ask::default())), Some(Denial::Draining));
 }
 
@@ -206,8 +206,8 @@ fn an_action_is_forgotten_once_the_last_peer_that_waited_for_it_is_denied() {
     // Longer than its advert may take to be withdrawn: the action is looked at then.
     rig.reserve(&spec, Ask { wait_us: 600 * MS, ..Ask::default() });
     rig.finish(container, run, RunEnd::Lost);
-    rig.tell(Input::ContainerDied { container });
-    rig.tell(Input::RemoveEnded { container });
+    rig.step(Input::ContainerDied { container });
+    rig.step(Input::RemoveEnded { container });
     assert_eq!(denial(answered(&rig.pass(600 * MS))), Some(Denial::NoCapacity));
     // Its arrivals are the forecast that vetoes rest on, and kept as long as they may tell of the next.
     rig.pass(2 * Config::default().max_hold_us);
@@ -254,10 +254,10 @@ fn a_reserve_resumes_a_paused_container_and_waits_for_it() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     rig.pass(11 * SECOND);
-    rig.tell(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, ok: true });
     let out = rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, ..Ask::default() });
     assert!(out.contains(&Output::ResumeContainer { container }), "{out:?}");
-    let out = rig.tell(Input::ResumeEnded { container, ok: true });
+    let out = rig.step(Input::ResumeEnded { container, ok: true });
     assert!(matches!(answered(&out), Some(ReserveAnswer::Granted { .. })));
 }
 
@@ -268,7 +268,7 @@ fn each_peer_that_waits_has_a_paused_container_resumed() {
     let containers = rig.warm_pair(&spec);
     rig.pass(12 * SECOND);
     for container in containers {
-        rig.tell(Input::PauseEnded { container, ok: true });
+        rig.step(Input::PauseEnded { container, ok: true });
         assert_eq!(rig.state(container), Some(Lifecycle::Paused));
     }
     let waits = || Ask { wait_us: SECOND, ..Ask::default() };
@@ -280,10 +280,10 @@ fn each_peer_that_waits_has_a_paused_container_resumed() {
     };
     let first = resumed(&rig.reserve_out("n2", &spec, waits())).unwrap();
     assert_eq!(resumed(&rig.reserve_out("n3", &spec, waits())), None, "one may do for both");
-    let out = rig.tell(Input::ResumeEnded { container: first, ok: true });
+    let out = rig.step(Input::ResumeEnded { container: first, ok: true });
     let second = resumed(&out).unwrap();
     assert_eq!((containers.contains(&second), starts(&out)), (true, 0));
-    let out = rig.tell(Input::ResumeEnded { container: second, ok: true });
+    let out = rig.step(Input::ResumeEnded { container: second, ok: true });
     assert!(matches!(answered(&out), Some(ReserveAnswer::Granted { .. })));
 }
 
@@ -413,7 +413,7 @@ fn a_run_on_a_retiring_container_is_refused() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     let fence = rig.granted(&spec, Ask::default());
-    rig.tell(Input::IntentRequested { container, kind: crate::output::IntentKind::Remove, force: true });
+    rig.step(Input::IntentRequested { container, kind: crate::output::IntentKind::Remove, force: true });
     assert_eq!(rig.run(&spec, 2, container, fence, 1), RunAnswer::Refused(RunRefusal::Retiring));
 }
 
@@ -465,7 +465,7 @@ fn a_start_for_a_peer_that_does_not_fit_is_dropped_and_evicts_nobody() {
     let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
     let victim = rig.warm(&named("ns", "other", 1));
     rig.pass(12 * SECOND);
-    rig.tell(Input::PauseEnded { container: victim, ok: true });
+    rig.step(Input::PauseEnded { container: victim, ok: true });
     assert_eq!(rig.state(victim), Some(Lifecycle::Paused), "it could be asked for");
     rig.peer("n2");
     let out = rig.reserve_out("n2", &spec(1), Ask { wait_us: SECOND, start: true, ..Ask::default() });
@@ -479,7 +479,7 @@ fn peers_that_wait_for_a_start_that_fails_are_denied_and_it_is_not_tried_over_an
     rig.peer("n2");
     let container = started(&rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, start: true, ..Ask::default() }));
     let failed = Input::ContainerFailed { container: container.unwrap(), failure: StartFailure::Init };
-    let out = rig.tell(failed);
+    let out = rig.step(failed);
     assert_eq!((starts(&out), denial(answered(&out))), (0, Some(Denial::NoCapacity)));
 }
 
@@ -489,8 +489,8 @@ fn what_a_host_lacks_is_remembered_when_nothing_else_of_the_action_is() {
     rig.peer("n2");
     let asks = |number| Ask { number, wait_us: SECOND, start: true, ..Ask::default() };
     let container = started(&rig.reserve_out("n2", &spec, asks(1))).unwrap();
-    rig.tell(Input::ContainerFailed { container, failure: StartFailure::Unfit });
-    rig.tell(Input::RemoveEnded { container });
+    rig.step(Input::ContainerFailed { container, failure: StartFailure::Unfit });
+    rig.step(Input::RemoveEnded { container });
     rig.pass(5 * SECOND);
     assert_eq!(denial(rig.reserve(&spec, asks(2))), Some(Denial::NoCapacity));
     rig.pass(5 * SECOND);
@@ -501,9 +501,9 @@ fn what_a_host_lacks_is_remembered_when_nothing_else_of_the_action_is() {
 fn a_start_for_a_peer_beside_one_of_an_older_revision_is_made_once() {
     let (mut rig, old) = (Rig::new(), spec(1));
     let outdated = started(&rig.invoke(1, &old)).unwrap();
-    rig.tell(Input::InvokeCancelled { activation: ActivationId(1) });
+    rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     let new = newer(&old);
-    rig.tell(Input::ActionChanged { spec: new.clone() });
+    rig.step(Input::ActionChanged { spec: new.clone() });
     rig.peer("n2");
     let out = rig.reserve_out("n2", &new, Ask { revision: 2, wait_us: SECOND, start: true, ..Ask::default() });
     assert_eq!(starts(&out), 1, "{out:?}");
@@ -527,7 +527,7 @@ fn an_owner_takes_new_holders_however_many_have_come_and_gone() {
             panic!("{holder}: {granted:?}")
         };
         let (holder, holder_epoch) = (NodeId::new(&holder), Epoch(n));
-        rig.tell(Input::ReleaseReceived(Release { holder, holder_epoch, container: own(container), fence, keep: 0 }));
+        rig.step(Input::ReleaseReceived(Release { holder, holder_epoch, container: own(container), fence, keep: 0 }));
     }
     for n in [1, 90] {
         let late = asks(&mut rig, &spec, &format!("h{n}"), n, 1);

@@ -27,13 +27,13 @@ fn published(out: &[Output]) -> Vec<Advert> {
 fn an_older_epoch_never_replaces_a_newer() {
     let mut rig = Rig::new();
     let spec = spec(1);
-    rig.tell(up(5));
-    rig.tell(advert(&spec, 5, FREE));
+    rig.step(up(5));
+    rig.step(advert(&spec, 5, FREE));
     let before = rig.node.clone();
-    rig.tell(up(4));
-    rig.tell(advert(&spec, 4, Advert { free_bucket: 0, ..FREE }));
-    rig.tell(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(4) });
-    rig.tell(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(4), draining: true, room_mb: 0 });
+    rig.step(up(4));
+    rig.step(advert(&spec, 4, Advert { free_bucket: 0, ..FREE }));
+    rig.step(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(4) });
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(4), draining: true, room_mb: 0 });
     assert_eq!(rig.node, before);
     assert_eq!(reserved(&rig.invoke(1, &spec)).map(|r| r.owner_epoch), Some(Epoch(5)));
 }
@@ -43,7 +43,7 @@ fn a_newer_epoch_voids_what_the_older_granted_and_showed() {
     let mut rig = Rig::new();
     let spec = spec(1);
     rig.held(1, &spec, 1);
-    let out = rig.tell(up(2));
+    let out = rig.step(up(2));
     assert!(noted(&out, |e| matches!(e, Event::LeaseLost { .. })));
     assert_eq!(rig.node.held_leases().count(), 0);
     let out = rig.invoke(2, &spec);
@@ -54,10 +54,10 @@ fn a_newer_epoch_voids_what_the_older_granted_and_showed() {
 fn a_grant_of_an_epoch_that_is_over_is_not_held() {
     let mut rig = Rig::new();
     let spec = spec(1);
-    rig.tell(up(1));
-    rig.tell(advert(&spec, 1, FREE));
+    rig.step(up(1));
+    rig.step(advert(&spec, 1, FREE));
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
-    rig.tell(up(2));
+    rig.step(up(2));
     rig.grant_held(&reserve, 1);
     assert_eq!(rig.node.held_leases().count(), 0);
 }
@@ -66,21 +66,21 @@ fn a_grant_of_an_epoch_that_is_over_is_not_held() {
 fn a_dead_peers_adverts_are_forgotten_and_its_return_is_told() {
     let mut rig = Rig::new();
     let spec = spec(1);
-    rig.tell(up(1));
-    rig.tell(advert(&spec, 1, FREE));
-    let out = rig.tell(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
+    rig.step(up(1));
+    rig.step(advert(&spec, 1, FREE));
+    let out = rig.step(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
     assert!(noted(&out, |e| matches!(e, Event::PeerDown { .. })));
     assert_eq!(rig.node.live_peers(), 0);
-    assert!(noted(&rig.tell(up(1)), |e| matches!(e, Event::PeerUp { .. })));
+    assert!(noted(&rig.step(up(1)), |e| matches!(e, Event::PeerUp { .. })));
     assert_eq!(reserved(&rig.invoke(1, &spec)), None, "what it showed before is no hint any more");
 }
 
 #[test]
 fn hearing_of_a_live_peer_again_changes_nothing() {
     let mut rig = Rig::new();
-    rig.tell(up(1));
+    rig.step(up(1));
     let before = rig.node.clone();
-    assert!(rig.tell(up(1)).is_empty());
+    assert!(rig.step(up(1)).is_empty());
     assert_eq!(rig.node, before);
 }
 
@@ -95,18 +95,18 @@ fn a_node_is_no_peer_of_itself() {
 fn an_advert_of_an_unknown_peer_is_not_kept() {
     let mut rig = Rig::new();
     let spec = spec(1);
-    rig.tell(advert(&spec, 1, FREE));
-    rig.tell(up(1));
+    rig.step(advert(&spec, 1, FREE));
+    rig.step(up(1));
     assert_eq!(reserved(&rig.invoke(1, &spec)), None);
 }
 
 #[test]
 fn a_peer_shows_no_more_actions_than_the_bound() {
     let mut rig = Rig::with(Config { adverts_per_peer: 2, ..Config::default() });
-    rig.tell(up(1));
+    rig.step(up(1));
     let actions: Vec<_> = (0..3).map(|n| named("ns", &format!("a{n}"), 1)).collect();
     for (slot, spec) in actions.iter().enumerate() {
-        rig.tell(in_slot(slot, spec, FREE));
+        rig.step(in_slot(slot, spec, FREE));
     }
     assert!(reserved(&rig.invoke(1, &actions[1])).is_some());
     assert_eq!(reserved(&rig.invoke(2, &actions[2])), None);
@@ -116,9 +116,9 @@ fn a_peer_shows_no_more_actions_than_the_bound() {
 fn an_advert_is_gone_when_no_slot_of_its_peer_has_it() {
     let mut rig = Rig::new();
     let [a, b] = ["a", "b"].map(|name| named("ns", name, 1));
-    rig.tell(up(1));
+    rig.step(up(1));
     let mut shown_after = |input| {
-        rig.tell(input);
+        rig.step(input);
         let view: BTreeMap<_, _> = rig.node.view_of(&NodeId::new("n2"), Epoch(1)).unwrap().collect();
         [&a, &b].map(|spec| view.contains_key(&spec.action_hash()))
     };
@@ -133,9 +133,9 @@ fn an_advert_is_gone_when_no_slot_of_its_peer_has_it() {
 fn a_backlog_goes_to_a_peer_that_begins_to_show_free_slots() {
     let mut rig = Rig::without_memory();
     let spec = spec(1);
-    rig.tell(up(1));
+    rig.step(up(1));
     rig.invoke(1, &spec);
-    assert!(reserved(&rig.tell(advert(&spec, 1, FREE))).is_some());
+    assert!(reserved(&rig.step(advert(&spec, 1, FREE))).is_some());
 }
 
 #[test]
@@ -171,8 +171,8 @@ fn what_is_gone_is_told_as_a_value() {
     let mut rig = Rig::new();
     let spec = spec(1);
     let container = rig.warm(&spec);
-    rig.tell(Input::ContainerDied { container });
-    rig.tell(Input::RemoveEnded { container });
+    rig.step(Input::ContainerDied { container });
+    rig.step(Input::RemoveEnded { container });
     assert_eq!(published(&rig.pass(SECOND)).last(), Some(&Advert::default()));
 }
 
@@ -184,8 +184,8 @@ fn an_action_that_found_no_place_for_its_advert_gets_the_next_that_is_free() {
     rig.warm(&second);
     rig.pass(SECOND);
     assert_eq!(rig.published(&second), Advert::default());
-    rig.tell(Input::ContainerDied { container });
-    rig.tell(Input::RemoveEnded { container });
+    rig.step(Input::ContainerDied { container });
+    rig.step(Input::RemoveEnded { container });
     rig.pass(SECOND);
     assert_eq!(rig.published(&second).warm, 1);
 }
@@ -199,8 +199,8 @@ fn a_place_for_an_advert_that_comes_free_is_for_the_action_used_last() {
     rig.warm(&elder);
     rig.warm(&younger);
     rig.pass(SECOND);
-    rig.tell(Input::ContainerDied { container });
-    rig.tell(Input::RemoveEnded { container });
+    rig.step(Input::ContainerDied { container });
+    rig.step(Input::RemoveEnded { container });
     rig.pass(SECOND);
     let warm = [&elder, &younger].map(|spec| rig.published(spec).warm);
     assert_eq!(warm, [0, 1]);
@@ -211,9 +211,9 @@ fn what_was_measured_of_a_peer_is_forgotten_with_it() {
     let mut rig = Rig::new();
     let names: Vec<_> = (0..=MOST_PEERS).map(|n| NodeId::new(&format!("p{n}"))).collect();
     for peer in &names {
-        rig.tell(Input::PeerUp { peer: peer.clone(), epoch: Epoch(1) });
+        rig.step(Input::PeerUp { peer: peer.clone(), epoch: Epoch(1) });
         rig.node.env.estimates.round_trip(peer, MS);
-        rig.tell(Input::PeerDown { peer: peer.clone(), epoch: Epoch(1) });
+        rig.step(Input::PeerDown { peer: peer.clone(), epoch: Epoch(1) });
     }
     let measured = names.iter().filter(|peer| rig.node.estimates().measured_rtt(peer).is_some()).count();
     assert_eq!(measured, MOST_PEERS, "one had to make place");

@@ -31,11 +31,11 @@ fn a_release_by_another_holder_or_another_life_of_it_changes_nothing() {
     let fence = rig.granted(&spec, Ask { slots: 4, ..Ask::default() });
     for (holder, holder_epoch) in [("n3", Epoch(1)), ("n2", Epoch(2))] {
         let holder = NodeId::new(holder);
-        rig.tell(Input::ReleaseReceived(Release { holder, holder_epoch, container: own(container), fence, keep: 0 }));
+        rig.step(Input::ReleaseReceived(Release { holder, holder_epoch, container: own(container), fence, keep: 0 }));
     }
     let other_life = ContainerId { epoch: Epoch(7), ..own(container) };
     let (holder, holder_epoch) = (NodeId::new("n2"), Epoch(1));
-    rig.tell(Input::ReleaseReceived(Release { holder, holder_epoch, container: other_life, fence, keep: 0 }));
+    rig.step(Input::ReleaseReceived(Release { holder, holder_epoch, container: other_life, fence, keep: 0 }));
     assert_eq!(rig.free(container), 0);
 }
 
@@ -112,7 +112,7 @@ fn a_retiring_container_calls_its_leases_back_and_goes_with_the_last() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     let fence = rig.granted(&spec, Ask::default());
-    let out = rig.tell(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
+    let out = rig.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
     assert_eq!(recalled(&out), [fence]);
     assert_eq!(rig.state(container), Some(Lifecycle::Retiring));
     let out = rig.release(container, fence, 0);
@@ -125,7 +125,7 @@ fn a_retiring_container_whose_holder_is_silent_goes_when_the_lease_expires() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     rig.granted(&spec, Ask::default());
-    rig.tell(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
+    rig.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
     assert!(rig.pass(5_200 * MS).contains(&Output::RemoveContainer { container }));
 }
 
@@ -135,7 +135,7 @@ fn leases_on_a_dead_container_are_void_at_once() {
     let spec = spec(2);
     let container = rig.warm(&spec);
     rig.granted(&spec, Ask::default());
-    let out = rig.tell(Input::ContainerDied { container });
+    let out = rig.step(Input::ContainerDied { container });
     assert!(noted(&out, |e| matches!(e, Event::LeaseExpired { .. })));
     assert!(out.contains(&Output::RemoveContainer { container }));
     assert_eq!(rig.node.granted_leases().count(), 0);
@@ -148,7 +148,7 @@ fn a_verdict_of_gossip_ends_no_lease() {
     rig.warm(&spec);
     rig.peer("n2");
     rig.granted(&spec, Ask::default());
-    rig.tell(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
+    rig.step(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
     assert_eq!(rig.node.granted_leases().count(), 1);
 }
 

@@ -8,7 +8,7 @@ fn a_newer_revision_retires_the_containers_of_the_older() {
     let mut rig = Rig::new();
     let spec = spec(1);
     let container = rig.warm(&spec);
-    let out = rig.tell(Input::ActionChanged { spec: newer(&spec) });
+    let out = rig.step(Input::ActionChanged { spec: newer(&spec) });
     assert!(out.contains(&Output::RemoveContainer { container }));
 }
 
@@ -18,7 +18,7 @@ fn a_run_of_the_older_revision_finishes_in_its_container() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
-    rig.tell(Input::ActionChanged { spec: newer(&spec) });
+    rig.step(Input::ActionChanged { spec: newer(&spec) });
     assert_eq!(rig.state(container), Some(Lifecycle::Retiring));
     assert!(rig.finish(container, run, RunEnd::Answered).contains(&Output::RemoveContainer { container }));
 }
@@ -28,7 +28,7 @@ fn an_older_revision_never_replaces_a_newer() {
     let mut rig = Rig::new();
     let spec = newer(&spec(1));
     let container = rig.warm(&spec);
-    let out = rig.tell(Input::ActionChanged { spec: super::spec(1) });
+    let out = rig.step(Input::ActionChanged { spec: super::spec(1) });
     assert!(out.is_empty(), "{out:?}");
     assert_eq!(rig.state(container), Some(Lifecycle::Warm));
 }
@@ -39,7 +39,7 @@ fn what_waits_runs_in_the_newer_revision_which_does_not_wait_for_a_start_of_the_
     let spec = spec(1);
     let old = started(&rig.invoke(1, &spec)).unwrap();
     rig.created(old);
-    let out = rig.tell(Input::ActionChanged { spec: newer(&spec) });
+    let out = rig.step(Input::ActionChanged { spec: newer(&spec) });
     let starts: Vec<_> = out.iter().filter_map(start_of).collect();
     let [(new, 2)] = starts[..] else { panic!("{out:?}") };
     rig.created(new);
@@ -53,10 +53,10 @@ fn what_waits_runs_in_the_newer_revision_which_does_not_wait_for_a_start_of_the_
 fn a_call_that_read_its_action_a_moment_before_it_changed_runs_in_the_newest_revision() {
     let mut rig = Rig::new();
     let (old, new) = (spec(1), newer(&spec(1)));
-    rig.tell(Input::ActionChanged { spec: new.clone() });
+    rig.step(Input::ActionChanged { spec: new.clone() });
     let container = started(&rig.invoke(1, &old)).unwrap();
-    let mut out = rig.tell(Input::ActionChanged { spec: new });
-    out.extend(rig.tell(Input::ContainerFailed { container, failure: crate::input::StartFailure::Engine }));
+    let mut out = rig.step(Input::ActionChanged { spec: new });
+    out.extend(rig.step(Input::ContainerFailed { container, failure: crate::input::StartFailure::Engine }));
     assert_eq!(out.iter().filter_map(start_of).map(|(_, revision)| revision).collect::<Vec<_>>(), [2]);
     assert_eq!(refused(&out), []);
 }
@@ -77,7 +77,7 @@ fn what_a_grant_told_of_an_older_revision_is_forgotten() {
     let reserve = carried_unseen(&mut rig, &spec);
     rig.grant_held(&reserve, 1);
     assert!(rig.node.actions[&spec.action].lead.is_some());
-    rig.tell(Input::ActionChanged { spec: newer(&spec) });
+    rig.step(Input::ActionChanged { spec: newer(&spec) });
     assert_eq!(reserved(&rig.invoke(2, &newer(&spec))), None);
 }
 
@@ -105,7 +105,7 @@ fn a_reserve_that_waits_for_an_older_revision_is_denied_when_a_newer_comes() {
     rig.warm(&spec);
     rig.invoke(1, &spec);
     rig.reserve(&spec, Ask { wait_us: SECOND, ..Ask::default() });
-    let out = rig.tell(Input::ActionChanged { spec: newer(&spec) });
+    let out = rig.step(Input::ActionChanged { spec: newer(&spec) });
     assert_eq!(denial(answered(&out)), Some(Denial::StaleRevision));
 }
 
@@ -122,7 +122,7 @@ fn the_advert_of_the_older_revision_is_withdrawn() {
     let mut rig = Rig::new();
     let spec = spec(1);
     rig.warm(&spec);
-    let out = rig.tell(Input::ActionChanged { spec: newer(&spec) });
+    let out = rig.step(Input::ActionChanged { spec: newer(&spec) });
     let gone = Output::PublishAdvert { slot: 0, hash: spec.action_hash(), advert: Advert::default() };
     assert!(out.contains(&gone), "{out:?}");
 }
@@ -134,7 +134,7 @@ fn a_deletion_refuses_what_waits_and_retires_the_containers() {
     let container = rig.warm(&spec);
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
     rig.invoke(2, &spec);
-    let out = rig.tell(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
+    let out = rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
     assert_eq!(refused(&out), [(2, Refusal::Deleted)]);
     assert!(rig.finish(container, run, RunEnd::Answered).contains(&Output::RemoveContainer { container }));
 }
@@ -146,7 +146,7 @@ fn a_deletion_denies_the_peers_that_wait() {
     rig.warm(&spec);
     rig.invoke(1, &spec);
     rig.reserve(&spec, Ask { wait_us: SECOND, ..Ask::default() });
-    let out = rig.tell(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
+    let out = rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
     assert_eq!(denial(answered(&out)), Some(Denial::UnknownAction));
 }
 
@@ -155,7 +155,7 @@ fn a_deletion_older_than_the_action_changes_nothing() {
     let mut rig = Rig::new();
     let spec = newer(&spec(1));
     let container = rig.warm(&spec);
-    rig.tell(Input::ActionDeleted { action: spec.action.clone(), revision: revision(1) });
+    rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(1) });
     assert_eq!(rig.state(container), Some(Lifecycle::Warm));
 }
 
@@ -164,7 +164,7 @@ fn a_container_that_comes_up_after_its_action_was_deleted_goes_at_once() {
     let mut rig = Rig::new();
     let spec = spec(1);
     let container = started(&rig.invoke(1, &spec)).unwrap();
-    rig.tell(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
+    rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
     rig.created(container);
     assert!(rig.ready(container).contains(&Output::RemoveContainer { container }));
 }
@@ -175,9 +175,9 @@ fn one_that_a_peer_refuses_after_its_action_was_deleted_is_refused() {
     let spec = spec(1);
     rig.held(1, &spec, 1);
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
-    rig.tell(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
+    rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
     let end = crate::input::RemoteEnd::Refused(crate::output::RunRefusal::Retiring);
-    let out = rig.tell(Input::RunAnswered { request: run.request.clone(), end });
+    let out = rig.step(Input::RunAnswered { request: run.request.clone(), end });
     assert_eq!(refused(&out), [(2, Refusal::Deleted)]);
     assert_eq!(starts(&out), 0);
 }
@@ -187,7 +187,7 @@ fn a_call_that_comes_back_for_a_deleted_action_is_refused_as_that() {
     let mut rig = Rig::new();
     let spec = spec(1);
     rig.warm(&spec);
-    rig.tell(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
+    rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
     assert_eq!(refused(&rig.invoke(1, &spec)), [(1, Refusal::Deleted)]);
     let anew = Arc::new(ActionSpec { revision: revision(3), ..spec.as_ref().clone() });
     assert!(refused(&rig.invoke(2, &anew)).is_empty(), "one made anew is another");

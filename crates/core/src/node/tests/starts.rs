@@ -35,7 +35,7 @@ fn full() -> (Rig, [u64; 2]) {
     }
     rig.pass(4 * SECOND);
     for container in [a, b] {
-        rig.tell(Input::PauseEnded { container, ok: true });
+        rig.step(Input::PauseEnded { container, ok: true });
         assert_eq!(rig.state(container), Some(Lifecycle::Paused));
     }
     (rig, [a, b])
@@ -49,7 +49,7 @@ fn no_more_starts_run_at_once_than_there_are_permits() {
         out.extend(rig.invoke(id as u128, spec));
     }
     assert_eq!(starts(&out), 2);
-    let out = rig.tell(Input::ContainerCreated { container: started(&out).unwrap() });
+    let out = rig.step(Input::ContainerCreated { container: started(&out).unwrap() });
     assert_eq!(starts(&out), 1, "the permit is for the engine's work alone");
 }
 
@@ -78,7 +78,7 @@ fn an_action_larger_than_the_node_waits_for_a_peer_that_is_away() {
         let (mut rig, spec) = (Rig::with(config), spec(1));
         if was_there {
             rig.peer("n2");
-            rig.tell(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
+            rig.step(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
         }
         let mut out = rig.invoke(1, &spec);
         out.extend(rig.pass(30 * SECOND));
@@ -99,7 +99,7 @@ fn namespaces_take_turns_at_the_permits() {
     let mut order = begun(&out);
     let mut last = started(&out);
     while let Some(container) = last {
-        let out = rig.tell(Input::ContainerCreated { container });
+        let out = rig.step(Input::ContainerCreated { container });
         order.extend(begun(&out));
         last = started(&out);
     }
@@ -112,8 +112,8 @@ fn a_start_that_is_no_longer_needed_is_not_made() {
     let mut rig = Rig::with(Config { parallel_starts: 1, ..Config::default() });
     let first = started(&rig.invoke(1, &named("ns", "a", 1))).unwrap();
     rig.invoke(2, &named("ns", "b", 1));
-    rig.tell(Input::InvokeCancelled { activation: ActivationId(2) });
-    assert_eq!(starts(&rig.tell(Input::ContainerCreated { container: first })), 0);
+    rig.step(Input::InvokeCancelled { activation: ActivationId(2) });
+    assert_eq!(starts(&rig.step(Input::ContainerCreated { container: first })), 0);
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn when_memory_is_short_the_container_worth_least_is_asked_for_by_an_urgent_inte
     assert!(notice.urgent && gossip);
     assert_eq!((notice.window_us, notice.kind), (100 * MS, IntentKind::Remove));
     assert!(rig.pass(100 * MS).contains(&Output::RemoveContainer { container: unused }));
-    assert_eq!(starts(&rig.tell(Input::RemoveEnded { container: unused })), 1);
+    assert_eq!(starts(&rig.step(Input::RemoveEnded { container: unused })), 1);
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn calls_that_one_container_will_serve_evict_no_more_than_one_needs() {
     let new = named("ns", "new", 1);
     let mut out: Vec<Output> = (1..=5).flat_map(|id| rig.invoke(id, &new)).collect();
     out.extend(rig.pass(100 * MS));
-    out.extend(rig.tell(Input::RemoveEnded { container: unused }));
+    out.extend(rig.step(Input::RemoveEnded { container: unused }));
     assert_eq!((evicted(&out), starts(&out)), (vec![unused], 1));
 }
 
@@ -163,7 +163,7 @@ fn a_container_that_was_used_much_long_ago_makes_way_for_what_is_used_now() {
         out.extend(rig.pass(100 * MS));
         let victim = evicted(&out)[0];
         victims.push(victim);
-        let container = started(&rig.tell(Input::RemoveEnded { container: victim })).unwrap();
+        let container = started(&rig.step(Input::RemoveEnded { container: victim })).unwrap();
         rig.created(container);
         let mut out = rig.ready(container);
         for id in 1..=5 {
@@ -172,7 +172,7 @@ fn a_container_that_was_used_much_long_ago_makes_way_for_what_is_used_now() {
             out = if id < 5 { rig.invoke(1_000 * n + id, &new) } else { Vec::new() };
         }
         rig.pass(4 * SECOND);
-        rig.tell(Input::PauseEnded { container, ok: true });
+        rig.step(Input::PauseEnded { container, ok: true });
     }
     assert!(victims.contains(&used), "{used} is not in {victims:?}");
 }
@@ -183,7 +183,7 @@ fn an_urgent_eviction_that_is_vetoed_takes_its_next_victim() {
     rig.invoke(1, &named("ns", "new", 1));
     let round = rig.node.intents().iter().find(|i| i.notice.urgent).unwrap().notice.round;
     let from = NodeId::new("n2");
-    rig.tell(Input::VetoReceived { from, container: own(first), round, hold_us: 30 * SECOND });
+    rig.step(Input::VetoReceived { from, container: own(first), round, hold_us: 30 * SECOND });
     let out = rig.pass(300 * MS);
     assert_eq!(evicted(&out), [second]);
     assert!(out.contains(&Output::RemoveContainer { container: second }));
@@ -197,7 +197,7 @@ fn a_container_in_its_grace_or_before_its_first_run_is_no_victim() {
     let unused = named("ns", "unused", 1);
     let container = started(&rig.invoke(1, &unused)).unwrap();
     rig.created(container);
-    rig.tell(Input::InvokeCancelled { activation: ActivationId(1) });
+    rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     rig.ready(container);
     let mut out = rig.invoke(2, &named("ns", "new", 1));
     out.extend(rig.pass(5 * SECOND));
@@ -208,9 +208,9 @@ fn a_container_in_its_grace_or_before_its_first_run_is_no_victim() {
 fn a_used_container_is_no_victim() {
     let (mut rig, [first, second]) = full();
     rig.invoke(1, &named("ns", "first", 1));
-    rig.tell(Input::ResumeEnded { container: first, ok: true });
+    rig.step(Input::ResumeEnded { container: first, ok: true });
     rig.reserve(&named("ns", "second", 1), Ask { wait_us: SECOND, ..Ask::default() });
-    rig.tell(Input::ResumeEnded { container: second, ok: true });
+    rig.step(Input::ResumeEnded { container: second, ok: true });
     assert_eq!((rig.node.running(), rig.node.granted_leases().count()), (1, 1));
     let mut out = rig.invoke(2, &named("ns", "new", 1));
     out.extend(rig.pass(5 * SECOND));
@@ -221,12 +221,12 @@ fn a_used_container_is_no_victim() {
 fn a_failed_start_gives_its_memory_back_when_the_engine_has_removed_it() {
     let mut rig = Rig::new();
     let container = started(&rig.invoke(1, &spec(1))).unwrap();
-    rig.tell(Input::InvokeCancelled { activation: ActivationId(1) });
+    rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     let failure = crate::input::StartFailure::Engine;
-    let out = rig.tell(Input::ContainerFailed { container, failure });
+    let out = rig.step(Input::ContainerFailed { container, failure });
     assert!(out.contains(&Output::RemoveContainer { container }));
     assert_eq!(rig.node.memory_used_mb(), 256);
-    rig.tell(Input::RemoveEnded { container });
+    rig.step(Input::RemoveEnded { container });
     assert_eq!(rig.node.memory_used_mb(), 0);
 }
 
@@ -235,7 +235,7 @@ fn a_removal_that_was_not_asked_for_changes_nothing() {
     let mut rig = Rig::new();
     let container = rig.warm(&spec(1));
     let before = rig.node.clone();
-    rig.tell(Input::RemoveEnded { container });
+    rig.step(Input::RemoveEnded { container });
     assert_eq!(rig.node, before);
 }
 
@@ -272,10 +272,10 @@ fn a_container_that_nobody_needed_in_the_end_is_a_victim_after_its_grace() {
     let out = rig.invoke(1, &named("ns", "given-up", 1));
     let container = started(&out).unwrap();
     rig.created(container);
-    rig.tell(Input::InvokeCancelled { activation: ActivationId(1) });
+    rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     rig.ready(container);
     rig.pass(12 * SECOND);
-    rig.tell(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, ok: true });
     assert_eq!(rig.state(container), Some(Lifecycle::Paused));
     assert_eq!(evicted(&rig.invoke(2, &named("ns", "other", 1))), [container]);
 }

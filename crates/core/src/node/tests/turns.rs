@@ -127,11 +127,11 @@ fn a_peer_that_has_no_slot_at_the_moment_is_asked_to_wait_for_one_before_a_conta
     let denied =
         |reserve: &SendReserve| Input::ReserveDenied { request: reserve.request.clone(), denial: Denial::NoCapacity };
     let first = reserved(&rig.invoke(1, &spec)).unwrap();
-    let out = rig.tell(denied(&first));
+    let out = rig.step(denied(&first));
     let second = reserved(&out).unwrap();
     assert_eq!((first.wait_us, second.wait_us, second.run), (0, 300 * MS, Some(attempt(1))));
     assert_eq!(starts(&out), 0);
-    let out = rig.tell(denied(&second));
+    let out = rig.step(denied(&second));
     assert_eq!((reserved(&out), starts(&out)), (None, 1));
 }
 
@@ -156,7 +156,7 @@ fn a_call_that_waited_at_a_peer_whose_container_is_still_coming_is_back_in_its_q
     rig.invoke_sized(2, &spec, 100_000);
     assert_eq!(rig.node.queued(), 1);
     let request = carried.request.clone();
-    rig.tell(Input::ReserveDenied { request, denial: Denial::StillComing });
+    rig.step(Input::ReserveDenied { request, denial: Denial::StillComing });
     assert_eq!(rig.node.queued(), 2);
 }
 

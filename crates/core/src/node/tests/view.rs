@@ -16,7 +16,7 @@ fn activations_that_have_not_ended_are_shown_the_last_first_with_the_node_that_r
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
     rig.invoke(2, &spec);
     rig.invoke(3, &named("ns", "b", 1));
-    rig.tell(Input::BodyKept { activation: ActivationId(4), action: spec.action.clone(), bytes: 100 });
+    rig.step(Input::BodyKept { activation: ActivationId(4), action: spec.action.clone(), bytes: 100 });
     let here = Some("n1".to_owned());
     assert_eq!(unfinished(&rig, 0..=u128::MAX, 9), [(4, None), (2, None), (1, here.clone())]);
     assert_eq!(unfinished(&rig, 1..=3, 1), [(2, None)]);

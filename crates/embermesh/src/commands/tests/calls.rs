@@ -45,7 +45,7 @@ async fn create_sends_code_limits_and_pairs_and_no_more() {
     let ran = run_line(&server.url, &line).await;
     assert_eq!((ran.exit, ran.remarks.as_str()), (Exit::Ok, ""));
     assert_eq!(ran.answers, "created action guest/hello (python:3, version 0.0.2)\n");
-    let asked = server.asked();
+    let asked = server.received();
     assert_eq!(asked[0].line, "PUT /api/v1/namespaces/_/actions/hello?overwrite=false&code=false");
     assert_eq!(
         asked[0].body,
@@ -67,7 +67,7 @@ async fn an_image_makes_the_action_a_blackbox_with_or_without_code() {
     run_line(&server.url, "action create report --image host:5000/own:1").await;
     run_line(&server.url, &format!("action create report {} --image own --main go", file.display())).await;
     run_line(&server.url, "action update report --image own:2").await;
-    let asked = server.asked();
+    let asked = server.received();
     assert_eq!(asked[0].body, json!({"exec": {"kind": "blackbox", "image": "host:5000/own:1"}}));
     let exec = json!({"kind": "blackbox", "image": "own", "code": "the code", "binary": false, "main": "go"});
     assert_eq!(asked[1].body, json!({ "exec": exec }));
@@ -85,7 +85,7 @@ async fn new_code_of_an_action_that_an_image_runs_leaves_it_its_image() {
     let server = TestServer::start(move |_, _| Reply::Json(200, action.clone())).await;
     run_line(&server.url, &format!("action update report {}", file.display())).await;
     run_line(&server.url, &format!("action update report {} --kind nodejs:default", file.display())).await;
-    let asked = server.asked();
+    let asked = server.received();
     let exec = json!({"kind": "blackbox", "image": "own", "code": "the code", "binary": false});
     assert_eq!(asked[1].body, json!({ "exec": exec }));
     assert_eq!(asked[3].body["exec"]["kind"], "nodejs:default");
@@ -104,14 +104,14 @@ async fn update_changes_only_what_is_given_and_creates_nothing() {
     let server = TestServer::start(|_, _| Reply::Json(200, action())).await;
     let ran = run_line(&server.url, "action update hello --memory 512").await;
     assert_eq!(ran.answers, "updated action guest/hello (python:3, version 0.0.2)\n");
-    let asked = server.asked();
+    let asked = server.received();
     assert_eq!(asked[0].line, "GET /api/v1/namespaces/_/actions/hello?code=false");
     assert_eq!(asked[1].line, "PUT /api/v1/namespaces/_/actions/hello?overwrite=true&code=false");
     assert_eq!(asked[1].body, json!({"limits": {"memory": 512}}));
 
     let ran = run_line(&server.url, "action update hello --main other").await;
     assert_eq!(ran.exit, Exit::Ok, "{ran:?}");
-    let asked = server.asked();
+    let asked = server.received();
     assert_eq!(asked[2].line, "GET /api/v1/namespaces/_/actions/hello?code=true");
     assert_eq!(asked[3].body, json!({"exec": {"kind": "python:3", "binary": false, "main": "other"}}));
 
@@ -119,11 +119,11 @@ async fn update_changes_only_what_is_given_and_creates_nothing() {
     let none = folder.path().join("none.json");
     std::fs::write(&none, "{}").unwrap();
     let ran = run_line(&server.url, &format!("action update hello -P {}", none.display())).await;
-    assert_eq!((ran.exit, &server.asked()[5].body), (Exit::Ok, &json!({"parameters": []})), "{ran:?}");
+    assert_eq!((ran.exit, &server.received()[5].body), (Exit::Ok, &json!({"parameters": []})), "{ran:?}");
 
-    let before = server.asked().len();
+    let before = server.received().len();
     assert_eq!(run_line(&server.url, "action update hello").await.exit, Exit::Usage);
-    assert_eq!(server.asked().len(), before);
+    assert_eq!(server.received().len(), before);
 }
 
 #[tokio::test]
@@ -136,7 +136,7 @@ async fn new_code_keeps_the_function_that_was_named() {
     for (option, main) in [("", "greet"), (" --main other", "other")] {
         let ran = run_line(&server.url, &format!("action update hello {}{option}", file.display())).await;
         assert_eq!(ran.exit, Exit::Ok, "{ran:?}");
-        assert_eq!(server.asked().last().unwrap().body["exec"]["main"], main);
+        assert_eq!(server.received().last().unwrap().body["exec"]["main"], main);
     }
 }
 
@@ -162,7 +162,7 @@ async fn update_of_an_unknown_action_sends_no_settings() {
     let server = TestServer::saying(404, r#"{"error":"no action","code":"t"}"#).await;
     for (number, line) in (1..).zip(["action update hello --memory 512", "action update hello builtin:echo"]) {
         let ran = run_line(&server.url, line).await;
-        assert_eq!((ran.exit, server.asked().len()), (Exit::NotFound, number));
+        assert_eq!((ran.exit, server.received().len()), (Exit::NotFound, number));
     }
 }
 
@@ -212,7 +212,7 @@ async fn a_blocking_call_shows_the_record() {
     log lines   1
     result      {"greeting":"hi"}
     "#);
-    let asked = server.asked();
+    let asked = server.received();
     assert_eq!(asked[0].line, "POST /api/v1/namespaces/_/actions/hello?blocking=true&result=false&timeout=60000");
     assert_eq!(asked[0].body, json!({"name": "Ada", "n": 3}));
 
@@ -302,7 +302,7 @@ async fn a_blocking_call_that_turns_into_202_is_asked_for_until_it_ends() {
     .await;
     let ran = run_line(&server.url, "invoke hello --result").await;
     assert_eq!((ran.exit, ran.answers.as_str()), (Exit::Ok, "{\n  \"late\": true\n}\n"));
-    assert_eq!(server.asked().len(), 4);
+    assert_eq!(server.received().len(), 4);
 }
 
 #[tokio::test]
@@ -318,7 +318,7 @@ async fn an_activation_that_does_not_end_in_time_is_named_and_exits_5() {
     let ran = run_line(&server.url, "invoke hello --deadline 250ms").await;
     assert_eq!((ran.exit, ran.answers.as_str()), (Exit::Unavailable, ""));
     assert!(ran.remarks.contains(ID) && ran.remarks.contains("within 250ms"), "{ran:?}");
-    assert!(server.asked()[0].line.ends_with("timeout=250"));
+    assert!(server.received()[0].line.ends_with("timeout=250"));
 }
 
 #[tokio::test]
@@ -327,7 +327,7 @@ async fn an_asynchronous_call_prints_the_id() {
     let ran = run_line(&server.url, "invoke hello --async").await;
     assert_eq!(ran.exit, Exit::Ok);
     assert!(ran.answers == format!("{ID}\n") && ran.remarks.contains("activation get"), "{ran:?}");
-    assert_eq!(server.asked()[0].line, "POST /api/v1/namespaces/_/actions/hello?blocking=false");
+    assert_eq!(server.received()[0].line, "POST /api/v1/namespaces/_/actions/hello?blocking=false");
     let ran = run_line(&server.url, "invoke hello --async -o json").await;
     assert_eq!(ran.answers, format!("{{\n  \"activationId\": \"{ID}\"\n}}\n"));
 }
@@ -436,8 +436,8 @@ async fn an_intent_by_hand_shows_how_it_ended() {
 
     let server = TestServer::saying(200, &outcome("retired")).await;
     assert_eq!(run_line(&server.url, "remove n1-7-1 --force").await.exit, Exit::Ok);
-    assert_eq!(server.asked()[0].line, "POST /mesh/v1/containers/n1-7-1/remove");
-    assert_eq!(server.asked()[0].body, json!({"force": true}));
+    assert_eq!(server.received()[0].line, "POST /mesh/v1/containers/n1-7-1/remove");
+    assert_eq!(server.received()[0].body, json!({"force": true}));
 
     let server = TestServer::saying(409, r#"{"error":"the container is not idle","code":"t"}"#).await;
     let ran = run_line(&server.url, "pause n1-7-1").await;
@@ -461,7 +461,7 @@ async fn veto_release_and_leave_confirm_what_they_did() {
     assert_eq!((ran.exit, ran.answers.as_str()), (Exit::Ok, ""));
     assert_eq!(run_line(&server.url, "leave").await.exit, Exit::Ok);
     assert_eq!(run_line(&server.url, "leave --force").await.exit, Exit::Ok);
-    let asked = server.asked();
+    let asked = server.received();
     assert_eq!(asked[0].line, "POST /mesh/v1/intents/n1-7-1-r1/veto");
     assert_eq!(asked[0].body, json!({"hold_ms": 20000}));
     assert_eq!(asked[1].line, "POST /mesh/v1/leases/n1-7-L4/release");
@@ -483,7 +483,7 @@ async fn a_drain_lists_what_is_left() {
     killed          2
     given up        5
     ");
-    assert_eq!(server.asked()[0].body, json!({"deadline_ms": 120_000, "force": true}));
+    assert_eq!(server.received()[0].body, json!({"deadline_ms": 120_000, "force": true}));
 
     let left = r#"{"drained":false,"left":["n1-7-1","n1-7-2"],"at_peers":3,"owed":1}"#;
     let server = TestServer::saying(409, left).await;

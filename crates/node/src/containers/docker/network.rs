@@ -65,7 +65,7 @@ pub(super) async fn subnets(api: &Api, name: &str) -> Result<Vec<Subnet>, Failur
         subnets.extend(ranges.into_iter().filter_map(|range| range.subnet?.parse::<Subnet>().ok()));
         if own && subnets.len() == before {
             return Err(Failure::Refused(format!(
-                "the network `{name}` tells no subnet, so that calls of its containers could not be told apart"
+                "the network `{name}` reports no subnet, so the agent cannot recognise calls from its containers"
             )));
         }
     }

@@ -15,7 +15,7 @@ use crate::relay_at;
 
 cases![
     an_image_of_the_users_serves_on_a_bridge_and_reaches_no_neighbour,
-    who_calls_from_a_bridge_of_this_host_is_barred_by_every_agent,
+    every_agent_refuses_callers_from_a_bridge_of_this_host,
     connections_to_a_container_are_closed_before_it_is_removed,
     a_network_that_connects_its_containers_is_refused,
 ];
@@ -50,7 +50,7 @@ async fn an_image_of_the_users_serves_on_a_bridge_and_reaches_no_neighbour(bench
     println!("  slowest of four restarts in a row: {slowest:?}");
 }
 
-async fn who_calls_from_a_bridge_of_this_host_is_barred_by_every_agent(bench: &Bench) {
+async fn every_agent_refuses_callers_from_a_bridge_of_this_host(bench: &Bench) {
     start(&bench.engine, bench.stock("serves")).await.unwrap();
     let own = IpAddr::V4(bench.address(&bench.docker_name(), &bench.config.network).await);
     assert!(bench.engine.is_own_container(own) && !bench.engine.is_own_container(Ipv4Addr::LOCALHOST.into()));
