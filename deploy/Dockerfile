@@ -1,4 +1,4 @@
-# One static binary and nothing else. Build it first: deploy/build-image.sh does both.
+# The image holds one static binary. deploy/build-image.sh builds the binary and the image.
 FROM scratch
 COPY embermesh /embermesh
 ENTRYPOINT ["/embermesh"]

@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 tag="${1:-embermesh:latest}"
 
-# For this binary alone: set for the whole build, the flag would break proc-macros.
+# The flag applies only to the final binary, because it would break proc-macros.
 cargo rustc --release --locked -p embermesh --bin embermesh -- -C target-feature=+crt-static
 context="$(mktemp -d)"
 trap 'rm -rf "$context"' EXIT

@@ -1,9 +1,9 @@
-# For the scripts that try what is deployed, which source it: a host of its own, in namespaces. Debian's systemd is
-# PID 1 there, on this host's /usr, with Docker's own units; both are gone afterwards, and nothing of the host's own
-# systemd, Docker or network is touched. Needs root, and Debian's packages `systemd`, `docker.io` and `curl`.
+# Gives the try.sh scripts a temporary, isolated host in namespaces. Debian's systemd runs there as PID 1, with this
+# host's /usr and Docker's units. The real host's systemd, Docker and network are not touched. Needs root, and Debian's
+# packages `systemd`, `docker.io` and `curl`.
 set -euo pipefail
 
-# PID 1 of the namespaces, on its way to systemd.
+# Runs as PID 1 of the namespaces: prepares the root, then executes systemd.
 inside() {
   root="$1"
   mount --make-rprivate /
@@ -14,7 +14,7 @@ inside() {
   ln -s usr/bin usr/sbin usr/lib usr/lib64 .
   ln -s ../run var/run
   mount --rbind /usr usr
-  # The unit's own dependencies, and nothing that sets up a machine.
+  # Hide the units that set up a machine, so that only the agent's dependencies start.
   for wants in usr/lib/systemd/system/*.wants; do mount -t tmpfs none "$wants"; done
   mount -t tmpfs none usr/local/bin
   cp -r /etc/passwd /etc/group /etc/ld.so.cache /etc/nsswitch.conf /etc/alternatives etc/
@@ -67,7 +67,7 @@ clean_up() {
   rm -rf --one-file-system "$root"
 }
 
-# In the namespaces.
+# Runs a command in the namespaces.
 at() { nsenter --target "$init" --all env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin HOME=/root "$@"; }
 embermesh() { at embermesh "$@"; }
 
@@ -91,27 +91,27 @@ expect() { [ "$2" = "$3" ] && passed "$1" || failed "$1: '$2', not '$3'"; }
 says_yes() { [ "$(at curl --silent --insecure --output /dev/null --write-out '%{http_code}' "$api/$1")" = 200 ]; }
 ready() { says_yes readyz; }
 mesh_of_two() { [ "$(embermesh members | grep --count ' live ')" = 2 ]; }
-# An action whose answer tells in which container it ran.
+# Creates an action whose result identifies its container.
 create_hello() { embermesh action create hello builtin:echo --memory 128 >/dev/null; }
-# When its process was started: the same answer is the same container.
+# Prints the start time of the action's process, which identifies the container.
 born() {
   embermesh invoke hello --output json | grep --only-matching '"started_at_us": *[0-9]*' | head -1
 }
 
-# own_host BINARY: boots it, with that `embermesh` in /usr/local/bin.
+# own_host BINARY: boots the isolated host, with BINARY as /usr/local/bin/embermesh.
 own_host() {
   [ "$(id -u)" = 0 ] || { echo 'namespaces and control groups need root' >&2; exit 1; }
   root="$(mktemp -d)"
   trap clean_up EXIT
   (
-    # Into a control group of its own in each hierarchy: all that systemd will see of them.
+    # Enter a new cgroup in each hierarchy. The inner systemd sees only these groups.
     hierarchies=(/sys/fs/cgroup)
     [ -e /sys/fs/cgroup/cgroup.procs ] || hierarchies=(/sys/fs/cgroup/*/)
     for hierarchy in "${hierarchies[@]%/}"; do
       group="$hierarchy/embermesh-try-$$"
       [ -L "$hierarchy" ] || mkdir "$group"
       for file in cpuset.cpus cpuset.mems; do
-        # The first version takes nobody into a group without.
+        # A cgroup v1 cpuset accepts no process until these files are set.
         [ -e "$hierarchy/cgroup.clone_children" ] && [ -e "$group/$file" ] && cat "$hierarchy/$file" >"$group/$file"
       done
       echo "$BASHPID" >"$group/cgroup.procs"
@@ -122,7 +122,7 @@ own_host() {
   unshared=$!
   for _ in $(seq 100); do
     init="$(cat "/proc/$unshared/task/$unshared/children" 2>/dev/null | tr -d ' ')"
-    # It says `degraded` for what of a machine's units can't run here.
+    # systemd reports `degraded` if some units can't run in namespaces.
     [ -n "$init" ] && [[ "$(at systemctl is-system-running 2>/dev/null)" =~ running|degraded ]] && break
     sleep 0.1
   done

@@ -2,11 +2,10 @@
 #
 #   deploy/build-image.sh && deploy/compose/up.sh
 #
-# The agents' data folders are mounted at the same path as on the host: the host's engine mounts the action containers'
-# socket folders from there. In /run/embermesh agents of one host lock each other out: where an id is in use already, and
-# while they make what they share on the engine. The agents use the host's network, on loopback: from a network of their own they would not
-# reach images that actions name, as Docker lets no bridge talk to another. Nobody beside this host reaches them, and no
-# action does.
+# Data folders are mounted at their host paths, because the host's Docker mounts the actions' socket folders from there.
+# /run/embermesh holds the locks that guard node ids and the creation of shared Docker resources.
+# The agents use the host's network, because Docker blocks traffic between bridges and so to `blackbox` containers.
+# They listen on loopback, which neither other hosts nor actions can reach.
 #
 # At the first start n1 makes the mesh and writes a token for two nodes to the volume `invite`. Later starts need no token.
 version: "2.4"
@@ -16,7 +15,7 @@ x-agent: &agent
   init: false
   network_mode: host
   stop_grace_period: 90s
-  # `on-failure` would not start them after a reboot.
+  # `on-failure` would not restart the agents after a reboot.
   restart: unless-stopped
 
 services:

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Shows that the three nodes form a secured mesh, share one container, and come back after a clean stop. Leaves nothing.
+# Checks that the three nodes form a secured mesh, share one container, and restart after a clean stop. Then cleans up.
 #   deploy/build-image.sh && deploy/compose/try.sh      (as root)
 set -euo pipefail
 here="$(cd "$(dirname "$0")" && pwd)"
 EMBERMESH_DATA="$(mktemp --directory)"
-# Beside a mesh that is up already.
+# Separate names and ports avoid conflicts with a running mesh.
 export EMBERMESH_DATA EMBERMESH_CLUSTER="try-$$" EMBERMESH_PROJECT="embermesh-try-$$"
 export EMBERMESH_PORT1=20233 EMBERMESH_PORT2=20234 EMBERMESH_PORT3=20235
 export EMBERMESH_MESH1=20411 EMBERMESH_MESH2=20412 EMBERMESH_MESH3=20413

@@ -10,7 +10,7 @@ case "$EMBERMESH_DATA" in
   /*[[:space:]]* | [!/]*) echo "EMBERMESH_DATA is $EMBERMESH_DATA: give an absolute path without spaces" >&2; exit 2 ;;
 esac
 if docker compose version > /dev/null 2>&1; then program='docker compose'; else program=docker-compose; fi
-# Two words, or one.
+# $program is unquoted because it may be two words: `docker compose`.
 # shellcheck disable=SC2086
 compose() { $program --file "$here/docker-compose.yml" --project-name "${EMBERMESH_PROJECT:-embermesh}" "$@"; }
 embermesh() { compose exec -T --env "EMBERMESH_API=127.0.0.1:${EMBERMESH_PORT1:-3233}" n1 /embermesh "$@"; }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # An image for built-in, native and ActionLoop actions: FROM scratch, the Embermesh executable and its libraries.
-# Agents make this very image by themselves when docker.images.native is not set; make it here to add to it.
+# Agents build the same image when docker.images.native is not set. Use this script to add programs to it.
 #
 #   native.sh EMBERMESH [IMAGE [PROGRAM...]]     PROGRAMs go in as well, e.g. /bin/sh for ActionLoop scripts
 . "$(dirname "$0")/rootfs.sh"

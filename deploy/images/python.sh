@@ -14,7 +14,7 @@ put "$1" /embermesh
 put "$PYTHON"
 ln -s "$PYTHON" "$ROOT/usr/bin/python3"
 mkdir -p "$ROOT$LIBRARY"
-# Without what an action has no use for.
+# Omit the parts of the standard library that actions don't need.
 tar -C "$LIBRARY" --exclude=test --exclude=idlelib --exclude=tkinter --exclude=turtledemo --exclude=lib2to3 \
     --exclude='config-*' --exclude=ensurepip -c . | tar -C "$ROOT$LIBRARY" -x
 put_libraries "$LIBRARY"/lib-dynload/*.so

@@ -1,4 +1,4 @@
-# For the scripts beside it, which source it: a root file system out of this host's files, and its import.
+# Functions for the other image scripts. They build a root file system from this host's files, and import it.
 # Nothing is downloaded; the engine needs no registry.
 set -euo pipefail
 
@@ -11,7 +11,7 @@ printf 'root:x:0:0:root:/:/none\naction:x:65532:65532:action:/tmp:/none\n' > "$R
 fail() { echo "error: $*" >&2; exit 1; }
 warn() { echo "warning: $*" >&2; }
 
-# What a program or library links to, with its loader, at the paths where the loader looks.
+# Copies a binary's shared libraries and loader to the paths where the loader expects them.
 put_libraries() {
     local library
     for library in $(ldd "$@" 2>/dev/null | grep -o '/[^ ]*' | grep -v ':$' | sort -u); do
@@ -19,7 +19,7 @@ put_libraries() {
     done
 }
 
-# put PROGRAM [PLACE]: an executable with its libraries.
+# put PROGRAM [PLACE]: copies an executable and its libraries.
 put() {
     [ -x "$1" ] || fail "$1 is no executable file"
     install -D -m 755 "$1" "$ROOT${2:-$1}"
@@ -29,7 +29,7 @@ put() {
 # import_as IMAGE
 import_as() {
     command -v docker > /dev/null || fail "docker is not on the PATH"
-    # With its times: Python trusts its compiled files by those of their sources.
+    # Keep modification times: Python uses them to validate its cached bytecode.
     tar -C "$ROOT" --sort=name --owner=0 --group=0 -c . | docker import - "$1" > /dev/null
     echo "$1: $(docker image inspect -f '{{.Size}}' "$1" | awk '{ printf "%.1f MB", $1 / 1e6 }')"
 }

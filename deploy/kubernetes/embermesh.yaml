@@ -1,7 +1,7 @@
 # A secured mesh with an agent on each labelled machine, on IPv4 or IPv6.
 #
 # EACH OF THESE MACHINES NEEDS DOCKER: actions run on its Docker engine, through the socket. containerd or CRI-O alone
-# will not do. The data folder is the machine's, too.
+# is not enough. The data folder is also on the machine.
 #
 #   kubectl label node A embermesh=first      # exactly one machine: it makes the mesh
 #   kubectl label node B C embermesh=node
@@ -13,15 +13,14 @@
 # To replace the open mesh of an older manifest, first run `kubectl -n embermesh delete daemonset embermesh`: its pods
 # hold the data folders. Once all nodes have joined, run `/embermesh trust seal` in the first pod.
 #
-# Images that actions name (kind `blackbox`) serve on a bridge of the machine's Docker engine, which not every pod
-# network reaches: where it doesn't, their starts fail with `did not accept connections`. Own runtimes don't need it.
-# With `hostNetwork: true` they work everywhere.
+# `blackbox` actions listen on a bridge of the machine's Docker engine. If the pod network can't reach that bridge,
+# their starts fail with `did not accept connections`: set `hostNetwork: true`. Embermesh's own runtimes need no bridge.
 apiVersion: v1
 kind: Namespace
 # The stricter Pod Security levels refuse hostPath volumes.
 metadata: { name: embermesh, labels: { pod-security.kubernetes.io/enforce: privileged } }
 ---
-# All agents under one name, ready or not: that is how they find each other.
+# Agents discover each other through this service, which includes agents that are not ready.
 apiVersion: v1
 kind: Service
 metadata: { name: mesh, namespace: embermesh }
@@ -77,15 +76,15 @@ items:
         spec:
           nodeSelector: { embermesh: first }
           <<: &pod
-            # With `hostNetwork: true`, too, only the cluster's DNS knows the services.
+            # Keeps the cluster's DNS, which resolves the services, even with `hostNetwork: true`.
             dnsPolicy: ClusterFirstWithHostNet
             automountServiceAccountToken: false
-            # Longer than the agent waits for runs to end (protocol.drain_deadline).
+            # Must exceed the agent's wait for runs to end (protocol.drain_deadline).
             terminationGracePeriodSeconds: 90
             volumes:
-              # The same path inside and outside: the engine mounts from there.
+              # The path must be the same in the pod and on the machine, because Docker mounts folders from it.
               - { name: data, hostPath: { path: /var/lib/embermesh, type: DirectoryOrCreate } }
-              # The machine's agents lock each other out here, and commands find them here.
+              # Holds the locks of the machine's agents. Commands also find the agents here.
               - { name: locks, hostPath: { path: /run/embermesh, type: DirectoryOrCreate } }
               - { name: engine, hostPath: { path: /var/run/docker.sock, type: Socket } }
               - { name: invite, secret: { secretName: invite, optional: true } }

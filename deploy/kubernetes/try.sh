@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the pod of the DaemonSet `first` without Kubernetes: by podman, in a host of its own, whose Docker runs the
-# actions. A second node, outside of any pod, stands for the rest of the mesh.
+# Runs the pod of the DaemonSet `first` with podman instead of Kubernetes, on an isolated host whose Docker runs the
+# actions. A second node outside the pod represents the rest of the mesh.
 #   deploy/kubernetes/try.sh [BINARY]      (as root; default: target/release/embermesh)
 # Needs Debian's packages `podman`, `catatonit` and `python3-yaml` as well.
 here="$(cd "$(dirname "$0")" && pwd)"
@@ -14,16 +14,16 @@ cp -r /etc/cni/net.d "$host/etc/cni/"
 podman() { at podman --log-level error --storage-driver vfs --cgroup-manager cgroupfs --events-backend file "$@"; }
 
 at systemctl start docker
-# podman makes folders for controllers that are not there.
+# podman needs to create folders for missing cgroup controllers.
 at mount -o remount,rw /sys/fs/cgroup
-# As deploy/build-image.sh makes it, with the libraries of a binary that is not static.
+# Builds an image like deploy/build-image.sh, and adds the libraries of a dynamically linked binary.
 libraries="$(ldd "$binary" 2>/dev/null | grep --only-matching '/[^ ]*' || true)"
 # shellcheck disable=SC2086
 tar --create --dereference --absolute-names --transform "s|^$binary\$|/embermesh|" "$binary" $libraries |
   podman import --quiet --change 'ENTRYPOINT ["/embermesh"]' - embermesh:latest >/dev/null
 passed "$(podman --version) has the image"
 
-# What Kubernetes would fill in: the machine's name, and the service's name.
+# Fills in the machine's and the service's names, as Kubernetes would.
 pod_at() {
   api="https://$1:3233" pod="${1##*.}"
   /usr/bin/python3 - "$here/embermesh.yaml" "$1" >"$host/root/pod.yaml" <<'PYTHON'
@@ -35,9 +35,9 @@ del spec["nodeSelector"]
 spec["hostAliases"] = [{"ip": "10.88.0.1", "hostnames": ["mesh.embermesh.svc.cluster.local"]}]
 spec["volumes"] = [volume for volume in spec["volumes"] if volume["name"] != "invite"]
 for container in spec["containers"]:
-    # Asked from here instead: podman would look for curl in the image.
+    # This script runs the probes, because podman would need curl in the image.
     del container["startupProbe"], container["readinessProbe"], container["livenessProbe"]
-    # Podman would take them on the machine as well.
+    # podman would also bind these ports on the machine.
     del container["ports"]
     container["env"] = [{"name": it["name"], "value": it.get("value", "machine-1")} for it in container["env"]]
     container["volumeMounts"] = [mount for mount in container["volumeMounts"] if mount["name"] != "invite"]

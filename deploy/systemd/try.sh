@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Shows what the unit promises, on a real systemd and a real Docker in a host of their own.
+# Tests the unit with a real systemd and Docker, on an isolated host.
 #   deploy/systemd/try.sh [BINARY]      (as root; default: target/release/embermesh)
 here="$(cd "$(dirname "$0")" && pwd)"
 . "$here/../own-host.sh"
@@ -52,7 +52,7 @@ at systemctl stop embermesh
 expect 'a stop is clean' "$(property Result) $(property ExecMainStatus)" 'success 0'
 expect 'and leaves the container for the next start' "$(at docker ps --quiet | wc -l)" 1
 
-# As the unit's last comment says.
+# Apply the unprivileged settings that the unit's last comment recommends.
 mkdir "$host/etc/systemd/system/embermesh.service.d"
 printf '[Service]\nUser=embermesh\nGroup=docker\nNoNewPrivileges=yes\nProtectSystem=strict\nProtectHome=yes\n' \
   >"$host/etc/systemd/system/embermesh.service.d/unprivileged.conf"
@@ -68,7 +68,7 @@ at systemctl start embermesh
 [ -n "$(born)" ] || failed 'no answer from an action of the process engine'
 at systemctl stop embermesh
 expect 'so it is with the process engine' "$(property Result) $(property ExecMainStatus)" 'success 0'
-# What is left is the one that Docker keeps.
+# The one remaining process is the idle Docker container.
 expect 'whose containers end' "$(at pgrep --count embermesh || true)" 1
 
 sed -i 's/n1/N 1/' "$host/var/lib/embermesh/agent.toml"

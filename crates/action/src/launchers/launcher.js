@@ -1,7 +1,7 @@
 // Runs a Node.js action for the Embermesh proxy, which talks to it over the socket on fd 3.
 //
-// An AsyncLocalStorage says whose call some code is part of: lines are attributed by it, and process.env shows each
-// call its own __OW_ values.
+// An AsyncLocalStorage holds the current call. It attributes log lines, and selects the call's __OW_ values in
+// process.env.
 
 'use strict';
 
@@ -16,7 +16,7 @@ const { inspect } = require('node:util');
 const vm = require('node:vm');
 
 const CHANNEL_FD = 3;
-// With what stands before it, a line has 64 KB.
+// A line has at most 64 KB, including its prefix.
 const MAX_LINE_BYTES = 65536 - 34;
 const RESULT_TOO_LARGE = 507;
 const MAX_ERROR_LENGTH = 10000;
@@ -35,7 +35,7 @@ const GLOBAL_MODULES = [
 const loader = /** @type {any} */ (Module);
 
 /**
- * @typedef {{ prefix: Buffer, parts: Record<number, Buffer | null> }} Writer Who prints, and its open line on each fd.
+ * @typedef {{ prefix: Buffer, parts: Record<number, Buffer | null> }} Writer A log prefix and each fd's unfinished line.
  * @typedef {(...args: any[]) => void} Listener
  * @typedef {(params: unknown) => unknown} Main
  * @typedef {Record<string, string>} Env
@@ -60,7 +60,7 @@ let main;
 let concurrency = 1;
 let maxResultBytes = 0;
 
-// One activation: whose lines they are, and its own part of the environment.
+// One activation's log prefix and environment variables.
 class Call {
   /** @param {number} number @param {RunRequest} request */
   constructor(number, request) {
@@ -73,7 +73,7 @@ class Call {
     this.closed = false;
     /** @type {Writer['parts']} */
     this.parts = { 1: null, 2: null };
-    // What it has listened to on process.stdout and process.stderr, until it ends them.
+    // The call's listeners on process.stdout and process.stderr. They are removed when it ends the stream.
     /** @type {Record<number, [string | symbol, Listener][]>} */
     this.listeners = { 1: [], 2: [] };
     openCalls.add(this);
@@ -81,7 +81,7 @@ class Call {
 
   close() {
     endLines(this);
-    // What is nobody's may not go on in the next call either.
+    // Also end unattributed lines, so that they don't continue in the next call.
     endLines(NOBODY);
     this.closed = true;
     openCalls.delete(this);
@@ -119,10 +119,10 @@ function emit(fd, prefix, text) {
   }
 }
 
-// Takes what some code printed; whole lines go out, the rest waits for its newline.
+// Writes complete lines of output, and buffers the rest until its newline.
 /** @type {(fd: number, chunk: Buffer) => void} */
 function put(fd, chunk) {
-  // A call that is over is still the one whose line it is: the proxy gives it to no other.
+  // Late output keeps its finished call's prefix, so the proxy never attributes it to another call.
   const { prefix, parts } = calls.getStore() ?? NOBODY;
   const open = parts[fd];
   let data = open ? Buffer.concat([open, chunk]) : chunk;
@@ -130,12 +130,12 @@ function put(fd, chunk) {
     emit(fd, prefix, data.subarray(0, at));
     data = data.subarray(at + 1);
   }
-  // Copied: the caller may use its buffer again.
+  // Copy the data, because the caller may reuse its buffer.
   parts[fd] = data.length ? Buffer.from(data.subarray(0, MAX_LINE_BYTES)) : null;
 }
 
-// Stands in for process.stdout and process.stderr. Nothing opens the real ones, which would make the pipes
-// non-blocking for everyone who shares them.
+// Replaces process.stdout and process.stderr. Opening the real streams would make the pipes non-blocking for every
+// process that shares them.
 class Output extends Writable {
   /** @param {number} fd */
   constructor(fd) {
@@ -165,7 +165,7 @@ class Output extends Writable {
     done();
   }
 
-  // Who waits for the end in the same call hears of it. Others go on writing: nobody can close the real ones either.
+  // Notifies only the current call's `finish` listeners. The stream stays open, like the real stdout and stderr.
   /** @param {any[]} args */
   end(...args) {
     const last = args[args.length - 1];
@@ -194,16 +194,16 @@ function replaceOutputs() {
     Object.defineProperty(process, name, { configurable: true, enumerable: true, get: () => output });
   }
   process.on('exit', () => [NOBODY, ...openCalls].forEach(endLines));
-  // Node.js tells it without saying whose it is.
+  // Node.js prints an uncaught exception without a call's prefix, so log it here too.
   process.on('uncaughtExceptionMonitor', (error) => {
     if (openCalls.size > 1 && calls.getStore()) logError(error);
   });
 }
 
-// process.env with each call's own values before the process's.
+// Makes the current call's values override the process's in process.env.
 function replaceEnv() {
   process.env = new Proxy(realEnv, {
-    // Without it Node takes the change for the definition of a property, which it refuses.
+    // Without this trap, an assignment becomes a property definition, which process.env refuses.
     set(target, key, value) {
       return Reflect.set(target, key, value);
     },
@@ -224,7 +224,7 @@ function replaceEnv() {
 async function load({ source, main: name, env }) {
   Object.assign(realEnv, env);
   for (const key of ['NAMESPACE', 'ACTION_NAME', 'ACTION_VERSION', 'ACTIVATION_ID', 'TRANSACTION_ID', 'DEADLINE']) {
-    // Known to all, so that each call's own value shows up when names are listed.
+    // Define the key globally, so that listing process.env includes the call's value.
     realEnv[`__OW_${key}`] ??= '';
   }
   realEnv.NODE_PATH = [realEnv.NODE_PATH, ...GLOBAL_MODULES].filter(Boolean).join(path.delimiter);
@@ -260,7 +260,7 @@ function findModule(stem) {
   }
 }
 
-// `import` ignores NODE_PATH, so installed modules are linked into the folder above the code. The first of a name counts.
+// `import` ignores NODE_PATH, so installed modules are linked into the folder above the code. The first match wins.
 function linkInstalledModules() {
   const links = path.join(__dirname, 'node_modules');
   fs.mkdirSync(links, { recursive: true });
@@ -276,7 +276,7 @@ function linkInstalledModules() {
   }
 }
 
-// The file under a name by which Node.js takes it for an ECMAScript module.
+// Returns a path from which Node.js loads the source as an ECMAScript module.
 /** @type {(file: string, source: string) => string} */
 function asEsModule(file, source) {
   if (fs.existsSync('package.json') && require(path.resolve('package.json')).type === 'module') return file;
@@ -292,7 +292,7 @@ async function evaluate(file, source, name) {
   if (why) {
     linkInstalledModules();
     const exported = await import(pathToFileURL(asEsModule(file, source)).href).catch((error) => {
-      // No module of either sort: this one tells the place.
+      // The source is invalid in both module formats. The CommonJS error includes the position.
       throw error instanceof SyntaxError && !/import|export/.test(why.message) ? why : error;
     });
     return pick(exported, Reflect.get(globalThis, name), name);
@@ -300,7 +300,7 @@ async function evaluate(file, source, name) {
   const module = new loader(file, null);
   module.filename = file;
   module.paths = loader._nodeModulePaths(path.dirname(file));
-  // Modules beside it may require it.
+  // Sibling modules may require the main module.
   require.cache[file] = module;
   // The function may be local to the module, so it is looked up from within.
   module._compile(`${source}\n;module.embermeshMain = () => { try { return ${name}; } catch { return undefined; } };`, file);
@@ -308,8 +308,8 @@ async function evaluate(file, source, name) {
   return pick(module.exports, module.embermeshMain(), name);
 }
 
-// The function to call: exported by its name, or local, or, as `main`, what is exported as such. Compilers make
-// `exports.default` of `export default`, and wrap one more around what they import.
+// Finds the entry point: a named export, a local function or, for `main`, the default export. Compilers turn `export
+// default` into `exports.default`, and an import may wrap that in another `default`.
 /** @type {(exported: any, local: any, name: string) => Main} */
 function pick(exported, local, name) {
   const holders = [exported, exported?.default, exported?.default?.default];
@@ -321,7 +321,8 @@ function pick(exported, local, name) {
   throw new Error(`there is no function ${name} in the code: ${exports}`);
 }
 
-// Why it is an ECMAScript module, if anything: it has a word of those, and does not compile as CommonJS.
+// Detects an ECMAScript module. If the source contains `import` or `export`, returns its CommonJS compile error, if
+// any.
 /** @type {(filename: string, source: string) => Error | null} */
 function notCommonJs(filename, source) {
   if (!/\b(import|export)\b/.test(source)) return null;
@@ -341,7 +342,7 @@ function send(id, status, body) {
 /** @type {(id: number, request: InitRequest) => Promise<void>} */
 async function onInit(id, request) {
   ({ concurrency, max_result_bytes: maxResultBytes } = request);
-  // Before the code is loaded, which may keep it.
+  // Replace process.env first, because the action may keep a reference to it.
   replaceEnv();
   try {
     main = await load(request);
@@ -441,7 +442,7 @@ function logError(error) {
   put(2, Buffer.from(`${shown(error, 'stack')}\n`));
 }
 
-// A sentence to put before an error that comes of how the action is set up.
+// Returns advice to put before an error caused by the action's setup.
 /** @type {(error: unknown) => string} */
 function adviceFor(error) {
   if (codeOf(error) === 'MODULE_NOT_FOUND' || codeOf(error) === 'ERR_MODULE_NOT_FOUND') {
@@ -459,14 +460,14 @@ function codeOf(error) {
   return error instanceof Error ? Reflect.get(error, 'code') : undefined;
 }
 
-// Whatever was thrown, as text.
+// Formats any thrown value as text.
 /** @param {unknown} error @param {'stack'} [part] @returns {string} */
 function shown(error, part) {
   try {
     if (!(error instanceof Error)) return inspect(error);
     if (!part) return `${error.name}: ${error.message}`;
     const lines = `${error[part]}`.split('\n');
-    // Up to what the launcher called.
+    // Cut the stack at the launcher's first frame.
     const ours = lines.findIndex((line) => line.includes(__filename));
     return lines.slice(0, ours < 0 ? undefined : ours).filter((line) => !line.includes('(node:internal/')).join('\n');
   } catch {
@@ -480,7 +481,7 @@ function refused(error) {
   return { status: 502, body: JSON.stringify({ error }) };
 }
 
-// The message, or null if it can't be read.
+// Parses a message. On failure, answers 400 and returns null.
 /** @type {(line: Buffer) => { id: number, init?: InitRequest, run: RunRequest } | null} */
 function read(line) {
   try {

@@ -1,8 +1,8 @@
 """Runs a Python action for the Embermesh proxy, which talks to it over the socket on fd 3.
 
-One run at a time and a plain function: it is called on the main thread. Otherwise an event loop on the
-main thread runs coroutines, and hands plain functions to threads. A context variable says whose call some code is part
-of: threads and executors inherit it, lines are attributed by it, and os.environ shows each call its own __OW_ values.
+With concurrency 1, a plain function runs on the main thread. Otherwise an event loop on the main thread runs
+coroutines, and hands plain functions to threads. A context variable holds the current call, and threads and executors
+inherit it. It attributes log lines, and selects the call's __OW_ values in os.environ.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ if TYPE_CHECKING:
 
     Request = Dict[str, Any]
 
-# asyncio and inspect are imported where they are needed: they would add half again to a cold start.
+# asyncio and inspect are imported lazily, because they would lengthen a cold start by half.
 
 CHANNEL_FD = 3
 CHUNK_BYTES = 65536
-# With what stands before it, a line has 64 KB.
+# A line has at most 64 KB, including its prefix.
 MAX_LINE_BYTES = 65536 - 34
 RESULT_TOO_LARGE = 507
 MAX_THREADS = 256
-# As the main thread of most programs has it: Python's bound on recursion counts calls and trusts in room for them.
+# The usual stack size of a main thread. Python's recursion limit counts calls, and assumes that they fit.
 STACK_BYTES = 8 * 1024 * 1024
 MAX_OPEN_LINES = 1000
 CALL_VALUES = ("NAMESPACE", "ACTION_NAME", "ACTION_VERSION", "ACTIVATION_ID", "TRANSACTION_ID", "DEADLINE")
@@ -50,17 +50,17 @@ current: contextvars.ContextVar[Optional[Call]] = contextvars.ContextVar("emberm
 writing = threading.RLock()
 sending = threading.Lock()
 forked = False
-# What has no newline yet, by (prefix, fd, thread).
+# Unfinished lines, by (prefix, fd, thread).
 open_lines: Dict[Tuple[bytes, int, int], bytes] = {}
-# Flushes what C code printed, once there is such code; how many modules had been looked at for it.
+# Flushes C's stdout, once native code is loaded. known_modules is the module count at the last check for such code.
 flush_c: Optional[Callable[[], Any]] = None
 known_modules = 0
-# How much memory this process may reserve without its threads, once that is known.
+# The original RLIMIT_DATA, before thread stacks are added. Read on first use.
 least_data: Optional[int] = None
 
 
 class Call:
-    """One activation: whose lines they are, and its own part of the environment."""
+    """One activation's log prefix and environment variables."""
 
     def __init__(self, number: int, request: Request) -> None:
         self.prefix = b"\x1e%d\x1f" % number
@@ -68,22 +68,22 @@ class Call:
         self.closed = False
 
     def close(self) -> None:
-        """Writes all that is still on its way."""
+        """Flushes all buffered output."""
         for stream in (sys.stdout, sys.stderr):
             try:
-                # Code may have put one with a buffer in their place.
+                # The action may have replaced the stream with a buffered one.
                 stream.flush()
             except Exception:
                 pass
         flush_native()
         with writing:
-            # What is nobody's may not go on in the next call either.
+            # Also end unattributed lines, so that they don't continue in the next call.
             end_lines(self.prefix, b"")
             self.closed = True
 
 
 def flush_native() -> None:
-    """Writes what C code printed: else its library keeps it until it has some kilobytes, in whoever's call that is."""
+    """Flushes C's stdout. Otherwise libc would buffer the output, and write it during a later call."""
     global flush_c, known_modules
     if flush_c is None:
         if len(sys.modules) == known_modules:
@@ -114,10 +114,10 @@ def emit(fd: int, prefix: bytes, line: bytes) -> None:
 
 
 def put(fd: int, data: bytes) -> None:
-    """Takes what some code printed; whole lines go out, the rest waits for its newline."""
+    """Writes complete lines of output, and buffers the rest until its newline."""
     with writing:
         call = current.get()
-        # A call that is over is still the one whose line it is: the proxy gives it to no other.
+        # Late output keeps its finished call's prefix, so the proxy never attributes it to another call.
         prefix = b"" if call is None else call.prefix
         key = (prefix, fd, threading.get_ident())
         *lines, rest = (open_lines.pop(key, b"") + data).split(b"\n")
@@ -130,13 +130,13 @@ def put(fd: int, data: bytes) -> None:
 
 
 def end_lines(*prefixes: bytes) -> None:
-    """Writes lines that have no newline yet: those with such a prefix, or all."""
+    """Writes the unfinished lines with these prefixes, or all if none is given."""
     for key in [key for key in open_lines if not prefixes or key[0] in prefixes]:
         emit(key[1], key[0], open_lines.pop(key, b""))
 
 
 class Bytes(io.RawIOBase):
-    """What stands behind Output.buffer."""
+    """The binary stream for Output.buffer."""
 
     def __init__(self, fd: int) -> None:
         self.fd = fd
@@ -180,7 +180,7 @@ class Output(io.TextIOBase):
         return len(text)
 
     def flush(self) -> None:
-        # A part of a line is kept: it must not mix with lines of others. A forked child has nobody to mix with.
+        # Unfinished lines stay buffered, so that calls don't mix their output. A forked child has only one call.
         if forked:
             with writing:
                 end_lines()
@@ -190,7 +190,7 @@ class Output(io.TextIOBase):
 
 
 class CallEnviron(type(os.environ)):  # type: ignore[misc]
-    """os.environ with each call's own values before the process's."""
+    """os.environ in which the current call's values override the process's."""
 
     def __getitem__(self, key: str) -> str:
         call = current.get()
@@ -201,7 +201,7 @@ class CallEnviron(type(os.environ)):  # type: ignore[misc]
 
 
 def make_room_for_stacks() -> None:
-    """The kernel counts the whole stack of each thread as memory, whose use is bounded apart."""
+    """Raises RLIMIT_DATA, which counts each thread's whole stack. Actual memory use is limited separately."""
     global least_data
     try:
         import resource
@@ -214,7 +214,7 @@ def make_room_for_stacks() -> None:
             wanted = least_data + stacks
             resource.setrlimit(resource.RLIMIT_DATA, (wanted if hard < 0 else min(wanted, hard), hard))
     except (ImportError, OSError, ValueError):
-        # The thread may well fit all the same.
+        # The thread may still fit within the old limit.
         pass
 
 
@@ -239,7 +239,7 @@ def inherit_context() -> None:
 
 
 def after_fork_in_child() -> None:
-    # The channel is not a child's to use, and what its parent has not written yet not its to write.
+    # A child must not use the channel, or repeat its parent's buffered output.
     global forked, writing
     forked = True
     writing = threading.RLock()
@@ -322,14 +322,14 @@ def activate(virtualenv: str) -> None:
 
 
 def as_json(result: Any) -> Tuple[str, int]:
-    """The text, and how many bytes it has."""
+    """Returns the JSON text and its size in bytes."""
     text = json.dumps(result, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
     if text.isascii():
         return text, len(text)
     try:
         return text, len(text.encode())
     except UnicodeEncodeError:
-        # Half a character can only be written as an escape.
+        # A lone surrogate can only be written as an escape.
         text = json.dumps(result, allow_nan=False, separators=(",", ":"))
         return text, len(text)
 
@@ -364,7 +364,7 @@ class Launcher:
         self.max_result_bytes = request["max_result_bytes"]
         os.environ.update(request["env"])
         for name in CALL_VALUES:
-            # For what outlives its call.
+            # Defaults for code that outlives its call.
             os.environ.setdefault("__OW_" + name, "")
         os.environ.__class__ = CallEnviron
         sys.dont_write_bytecode = True
@@ -409,11 +409,11 @@ class Launcher:
             try:
                 self.loop.run_forever()
             except (SystemExit, KeyboardInterrupt):
-                # A task of some call wanted the program to end: that call has heard of it, and others go on.
+                # A task tried to exit. Its call gets the exception, and the other calls continue.
                 pass
 
     def read(self, line: bytes) -> Any:
-        """The message, or None if Python can't read it: too deep, say."""
+        """Parses a message. On failure, such as too deep nesting, answers 400 and returns None."""
         try:
             return json.loads(line)
         except (ValueError, RecursionError) as error:
@@ -483,7 +483,7 @@ class Launcher:
         try:
             self.pool.submit(self.run, number, request)
         except RuntimeError:
-            # No thread can be started for it: it waits for one that is there, or that the next call starts.
+            # No thread could be started. The call stays queued for an existing thread, or one that a later call starts.
             pass
         finally:
             threading.stack_size(before)
@@ -503,7 +503,7 @@ class Launcher:
             try:
                 return await awaitable, None
             except BaseException as error:
-                # Raised here, what ends a program would end the loop.
+                # Return the error, because raising SystemExit here would stop the loop.
                 return None, error
 
         if self.loop is None:
@@ -548,7 +548,7 @@ class Launcher:
         self.send(number, 200, body)
 
     def fail(self, number: int, call: Call, error: BaseException) -> None:
-        # Without the launcher's own frame.
+        # Omit the launcher's own frame.
         trace = error.__traceback__.tb_next if error.__traceback__ else None
         put(2, "".join(traceback.format_exception(type(error), error, trace)).encode("utf-8", "backslashreplace"))
         call.close()
@@ -581,6 +581,6 @@ def main() -> None:
         launcher.serve(rest)
 
 
-# Processes that the code starts may read this file as well.
+# The action's child processes may import this file.
 if __name__ == "__main__":
     main()
