@@ -3,14 +3,14 @@
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
 use crate::support::SOON;
 use crate::support::api::blocking;
-use crate::support::clients::StopWhenDropped;
+use crate::support::clients;
 use crate::{Host, until};
 
 pub(crate) const ACTION: &str = "confidential-action";
@@ -79,21 +79,17 @@ impl Caller {
 
 /// Calls without a pause on each host, before, during and after the work. No call may fail.
 pub(crate) fn under_load<'h>(hosts: impl IntoIterator<Item = &'h Host>, work: impl FnOnce()) {
-    let (stop, calls) = (&AtomicBool::new(false), &AtomicUsize::new(0));
+    let callers = Vec::from_iter(hosts.into_iter().map(|host| Mutex::new(Caller::on(host))));
+    let calls = AtomicUsize::new(0);
     let goes_on = || {
         let from = calls.load(Ordering::Relaxed);
         until("calls succeed", || calls.load(Ordering::Relaxed) > from + 50);
     };
-    thread::scope(|scope| {
-        let _stopping = StopWhenDropped(stop);
-        for mut caller in hosts.into_iter().map(Caller::on) {
-            scope.spawn(move || {
-                while !stop.load(Ordering::Relaxed) {
-                    caller.invoke();
-                    calls.fetch_add(1, Ordering::Relaxed);
-                }
-            });
-        }
+    let call = |caller: usize| {
+        callers[caller].lock().unwrap().invoke();
+        calls.fetch_add(1, Ordering::Relaxed);
+    };
+    clients::under_load(callers.len(), call, || {
         goes_on();
         work();
         goes_on();
