@@ -58,10 +58,9 @@ impl Native {
         let body =
             json!({"value": {"name": init.name.as_str(), "main": main, "binary": false, "code": "", "env": env}});
         let started = async {
-            process.accepts().await?;
-            let answer = post(&process.address, "/init", None, Bytes::from(body.to_string()))
-                .await
-                .map_err(|e| e.to_string())?;
+            let stream = process.first_connection().await.map_err(|e| e.to_string())?;
+            let answer =
+                post_on(stream, "/init", None, Bytes::from(body.to_string())).await.map_err(|e| e.to_string())?;
             if answer.status == 200 { Ok(()) } else { Err(reason(&answer)) }
         };
         let outcome = tokio::select! {
@@ -149,19 +148,26 @@ impl Target for Native {
 }
 
 impl Process {
-    /// Waits until the executable's socket exists, which means that it accepts. The caller sets the timeout.
-    async fn accepts(&self) -> Result<(), String> {
+    /// Connects as soon as the executable accepts, which may be after its socket appears. The caller sets the timeout.
+    async fn first_connection(&self) -> io::Result<UnixStream> {
         let mut pause = FIRST_PAUSE;
-        while !self.socket.exists() {
+        loop {
+            match UnixStream::connect(&self.address).await {
+                Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {}
+                connected => return connected,
+            }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(LAST_PAUSE);
         }
-        Ok(())
     }
 }
 
 async fn post(socket: &Path, path: &str, epoch: Option<u64>, body: Bytes) -> io::Result<Answer> {
-    let mut connection = client::Connection::new(UnixStream::connect(socket).await?);
+    post_on(UnixStream::connect(socket).await?, path, epoch, body).await
+}
+
+async fn post_on(stream: UnixStream, path: &str, epoch: Option<u64>, body: Bytes) -> io::Result<Answer> {
+    let mut connection = client::Connection::new(stream);
     let mut headers = Headers::default();
     headers.append("host", "action");
     if let Some(epoch) = epoch {

@@ -103,3 +103,13 @@ fn child_of(pid: u32) -> u64 {
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
     children.split_whitespace().next().unwrap().parse().unwrap()
 }
+
+#[test]
+fn an_executable_whose_socket_refuses_at_first_is_waited_for() {
+    // A plain file refuses connections as a socket does between `bind` and `listen`. The SDK then replaces it.
+    let echo = example("echo");
+    let script = format!("#!/bin/sh\n: > \"$EMBERMESH_ACTION_SOCKET\"\nsleep 0.2\nexec '{}'\n", echo.display());
+    let container = Container::start("native", 1);
+    let init = container.init(json!({"code": script}));
+    assert_eq!(init.status, 200, "{}", String::from_utf8_lossy(&init.bytes));
+}
