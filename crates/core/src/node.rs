@@ -82,7 +82,7 @@ pub struct Node {
     actions: BTreeMap<ActionId, Action>,
     /// Index of `actions` by the gossip hash of their newest revision, to avoid scanning thousands of actions.
     hashes: BTreeMap<ActionHash, BTreeSet<ActionId>>,
-    activations: BTreeMap<ActivationId, Activation>,
+    activations: BTreeMap<ActivationId, Box<Activation>>,
     queued_bytes: u64,
     /// Journaled bodies. They count against `queue_bytes` like queued bodies.
     kept: BTreeMap<ActivationId, Kept>,
@@ -98,6 +98,8 @@ pub struct Node {
     adverts: BTreeMap<ActionHash, BTreeMap<NodeId, Advert>>,
     /// What this node gossips, by slot. A slot with an advert of zeros is free.
     advert_slots: Vec<(ActionHash, Advert)>,
+    /// Index of the free slots in `advert_slots`.
+    free_advert_slots: BTreeSet<usize>,
     /// Actions that have containers here and found no free advert slot.
     unadvertised: BTreeSet<ActionId>,
     heard: BTreeMap<ContainerId, Heard>,
@@ -203,6 +205,7 @@ impl Node {
             peers: BTreeMap::new(),
             adverts: BTreeMap::new(),
             advert_slots: Vec::new(),
+            free_advert_slots: BTreeSet::new(),
             unadvertised: BTreeSet::new(),
             heard: BTreeMap::new(),
             notices: BTreeMap::new(),
@@ -303,6 +306,10 @@ impl Node {
         let used = self.published().count();
         if advertised != used {
             return Err(format!("{advertised} actions are advertised in {used} slots"));
+        }
+        let free = (0..self.advert_slots.len()).filter(|slot| self.advert_slots[*slot].1.is_empty());
+        if !free.eq(self.free_advert_slots.iter().copied()) {
+            return Err("the index of free advert slots is out of date".to_owned());
         }
         let hashed = self.hashes.values().map(BTreeSet::len).sum::<usize>();
         if hashed != self.actions.len() {

@@ -153,12 +153,13 @@ impl Node {
         let asks_home = matches!(action.home, HomeStep::Asked { .. });
         supply.planned = (action.starts_queued + u32::from(asks_home)) * action.spec.concurrency;
         supply.coming = supply.under_way + if self.has_room(action.spec.memory_mb) { supply.planned } else { 0 };
-        let held = action.held.iter().filter(|key| self.serves(key, action));
-        supply.slots += held.filter_map(|key| self.held.get(key)).map(|lease| lease.slots).sum::<u32>();
+        let held = action.held.iter().filter_map(|key| self.serving_lease(key, action));
+        supply.slots += held.map(|lease| lease.slots).sum::<u32>();
         let expected = |r: &&OutReserve| self.is_serving(&r.send.to) && !r.is_overdue(self.now);
         supply.reserving = self.reserves(action).filter(expected).map(OutReserve::slots_for_queue).sum();
         let own = action.containers.iter().filter_map(|number| self.containers.get(number)?.busy_since());
-        let leased = action.out.iter().filter_map(|number| Some(self.requests.get(number)?.sent_at()));
+        // Requests are numbered as they are sent, so the first is the oldest.
+        let leased = action.out.iter().find_map(|number| Some(self.requests.get(number)?.sent_at()));
         let mean_us = self.env.estimates.service(&action.spec.action).unwrap_or(0);
         supply.service_us = own.chain(leased).map(|since| self.now.since(since)).fold(mean_us, Micros::max);
         supply

@@ -76,7 +76,8 @@ impl Node {
                 Lifecycle::Starting | Lifecycle::Initializing | Lifecycle::Resuming => advert.starting += 1,
                 _ => {}
             }
-            free += container.idle();
+            // Counting the idle slots of all leases can't change the highest bucket.
+            free += if Advert::bucket(container.free()) == Advert::MANY { container.free() } else { container.idle() };
         }
         if action.queue.is_empty() && action.waiting.is_empty() {
             advert.free_bucket = Advert::bucket(free);
@@ -89,12 +90,18 @@ impl Node {
             Some(content) => *content = (hash, advert),
             None => self.advert_slots.push((hash, advert)),
         }
+        if advert.is_empty() {
+            self.free_advert_slots.insert(slot);
+        } else {
+            self.free_advert_slots.remove(&slot);
+        }
         self.emit(Output::PublishAdvert { slot, hash, advert });
         self.offer_advert_slot();
     }
 
     fn free_advert_slot(&self) -> Option<usize> {
-        (0..self.cfg().adverts_per_peer).find(|slot| self.advert_slots.get(*slot).is_none_or(|(_, a)| a.is_empty()))
+        let lowest = self.free_advert_slots.first().copied().unwrap_or(self.advert_slots.len());
+        (lowest < self.cfg().adverts_per_peer).then_some(lowest)
     }
 
     /// Offers a free slot to the most recently used of the actions that have none.

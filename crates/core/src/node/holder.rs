@@ -3,6 +3,9 @@
 //! A holder counts from its *first* send of a request, whichever answer arrives, and stops using the lease at
 //! ttl − margin. It never touches a container: every run goes through the owner.
 
+use std::iter::successors;
+use std::ops::Bound::{Excluded, Unbounded};
+
 use super::requests::{MOST_TRIES, OutRequest, OutReserve, OutRun, RETRY_AT_LEAST, left};
 use super::{LeaseKey, Node, Timer};
 use crate::history::Fact;
@@ -15,6 +18,7 @@ use crate::time::Time;
 
 /// Recalls kept for a grant that may still be on its way.
 const MOST_EARLY_RECALLS: usize = 16;
+const LAST_FENCE: Fence = Fence { epoch: Epoch(u64::MAX), counter: u64::MAX };
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct HeldLease {
@@ -39,14 +43,8 @@ impl Node {
     pub(super) fn usable_lease(&self, name: &ActionId) -> Option<LeaseKey> {
         let action = self.actions.get(name)?;
         // The first usable lease at each owner is enough, because the choice is between owners.
-        let mut owner = None;
-        let usable = action.held_with_room.iter().filter(|&key| {
-            let is_usable = owner != Some(&key.0) && self.serves(key, action);
-            if is_usable {
-                owner = Some(&key.0);
-            }
-            is_usable
-        });
+        let first_from = |start| action.held_with_room.range((start, Unbounded)).find(|key| self.serves(key, action));
+        let usable = successors(first_from(Unbounded), |key| first_from(Excluded((key.0.clone(), LAST_FENCE))));
         usable.min_by_key(|key| self.env.estimates.rtt(&key.0)).cloned()
     }
 
@@ -64,7 +62,11 @@ impl Node {
     /// Whether runs may still be sent on a lease: of the newest revision, not recalled, not expired, and its owner
     /// not silent. Gossip's verdict ends no lease; it only makes another slot the better choice.
     pub(super) fn serves(&self, key: &LeaseKey, action: &super::Action) -> bool {
-        self.held.get(key).is_some_and(|l| {
+        self.serving_lease(key, action).is_some()
+    }
+
+    pub(super) fn serving_lease(&self, key: &LeaseKey, action: &super::Action) -> Option<&HeldLease> {
+        self.held.get(key).filter(|l| {
             !l.recalled
                 && self.now < l.expires_at
                 && l.revision == action.spec.revision
@@ -103,7 +105,7 @@ impl Node {
         let send = SendRun { to: key.0.clone(), message, timeout_us, served };
         self.record(|_| Fact::Asked { to: send.to.clone(), owner_epoch: send.owner_epoch });
         self.emit(Output::SendRun(send.clone()));
-        let run = OutRun { lease: key, sent_at: self.now, tries: 1, unsure: false, send };
+        let run = Box::new(OutRun { lease: key, sent_at: self.now, tries: 1, unsure: false, send });
         let number = run.send.request.number;
         if let Some(action) = self.actions.get_mut(&run.send.action) {
             action.out.insert(number);
@@ -287,7 +289,7 @@ impl Node {
                     let message = SendRun { timeout_us, ..run.send.clone() };
                     return self.emit(Output::SendRun(message));
                 }
-                let OutRun { sent_at, unsure, send: SendRun { served, .. }, .. } = *run;
+                let OutRun { sent_at, unsure, send: SendRun { served, .. }, .. } = **run;
                 let (id, key, action) = (run.send.attempt.activation, run.lease.clone(), run.send.action.clone());
                 if end == RemoteEnd::Withdrawn {
                     self.drop_request(request.number);

@@ -130,7 +130,7 @@ impl Node {
             gives_up_at: None,
             cancelled: false,
         };
-        self.activations.insert(id, activation);
+        self.activations.insert(id, Box::new(activation));
         self.await_kept(id, None);
         // A warm call needs neither a place in the queue nor a timer.
         if let Some(number) = self.idle_container(&name, |_| queued == 0) {

@@ -90,7 +90,9 @@ impl RequestDedup {
         }
         if open_from > holder.open_from {
             holder.open_from = open_from;
-            holder.answers = holder.answers.split_off(&open_from);
+            while let Some(closed) = holder.answers.first_entry().filter(|oldest| *oldest.key() < open_from) {
+                closed.remove();
+            }
             if holder.full.is_some_and(|(_, last)| last < open_from) {
                 holder.full = None;
             }

@@ -16,11 +16,11 @@ const ANSWERS_WITHIN: Micros = SECOND;
 /// The minimum timeout of a retry.
 pub(super) const RETRY_AT_LEAST: Micros = SECOND;
 
-/// A request under way at a peer.
+/// A request under way at a peer. Boxed, because a map moves its values at each insertion and removal.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum OutRequest {
-    Reserve(OutReserve),
-    Run(OutRun),
+    Reserve(Box<OutReserve>),
+    Run(Box<OutRun>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -62,7 +62,7 @@ impl OutReserve {
 
 impl OutRequest {
     pub(super) fn reserve(send: SendReserve, now: Time) -> Self {
-        Self::Reserve(OutReserve {
+        Self::Reserve(Box::new(OutReserve {
             run: send.run.map(|r| r.activation),
             send,
             granted: false,
@@ -71,7 +71,7 @@ impl OutRequest {
             tries: 1,
             unsure: false,
             early_recalls: BTreeSet::new(),
-        })
+        }))
     }
 
     pub(super) fn to(&self) -> &NodeId {
@@ -158,7 +158,7 @@ impl Node {
     /// The action's Reserves that have no answer yet.
     pub(super) fn reserves<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = &'n OutReserve> {
         action.reserving.iter().filter_map(|number| match self.requests.get(number)? {
-            OutRequest::Reserve(reserve) => Some(reserve),
+            OutRequest::Reserve(reserve) => Some(&**reserve),
             OutRequest::Run(_) => None,
         })
     }

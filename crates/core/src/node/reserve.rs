@@ -83,7 +83,7 @@ impl Node {
 
     /// The first activation in the queue that may still ask a peer.
     fn asker(&self, action: &Action) -> Option<(ActivationId, &Activation)> {
-        let mut queue = action.queue.values().filter_map(|id| Some((*id, self.activations.get(id)?)));
+        let mut queue = action.queue.values().filter_map(|id| Some((*id, &**self.activations.get(id)?)));
         queue.find(|(_, activation)| activation.denials < MOST_DENIALS)
     }
 
