@@ -1,9 +1,10 @@
 //! The journal of pending activations: those that this node accepted with a 202 and that have not ended.
 //!
 //! A caller submits a step and waits until it is durable. One thread does group commits: steps that arrive during a
-//! commit share the next fsync, and a single step is written without delay. While the disk fails or stalls, `Accepted`
-//! and `Started` steps are refused at once and the other steps stay queued. The thread retries with backoff until a
-//! commit succeeds. The journal is not on the path of blocking invocations.
+//! commit share the next fsync, and a single step is written without delay. `Ended` steps may let promises go first for
+//! a moment. While the disk fails or stalls, `Accepted` and `Started` steps are refused at once and the other steps stay
+//! queued. The thread retries with backoff until a commit succeeds. The journal is not on the path of blocking
+//! invocations.
 
 use std::collections::{HashSet, VecDeque};
 use std::future::Future;
@@ -116,6 +117,8 @@ pub struct JournalOptions {
     pub group_steps: usize,
     /// The most bytes in one transaction. A larger step is written alone.
     pub group_bytes: usize,
+    /// For this long after a transaction with `Ended` steps, further ones let waiting promises go first.
+    pub ends_interval: Duration,
     /// The queue length at which new activations are refused.
     pub most_waiting: usize,
     /// Timeout for writing an `Accepted` or `Started` step. The activation may hold a slot while it waits.
@@ -131,6 +134,7 @@ impl Default for JournalOptions {
         Self {
             group_steps: 1_024,
             group_bytes: 8 << 20,
+            ends_interval: Duration::from_millis(10),
             most_waiting: 8_192,
             patience: PATIENCE,
             first_pause: Duration::from_millis(200),
@@ -157,8 +161,8 @@ struct Shared {
     ended: watch::Sender<bool>,
     /// The failure that currently prevents accepting activations.
     trouble: watch::Sender<Option<String>>,
-    /// The number of pending activations.
-    pending: watch::Sender<usize>,
+    /// Whether no activation is pending.
+    is_empty: watch::Sender<bool>,
 }
 
 #[derive(Debug, Default)]
@@ -175,6 +179,8 @@ struct State {
     ended: bool,
     /// The writing loop ended with unwritten steps.
     lost: bool,
+    /// When a group last had an `Ended` step.
+    ends_taken: Option<Instant>,
     groups: u64,
     steps: u64,
 }
@@ -193,6 +199,10 @@ impl Step {
 }
 
 impl Ask {
+    fn is_end(&self) -> bool {
+        matches!(self.step, Step::Ended(..))
+    }
+
     fn bytes(&self) -> usize {
         match &self.step {
             Step::Accepted(accepted, _) => accepted.params.len(),
@@ -211,7 +221,7 @@ impl Journal {
         let shared = Arc::new(Shared {
             store,
             options,
-            pending: watch::channel(pending.len()).0,
+            is_empty: watch::channel(pending.is_empty()).0,
             state: Mutex::new(State { pending, ..State::default() }),
             work: Notify::new(),
             ended: watch::channel(false).0,
@@ -287,7 +297,7 @@ impl Journal {
         let mut state = self.shared.lock();
         let has_changed = if is_pending { state.pending.insert(id) } else { state.pending.remove(&id) };
         if has_changed {
-            self.shared.pending.send_replace(state.pending.len());
+            self.shared.pending_changed(&state);
         }
     }
 
@@ -312,8 +322,7 @@ impl Journal {
 
     /// Waits until no activation is pending.
     pub async fn emptied(&self) {
-        let mut pending = self.shared.pending.subscribe();
-        pending.wait_for(|pending| *pending == 0).await.ok();
+        self.shared.is_empty.subscribe().wait_for(|is_empty| *is_empty).await.ok();
     }
 
     /// The failure that currently prevents accepting activations, if any.
@@ -408,8 +417,13 @@ impl Shared {
             return Err(JournalError::Busy { waiting });
         }
         state.pending.insert(id);
-        self.pending.send_replace(state.pending.len());
+        self.pending_changed(state);
         Ok(())
+    }
+
+    fn pending_changed(&self, state: &State) {
+        let is_empty = state.pending.is_empty();
+        self.is_empty.send_if_modified(|was_empty| std::mem::replace(was_empty, is_empty) != is_empty);
     }
 
     /// Handles a step's timeout: new activations fail fast until the current commit returns.
@@ -478,7 +492,19 @@ impl Writing {
         if state.queue.is_empty() && !state.closing {
             return None;
         }
+        // Records change more tables than promises do, and no caller waits for them. So while promises keep coming,
+        // only some transactions take the ends. An end is an activation's last step, so others may overtake it.
+        let mut later = VecDeque::new();
+        if state.ends_taken.is_some_and(|at| at.elapsed() < self.shared.options.ends_interval)
+            && state.queue.iter().any(|ask| ask.step.is_promise())
+        {
+            (later, state.queue) = state.queue.drain(..).partition(Ask::is_end);
+        }
         let group = self.drain_group(&mut state);
+        later.into_iter().rev().for_each(|end| state.queue.push_front(end));
+        if group.iter().any(Ask::is_end) {
+            state.ends_taken = Some(Instant::now());
+        }
         state.committing = true;
         Some((group, state.closing))
     }
@@ -505,7 +531,7 @@ impl Writing {
                 state.pending.remove(id);
             }
         }
-        self.shared.pending.send_replace(state.pending.len());
+        self.shared.pending_changed(&state);
         drop(state);
         for ask in group {
             let promised = if let Step::Accepted(accepted, _) = &ask.step { Some(accepted.id) } else { None };
@@ -543,7 +569,7 @@ impl Writing {
             }
             if ask.step.is_promise() { refused.push(ask) } else { state.queue.push_back(ask) }
         }
-        self.shared.pending.send_replace(state.pending.len());
+        self.shared.pending_changed(&state);
         drop(state);
         for ask in refused {
             ask.done.send(Err(JournalError::Failed(reason.clone()))).ok();

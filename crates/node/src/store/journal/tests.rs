@@ -199,6 +199,22 @@ async fn what_gathers_while_the_disk_is_busy_shares_one_transaction() {
 }
 
 #[tokio::test]
+async fn an_end_lets_promises_go_first_only_within_the_interval_and_never_waits_for_a_timer() {
+    for (ends_interval, commits) in [(Duration::ZERO, 2), (100 * DEADLINE, 3)] {
+        let store = Flaky::new();
+        let journal = start_with(&store, JournalOptions { ends_interval, ..JournalOptions::default() });
+        let end = |id: u64| journal.end(ActivationId(id.into()), record("guest", "hello", id, 5).into());
+        let held = Held::of(&store);
+        let first = end(1);
+        eventually(|| store.tries.load(Ordering::SeqCst) == 1);
+        let (second, its_end, third) = (journal.accept(kept(2), None), end(2), journal.accept(kept(3), None));
+        drop(held);
+        in_time(async { tokio::try_join!(first, second, its_end, third) }).await.unwrap();
+        assert_eq!((store.commits.load(Ordering::SeqCst), pending(&store)), (commits, vec![3]));
+    }
+}
+
+#[tokio::test]
 async fn large_bodies_are_spread_over_transactions_and_each_goes_into_one() {
     let store = Flaky::new();
     let journal = start_with(&store, JournalOptions { group_bytes: 1_000, ..JournalOptions::default() });
