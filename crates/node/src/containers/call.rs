@@ -9,7 +9,6 @@ use tokio::time::timeout;
 
 use super::EngineError;
 use super::http::{Answer, CallError, Client, Connecting};
-use crate::write_batching::Cohort;
 
 /// A result of 1 MB plus its envelope.
 pub(super) const MAX_ANSWER_BYTES: usize = (1 << 20) + 64 * 1024;
@@ -27,9 +26,6 @@ pub(super) async fn post(
     deadline: Duration,
     connecting: Connecting,
 ) -> Result<Answer, EngineError> {
-    static CALLS: Cohort = Cohort::new();
-    let member = CALLS.join();
-    member.let_others_catch_up().await;
     let mut ended = ended.subscribe();
     let died_before = |reason: String| match path {
         // The activation certainly did not start, so it may run elsewhere.

@@ -33,6 +33,7 @@ macro_rules! cases {
 cases![
     a_container_starts_runs_pauses_resumes_and_is_removed,
     its_environment_and_limits_are_its_own,
+    its_processes_are_scheduled_as_batch,
     grandchildren_that_left_their_session_stop_continue_and_end_with_it,
     a_container_that_ends_by_itself_is_reported_once,
     a_removed_container_is_not_reported,
@@ -195,6 +196,12 @@ async fn a_container_starts_runs_pauses_resumes_and_is_removed(bench: &Bench) {
     println!("  removed in {:?}", begun.elapsed());
     assert!(processes::of(&bench.id).is_empty());
     assert!(!bench.container_folder().exists());
+}
+
+async fn its_processes_are_scheduled_as_batch(bench: &Bench) {
+    bench.start().await;
+    let policies: Vec<_> = processes::inside(&bench.id).iter().map(|process| process.policy).collect();
+    assert_eq!(policies, [nix::libc::SCHED_BATCH]);
 }
 
 async fn its_environment_and_limits_are_its_own(bench: &Bench) {

@@ -3,11 +3,14 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+const POLICY_AFTER_NAME: usize = 38;
+
 /// A process whose environment names the container.
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) pid: i32,
     pub(crate) state: char,
+    pub(crate) policy: i32,
     pub(crate) args: String,
 }
 
@@ -19,9 +22,10 @@ pub(crate) fn of(container: &str) -> Vec<Process> {
         let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;
         environment.windows(mark.len()).find(|window| *window == mark.as_bytes())?;
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let state = stat.rsplit(") ").next()?.chars().next()?;
+        let fields = stat.rsplit(") ").next()?;
+        let (state, policy) = (fields.chars().next()?, fields.split(' ').nth(POLICY_AFTER_NAME)?.parse().ok()?);
         let args = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?.replace('\0', " ");
-        Some(Process { pid, state, args })
+        Some(Process { pid, state, policy, args })
     })
     .collect()
 }

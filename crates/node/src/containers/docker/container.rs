@@ -32,6 +32,7 @@ use crate::containers::folder::Folder;
 use crate::containers::http::{Address, Answer, Client, Connecting};
 use crate::containers::last_lines::LastLines;
 use crate::containers::{CallbackApi, ContainerSpec, EngineError, Reply, Runtime};
+use crate::write_batching::Cohort;
 
 use freezer_state::Freezer;
 use pausing::Pausing;
@@ -125,6 +126,10 @@ impl Container {
         if path == "/run" {
             self.last_lines.run_begins();
         }
+        // Unlike those of the process engine, these containers preempt the agent when it wakes them.
+        static CALLS: Cohort = Cohort::new();
+        let member = CALLS.join();
+        member.let_others_catch_up().await;
         let answer = call::post(client, &self.ended, path, body, deadline, connecting).await?;
         Ok(self.follow_redirect(client, answer))
     }

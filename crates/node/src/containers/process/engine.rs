@@ -33,6 +33,8 @@ pub(super) struct Shared {
     pub(super) binary: Binary,
     pub(super) isolation: Isolation,
     pub(super) confines: bool,
+    /// Whether containers are scheduled as batch processes.
+    pub(super) batch: bool,
     pub(super) interpreters: Interpreters,
     pub(super) table: ContainerTable<Container>,
     /// Whether the memory watcher runs.
@@ -59,9 +61,19 @@ impl ProcessEngine {
         let confinement_refused = probed.map_err(|error| refused("probe confinement with", &config.binary, &error))?;
         let confines = config.confine && confinement_refused.is_none();
         let isolation = if confines { confinement.isolation } else { binary.strongest_isolation(config.isolation) };
+        let batch = binary.may_schedule_as_batch();
         let (interpreters, table) = (Interpreters::new(), ContainerTable::new());
-        let shared =
-            Shared { config, roots, binary, isolation, confines, interpreters, table, watching: Mutex::default() };
+        let shared = Shared {
+            config,
+            roots,
+            binary,
+            isolation,
+            confines,
+            batch,
+            interpreters,
+            table,
+            watching: Mutex::default(),
+        };
         Ok(Self { shared: Arc::new(shared), confinement_refused })
     }
 

@@ -63,8 +63,16 @@ impl Binary {
         if let Some(confinement) = confinement {
             command.arg("--confine").arg(confinement.to_argument().map_err(io::Error::other)?);
         }
-        command.args(["--probe", isolation.as_str()]).current_dir("/");
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        Self::refusal_of(command.args(["--probe", isolation.as_str()]))
+    }
+
+    /// Needs a probe, because a seccomp filter such as systemd's `~@resources` kills a process that only tries.
+    pub(super) fn may_schedule_as_batch(&self) -> bool {
+        matches!(Self::refusal_of(self.command().arg("--probe-batch")), Ok(None))
+    }
+
+    fn refusal_of(command: &mut Command) -> io::Result<Option<String>> {
+        command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = spawn_retrying(|| command.spawn())?;
         let deadline = Instant::now() + PROBE_DEADLINE;
         loop {
@@ -108,6 +116,7 @@ pub(super) fn start(engine: &Shared, spec: &ContainerSpec, folder: &Folder) -> R
     created.map_err(|error| format!("cannot make the folder {}: {error}", folder.path().display()))?;
     let work = folder.work();
     command
+        .args(engine.batch.then_some("--batch"))
         .args(["--isolation", isolation.as_str()])
         .args(["--data-mb", &(spec.memory_mb + DATA_HEADROOM_MB).to_string()])
         .args(["--files", &config.max_files.to_string()])

@@ -6,8 +6,9 @@
 //! The supervisor is single-threaded. A multi-threaded process can't enter a user namespace, no thread can be created
 //! after entering a PID namespace, and the proxy's parent-death signal is tied to the spawning thread.
 //!
-//! Arguments: `[--confine JSON] --isolation NAME --data-mb N --files N --processes N -- ARGUMENTS`; the last are for
-//! `__container`. `[--confine JSON] --probe NAME` exits with 0 if this host allows that isolation and confinement.
+//! Arguments: `[--confine JSON] [--batch] --isolation NAME --data-mb N --files N --processes N -- ARGUMENTS`; the last
+//! are for `__container`. `[--confine JSON] --probe NAME` exits with 0 if this host allows that isolation and
+//! confinement, and `--probe-batch` if it allows batch scheduling.
 //! `--enter JSON ARGUMENTS` confines the process, and then runs this program with the arguments.
 
 use std::fs;
@@ -18,6 +19,7 @@ use std::thread;
 use std::time::Duration;
 
 use nix::errno::Errno;
+use nix::libc;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -52,6 +54,7 @@ const END_DEADLINE: Duration = Duration::from_secs(5);
 pub fn supervise(args: impl Iterator<Item = String>) -> ExitCode {
     let outcome = match Task::parse(args) {
         Ok(Task::Probe(isolation, confinement)) => probe(isolation, confinement.as_deref()).map(|()| 0),
+        Ok(Task::ProbeBatch) => schedule_as_batch().map(|()| 0).map_err(|error| Failure::of("SCHED_BATCH", error)),
         Ok(Task::Enter(confinement, args)) => Err(enter(&confinement, &args)),
         Ok(Task::Run(options)) => run(&options),
         Err(message) => Err(message.into()),
@@ -83,6 +86,7 @@ pub(super) fn spawn_retrying<C>(mut spawn: impl FnMut() -> io::Result<C>) -> io:
 enum Task {
     Run(Options),
     Probe(Isolation, Option<String>),
+    ProbeBatch,
     Enter(Confinement, Vec<String>),
 }
 
@@ -91,6 +95,7 @@ struct Options {
     isolation: Isolation,
     /// A [`Confinement`] as JSON.
     confinement: Option<String>,
+    batch: bool,
     data_mb: u64,
     files: u64,
     processes: u64,
@@ -99,7 +104,7 @@ struct Options {
 
 impl Task {
     fn parse(mut args: impl Iterator<Item = String>) -> Result<Task, String> {
-        let (mut isolation, mut confinement) = (None, None);
+        let (mut isolation, mut confinement, mut batch) = (None, None, false);
         let (mut data_mb, mut files, mut processes) = (None, None, None);
         while let Some(name) = args.next() {
             if name == "--" {
@@ -107,11 +112,19 @@ impl Task {
                 return Ok(Task::Run(Options {
                     isolation: isolation.ok_or_else(missing)?,
                     confinement,
+                    batch,
                     data_mb: data_mb.ok_or_else(missing)?,
                     files: files.ok_or_else(missing)?,
                     processes: processes.ok_or_else(missing)?,
                     container: args.collect(),
                 }));
+            }
+            if name == "--probe-batch" {
+                return Ok(Task::ProbeBatch);
+            }
+            if name == "--batch" {
+                batch = true;
+                continue;
             }
             let value = args.next().ok_or_else(|| format!("{name} has no value"))?;
             let number = || value.parse().map_err(|_| format!("{name} {value}: not a number"));
@@ -182,6 +195,9 @@ fn prepare(options: &Options) -> Result<(), String> {
     // Detach from the agent's terminal and its Ctrl-C. Fails only if this process is already a group leader.
     let _ = setsid();
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
+    if options.batch {
+        let _ = schedule_as_batch();
+    }
     // Forbid setuid: an unprivileged agent could not stop another user's process.
     prctl::set_no_new_privs().map_err(|error| format!("cannot give up gaining privileges: {error}"))?;
     if options.isolation == Isolation::ProcessGroup {
@@ -191,6 +207,14 @@ fn prepare(options: &Options) -> Result<(), String> {
     limit(Resource::RLIMIT_NOFILE, options.files, options.files)?;
     let [data, most_data] = [options.data_mb, options.data_mb.saturating_add(STACKS_MB)];
     limit(Resource::RLIMIT_DATA, data.saturating_mul(1 << 20), most_data.saturating_mul(1 << 20))
+}
+
+/// A batch process has its usual share of the processor, but does not preempt others when it wakes. Otherwise each
+/// request that the agent writes would interrupt the agent and cool its caches.
+#[allow(unsafe_code, reason = "neither nix nor rustix wraps this call")]
+fn schedule_as_batch() -> Result<(), Errno> {
+    // SAFETY: `sched_param` consists of integers, and the call only reads it.
+    Errno::result(unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed()) }).map(drop)
 }
 
 fn limit(resource: Resource, value: u64, most: u64) -> Result<(), String> {
