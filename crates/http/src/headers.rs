@@ -50,7 +50,7 @@ impl Headers {
     }
 
     /// Adds a field. A value with a line break or a NUL is left out, because it could split the message.
-    #[inline]
+    #[inline(always)]
     pub fn append(&mut self, name: &'static str, value: impl AsRef<[u8]>) {
         let value = value.as_ref();
         // Without an early exit the compiler checks many bytes at once.
@@ -76,7 +76,8 @@ impl Headers {
         &self.lines
     }
 
-    #[inline]
+    // Inlined, the copy of a constant name or value is a few moves.
+    #[inline(always)]
     fn push(&mut self, name: &str, value: &[u8]) {
         self.fields.push(Field { start: self.lines.len(), name: name.len(), value: value.len() });
         self.lines.extend_from_slice(name.as_bytes());

@@ -301,9 +301,9 @@ impl Node {
     async fn take_back(&self, id: ActivationId, next: Next) {
         match next {
             StepOutput::Now(assignment) => self.withdraw(assignment),
-            StepOutput::Later(mut mailbox) => {
+            StepOutput::Later(mailbox) => {
                 if !self.cancel(id)
-                    && let Some(assignment) = mailbox.recv().await
+                    && let Ok(assignment) = mailbox.await
                 {
                     self.withdraw(assignment);
                 }

@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use embermesh_core::output::{Output, Refusal, ReserveAnswer, SendReserve, SendRun, Served};
 use embermesh_core::{ActivationId, Input, RequestId, RunId, Time};
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep_until;
 
 use crate::clock::Clock;
@@ -32,7 +32,7 @@ pub(crate) struct Driver {
 /// Tasks that wait for an output of another task's step.
 #[derive(Debug, Default)]
 struct Waiting {
-    activations: HashMap<ActivationId, mpsc::Sender<Assignment>>,
+    activations: HashMap<ActivationId, oneshot::Sender<Assignment>>,
     reserves: HashMap<RequestId, Vec<oneshot::Sender<ReserveAnswer>>>,
 }
 
@@ -84,7 +84,7 @@ impl Driver {
 
     /// Feeds one input to the core, and wakes the timer task if the next deadline has moved earlier.
     fn step(&self, core: &mut embermesh_core::Node, input: Input) -> Vec<Output> {
-        let mut outputs = Vec::with_capacity(4);
+        let mut outputs = Vec::new();
         core.handle(self.clock.now(), input, &mut outputs);
         if let Some(at) = core.next_deadline()
             && at.0 < self.armed.load(Ordering::Relaxed)
@@ -99,7 +99,7 @@ impl Driver {
         &self,
         input: Input,
         id: ActivationId,
-    ) -> (StepOutput<Assignment, mpsc::Receiver<Assignment>>, Vec<Output>) {
+    ) -> (StepOutput<Assignment, oneshot::Receiver<Assignment>>, Vec<Output>) {
         let mut core = self.lock();
         let mut outputs = self.step(&mut core, input);
         let own = take_out(&mut outputs, |output| assigned_to(output) == Some(id));
@@ -107,7 +107,7 @@ impl Driver {
             Some((_, assignment)) => StepOutput::Now(assignment),
             None => {
                 // Register under the core's lock, so that the next step finds the channel.
-                let (sender, receiver) = mpsc::channel(1);
+                let (sender, receiver) = oneshot::channel();
                 self.waiting().activations.insert(id, sender);
                 StepOutput::Later(receiver)
             }
@@ -153,7 +153,7 @@ impl Node {
         &self,
         input: Input,
         id: ActivationId,
-    ) -> StepOutput<Assignment, mpsc::Receiver<Assignment>> {
+    ) -> StepOutput<Assignment, oneshot::Receiver<Assignment>> {
         let (own, outputs) = self.driver().step_activation(input, id);
         self.carry_out(outputs);
         own
@@ -164,7 +164,7 @@ impl Node {
         &self,
         input: Input,
         id: ActivationId,
-    ) -> (StepOutput<Assignment, mpsc::Receiver<Assignment>>, bool) {
+    ) -> (StepOutput<Assignment, oneshot::Receiver<Assignment>>, bool) {
         let (own, outputs) = self.driver().step_activation(input, id);
         let came_back = |output: &Output| matches!(output, Output::CameBack { activation } if *activation == id);
         let came_back = outputs.iter().any(came_back);
@@ -289,10 +289,8 @@ impl Node {
     fn assign(&self, output: Output) {
         let Some((id, assignment)) = assignment(output) else { return };
         let waiting = self.driver().waiting().activations.remove(&id);
-        match waiting {
-            // An activation has one assignment at a time, so the channel is never full.
-            Some(sender) if sender.try_send(assignment).is_ok() => {}
-            _ => tracing::error!(activation = %id, "no task is waiting for this activation's assignment"),
+        if waiting.is_none_or(|sender| sender.send(assignment).is_err()) {
+            tracing::error!(activation = %id, "no task is waiting for this activation's assignment");
         }
     }
 

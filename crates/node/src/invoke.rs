@@ -6,6 +6,7 @@
 //!
 //! `async_invoke` journals asynchronous activations. A blocking activation tracks its dispatch in memory only.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use embermesh_core::output::{Refusal, SendReserve, SendRun, Served};
 use embermesh_core::{ActivationId, Input};
 use embermesh_proto::v1;
 use futures::future::BoxFuture;
-use tokio::sync::mpsc;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tracing::Instrument;
 
@@ -48,7 +49,7 @@ pub(crate) struct Activation {
 }
 
 /// An assignment, or the channel on which it will arrive.
-pub(crate) type Next = StepOutput<Assignment, mpsc::Receiver<Assignment>>;
+pub(crate) type Next = StepOutput<Assignment, oneshot::Receiver<Assignment>>;
 
 /// The remaining work of a blocking activation.
 pub(crate) type Rest = Detached<Result<Arc<ActivationRecord>, InvokeError>>;
@@ -157,7 +158,8 @@ impl Node {
         let Call { namespace, name, transaction_id, .. } = &activation.call;
         let span = tracing::debug_span!("activation", id = activation.hex, namespace, name, transaction_id);
         let ended = loop {
-            match self.carry_out_all(&activation, next).instrument(span.clone()).await {
+            let result = pin!(self.carry_out_all(&activation, next)).instrument(span.clone()).await;
+            match result {
                 Ok(ended) => break ended,
                 Err(error) => match Box::pin(self.after(&activation, error)).await {
                     After::Again(again) => next = again,
@@ -180,11 +182,8 @@ impl Node {
         loop {
             let assignment = match next {
                 StepOutput::Now(assignment) => assignment,
-                StepOutput::Later(mut mailbox) => match mailbox.recv().await {
-                    Some(assignment) => assignment,
-                    // The node is shutting down while the activation is still queued.
-                    None => return Err(InvokeError::Draining),
-                },
+                // The channel closes if the node shuts down while the activation is still queued.
+                StepOutput::Later(mailbox) => mailbox.await.map_err(|_| InvokeError::Draining)?,
             };
             if let Some(dispatch) = Dispatch::by(&assignment)
                 && let Err(error) = self.note_start(activation, dispatch).await
@@ -243,12 +242,12 @@ impl Node {
         let (local, call) = (self.local_containers().get(container), &activation.call);
         let place = (container, run);
         let (outcome, end) =
-            self.run_in(local.as_ref(), place, activation.id, &call.params, &call.transaction_id).await;
+            self.run_in(local.as_deref(), place, activation.id, &call.params, &call.transaction_id).await;
         let input = Input::RunFinished { container, run, end };
         // No outcome means that the run never started, so the activation returns to the queue.
         let Some(outcome) = outcome else { return self.not_run(activation, input) };
         self.step(input);
-        let init_ms = local.as_ref().and_then(|local| local.init_ms).filter(|_| served == Served::Cold);
+        let init_ms = local.as_ref().and_then(|local| local.init_ms.get().copied()).filter(|_| served == Served::Cold);
         Step::Ended(Ended {
             outcome,
             served: Some(served),
@@ -256,7 +255,7 @@ impl Node {
             waited,
             init_ms,
             ran_at: None,
-            log: local.map(|local| local.log),
+            log: local.map(|local| local.log.clone()),
             indeterminate: false,
             components: None,
         })

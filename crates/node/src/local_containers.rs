@@ -1,13 +1,14 @@
 //! Local containers: executes the core's lifecycle commands through the engine, and runs activations.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::history::Fact;
 use embermesh_core::input::{RunEnd, StartFailure};
 use embermesh_core::{ActionId, ActivationId, ContainerId, Input, Revision, RunId};
+use foldhash::fast::FixedState;
 use tokio::time::{Instant, timeout};
 
 use crate::api_keys::ActionKey;
@@ -16,9 +17,10 @@ use crate::containers::{ContainerSpec, Engine, EngineError, EngineEvent, Reply};
 use crate::logbook::{ContainerLog, LogBook, Unmarked};
 use crate::node::Node;
 use crate::outcome::{Outcome, init_error};
+use crate::parameters::with_defaults;
 use crate::registry::action::{ActionEntry, Collection, Kind};
 use crate::registry::name;
-use crate::runtime_request::{init_body, run_body};
+use crate::runtime_request::{RunTemplate, init_body};
 use crate::store::ActivationStatus;
 
 /// The minimum timeout for `/init`, even if the action's timeout is shorter.
@@ -34,13 +36,16 @@ const SHUTTING_DOWN: &str =
     "The action's runtime answered 503: it is shutting down, and so was each that was tried after it.";
 
 /// The driver's state for a local container.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct LocalContainer {
     id: Arc<str>,
     entry: Arc<ActionEntry>,
     pub(crate) log: Arc<ContainerLog>,
-    pub(crate) init_ms: Option<u64>,
+    pub(crate) init_ms: OnceLock<u64>,
+    run_template: RunTemplate,
 }
+
+type ByNumber = HashMap<u64, Arc<LocalContainer>, FixedState>;
 
 /// Why the last container of an action did not start.
 #[derive(Debug, Clone)]
@@ -61,7 +66,7 @@ pub(crate) struct LocalContainers {
     engine: Arc<dyn Engine>,
     logbook: Arc<LogBook>,
     /// Invocations only read this table, so they don't block each other.
-    containers: RwLock<HashMap<u64, LocalContainer>>,
+    containers: RwLock<ByNumber>,
     start_errors: Mutex<HashMap<(String, String), StartError>>,
 }
 
@@ -80,7 +85,7 @@ impl LocalContainers {
     }
 
     /// Looks up a local container. Returns `None` if it was removed.
-    pub(crate) fn get(&self, container: u64) -> Option<LocalContainer> {
+    pub(crate) fn get(&self, container: u64) -> Option<Arc<LocalContainer>> {
         self.read().get(&container).cloned()
     }
 
@@ -145,11 +150,11 @@ impl LocalContainers {
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, HashMap<u64, LocalContainer>> {
+    fn read(&self) -> RwLockReadGuard<'_, ByNumber> {
         self.containers.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, HashMap<u64, LocalContainer>> {
+    fn write(&self) -> RwLockWriteGuard<'_, ByNumber> {
         self.containers.write().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -234,8 +239,8 @@ impl Node {
         if reply.status != 200 {
             return Err((StartFailure::Init, init_error(&reply)));
         }
-        if let Some(local) = self.local_containers().write().get_mut(&container) {
-            local.init_ms = Some(u64::try_from(began.elapsed().as_millis()).unwrap_or(0));
+        if let Some(local) = self.local_containers().get(container) {
+            local.init_ms.get_or_init(|| u64::try_from(began.elapsed().as_millis()).unwrap_or(0));
         }
         Ok(())
     }
@@ -267,8 +272,14 @@ impl Node {
         let runtime = entry.kind.runtime();
         let unmarked = Unmarked::of(runtime, entry.limits.concurrency);
         let log = self.local_containers().logbook().container(id.clone(), unmarked, limit_bytes);
-        let local = LocalContainer { id: id.clone(), entry: entry.clone(), log: log.clone(), init_ms: None };
-        self.local_containers().write().insert(container, local);
+        let local = LocalContainer {
+            id: id.clone(),
+            entry: entry.clone(),
+            log: log.clone(),
+            init_ms: OnceLock::new(),
+            run_template: RunTemplate::new(entry),
+        };
+        self.local_containers().write().insert(container, Arc::new(local));
         ContainerSpec {
             id,
             namespace: entry.namespace.clone(),
@@ -332,8 +343,13 @@ impl Node {
         local.log.run_begins(&hex);
         let deadline_ms = self.wall_ms() + u64::try_from(limit.as_millis()).unwrap_or(u64::MAX / 2);
         let key = ActionKey::of(&local.entry, self.security().authenticator());
-        let body =
-            run_body(&local.entry, params, &hex, transaction_id, key.as_ref().map(|key| &*key.text), deadline_ms);
+        let body = local.run_template.body(
+            &with_defaults(&local.entry.parameters, params),
+            &hex,
+            transaction_id,
+            key.as_ref().map(|key| &*key.text),
+            deadline_ms,
+        );
         let began = Instant::now();
         self.record_history(Fact::Entered { container, run });
         let answer = self.engine().run(&local.id, body, limit).await;

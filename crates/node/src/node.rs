@@ -30,7 +30,7 @@ use crate::peers::Peers;
 use crate::records::Records;
 use crate::registry::Registry;
 use crate::replication::Replication;
-use crate::rpc::server::RunsForPeers;
+use crate::rpc::runs_for_peers::RunsForPeers;
 use crate::security::Security;
 use crate::sequence::Sequences;
 use crate::store::Journal;

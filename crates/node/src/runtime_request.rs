@@ -84,31 +84,43 @@ fn environment<'a>(
     env
 }
 
-/// The body of `/run`, written by hand: the parameters go in as the bytes they are.
-pub(crate) fn run_body(
-    entry: &ActionEntry,
-    params: &Bytes,
-    activation: &str,
-    transaction_id: &str,
-    api_key: Option<&str>,
-    deadline_ms: u64,
-) -> Bytes {
-    let params = parameters::with_defaults(&entry.parameters, params);
-    let mut body = Vec::with_capacity(params.len() + 256);
-    let mut json = Template(&mut body);
-    json.text(r#"{"namespace":"#, &entry.namespace)
-        .text(r#","action_name":"#, &["/", &entry.namespace, "/", &entry.name].concat())
-        .text(r#","action_version":"#, &entry.version)
-        .text(r#","activation_id":"#, activation)
-        .text(r#","transaction_id":"#, transaction_id)
-        .text(r#","deadline":"#, itoa::Buffer::new().format(deadline_ms));
-    if let Some(key) = api_key {
-        json.text(r#","api_key":"#, key);
+/// Makes the bodies of `/run` for one action. The members that never change are written once.
+#[derive(Debug)]
+pub(crate) struct RunTemplate(Vec<u8>);
+
+impl RunTemplate {
+    pub(crate) fn new(action: &ActionEntry) -> Self {
+        let mut start = Vec::new();
+        Template(&mut start)
+            .text(r#"{"namespace":"#, &action.namespace)
+            .text(r#","action_name":"#, &format!("/{}/{}", action.namespace, action.name))
+            .text(r#","action_version":"#, &action.version);
+        Self(start)
     }
-    json.literal(r#","value":"#);
-    body.extend_from_slice(&params);
-    body.push(b'}');
-    Bytes::from(body)
+
+    /// The parameters go in as the bytes they are. `activation` is the id in hex digits.
+    pub(crate) fn body(
+        &self,
+        params: &[u8],
+        activation: &str,
+        transaction_id: &str,
+        api_key: Option<&str>,
+        deadline_ms: u64,
+    ) -> Bytes {
+        let mut body = Vec::with_capacity(self.0.len() + params.len() + 192);
+        body.extend_from_slice(&self.0);
+        let mut json = Template(&mut body);
+        json.plain(r#","activation_id":"#, activation)
+            .text(r#","transaction_id":"#, transaction_id)
+            .plain(r#","deadline":"#, itoa::Buffer::new().format(deadline_ms));
+        if let Some(key) = api_key {
+            json.text(r#","api_key":"#, key);
+        }
+        json.literal(r#","value":"#);
+        body.extend_from_slice(params);
+        body.push(b'}');
+        Bytes::from(body)
+    }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use embermesh_core::{ActionId, ActionSpec, Revision};
+use foldhash::fast::FixedState;
 
 use crate::registry::action::ActionEntry;
 
@@ -11,7 +12,7 @@ const MOST_SPECS: usize = 10_000;
 
 /// Keyed by the address of the registry entry. The cache holds the entry, so that address can't be reused.
 #[derive(Debug, Default)]
-pub(super) struct Specs(RwLock<HashMap<usize, Known>>);
+pub(super) struct Specs(RwLock<HashMap<usize, Known, FixedState>>);
 
 type Known = (Arc<ActionEntry>, Arc<ActionSpec>);
 

@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -146,9 +147,10 @@ impl Client {
         connecting: Connecting,
     ) -> Result<Answer, CallError> {
         let sent = AtomicBool::new(false);
-        match tokio::time::timeout(timeout, self.exchange(path, body, connecting, &sent)).await {
+        let exchange = pin!(self.exchange(path, body, connecting, &sent));
+        match tokio::time::timeout(timeout, exchange).await {
             Ok(outcome) => outcome,
-            Err(_) if connecting == Connecting::Once && !sent.into_inner() => {
+            Err(_) if connecting == Connecting::Once && !sent.load(Ordering::Relaxed) => {
                 Err(CallError::NotSent(format!("there was none within {timeout:?}")))
             }
             Err(_) => Err(CallError::Timeout(timeout)),

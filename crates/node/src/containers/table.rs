@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use foldhash::fast::FixedState;
 use tokio::sync::mpsc;
 
 use super::{EngineError, EngineEvent};
@@ -19,14 +20,14 @@ pub(super) struct ContainerTable<C> {
 }
 
 struct State<C> {
-    containers: HashMap<Arc<str>, Arc<C>>,
+    containers: HashMap<Arc<str>, Arc<C>, FixedState>,
     closed: bool,
 }
 
 impl<C> ContainerTable<C> {
     pub(super) fn new() -> Self {
         let (events, receiver) = mpsc::channel(MAX_EVENTS);
-        let state = RwLock::new(State { containers: HashMap::new(), closed: false });
+        let state = RwLock::new(State { containers: HashMap::default(), closed: false });
         Self { state, events, receiver: Mutex::new(Some(receiver)) }
     }
 

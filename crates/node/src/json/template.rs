@@ -1,30 +1,34 @@
 //! Writes JSON of a fixed shape on the warm path. Unlike serde, it copies member names without looking for escapes.
 
-/// Each method appends a literal piece of JSON, and then a value.
+/// Each method appends a literal piece of JSON, and then a value. Inlined, the copy of a literal is a few moves.
 pub(crate) struct Template<'a>(pub(crate) &'a mut Vec<u8>);
 
 impl Template<'_> {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn literal(&mut self, json: &str) -> &mut Self {
         self.0.extend_from_slice(json.as_bytes());
         self
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn number(&mut self, before: &str, number: u64) -> &mut Self {
         self.literal(before).literal(itoa::Buffer::new().format(number))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn flag(&mut self, before: &str, flag: bool) -> &mut Self {
         self.literal(before).literal(if flag { "true" } else { "false" })
     }
 
+    #[inline(always)]
     pub(crate) fn text(&mut self, before: &str, text: &str) -> &mut Self {
-        // Without an early exit the compiler checks many bytes at once.
-        if text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\')) {
-            return self.value(before, &text);
-        }
+        quote(self.literal(before).0, text);
+        self
+    }
+
+    /// For a text that is known to need no escapes.
+    #[inline(always)]
+    pub(crate) fn plain(&mut self, before: &str, text: &str) -> &mut Self {
         self.literal(before).literal("\"").literal(text).literal("\"")
     }
 
@@ -32,5 +36,14 @@ impl Template<'_> {
     pub(crate) fn value(&mut self, before: &str, value: &impl serde::Serialize) -> &mut Self {
         serde_json::to_writer(&mut *self.literal(before).0, value).ok();
         self
+    }
+}
+
+fn quote(json: &mut Vec<u8>, text: &str) {
+    // Without an early exit the compiler checks many bytes at once.
+    if text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\')) {
+        Template(json).value("", &text);
+    } else {
+        Template(json).plain("", text);
     }
 }

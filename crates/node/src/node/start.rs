@@ -32,7 +32,7 @@ use crate::peers::{About, Peers};
 use crate::records::Records;
 use crate::registry::{Registry, RegistryLimits};
 use crate::replication::{self, Replication};
-use crate::rpc::server::RunsForPeers;
+use crate::rpc::runs_for_peers::RunsForPeers;
 use crate::security::Security;
 use crate::sequence::Sequences;
 use crate::store::journal::JournalOptions;

@@ -7,11 +7,11 @@ pub(crate) mod convert;
 pub(crate) mod peer_authorization;
 pub(crate) mod recover_run;
 pub(crate) mod run_batch;
+pub(crate) mod runs_for_peers;
 pub(crate) mod server;
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use embermesh_core::input::RemoteEnd;
 use embermesh_core::message::{Notice, Recall, Release};
 use embermesh_core::output::{Denial, IntentNotice, RunRefusal, SendReserve, SendRun};
@@ -251,7 +251,7 @@ pub(crate) fn result_message(outcome: &Outcome, renewed_us: u64) -> v1::RunReply
     v1::RunReply {
         end: Some(v1::run_reply::End::Result(v1::RunResult {
             status: outcome.status.code().into(),
-            body: Bytes::clone(&outcome.body()),
+            body: outcome.body(),
             took_us: u64::try_from(outcome.took.as_micros()).unwrap_or(u64::MAX),
             renewed_us,
             log_lines: outcome.log_lines_message(),

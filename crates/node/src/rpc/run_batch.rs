@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 use crate::peers::{Client, never_sent};
 
 pub(super) const MAX_RUNS: usize = 128;
+const USUAL_RUNS: usize = 32;
 /// A run with a larger body travels alone.
 const MAX_BODY_BYTES: usize = 8 << 10;
 
@@ -82,6 +83,10 @@ impl RunBatcher {
     /// Adds a run to the next batch.
     fn enqueue(self: &Arc<Self>, request: v1::RunRequest, longest: Duration) -> oneshot::Receiver<Delivery> {
         let ((caller, delivery), mut next) = (oneshot::channel(), self.next());
+        if next.runs.is_empty() {
+            next.runs.reserve(USUAL_RUNS);
+            next.callers.reserve(USUAL_RUNS);
+        }
         next.runs.push(request);
         next.callers.push(Some(caller));
         next.longest = next.longest.max(longest);

@@ -1,11 +1,10 @@
 //! The gRPC server for peers. Each protocol request becomes one input to the core. A run that the core accepts is
 //! executed to completion, even if the peer disconnects.
 
-use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::message::Run;
@@ -15,7 +14,7 @@ use embermesh_core::{Epoch, Input, RunId};
 use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_server::{Mesh, MeshServer};
 use futures::stream::{self, Stream, StreamExt};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tonic::codegen::http;
 use tonic::service::InterceptorLayer;
 use tonic::{Request, Response, Status};
@@ -37,64 +36,7 @@ use crate::registry::wire;
 use crate::store::code;
 use crate::trust::{Caller, acceptor};
 
-/// Limits on the outcomes cached for late duplicate requests, by count and by size.
-const MOST_OUTCOMES: usize = 4096;
-const MOST_OUTCOME_BYTES: usize = 16 << 20;
 const CODE_CHUNK_BYTES: u64 = 256 << 10;
-/// A duplicate request may arrive in the short gap between a run's acceptance and its start, so joining retries.
-const JOIN_TRIES: u32 = 50;
-const JOIN_PAUSE: Duration = Duration::from_millis(20);
-
-type Ends = watch::Receiver<Option<v1::RunReply>>;
-
-/// Running and finished runs for peers, which duplicate requests can join.
-#[derive(Debug, Default)]
-pub(crate) struct RunsForPeers {
-    runs: Mutex<Joinable>,
-}
-
-#[derive(Debug, Default)]
-struct Joinable {
-    ends: HashMap<RunId, Ends>,
-    ended: VecDeque<(RunId, usize)>,
-    bytes: usize,
-}
-
-impl RunsForPeers {
-    /// Registers a run. The one task that executes it publishes the outcome through the returned sender.
-    fn begin(&self, run: RunId) -> watch::Sender<Option<v1::RunReply>> {
-        let (sender, receiver) = watch::channel(None);
-        self.lock().ends.insert(run, receiver);
-        sender
-    }
-
-    /// Subscribes to the outcome of a run that another copy of the request has started, or is about to start.
-    async fn join(&self, run: RunId) -> Option<Ends> {
-        for _ in 0..JOIN_TRIES {
-            let known = self.lock().ends.get(&run).cloned();
-            if known.is_some() {
-                return known;
-            }
-            tokio::time::sleep(JOIN_PAUSE).await;
-        }
-        None
-    }
-
-    fn ended(&self, run: RunId, bytes: usize) {
-        let mut runs = self.lock();
-        runs.ended.push_back((run, bytes));
-        runs.bytes += bytes;
-        while runs.ended.len() > MOST_OUTCOMES || runs.bytes > MOST_OUTCOME_BYTES {
-            let Some((oldest, bytes)) = runs.ended.pop_front() else { break };
-            runs.ends.remove(&oldest);
-            runs.bytes -= bytes;
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Joinable> {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 /// Serves peers until `shutdown` ends.
 pub(crate) async fn serve(
@@ -215,12 +157,12 @@ impl Mesh for Service {
         let runs = runs.into_iter().map(convert::run).collect::<Result<Vec<_>, _>>()?;
         let (sender, replies) = mpsc::channel(runs.len());
         for ((run, activation), index) in runs.into_iter().zip(0..) {
-            let (node, sender) = (self.node.clone(), sender.clone());
+            // Boxed, because `spawn` would copy the large future several times.
+            let (answer, sender) = (Box::pin(self.node.clone().answer_run(run, activation)), sender.clone());
             // A task for each, so that a run ends and frees its slot even if the holder reads no replies.
-            tokio::spawn(async move {
-                sender.try_send(v1::RunBatchReply { index, reply: node.answer_run(run, activation).await.ok() }).ok();
-            });
+            tokio::spawn(async move { sender.try_send(v1::RunBatchReply { index, reply: answer.await.ok() }).is_ok() });
         }
+        drop(sender);
         // After the first reply the other runs get a turn, so that those that end together leave in one write.
         let together = stream::unfold(replies, |mut replies| async move {
             let must_wait = replies.is_empty();
@@ -230,7 +172,9 @@ impl Mesh for Service {
             }
             Some((Ok(reply), replies))
         });
-        Ok(Response::new(together.boxed()))
+        // The response's head waits for the first reply. Sent alone, it would wake the holder for nothing.
+        let (first, rest) = together.boxed().into_future().await;
+        Ok(Response::new(stream::iter(first).chain(rest).boxed()))
     }
 
     async fn release(&self, request: Request<v1::ReleaseRequest>) -> Reply<v1::Ack> {
@@ -374,7 +318,7 @@ impl Node {
             Some(RunAnswer::Accepted { run, container, renewed_us }) => {
                 self.run_for_peer(run, container, attempt, activation, renewed_us).await
             }
-            Some(RunAnswer::Joined { run, .. }) => self.join_run(run).await,
+            Some(RunAnswer::Joined { run, .. }) => self.runs_for_peers().join(run).await,
             Some(RunAnswer::Refused(refusal)) => Ok(convert::refusal_message(refusal)),
             None => Err(not_answered("request")),
         }
@@ -402,7 +346,11 @@ impl Node {
         let is_first = is_first || on(Mutation::JoinedRunsAgain);
         // The accepted run must finish even if the response stream is dropped.
         let end = Detached::new(async move {
-            if is_first { node.run_for_peer(run, number, attempt, body, 0).await } else { node.join_run(run).await }
+            if is_first {
+                node.run_for_peer(run, number, attempt, body, 0).await
+            } else {
+                node.runs_for_peers().join(run).await
+            }
         });
         let second = stream::once(async move { end.await.map(|r| reply(v1::reserve_reply::Reply::Run(r))) });
         Box::pin(first.chain(second))
@@ -417,23 +365,22 @@ impl Node {
         body: v1::Activation,
         renewed_us: u64,
     ) -> Result<v1::RunReply, Status> {
-        let end = self.runs_for_peers().begin(run);
+        let running = self.runs_for_peers().begin(run);
         self.metrics().served_for_peers.add();
         let local = self.local_containers().get(container);
         let place = (container, run);
         let (mut outcome, run_end) =
-            self.run_in(local.as_ref(), place, attempt.activation, &body.body, &body.transaction_id).await;
+            self.run_in(local.as_deref(), place, attempt.activation, &body.body, &body.transaction_id).await;
         if let (Some(outcome), Some(local)) = (&mut outcome, local) {
             self.leave_lines(&hex(attempt.activation), &local.log, outcome);
         }
         self.step(Input::RunFinished { container, run, end: run_end });
+        let bytes = outcome.as_ref().map_or(0, |o| o.result.as_ref().map_or(0, |r| r.get().len()));
         let reply = match &outcome {
             Some(outcome) => result_message(outcome, renewed_us),
             None => convert::refusal_message(embermesh_core::output::RunRefusal::NotStarted),
         };
-        let bytes = outcome.as_ref().map_or(0, |o| o.result.as_ref().map_or(0, |r| r.get().len()));
-        end.send_replace(Some(reply.clone()));
-        self.runs_for_peers().ended(run, bytes);
+        running.end(&reply, bytes);
         Ok(reply)
     }
 
@@ -445,19 +392,6 @@ impl Node {
             outcome.log_lines.take_if(|own| *own == 0);
         }
     }
-
-    async fn join_run(&self, run: RunId) -> Result<v1::RunReply, Status> {
-        match self.runs_for_peers().join(run).await {
-            Some(ends) => wait_for_end(ends).await,
-            // The outcome was evicted from the cache and is now unknown.
-            None => Err(Status::data_loss("the outcome of this run is no longer kept")),
-        }
-    }
-}
-
-async fn wait_for_end(mut ends: Ends) -> Result<v1::RunReply, Status> {
-    let ended = ends.wait_for(Option::is_some).await.map_err(|_| Status::aborted("the run was given up"))?;
-    ended.clone().ok_or_else(|| Status::aborted("the run was given up"))
 }
 
 /// Reports a fault of this node. Avoids `Internal`, which tonic uses for a caller's undecodable message.

@@ -57,7 +57,7 @@ impl Annotations {
             return;
         };
         json.text(r#"[{"key":"path","value":"#, &usual.path)
-            .text(r#"},{"key":"kind","value":"#, usual.kind)
+            .plain(r#"},{"key":"kind","value":"#, usual.kind)
             .flag(r#"},{"key":"timeout","value":"#, usual.timed_out)
             .number(r#"},{"key":"waitTime","value":"#, usual.wait_ms)
             .number(r#"},{"key":"limits","value":{"concurrency":"#, usual.limits.concurrency.into())
@@ -69,7 +69,7 @@ impl Annotations {
             json.number(r#",{"key":"initTime","value":"#, init_ms).literal("}");
         }
         if let Some(served) = usual.served {
-            json.text(r#",{"key":"served","value":"#, served).literal("}");
+            json.plain(r#",{"key":"served","value":"#, served).literal("}");
         }
         if let Some(node) = &usual.node {
             json.text(r#",{"key":"node","value":"#, node.as_str()).literal("}");

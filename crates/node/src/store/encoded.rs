@@ -1,21 +1,24 @@
 //! An activation record as the store takes it: its JSON, and what it is found by.
 //!
 //! The task that made a record encodes it, while the record is in the processor's cache. Its many small allocations
-//! then end in the thread that made them, and the writer only copies bytes.
+//! then end in the thread that made them, and the writer only copies bytes. Encoded records live for about a second.
+//! They lie side by side in slabs, so that they don't scatter the short-lived allocations of calls over cold memory.
 
 use std::cell::RefCell;
-use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
 
 use super::{ActivationRecord, ActivationResponse, StoreError};
 use crate::json::Template;
 
 /// How much of its buffer a thread keeps after a large record.
 const KEPT_BUFFER_BYTES: usize = 16 << 10;
+const SLAB_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Clone)]
 pub struct EncodedRecord {
     /// Id, namespace, action name and JSON, one after another.
-    bytes: Arc<[u8]>,
+    bytes: Bytes,
     /// Where each of the first three ends.
     ends: [usize; 3],
     pub(super) start_ms: u64,
@@ -58,7 +61,7 @@ impl ActivationRecord {
                 buffer.len()
             });
             self.write_json(buffer);
-            let bytes = Arc::from(&buffer[..]);
+            let bytes = copy_to_slab(buffer);
             buffer.clear();
             buffer.shrink_to(KEPT_BUFFER_BYTES);
             EncodedRecord { bytes, ends, start_ms: self.start_ms }
@@ -92,6 +95,23 @@ impl ActivationRecord {
         }
         json.literal("}}");
     }
+}
+
+/// A large record gets an allocation of its own, so at most a sixteenth of a slab stays unused.
+fn copy_to_slab(record: &[u8]) -> Bytes {
+    thread_local! {
+        static SLAB: RefCell<BytesMut> = RefCell::default();
+    }
+    if record.len() > SLAB_BYTES / 16 {
+        return Bytes::copy_from_slice(record);
+    }
+    SLAB.with_borrow_mut(|slab| {
+        if !slab.try_reclaim(record.len()) {
+            *slab = BytesMut::with_capacity(SLAB_BYTES);
+        }
+        slab.extend_from_slice(record);
+        slab.split().freeze()
+    })
 }
 
 #[cfg(test)]

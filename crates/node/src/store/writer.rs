@@ -179,7 +179,7 @@ impl RecordWriter {
         state.entered += 1;
         let wake = state.queue.len() == 1
             || state.queue.len() == options.batch_records
-            || state.queue_bytes >= options.batch_bytes();
+            || (options.batch_bytes()..options.batch_bytes() + bytes).contains(&state.queue_bytes);
         drop(state);
         if wake {
             self.shared.work.notify_one();
@@ -390,7 +390,7 @@ impl Thread {
         let batch: Vec<_> = state.queue.iter().take(options.batch_records).cloned().collect();
         // Clear `hurry` with the batch that empties the queue.
         state.hurry &= batch.len() < state.queue.len();
-        let has_time = batch.len() < options.batch_records && state.queue_bytes < options.batch_bytes();
+        let has_time = state.queue.len() < 2 * options.batch_records && state.queue_bytes < options.batch_bytes();
         (batch, has_time)
     }
 
