@@ -1,4 +1,4 @@
-"""An agent with one warm function, for the benchmarks in this folder."""
+"""Agents and warm functions for the benchmarks in this folder."""
 
 import json
 import os
@@ -59,23 +59,40 @@ def call(api: HTTPConnection, method: str, path: str, body: object) -> str:
     return answer
 
 
-def warm_function(api: HTTPConnection, name: str, builtin: str) -> str:
-    """Creates a function and returns the id of its container."""
-    call(api, "PUT", ACTIONS + name, {"exec": {"kind": "builtin:1", "main": builtin}, "limits": {"concurrency": 500}})
-    return str(json.loads(call(api, "POST", ACTIONS + name + WAIT, {}))["container"])
+def builtin(name: str) -> dict[str, str]:
+    return {"kind": "builtin:1", "main": name}
+
+
+def warm_function(api: HTTPConnection, name: str, code: dict[str, str]) -> None:
+    """Creates a function and starts its container."""
+    call(api, "PUT", ACTIONS + name, {"exec": code, "limits": {"concurrency": 500}})
+    call(api, "POST", ACTIONS + name + WAIT, {})
 
 
 @contextmanager
-def warm_agent(program: Sequence[str], data: Path, containers: int = 1) -> Iterator[HTTPConnection]:
+def agent(program: Sequence[str], data: Path, memory_mib: int, options: Sequence[str]) -> Iterator[HTTPConnection]:
     port = free_port()
-    options = ["--node-id", f"bench-{port}", "--data-dir", str(data), "--memory", f"{256 * containers}MiB"]
-    addresses = ["--api", f"127.0.0.1:{port}", "--mesh", f"127.0.0.1:{free_port()}"]
+    node = ["--node-id", f"bench-{port}", "--data-dir", str(data), "--memory", f"{memory_mib}MiB"]
     inherited = [f"--unset={name}" for name in os.environ if name.startswith("EMBERMESH_")]
     # One thread, as the proxies have.
     environment = ["env", *inherited, "EMBERMESH_LOG=error", "EMBERMESH_NODE_THREADS=1"]
     # The agent does not see calls through a proxy, and would pause their containers.
     environment.append("EMBERMESH_PROTOCOL_CONCURRENT_GRACE=24h")
-    with serving([*environment, *program, "agent", *options, *addresses], port):
-        api = HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
-        warm_function(api, "noop", "echo")
+    with serving([*environment, *program, "agent", *node, "--api", f"127.0.0.1:{port}", *options], port):
+        yield HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
+
+
+@contextmanager
+def warm_agent(program: Sequence[str], data: Path, containers: int = 1, mesh_port: int = 0) -> Iterator[HTTPConnection]:
+    with agent(program, data, 256 * containers, ["--mesh", f"127.0.0.1:{mesh_port or free_port()}"]) as api:
+        warm_function(api, "noop", builtin("echo"))
+        yield api
+
+
+@contextmanager
+def holder(program: Sequence[str], data: Path, owners_mesh_port: int) -> Iterator[HTTPConnection]:
+    """An agent with too little memory for a container, so that all its calls go through leases."""
+    addresses = ["--mesh", f"127.0.0.1:{free_port()}", "--join", f"127.0.0.1:{owners_mesh_port}"]
+    with agent(program, data, 128, addresses) as api:
+        call(api, "POST", BLOCKING, {})
         yield api

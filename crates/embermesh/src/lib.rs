@@ -49,6 +49,7 @@ pub fn main() -> ExitCode {
             };
         }
         Some(docker::NEIGHBOUR) => return docker::neighbour(),
+        Some("__function") => return bench::bare_function::serve(),
         Some("__proxy") => return bench::bare_proxy::serve(args),
         Some("__echo") => return demo::echo::serve(),
         Some(chaos::HOLD) => return chaos::hold(args),

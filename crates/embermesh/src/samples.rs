@@ -22,6 +22,11 @@ impl Samples {
         self.0.record(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX)).ok();
     }
 
+    pub(crate) fn merge(&mut self, other: &Self) {
+        // Fails only for a histogram that can't grow.
+        self.0.add(&other.0).ok();
+    }
+
     pub(crate) fn len(&self) -> u64 {
         self.0.len()
     }

@@ -53,11 +53,28 @@ impl Target {
 }
 
 impl Load {
-    /// Calls the targets in turn, after a warm-up that opens the connections.
-    pub(super) async fn measure(self, targets: &[Target]) -> Measured {
-        let call = async |number: u64| targets[number as usize % targets.len()].call().await;
-        Self { duration: (self.duration / 3).min(Duration::from_secs(1)), rate: None, ..self }.drive(&call).await;
-        self.drive(&call).await
+    /// Measures two sets of targets. They alternate `turns` times, so that a change of the machine's speed affects both
+    /// alike. Each turn begins with a warm-up, in which connections open and the other set's records are written.
+    pub(super) async fn compare(self, sets: [&[Target]; 2], turns: u32) -> [Measured; 2] {
+        let calls = sets.map(|targets| async |number: u64| targets[number as usize % targets.len()].call().await);
+        self.alternate(&calls, turns).await
+    }
+
+    async fn alternate(self, calls: &[impl AsyncFn(u64) -> Result<(), String>; 2], turns: u32) -> [Measured; 2] {
+        let turn = Self { duration: self.duration / turns, ..self };
+        let warm_up = Self { duration: (turn.duration / 3).min(Duration::from_secs(1)), rate: None, ..self };
+        let mut totals = <[Measured; 2]>::default();
+        for _ in 0..turns {
+            for (call, total) in calls.iter().zip(&mut totals) {
+                warm_up.drive(call).await;
+                let measured = turn.drive(call).await;
+                total.latencies.merge(&measured.latencies);
+                total.per_second += measured.per_second / f64::from(turns);
+                total.failed += measured.failed;
+                total.first_failure = total.first_failure.take().or(measured.first_failure);
+            }
+        }
+        totals
     }
 
     async fn drive(self, call: &impl AsyncFn(u64) -> Result<(), String>) -> Measured {
@@ -115,5 +132,21 @@ mod tests {
         assert!(open.latencies.in_ms().p90 > 1_000.0);
         let ends_stalled = Load { connections: 1, duration: Duration::from_secs(1), rate: Some(100) };
         assert_eq!(ends_stalled.drive(&stalls_once).await.latencies.len(), 99);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_machine_that_slows_down_halfway_spoils_a_ratio_unless_the_sets_take_turns() {
+        for (turns, rates) in [(1, [1_000.0, 500.0]), (2, [750.0, 750.0])] {
+            // With its warm-ups the comparison lasts eight seconds.
+            let slow_from = Instant::now() + Duration::from_secs(4);
+            let call = async |_| {
+                tokio::time::sleep(Duration::from_millis(if Instant::now() < slow_from { 1 } else { 2 })).await;
+                Ok(())
+            };
+            let load = Load { connections: 1, duration: Duration::from_secs(3), rate: None };
+            let measured = load.alternate(&[call, call], turns).await;
+            assert_eq!(measured.each_ref().map(|set| set.per_second.round()), rates);
+            assert_eq!(measured.map(|set| set.latencies.len() as f64 / 3.0), rates);
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! `embermesh bench`: measures a temporary mesh on this machine, each figure beside its limit.
 
+pub(crate) mod bare_function;
 pub(crate) mod bare_proxy;
 mod load;
 mod report;

@@ -1,6 +1,7 @@
 //! What each scenario calls, and what limits it.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::ensure;
 use embermesh_node::containers::http::Address;
@@ -17,6 +18,7 @@ use crate::samples::Samples;
 
 const BLOCKING: &str = "?blocking=true&result=true";
 const COLD_SAMPLES: usize = 50;
+const TURN: Duration = Duration::from_millis(500);
 
 pub(super) async fn mesh_for(scenario: Scenario) -> anyhow::Result<LocalMesh> {
     let nodes = if matches!(scenario, Scenario::Lease | Scenario::Reuse) { 2 } else { 1 };
@@ -55,8 +57,11 @@ pub(super) async fn run(mesh: &mut LocalMesh, args: &BenchArgs) -> anyhow::Resul
                 _ => [("direct", functions.directly(count)), local],
             };
             let mut limit = arithmetic_limit(load, wait_ms);
-            for (name, targets) in pair {
-                let measured = load.measure(&targets).await;
+            // A short turn would cut off calls that wait, and let the work that 202s leave behind run in the other's time.
+            let alternates = limit.is_none() && args.scenario != Scenario::Durable;
+            let turns = if alternates { (args.duration.div_duration_f64(TURN) as u32).max(1) } else { 1 };
+            let measured = load.compare(pair.each_ref().map(|(_, targets)| &targets[..]), turns).await;
+            for ((name, _), measured) in pair.into_iter().zip(measured) {
                 ensure!(
                     measured.latencies.len() > 0,
                     "no call succeeded: {}",
