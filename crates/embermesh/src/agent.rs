@@ -61,7 +61,10 @@ pub(crate) fn run_with(args: &AgentArgs, configure: impl FnOnce() -> anyhow::Res
     };
     allow_all_files();
     let threads = config.node.threads_or_share();
-    let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build() {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    // Only workers park. The threads of the blocking pool come and go.
+    builder.worker_threads(threads).on_thread_park(crate::allocator::cache_on_this_thread);
+    let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("error: the async runtime can't be started: {error}");

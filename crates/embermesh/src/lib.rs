@@ -3,6 +3,7 @@
 //! The public modules exist for the cluster tests. They are not a stable API.
 
 mod agent;
+mod allocator;
 mod bench;
 pub mod chaos;
 mod cli;
@@ -27,11 +28,13 @@ mod signals;
 
 use std::process::ExitCode;
 
+pub use allocator::Allocator;
 use cli::{Cli, Command};
 use embermesh_node::containers::docker;
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
+    allocator::cache_on_this_thread();
     // Child processes, such as actions and interpreter probes, must not inherit our file descriptors.
     close_fds::set_fds_cloexec(3, &[]);
     let first = std::env::args_os().nth(1);

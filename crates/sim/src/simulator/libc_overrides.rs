@@ -2,8 +2,7 @@
 //!
 //! `HashMap`s, gossip's choice of peers and UUIDs use `getrandom`. Wall clocks and `std::time::Instant` use
 //! `clock_gettime`. This module overrides both libc functions at link time. On a simulation thread they use the seed
-//! and the simulated time. On other threads they call the kernel. This is the only unsafe code, and no shipped build
-//! has it.
+//! and the simulated time. On other threads they call the kernel. No shipped build has this module.
 #![allow(unsafe_code)]
 
 use std::cell::{Cell, RefCell};
