@@ -161,7 +161,7 @@ fn memory_advice(error: &EngineError, memory_mb: u64) -> String {
 fn has_error(result: &str) -> bool {
     let mut found = false;
     // Most results can't hold that name, plain or escaped, and need no second parse.
-    if result.contains("\"error\"") || result.contains('\\') {
+    if result.contains("\"error\"") || result.contains("\\u") {
         json::each_name(result.as_bytes(), |name| found |= name == b"error").ok();
     }
     found
