@@ -1,16 +1,19 @@
 //! The node's metrics, for `/metrics` and `status`. Each node has its own recorder, without global state.
 
+mod histogram;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder};
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
+use metrics::{Counter, Gauge, Key, Label, Level, Metadata, Recorder};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 
 use embermesh_core::output::{Event, IntentEnd, Served};
 
 use crate::api::Refusals;
 use crate::api_types;
 use crate::trust::metrics::{REASONS, TrustMetrics};
+use histogram::Histogram;
 
 const META: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
 
@@ -33,9 +36,9 @@ pub(crate) struct Metrics {
     pub(crate) malformed_calls: Both,
     /// Gossiped values that could not be parsed. Reported together with dropped datagrams.
     pub(crate) malformed_gossip: AtomicU64,
-    pub(crate) invoke_seconds: Samples,
-    pub(crate) wait_seconds: Samples,
-    cold_start_seconds: Samples,
+    pub(crate) invoke_seconds: Histogram,
+    pub(crate) wait_seconds: Histogram,
+    cold_start_seconds: Histogram,
     pub(crate) gauges: Gauges,
     pub(crate) trust: TrustMetrics,
     pub(crate) api_refusals: Refusals,
@@ -68,26 +71,6 @@ pub(crate) struct Both {
     value: AtomicU64,
 }
 
-/// A histogram of durations. The recorder buffers samples until a scrape, so `record` also aggregates them
-/// periodically.
-pub(crate) struct Samples {
-    exported: Histogram,
-    taken: AtomicU64,
-    handle: PrometheusHandle,
-}
-
-/// How many samples are buffered before they are aggregated.
-const UNCOUNTED: u64 = 1024;
-
-impl Samples {
-    pub(crate) fn record(&self, took: Duration) {
-        self.exported.record(took.as_secs_f64());
-        if self.taken.fetch_add(1, Ordering::Relaxed) % UNCOUNTED == UNCOUNTED - 1 {
-            self.handle.run_upkeep();
-        }
-    }
-}
-
 impl Both {
     pub(crate) fn add(&self) {
         self.exported.increment(1);
@@ -105,24 +88,13 @@ impl std::fmt::Debug for Metrics {
     }
 }
 
-/// From a local warm call to a cold start of a large image, in seconds.
-const BUCKETS: [f64; 16] =
-    [1e-4, 2e-4, 3e-4, 5e-4, 1e-3, 2e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0];
-
 impl Metrics {
     pub(crate) fn new() -> Self {
-        let builder = PrometheusBuilder::new();
-        let recorder = builder
-            .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &BUCKETS)
-            .unwrap_or_else(|_| PrometheusBuilder::new())
-            .build_recorder();
+        let recorder = PrometheusBuilder::new().build_recorder();
         let r = &recorder;
-        describe(r);
-        let samples = |name| Samples {
-            exported: r.register_histogram(&key(name, "", ""), &META),
-            taken: AtomicU64::new(0),
-            handle: r.handle(),
-        };
+        for (name, text) in COUNTERS {
+            r.describe_counter(name.into(), None, text.into());
+        }
         let served = |how| counter(r, "embermesh_activations_total", "served", how);
         Self {
             served: [served("local"), served("leased"), served("leased_new"), served("resumed"), served("cold")],
@@ -141,9 +113,15 @@ impl Metrics {
             malformed_calls: counter(r, "embermesh_grpc_malformed_total", "", ""),
             malformed_gossip: AtomicU64::new(0),
             served_for_peers: counter(r, "embermesh_runs_for_peers_total", "", ""),
-            invoke_seconds: samples("embermesh_invoke_seconds"),
-            wait_seconds: samples("embermesh_queue_wait_seconds"),
-            cold_start_seconds: samples("embermesh_cold_start_seconds"),
+            invoke_seconds: Histogram::new("embermesh_invoke_seconds", "From an activation's arrival to its end."),
+            wait_seconds: Histogram::new(
+                "embermesh_queue_wait_seconds",
+                "From an activation's arrival to its hand-over to a container.",
+            ),
+            cold_start_seconds: Histogram::new(
+                "embermesh_cold_start_seconds",
+                "From the decision to start a container to its being warm.",
+            ),
             gauges: Gauges {
                 queued: r.register_gauge(&key("embermesh_queued_activations", "", ""), &META),
                 owed: r.register_gauge(&key("embermesh_owed_activations", "", ""), &META),
@@ -238,8 +216,7 @@ impl Metrics {
 
     /// Prometheus text.
     pub(crate) fn render(&self) -> String {
-        self.handle.run_upkeep();
-        self.handle.render()
+        format!("{}{}{}{}", self.handle.render(), self.invoke_seconds, self.wait_seconds, self.cold_start_seconds)
     }
 }
 
@@ -274,51 +251,11 @@ const COUNTERS: [(&str, &str); 17] = [
     ("embermesh_records_dropped_total", "Activation records that the store could not keep up with."),
 ];
 
-const HISTOGRAMS: [(&str, &str); 3] = [
-    ("embermesh_invoke_seconds", "From an activation's arrival to its end."),
-    ("embermesh_queue_wait_seconds", "From an activation's arrival to its hand-over to a container."),
-    ("embermesh_cold_start_seconds", "From the decision to start a container to its being warm."),
-];
-
-fn describe(recorder: &PrometheusRecorder) {
-    for (name, text) in COUNTERS {
-        recorder.describe_counter(name.into(), None, text.into());
-    }
-    for (name, text) in HISTOGRAMS {
-        recorder.describe_histogram(name.into(), None, text.into());
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-
-    /// Re-executes itself in a separate process, because it measures the process's memory.
-    #[test]
-    fn samples_take_no_memory_although_nobody_asks_for_metrics() {
-        const ALONE: &str = "EMBERMESH_TEST_ALONE";
-        const NAME: &str = "metrics::tests::samples_take_no_memory_although_nobody_asks_for_metrics";
-        if std::env::var_os(ALONE).is_none() {
-            let own = std::env::current_exe().unwrap();
-            let alone = std::process::Command::new(own).args(["--exact", NAME]).env(ALONE, "1").output().unwrap();
-            assert!(alone.status.success(), "{}", String::from_utf8_lossy(&alone.stdout));
-            return;
-        }
-        let resident_kb = || -> u64 {
-            let status = std::fs::read_to_string("/proc/self/status").unwrap();
-            let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-            line.trim().trim_end_matches(" kB").parse().unwrap()
-        };
-        let metrics = Metrics::new();
-        let before = resident_kb();
-        // These samples would take 32 MB if they were retained.
-        (0..4_000_000).for_each(|_| metrics.invoke_seconds.record(Duration::from_micros(200)));
-        let grown = resident_kb().saturating_sub(before);
-        assert!(grown < 8_000, "{grown} kB");
-        assert!(metrics.render().contains("embermesh_invoke_seconds_count 4000000"));
-    }
 
     #[test]
     fn every_metric_is_in_the_api_reference_and_in_the_operations_guide() {
@@ -327,7 +264,7 @@ mod tests {
         let exported = metrics.render();
         let exported =
             exported.lines().filter(|line| line.starts_with("# TYPE ")).map(|line| line.split(' ').nth(2).unwrap());
-        let described = COUNTERS.iter().chain(&HISTOGRAMS).map(|(name, _)| *name);
+        let described = COUNTERS.iter().map(|(name, _)| *name);
         let names: std::collections::BTreeSet<&str> = exported.chain(described).collect();
         assert!(names.contains("embermesh_peers") && names.contains("embermesh_owed_activations"), "{names:?}");
         let reference = include_str!("../../../docs/api.md");
