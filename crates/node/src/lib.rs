@@ -63,6 +63,7 @@ pub mod net;
 pub mod node;
 mod operate;
 mod outcome;
+mod pace;
 mod parameters;
 mod peers;
 pub mod quantity;

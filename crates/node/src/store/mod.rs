@@ -21,7 +21,6 @@ pub mod code;
 pub mod copies;
 mod encoded;
 pub mod journal;
-mod pace;
 mod redb_store;
 pub mod writer;
 

@@ -11,12 +11,12 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crate::blocking::Blocking;
+use crate::pace;
 
 use super::awaiting_logs::AwaitingLogs;
 use super::copies::Choose;
 use super::{
-    ActivationFilter, ActivationRecord, ActivationSummary, CopyStore, EncodedRecord, Retention, Store, StoreError,
-    join, pace,
+    ActivationFilter, ActivationRecord, ActivationSummary, CopyStore, EncodedRecord, Retention, Store, StoreError, join,
 };
 
 /// Attempts to write a batch before it is dropped.
@@ -53,7 +53,7 @@ impl WriterOptions {
     pub fn new(retention: Retention) -> Self {
         Self {
             batch_records: 2_048,
-            batch_delay: Duration::from_millis(100),
+            batch_delay: Duration::from_millis(250),
             queue_records: 20_000,
             queue_bytes: 64 << 20,
             recent_records: 1_000,
@@ -486,7 +486,7 @@ impl Thread {
     /// Clears the list of unsynced records and returns their number.
     fn forget_unsynced(&mut self) -> u64 {
         self.unsynced_bytes = 0;
-        self.unsynced.drain(..).inspect(|_| pace::give_way()).count() as u64
+        pace::each(self.unsynced.drain(..)).count() as u64
     }
 
     fn prune(&mut self) {

@@ -10,6 +10,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use crate::pace;
+
 /// Bounds the walk up the process tree, because PID reuse during the walk could create a cycle.
 const MOST_GENERATIONS: usize = 100;
 
@@ -61,6 +63,7 @@ pub(super) fn members_of(scopes: &[&Scope]) -> io::Result<Vec<Vec<i32>>> {
     let own = fs::read_link("/proc/self/ns/pid").ok().map(PathBuf::into_os_string);
     let mut elsewhere = HashSet::new();
     for entry in fs::read_dir("/proc")? {
+        pace::give_way();
         let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
         if !namespaces.is_empty()
             && let Ok(link) = fs::read_link(format!("/proc/{pid}/ns/pid")).map(PathBuf::into_os_string)

@@ -4,11 +4,14 @@
 //! in a container. One pass over /proc serves all containers, and the interval grows with a pass's cost.
 
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use nix::time::ClockId;
 
 use super::container::Container;
 use super::engine::Shared;
 use super::members::{members_of, used_bytes};
+use crate::pace;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The watcher uses at most `1 / MAX_SHARE` of a core, so passes are rarer on a host with many processes.
@@ -20,17 +23,25 @@ pub(super) async fn watch(engine: Weak<Shared>) {
     loop {
         tokio::time::sleep(interval).await;
         let Some(containers) = engine.upgrade().and_then(|engine| engine.containers_to_watch()) else { return };
-        let Ok(cost) = tokio::task::spawn_blocking(move || check(&containers)).await else { return };
+        let pass = move || processor_time(|| pace::run(true, || check(&containers)));
+        let Ok(cost) = tokio::task::spawn_blocking(pass).await else { return };
         interval = INTERVAL.max(cost * MAX_SHARE);
     }
 }
 
-fn check(containers: &[Arc<Container>]) -> Duration {
-    let begun = Instant::now();
+/// The time that this thread computes during `work`, without its pauses.
+fn processor_time(work: impl FnOnce()) -> Duration {
+    let used = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from);
+    let before = used();
+    work();
+    used().saturating_sub(before)
+}
+
+fn check(containers: &[Arc<Container>]) {
     let watched: Vec<_> =
         containers.iter().filter_map(|container| Some((container, container.watched_scope()?))).collect();
     if watched.is_empty() {
-        return Duration::ZERO;
+        return;
     }
     let scopes: Vec<_> = watched.iter().map(|(_, scope)| scope).collect();
     match members_of(&scopes) {
@@ -43,7 +54,6 @@ fn check(containers: &[Arc<Container>]) -> Duration {
         }
         Err(error) => tracing::warn!(%error, "cannot watch the memory of containers"),
     }
-    begun.elapsed()
 }
 
 fn excess(container: &Container, used_bytes: u64, processes: u64) -> Option<String> {

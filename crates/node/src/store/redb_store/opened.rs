@@ -16,7 +16,8 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use redb::{Builder, Database, DatabaseError, ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use super::{CACHE_BYTES, failed, open_error};
-use crate::store::{StoreError, pace};
+use crate::pace;
+use crate::store::StoreError;
 
 /// From this file size on, each durable commit saves redb's allocator state, at the cost of a second fsync. Such a file
 /// opens at once after a crash. A smaller file is scanned in full.

@@ -6,12 +6,14 @@ use std::collections::HashMap;
 use std::io;
 use std::ops::Range;
 
+use foldhash::fast::FixedState;
 use redb::{Error, ReadOnlyTable, ReadTransaction, ReadableTable, Table, TableDefinition, WriteTransaction};
 use zstd::bulk::Compressor;
 
 use super::record_index::{self, IndexWriter, Keys, Rows, id_key};
 use super::{META, figure};
-use crate::store::{ActivationFilter, EncodedRecord, Pruned, pace};
+use crate::pace;
+use crate::store::{ActivationFilter, EncodedRecord, Pruned};
 
 /// Where each record ends, the block's [`Rows`], and the records in zstd.
 type BlockRow = (Vec<u64>, Vec<u128>, Vec<u64>, &'static [u8]);
@@ -75,9 +77,9 @@ impl<'t> LogWriter<'t> {
         let mut block = Block { first: figure(&self.meta, META_NEXT)?, ..Block::default() };
         block.json.reserve(records.iter().map(EncodedRecord::size).sum::<usize>().min(2 * BLOCK_BYTES));
         let mut bytes = figure(&self.meta, META_BYTES)?;
-        let (mut numbers, mut appended) = (Vec::with_capacity(keys.len()), HashMap::with_capacity(keys.len()));
-        for ((record, keys), stored) in records.iter().zip(keys).zip(stored) {
-            pace::give_way();
+        let mut numbers = Vec::with_capacity(keys.len());
+        let mut appended = HashMap::with_capacity_and_hasher(keys.len(), FixedState::default());
+        for ((record, keys), stored) in pace::each(records).zip(keys).zip(stored) {
             let next = block.next_number();
             let number = stored.unwrap_or_else(|| *appended.entry((keys.id, keys.namespace)).or_insert(next));
             numbers.push(number);
@@ -201,8 +203,7 @@ fn place(ends: &[u64], index: u64) -> Option<Range<usize>> {
 fn keys_of(records: &[EncodedRecord]) -> Vec<Keys> {
     let mut all = Vec::with_capacity(records.len());
     let mut last: Option<(&EncodedRecord, Keys)> = None;
-    for record in records {
-        pace::give_way();
+    for record in pace::each(records) {
         // Neighbours are often of one action, whose names need not be hashed again.
         let keys = match last.filter(|(last, _)| (last.name(), last.namespace()) == (record.name(), record.namespace()))
         {
