@@ -58,7 +58,7 @@ pub const ALLOW_CONCURRENT_VARIABLE: &str = "__OW_ALLOW_CONCURRENT";
 
 /// Whether `id` can stand in a log line's prefix: 32 lower-case hex digits.
 pub fn is_activation_id(id: &str) -> bool {
-    id.len() == 32 && id.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
+    id.len() == 32 && id.bytes().fold(true, |all, b| all & (b.is_ascii_digit() | (b'a'..=b'f').contains(&b)))
 }
 
 /// `value` of an `/init` request. Borrows from the body: the code may be tens of megabytes.
@@ -118,8 +118,15 @@ pub(crate) struct RunRequest<'a> {
 
 impl<'a> RunRequest<'a> {
     pub(crate) fn parse(body: &'a [u8]) -> Result<Self, serde_json::Error> {
-        serde_json::from_slice(body)
+        // Checking the whole body at once is faster than checking each string.
+        str::from_utf8(body).map_or_else(|_| parse_bytes(body), serde_json::from_str)
     }
+}
+
+/// Says where a body is not UTF-8.
+#[cold]
+fn parse_bytes(body: &[u8]) -> Result<RunRequest<'_>, serde_json::Error> {
+    serde_json::from_slice(body)
 }
 
 /// A string field of an envelope: borrowed where JSON allows it, empty when absent or null. Numbers are

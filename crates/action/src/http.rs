@@ -115,8 +115,8 @@ async fn answer(server: &Server, request: &mut Request) -> Result<Answer, Answer
     let body = read(&mut request.body, limit).await?;
     Ok(match call {
         Call::Run => server.run_by(epoch, body).await,
-        Call::Init => server.init_by(epoch, body).await,
-        Call::Adopt => server.adopt(epoch).await,
+        Call::Init => Box::pin(server.init_by(epoch, body)).await,
+        Call::Adopt => Box::pin(server.adopt(epoch)).await,
     })
 }
 

@@ -40,15 +40,12 @@ pub(crate) fn cache_on_this_thread() {
     LIMIT.set(CLASS_BYTES);
 }
 
-/// The index of the layout's class, and the layout of all blocks in that class.
+/// The index of the layout's class, and the size of all blocks in that class.
 #[inline]
-fn class_of(layout: Layout) -> Option<(usize, Layout)> {
+fn class_of(layout: Layout) -> Option<(usize, usize)> {
     let among = |step: usize, first: usize, classes: usize| {
-        let steps = layout.size().div_ceil(step);
-        if layout.align() > step || !(1..=classes).contains(&steps) {
-            return None;
-        }
-        Some((first + steps - 1, Layout::from_size_align(steps * step, step).ok()?))
+        let index = layout.size().wrapping_sub(1) / step;
+        (layout.align() <= step && index < classes).then(|| (first + index, (index + 1) * step))
     };
     if layout.align() <= STEP { among(STEP, 0, NARROW_CLASSES) } else { among(WIDE_STEP, NARROW_CLASSES, WIDE_CLASSES) }
 }
@@ -56,7 +53,21 @@ fn class_of(layout: Layout) -> Option<(usize, Layout)> {
 /// The layout by which the system knows a block, on all threads.
 #[inline]
 fn padded(layout: Layout) -> Layout {
-    class_of(layout).map_or(layout, |(_, padded)| padded)
+    let align = if layout.align() <= STEP { STEP } else { WIDE_STEP };
+    class_of(layout).and_then(|(_, size)| Layout::from_size_align(size, align).ok()).unwrap_or(layout)
+}
+
+/// Not inlined, like `to_system`, so that a cached block costs no stack frame.
+#[inline(never)]
+unsafe fn from_system(layout: Layout) -> *mut u8 {
+    // SAFETY: the caller's size is not zero, and padding does not shrink it.
+    unsafe { System.alloc(padded(layout)) }
+}
+
+#[inline(never)]
+unsafe fn to_system(block: *mut u8, layout: Layout) {
+    // SAFETY: the system made the block with this layout.
+    unsafe { System.dealloc(block, padded(layout)) };
 }
 
 /// Begins to load the block that is next in its list, which other processes have often pushed out of the cache.
@@ -83,9 +94,9 @@ unsafe impl GlobalAlloc for Allocator {
             list.bytes.set(list.bytes.get() - size);
             Some(block)
         };
-        let cached = class_of(layout).and_then(|(class, padded)| LISTS.with(|lists| pop(&lists[class], padded.size())));
-        // SAFETY: the caller's size is not zero, and padding does not shrink it.
-        cached.unwrap_or_else(|| unsafe { System.alloc(padded(layout)) })
+        let cached = class_of(layout).and_then(|(class, size)| LISTS.with(|lists| pop(&lists[class], size)));
+        // SAFETY: the caller's size is not zero.
+        cached.unwrap_or_else(|| unsafe { from_system(layout) })
     }
 
     #[inline(never)]
@@ -97,10 +108,9 @@ unsafe impl GlobalAlloc for Allocator {
             list.bytes.set(bytes);
             Some(())
         };
-        if class_of(layout).and_then(|(class, padded)| LISTS.with(|lists| push(&lists[class], padded.size()))).is_none()
-        {
-            // SAFETY: the system made the block with this layout.
-            unsafe { System.dealloc(block, padded(layout)) };
+        if class_of(layout).and_then(|(class, size)| LISTS.with(|lists| push(&lists[class], size))).is_none() {
+            // SAFETY: the caller got the block with this layout, and has given it up.
+            unsafe { to_system(block, layout) };
         }
     }
 

@@ -123,7 +123,7 @@ fn parse_head(wire: &mut Wire) -> io::Result<Option<(StatusCode, Headers, Framin
     if is_bodiless(status) {
         framing.body = Decoder::DONE;
     }
-    let headers = Headers::from_parsed(head.headers, bytes);
+    let headers = Headers::from_parsed(head.headers, &wire.input()[..bytes]);
     wire.consume(bytes);
     Ok(Some((status, headers, framing)))
 }

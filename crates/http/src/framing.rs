@@ -63,9 +63,8 @@ impl Framing {
 }
 
 fn decimal(digits: &[u8]) -> Option<u64> {
-    // `parse` would take a sign.
-    digits.first().filter(|first| first.is_ascii_digit())?;
-    str::from_utf8(digits).ok()?.parse().ok()
+    let add = |number: u64, digit: &u8| number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into());
+    digits.iter().try_fold(0, add).filter(|_| !digits.is_empty())
 }
 
 /// The part of a body that comes next.

@@ -1,5 +1,7 @@
 //! Header fields, kept as the lines that they are on the wire.
 
+use std::ops::Range;
+
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The most fields in a head that is read.
@@ -12,12 +14,11 @@ pub struct Headers {
     fields: Vec<Field>,
 }
 
-/// Where a line begins, and how long its parts are.
-#[derive(Debug, Clone, Copy)]
+/// Where the parts of a field lie in the lines.
+#[derive(Debug, Clone)]
 struct Field {
-    start: usize,
-    name: usize,
-    value: usize,
+    name: Range<usize>,
+    value: Range<usize>,
 }
 
 impl Headers {
@@ -25,10 +26,13 @@ impl Headers {
         Self { lines: Vec::with_capacity(bytes), fields: Vec::with_capacity(fields) }
     }
 
-    pub(crate) fn from_parsed(parsed: &[httparse::Header<'_>], head_bytes: usize) -> Self {
-        let mut headers = Self::with_capacity(head_bytes, parsed.len());
-        parsed.iter().for_each(|field| headers.push(field.name, field.value));
-        headers
+    /// `parsed` points into `head`, whose lines are copied at once.
+    pub(crate) fn from_parsed(parsed: &[httparse::Header<'_>], head: &[u8]) -> Self {
+        let Some(start) = parsed.first().map(|first| first.name.as_ptr().addr()) else { return Self::default() };
+        let place = |part: &[u8]| part.as_ptr().addr() - start..part.as_ptr().addr() - start + part.len();
+        let fields = parsed.iter().map(|field| Field { name: place(field.name.as_bytes()), value: place(field.value) });
+        let lines = head[start - head.as_ptr().addr()..].strip_suffix(b"\n").unwrap_or_default();
+        Self { lines: lines.strip_suffix(b"\r").unwrap_or(lines).to_vec(), fields: fields.collect() }
     }
 
     /// The first value of that name.
@@ -45,18 +49,24 @@ impl Headers {
 
     #[inline]
     pub fn get_all<'h>(&'h self, name: &str) -> impl Iterator<Item = &'h [u8]> {
-        let candidates = self.fields.iter().filter(|field| field.name == name.len()).map(|field| self.parts(field));
+        let candidates =
+            self.fields.iter().filter(|field| field.name.len() == name.len()).map(|field| self.parts(field));
         candidates.filter(|(own, _)| own.eq_ignore_ascii_case(name.as_bytes())).map(|(_, value)| value)
     }
 
     /// Adds a field. A value with a line break or a NUL is left out, because it could split the message.
-    #[inline(always)]
     pub fn append(&mut self, name: &'static str, value: impl AsRef<[u8]>) {
-        let value = value.as_ref();
-        // Without an early exit the compiler checks many bytes at once.
-        if !value.iter().fold(false, |found, &byte| found | (byte == b'\r') | (byte == b'\n') | (byte == 0)) {
-            self.push(name, value);
+        if memchr::memchr3(b'\r', b'\n', 0, value.as_ref()).is_none() {
+            self.push(name, value.as_ref());
         }
+    }
+
+    /// Adds fields that were checked once for many messages.
+    pub fn append_all(&mut self, other: &Self) {
+        let moved = |part: &Range<usize>| part.start + self.lines.len()..part.end + self.lines.len();
+        self.fields
+            .extend(other.fields.iter().map(|field| Field { name: moved(&field.name), value: moved(&field.value) }));
+        self.lines.extend_from_slice(&other.lines);
     }
 
     pub fn append_number(&mut self, name: &'static str, number: u64) {
@@ -76,10 +86,9 @@ impl Headers {
         &self.lines
     }
 
-    // Inlined, the copy of a constant name or value is a few moves.
-    #[inline(always)]
     fn push(&mut self, name: &str, value: &[u8]) {
-        self.fields.push(Field { start: self.lines.len(), name: name.len(), value: value.len() });
+        let (start, value_start) = (self.lines.len(), self.lines.len() + name.len() + 2);
+        self.fields.push(Field { name: start..start + name.len(), value: value_start..value_start + value.len() });
         self.lines.extend_from_slice(name.as_bytes());
         self.lines.extend_from_slice(b": ");
         self.lines.extend_from_slice(value);
@@ -88,7 +97,6 @@ impl Headers {
 
     #[inline]
     fn parts(&self, field: &Field) -> (&[u8], &[u8]) {
-        let (name, rest) = self.lines[field.start..].split_at(field.name);
-        (name, &rest[2..][..field.value])
+        (&self.lines[field.name.clone()], &self.lines[field.value.clone()])
     }
 }

@@ -205,6 +205,15 @@ fn a_request_counts_as_not_sent_only_if_no_byte_has_left() {
 }
 
 #[test]
+fn fields_are_found_whether_they_are_empty_padded_or_end_with_a_bare_line_feed() {
+    let response = received("HTTP/1.1 204 None\r\nA:\r\nb: \t\nC:  one two \nc:3\r\nlast:\n\n", 5).unwrap();
+    let values = ["a", "B", "c", "last", "d"].map(|name| response.headers.text(name));
+    assert_eq!(values, [Some(""), Some(""), Some("one two"), Some(""), None]);
+    assert_eq!(response.headers.get_all("c").last(), Some(&b"3"[..]));
+    assert!(received("HTTP/1.1 204 None\r\n\r\n", 5).unwrap().headers.to_map().is_empty());
+}
+
+#[test]
 fn a_header_value_can_not_split_a_response() {
     let mut headers = Headers::default();
     headers.append("a", "1\r\nb: 2");

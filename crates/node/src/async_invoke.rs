@@ -19,6 +19,7 @@ use futures::future::BoxFuture;
 use prost::Message as _;
 use tokio::sync::oneshot;
 
+use crate::boxed::boxed;
 use crate::driver::{Assignment, StepOutput};
 use crate::invocation::InvokeError;
 use crate::invoke::{Activation, HangUp, LOST, Next, Rest};
@@ -52,8 +53,8 @@ pub(crate) struct Durability {
 #[derive(Debug, Clone)]
 pub(crate) enum Dispatch {
     Local { run: RunId, attempt: u32 },
-    Run(Box<SendRun>),
-    Reserve(Box<SendReserve>),
+    Run(Arc<SendRun>),
+    Reserve(Arc<SendReserve>),
     Sequence { attempt: u32 },
 }
 
@@ -107,8 +108,8 @@ impl Dispatch {
     pub(crate) fn by(assignment: &Assignment) -> Option<Self> {
         match assignment {
             Assignment::Local { run, attempt, .. } => Some(Self::Local { run: *run, attempt: *attempt }),
-            Assignment::Leased(send) => Some(Self::Run(Box::new(send.clone()))),
-            Assignment::Reserve(send) => Some(Self::Reserve(Box::new(send.clone()))),
+            Assignment::Leased(send) => Some(Self::Run(send.clone())),
+            Assignment::Reserve(send) => Some(Self::Reserve(send.clone())),
             Assignment::Sequence(_) | Assignment::Refused(_) | Assignment::Indeterminate => None,
         }
     }
@@ -155,7 +156,7 @@ impl Node {
     pub(crate) async fn accept(&self, activation: Arc<Activation>) -> Result<(), InvokeError> {
         self.may_promise()?;
         let (reply, replied) = oneshot::channel();
-        self.lifecycle().track(self.clone().accept_and_run(activation, reply));
+        self.lifecycle().track(boxed(|| self.clone().accept_and_run(activation, reply)));
         replied.await.unwrap_or(Err(InvokeError::Draining))
     }
 
@@ -193,7 +194,7 @@ impl Node {
         }
         self.promised(&activation);
         reply.send(Ok(())).ok();
-        self.run_to_end(activation, first).await.ok();
+        self.run_to_end(&activation, first).await.ok();
     }
 
     /// Converts a blocking call into an asynchronous activation. `rest` is not polled during the journal write, so no
@@ -291,9 +292,9 @@ impl Node {
                 self.step(Input::RunFinished { container, run, end: RunEnd::Withdrawn });
             }
             Assignment::Leased(send) => {
-                self.step(Input::RunAnswered { request: send.message.request, end: RemoteEnd::Withdrawn });
+                self.step(Input::RunAnswered { request: send.request.clone(), end: RemoteEnd::Withdrawn });
             }
-            Assignment::Reserve(send) => self.step(Input::ReserveWithdrawn { request: send.message.request }),
+            Assignment::Reserve(send) => self.step(Input::ReserveWithdrawn { request: send.request.clone() }),
             Assignment::Sequence(_) | Assignment::Refused(_) | Assignment::Indeterminate => {}
         }
     }

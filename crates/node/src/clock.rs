@@ -115,7 +115,7 @@ impl Bend {
             return self.shown_us;
         }
         let real = i128::try_from(moment.duration_since(self.since).as_micros()).unwrap_or(i128::MAX);
-        let drifted = real + real * i128::from(self.drift_ppm) / 1_000_000;
+        let drifted = if self.drift_ppm == 0 { real } else { real + real * i128::from(self.drift_ppm) / 1_000_000 };
         self.shown_us.saturating_add(u64::try_from(drifted).unwrap_or(0))
     }
 

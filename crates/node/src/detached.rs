@@ -12,7 +12,11 @@ pub(crate) struct Detached<T: Send + 'static> {
 
 impl<T: Send + 'static> Detached<T> {
     pub(crate) fn new(future: impl Future<Output = T> + Send + 'static) -> Self {
-        Self { future: Some(Box::pin(future)) }
+        Self::of(Box::pin(future))
+    }
+
+    pub(crate) fn of(future: Pin<Box<dyn Future<Output = T> + Send>>) -> Self {
+        Self { future: Some(future) }
     }
 
     /// Drops the future without spawning it. Use this only if it has no work left.

@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use embermesh_core::output::{Output, Refusal, ReserveAnswer, SendReserve, SendRun, Served};
 use embermesh_core::{ActivationId, Input, RequestId, RunId, Time};
@@ -45,8 +45,8 @@ pub(crate) enum Assignment {
         attempt: u32,
         served: Served,
     },
-    Leased(SendRun),
-    Reserve(SendReserve),
+    Leased(Arc<SendRun>),
+    Reserve(Arc<SendReserve>),
     /// Run the components of a sequence. The core never assigns this.
     Sequence(crate::sequence::Permit),
     Refused(Refusal),
@@ -335,8 +335,8 @@ fn assignment(output: Output) -> Option<(ActivationId, Assignment)> {
         Output::RunLocal { run, container, attempt, served, .. } => {
             Assignment::Local { run, container, attempt, served }
         }
-        Output::SendRun(send) => Assignment::Leased(send),
-        Output::SendReserve(send) => Assignment::Reserve(send),
+        Output::SendRun(send) => Assignment::Leased(send.into()),
+        Output::SendReserve(send) => Assignment::Reserve(send.into()),
         Output::Refuse { refusal, .. } => Assignment::Refused(refusal),
         Output::Indeterminate { .. } => Assignment::Indeterminate,
         _ => return None,

@@ -16,14 +16,16 @@ use embermesh_core::{ActivationId, Input};
 use embermesh_proto::v1;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
 use crate::activation_id::hex;
 use crate::async_invoke::{After, Dispatch, Durability};
+use crate::boxed::boxed;
 use crate::detached::Detached;
 use crate::driver::{Assignment, StepOutput};
 use crate::invocation::{Call, InvokeError, Invoked, Wait};
+use crate::local_containers::Job;
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::record::Ended;
@@ -114,13 +116,13 @@ impl Node {
             return Ok(accepted());
         };
         let (node, own) = (self.clone(), activation.clone());
-        let run = Detached::new(async move {
+        let run = Detached::of(boxed(|| async move {
             let first = node.ask(&own, false);
-            node.run_to_end(own, first).await
-        });
+            node.run_to_end(&own, first).await
+        }));
         let mut caller = HangUp { node: self.clone(), activation: &activation, rest: Some(run) };
         let ended = match caller.rest.as_mut() {
-            Some(run) => timeout(longest, run).await,
+            Some(run) => timeout_at(activation.arrived + longest, run).await,
             None => return Ok(accepted()),
         };
         match (ended, caller.rest.take()) {
@@ -150,18 +152,18 @@ impl Node {
 
     /// Executes the core's assignments until the activation has ended, and creates its record.
     pub(crate) async fn run_to_end(
-        self,
-        activation: Arc<Activation>,
+        &self,
+        activation: &Arc<Activation>,
         first: Next,
     ) -> Result<Arc<ActivationRecord>, InvokeError> {
         let mut next = first;
         let Call { namespace, name, transaction_id, .. } = &activation.call;
         let span = tracing::debug_span!("activation", id = activation.hex, namespace, name, transaction_id);
         let ended = loop {
-            let result = pin!(self.carry_out_all(&activation, next)).instrument(span.clone()).await;
+            let result = pin!(self.carry_out_all(activation, next)).instrument(span.clone()).await;
             match result {
                 Ok(ended) => break ended,
-                Err(error) => match Box::pin(self.after(&activation, error)).await {
+                Err(error) => match Box::pin(self.after(activation, error)).await {
                     After::Again(again) => next = again,
                     After::Ended(ended) => break *ended,
                     After::Gone(error) => return Err(error),
@@ -174,7 +176,7 @@ impl Node {
             self.metrics().served(served);
             self.metrics().wait_seconds.record(ended.waited);
         }
-        Ok(self.record(&activation, ended))
+        Ok(self.record(activation, ended))
     }
 
     async fn carry_out_all(&self, activation: &Arc<Activation>, first: Next) -> Result<Ended, InvokeError> {
@@ -196,8 +198,8 @@ impl Node {
                 Assignment::Local { run, container, served, .. } => {
                     self.run_local(activation, run, container, served).await
                 }
-                Assignment::Leased(send) => Box::pin(self.run_leased(activation, send)).await,
-                Assignment::Reserve(send) => Box::pin(self.reserve_and_run(activation, send)).await,
+                Assignment::Leased(send) => boxed(|| self.run_leased(activation, &send)).await,
+                Assignment::Reserve(send) => Box::pin(self.reserve_and_run(activation, &send)).await,
                 Assignment::Sequence(permit) => return Box::pin(self.run_sequence(activation, permit)).await,
                 Assignment::Refused(refusal) => match self.refused(activation, refusal) {
                     Ok(ended) => Step::Ended(ended),
@@ -237,12 +239,11 @@ impl Node {
         container: u64,
         served: Served,
     ) -> Step {
-        let started_ms = self.wall_ms();
-        let waited = activation.arrived.elapsed();
-        let (local, call) = (self.local_containers().get(container), &activation.call);
-        let place = (container, run);
-        let (outcome, end) =
-            self.run_in(local.as_deref(), place, activation.id, &call.params, &call.transaction_id).await;
+        let (local, Call { params, transaction_id, .. }) = (self.local_containers().get(container), &activation.call);
+        let (began, started_ms) = (Instant::now(), self.wall_ms());
+        let waited = began - activation.arrived;
+        let job = Job { container, run, activation: &activation.hex, params, transaction_id, began, started_ms };
+        let (outcome, end) = self.run_in(local.as_deref(), &job).await;
         let input = Input::RunFinished { container, run, end };
         // No outcome means that the run never started, so the activation returns to the queue.
         let Some(outcome) = outcome else { return self.not_run(activation, input) };
@@ -261,31 +262,31 @@ impl Node {
         })
     }
 
-    async fn run_leased(&self, activation: &Activation, send: SendRun) -> Step {
+    async fn run_leased(&self, activation: &Activation, send: &SendRun) -> Step {
         let started_ms = self.wall_ms();
         let waited = activation.arrived.elapsed();
         let message = || self.activation_message(activation, send.attempt.attempt);
-        let answer = self.call_run(&send, message).await;
+        let answer = self.call_run(send, message).await;
         let request = send.request.clone();
         match answer {
             Ok(outcome) => {
                 self.step(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
-                Step::Ended(Ended::remote(outcome.outcome, send.served, started_ms, waited, send.to))
+                Step::Ended(Ended::remote(outcome.outcome, send.served, started_ms, waited, send.to.clone()))
             }
             Err(end) => self.not_run(activation, Input::RunAnswered { request, end }),
         }
     }
 
-    async fn reserve_and_run(&self, activation: &Activation, send: SendReserve) -> Step {
+    async fn reserve_and_run(&self, activation: &Activation, send: &SendReserve) -> Step {
         let started_ms = self.wall_ms();
         let waited = activation.arrived.elapsed();
         let attempt = send.run.map_or(0, |r| r.attempt);
         let message = self.activation_message(activation, attempt);
         let request = send.request.clone();
-        match self.call_reserve_and_run(&send, message).await {
+        match self.call_reserve_and_run(send, message).await {
             Ok(outcome) => {
                 self.step(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
-                Step::Ended(Ended::remote(outcome.outcome, Served::NewLease, started_ms, waited, send.to))
+                Step::Ended(Ended::remote(outcome.outcome, Served::NewLease, started_ms, waited, send.to.clone()))
             }
             Err(input) => self.not_run(activation, input),
         }

@@ -35,6 +35,7 @@ pub mod api_keys;
 pub mod api_types;
 mod async_invoke;
 pub mod blocking;
+mod boxed;
 mod catalog;
 pub mod clock;
 pub mod config;

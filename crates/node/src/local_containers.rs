@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_core::history::Fact;
 use embermesh_core::input::{RunEnd, StartFailure};
-use embermesh_core::{ActionId, ActivationId, ContainerId, Input, Revision, RunId};
+use embermesh_core::{ActionId, ContainerId, Input, Revision, RunId};
 use foldhash::fast::FixedState;
 use tokio::time::{Instant, timeout};
 
@@ -43,6 +43,19 @@ pub(crate) struct LocalContainer {
     pub(crate) log: Arc<ContainerLog>,
     pub(crate) init_ms: OnceLock<u64>,
     run_template: RunTemplate,
+}
+
+/// A run that the core has bound to a local container.
+pub(crate) struct Job<'a> {
+    pub(crate) container: u64,
+    pub(crate) run: RunId,
+    /// The id in hex digits.
+    pub(crate) activation: &'a str,
+    pub(crate) params: &'a Bytes,
+    pub(crate) transaction_id: &'a str,
+    /// When the run began, by both clocks.
+    pub(crate) began: Instant,
+    pub(crate) started_ms: u64,
 }
 
 type ByNumber = HashMap<u64, Arc<LocalContainer>, FixedState>;
@@ -328,32 +341,22 @@ impl Node {
     }
 
     /// Runs an activation in a local container. Returns no outcome if the run certainly never started.
-    pub(crate) async fn run_in(
-        &self,
-        local: Option<&LocalContainer>,
-        (container, run): (u64, RunId),
-        activation: ActivationId,
-        params: &Bytes,
-        transaction_id: &str,
-    ) -> (Option<Outcome>, RunEnd) {
+    pub(crate) async fn run_in(&self, local: Option<&LocalContainer>, job: &Job<'_>) -> (Option<Outcome>, RunEnd) {
         let Some(local) = local else { return (None, RunEnd::NeverStarted) };
-        let limit = Duration::from_millis(local.entry.limits.timeout);
-        let payload_bytes = self.payload_bytes();
-        let hex = crate::activation_id::hex(activation);
-        local.log.run_begins(&hex);
-        let deadline_ms = self.wall_ms() + u64::try_from(limit.as_millis()).unwrap_or(u64::MAX / 2);
+        local.log.run_begins(job.activation);
+        let timeout_ms = local.entry.limits.timeout;
+        // The key is valid until this guard is dropped.
         let key = ActionKey::of(&local.entry, self.security().authenticator());
         let body = local.run_template.body(
-            &with_defaults(&local.entry.parameters, params),
-            &hex,
-            transaction_id,
+            with_defaults(&local.entry.parameters, job.params).as_ref().unwrap_or(job.params),
+            job.activation,
+            job.transaction_id,
             key.as_ref().map(|key| &*key.text),
-            deadline_ms,
+            job.started_ms.saturating_add(timeout_ms),
         );
-        let began = Instant::now();
-        self.record_history(Fact::Entered { container, run });
-        let answer = self.engine().run(&local.id, body, limit).await;
-        let took = began.elapsed();
+        self.record_history(Fact::Entered { container: job.container, run: job.run });
+        let answer = self.engine().run(&local.id, body, Duration::from_millis(timeout_ms)).await;
+        let (took, payload_bytes) = (job.began.elapsed(), self.payload_bytes());
         let (outcome, end) = match answer {
             Ok(reply) if is_shutting_down(local.entry.kind, &reply) => {
                 self.local_containers().note_start_error(
@@ -382,11 +385,11 @@ impl Node {
             }
         };
         if matches!(end, RunEnd::NeverStarted) {
-            local.log.run_never_began(&hex);
+            local.log.run_never_began(job.activation);
         }
         // A run that timed out or was lost may still be executing.
         if !matches!(end, RunEnd::TimedOut | RunEnd::Lost) {
-            self.record_history(Fact::Left { container, run });
+            self.record_history(Fact::Left { container: job.container, run: job.run });
         }
         (outcome, end)
     }

@@ -1,8 +1,10 @@
 //! Maps a container's response to an OpenWhisk activation status and result.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -161,7 +163,9 @@ fn memory_advice(error: &EngineError, memory_mb: u64) -> String {
 fn has_error(result: &str) -> bool {
     let mut found = false;
     // Most results can't hold that name, plain or escaped, and need no second parse.
-    if result.contains("\"error\"") || result.contains("\\u") {
+    static NAME: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"error\""));
+    static ESCAPE: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\\u"));
+    if NAME.find(result.as_bytes()).is_some() || ESCAPE.find(result.as_bytes()).is_some() {
         json::each_name(result.as_bytes(), |name| found |= name == b"error").ok();
     }
     found

@@ -20,16 +20,18 @@ pub(crate) fn overlay<'a>(parameters: impl IntoIterator<Item = &'a KeyValue>) ->
 }
 
 /// The function's argument: `params` with the defaults that it lacks, and without init parameters. An array, which one
-/// component of a sequence may pass to the next, stays as it is.
-pub(crate) fn with_defaults<'a>(defaults: impl IntoIterator<Item = &'a KeyValue>, params: &Bytes) -> Bytes {
-    let mut lacking = by_key(defaults);
+/// component of a sequence may pass to the next, stays as it is. Returns `None` if nothing changes.
+pub(crate) fn with_defaults<'a>(defaults: impl IntoIterator<Item = &'a KeyValue>, params: &[u8]) -> Option<Bytes> {
+    let mut defaults = defaults.into_iter().peekable();
+    defaults.peek()?;
+    merge(by_key(defaults), params)
+}
+
+fn merge(mut lacking: BTreeMap<&[u8], &KeyValue>, params: &[u8]) -> Option<Bytes> {
     let mut given_init = BTreeMap::new();
-    if lacking.is_empty() {
-        return params.clone();
-    }
     let given = |name: &[u8]| given_init.extend(lacking.remove_entry(name).filter(|(_, default)| default.init));
     if json::each_name(params, given).is_err() || (lacking.is_empty() && given_init.is_empty()) {
-        return params.clone();
+        return None;
     }
     let added_bytes: usize = lacking.values().map(|default| default.key.len() + default.value.get().len() + 4).sum();
     let mut merged = ObjectWriter::with_capacity(params.len() + added_bytes);
@@ -37,14 +39,14 @@ pub(crate) fn with_defaults<'a>(defaults: impl IntoIterator<Item = &'a KeyValue>
         merged.member(&default.key, &default.value);
     }
     if given_init.is_empty() {
-        return merged.finish_with(params);
+        return Some(merged.finish_with(params));
     }
     for (name, value) in json::members(&String::from_utf8_lossy(params)).unwrap_or_default() {
         if !given_init.contains_key(name.to_text().as_bytes()) {
             merged.member(&name, &value);
         }
     }
-    merged.finish()
+    Some(merged.finish())
 }
 
 #[cfg(test)]
@@ -66,8 +68,8 @@ mod tests {
             (r#"{"b" : -0, "\ud83d":[1.0]}"#, r#"{"id":116823409876543210987,"b" : -0, "\ud83d":[1.0]}"#),
             (r#"{"\u0062":1,"id":2}"#, r#"{"\u0062":1,"id":2}"#),
         ] {
-            assert_eq!(with_defaults(&own, &Bytes::from(given)), merged);
-            assert_eq!(with_defaults(&[], &Bytes::from(given)), given);
+            assert_eq!(with_defaults(&own, given.as_bytes()).unwrap_or(given.into()), merged);
+            assert_eq!(with_defaults(&[], given.as_bytes()), None);
         }
     }
 
@@ -75,7 +77,7 @@ mod tests {
     fn an_init_parameter_is_no_part_of_the_argument_and_an_array_gets_no_defaults() {
         let own = [KeyValue { init: true, ..KeyValue::new("A", json!(1)) }, KeyValue::new("b", json!(2))];
         for (given, merged) in [("{}", r#"{"b":2}"#), (r#"{"A":3,"c":1.0}"#, r#"{"b":2,"c":1.0}"#), ("[1]", "[1]")] {
-            assert_eq!(with_defaults(&own, &Bytes::from(given)), merged);
+            assert_eq!(with_defaults(&own, given.as_bytes()).unwrap_or(given.into()), merged);
         }
     }
 }

@@ -136,7 +136,7 @@ impl Node {
             Some(activation) if !activation.entry.deleted => {
                 let first = self.ask(&activation, true);
                 // The result can be ignored: the activation either has a record or is still pending.
-                self.clone().run_to_end(activation, first).await.ok();
+                self.run_to_end(&activation, first).await.ok();
             }
             _ if attempt > 0 => self.record_failed(accepted, UNKNOWN_ACTION_AFTER_ATTEMPT, true).await,
             _ => self.record_failed(accepted, UNKNOWN_ACTION, false).await,

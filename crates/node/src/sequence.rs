@@ -208,7 +208,7 @@ impl Run<'_> {
             node.keep_body(component);
         }
         let record = loop {
-            match node.clone().run_to_end(component.clone(), node.ask(component, false)).await {
+            match node.run_to_end(component, node.ask(component, false)).await {
                 Err(InvokeError::QueueFull { .. })
                     if has_begun && component.arrived.elapsed() < FULL_QUEUE_PATIENCE =>
                 {

@@ -82,9 +82,7 @@ impl Target {
     pub(crate) fn with_inherited(&self, params: Bytes) -> Bytes {
         let Some(package) = self.package.as_ref().filter(|_| self.action.kind != Kind::Sequence) else { return params };
         let own = parameters::by_key(&self.action.parameters);
-        parameters::with_defaults(
-            package.layers().filter(|inherited| !own.contains_key(inherited.key.as_bytes())),
-            &params,
-        )
+        let inherited = package.layers().filter(|inherited| !own.contains_key(inherited.key.as_bytes()));
+        parameters::with_defaults(inherited, &params).unwrap_or(params)
     }
 }

@@ -18,12 +18,10 @@ mod fail;
 mod note;
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use serde::Serialize;
-use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 
@@ -52,9 +50,9 @@ enum Example {
 /// The built-in actions. `/init` selects one for the container's lifetime.
 #[derive(Debug)]
 pub(crate) struct Examples {
-    place: Arc<Place>,
+    place: Place,
     chosen: OnceLock<Example>,
-    bedroom: Arc<Bedroom>,
+    bedroom: Bedroom,
 }
 
 /// Counts the sleeping runs in this process.
@@ -65,26 +63,22 @@ struct Bedroom {
     most: watch::Sender<u32>,
 }
 
-/// Where this process is.
+/// Where this process is: the beginning of every answer's JSON.
 #[derive(Debug)]
-struct Place {
-    container: String,
-    node: String,
-    pid: u32,
-    started_at_us: u64,
-}
+struct Place(String);
 
 impl Examples {
     /// Call this at process start: every response reports the time of this call.
     pub(crate) fn new() -> Self {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let place = Place {
-            container: std::env::var(CONTAINER_VARIABLE).unwrap_or_default(),
-            node: std::env::var(NODE_VARIABLE).unwrap_or_default(),
-            pid: host_pid(),
-            started_at_us: u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX),
-        };
-        Self { place: Arc::new(place), chosen: OnceLock::new(), bedroom: Arc::default() }
+        let place = json!({
+            "container": std::env::var(CONTAINER_VARIABLE).unwrap_or_default(),
+            "node": std::env::var(NODE_VARIABLE).unwrap_or_default(),
+            "pid": host_pid(),
+            "started_at_us": u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX),
+        });
+        let place = Place(place.to_string().trim_end_matches('}').to_owned());
+        Self { place, chosen: OnceLock::new(), bedroom: Bedroom::default() }
     }
 }
 
@@ -98,7 +92,9 @@ impl Bedroom {
             self.most.send_if_modified(|most| std::mem::replace(most, asleep.max(*most)) < asleep);
         }
         match most {
-            Some((until, mut most)) => drop(tokio::time::timeout(time, most.wait_for(|most| *most >= until)).await),
+            Some((until, mut most)) => {
+                drop(Box::pin(tokio::time::timeout(time, most.wait_for(|most| *most >= until))).await);
+            }
             None => tokio::time::sleep(time).await,
         }
         if self.asleep.fetch_sub(1, Ordering::Relaxed) == 1 {
@@ -131,78 +127,53 @@ impl Handler for Examples {
         })
     }
 
-    fn call(&self, context: Context, written: Box<RawValue>) -> Task<'static, Result<Outcome, ActionError>> {
-        let (place, bedroom) = (self.place.clone(), self.bedroom.clone());
-        let example = self.chosen.get().copied().unwrap_or(Example::Echo);
-        Box::pin(async move {
-            // Parameters that a `Value` can't represent can still be echoed.
-            let params: Value = serde_json::from_str(written.get()).unwrap_or_default();
-            write_log(&context, &params);
-            match example {
-                Example::Echo => answer(&Proof { echo: Some(&written), ..Proof::new(&place, &context) }),
-                Example::Sleep => {
-                    let ms = number(&params, "ms", 0);
-                    let until = Some(number(&params, "until", 0)).filter(|until| *until > 0);
-                    bedroom.sleep(Duration::from_millis(ms), until.map(|n| u32::try_from(n).unwrap_or(u32::MAX))).await;
-                    answer(&Proof { slept_ms: Some(ms), ..Proof::new(&place, &context) })
-                }
-                Example::Cpu => {
-                    let ms = number(&params, "ms", 10);
-                    // Off the server's thread, which has other runs to serve.
-                    let rounds = tokio::task::spawn_blocking(move || burn(Duration::from_millis(ms))).await?;
-                    answer(&Proof { busy_ms: Some(ms), rounds: Some(rounds), ..Proof::new(&place, &context) })
-                }
-                Example::Note => note::note(&place, &context, &params).await,
-                Example::Fail => fail::fail(&params, proof(&place, &context)).await,
+    async fn call(&self, context: &Context, written: &str) -> Result<Outcome, ActionError> {
+        // Parameters that a `Value` can't represent can still be echoed.
+        let params: Value = serde_json::from_str(written).unwrap_or_default();
+        write_log(context, &params);
+        let answer = |members: &[(&str, &str)]| Ok(Outcome::Raw(self.place.answer(context, members).into()));
+        match self.chosen.get().copied().unwrap_or(Example::Echo) {
+            Example::Echo => answer(&[("echo", written)]),
+            Example::Sleep => {
+                let ms = number(&params, "ms", 0);
+                let until = Some(number(&params, "until", 0)).filter(|until| *until > 0);
+                let until = until.map(|until| u32::try_from(until).unwrap_or(u32::MAX));
+                self.bedroom.sleep(Duration::from_millis(ms), until).await;
+                answer(&[("slept_ms", itoa::Buffer::new().format(ms))])
             }
-        })
-    }
-}
-
-/// Where a run took place, and what it did.
-#[derive(Default, Serialize)]
-struct Proof<'a> {
-    activation_id: &'a str,
-    container: &'a str,
-    node: &'a str,
-    peak: u32,
-    pid: u32,
-    running: u32,
-    started_at_us: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    echo: Option<&'a RawValue>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    slept_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    busy_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rounds: Option<u64>,
-}
-
-impl<'a> Proof<'a> {
-    fn new(place: &'a Place, context: &'a Context) -> Self {
-        Self {
-            activation_id: context.activation_id(),
-            container: &place.container,
-            node: &place.node,
-            peak: context.peak(),
-            pid: place.pid,
-            running: context.running(),
-            started_at_us: place.started_at_us,
-            ..Self::default()
+            Example::Cpu => {
+                let ms = number(&params, "ms", 10);
+                // Off the server's thread, which has other runs to serve.
+                let rounds = tokio::task::spawn_blocking(move || burn(Duration::from_millis(ms))).await?;
+                answer(&[("busy_ms", &ms.to_string()), ("rounds", &rounds.to_string())])
+            }
+            Example::Note => Box::pin(note::note(&self.place, context, &params)).await,
+            Example::Fail => Box::pin(fail::fail(&params, proof(&self.place, context))).await,
         }
     }
 }
 
-fn answer(proof: &Proof<'_>) -> Result<Outcome, ActionError> {
-    let mut json = Vec::with_capacity(256);
-    serde_json::to_writer(&mut json, proof)?;
-    Ok(Outcome::Raw(json.into()))
+impl Place {
+    /// A JSON object with the proof of where the run took place, and further members whose values are JSON.
+    fn answer(&self, context: &Context, members: &[(&str, &str)]) -> Vec<u8> {
+        let mut json = Vec::with_capacity(self.0.len() + 128);
+        json.extend_from_slice(self.0.as_bytes());
+        json.extend_from_slice(br#","activation_id":"#);
+        // Writing a text into memory can't fail.
+        serde_json::to_writer(&mut json, context.activation_id()).ok();
+        let (mut peak, mut running) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let counts = [("peak", peak.format(context.peak())), ("running", running.format(context.running()))];
+        for (name, value) in counts.iter().chain(members) {
+            [",\"", name, "\":", value].iter().for_each(|part| json.extend_from_slice(part.as_bytes()));
+        }
+        json.push(b'}');
+        json
+    }
 }
 
 /// The proof's fields, for actions that add their own.
 fn proof(place: &Place, context: &Context) -> Map<String, Value> {
-    json!(Proof::new(place, context)).as_object().cloned().unwrap_or_default()
+    serde_json::from_slice(&place.answer(context, &[])).unwrap_or_default()
 }
 
 fn write_log(context: &Context, params: &Value) {

@@ -10,8 +10,8 @@ use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use bytes::Bytes;
-use serde_json::value::{RawValue, to_raw_value};
-use serde_json::{Map, Value, json};
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 use super::ActionError;
 use crate::Context;
@@ -24,7 +24,7 @@ pub(crate) trait Handler: Send + Sync + 'static {
     fn init<'a>(&'a self, main: &'a str, env: &'a BTreeMap<String, String>) -> Task<'a, Result<(), String>>;
 
     /// `params` is the caller's JSON, unchanged.
-    fn call(&self, context: Context, params: Box<RawValue>) -> Task<'static, Result<Outcome, ActionError>>;
+    fn call(&self, context: &Context, params: &str) -> impl Future<Output = Result<Outcome, ActionError>> + Send;
 }
 
 /// A handler's return value.
@@ -53,17 +53,9 @@ where
         Box::pin(async { Ok(()) })
     }
 
-    fn call(&self, context: Context, params: Box<RawValue>) -> Task<'static, Result<Outcome, ActionError>> {
-        match serde_json::from_str(params.get()) {
-            Ok(params) => {
-                let future = (self.0)(context, params);
-                Box::pin(async move { future.await.map(Outcome::Result) })
-            }
-            Err(e) => {
-                let reason = format!("the parameters cannot be read as a serde_json::Value: {e}");
-                Box::pin(async { Err(ActionError::Failed(reason)) })
-            }
-        }
+    async fn call(&self, context: &Context, params: &str) -> Result<Outcome, ActionError> {
+        let unreadable = |e| ActionError::Failed(format!("the parameters cannot be read as a serde_json::Value: {e}"));
+        (self.0)(context.clone(), serde_json::from_str(params).map_err(unreadable)?).await.map(Outcome::Result)
     }
 }
 
@@ -89,40 +81,35 @@ impl<H: Handler> Target for HandlerTarget<H> {
     }
 
     fn run<'a>(&'a self, call: Call<'a>) -> Task<'a, Answer> {
-        Box::pin(async move {
+        // With the memory there first, the future is not copied into it.
+        let run = Box::write(Box::new_uninit(), async move {
             let env = self.env.get().cloned().unwrap_or_default();
             let context = Context::new(&call.request, env, self.gate.clone(), call.log.clone());
-            let answer = self.answer(context, params(&call)).await;
+            let params = call.request.value.map(RawValue::get).filter(|params| *params != "null").unwrap_or("{}");
+            let ended = catch_panic(pin!(async { self.handler.call(&context, params).await })).await;
+            let answer = match ended {
+                Ok(Ok(Outcome::Result(value))) => encode(&value),
+                Ok(Ok(Outcome::Raw(bytes))) => Answer::new(200, bytes),
+                Ok(Err(error)) => failure(&context, error),
+                Err(panic) => failure(&context, ActionError::Failed(format!("the handler panicked: {panic}"))),
+            };
             // Flush a partial line that was printed directly to stdout, or the next run could append to it.
             let _ = io::stdout().flush();
             answer.with_lines(call.log.close())
-        })
+        });
+        Box::into_pin(run as Box<dyn Future<Output = Answer> + Send>)
     }
 }
 
-impl<H: Handler> HandlerTarget<H> {
-    async fn answer(&self, context: Context, params: Box<RawValue>) -> Answer {
-        match catch_panic(pin!(async { self.handler.call(context.clone(), params).await })).await {
-            Ok(Ok(Outcome::Result(value))) => encode(&value),
-            Ok(Ok(Outcome::Raw(bytes))) => Answer::new(200, bytes),
-            Ok(Err(ActionError::Application(error))) => encode(&json!({ "error": error })),
-            Ok(Err(ActionError::Failed(reason))) => {
-                context.log_err(&reason);
-                Answer::error(502, reason)
-            }
-            Err(panic) => {
-                let reason = format!("the handler panicked: {panic}");
-                context.log_err(&reason);
-                Answer::error(502, reason)
-            }
+#[cold]
+fn failure(context: &Context, error: ActionError) -> Answer {
+    match error {
+        ActionError::Application(error) => encode(&json!({ "error": error })),
+        ActionError::Failed(reason) => {
+            context.log_err(&reason);
+            Answer::error(502, reason)
         }
     }
-}
-
-/// The run's parameters. Missing or null parameters become an empty object.
-fn params(call: &Call<'_>) -> Box<RawValue> {
-    let given = call.request.value.filter(|params| params.get() != "null");
-    given.map_or_else(|| to_raw_value(&Map::new()).unwrap_or_default(), ToOwned::to_owned)
 }
 
 fn encode(value: &Value) -> Answer {

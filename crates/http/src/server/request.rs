@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use http::{Method, StatusCode, Uri};
 use httparse::Status;
+use memchr::memchr;
 
 use super::{Exchange, Shared, State};
 use crate::framing::{Decoder, Framing};
@@ -93,15 +94,15 @@ fn parse_head(state: &mut State, shared: &Shared) -> Result<Option<Request>, Ref
     };
     let method = Method::from_bytes(head.method.unwrap_or_default().as_bytes()).map_err(bad)?;
     let target = match head.path.unwrap_or_default() {
-        plain if plain.starts_with('/') && !plain.as_bytes().contains(&b'#') => plain.to_owned(),
+        plain if plain.starts_with('/') && memchr(b'#', plain.as_bytes()).is_none() => plain.to_owned(),
         other => other.parse::<Uri>().map_err(bad)?.path_and_query().map(ToString::to_string).unwrap_or_default(),
     };
     let is_http_10 = head.version == Some(0);
     let framing = Framing::of(head.headers, is_http_10, Decoder::DONE).map_err(bad)?;
-    let headers = Headers::from_parsed(head.headers, bytes);
+    let headers = Headers::from_parsed(head.headers, &state.wire.input()[..bytes]);
     state.wire.consume(bytes);
     state.exchange = Exchange { framing, is_head: method == Method::HEAD, is_http_10, sent_ahead: 0 };
-    let path_bytes = target.find('?').unwrap_or(target.len());
+    let path_bytes = memchr(b'?', target.as_bytes()).unwrap_or(target.len());
     Ok(Some(Request { method, headers, body: Body(shared.clone()), target, path_bytes }))
 }
 

@@ -33,11 +33,12 @@ impl<'a> Query<'a> {
 
     /// The parameter's value, the last if it comes several times; empty if it has none.
     pub(super) fn text(&self, name: &'static str) -> Result<Option<Cow<'a, str>>, ApiError> {
-        let mut pairs = self.0.as_bytes().rsplit(|byte| *byte == b'&');
-        let value = pairs.find_map(|pair| match pair.strip_prefix(name.as_bytes())? {
-            [] => Some(""),
-            [b'=', value @ ..] => str::from_utf8(value).ok(),
-            _ => None,
+        let (query, mut end) = (self.0, self.0.len());
+        let starts = memchr::memrchr_iter(b'&', query.as_bytes()).map(|at| at + 1).chain([0]);
+        let mut pairs = starts.map(|start| &query[start..std::mem::replace(&mut end, start.saturating_sub(1))]);
+        let value = pairs.find_map(|pair| match pair.strip_prefix(name)? {
+            "" => Some(""),
+            rest => rest.strip_prefix('='),
         });
         let Some(value) = value else { return Ok(None) };
         decoded(value).map(Some).ok_or_else(|| bad(name, value, "UTF-8 text with `%` written as `%25`".to_owned()))
@@ -90,13 +91,14 @@ impl<'a> Query<'a> {
     }
 }
 
+#[cold]
 fn bad(name: &'static str, value: &str, expected: String) -> ApiError {
     ApiError::BadQuery { name, value: value.chars().take(100).collect(), expected }
 }
 
 /// Decodes `+` and `%XX`. Returns `None` for an invalid escape or invalid UTF-8.
 fn decoded(value: &str) -> Option<Cow<'_, str>> {
-    if !value.contains(['%', '+']) {
+    if value.bytes().all(|byte| byte != b'%' && byte != b'+') {
         return Some(Cow::Borrowed(value));
     }
     let mut bytes = Vec::with_capacity(value.len());

@@ -56,26 +56,37 @@ pub(super) struct Request {
 /// The decoded parameters of a path, by the names that its route gives them.
 #[derive(Debug, Default)]
 pub(super) struct PathParameters {
-    values: Vec<u8>,
-    places: [(&'static str, Range<usize>); 3],
+    values: String,
+    /// A value that is not UTF-8 has no place.
+    places: [(&'static str, Option<Range<u32>>); 3],
 }
 
 impl PathParameters {
     pub(super) fn decode<'a>(parameters: impl Iterator<Item = (&'static str, &'a str)>) -> Self {
-        let mut decoded = Self { values: Vec::with_capacity(64), ..Self::default() };
+        let mut decoded = Self { values: String::with_capacity(64), ..Self::default() };
         for ((name, value), place) in parameters.zip(&mut decoded.places) {
-            let start = decoded.values.len();
-            decoded.values.extend_from_slice(&Cow::from(percent_decode_str(value)));
-            *place = (name, start..decoded.values.len());
+            let is_plain = value.bytes().all(|byte| byte != b'%');
+            let value = if is_plain { Some(Cow::from(value)) } else { percent_decode_str(value).decode_utf8().ok() };
+            let start = decoded.values.len() as u32;
+            decoded.values.extend(value.as_deref());
+            *place = (name, value.map(|_| start..decoded.values.len() as u32));
         }
         decoded
     }
 
+    #[inline]
     fn get(&self, name: &str) -> Result<Option<&str>, ApiError> {
-        let place = self.places.iter().find(|(own, _)| *own == name);
-        let value = place.map(|(_, range)| str::from_utf8(&self.values[range.clone()])).transpose();
-        value.map_err(|_| ApiError::BadPath { reason: format!("Invalid UTF-8 in `{name}`") })
+        match self.places.iter().find(|(own, _)| *own == name) {
+            Some((_, Some(place))) => Ok(Some(&self.values[place.start as usize..place.end as usize])),
+            Some((_, None)) => Err(not_utf8(name)),
+            None => Ok(None),
+        }
     }
+}
+
+#[cold]
+fn not_utf8(name: &str) -> ApiError {
+    ApiError::BadPath { reason: format!("Invalid UTF-8 in `{name}`") }
 }
 
 impl ApiState {
@@ -279,4 +290,18 @@ fn is_local(name: &[u8]) -> bool {
     let host = host.strip_suffix('.').unwrap_or(&host);
     let address = host.trim_start_matches('[').trim_end_matches(']').parse::<std::net::IpAddr>();
     host == "localhost" || host.ends_with(".localhost") || address.is_ok_and(|address| address.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_parameter_that_is_not_utf8_is_named_and_spoils_no_other() {
+        let path = PathParameters::decode([("namespace", "a%20%C3%BC"), ("package", "%FF"), ("name", "b")].into_iter());
+        let [namespace, package, name, id] =
+            ["namespace", "package", "name", "id"].map(|name| path.get(name).map_err(|error| error.to_string()));
+        assert_eq!([namespace, name, id], [Ok(Some("a ü")), Ok(Some("b")), Ok(None)]);
+        assert!(package.is_err_and(|error| error.contains("Invalid UTF-8 in `package`")));
+    }
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use embermesh_http::{Response, server};
+use embermesh_http::{Headers, Response, server};
 use futures::future::BoxFuture;
 use http::{Method, StatusCode};
 
@@ -13,6 +13,7 @@ use super::access::{Access, AccessError};
 use super::error::ApiError;
 use super::request::{Answer, ApiState, PathParameters, Request, empty};
 use crate::api_keys::{Caller, KeyKind};
+use crate::boxed::boxed;
 
 const METHODS: &str = "GET, DELETE, POST, PUT, HEAD";
 const HEADERS: &str = "Authorization, Origin, X-Requested-With, Content-Type, Accept, User-Agent, X-Request-ID";
@@ -38,6 +39,8 @@ struct Resource<S> {
 pub(super) struct Router<S> {
     resources: matchit::Router<Resource<S>>,
     shared: Arc<S>,
+    /// The CORS headers of all routes that are not cross-site.
+    cors: Headers,
 }
 
 pub(super) fn route<S, F>(
@@ -49,7 +52,7 @@ pub(super) fn route<S, F>(
 where
     F: Future<Output = Answer> + Send + 'static,
 {
-    let handler: Handler<S> = Box::new(move |shared, request| Box::pin(handler(shared, request)));
+    let handler: Handler<S> = Box::new(move |shared, request| boxed(|| handler(shared, request)));
     Route { methods, pattern, access, handler, is_cross_site: false }
 }
 
@@ -70,7 +73,11 @@ impl<S: AsRef<ApiState>> Router<S> {
             let parameters = parameters.map(|part| part.trim_matches(['{', '*', '}'])).collect();
             resources.insert(pattern, Resource { parameters, routes }).expect("the route table has no conflicts");
         }
-        Arc::new(Self { resources, shared: Arc::new(shared) })
+        let mut cors = Headers::default();
+        cors.append("access-control-allow-origin", "*");
+        cors.append("access-control-allow-methods", METHODS);
+        cors.append("access-control-allow-headers", HEADERS);
+        Arc::new(Self { resources, shared: Arc::new(shared), cors })
     }
 
     pub(super) fn state(&self) -> &ApiState {
@@ -100,9 +107,7 @@ impl<S: AsRef<ApiState>> Router<S> {
         }
         response.headers.append("x-request-id", transaction.as_bytes());
         if !is_cross_site {
-            response.headers.append("access-control-allow-origin", "*");
-            response.headers.append("access-control-allow-methods", METHODS);
-            response.headers.append("access-control-allow-headers", HEADERS);
+            response.headers.append_all(&self.cors);
         }
         response
     }

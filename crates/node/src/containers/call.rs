@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::watch;
+use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
 use super::EngineError;
@@ -20,49 +20,52 @@ const END_NOTICE: Duration = Duration::from_secs(1);
 /// Sends `body` once. `ended` holds the exit reason as soon as the container has exited.
 pub(super) async fn post(
     client: &Client,
-    ended: &watch::Sender<Option<String>>,
+    ended: &SetOnce<String>,
     path: &'static str,
     body: Bytes,
     deadline: Duration,
     connecting: Connecting,
 ) -> Result<Answer, EngineError> {
-    let mut ended = ended.subscribe();
-    let died_before = |reason: String| match path {
-        // The activation certainly did not start, so it may run elsewhere.
-        "/run" => EngineError::Refused(format!("the container had ended: {reason}")),
-        _ => EngineError::Died(reason),
-    };
-    if let Some(reason) = &*ended.borrow_and_update() {
-        return Err(died_before(reason.clone()));
+    if let Some(reason) = ended.get() {
+        return Err(died_before(path, reason));
     }
     let mut call = pin!(client.post(path, body, deadline, connecting));
     let outcome = tokio::select! {
         biased;
         outcome = &mut call => outcome,
-        reason = end_of(&mut ended) => match Box::pin(timeout(LAST_ANSWER, call)).await {
-            Ok(outcome) => outcome,
-            Err(_) => return Err(EngineError::Died(reason)),
-        },
+        reason = ended.wait() => Box::pin(last_answer(call, reason)).await?,
     };
     match outcome {
         Ok(answer) => Ok(answer),
-        Err(CallError::Timeout(after)) => Err(EngineError::Timeout(after)),
-        Err(CallError::TooLarge { limit }) => Err(EngineError::TooLarge { limit }),
-        Err(error @ CallError::NotBegun(_)) => Err(EngineError::Refused(error.to_string())),
-        Err(error @ (CallError::NotSent(_) | CallError::Lost(_))) => {
-            match Box::pin(timeout(END_NOTICE, end_of(&mut ended))).await {
-                Ok(reason) if matches!(error, CallError::NotSent(_)) => Err(died_before(reason)),
-                Ok(reason) => Err(EngineError::Died(reason)),
-                Err(_) if matches!(error, CallError::NotSent(_)) => Err(EngineError::Refused(error.to_string())),
-                Err(_) => Err(EngineError::Indeterminate(error.to_string())),
-            }
-        }
+        Err(error) => Err(Box::pin(classify(error, path, ended)).await),
     }
 }
 
-async fn end_of(ended: &mut watch::Receiver<Option<String>>) -> String {
-    match ended.wait_for(Option::is_some).await {
-        Ok(reason) => reason.clone().unwrap_or_default(),
-        Err(_) => "the engine dropped the container".to_owned(),
+async fn last_answer<F: Future>(call: F, reason: &str) -> Result<F::Output, EngineError> {
+    timeout(LAST_ANSWER, call).await.map_err(|_| EngineError::Died(reason.to_owned()))
+}
+
+async fn classify(error: CallError, path: &str, ended: &SetOnce<String>) -> EngineError {
+    match error {
+        CallError::Timeout(after) => EngineError::Timeout(after),
+        CallError::TooLarge { limit } => EngineError::TooLarge { limit },
+        CallError::NotBegun(_) => EngineError::Refused(error.to_string()),
+        CallError::NotSent(_) => match timeout(END_NOTICE, ended.wait()).await {
+            Ok(reason) => died_before(path, reason),
+            Err(_) => EngineError::Refused(error.to_string()),
+        },
+        CallError::Lost(_) => match timeout(END_NOTICE, ended.wait()).await {
+            Ok(reason) => EngineError::Died(reason.clone()),
+            Err(_) => EngineError::Indeterminate(error.to_string()),
+        },
+    }
+}
+
+#[cold]
+fn died_before(path: &str, reason: &str) -> EngineError {
+    match path {
+        // The activation certainly did not start, so it may run elsewhere.
+        "/run" => EngineError::Refused(format!("the container had ended: {reason}")),
+        _ => EngineError::Died(reason.to_owned()),
     }
 }

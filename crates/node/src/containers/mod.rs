@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 
 use logs::LogSink;
 
@@ -130,7 +131,7 @@ pub trait Engine: Send + Sync + 'static {
 
     /// `POST /run`, sent once. Dropping the future does not cancel the run: it continues until it finishes or the
     /// container ends.
-    async fn run(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError>;
+    fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>>;
 
     async fn pause(&self, id: &str) -> Result<(), EngineError>;
 

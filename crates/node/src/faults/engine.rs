@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::time::sleep;
 
 use super::{Faults, LOOK_AGAIN};
@@ -47,8 +48,8 @@ impl Engine for FaultyEngine {
         self.inner.init(id, body, timeout).await
     }
 
-    async fn run(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
-        self.inner.run(id, body, timeout).await
+    fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
+        self.inner.run(id, body, timeout)
     }
 
     async fn pause(&self, id: &str) -> Result<(), EngineError> {

@@ -37,7 +37,7 @@ impl fmt::Display for EntityName {
 
 /// The package of an action's name, if it has one, and the name within that package.
 pub fn split(name: &str) -> (Option<&str>, &str) {
-    name.split_once('/').map_or((None, name), |(package, action)| (Some(package), action))
+    memchr::memchr(b'/', name.as_bytes()).map_or((None, name), |at| (Some(&name[..at]), &name[at + 1..]))
 }
 
 /// Checks one part of a name by OpenWhisk's rule.

@@ -47,7 +47,7 @@ pub(crate) fn action_message(action: &ActionId, revision: &Revision) -> v1::Acti
         namespace: action.namespace().to_owned(),
         name: action.name().to_owned(),
         revision_counter: revision.counter,
-        revision_node: revision.node.to_string(),
+        revision_node: revision.node.as_str().to_owned(),
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn container(message: Option<v1::ContainerId>) -> Result<ContainerId,
 }
 
 pub(crate) fn container_message(id: &ContainerId) -> v1::ContainerId {
-    v1::ContainerId { owner: id.owner.to_string(), epoch: id.epoch.0, number: id.number }
+    v1::ContainerId { owner: id.owner.as_str().to_owned(), epoch: id.epoch.0, number: id.number }
 }
 
 pub(crate) fn fence(message: Option<v1::Fence>) -> Result<Fence, Status> {
@@ -263,7 +263,7 @@ pub(crate) fn notice_message(notice: &Notice) -> v1::NoticeRequest {
 }
 
 fn request_message(request: &RequestId) -> v1::RequestId {
-    v1::RequestId { holder: request.holder.to_string(), epoch: request.epoch.0, number: request.number }
+    v1::RequestId { holder: request.holder.as_str().to_owned(), epoch: request.epoch.0, number: request.number }
 }
 
 pub(crate) fn denial(message: v1::Denial) -> Denial {

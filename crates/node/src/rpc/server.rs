@@ -15,6 +15,7 @@ use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_server::{Mesh, MeshServer};
 use futures::stream::{self, Stream, StreamExt};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tonic::codegen::http;
 use tonic::service::InterceptorLayer;
 use tonic::{Request, Response, Status};
@@ -24,8 +25,10 @@ use super::peer_authorization::{Sender, authorized};
 use super::run_batch::MAX_RUNS;
 use super::{cluster, convert, result_message};
 use crate::activation_id::hex;
+use crate::boxed::boxed;
 use crate::detached::Detached;
 use crate::driver::StepOutput;
+use crate::local_containers::Job;
 use crate::logbook::ContainerLog;
 use crate::net::{self, Accepted, Listener};
 use crate::node::Node;
@@ -146,7 +149,7 @@ impl Mesh for Service {
 
     async fn run(&self, request: Request<v1::RunRequest>) -> Reply<v1::RunReply> {
         let (run, activation) = convert::run(self.authorized(request)?)?;
-        Ok(Response::new(Detached::new(self.node.clone().answer_run(run, activation)).await?))
+        Ok(Response::new(Detached::of(boxed(|| self.node.clone().answer_run(run, activation))).await?))
     }
 
     async fn run_batch(&self, request: Request<v1::RunBatchRequest>) -> Reply<Self::RunBatchStream> {
@@ -158,7 +161,7 @@ impl Mesh for Service {
         let (sender, replies) = mpsc::channel(runs.len());
         for ((run, activation), index) in runs.into_iter().zip(0..) {
             // Boxed, because `spawn` would copy the large future several times.
-            let (answer, sender) = (Box::pin(self.node.clone().answer_run(run, activation)), sender.clone());
+            let (answer, sender) = (boxed(|| self.node.clone().answer_run(run, activation)), sender.clone());
             // A task for each, so that a run ends and frees its slot even if the holder reads no replies.
             tokio::spawn(async move { sender.try_send(v1::RunBatchReply { index, reply: answer.await.ok() }).is_ok() });
         }
@@ -368,11 +371,12 @@ impl Node {
         let running = self.runs_for_peers().begin(run);
         self.metrics().served_for_peers.add();
         let local = self.local_containers().get(container);
-        let place = (container, run);
-        let (mut outcome, run_end) =
-            self.run_in(local.as_deref(), place, attempt.activation, &body.body, &body.transaction_id).await;
+        let (activation, params, transaction_id) = (&hex(attempt.activation), &body.body, &body.transaction_id);
+        let (began, started_ms) = (Instant::now(), self.wall_ms());
+        let job = Job { container, run, activation, params, transaction_id, began, started_ms };
+        let (mut outcome, run_end) = self.run_in(local.as_deref(), &job).await;
         if let (Some(outcome), Some(local)) = (&mut outcome, local) {
-            self.leave_lines(&hex(attempt.activation), &local.log, outcome);
+            self.leave_lines(activation, &local.log, outcome);
         }
         self.step(Input::RunFinished { container, run, end: run_end });
         let bytes = outcome.as_ref().map_or(0, |o| o.result.as_ref().map_or(0, |r| r.get().len()));

@@ -129,7 +129,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_record_is_encoded_as_serde_writes_it(text in "[\0-\x7fé😀]{0,6}", number: u64, is_bare: bool) {
+        fn a_record_is_encoded_as_serde_writes_it(text in "[a-z]{0,20}[\0-\x7fé😀]{0,6}[a-z]{0,20}", number: u64, is_bare: bool) {
             let mut record = record("guest", &text, 1, 1_000);
             (record.subject, record.end_ms, record.publish) = (text.clone(), number, is_bare);
             if is_bare {

@@ -356,9 +356,11 @@ impl Journal {
 
     fn step(&self, step: Step) -> impl Future<Output = Result<(), JournalError>> + Send + use<> {
         let is_promise = step.is_promise();
-        let handed = self.hand_over(step);
+        let handed = self.hand_over(step.clone());
         let shared = Arc::clone(&self.shared);
         async move {
+            // The thread that has allocated the step's parts frees them faster than the writing thread would.
+            let _step = step;
             let on_disk = handed?;
             if !is_promise {
                 return on_disk.await.unwrap_or(Err(JournalError::Closed));
@@ -533,9 +535,10 @@ impl Writing {
         }
         self.shared.pending_changed(&state);
         drop(state);
-        for ask in group {
-            let promised = if let Step::Accepted(accepted, _) = &ask.step { Some(accepted.id) } else { None };
-            if ask.done.send(Ok(())).is_err()
+        for Ask { step, done } in group {
+            let promised = if let Step::Accepted(accepted, _) = &step { Some(accepted.id) } else { None };
+            drop(step);
+            if done.send(Ok(())).is_err()
                 && let Some(id) = promised
             {
                 self.take_back(id);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_node::containers::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
+use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use crate::engine::EchoEngine;
@@ -61,8 +62,8 @@ impl Engine for Outliving {
         self.inner.init(id, body, longest).await
     }
 
-    async fn run(&self, id: &str, body: Bytes, longest: Duration) -> Result<Reply, EngineError> {
-        self.inner.run(id, body, longest).await
+    fn run<'a>(&'a self, id: &'a str, body: Bytes, longest: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
+        self.inner.run(id, body, longest)
     }
 
     async fn pause(&self, id: &str) -> Result<(), EngineError> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_node::containers::{ContainerSpec, Engine, EngineError, EngineEvent, Reply, Runtime};
+use futures::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -170,34 +171,36 @@ impl Engine for EchoEngine {
     }
 
     /// In a task of its own: a run goes on when its caller has gone.
-    async fn run(&self, id: &str, body: Bytes, longest: Duration) -> Result<Reply, EngineError> {
-        let run: Run = serde_json::from_slice(&body).map_err(|e| EngineError::Refused(e.to_string()))?;
-        if self.turns_away(id, &run) {
-            return Ok(Reply { status: 503, ..reply(&json!({"error": "shutting down"})) });
-        }
-        let running = self.begin(id, &run.activation_id)?;
-        if run.value.fails {
-            self.change(id, |c| (c.running, c.broken) = (c.running - 1, true))?;
-            return Ok(Reply { status: 502, ..reply(&json!({"error": "thrown"})) });
-        }
-        if run.value.at_once {
-            self.change(id, |c| c.running -= 1)?;
-            return Ok(reply(&json!({"container": id, "running": running, "activation": run.activation_id})));
-        }
-        let (engine, id) = (self.clone(), id.to_owned());
-        let end = tokio::spawn(async move {
-            sleep(RUN).await;
-            while run.value.held && !engine.table().released {
-                sleep(RUN).await;
+    fn run<'a>(&'a self, id: &'a str, body: Bytes, longest: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
+        Box::pin(async move {
+            let run: Run = serde_json::from_slice(&body).map_err(|e| EngineError::Refused(e.to_string()))?;
+            if self.turns_away(id, &run) {
+                return Ok(Reply { status: 503, ..reply(&json!({"error": "shutting down"})) });
             }
-            engine.change(&id, |c| c.running -= 1)?;
-            Ok(reply(&json!({"container": id, "running": running, "activation": run.activation_id})))
-        });
-        match timeout(longest, end).await {
-            Ok(Ok(ended)) => ended,
-            Ok(Err(lost)) => Err(EngineError::Indeterminate(lost.to_string())),
-            Err(_) => Err(EngineError::Timeout(longest)),
-        }
+            let running = self.begin(id, &run.activation_id)?;
+            if run.value.fails {
+                self.change(id, |c| (c.running, c.broken) = (c.running - 1, true))?;
+                return Ok(Reply { status: 502, ..reply(&json!({"error": "thrown"})) });
+            }
+            if run.value.at_once {
+                self.change(id, |c| c.running -= 1)?;
+                return Ok(reply(&json!({"container": id, "running": running, "activation": run.activation_id})));
+            }
+            let (engine, id) = (self.clone(), id.to_owned());
+            let end = tokio::spawn(async move {
+                sleep(RUN).await;
+                while run.value.held && !engine.table().released {
+                    sleep(RUN).await;
+                }
+                engine.change(&id, |c| c.running -= 1)?;
+                Ok(reply(&json!({"container": id, "running": running, "activation": run.activation_id})))
+            });
+            match timeout(longest, end).await {
+                Ok(Ok(ended)) => ended,
+                Ok(Err(lost)) => Err(EngineError::Indeterminate(lost.to_string())),
+                Err(_) => Err(EngineError::Timeout(longest)),
+            }
+        })
     }
 
     async fn pause(&self, id: &str) -> Result<(), EngineError> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_node::containers::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
@@ -335,13 +336,15 @@ impl Engine for SimulatedEngine {
         Ok(reply(&json!({"ok": true})))
     }
 
-    async fn run(&self, id: &str, body: Bytes, longest: Duration) -> Result<Reply, EngineError> {
-        let body: RunBody = serde_json::from_slice(&body).map_err(|e| EngineError::Refused(e.to_string()))?;
-        match timeout(longest, self.begin(id, body)?).await {
-            Ok(Ok(ended)) => ended,
-            Ok(Err(_)) => Err(EngineError::Indeterminate("the connection broke".to_owned())),
-            Err(_) => Err(EngineError::Timeout(longest)),
-        }
+    fn run<'a>(&'a self, id: &'a str, body: Bytes, longest: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
+        Box::pin(async move {
+            let body: RunBody = serde_json::from_slice(&body).map_err(|e| EngineError::Refused(e.to_string()))?;
+            match timeout(longest, self.begin(id, body)?).await {
+                Ok(Ok(ended)) => ended,
+                Ok(Err(_)) => Err(EngineError::Indeterminate("the connection broke".to_owned())),
+                Err(_) => Err(EngineError::Timeout(longest)),
+            }
+        })
     }
 
     async fn pause(&self, id: &str) -> Result<(), EngineError> {

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Mutex as AsyncMutex, watch};
+use tokio::sync::{Mutex as AsyncMutex, SetOnce};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -75,7 +75,7 @@ pub(super) struct Container {
     out_of_memory: Mutex<Option<Instant>>,
     pub(super) removal: CancellationToken,
     /// The exit reason.
-    ended: watch::Sender<Option<String>>,
+    ended: SetOnce<String>,
     last_lines: Arc<LastLines>,
 }
 
@@ -100,7 +100,7 @@ impl Container {
             corrections: Mutex::default(),
             out_of_memory: Mutex::default(),
             removal: CancellationToken::new(),
-            ended: watch::Sender::new(None),
+            ended: SetOnce::new(),
             last_lines: LastLines::new(spec),
         }
     }
@@ -111,7 +111,7 @@ impl Container {
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        self.ended.borrow().is_some()
+        self.ended.initialized()
     }
 
     pub(super) async fn post(
@@ -150,7 +150,7 @@ impl Container {
     }
 
     fn ready_id(&self) -> Result<&str, EngineError> {
-        if let Some(reason) = &*self.ended.borrow() {
+        if let Some(reason) = self.ended.get() {
             return Err(EngineError::Died(reason.clone()));
         }
         let ready = self.serving.load(Ordering::Acquire);
@@ -212,11 +212,7 @@ impl Container {
 
     /// Records the exit reason. Returns false if a reason was already recorded.
     fn end(&self, reason: &str) -> bool {
-        let first = self.ended.send_if_modified(|ended| {
-            let first = ended.is_none();
-            ended.get_or_insert_with(|| reason.to_owned());
-            first
-        });
+        let first = self.ended.set(reason.to_owned()).is_ok();
         // Close the connections first. Another container that reuses the address could be mistaken for this one.
         if let Some(client) = self.client.get() {
             client.close();

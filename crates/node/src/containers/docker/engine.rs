@@ -11,6 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -24,6 +25,7 @@ use super::isolation::Isolation;
 use super::labels::{self, Owner};
 use super::subnet::Subnet;
 use super::{DockerEngineConfig, monitor, network};
+use crate::boxed::boxed;
 use crate::containers::folder::{Folder, Needs, Roots};
 use crate::containers::http::Connecting;
 use crate::containers::table::ContainerTable;
@@ -163,8 +165,8 @@ impl Engine for DockerEngine {
         self.shared.table.get(id)?.post("/init", body, timeout, Connecting::UntilTimeout).await
     }
 
-    async fn run(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
-        self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await
+    fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
+        boxed(|| async move { self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await })
     }
 
     async fn pause(&self, id: &str) -> Result<(), EngineError> {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use nix::sys::signal::Signal;
 use tokio::process::{Child, ChildStdin};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, SetOnce, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -61,7 +61,7 @@ pub(super) struct Container {
     removal: CancellationToken,
     retry_removal: Notify,
     /// The exit reason.
-    ended: watch::Sender<Option<String>>,
+    ended: SetOnce<String>,
     /// The result of the cleanup.
     cleanup_result: watch::Sender<Option<Result<(), String>>>,
     last_lines: Arc<LastLines>,
@@ -85,7 +85,7 @@ impl Container {
             limit_reason: OnceLock::new(),
             removal: CancellationToken::new(),
             retry_removal: Notify::new(),
-            ended: watch::Sender::new(None),
+            ended: SetOnce::new(),
             cleanup_result: watch::Sender::new(None),
             last_lines: LastLines::new(spec),
             outputs: OnceLock::new(),
@@ -126,7 +126,7 @@ impl Container {
 
     /// Stops or continues all processes of the container.
     pub(super) async fn set_paused(self: Arc<Self>, pause: bool) -> Result<(), EngineError> {
-        if let Some(reason) = &*self.ended.borrow() {
+        if let Some(reason) = self.ended.get() {
             return Err(EngineError::Died(reason.clone()));
         }
         let container = self.clone();
@@ -177,7 +177,7 @@ impl Container {
     /// The processes for the memory watcher to check. `None` unless the container is running.
     pub(super) fn watched_scope(&self) -> Option<Scope> {
         let paused = *self.paused.try_lock().ok()?;
-        if paused || self.ended.borrow().is_some() { None } else { self.scope.get().cloned() }
+        if paused || self.ended.initialized() { None } else { self.scope.get().cloned() }
     }
 
     /// Kills a container that exceeded a limit, and reports the reason.
@@ -282,7 +282,7 @@ async fn serve(engine: &Shared, container: &Container, process: &mut Process) {
     let _ = terminate(container, process).await;
     container.last_lines.wait_for_readers().await;
     let reason = container.reason(status);
-    container.ended.send_replace(Some(reason.clone()));
+    container.ended.set(reason.clone()).ok();
     tokio::select! {
         biased;
         () = container.removal.cancelled() => {}
@@ -298,11 +298,7 @@ async fn clean_up(
 ) {
     loop {
         let outcome = clean(container, process).await;
-        container.ended.send_if_modified(|ended| {
-            let first = ended.is_none();
-            ended.get_or_insert_with(|| "it was removed".to_owned());
-            first
-        });
+        container.ended.set("it was removed".to_owned()).ok();
         let failed = outcome.is_err();
         match &outcome {
             Ok(()) => engine.table.remove(&container.id),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
 use super::confinement::Confinement;
@@ -13,6 +14,7 @@ use super::container::{self, Container};
 use super::interpreters::Interpreters;
 use super::launch::Binary;
 use super::{Isolation, ProcessEngineConfig, memory};
+use crate::boxed::boxed;
 use crate::containers::folder::{Needs, Roots};
 use crate::containers::http::Connecting;
 use crate::containers::table::ContainerTable;
@@ -128,8 +130,8 @@ impl Engine for ProcessEngine {
         self.shared.table.get(id)?.post("/init", body, timeout, Connecting::UntilTimeout).await
     }
 
-    async fn run(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
-        self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await
+    fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
+        boxed(|| async move { self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await })
     }
 
     async fn pause(&self, id: &str) -> Result<(), EngineError> {

@@ -67,7 +67,7 @@ impl Container {
         };
         self.serving.store(true, Ordering::Release);
         // An exit before `serving` was set produced no event, so check for one here.
-        match &*self.ended.borrow() {
+        match self.ended.get() {
             Some(reason) => Err(EngineError::Died(reason.clone())),
             None => Ok(runs),
         }

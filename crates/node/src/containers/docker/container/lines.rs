@@ -25,13 +25,12 @@ type Output = Pin<Box<dyn futures::Stream<Item = Result<LogOutput, Error>> + Sen
 pub(super) async fn read_lines(api: Api, container: Arc<Container>, output: Output) {
     let Some(id) = container.docker_id() else { return };
     let mut output = Some(output);
-    let mut ended = container.ended.subscribe();
     loop {
         if let Some(output) = output.take() {
             read_output(container.last_lines.clone(), container.custom_image, output).await;
         }
         tokio::select! {
-            _ = ended.wait_for(Option::is_some) => return,
+            _ = container.ended.wait() => return,
             () = container.removal.cancelled() => return,
             () = sleep(ATTACH_AGAIN) => {}
         }

@@ -41,8 +41,7 @@ pub(in crate::containers::docker) async fn start_container(
         Ok(()) => {
             container.serving.store(true, Ordering::Release);
             // An exit before `serving` was set produced no event, so check for one here.
-            let ended = container.ended.borrow().clone();
-            match ended {
+            match container.ended.get() {
                 Some(reason) => {
                     let error = format!("the container ended while it started: {reason}");
                     Some((caller, EngineError::Refused(error)))
@@ -191,7 +190,6 @@ async fn ended_early(container: &Container, how: String) -> EngineError {
 async fn ready(engine: &Shared, container: &Container) -> Result<(), EngineError> {
     let Some(client) = container.client.get() else { return Err(EngineError::Unknown(container.id.to_string())) };
     let limit = engine.config.start_timeout;
-    let mut ended = container.ended.subscribe();
     let accepts = async {
         // A connect may take a second if another container on the bridge just had the same address.
         while client.warm_up().await.is_err() {
@@ -200,8 +198,7 @@ async fn ready(engine: &Shared, container: &Container) -> Result<(), EngineError
     };
     tokio::select! {
         biased;
-        ended = ended.wait_for(Option::is_some) => {
-            let reason = ended.ok().and_then(|reason| reason.clone()).unwrap_or_default();
+        reason = container.ended.wait() => {
             Err(EngineError::Refused(format!("the container ended while it started: {reason}")))
         }
         () = sleep(limit) => {
