@@ -1,5 +1,8 @@
-//! What the files to deploy with rest on, as far as their text tells.
+//! What a deployment rests on: the text of its files, and how the program is linked.
 #![allow(clippy::unwrap_used)]
+
+use elf::abi::{DF_BIND_NOW, DT_FLAGS, PT_GNU_RELRO};
+use elf::{ElfBytes, endian::AnyEndian};
 
 const COMPOSE: &str = include_str!("../../../deploy/compose/docker-compose.yml");
 
@@ -14,4 +17,14 @@ fn agents_of_the_compose_file_use_their_hosts_network_and_listen_on_loopback() {
         assert!(agent.contains("--mesh 127.0.0.1:") && agent.contains("--api 127.0.0.1:"), "{agent}");
         assert!(!agent.contains("network") && !agent.contains("ports:"), "{agent}");
     }
+}
+
+/// .cargo/config.toml tells the compiler otherwise, and corrects that at the linker.
+#[test]
+fn the_program_is_linked_with_full_relro() {
+    let bytes = std::fs::read(env!("CARGO_BIN_EXE_embermesh")).unwrap();
+    let program = ElfBytes::<AnyEndian>::minimal_parse(&bytes).unwrap();
+    assert!(program.segments().unwrap().iter().any(|segment| segment.p_type == PT_GNU_RELRO));
+    let flags = program.dynamic().unwrap().unwrap().iter().find(|entry| entry.d_tag == DT_FLAGS).unwrap();
+    assert_ne!(flags.d_val() & DF_BIND_NOW as u64, 0);
 }
