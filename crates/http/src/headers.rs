@@ -26,7 +26,7 @@ impl Headers {
         Self { lines: Vec::with_capacity(bytes), fields: Vec::with_capacity(fields) }
     }
 
-    /// `parsed` points into `head`, whose lines are copied at once.
+    /// `parsed` points into `head`, whose lines are copied at once. They stay as the peer wrote them: not for forwarding.
     pub(crate) fn from_parsed(parsed: &[httparse::Header<'_>], head: &[u8]) -> Self {
         let Some(start) = parsed.first().map(|first| first.name.as_ptr().addr()) else { return Self::default() };
         let place = |part: &[u8]| part.as_ptr().addr() - start..part.as_ptr().addr() - start + part.len();

@@ -28,9 +28,10 @@ impl Histogram {
     }
 
     pub(crate) fn record(&self, took: Duration) {
-        let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        self.buckets[BOUNDS_US.partition_point(|bound| *bound < us)].fetch_add(1, Relaxed);
-        self.sum_us.fetch_add(us, Relaxed);
+        let ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        self.buckets[BOUNDS_US.partition_point(|bound_us| bound_us * 1_000 < ns)].fetch_add(1, Relaxed);
+        // Rounded, because a busy node's sum of nanoseconds would overflow within a year.
+        self.sum_us.fetch_add(ns.saturating_add(500) / 1_000, Relaxed);
     }
 }
 
@@ -55,7 +56,10 @@ mod tests {
     #[test]
     fn a_bucket_counts_all_samples_up_to_and_including_its_bound() {
         let histogram = Histogram::new("t_seconds", "Help.");
-        [100, 101, 1_000_000, 60_000_000].into_iter().for_each(|us| histogram.record(Duration::from_micros(us)));
+        [100_000, 100_900, 1_000_000_000, 60_000_000_000]
+            .map(Duration::from_nanos)
+            .into_iter()
+            .for_each(|took| histogram.record(took));
         let text = histogram.to_string();
         assert!(text.starts_with("# HELP t_seconds Help.\n# TYPE t_seconds histogram\n"), "{text}");
         for (bound, count) in [("0.0001", 1), ("0.0002", 2), ("0.5", 2), ("1", 3), ("30", 3), ("+Inf", 4)] {

@@ -47,6 +47,7 @@ fn check(containers: &[Arc<Container>]) {
     match members_of(&scopes) {
         Ok(members) => {
             for ((container, _), pids) in watched.iter().zip(members) {
+                pace::give_way();
                 if let Some(reason) = excess(container, used_bytes(&pids), pids.len() as u64) {
                     container.kill_over_limit(reason);
                 }
