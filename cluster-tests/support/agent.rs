@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 
 use super::api::Api;
 use super::place::runtime_folders;
-use super::{Place, SOON, Settings, poll, skipped};
+use super::{Place, SOON, Settings, poll, skipped, until};
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_embermesh");
 /// A start can fail because another process took the port, or because Docker was slow.
@@ -147,6 +147,17 @@ impl Agent {
     pub(crate) fn signal(&self, signal: Signal) {
         assert!(self.process.status().is_none(), "{} has ended already", self.id());
         kill(Pid::from_raw(self.pid()), signal).unwrap();
+        if signal == Signal::SIGSTOP {
+            // One thread takes the signal when it is next scheduled. Until then the others go on serving.
+            until("the agent has stopped", || self.is_stopped());
+        }
+    }
+
+    /// A thread that waits for a frozen disk stops only later, but does nothing meanwhile.
+    fn is_stopped(&self) -> bool {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid())).unwrap();
+        let mut states = threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("status")).ok());
+        states.all(|status| ["State:\tT", "State:\tD"].iter().any(|state| status.contains(state)))
     }
 
     /// Sends SIGKILL and waits for the exit.
