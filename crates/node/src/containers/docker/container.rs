@@ -15,7 +15,7 @@ mod pausing;
 mod start;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -210,9 +210,18 @@ impl Container {
         });
     }
 
+    /// Reports exits from now on. Returns the reason of an earlier exit, which produced no event.
+    fn begin_serving(&self) -> Option<&String> {
+        self.serving.store(true, Ordering::Release);
+        // With the fence in `end`, a simultaneous exit is seen here or finds `serving` set.
+        fence(Ordering::SeqCst);
+        self.ended.get()
+    }
+
     /// Records the exit reason. Returns false if a reason was already recorded.
     fn end(&self, reason: &str) -> bool {
         let first = self.ended.set(reason.to_owned()).is_ok();
+        fence(Ordering::SeqCst);
         // Close the connections first. Another container that reuses the address could be mistaken for this one.
         if let Some(client) = self.client.get() {
             client.close();

@@ -65,9 +65,7 @@ impl Container {
             Err(EngineError::Timeout(_)) => 1,
             runs => runs?,
         };
-        self.serving.store(true, Ordering::Release);
-        // An exit before `serving` was set produced no event, so check for one here.
-        match self.ended.get() {
+        match self.begin_serving() {
             Some(reason) => Err(EngineError::Died(reason.clone())),
             None => Ok(runs),
         }

@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -38,20 +37,16 @@ pub(in crate::containers::docker) async fn start_container(
         Err(error) => Err(error),
     };
     let outcome = match outcome {
-        Ok(()) => {
-            container.serving.store(true, Ordering::Release);
-            // An exit before `serving` was set produced no event, so check for one here.
-            match container.ended.get() {
-                Some(reason) => {
-                    let error = format!("the container ended while it started: {reason}");
-                    Some((caller, EngineError::Refused(error)))
-                }
-                None => match caller.send(Ok(())) {
-                    Ok(()) => return,
-                    Err(_) => None,
-                },
+        Ok(()) => match container.begin_serving() {
+            Some(reason) => {
+                let error = format!("the container ended while it started: {reason}");
+                Some((caller, EngineError::Refused(error)))
             }
-        }
+            None => match caller.send(Ok(())) {
+                Ok(()) => return,
+                Err(_) => None,
+            },
+        },
         Err(error) => Some((caller, error)),
     };
     container.removal.cancel();
