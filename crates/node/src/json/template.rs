@@ -40,11 +40,8 @@ impl Template<'_> {
 }
 
 fn quote(json: &mut Vec<u8>, text: &str) {
-    let is_escaped = |byte: &u8| (*byte < b' ') | (*byte == b'"') | (*byte == b'\\');
-    // Without an early exit the compiler checks a chunk at once.
-    let (chunks, rest) = text.as_bytes().as_chunks::<16>();
-    let has_escape = |chunk: &[u8; 16]| chunk.iter().fold(false, |found, byte| found | is_escaped(byte));
-    if chunks.iter().any(has_escape) || rest.iter().any(is_escaped) {
+    // Without an early exit the compiler checks many bytes at once.
+    if text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\')) {
         Template(json).value("", &text);
     } else {
         Template(json).plain("", text);
