@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Counts the instructions of one warm call in the agent with callgrind, and fails above a bound.
 
-Only the task that serves the call is counted, so neither the machine's load nor background work changes the figure.
+Only the two tasks that serve the call are counted, so neither the machine's load nor background work changes the figure.
 """
 
 import argparse
@@ -10,14 +10,15 @@ from pathlib import Path
 
 from agent import BLOCKING, call, warm_agent
 
-TASK = "embermesh_node::api::server::connection::{{closure}}"
+TASKS = ["embermesh_node::api::server::connection::{{closure}}", "embermesh_http::multiplex::caller::drive::{{closure}}"]
 FEW, MANY = 50, 550
 
 
 def count(program: str, calls: int) -> int:
     with tempfile.TemporaryDirectory() as folder:
         profile = Path(folder, "profile")
-        callgrind = ["valgrind", "--tool=callgrind", f"--toggle-collect={TASK}", f"--callgrind-out-file={profile}"]
+        toggles = [f"--toggle-collect={task}" for task in TASKS]
+        callgrind = ["valgrind", "--tool=callgrind", *toggles, f"--callgrind-out-file={profile}"]
         with warm_agent([*callgrind, f"--log-file={folder}/log", program], Path(folder, "data")) as api:
             for _ in range(calls):
                 call(api, "POST", BLOCKING, {})
@@ -34,7 +35,7 @@ def main() -> None:
     if per_call > args.bound:
         raise SystemExit("error: the warm path has become heavier: make it lighter, or raise the bound and say why")
     if per_call < args.bound // 2:
-        raise SystemExit(f"error: that is less than half the bound: lower it, or check that {TASK} still serves calls")
+        raise SystemExit(f"error: that is less than half the bound: lower it, or check that {TASKS} serve calls")
 
 
 if __name__ == "__main__":

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_http::server::{Body, Connection, Request};
-use embermesh_http::{BodyError, Response, Stream, UnixSocket};
+use embermesh_http::{BodyError, Response, Stream, UnixSocket, multiplex};
 use http::{Method, StatusCode};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -87,18 +87,43 @@ pub(crate) async fn serve(listener: Listener, server: Arc<Server>) -> Infallible
 fn spawn(stream: impl Stream + 'static, server: Arc<Server>, place: OwnedSemaphorePermit) {
     let mut connection = Connection::new(stream);
     tokio::spawn(async move {
+        let _place = place;
         while let Some(mut request) = connection.next_request().await {
             let answer = match catch_panic(pin!(answer(&server, &mut request))).await {
                 Ok(Ok(answer) | Err(answer)) => answer,
-                Err(panic) => Answer::error(502, format!("the runtime failed: {panic}")),
+                Err(panic) => runtime_failed(&panic),
             };
-            if !connection.respond(response(answer)).await {
+            let (epoch, multiplexes) = (epoch(&request), offers_frames(&request));
+            drop(request);
+            if !connection.respond(response(answer, multiplexes)).await {
                 break;
+            }
+            if multiplexes {
+                return multiplex::serve(connection, |body| run(server.clone(), epoch, body)).await;
             }
         }
         connection.close().await;
-        drop(place);
     });
+}
+
+fn offers_frames(request: &Request) -> bool {
+    request.headers.get(multiplex::HEADER) == Some(multiplex::VERSION.as_bytes())
+}
+
+fn epoch(request: &Request) -> Option<u64> {
+    request.headers.text(EPOCH_HEADER)?.parse().ok()
+}
+
+/// Answers a run that came as a frame. `epoch` is that of the request which offered frames.
+async fn run(server: Arc<Server>, epoch: Option<u64>, body: Bytes) -> multiplex::Answer {
+    let Answer { status, body, log_lines, not_begun, .. } =
+        catch_panic(pin!(server.run_by(epoch, body))).await.unwrap_or_else(|panic| runtime_failed(&panic));
+    multiplex::Answer { status, log_lines, not_begun, body }
+}
+
+#[cold]
+fn runtime_failed(panic: &str) -> Answer {
+    Answer::error(502, format!("the runtime failed: {panic}"))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,7 +136,7 @@ enum Call {
 async fn answer(server: &Server, request: &mut Request) -> Result<Answer, Answer> {
     let call = called(request)?;
     let limit = if call == Call::Init { MAX_INIT_BODY_BYTES } else { MAX_RUN_BODY_BYTES };
-    let epoch = request.headers.text(EPOCH_HEADER).and_then(|epoch| epoch.parse().ok());
+    let epoch = epoch(request);
     let body = read(&mut request.body, limit).await?;
     Ok(match call {
         Call::Run => server.run_by(epoch, body).await,
@@ -145,7 +170,7 @@ async fn read(body: &mut Body, limit: usize) -> Result<Bytes, Answer> {
     }
 }
 
-fn response(answer: Answer) -> Response {
+fn response(answer: Answer, multiplexes: bool) -> Response {
     let mut response =
         Response::new(StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY), answer.body);
     let headers = &mut response.headers;
@@ -158,6 +183,9 @@ fn response(answer: Answer) -> Response {
     }
     if let Some(socket) = answer.socket {
         headers.append(SOCKET_HEADER, socket);
+    }
+    if multiplexes {
+        headers.append(multiplex::HEADER, multiplex::VERSION);
     }
     response
 }

@@ -34,6 +34,9 @@
 //!
 //! A caller that hangs up does not end its run.
 //!
+//! An agent may send `x-embermesh-multiplex: 1` with a run. A container that does not know the header ignores it. The SDK
+//! and the proxy repeat it, and that connection then carries many runs at once ([`embermesh_http::multiplex`]).
+//!
 //! `POST /adopt` with the header `x-embermesh-epoch`: a restarted agent takes the container over from its previous
 //! incarnation. The response, 200 `{"running": n}`, reports how many runs are still in progress. From then on, requests
 //! with a lower epoch get 409. `/adopt` itself gets 409 if a higher epoch has adopted the container, or if the action

@@ -1,8 +1,8 @@
 //! The SDK: serves a handler in this process.
 //!
 //! The runtime is single-threaded by default, since a host runs many containers. A long computation therefore blocks
-//! the container's other runs. Move it to `tokio::task::spawn_blocking`, or ask for more threads
-//! ([`ServeOptions::worker_threads`]).
+//! the container's other runs, and the responses of those that ended just before it. Move it to
+//! `tokio::task::spawn_blocking`, or ask for more threads ([`ServeOptions::worker_threads`]).
 
 mod handler;
 

@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -44,8 +44,12 @@ impl Connection {
     pub fn is_usable(&mut self) -> bool {
         self.is_idle = self.is_idle
             && self.wire.input().is_empty()
-            && without_waiting(|context| self.wire.poll_fill(context)).is_pending();
+            && without_waiting(Waker::noop(), |context| self.wire.poll_fill(context)).is_pending();
         self.is_idle
+    }
+
+    pub(crate) fn into_wire(self) -> Wire {
+        self.wire
     }
 
     /// Sends a request and reads a response whose body has at most `limit` bytes. `headers` must name the host.

@@ -2,10 +2,12 @@
 //!
 //! `httparse` parses heads and chunk sizes; this crate frames messages as RFC 9112 says. The task that uses a
 //! connection drives it, so a small message costs one read or one write and wakes no other task.
+//! Between an agent and its container, a connection can go on to carry many runs at once ([`multiplex`]).
 
 pub mod client;
 mod framing;
 mod headers;
+pub mod multiplex;
 mod response;
 pub mod server;
 mod unix;

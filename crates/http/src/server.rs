@@ -126,6 +126,11 @@ impl Connection {
         timeout(LINGER, linger).await.ok();
     }
 
+    /// `None` while a request is still in use.
+    pub(crate) fn into_wire(self) -> Option<Wire> {
+        Some(Arc::into_inner(self.0.0)?.into_inner().unwrap_or_else(PoisonError::into_inner).wire)
+    }
+
     async fn flush(&self) -> io::Result<()> {
         poll_fn(|context| self.0.lock().wire.poll_flush(context)).await
     }

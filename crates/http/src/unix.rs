@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
-/// One task must do both the reading and the writing.
+/// Reads and writes must be polled with the waker of one task.
 #[derive(Debug)]
 pub struct UnixSocket {
     /// `None` after the reactor has refused the socket.

@@ -107,6 +107,11 @@ impl Wire {
         if body.len() <= MAX_COPIED_BYTES { self.queue(body) } else { self.tail = body.clone() }
     }
 
+    /// Nothing may be queued behind a large body until it has left.
+    pub(crate) fn has_large_body(&self) -> bool {
+        !self.tail.is_empty()
+    }
+
     pub(crate) fn unwritten(&self) -> usize {
         self.output.len() - self.written + self.tail.len()
     }
@@ -139,8 +144,8 @@ impl fmt::Debug for Wire {
 }
 
 /// Polls once. `Pending` then means that nothing has arrived, and never that the task has used up its budget.
-pub(crate) fn without_waiting<T>(poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
-    pin!(unconstrained(poll_fn(poll))).poll(&mut Context::from_waker(Waker::noop()))
+pub(crate) fn without_waiting<T>(waker: &Waker, poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+    pin!(unconstrained(poll_fn(poll))).poll(&mut Context::from_waker(waker))
 }
 
 #[cold]

@@ -1,8 +1,10 @@
 use std::time::{Duration, Instant};
 
+use embermesh_action::contract::EPOCH_HEADER;
+use embermesh_http::{Headers, client, multiplex};
 use serde_json::json;
 
-use crate::support::{Container, eventually, example, id, post, request};
+use crate::support::{Container, eventually, example, id, post, post_by, request};
 
 #[test]
 fn a_run_before_init_is_a_502_and_a_second_init_a_403() {
@@ -69,6 +71,30 @@ fn a_caller_that_hangs_up_does_not_end_its_run() {
     drop(stream);
     assert_eq!(container.run(&id(2), json!({"ms": 20_000, "until": 2})).json()["running"], json!(2));
     assert_eq!(container.stdout.of(&id(1)), ["line 1"], "and it comes to its own end");
+}
+
+#[tokio::test]
+async fn a_multiplexed_connection_keeps_the_contract_and_the_epoch_of_its_offer() {
+    let container = Container::start("builtin", 2);
+    container.init(json!({"main": "sleep"}));
+    let body = |n| request(&id(n), json!({"ms": 20_000, "log": n, "until": n.min(2)})).to_string().into();
+    let mut connection = client::Connection::new(tokio::net::UnixStream::connect(container.socket()).await.unwrap());
+    let mut offer = Headers::default();
+    offer.append(EPOCH_HEADER, "5");
+    offer.append(multiplex::HEADER, multiplex::VERSION);
+    let accepted = connection.post("/run", &offer, &body(1), 1_000).await.unwrap();
+    assert_eq!((accepted.status.as_u16(), accepted.headers.text(multiplex::HEADER)), (200, Some(multiplex::VERSION)));
+
+    let caller = multiplex::Caller::new(connection, 1_000);
+    let run = async |body| {
+        let answer = caller.run(&body).await.unwrap();
+        (answer.status, answer.log_lines, answer.not_begun)
+    };
+    let answers = tokio::join!(biased; run(body(2)), run(body(3)), run("{".into()));
+    assert_eq!(answers, ((200, Some(2), false), (200, Some(3), false), (400, None, false)));
+    assert_eq!(container.stdout.of(&id(2)), ["line 1", "line 2"]);
+    assert_eq!(post_by(6, &container.socket(), "/adopt", "").status, 200);
+    assert_eq!(run(body(1)).await, (409, None, false));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! An HTTP/1.1 client for containers, over a Unix socket or TCP. All engines use it.
 //!
-//! This is the innermost hop of a warm activation. The calling task drives the connection, which avoids a cross-thread
-//! wake-up between request and response. Cancelling a call closes its connection. A connection returns to the pool only
-//! after its response was read completely.
+//! This is the innermost hop of a warm activation. The first run on a Unix socket offers to [`multiplex`], and if the
+//! container accepts, later runs share that connection. Any other request has a connection to itself, which the calling
+//! task drives. That connection returns to the pool only after its response was read completely.
 //!
 //! Callers rely on [`CallError`] to tell whether a request may have arrived.
 
@@ -20,17 +20,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_http::client::{self, Connection};
+use embermesh_http::multiplex::{self, Caller};
 use embermesh_http::{Headers, Response, UnixSocket};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use tokio::net::{TcpStream, UnixStream};
 
 use super::Reply;
+use crate::boxed::boxed;
 
 /// Retry delay while the socket does not exist yet.
 const CONNECT_RETRY: Duration = Duration::from_millis(5);
 /// Retry delay while the socket's backlog is full, or this process is out of file descriptors.
 const BACKLOG_RETRY: Duration = Duration::from_millis(1);
+const RUN: &str = "/run";
 const LOG_LINES: &str = "x-embermesh-log-lines";
 const NOT_BEGUN: &str = "x-embermesh-not-begun";
 const SOCKET: &str = "x-embermesh-socket";
@@ -90,6 +93,8 @@ pub struct Client {
     state: Mutex<State>,
     /// The same for every request.
     headers: Headers,
+    /// Those of a run that offers to multiplex.
+    offer: Headers,
     max_idle: usize,
     max_answer_bytes: usize,
 }
@@ -97,22 +102,26 @@ pub struct Client {
 struct State {
     address: Arc<Address>,
     idle: Vec<Connection>,
+    multiplexed: Option<Arc<Caller>>,
     open: bool,
 }
 
 impl Client {
     /// Creates a client. Nothing needs to listen at `address` yet.
     pub fn new(address: Address, max_idle: usize, max_answer_bytes: usize) -> Self {
-        let state = State { address: Arc::new(address), idle: Vec::new(), open: true };
+        let state = State { address: Arc::new(address), idle: Vec::new(), multiplexed: None, open: true };
         let mut headers = Headers::default();
         headers.append("host", "localhost");
         headers.append("content-type", "application/json");
-        Self { state: Mutex::new(state), headers, max_idle, max_answer_bytes }
+        let mut offer = headers.clone();
+        offer.append(multiplex::HEADER, multiplex::VERSION);
+        Self { state: Mutex::new(state), headers, offer, max_idle, max_answer_bytes }
     }
 
     /// Sends the agent's epoch with each call: a container that a newer agent has adopted refuses older ones.
     pub fn of_epoch(mut self, epoch: u64) -> Self {
         self.headers.append_number(EPOCH, epoch);
+        self.offer.append_number(EPOCH, epoch);
         self
     }
 
@@ -128,6 +137,7 @@ impl Client {
     pub fn redirect(&self, address: Address) {
         let mut state = self.lock();
         state.idle.clear();
+        state.multiplexed = None;
         state.address = Arc::new(address);
     }
 
@@ -136,9 +146,10 @@ impl Client {
         let mut state = self.lock();
         state.open = false;
         state.idle.clear();
+        state.multiplexed = None;
     }
 
-    /// Sends `body` to `path` once. Dropping the future closes the connection it used, nothing else.
+    /// Sends `body` to `path` once. Dropping the future does not disturb other calls.
     pub async fn post(
         &self,
         path: &str,
@@ -164,6 +175,29 @@ impl Client {
         connecting: Connecting,
         sent: &AtomicBool,
     ) -> Result<Answer, CallError> {
+        let mut offers = path == RUN;
+        if let Some(caller) = offers.then(|| self.lock().multiplexed.clone()).flatten() {
+            sent.store(true, Ordering::Relaxed);
+            match caller.run(&body).await {
+                Ok(multiplex::Answer { status, log_lines, not_begun, body }) => {
+                    return answer(Reply { status, log_lines, body }, not_begun, None);
+                }
+                Err(client::Error::NotSent(_)) => sent.store(false, Ordering::Relaxed),
+                Err(error) => return Err(self.call_error(error)),
+            }
+            offers = caller.is_broken();
+        }
+        boxed(|| self.exchange_alone(path, body, connecting, offers, sent)).await
+    }
+
+    async fn exchange_alone(
+        &self,
+        path: &str,
+        body: Bytes,
+        connecting: Connecting,
+        offers: bool,
+        sent: &AtomicBool,
+    ) -> Result<Answer, CallError> {
         // Each retry consumes an idle connection, so the loop ends with a fresh one at the latest.
         loop {
             let (address, idle) = self.check_out();
@@ -173,18 +207,40 @@ impl Client {
                 None => Box::pin(connect(&address, connecting)).await?,
             };
             sent.store(true, Ordering::Relaxed);
-            match connection.post(path, &self.headers, &body, self.max_answer_bytes).await {
-                Ok(response) => {
-                    if !response.close {
-                        self.check_in(connection, &address);
+            // Over TCP there may be a proxy in between, which would pass the offer on and refuse the frames.
+            let offers = offers && matches!(*address, Address::Unix(_));
+            let headers = if offers { &self.offer } else { &self.headers };
+            match connection.post(path, headers, &body, self.max_answer_bytes).await {
+                Ok(Response { status, headers, body, close }) => {
+                    match offers && headers.text(multiplex::HEADER) == Some(multiplex::VERSION) {
+                        _ if close => {}
+                        true => self.multiplex(connection, &address),
+                        false => self.check_in(connection, &address),
                     }
-                    return answer(response);
+                    let log_lines = headers.text(LOG_LINES).and_then(|lines| lines.parse().ok());
+                    let reply = Reply { status: status.as_u16(), log_lines, body };
+                    return answer(reply, headers.get(NOT_BEGUN).is_some(), headers.text(SOCKET));
                 }
                 Err(client::Error::NotSent(_)) if !fresh => sent.store(false, Ordering::Relaxed),
-                Err(client::Error::NotSent(why)) => return Err(CallError::NotSent(why.to_string())),
-                Err(client::Error::Lost(why)) => return Err(CallError::Lost(why.to_string())),
-                Err(client::Error::TooLarge) => return Err(CallError::TooLarge { limit: self.max_answer_bytes }),
+                Err(error) => return Err(self.call_error(error)),
             }
+        }
+    }
+
+    #[cold]
+    fn call_error(&self, error: client::Error) -> CallError {
+        match error {
+            client::Error::NotSent(why) => CallError::NotSent(why.to_string()),
+            client::Error::Lost(why) => CallError::Lost(why.to_string()),
+            client::Error::TooLarge => CallError::TooLarge { limit: self.max_answer_bytes },
+        }
+    }
+
+    /// Of several connections that were accepted at once, the first is kept.
+    fn multiplex(&self, connection: Connection, address: &Arc<Address>) {
+        let mut state = self.lock();
+        if state.serves(address) && state.multiplexed.as_deref().is_none_or(Caller::is_broken) {
+            state.multiplexed = Some(Arc::new(Caller::new(connection, self.max_answer_bytes)));
         }
     }
 
@@ -200,13 +256,20 @@ impl Client {
 
     fn check_in(&self, connection: Connection, address: &Arc<Address>) {
         let mut state = self.lock();
-        if state.open && state.idle.len() < self.max_idle && Arc::ptr_eq(address, &state.address) {
+        if state.serves(address) && state.idle.len() < self.max_idle {
             state.idle.push(connection);
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// Whether a connection to that address is still of use.
+    fn serves(&self, address: &Arc<Address>) -> bool {
+        self.open && Arc::ptr_eq(address, &self.address)
     }
 }
 
@@ -264,15 +327,11 @@ fn passes(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock || matches!(number, Some(Errno::EMFILE | Errno::ENFILE))
 }
 
-fn answer(Response { status, headers, body, .. }: Response<Bytes>) -> Result<Answer, CallError> {
-    if headers.get(NOT_BEGUN).is_some() {
-        return Err(CallError::NotBegun(String::from_utf8_lossy(&body).into_owned()));
+fn answer(reply: Reply, not_begun: bool, socket: Option<&str>) -> Result<Answer, CallError> {
+    if not_begun {
+        return Err(CallError::NotBegun(String::from_utf8_lossy(&reply.body).into_owned()));
     }
-    let log_lines = headers.text(LOG_LINES).and_then(|lines| lines.parse().ok());
-    Ok(Answer {
-        socket: headers.text(SOCKET).map(PathBuf::from),
-        reply: Reply { status: status.as_u16(), log_lines, body },
-    })
+    Ok(Answer { reply, socket: socket.map(PathBuf::from) })
 }
 
 #[cfg(test)]

@@ -89,6 +89,63 @@ async fn a_connection_is_used_again_and_headers_are_read() {
     assert_eq!(server.connections.load(Ordering::SeqCst), 1);
 }
 
+/// Serves a connection as the SDK does. Each answer says how its run came.
+async fn multiplexing(stream: impl embermesh_http::Stream + 'static) {
+    let mut connection = embermesh_http::server::Connection::new(stream);
+    while let Some(mut request) = connection.next_request().await {
+        request.body.read_to_end(&mut Vec::new(), u64::MAX).await.unwrap();
+        let is_offer = request.headers.get(multiplex::HEADER).is_some();
+        drop(request);
+        let mut response = Response::new(http::StatusCode::OK, if is_offer { "offer" } else { "request" });
+        if is_offer {
+            response.headers.append(multiplex::HEADER, multiplex::VERSION);
+        }
+        if connection.respond(response).await && is_offer {
+            let answer =
+                |not_begun| multiplex::Answer { status: 200, log_lines: None, not_begun, body: "frame".into() };
+            return multiplex::serve(connection, |body| std::future::ready(answer(body == "refused"))).await;
+        }
+    }
+}
+
+async fn came_as(client: &Client, path: &str, body: impl Into<Bytes>) -> Bytes {
+    client.post(path, body.into(), 20 * SECOND, Connecting::Once).await.unwrap().reply.body
+}
+
+#[tokio::test]
+async fn small_runs_share_the_connection_that_was_accepted_and_a_closed_one_is_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    let (client, listener) = (client(&folder.path().join("s")), UnixListener::bind(folder.path().join("s")).unwrap());
+    let (accepted, mut connections) = tokio::sync::mpsc::channel(8);
+    tokio::spawn(async move {
+        while accepted.send(tokio::spawn(multiplexing(listener.accept().await.unwrap().0))).await.is_ok() {}
+    });
+    let (small, large) = (&vec![0; multiplex::MAX_RUN_BYTES], &vec![0; multiplex::MAX_RUN_BYTES + 1]);
+    let calls = [("/init", small, "request"), (RUN, small, "offer"), (RUN, small, "frame"), (RUN, large, "request")];
+    for (path, body, how) in calls {
+        assert_eq!(came_as(&client, path, body.clone()).await, how);
+    }
+    let refused = client.post(RUN, "refused".into(), 20 * SECOND, Connecting::Once).await;
+    assert!(matches!(refused, Err(CallError::NotBegun(_))), "{refused:?}");
+
+    let first = connections.recv().await.unwrap();
+    first.abort();
+    first.await.unwrap_err();
+    assert_eq!([came_as(&client, RUN, "").await, came_as(&client, RUN, "").await], ["offer", "frame"]);
+    client.redirect(Address::Unix(folder.path().join("s")));
+    assert_eq!(came_as(&client, RUN, "").await, "offer");
+    client.close();
+    assert_eq!([came_as(&client, RUN, "").await, came_as(&client, RUN, "").await], ["offer", "offer"]);
+}
+
+#[tokio::test]
+async fn a_container_on_tcp_gets_no_offer() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = Client::new(Address::Tcp(listener.local_addr().unwrap()), 1, LIMIT);
+    tokio::spawn(async move { multiplexing(listener.accept().await.unwrap().0).await });
+    assert_eq!(came_as(&client, RUN, "").await, "request");
+}
+
 #[tokio::test]
 async fn idle_connections_are_bounded() {
     let server = serve(Does::Answers(OK));
