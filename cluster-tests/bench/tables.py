@@ -5,6 +5,7 @@ import argparse
 import getpass
 import json
 import os
+import random
 import resource
 import shlex
 import shutil
@@ -106,8 +107,9 @@ def print_by_functions(title: str, counts: list[int], rows: dict[str, list[str]]
 def in_turns(folder: Path, targets: dict[str, Target], connections: int, rounds: int, seconds: int) -> Runs:
     runs: Runs = {name: [] for name in targets}
     for _ in range(rounds):
-        for name, target in targets.items():
-            runs[name].append(wrk(folder, target, connections, seconds))
+        # The order changes, because a target's work can reach into the next one's time.
+        for name in random.sample(list(targets), len(targets)):
+            runs[name].append(wrk(folder, targets[name], connections, seconds))
     return runs
 
 
@@ -211,6 +213,42 @@ def lease_table(program: str, folder: Path, rounds: int, seconds: int) -> None:
     print_by_functions("no-op functions", LEASED, rows)
 
 
+@contextmanager
+def on_core(core: int) -> Iterator[None]:
+    """Processes that start meanwhile stay on that core."""
+    before = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, {core})
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, before)
+
+
+def remote_owner_table(program: str, folder: Path, rounds: int, seconds: int) -> None:
+    """The load and the node that it calls have one core. The owner has another, as on a host of its own."""
+    rows: dict[str, list[str]] = defaultdict(list)
+    mesh, cores, containers = free_port(), os.sched_getaffinity(0), 2 * max(LEASED)
+    with (
+        on_core(max(cores)),
+        warm_agent([program], folder / "remote", containers, mesh) as owner,
+        on_core(min(cores)),
+        warm_agent([program], folder / "alone", containers) as alone,
+        holder([program], folder / "holder", mesh) as peer,
+    ):
+        for before, count in pairwise([0, *LEASED]):
+            for api in (owner, alone):
+                for n in range(before, count):
+                    warm_function(api, f"f{n}", builtin("echo"))
+                api.close()
+            actions = [f"{ACTIONS}f{n}{WAIT}" for n in range(count)]
+            targets: dict[str, Target] = {"local": (alone.port, actions, {}), "leased": (peer.port, actions, {})}
+            runs = in_turns(folder, targets, 64, rounds, seconds)
+            for name, own in runs.items():
+                rows[name].append(middle(own, "rate"))
+            rows["leased / local"].append(ratio(runs["leased"], runs["local"], "rate"))
+    print_by_functions("no-op functions, a core for each node", LEASED, rows)
+
+
 def direct_table(program: str, rounds: int, seconds: int) -> None:
     """wrk can't call a Unix socket, so `embermesh bench` makes this load."""
     functions = ",".join(str(count) for count in FUNCTIONS for _ in range(rounds))
@@ -244,6 +282,7 @@ def main() -> None:
         for kind in ("bare", "built-in"):
             tps_table(args.program, kind, Path(folder), args.rounds, args.seconds)
         lease_table(args.program, Path(folder), 2 * args.rounds, args.seconds)
+        remote_owner_table(args.program, Path(folder), args.rounds, args.seconds)
     direct_table(args.program, args.rounds, args.seconds)
 
 
