@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Counts the instructions of one warm call in the agent with callgrind, and fails above a bound.
 
-Only the two tasks that serve the call are counted, so neither the machine's load nor background work changes the figure.
+Only the call's two tasks are counted, so neither the machine's load nor background work changes the figure.
 """
 
 import argparse
@@ -10,14 +10,14 @@ from pathlib import Path
 
 from agent import BLOCKING, call, warm_agent
 
-TASKS = ["embermesh_node::api::server::connection::{{closure}}", "embermesh_http::multiplex::caller::drive::{{closure}}"]
+TASKS = ["embermesh_node::api::server::connection", "embermesh_http::multiplex::caller::drive"]
 FEW, MANY = 50, 550
 
 
 def count(program: str, calls: int) -> int:
     with tempfile.TemporaryDirectory() as folder:
         profile = Path(folder, "profile")
-        toggles = [f"--toggle-collect={task}" for task in TASKS]
+        toggles = ["--toggle-collect=" + task + "::{{closure}}" for task in TASKS]
         callgrind = ["valgrind", "--tool=callgrind", *toggles, f"--callgrind-out-file={profile}"]
         with warm_agent([*callgrind, f"--log-file={folder}/log", program], Path(folder, "data")) as api:
             for _ in range(calls):
