@@ -109,7 +109,7 @@ async fn many_threads_share_a_socket_that_is_full_in_both_directions() {
             }
         })
     });
-    join_all(tasks).await.into_iter().for_each(Result::unwrap);
+    timeout(PATIENCE, join_all(tasks)).await.unwrap().into_iter().for_each(Result::unwrap);
 }
 
 #[tokio::test(start_paused = true)]

@@ -128,9 +128,13 @@ async fn small_runs_share_the_connection_that_was_accepted_and_a_closed_one_is_r
     let refused = client.post(RUN, "refused".into(), 20 * SECOND, Connecting::Once).await;
     assert!(matches!(refused, Err(CallError::NotBegun(_))), "{refused:?}");
 
-    let first = connections.recv().await.unwrap();
-    first.abort();
-    first.await.unwrap_err();
+    connections.recv().await.unwrap().abort();
+    // A child process of another test can hold the socket open for a moment.
+    let deadline = std::time::Instant::now() + 20 * SECOND;
+    while !client.lock().multiplexed.as_ref().unwrap().is_broken() {
+        assert!(std::time::Instant::now() < deadline, "a closed connection still counts as usable");
+        tokio::task::yield_now().await;
+    }
     assert_eq!([came_as(&client, RUN, "").await, came_as(&client, RUN, "").await], ["offer", "frame"]);
     client.redirect(Address::Unix(folder.path().join("s")));
     assert_eq!(came_as(&client, RUN, "").await, "offer");
