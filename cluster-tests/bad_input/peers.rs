@@ -1,12 +1,16 @@
-//! Messages over gRPC that no peer of this version sends: empty ones, unknown values, numbers at their limits.
+//! Messages that no peer of this version sends: empty ones, unknown values, numbers at their limits.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_http::multiplex::Caller;
+use embermesh_http::{Headers, client};
 use embermesh_node::gossip::{Gossip, GossipConfig, UdpDatagrams};
 use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_client::MeshClient;
+use prost::Message as _;
 use serde_json::{Value, json};
+use tokio::net::TcpStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
@@ -156,6 +160,41 @@ fn a_run_without_a_lease_and_one_for_another_epoch_do_not_run() {
         let denied = matches!(&reply.reply, Some(v1::reserve_reply::Reply::Denied(d)) if d.denial == wrong_epoch);
         assert!(denied, "{reply:?}");
     });
+    bench.expect_nothing_changed();
+}
+
+#[test]
+fn multiplexed_runs_are_checked_like_grpc_calls() {
+    let mut bench = Bench::new();
+    let (own, at) = (bench.mesh[1].settings.cluster.clone(), bench.mesh[1].mesh_addr());
+    let mut lease = run(bench.epoch(2), 1_000_000, bench.epoch(1), bench.epoch(1), 1);
+    lease.action.as_mut().unwrap().revision_counter = revision_counter(&bench.mesh[1].containers()[0]);
+    let offer = async |path: &str, cluster: &str| {
+        let mut headers = Headers::default();
+        for (name, value) in [("host", "n1"), ("embermesh-cluster", cluster), ("x-embermesh-multiplex", "1")] {
+            headers.append(name, value);
+        }
+        let mut connection = client::Connection::new(TcpStream::connect(at).await.unwrap());
+        (connection.post(path, &headers, &Default::default(), 1_000).await.unwrap(), connection)
+    };
+    bench.say(async |_| {
+        for (path, cluster, hint) in [("/runs", "another", own.as_str()), ("/api/v1", &own, "the address of its API")] {
+            let (refusal, _) = offer(path, cluster).await;
+            assert!(refusal.status == 400 && str::from_utf8(&refusal.body).unwrap().contains(hint), "{refusal:?}");
+        }
+        let (acceptance, connection) = offer("/runs", &own).await;
+        assert_eq!(acceptance.headers.text("x-embermesh-multiplex"), Some("1"));
+        let caller = Caller::to_peer(connection, 1_000);
+        for rubbish in ["", "rubbish"] {
+            let refusal = caller.run(&rubbish.into()).await.unwrap();
+            assert!(refusal.status == 400 && refusal.body.contains(&b'`'), "{refusal:?}");
+        }
+        let run = lease.run.take();
+        let frame = v1::RunFrame { lease: lease.encode_to_vec().into(), number: 1_000_000, open_from: 1, keep: 1, run };
+        let reply = v1::RunReply::decode(caller.run(&frame.encode_to_vec().into()).await.unwrap().body).unwrap();
+        assert_eq!(reply.end, Some(v1::run_reply::End::Refusal(v1::RunRefusal::UnknownLease.into())));
+    });
+    assert_eq!(bench.malformed(), 4, "each is counted");
     bench.expect_nothing_changed();
 }
 

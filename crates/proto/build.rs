@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
     tonic_prost_build::configure()
         .bytes(".embermesh.v1.Activation.body")
+        .bytes(".embermesh.v1.RunFrame.lease")
         .bytes(".embermesh.v1.RunResult.body")
         .bytes(".embermesh.v1.CodeChunk.data")
         .bytes(".embermesh.v1.RecordsPiece.json")

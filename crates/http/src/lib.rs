@@ -2,7 +2,7 @@
 //!
 //! `httparse` parses heads and chunk sizes; this crate frames messages as RFC 9112 says. The task that uses a
 //! connection drives it, so a small message costs one read or one write and wakes no other task.
-//! Between an agent and its container, a connection can go on to carry many runs at once ([`multiplex`]).
+//! To a container or a peer, a connection can go on to carry many runs at once ([`multiplex`]).
 
 pub mod client;
 mod framing;

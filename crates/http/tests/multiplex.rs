@@ -1,6 +1,7 @@
 //! Both ends of a multiplexed connection, against each other and against raw bytes.
 #![allow(clippy::unwrap_used)]
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tokio::net::UnixStream;
 use tokio::sync::Semaphore;
-use tokio::time::{advance, sleep, timeout};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, advance, sleep, timeout};
 
 const LIMIT: usize = 1 << 20;
 const MAX_RUNS: usize = 1024;
@@ -178,7 +180,8 @@ async fn an_answer_over_the_limit_fails_only_its_own_run() {
 #[tokio::test(start_paused = true)]
 async fn an_answer_to_no_run_or_one_without_bounds_ends_the_connection_and_a_large_one_fails_at_its_head() {
     let head = |length: usize| [&(length as u32).to_le_bytes(), &frame(0, 200, "")[4..]].concat();
-    for (bytes, failure) in [(frame(7, 200, ""), "lost"), (head(9 * LIMIT), "lost"), (head(LIMIT + 1), "too large")] {
+    let strays = [7, u32::MAX].map(|id| (frame(id, 200, ""), "lost"));
+    for (bytes, failure) in strays.into_iter().chain([(head(9 * LIMIT), "lost"), (head(LIMIT + 1), "too large")]) {
         let (near, mut far) = duplex(LIMIT);
         let caller = caller(near);
         far.write_all(&bytes).await.unwrap();
@@ -202,7 +205,7 @@ async fn a_caller_takes_no_run_beyond_its_bounds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_holds_further_runs_back_until_one_ends_and_its_runs_outlive_the_connection() {
+async fn a_server_cuts_off_a_caller_that_sends_too_many_runs_and_its_runs_outlive_the_connection() {
     let ((mut near, far), may_end) = (duplex(LIMIT), Arc::new(Semaphore::new(0)));
     let held = may_end.clone();
     serve(far, move |_| {
@@ -212,19 +215,11 @@ async fn a_server_holds_further_runs_back_until_one_ends_and_its_runs_outlive_th
             ok("")
         }
     });
-    let running = async || {
-        sleep(PATIENCE).await;
-        Arc::strong_count(&may_end)
-    };
-    let idle = running().await;
     near.write_all(&frame(0, 0, "").repeat(MAX_RUNS + 1)).await.unwrap();
-    assert_eq!(running().await - idle, MAX_RUNS);
-    may_end.add_permits(1);
-    assert_eq!(running().await - idle, MAX_RUNS);
-    drop(near);
-    may_end.add_permits(1);
-    // The server's own handle is gone too.
-    assert_eq!(running().await - (idle - 1), MAX_RUNS - 1);
+    sleep(PATIENCE).await;
+    // Each run has a handle, and the server has dropped its own.
+    assert_eq!(Arc::strong_count(&may_end) - 1, MAX_RUNS);
+    assert_eq!(timeout(PATIENCE, near.read(&mut [0])).await.unwrap().unwrap(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -232,4 +227,93 @@ async fn dropping_the_caller_closes_the_connection() {
     let (near, mut far) = duplex(1);
     drop(caller(near));
     assert_eq!(timeout(PATIENCE, far.read(&mut [0])).await.unwrap().unwrap(), 0);
+}
+
+fn peer(stream: impl Stream + 'static) -> Caller {
+    Caller::to_peer(client::Connection::new(stream), LIMIT)
+}
+
+/// An owner that echoes each run after `takes`.
+fn owner(
+    stream: impl Stream + 'static,
+    takes: Duration,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> JoinHandle<()> {
+    let echo = move |body| async move {
+        sleep(takes).await;
+        ok(body)
+    };
+    tokio::spawn(multiplex::serve_peer(server::Connection::new(stream), echo, stop))
+}
+
+#[tokio::test(start_paused = true)]
+async fn pings_keep_a_peers_connection_open_while_it_is_full_of_long_runs() {
+    let (near, far) = duplex(LIMIT);
+    owner(far, PATIENCE / 2, pending());
+    let caller = peer(near);
+    assert_eq!(join_all((0..MAX_RUNS).map(|_| outcome(&caller, "a"))).await, vec![Ok("a".into()); MAX_RUNS]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_peer_gets_no_run_after_two_seconds_and_loses_its_runs_after_four() {
+    let ((near, _deaf), began) = (duplex(LIMIT), Instant::now());
+    let caller = peer(near);
+    let later = async {
+        sleep(Duration::from_millis(2_001)).await;
+        (outcome(&caller, "b").await, caller.is_broken())
+    };
+    assert_eq!(tokio::join!(outcome(&caller, "a"), later), (Err("lost"), (Err("not sent"), false)));
+    assert_eq!((began.elapsed().as_secs(), caller.is_broken()), (4, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peers_connection_closes_half_a_minute_after_its_last_run() {
+    let (near, far) = duplex(LIMIT);
+    let (owner, caller) = (owner(far, Duration::ZERO, pending()), peer(near));
+    for _ in 0..3 {
+        sleep(Duration::from_millis(20_500)).await;
+        assert_eq!(outcome(&caller, "a").await, Ok("a".into()));
+    }
+    let last = Instant::now();
+    timeout(PATIENCE, owner).await.unwrap().unwrap();
+    assert_eq!((last.elapsed().as_secs(), outcome(&caller, "b").await), (30, Err("not sent")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_that_stops_answers_the_runs_on_their_way_and_gets_no_others() {
+    let ((near, far), began) = (duplex(LIMIT), Instant::now());
+    let caller = peer(near);
+    let mut first = Box::pin(outcome(&caller, "a"));
+    let owner = owner(far, Duration::from_secs(3), async {});
+    assert!(poll!(&mut first).is_pending());
+    sleep(Duration::from_millis(1)).await;
+    assert_eq!([outcome(&caller, "b").await, first.await], [Err("not sent"), Ok("a".into())]);
+    owner.await.unwrap();
+    assert_eq!(began.elapsed().as_secs(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_closes_the_connection_of_a_silent_holder() {
+    let ((mut near, far), began) = (duplex(LIMIT), Instant::now());
+    owner(far, PATIENCE, pending());
+    near.write_all(&frame(0, 0, "a")).await.unwrap();
+    assert_eq!((near.read(&mut [0]).await.unwrap(), began.elapsed().as_secs()), (0, 10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_answers_on_a_slow_link_are_no_silence() {
+    let ((near, holders_side), (owners_side, far)) = (duplex(10_000), duplex(10_000));
+    let ((mut from_holder, mut to_holder), (mut from_owner, mut to_owner)) =
+        (tokio::io::split(holders_side), tokio::io::split(owners_side));
+    tokio::spawn(async move { tokio::io::copy(&mut from_holder, &mut to_owner).await });
+    tokio::spawn(async move {
+        let mut chunk = [0; 10_000];
+        while let Ok(bytes @ 1..) = from_owner.read(&mut chunk).await {
+            to_holder.write_all(&chunk[..bytes]).await.ok();
+            sleep(Duration::from_millis(500)).await;
+        }
+    });
+    tokio::spawn(multiplex::serve_peer(server::Connection::new(far), async |_| ok(vec![0; LIMIT]), pending()));
+    let caller = peer(near);
+    assert!(join_all(["a"; 3].map(|body| outcome(&caller, body))).await == vec![Ok(vec![0; LIMIT].into()); 3]);
 }

@@ -198,7 +198,7 @@ impl Node {
                 Assignment::Local { run, container, served, .. } => {
                     self.run_local(activation, run, container, served).await
                 }
-                Assignment::Leased(send) => boxed(|| self.run_leased(activation, &send)).await,
+                Assignment::Leased(send) => self.run_leased(activation, &send).await,
                 Assignment::Reserve(send) => Box::pin(self.reserve_and_run(activation, &send)).await,
                 Assignment::Sequence(permit) => return Box::pin(self.run_sequence(activation, permit)).await,
                 Assignment::Refused(refusal) => match self.refused(activation, refusal) {

@@ -17,7 +17,7 @@ use crate::actions::exchange::Exchange;
 use crate::net::Net;
 use crate::rpc::channel::{CallError, Channel};
 use crate::rpc::cluster;
-use crate::rpc::run_batch::RunBatcher;
+use crate::rpc::run_client::RunClient;
 use crate::trust::Dialer;
 
 pub(crate) type Client = MeshClient<Channel>;
@@ -59,7 +59,7 @@ pub(crate) struct Peer {
     /// When the peer went down or left. Cleared when it returns.
     gone_since: Option<Instant>,
     client: Client,
-    run_batcher: Arc<RunBatcher>,
+    run_client: Arc<RunClient>,
 }
 
 impl Peer {
@@ -122,7 +122,8 @@ impl Peers {
                 return true;
             }
         }
-        let client = connect(self.dialer.to(Some(id)), mesh, self.cluster.clone());
+        let net = self.dialer.to(Some(id));
+        let client = connect(net.clone(), mesh, self.cluster.clone());
         let peer = Peer {
             epoch,
             mesh,
@@ -134,7 +135,7 @@ impl Peers {
             trust_digest: None,
             lacks_record_queries: false,
             gone_since: None,
-            run_batcher: RunBatcher::new(client.clone()),
+            run_client: RunClient::new(client.clone(), net, mesh, self.cluster.clone()),
             client,
         };
         table.insert(id.clone(), peer);
@@ -155,8 +156,8 @@ impl Peers {
         self.lock().get(id).map(|p| p.client.clone())
     }
 
-    pub(crate) fn run_batcher(&self, id: &NodeId) -> Option<Arc<RunBatcher>> {
-        self.lock().get(id).map(|p| p.run_batcher.clone())
+    pub(crate) fn run_client(&self, id: &NodeId) -> Option<Arc<RunClient>> {
+        self.lock().get(id).map(|p| p.run_client.clone())
     }
 
     /// A new connection, apart from the one that carries runs.

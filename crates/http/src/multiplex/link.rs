@@ -3,12 +3,14 @@
 //! Any task may send a frame. One task, the driver, receives all frames and writes what the senders have left queued.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use std::{io, mem};
 
 use bytes::{Buf, BufMut, Bytes};
+use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::{Answer, MAX_BODY_BYTES};
@@ -48,6 +50,7 @@ pub(super) struct Link {
     backlog: VecDeque<([u8; HEAD_BYTES], Bytes)>,
     backlog_bytes: usize,
     queued_bytes: u64,
+    received_bytes: u64,
     last_write: Instant,
     driver: Waker,
 }
@@ -72,6 +75,7 @@ impl<Runs> Shared<Runs> {
             backlog: VecDeque::new(),
             backlog_bytes: 0,
             queued_bytes: 0,
+            received_bytes: 0,
             last_write: Instant::now(),
             driver: Waker::noop().clone(),
         };
@@ -81,6 +85,29 @@ impl<Runs> Shared<Runs> {
     #[inline]
     pub(super) fn lock(&self) -> MutexGuard<'_, (Link, Runs)> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes what the senders have left queued, and reads with `receive` until that is ready.
+    pub(super) async fn drive<T>(
+        &self,
+        mut receive: impl FnMut(&mut Context<'_>, &mut Link, &mut Runs) -> Poll<T>,
+    ) -> T {
+        loop {
+            let mut has_yielded = true;
+            let turn = poll_fn(|context| {
+                let (link, runs) = &mut *self.lock();
+                if !mem::take(&mut has_yielded) && link.output == Output::Gathering {
+                    return Poll::Ready(None);
+                }
+                link.drive(context);
+                receive(context, link, runs).map(Some)
+            });
+            match turn.await {
+                Some(end) => return end,
+                // A worker runs the task that was woken last before all others, whose frames would miss the write.
+                None => yield_now().await,
+            }
+        }
     }
 }
 
@@ -104,7 +131,7 @@ impl Link {
             self.output = Output::Gathering;
         }
         if self.output != before && matches!(self.output, Output::Gathering | Output::Broken) {
-            self.wake_driver();
+            self.driver.wake_by_ref();
         }
     }
 
@@ -175,8 +202,11 @@ impl Link {
                 frame.content.body = body.into();
                 return Poll::Ready(Ok(frame));
             }
-            if self.wire.input().len() < HEAD_BYTES && ready!(self.wire.poll_fill(context))? == 0 {
-                return Poll::Ready(Err(cut_short()));
+            if self.wire.input().len() < HEAD_BYTES {
+                match ready!(self.wire.poll_fill(context))? {
+                    0 => return Poll::Ready(Err(cut_short())),
+                    bytes => self.received_bytes += bytes as u64,
+                }
             }
         }
     }
@@ -209,8 +239,8 @@ impl Link {
         self.wire.written + self.wire.unwritten() + self.backlog_bytes < MAX_QUEUED_BYTES
     }
 
-    pub(super) fn is_gathering(&self) -> bool {
-        self.output == Output::Gathering
+    pub(super) fn received_bytes(&self) -> u64 {
+        self.received_bytes
     }
 
     /// Nothing is written any more. Frames may still arrive.
@@ -218,11 +248,9 @@ impl Link {
         self.output == Output::Broken
     }
 
-    pub(super) fn stop_writing(&mut self) {
+    /// Closes the stream, although tasks may still hold the link.
+    pub(super) fn close(&mut self) {
         self.output = Output::Broken;
-    }
-
-    pub(super) fn wake_driver(&self) {
-        self.driver.wake_by_ref();
+        self.wire.stream = Box::new(tokio::io::empty());
     }
 }

@@ -7,8 +7,8 @@ use tonic::codegen::http::{HeaderName, HeaderValue};
 use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::{Request, Status};
 
-const CLUSTER: &str = "embermesh-cluster";
-pub(crate) const HEADER: HeaderName = HeaderName::from_static(CLUSTER);
+pub(super) const NAME: &str = "embermesh-cluster";
+pub(crate) const HEADER: HeaderName = HeaderName::from_static(NAME);
 
 /// Builds the header value that a client reuses for all its requests.
 pub(crate) fn header_value(cluster: &str) -> HeaderValue {
@@ -20,21 +20,24 @@ pub(crate) fn header_value(cluster: &str) -> HeaderValue {
 pub(super) fn refuse_others(own: &str) -> impl FnMut(Request<()>) -> Result<Request<()>, Status> + Clone + use<> {
     let own = AsciiMetadataValue::try_from(header_value(own).as_bytes());
     let own = own.unwrap_or_else(|_| MetadataValue::from_static(""));
-    move |request| match request.metadata().get(CLUSTER) {
+    move |request| match request.metadata().get(NAME) {
         Some(theirs) if *theirs != own => {
-            let mut refusal = Status::invalid_argument(format!(
-                "`{CLUSTER}` is {theirs:?}, and this is a node of cluster {own:?}: ask one of your own"
-            ));
-            refusal.metadata_mut().insert(CLUSTER, own.clone());
+            let texts = [theirs, &own].map(|name| String::from_utf8_lossy(name.as_bytes()));
+            let mut refusal = Status::invalid_argument(refusal(&texts[0], &texts[1]));
+            refusal.metadata_mut().insert(NAME, own.clone());
             Err(refusal)
         }
         _ => Ok(request),
     }
 }
 
+pub(super) fn refusal(theirs: &str, own: &str) -> String {
+    format!("`{NAME}` is {theirs:?}, and this is a node of cluster {own:?}: ask one of your own")
+}
+
 /// Whether a call was refused by a node of another cluster.
 pub(crate) fn was_foreign(status: &Status) -> bool {
-    status.metadata().contains_key(CLUSTER)
+    status.metadata().contains_key(NAME)
 }
 
 #[cfg(test)]
@@ -48,7 +51,7 @@ mod tests {
         let mut call = |cluster: Option<&'static str>| {
             let mut request = Request::new(());
             if let Some(cluster) = cluster {
-                request.metadata_mut().insert(CLUSTER, MetadataValue::from_static(cluster));
+                request.metadata_mut().insert(NAME, MetadataValue::from_static(cluster));
             }
             check(request)
         };

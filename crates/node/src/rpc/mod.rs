@@ -6,7 +6,9 @@ pub(crate) mod cluster;
 pub(crate) mod convert;
 pub(crate) mod peer_authorization;
 pub(crate) mod recover_run;
-pub(crate) mod run_batch;
+pub(crate) mod run_client;
+mod run_frame;
+mod run_server;
 pub(crate) mod runs_for_peers;
 pub(crate) mod server;
 
@@ -51,9 +53,9 @@ impl Node {
         send: &SendRun,
         run: impl Fn() -> v1::Activation,
     ) -> Result<Answered, RemoteEnd> {
-        let owner = self.peers().run_batcher(&send.to).ok_or(RemoteEnd::NeverSent)?;
+        let owner = self.peers().run_client(&send.to).ok_or(RemoteEnd::NeverSent)?;
         let longest = self.run_patience(Duration::from_micros(send.timeout_us));
-        let end = run_end(owner.run(|| convert::run_message(send, run()), longest).await?);
+        let end = run_end(owner.run(send, run, longest).await?);
         if matches!(end, Err(RemoteEnd::Refused(RunRefusal::StaleRevision))) {
             self.spawn_exchange(send.to.clone());
         }

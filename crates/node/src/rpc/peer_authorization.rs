@@ -7,6 +7,7 @@
 //! (`registry/authorship.rs`), and a run that a backup asks for again in the name of its failed primary (a mandate).
 
 use embermesh_core::copies::FolderId;
+use embermesh_core::message::Run;
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::trust::Identity;
 use embermesh_proto::v1;
@@ -20,16 +21,22 @@ use crate::trust::{Caller, Keyring, verify};
 
 /// Returns the message if its caller may send it. An open mesh has no keyring.
 pub(crate) fn authorized<M: Sender>(keyring: Option<&Keyring>, request: Request<M>) -> Result<M, Status> {
-    let Some(keyring) = keyring else { return Ok(request.into_inner()) };
-    let is_authorized = match request.extensions().get() {
-        Some(Caller::Member(peer)) => {
-            request.get_ref().is_from(&peer.identity) || has_mandate(keyring, request.get_ref())
-        }
+    authorize(keyring, request.extensions().get(), request.get_ref()).map(|()| request.into_inner())
+}
+
+pub(crate) fn authorize(
+    keyring: Option<&Keyring>,
+    caller: Option<&Caller>,
+    message: &impl Sender,
+) -> Result<(), Status> {
+    let Some(keyring) = keyring else { return Ok(()) };
+    let is_authorized = match caller {
+        Some(Caller::Member(peer)) => message.is_from(&peer.identity) || has_mandate(keyring, message),
         Some(Caller::Plaintext(_)) => keyring.current().membership().is_open(),
         None => false,
     };
     if is_authorized || on(Mutation::WrongCertificate) {
-        return Ok(request.into_inner());
+        return Ok(());
     }
     keyring.metrics.refused(Refusal::WrongSender);
     Err(Status::permission_denied("the message names another node than the caller's certificate"))
@@ -98,9 +105,9 @@ impl Sender for v1::RunRequest {
     }
 }
 
-impl Sender for v1::RunBatchRequest {
+impl Sender for Run {
     fn is_from(&self, caller: &Identity) -> bool {
-        self.runs.iter().all(|run| run.is_from(caller))
+        self.request.holder.as_str() == caller.node
     }
 }
 

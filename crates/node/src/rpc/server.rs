@@ -22,7 +22,6 @@ use tonic::{Request, Response, Status};
 use tower::util::MapResponseLayer;
 
 use super::peer_authorization::{Sender, authorized};
-use super::run_batch::MAX_RUNS;
 use super::{cluster, convert, result_message};
 use crate::activation_id::hex;
 use crate::boxed::boxed;
@@ -56,6 +55,13 @@ pub(crate) async fn serve(
         Some(trust) => acceptor::authenticated(trust.clone(), incoming(listener).boxed()),
         None => incoming(listener).map(|(stream, from)| Accepted(stream, Caller::Plaintext(from.ip()))).boxed(),
     };
+    let (grpc, mut for_grpc) = mpsc::channel(1);
+    let serving = node.clone();
+    node.lifecycle().until_stopped(connections.for_each(move |connection| {
+        serving.lifecycle().track(serving.clone().serve_connection(connection, grpc.clone()));
+        std::future::ready(())
+    }));
+    let connections = stream::poll_fn(move |context| for_grpc.poll_recv(context));
     let counting = node.clone();
     let count_malformed = MapResponseLayer::new(move |response: http::Response<_>| {
         if is_malformed(response.headers()) {
@@ -124,7 +130,6 @@ type Reply<T> = Result<Response<T>, Status>;
 impl Mesh for Service {
     type ReserveStream = Pin<Box<dyn Stream<Item = Result<v1::ReserveReply, Status>> + Send>>;
     type FetchCodeStream = Pin<Box<dyn Stream<Item = Result<v1::CodeChunk, Status>> + Send>>;
-    type RunBatchStream = Pin<Box<dyn Stream<Item = Result<v1::RunBatchReply, Status>> + Send>>;
     type RecordsStream = Pieces;
 
     async fn reserve(&self, request: Request<v1::ReserveRequest>) -> Reply<Self::ReserveStream> {
@@ -150,34 +155,6 @@ impl Mesh for Service {
     async fn run(&self, request: Request<v1::RunRequest>) -> Reply<v1::RunReply> {
         let (run, activation) = convert::run(self.authorized(request)?)?;
         Ok(Response::new(Detached::of(boxed(|| self.node.clone().answer_run(run, activation))).await?))
-    }
-
-    async fn run_batch(&self, request: Request<v1::RunBatchRequest>) -> Reply<Self::RunBatchStream> {
-        let runs = self.authorized(request)?.runs;
-        if !(1..=MAX_RUNS).contains(&runs.len()) {
-            return Err(Status::invalid_argument(format!("`runs` has {} entries: send 1 to {MAX_RUNS}", runs.len())));
-        }
-        let runs = runs.into_iter().map(convert::run).collect::<Result<Vec<_>, _>>()?;
-        let (sender, replies) = mpsc::channel(runs.len());
-        for ((run, activation), index) in runs.into_iter().zip(0..) {
-            // Boxed, because `spawn` would copy the large future several times.
-            let (answer, sender) = (boxed(|| self.node.clone().answer_run(run, activation)), sender.clone());
-            // A task for each, so that a run ends and frees its slot even if the holder reads no replies.
-            tokio::spawn(async move { sender.try_send(v1::RunBatchReply { index, reply: answer.await.ok() }).is_ok() });
-        }
-        drop(sender);
-        // After the first reply the other runs get a turn, so that those that end together leave in one write.
-        let together = stream::unfold(replies, |mut replies| async move {
-            let must_wait = replies.is_empty();
-            let reply = replies.recv().await?;
-            if must_wait {
-                tokio::task::yield_now().await;
-            }
-            Some((Ok(reply), replies))
-        });
-        // The response's head waits for the first reply. Sent alone, it would wake the holder for nothing.
-        let (first, rest) = together.boxed().into_future().await;
-        Ok(Response::new(stream::iter(first).chain(rest).boxed()))
     }
 
     async fn release(&self, request: Request<v1::ReleaseRequest>) -> Reply<v1::Ack> {
@@ -311,7 +288,7 @@ impl Mesh for Service {
 
 impl Node {
     /// Handles one copy of a Run, to the end of the run.
-    async fn answer_run(self, run: Run, activation: v1::Activation) -> Result<v1::RunReply, Status> {
+    pub(super) async fn answer_run(self, run: Run, activation: v1::Activation) -> Result<v1::RunReply, Status> {
         let attempt = run.attempt;
         let pick = |output: &Output| match output {
             Output::AnswerRun { answer, .. } => Some(answer.clone()),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use embermesh_core::NodeId;
 use embermesh_core::copies::FolderId;
+use embermesh_http::{Headers, client, multiplex};
 use embermesh_node::Node;
 use embermesh_node::config::{JournalSection, NodeConfig, ProtocolSection};
 use embermesh_node::data_dir::DataDir;
@@ -34,8 +35,10 @@ pub(crate) fn a_member_speaks_only_for_itself() -> Verdict {
                     &format!("{method} as {}: {status}", name_of(named)),
                 )?;
             }
+            let status = run_as_frame(mesh, 1, 0, named);
+            demand(status == if is_forged { 403 } else { 200 }, &format!("a frame as {}: {status}", name_of(named)))?;
         }
-        demand(refusals(mesh, 0, "wrong_sender") == 12, "not all refusals were counted")
+        demand(refusals(mesh, 0, "wrong_sender") == 13, "not all refusals were counted")
     })
 }
 
@@ -182,6 +185,30 @@ pub(crate) fn call(mesh: &mut World, from: usize, by: &Connection, method: &str,
         let (answer, mut body) = connection.ready().await.ok()?.send_request(request, false).ok()?;
         body.send_data([&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat().into(), true).ok()?;
         Some(answer.await.ok()?.headers().get("grpc-status").map_or("0", |code| code.to_str().unwrap()).to_owned())
+    })
+}
+
+/// The status of the answer to a multiplexed run in the name of `named`.
+fn run_as_frame(mesh: &mut World, from: usize, to: usize, named: usize) -> u16 {
+    let (at, name) = (mesh.node(to).unwrap().mesh_addr(), || name_of(named));
+    let lease = v1::RunRequest {
+        request: Some(v1::RequestId { holder: name(), epoch: 1, number: 0 }),
+        container: Some(v1::ContainerId { owner: name(), epoch: 1, number: 1 }),
+        fence: Some(v1::Fence::default()),
+        action: Some(v1::ActionRef { namespace: name(), name: name(), revision_counter: 1, revision_node: name() }),
+        ..Default::default()
+    };
+    let run = Some(v1::Activation { activation_id: vec![0; 16], ..Default::default() });
+    let frame = v1::RunFrame { lease: lease.encode_to_vec().into(), number: 1, run, ..Default::default() };
+    on(mesh, from, move |node| async move {
+        let net = node.trust().unwrap().dialer().to(Some(&NodeId::new(&name_of(to))));
+        let (mut connection, mut headers) =
+            (client::Connection::new(net.connect(at).await.unwrap()), Headers::default());
+        headers.append("host", "peer");
+        headers.append("embermesh-cluster", &node.config().node.cluster);
+        headers.append(multiplex::HEADER, multiplex::VERSION);
+        connection.post("/runs", &headers, &Default::default(), 1_000).await.unwrap();
+        multiplex::Caller::to_peer(connection, 1_000).run(&frame.encode_to_vec().into()).await.unwrap().status
     })
 }
 

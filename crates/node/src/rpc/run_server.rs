@@ -1,0 +1,104 @@
+//! Serves a holder's multiplexed runs. They share the mesh port with gRPC, and each is handled like a `Run`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use embermesh_core::message::Run;
+use embermesh_http::server::{Connection, Request};
+use embermesh_http::{Response, multiplex};
+use embermesh_proto::v1;
+use http::StatusCode;
+use prost::Message as _;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
+use tonic::{Code, Status};
+
+use super::cluster;
+use super::peer_authorization::authorize;
+use super::run_client::PATH;
+use super::run_frame::Decoder;
+use crate::boxed::boxed;
+use crate::net::Accepted;
+use crate::node::Node;
+use crate::trust::Caller;
+
+/// From a connection's arrival until it has shown what it carries.
+const OPENING: Duration = Duration::from_secs(10);
+/// How the `POST` that offers frames begins. HTTP/2 begins with `PRI`.
+const OFFER: &[u8] = b"PO";
+
+impl Node {
+    /// Serves a connection that offers frames, and passes any other on to `grpc`.
+    pub(super) async fn serve_connection(self, Accepted(stream, caller): Accepted, grpc: mpsc::Sender<Accepted>) {
+        let deadline = Instant::now() + OPENING;
+        // Later reads bypass this buffer. A holder whose offer arrives byte by byte is refused, and uses gRPC.
+        let mut stream = BufReader::with_capacity(OFFER.len(), stream);
+        let opening = async {
+            if stream.fill_buf().await.ok()? != OFFER {
+                grpc.send(Accepted(Box::new(stream), caller.clone())).await.ok();
+                return None;
+            }
+            self.accept_frames(Connection::new(stream)).await
+        };
+        let opened = tokio::select! {
+            biased;
+            opened = timeout_at(deadline, opening) => opened,
+            () = self.lifecycle().stopped() => return,
+        };
+        let Ok(Some(connection)) = opened else { return };
+        let mut decoder = Decoder::default();
+        let run = |body| {
+            let (node, admitted) = (self.clone(), self.admit_frame(&mut decoder, &caller, body));
+            // Boxed, because `spawn` would copy the large future several times.
+            boxed(|| node.answer_frame(admitted))
+        };
+        multiplex::serve_peer(connection, run, self.lifecycle().stopped()).await;
+    }
+
+    async fn accept_frames(&self, mut connection: Connection) -> Option<Connection> {
+        let Some(why) = self.why_refused(&connection.next_request().await?) else {
+            let mut response = Response::new(StatusCode::OK, "");
+            response.headers.append(multiplex::HEADER, multiplex::VERSION);
+            return connection.respond(response).await.then_some(connection);
+        };
+        self.metrics().malformed_calls.add();
+        connection.respond(Response { close: true, ..Response::new(StatusCode::BAD_REQUEST, why) }).await;
+        connection.close().await;
+        None
+    }
+
+    fn why_refused(&self, request: &Request) -> Option<String> {
+        let own = &self.config().node.cluster;
+        if request.path() != PATH || request.headers.text(multiplex::HEADER) != Some(multiplex::VERSION) {
+            return Some("This is a node's mesh port, which only its peers call: use the address of its API.\n".into());
+        }
+        let theirs = request.headers.text(cluster::NAME).unwrap_or_default();
+        (theirs != own).then(|| cluster::refusal(theirs, own))
+    }
+
+    fn admit_frame(
+        &self,
+        decoder: &mut Decoder,
+        caller: &Caller,
+        body: Bytes,
+    ) -> Result<(Run, v1::Activation), Status> {
+        let (run, activation) = decoder.decode(body).inspect_err(|_| self.metrics().malformed_calls.add())?;
+        authorize(self.keyring(), Some(caller), &run)?;
+        Ok((run, activation))
+    }
+
+    async fn answer_frame(self, admitted: Result<(Run, v1::Activation), Status>) -> multiplex::Answer {
+        let reply = match admitted {
+            Ok((run, activation)) => self.answer_run(run, activation).await,
+            Err(status) => Err(status),
+        };
+        let (status, body) = match reply {
+            Ok(reply) => (200, reply.encode_to_vec()),
+            Err(error) if error.code() == Code::InvalidArgument => (400, error.message().into()),
+            Err(error) if error.code() == Code::PermissionDenied => (403, error.message().into()),
+            Err(error) => (500, error.message().into()),
+        };
+        multiplex::Answer { status, body: body.into(), ..multiplex::Answer::default() }
+    }
+}
