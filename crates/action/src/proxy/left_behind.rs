@@ -8,6 +8,8 @@ use std::os::unix::fs::FileExt;
 /// The last field of this file is the most recently assigned pid in this PID namespace.
 const LAST_PROCESS: &str = "/proc/loadavg";
 const OWN: &str = "self";
+/// A flag of the kernel's `sched.h`, in the ninth field of `/proc/PID/stat`.
+const PF_EXITING: u32 = 4;
 
 /// Skips the scan if no process was started since the last scan that found none. Most runs start no process.
 #[derive(Debug, Default)]
@@ -62,10 +64,15 @@ fn descendants() -> HashSet<String> {
     found
 }
 
-/// Whether the process exists and is not a zombie.
 fn is_running(pid: &str) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit(')').next().is_some_and(|rest| !rest.is_empty() && !rest.starts_with(" Z"))
+    fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| may_print(&stat))
+}
+
+/// A process that exits closes its pipes before it becomes a zombie. A run that read one to its end may be over by then.
+fn may_print(stat: &str) -> bool {
+    let mut after_name = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace();
+    let (state, flags) = (after_name.next(), after_name.nth(5).and_then(|flags| flags.parse::<u32>().ok()));
+    state.is_some_and(|state| state != "Z") && flags.is_none_or(|flags| flags & PF_EXITING == 0)
 }
 
 #[cfg(test)]
@@ -74,6 +81,13 @@ mod tests {
     use std::process::Command;
 
     use super::*;
+
+    #[test]
+    fn a_process_that_has_begun_to_exit_prints_no_more() {
+        let stat = |state: &str, flags: u32| format!("7 (a) Z 4) {state} 1 7 7 0 -1 {flags} 90 0 0 0");
+        let stats = [stat("R", 0x40_0000), stat("R", 0x40_0004), stat("Z", 0), String::new()];
+        assert_eq!(stats.map(|stat| may_print(&stat)), [true, false, false, false]);
+    }
 
     #[test]
     fn a_process_is_left_behind_from_its_start_to_its_end_unless_it_was_there_before() {
