@@ -323,6 +323,11 @@ impl Node {
             if !action.held.iter().filter(has_room).eq(&action.held_with_room) {
                 return Err(format!("the index of {id}'s leases with room is out of date"));
             }
+            let serving =
+                action.held.iter().filter(|key| self.serves(key, action)).filter_map(|key| self.held.get(key));
+            if !action.held.is_empty() && serving.map(|lease| lease.slots).sum::<u32>() != self.leased_slots(action) {
+                return Err(format!("the slots of {id}'s leases are miscounted"));
+            }
             for (seq, activation) in &action.queue {
                 let known = self.activations.get(activation).is_some_and(|a| a.queued_at(*seq, id));
                 if !known {

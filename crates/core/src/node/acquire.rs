@@ -153,8 +153,7 @@ impl Node {
         let asks_home = matches!(action.home, HomeStep::Asked { .. });
         supply.planned = (action.starts_queued + u32::from(asks_home)) * action.spec.concurrency;
         supply.coming = supply.under_way + if self.has_room(action.spec.memory_mb) { supply.planned } else { 0 };
-        let held = action.held.iter().filter_map(|key| self.serving_lease(key, action));
-        supply.slots += held.map(|lease| lease.slots).sum::<u32>();
+        supply.slots += self.leased_slots(action);
         let expected = |r: &&OutReserve| self.is_serving(&r.send.to) && !r.is_overdue(self.now);
         supply.reserving = self.reserves(action).filter(expected).map(OutReserve::slots_for_queue).sum();
         let own = action.containers.iter().filter_map(|number| self.containers.get(number)?.busy_since());

@@ -3,6 +3,7 @@
 //! A holder counts from its *first* send of a request, whichever answer arrives, and stops using the lease at
 //! ttl − margin. It never touches a container: every run goes through the owner.
 
+use std::collections::btree_map::Range;
 use std::iter::successors;
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -38,6 +39,12 @@ pub(super) struct HeldLease {
     fresh: bool,
 }
 
+impl HeldLease {
+    fn is_valid(&self, now: Time, action: &super::Action) -> bool {
+        !self.recalled && now < self.expires_at && self.revision == action.spec.revision
+    }
+}
+
 impl Node {
     /// A held lease that has a free slot now.
     pub(super) fn usable_lease(&self, name: &ActionId) -> Option<LeaseKey> {
@@ -62,16 +69,26 @@ impl Node {
     /// Whether runs may still be sent on a lease: of the newest revision, not recalled, not expired, and its owner
     /// not silent. Gossip's verdict ends no lease; it only makes another slot the better choice.
     pub(super) fn serves(&self, key: &LeaseKey, action: &super::Action) -> bool {
-        self.serving_lease(key, action).is_some()
+        self.held.get(key).is_some_and(|lease| lease.is_valid(self.now, action)) && self.is_live(&key.0)
     }
 
-    pub(super) fn serving_lease(&self, key: &LeaseKey, action: &super::Action) -> Option<&HeldLease> {
-        self.held.get(key).filter(|l| {
-            !l.recalled
-                && self.now < l.expires_at
-                && l.revision == action.spec.revision
-                && self.peers.get(&key.0).is_some_and(|p| p.live)
-        })
+    /// The slots of the leases that serve. A busy holder counts hundreds of leases for each call that has to wait. Most
+    /// are neighbours at one owner, so they need no search.
+    pub(super) fn leased_slots(&self, action: &super::Action) -> u32 {
+        let (mut slots, mut neighbours, mut is_live) = (0, Range::default(), false);
+        for key in &action.held {
+            let mut found = neighbours.next().filter(|(next, _)| *next == key);
+            if found.is_none() {
+                neighbours = self.held.range(key..=&(key.0.clone(), LAST_FENCE));
+                (found, is_live) = (neighbours.next(), self.is_live(&key.0));
+            }
+            slots += found.filter(|(_, lease)| is_live && lease.is_valid(self.now, action)).map_or(0, |(_, l)| l.slots);
+        }
+        slots
+    }
+
+    fn is_live(&self, peer: &NodeId) -> bool {
+        self.peers.get(peer).is_some_and(|peer| peer.live)
     }
 
     pub(super) fn bind_leased(&mut self, id: ActivationId, key: LeaseKey) {
