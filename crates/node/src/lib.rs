@@ -10,7 +10,7 @@
 //! | [`api_keys`] | the keys of users, the host and actions |
 //! | `record`, `records`, `activation_id` | activation records and mesh-wide queries for them |
 //! | `local_containers`, `adoption`, [`containers`] | own containers; those from before a restart; the engines that run them |
-//! | `rpc`, `peers`, [`net`] | gRPC between peers, over a TCP seam |
+//! | `rpc`, `peers`, [`net`] | gRPC and multiplexed runs between peers, over a TCP seam |
 //! | `security`, [`trust`] | a secured mesh: identities, mutual TLS, sealed gossip |
 //! | `container_filter` | drops mesh traffic from the node's own containers |
 //! | `membership`, [`gossip`], `gossip_state`, `known_peers` | members and their status, over a datagram seam; finding the mesh again |

@@ -6,7 +6,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use async_trait::async_trait;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::server::Connected;
 
@@ -69,34 +70,58 @@ impl Listener for TcpListener {
     }
 }
 
-/// Adapts a connection for tonic's server.
-pub(crate) struct Accepted(pub(crate) Box<dyn Stream>, pub(crate) Caller);
+/// A connection to the mesh port.
+pub(crate) struct Accepted {
+    stream: Box<dyn Stream>,
+    pub(crate) caller: Caller,
+    /// Read from the stream, and not yet from this connection.
+    peeked: Bytes,
+}
+
+impl Accepted {
+    pub(crate) fn new(stream: Box<dyn Stream>, caller: Caller) -> Self {
+        Self { stream, caller, peeked: Bytes::new() }
+    }
+
+    /// Waits for the connection's first bytes, which stay unread. The caller bounds the wait.
+    pub(crate) async fn begins_with(&mut self, prefix: &[u8]) -> io::Result<bool> {
+        let mut first = vec![0; prefix.len()];
+        self.stream.read_exact(&mut first).await?;
+        self.peeked = first.into();
+        Ok(self.peeked == prefix)
+    }
+}
 
 impl Connected for Accepted {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
-        self.1.clone()
+        self.caller.clone()
     }
 }
 
 impl AsyncRead for Accepted {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buf)
+        if self.peeked.is_empty() {
+            return Pin::new(&mut self.stream).poll_read(cx, buf);
+        }
+        let bytes = self.peeked.len().min(buf.remaining());
+        buf.put_slice(&self.peeked.split_to(bytes));
+        Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for Accepted {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, buf)
+        Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 
     fn poll_write_vectored(
@@ -104,20 +129,33 @@ impl AsyncWrite for Accepted {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, bufs)
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
+        self.stream.is_write_vectored()
     }
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use tokio::io::BufReader;
     use tokio::net::TcpSocket;
 
     use super::*;
+
+    #[tokio::test]
+    async fn first_bytes_that_arrive_one_by_one_are_compared_whole_and_stay_unread() {
+        for (sent, begins_so) in [("POST", true), ("PRI", false)] {
+            let mut trickle = BufReader::with_capacity(1, io::Cursor::new(Vec::from(sent)));
+            tokio::io::AsyncBufReadExt::fill_buf(&mut trickle).await.unwrap();
+            let mut connection = Accepted::new(Box::new(trickle), Caller::Plaintext([127, 0, 0, 1].into()));
+            let (mut read, begins) = (String::new(), connection.begins_with(b"PO").await.unwrap());
+            connection.read_to_string(&mut read).await.unwrap();
+            assert_eq!((read.as_str(), begins), (sent, begins_so));
+        }
+    }
 
     #[tokio::test]
     async fn a_socket_that_is_connected_with_itself_is_no_peer() {

@@ -43,7 +43,7 @@ struct Runs {
     had_answer: bool,
     is_to_peer: bool,
     had_goodbye: bool,
-    /// How many pings were sent since a byte arrived, without the latest.
+    /// The intervals between pings, in a row, in which no byte arrived.
     silent_pings: u32,
 }
 
@@ -74,7 +74,7 @@ impl Caller {
         self.send(body.clone())?.answer().await
     }
 
-    /// Fails with [`Error::NotSent`] if the run is too large for a frame, or the connection is full, silent or broken.
+    /// Fails with [`Error::NotSent`] if the run is too large for a frame, or the connection is full, silent, closing or broken.
     pub fn send(&self, body: Bytes) -> Result<Sent, Error> {
         let (link, runs) = &mut *self.shared.lock();
         let others = runs.unanswered();
@@ -90,7 +90,7 @@ impl Caller {
         Ok(Sent(receiver))
     }
 
-    /// Whether the connection takes no run ever again.
+    /// Whether the connection is closed, or can't be written.
     pub fn is_broken(&self) -> bool {
         self.shared.lock().0.is_broken()
     }

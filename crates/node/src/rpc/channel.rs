@@ -1,6 +1,6 @@
 //! The HTTP/2 connection to a peer. It is opened by the first request and reopened after a failure.
 //!
-//! This module uses h2 directly, because every activation on a lease takes this hop. A request's headers and message
+//! This module uses h2 directly, because the first run on each lease takes this hop. A request's headers and message
 //! usually leave in one write, so the peer wakes up only once. The calling task reads the response itself. (tonic's
 //! channel opens the stream first and then sends the message, which costs two writes and three tasks.)
 //!

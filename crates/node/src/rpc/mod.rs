@@ -1,5 +1,6 @@
 //! gRPC between peers. This file sends requests, `server` handles them, and `convert` maps wire messages to the core's
-//! types. Every request has a deadline. The core decides how to handle a lost response.
+//! types. Runs on held leases have a faster way, in the `run_*` modules. Every request has a deadline. The core decides
+//! how to handle a lost response.
 
 pub(crate) mod channel;
 pub(crate) mod cluster;

@@ -9,9 +9,8 @@ use embermesh_http::{Response, multiplex};
 use embermesh_proto::v1;
 use http::StatusCode;
 use prost::Message as _;
-use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::cluster;
@@ -30,20 +29,18 @@ const OFFER: &[u8] = b"PO";
 
 impl Node {
     /// Serves a connection that offers frames, and passes any other on to `grpc`.
-    pub(super) async fn serve_connection(self, Accepted(stream, caller): Accepted, grpc: mpsc::Sender<Accepted>) {
-        let deadline = Instant::now() + OPENING;
-        // Later reads bypass this buffer. A holder whose offer arrives byte by byte is refused, and uses gRPC.
-        let mut stream = BufReader::with_capacity(OFFER.len(), stream);
+    pub(super) async fn serve_connection(self, mut connection: Accepted, grpc: mpsc::Sender<Accepted>) {
+        let caller = connection.caller.clone();
         let opening = async {
-            if stream.fill_buf().await.ok()? != OFFER {
-                grpc.send(Accepted(Box::new(stream), caller.clone())).await.ok();
+            if !connection.begins_with(OFFER).await.ok()? {
+                grpc.send(connection).await.ok();
                 return None;
             }
-            self.accept_frames(Connection::new(stream)).await
+            self.accept_frames(Connection::new(connection)).await
         };
         let opened = tokio::select! {
             biased;
-            opened = timeout_at(deadline, opening) => opened,
+            opened = timeout(OPENING, opening) => opened,
             () = self.lifecycle().stopped() => return,
         };
         let Ok(Some(connection)) = opened else { return };
@@ -70,8 +67,11 @@ impl Node {
 
     fn why_refused(&self, request: &Request) -> Option<String> {
         let own = &self.config().node.cluster;
-        if request.path() != PATH || request.headers.text(multiplex::HEADER) != Some(multiplex::VERSION) {
+        let Some(version) = request.headers.text(multiplex::HEADER).filter(|_| request.path() == PATH) else {
             return Some("This is a node's mesh port, which only its peers call: use the address of its API.\n".into());
+        };
+        if version != multiplex::VERSION {
+            return Some(format!("this node knows no frames of version {version:?}: use gRPC"));
         }
         let theirs = request.headers.text(cluster::NAME).unwrap_or_default();
         (theirs != own).then(|| cluster::refusal(theirs, own))

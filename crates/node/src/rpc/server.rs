@@ -53,8 +53,9 @@ pub(crate) async fn serve(
         .build_v1();
     let connections = match node.trust() {
         Some(trust) => acceptor::authenticated(trust.clone(), incoming(listener).boxed()),
-        None => incoming(listener).map(|(stream, from)| Accepted(stream, Caller::Plaintext(from.ip()))).boxed(),
+        None => incoming(listener).map(|(stream, from)| Accepted::new(stream, Caller::Plaintext(from.ip()))).boxed(),
     };
+    // Each connection's own task finds out what it carries, so that a silent one holds up no other.
     let (grpc, mut for_grpc) = mpsc::channel(1);
     let serving = node.clone();
     node.lifecycle().until_stopped(connections.for_each(move |connection| {

@@ -1,4 +1,4 @@
-//! Connections to the mesh port of a secured node. Only those of members are passed on to the gRPC server.
+//! Connections to the mesh port of a secured node. Only those of members are passed on to be served.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -91,7 +91,7 @@ fn judge(keyring: &Keyring, connection: &rustls::CommonState) -> Option<(Present
 }
 
 fn accepted(keyring: &Keyring, stream: impl Stream + 'static, caller: Caller) -> Accepted {
-    Accepted(revocable(keyring, stream, caller.clone()), caller)
+    Accepted::new(revocable(keyring, stream, caller.clone()), caller)
 }
 
 fn standing_message(standing: Standing) -> v1::Standing {
