@@ -1,7 +1,7 @@
 //! The path of an activation at its origin, from the request to the record.
 //!
 //! The task that serves the request does all the work. It asks the core for an assignment and executes it, in a local
-//! container or by gRPC on a lease. It then reports the result to the core, and takes the next assignment unless the
+//! container or at a peer on a lease. It then reports the result to the core, and takes the next assignment unless the
 //! activation has ended. The warm path takes the core's lock twice, briefly.
 //!
 //! `async_invoke` journals asynchronous activations. A blocking activation tracks its dispatch in memory only.
