@@ -135,7 +135,7 @@ impl LocalContainers {
         // The container failed before the engine was asked to start it.
         let Some(id) = self.read().get(&container).map(|o| o.id.clone()) else { return true };
         let ended = match call {
-            EngineCall::Pause => self.engine.pause(&id).await,
+            EngineCall::Pause => self.engine.pause(&id).await.map(drop),
             EngineCall::Resume => self.engine.resume(&id).await,
             EngineCall::Remove => self.engine.remove(&id).await,
         };

@@ -133,8 +133,11 @@ pub trait Engine: Send + Sync + 'static {
     /// container ends.
     fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>>;
 
-    async fn pause(&self, id: &str) -> Result<(), EngineError>;
+    /// Stops the container, and returns its *charge* in whole MB: what it holds, and can't exceed until it is resumed.
+    /// The charge is at least 1 and at most the container's limit. Where nothing can be measured, it is the limit.
+    async fn pause(&self, id: &str) -> Result<u64, EngineError>;
 
+    /// Gives the container its full limit back, and then lets it run.
     async fn resume(&self, id: &str) -> Result<(), EngineError>;
 
     /// Kills and removes the container. A missing container counts as success.
@@ -206,6 +209,8 @@ pub struct Found {
     /// `counter@node`.
     pub revision: String,
     pub paused: bool,
+    /// The [charge](Engine::pause) of a paused container, which still holds after adoption. `None` means its limit.
+    pub charge_mb: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -52,7 +52,7 @@ impl Engine for FaultyEngine {
         self.inner.run(id, body, timeout)
     }
 
-    async fn pause(&self, id: &str) -> Result<(), EngineError> {
+    async fn pause(&self, id: &str) -> Result<u64, EngineError> {
         self.goes_on().await;
         self.inner.pause(id).await
     }

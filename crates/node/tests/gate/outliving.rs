@@ -53,6 +53,7 @@ impl Engine for Outliving {
             action: spec.action.clone(),
             revision: spec.revision.clone(),
             paused: false,
+            charge_mb: None,
         };
         self.containers.lock().unwrap().insert(found.id.clone(), found);
         self.inner.start(spec).await
@@ -66,7 +67,7 @@ impl Engine for Outliving {
         self.inner.run(id, body, longest)
     }
 
-    async fn pause(&self, id: &str) -> Result<(), EngineError> {
+    async fn pause(&self, id: &str) -> Result<u64, EngineError> {
         self.inner.pause(id).await
     }
 

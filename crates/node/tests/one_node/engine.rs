@@ -40,6 +40,7 @@ struct Table {
 #[derive(Debug)]
 struct Container {
     slots: u32,
+    memory_mb: u64,
     running: u32,
     ready: bool,
     paused: bool,
@@ -157,7 +158,8 @@ impl Engine for EchoEngine {
         sleep(START).await;
         let mut table = self.table();
         table.started += 1;
-        let container = Container { slots: spec.concurrency, running: 0, ready: false, paused: false, broken: false };
+        let (slots, memory_mb) = (spec.concurrency, spec.memory_mb);
+        let container = Container { slots, memory_mb, running: 0, ready: false, paused: false, broken: false };
         if table.containers.insert(spec.id.to_string(), container).is_some() {
             table.wrongs.push(format!("{} was started twice", spec.id));
         }
@@ -203,9 +205,10 @@ impl Engine for EchoEngine {
         })
     }
 
-    async fn pause(&self, id: &str) -> Result<(), EngineError> {
+    async fn pause(&self, id: &str) -> Result<u64, EngineError> {
         sleep(PAUSE_OR_RESUME).await;
-        self.change(id, |c| c.paused = true)
+        self.change(id, |c| c.paused = true)?;
+        self.table().containers.get(id).map(|c| c.memory_mb).ok_or_else(|| EngineError::Unknown(id.to_owned()))
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {

@@ -79,6 +79,7 @@ struct Container {
     action: String,
     revision: String,
     slots: u32,
+    memory_mb: u64,
     ready: bool,
     paused: bool,
     runs: Vec<Run>,
@@ -308,6 +309,7 @@ impl Engine for SimulatedEngine {
                 action: spec.action,
                 revision: spec.revision,
                 slots: spec.concurrency,
+                memory_mb: spec.memory_mb,
                 ready: false,
                 paused: false,
                 runs: Vec::new(),
@@ -347,12 +349,13 @@ impl Engine for SimulatedEngine {
         })
     }
 
-    async fn pause(&self, id: &str) -> Result<(), EngineError> {
+    async fn pause(&self, id: &str) -> Result<u64, EngineError> {
         let taken = self.take_call(2, 15).await?;
         if taken.done {
             self.change(id, |c| c.paused = true)?;
         }
-        taken.told()
+        taken.told()?;
+        self.table().containers.get(id).map(|c| c.memory_mb).ok_or_else(|| EngineError::Unknown(id.to_owned()))
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {
@@ -399,6 +402,7 @@ impl Engine for SimulatedEngine {
             action: container.action.clone(),
             revision: container.revision.clone(),
             paused: container.paused,
+            charge_mb: None,
         });
         Ok(found.collect())
     }

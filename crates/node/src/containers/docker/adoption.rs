@@ -38,6 +38,7 @@ impl Leftover {
             action: self.action.clone(),
             revision: self.revision.clone(),
             paused: self.paused,
+            charge_mb: None,
         }
     }
 }

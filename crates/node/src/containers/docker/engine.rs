@@ -169,7 +169,7 @@ impl Engine for DockerEngine {
         boxed(|| async move { self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await })
     }
 
-    async fn pause(&self, id: &str) -> Result<(), EngineError> {
+    async fn pause(&self, id: &str) -> Result<u64, EngineError> {
         self.shared.table.get(id)?.pause(&self.shared).await
     }
 

@@ -134,8 +134,9 @@ impl Engine for ProcessEngine {
         boxed(|| async move { self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await })
     }
 
-    async fn pause(&self, id: &str) -> Result<(), EngineError> {
-        self.shared.table.get(id)?.set_paused(true).await
+    async fn pause(&self, id: &str) -> Result<u64, EngineError> {
+        let container = self.shared.table.get(id)?;
+        container.clone().set_paused(true).await.map(|()| container.memory_mb)
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {

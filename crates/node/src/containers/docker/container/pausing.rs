@@ -43,12 +43,12 @@ impl Container {
     /// While the engine is unavailable, the pause is deferred. The core treats the container as paused and sends it
     /// nothing, and the monitor applies the pause once the engine responds. An outage therefore costs no warm
     /// container.
-    pub(in super::super) async fn pause(self: &Arc<Self>, engine: &Shared) -> Result<(), EngineError> {
+    pub(in super::super) async fn pause(self: &Arc<Self>, engine: &Shared) -> Result<u64, EngineError> {
         let mut pausing = self.pausing.lock().await;
         let id = self.ready_id()?;
         self.want(&mut pausing, true);
         if engine.is_unavailable() {
-            return Ok(());
+            return Ok(self.memory_mb);
         }
         match self.change(&engine.api, id, true).await {
             Ok(()) => {
@@ -61,7 +61,7 @@ impl Container {
             Err(Failure::Unknown(_)) => pausing.known = None,
             Err(failure) => return Err(failed(failure)),
         }
-        Ok(())
+        Ok(self.memory_mb)
     }
 
     /// Returns when the container runs again. The cgroup shows this some milliseconds before the engine responds. The
