@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use embermesh_core::api_keys::ApiKeys;
@@ -46,6 +46,21 @@ pub fn enrolled(data_dir: &Path) -> Result<Option<Enrolled>, TrustError> {
     }))
 }
 
+/// A file that says that the folder's node is or was a member, even if `trust` is lost.
+pub fn member_mark(data_dir: &Path) -> PathBuf {
+    data_dir.join("member")
+}
+
+/// The folder of the credentials, whatever its state, unless only an unfinished join has made it.
+pub fn remains_of_credentials(data_dir: &Path) -> Option<PathBuf> {
+    // Without its trailing slash, the path also names a dangling link.
+    let folder: PathBuf = credentials::path(data_dir, "").components().collect();
+    folder.symlink_metadata().ok()?;
+    let names: Vec<_> = fs::read_dir(&folder).into_iter().flatten().flatten().map(|entry| entry.file_name()).collect();
+    let is_joining = !names.is_empty() && names.iter().all(|name| name.to_string_lossy().starts_with(JOINING));
+    (!is_joining).then_some(folder)
+}
+
 /// The name of the token's mesh, which a new data folder needs. The issuer at that address has it in its certificate.
 pub async fn cluster_of(net: &dyn Net, at: SocketAddr, token: &Token) -> Result<String, TrustError> {
     let key = PrivateKey::generate()?;
@@ -65,7 +80,7 @@ pub struct Enrolment<'a> {
 }
 
 impl Enrolment<'_> {
-    /// Makes a mesh whose issuer is this node. If the folder has had peers, the mesh stays open until they have joined.
+    /// Makes a mesh whose issuer is this node. If the folder has had open peers, the mesh stays open until they join.
     pub fn init(&self, api_keys: ApiKeys, terms: TokenTerms) -> Result<NewToken, TrustError> {
         if credentials::is_secured(self.folder.path()) {
             return Err(TrustError::OtherMesh);
@@ -78,7 +93,8 @@ impl Enrolment<'_> {
             api_keys: Arc::new(api_keys),
         };
         let mut own = self.credentials(PrivateKey::generate()?, state);
-        self.make_issuer(&mut own, authority_key)?;
+        // The new mesh inherits the stored actions, also those of a member that has lost its credentials.
+        self.make_issuer(&mut own, authority_key, self.folder.store_file().exists())?;
         let mut peers = saved_peers(self.folder.path());
         peers.extend(self.config.join.iter().filter_map(|seed| seed.parse::<SocketAddr>().ok()));
         if !peers.is_empty() && self.was_open() {
@@ -124,7 +140,7 @@ impl Enrolment<'_> {
         if own.membership().authority().key != authority_key.public() {
             return Err(TrustError::ObsoleteBackup);
         }
-        self.make_issuer(&mut own, authority_key)?;
+        self.make_issuer(&mut own, authority_key, self.was_open())?;
         self.store(own)
     }
 
@@ -158,10 +174,10 @@ impl Enrolment<'_> {
         })
     }
 
-    fn make_issuer(&self, own: &mut Credentials, authority_key: PrivateKey) -> Result<(), TrustError> {
+    fn make_issuer(&self, own: &mut Credentials, authority_key: PrivateKey, inherits: bool) -> Result<(), TrustError> {
         own.authority_key = Some(authority_key);
         if own.membership().members().all(|member| *member != own.identity) {
-            own.admit(own.identity.clone(), self.was_open(), self.epoch())?;
+            own.admit(own.identity.clone(), inherits, self.epoch())?;
         }
         own.declare(Fact::Issuer { key: own.identity.key.clone() })?;
         own.issue_own(api_names(self.config), self.now_ms)
@@ -192,7 +208,8 @@ impl Enrolment<'_> {
 
     /// Whether the folder's last agent ran without credentials.
     fn was_open(&self) -> bool {
-        self.folder.store_file().exists() && !credentials::is_secured(self.folder.path())
+        let folder = self.folder.path();
+        self.folder.store_file().exists() && !credentials::is_secured(folder) && !member_mark(folder).exists()
     }
 
     /// The node's next epoch is at least this.
