@@ -10,6 +10,7 @@ mod keys;
 mod knocking;
 mod kubernetes;
 mod load;
+mod losses;
 mod maintenance;
 mod operating;
 mod strangers;

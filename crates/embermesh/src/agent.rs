@@ -17,6 +17,7 @@ use embermesh_node::faults::Faults;
 use embermesh_node::gossip::UdpDatagrams;
 use embermesh_node::local_nodes::Registration;
 use embermesh_node::net::HostNet;
+use embermesh_node::trust::{TrustError, is_secured};
 use embermesh_node::{Dependencies, Leaving, Node, StartError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
@@ -25,9 +26,9 @@ use crate::log;
 use crate::open_store::open_store;
 use crate::output::with_causes;
 use crate::signals::StopSignals;
-use crate::{confinement, host_node, interfaces, service, settings};
+use crate::{confinement, host_node, interfaces, membership, service, settings};
 
-/// Exit code for an invalid command line or configuration.
+/// Exit code for an invalid command line or configuration, and for lost credentials. systemd does not restart after it.
 const USAGE: u8 = 2;
 pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
 /// Exit code when another agent has this node's id, whether it was already running or started later.
@@ -41,7 +42,14 @@ pub(crate) fn run(args: AgentArgs) -> ExitCode {
     }
     run_with(&args, || {
         let config = settings::resolve(&args)?;
+        // First, because the validation would advise --insecure to a member without credentials.
+        membership::check(&config, &args)?;
         config.validate()?;
+        if is_secured(&config.node.data_dir)
+            && let Err(error) = membership::remember(&config.node.data_dir)
+        {
+            tracing::warn!("{}", with_causes(&error));
+        }
         Ok(config)
     })
 }
@@ -77,8 +85,11 @@ pub(crate) fn run_with(args: &AgentArgs, configure: impl FnOnce() -> anyhow::Res
         Ok(code) => code,
         Err(error) => {
             eprintln!("error: {}", with_causes(&error));
-            let taken = matches!(error.downcast_ref(), Some(StartError::Taken(_)));
-            if taken { ExitCode::from(REPLACED) } else { ExitCode::FAILURE }
+            match error.downcast_ref() {
+                Some(StartError::Taken(_)) => ExitCode::from(REPLACED),
+                Some(StartError::Trust(TrustError::Damaged { .. })) => ExitCode::from(USAGE),
+                _ => ExitCode::FAILURE,
+            }
         }
     }
 }
@@ -157,7 +168,7 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
         *address = port.as_ref().and_then(|port| port.local_addr().ok()).unwrap_or(*address);
         port
     });
-    if config.listen.insecure {
+    if config.listen.insecure && !is_secured(&config.node.data_dir) {
         tracing::warn!(
             mesh = %config.listen.mesh, api = %config.listen.api,
             "--insecure: neither peers nor users are authenticated, and whoever reaches these addresses can run code on \

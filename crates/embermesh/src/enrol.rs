@@ -14,7 +14,7 @@ use embermesh_node::config::address::MESH_PORT;
 use embermesh_node::data_dir::DataDir;
 use embermesh_node::local_nodes::running_on;
 use embermesh_node::net::HostNet;
-use embermesh_node::trust::enrol::{Enrolment, cluster_of, enrolled};
+use embermesh_node::trust::enrol::{Enrolment, cluster_of, enrolled, member_mark};
 use embermesh_node::trust::views::Backup;
 use embermesh_node::trust::{Token, TrustError, is_secured};
 use embermesh_node::{api_keys, text};
@@ -26,7 +26,7 @@ use crate::commands::Exit;
 use crate::confinement::UNCONFINED;
 use crate::output::{utc, with_causes};
 use crate::secret_file::SecretFile;
-use crate::{launch, settings};
+use crate::{launch, membership, settings};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Addresses of a backup's members that the restored node joins by.
@@ -44,6 +44,14 @@ impl Ready {
         let (node_id, cluster) = (&config.node.id, &config.node.cluster);
         let json = json!({"node_id": node_id, "cluster": cluster, "address": config.listen.advertised()});
         Self { text: format!("Node {node_id} {news} the mesh `{cluster}`."), json, config }
+    }
+
+    fn of_member(config: NodeConfig) -> Self {
+        if !settings::are_saved(&config.node.data_dir) {
+            let file = settings::saved_file(&config.node.data_dir);
+            eprintln!("warning: {} is missing or empty: give the settings that it had again", file.display());
+        }
+        Self::new(config, "is already a member of")
     }
 }
 
@@ -90,6 +98,9 @@ fn start(Ready { config, text, json }: Ready, args: &LaunchArgs, format: Format)
             "note: the mesh stays open to anybody until all its nodes have joined, or until `embermesh trust seal`"
         );
     }
+    if let Err(error) = membership::remember(&config.node.data_dir) {
+        eprintln!("warning: {}", with_causes(&error));
+    }
     if args.foreground {
         return Ok(launch::foreground(config, args));
     }
@@ -107,17 +118,24 @@ fn start(Ready { config, text, json }: Ready, args: &LaunchArgs, format: Format)
 fn init(args: &InitArgs) -> anyhow::Result<Ready> {
     let config = launch::configure(&args.launch, None)?;
     if is_secured(&config.node.data_dir) {
-        let mut ready = Ready::new(config, "is already a member of");
+        let mut ready = Ready::of_member(config);
         ready.text += " `embermesh token` invites another host.";
         return Ok(ready);
     }
     let folder = open_folder(&config)?;
+    let was_member = member_mark(folder.path()).exists();
     let prepare = |path| SecretFile::prepare(path).with_context(|| format!("{} can't be written", path.display()));
     let token_file = args.token_file.as_deref().map(prepare).transpose()?;
     let (keys, api_key) = api_keys::first(&config.node.id, wall_ms())?;
     let token = Enrolment { config: &config, folder: &folder, now_ms: wall_ms() }.init(keys, args.terms.into())?;
     let made = enrolled(folder.path())?.context("the new credentials are gone")?;
-    if folder.store_file().exists() && !made.is_open {
+    if was_member {
+        eprintln!(
+            "warning: this node was a member of a mesh, but its credentials in {} were lost. This is a NEW mesh, which \
+             the former members and API keys can't use",
+            folder.path().display()
+        );
+    } else if folder.store_file().exists() && !made.is_open {
         eprintln!("note: the data folder knows no peers, so nodes of its former mesh are refused until they join");
     }
     let ca_pin = made.ca_pin.to_string();
@@ -164,7 +182,7 @@ fn join(args: &JoinArgs) -> anyhow::Result<Ready> {
                 outcome => return outcome,
             }
         }
-        return Ok(Ready::new(launch::configure(&args.launch, Some(&args.issuer))?, "is already a member of"));
+        return Ok(Ready::of_member(launch::configure(&args.launch, Some(&args.issuer))?));
     }
     join_patiently(args)
 }
@@ -238,5 +256,10 @@ fn read_text(path: &Path) -> anyhow::Result<String> {
 /// Validates the settings first, so that no token is spent on a node that can't start.
 fn open_folder(config: &NodeConfig) -> anyhow::Result<DataDir> {
     launch::validate_as_secured(config).map_err(Usage)?;
-    Ok(DataDir::open(&config.node.data_dir, &config.node.id, &config.node.cluster)?)
+    let folder = DataDir::open(&config.node.data_dir, &config.node.id, &config.node.cluster)?;
+    // The enrolment must not take what a member left behind for the folder of an open node.
+    if !membership::traces(&config.node.data_dir).is_empty() {
+        membership::mark_folder(folder.path())?;
+    }
+    Ok(folder)
 }

@@ -1,6 +1,6 @@
 //! How `init` and `join` configure the host's node and start it.
 
-mod systemd;
+pub(crate) mod systemd;
 
 use std::fs::{self, File};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -26,7 +26,7 @@ const POLL: Duration = Duration::from_millis(10);
 pub(crate) fn configure(args: &LaunchArgs, peer: Option<&str>) -> anyhow::Result<NodeConfig> {
     let mut args = args.agent.clone();
     args.join.extend(peer.map(str::to_owned));
-    let is_saved = settings::saved_file(&settings::resolve(&args)?.node.data_dir).exists();
+    let is_saved = settings::are_saved(&settings::resolve(&args)?.node.data_dir);
     let mut ports = [MESH_PORT, API_PORT];
     let mut config = settings::resolve_from(&args, |base| {
         // An API at the address of the mesh port moves with it.
@@ -104,7 +104,7 @@ pub(crate) fn background(config: &NodeConfig) -> anyhow::Result<String> {
         return Ok(format!(
             "Node {id} runs in the background (pid {pid}, log {}).\n\
              It will NOT start after a reboot, because {reason}. Have this run at boot:\n  \
-             {program:?} agent --data-dir {folder:?}",
+             {program:?} agent --secured --data-dir {folder:?}",
             log.display()
         ));
     }

@@ -18,6 +18,7 @@ mod interfaces;
 mod launch;
 pub mod local_mesh;
 mod log;
+mod membership;
 mod open_store;
 mod output;
 mod samples;

@@ -9,16 +9,36 @@ use std::path::{self, Path, PathBuf};
 use anyhow::Context as _;
 use embermesh_node::config::{NodeConfig, host};
 use embermesh_node::data_dir::{self, write_durably};
+use embermesh_node::text;
 use toml::{Table, Value};
 
 use crate::cli::AgentArgs;
 
 /// The settings of the node in the system's data folder, as long as it has no saved ones.
 const SYSTEM_FILE: &str = "/etc/embermesh/embermesh.toml";
+/// The first line of saved settings. Only members have such a file, so the line must stay as released versions wrote it.
+const GENERATED: &str = "# This node's settings. Restart the agent after a change.";
 
 /// The file in which `init` and `join` save the node's settings.
 pub(crate) fn saved_file(data_dir: &Path) -> PathBuf {
     data_dir.join("agent.toml")
+}
+
+/// Whether that file has any setting.
+pub(crate) fn are_saved(data_dir: &Path) -> bool {
+    let is_setting = |line: &str| !line.is_empty() && !line.starts_with('#');
+    text::read(&saved_file(data_dir)).is_ok_and(|saved| saved.lines().map(str::trim).any(is_setting))
+}
+
+/// That file, if `init` or `join` wrote it. An open node may have one that its operator wrote.
+pub(crate) fn generated_file(data_dir: &Path) -> Option<PathBuf> {
+    let file = saved_file(data_dir);
+    text::read(&file).is_ok_and(|saved| saved.lines().any(|line| line == GENERATED)).then_some(file)
+}
+
+/// Whether `--config` or the system's file is read.
+pub(crate) fn come_from_another_file(data_dir: &Path, args: &AgentArgs) -> bool {
+    given_file(args).is_some() || base_file(data_dir).is_some_and(|file| file == Path::new(SYSTEM_FILE))
 }
 
 /// The complete configuration, not yet validated.
@@ -44,13 +64,22 @@ fn resolve_in(
         Some(owner) => (base.node.id, base.node.cluster) = owner,
         None => base.node.id = host::node_id(),
     }
-    let system = (folder == Path::new(host::SYSTEM_DATA_DIR)).then(|| PathBuf::from(SYSTEM_FILE));
-    if let Some(file) = std::iter::once(saved_file(&folder)).chain(system).find(|file| file.exists()) {
+    if let Some(file) = base_file(&folder) {
         base = base.overlay(Some(&file), std::iter::empty())?;
     }
     base.node.data_dir = folder;
     adjust(&mut base);
     given_over(&base, variables, args)
+}
+
+fn base_file(data_dir: &Path) -> Option<PathBuf> {
+    let system = (data_dir == Path::new(host::SYSTEM_DATA_DIR)).then(|| PathBuf::from(SYSTEM_FILE));
+    std::iter::once(saved_file(data_dir)).chain(system).find(|file| file.exists())
+}
+
+fn given_file(args: &AgentArgs) -> Option<&Path> {
+    // An empty `EMBERMESH_CONFIG` names no file.
+    args.config.as_deref().filter(|file| !file.as_os_str().is_empty())
 }
 
 /// Saves the settings that differ from the defaults, so that `embermesh agent` starts the same node again.
@@ -61,6 +90,8 @@ pub(crate) fn save(config: &NodeConfig) -> anyhow::Result<()> {
     {
         *file = path::absolute(&*file)?;
     }
+    // A member has no use for this leftover of an open past.
+    config.listen.insecure = false;
     // The folder may be moved.
     let file = saved_file(&std::mem::take(&mut config.node.data_dir));
     let mut defaults = NodeConfig::default();
@@ -68,7 +99,7 @@ pub(crate) fn save(config: &NodeConfig) -> anyhow::Result<()> {
     (defaults.docker.socket, defaults.listen.mesh, defaults.listen.api) = (PathBuf::new(), UNSET, UNSET);
     let mut table = Table::try_from(config)?;
     remove_equal(&mut table, &Table::try_from(defaults)?);
-    let text = format!("# This node's settings. Restart the agent after a change.\n{table}");
+    let text = format!("{GENERATED}\n{table}");
     write_durably(&file, text.as_bytes()).with_context(|| format!("{} can't be written", file.display()))
 }
 
@@ -87,10 +118,8 @@ fn remove_equal(table: &mut Table, defaults: &Table) {
 
 /// Applies `--config`, the environment and the flags.
 fn given_over(base: &NodeConfig, variables: &[(OsString, OsString)], args: &AgentArgs) -> anyhow::Result<NodeConfig> {
+    let mut config = base.overlay(given_file(args), variables.iter().cloned())?;
     let args = args.clone();
-    // An empty `EMBERMESH_CONFIG` names no file.
-    let file = args.config.as_deref().filter(|file| !file.as_os_str().is_empty());
-    let mut config = base.overlay(file, variables.iter().cloned())?;
     config.node.id = args.node_id.unwrap_or(config.node.id);
     config.node.data_dir = args.data_dir.unwrap_or(config.node.data_dir);
     config.node.cluster = args.cluster.unwrap_or(config.node.cluster);

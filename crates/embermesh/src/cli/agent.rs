@@ -15,7 +15,8 @@ use super::values;
 #[derive(Debug, Clone, Default, Args)]
 #[command(after_help = "\
 Needs no option. A node that `init` or `join` made starts with the settings saved in its data
-folder. Any other node is open to all callers, and so stays on loopback unless --insecure is given.
+folder, and refuses to start if that is lost. Any other node is open to all callers, and so stays
+on loopback unless --insecure is given.
 
 Examples, two nodes on one machine:
   embermesh agent
@@ -79,6 +80,10 @@ pub(crate) struct AgentArgs {
     #[arg(long)]
     pub(crate) insecure: bool,
 
+    /// Never start as an open node: exit 2 if the data folder has no credentials
+    #[arg(long)]
+    pub(crate) secured: bool,
+
     /// Let any client of the API inject faults (see `embermesh chaos inject`); never use in production
     #[arg(long)]
     pub(crate) enable_fault_injection: bool,
@@ -105,6 +110,8 @@ pub(crate) struct AgentArgs {
 #[derive(Debug, Clone, Args)]
 #[command(mut_arg("mesh", |arg| arg.help("Address for the peers, UDP and TCP [default: this host's, port 7411]")))]
 #[command(mut_arg("api", |arg| arg.help("Address of the API for users [default: that of --mesh, port 3233]")))]
+// Their nodes are always secured.
+#[command(mut_arg("secured", |arg| arg.hide(true)))]
 pub(crate) struct LaunchArgs {
     /// Run the node in this process instead of as a service, e.g. in a container
     #[arg(long)]

@@ -57,6 +57,7 @@ fn an_agent_without_options_leaves_all_of_them_to_its_configuration() {
         config,
         cluster,
         insecure,
+        secured,
         enable_fault_injection,
         fault_seed,
         until_stdin_closes,
@@ -67,7 +68,7 @@ fn an_agent_without_options_leaves_all_of_them_to_its_configuration() {
     assert!(node_id.is_none() && data_dir.is_none() && mesh.is_none() && api.is_none() && join.is_empty());
     assert!(advertise.is_none() && engine.is_none() && memory.is_none() && config.is_none());
     assert!(history.is_none() && cluster.is_none() && !insecure && !until_stdin_closes && log_format.is_none());
-    assert!(!enable_fault_injection && fault_seed.is_none() && threads.is_none() && !new_session);
+    assert!(!enable_fault_injection && fault_seed.is_none() && threads.is_none() && !new_session && !secured);
 }
 
 #[test]

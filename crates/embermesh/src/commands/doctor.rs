@@ -19,7 +19,7 @@ use super::{CommandError, Exit};
 use crate::cli::{AgentArgs, DoctorArgs, Format, LaunchArgs};
 use crate::client::{Client, ClientError, DEFAULT_API};
 use crate::output::{Output, visible, with_causes};
-use crate::{launch, settings};
+use crate::{launch, membership, settings};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -111,6 +111,9 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
             let listen = planned_addresses(&args, &config, join.first()).unwrap_or_else(|| config.listen.clone());
             if !is_running {
                 findings.extend(before_a_start(&config, &listen).await);
+            }
+            if let Err(loss) = membership::check(&config, &args) {
+                findings.push(Finding::failed("trust", loss.found, loss.mend));
             }
             findings.extend(network::seeds(&join).await);
             findings.extend(network::interface_mtu(listen.mesh.ip()));
