@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use embermesh_sim::scale::baseline::{self, Comparison};
 use embermesh_sim::scale::gossip::spread_alone;
+use embermesh_sim::scale::pressure::{Kind, Pressure};
 use embermesh_sim::scale::{GossipStats, Report, Setting, agents, run};
 
 const HELP: &str = "\
@@ -19,12 +20,17 @@ Usage: scale [OPTIONS]
   --nodes LIST       sizes to simulate [default: 100,300,600]
   --containers N     containers over all nodes [default: 10000]
   --adverts N        adverts of one node at a time, at most 64 [default: 32]
-  --seconds N        how long to count [default: 30]
+  --seconds N        how long to count [default: 30; with --pressure 1800]
   --seed N           decides everything [default: 1]
   --pool LIST        compares a mesh of these sizes with one perfect pool and with nodes that share nothing
   --seeds N          with --pool: sums over N seeds, from --seed on [default: 1]
   --agents PROGRAM   the comparison for five real agents of this `embermesh` program, beside the simulation's
   --gossip LIST      gossip alone: ten adverts a node, one of them changed each second, at these sizes
+  --pressure LIST    compares a mesh of these sizes with one perfect pool when memory is short
+  --load LIST        with --pressure: of azure, zipf and flood [default: all]
+  --working-set LIST with --pressure: what the called functions hold paused, times the memory [default: 0.5,1,2,4]
+  --memory MB        with --pressure: each node's memory [default: 1024]
+  --rate N           with --pressure: calls a second for each node [default: 2]
   --help             this text
 ";
 
@@ -35,6 +41,7 @@ struct Options {
     nodes: Vec<usize>,
     pool: Vec<usize>,
     gossip: Vec<usize>,
+    pressure: Pressure,
     agents: Option<PathBuf>,
     seeds: u64,
     containers: usize,
@@ -84,6 +91,9 @@ fn print(options: &Options) -> Result<(), String> {
             println!("{}", real.row(format!("{load}: real")));
         }
     }
+    if !options.pressure.nodes.is_empty() {
+        print!("{}", options.pressure.tables());
+    }
     if !options.gossip.is_empty() {
         println!("{}", GossipStats::head());
         for members in &options.gossip {
@@ -117,16 +127,26 @@ fn options(arguments: impl Iterator<Item = String>) -> Result<Option<Options>, S
             "--nodes" => nodes = Some(list(&value, |text| within(text, 2, 2_000))?),
             "--pool" => options.pool = list(&value, |text| within(text, 2, 1_000))?,
             "--gossip" => options.gossip = list(&value, |text| within(text, 2, 1_200))?,
+            "--pressure" => options.pressure.nodes = list(&value, |text| within(text, 2, 1_000))?,
+            "--load" => options.pressure.kinds = list(&value, kind)?,
+            "--working-set" => options.pressure.working_sets = list(&value, multiple)?,
+            "--memory" => options.pressure.memory_mb = within(&value, 512, 65_536)? as u64,
+            "--rate" => options.pressure.calls_per_node_s = within(&value, 1, 1_000)? as u64,
             "--agents" => options.agents = Some(value.into()),
             "--seeds" => options.seeds = within(&value, 1, 10_000)? as u64,
             "--containers" => options.containers = within(&value, 40, 1_000_000)?,
             "--adverts" => options.adverts = within(&value, 1, 64)?,
-            "--seconds" => options.seconds = within(&value, 1, 3_600)? as u64,
+            "--seconds" => {
+                options.seconds = within(&value, 1, 3_600)? as u64;
+                options.pressure.seconds = options.seconds;
+            }
             "--seed" => options.seed = within(&value, 0, usize::MAX / 2)? as u64,
             _ => return Err(format!("`{name}` is no option")),
         }
     }
-    let alone = !options.gossip.is_empty() || !options.pool.is_empty() || options.agents.is_some();
+    options.pressure.seed = options.seed;
+    let sizes = [&options.gossip, &options.pool, &options.pressure.nodes];
+    let alone = sizes.iter().any(|sizes| !sizes.is_empty()) || options.agents.is_some();
     let usual = if alone { Vec::new() } else { vec![100, 300, 600] };
     options.nodes = nodes.unwrap_or(usual);
     Ok(Some(options))
@@ -134,6 +154,20 @@ fn options(arguments: impl Iterator<Item = String>) -> Result<Option<Options>, S
 
 fn list<T>(text: &str, read: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
     text.split(',').map(read).collect()
+}
+
+fn kind(text: &str) -> Result<Kind, String> {
+    match text {
+        "azure" => Ok(Kind::Azure),
+        "zipf" => Ok(Kind::Zipf),
+        "flood" => Ok(Kind::Flood),
+        _ => Err(format!("`{text}` is not azure, zipf or flood")),
+    }
+}
+
+fn multiple(text: &str) -> Result<f64, String> {
+    let number = text.parse().ok().filter(|times| (0.1..=16.0).contains(times));
+    number.ok_or_else(|| format!("`{text}` is not a number from 0.1 to 16"))
 }
 
 fn within(text: &str, least: usize, most: usize) -> Result<usize, String> {

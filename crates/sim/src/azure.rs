@@ -67,6 +67,7 @@ impl Shape {
     }
 }
 
-fn harmonic(n: usize) -> f64 {
+/// The sum of 1/k for k up to `n`.
+pub(crate) fn harmonic(n: usize) -> f64 {
     (1..=n).map(|k| 1.0 / k as f64).sum()
 }

@@ -16,10 +16,14 @@
 //! | `stats` | statistics |
 //! | [`baseline`] | the same load on a mesh, on one perfect pool, and on nodes that share nothing |
 //! | [`agents`] | the same three with real agents |
+//! | [`pressure`] | a mesh beside its perfect pool when memory is short |
+//! | `keep_alive` | the cold starts of keep-alive policies, from a replay of a load's calls |
 
 pub mod agents;
 pub mod baseline;
 pub mod gossip;
+mod keep_alive;
+pub mod pressure;
 mod stats;
 mod wire_size;
 mod workload;
@@ -35,6 +39,10 @@ pub struct Setting {
     pub containers: usize,
     /// Adverts of one node at a time.
     pub adverts: usize,
+    /// Each node's memory. The default has room for all of the load's containers.
+    pub memory_mb: Option<u64>,
+    /// Whether gossip's datagrams are packed, to count their bytes and limit their size. That takes most of the time.
+    pub packs_gossip: bool,
     pub load: Load,
     pub sharing: Sharing,
     /// The warm-up before the measurement, which then lasts `seconds`.
@@ -48,6 +56,11 @@ pub struct Setting {
 pub enum Load {
     /// Azure's shape. `calls_per_s` is the total over all nodes.
     Azure { actions: usize, calls_per_s: u64 },
+    /// Actions of 256 MB with short runs, called at random times. The n-th gets 1/n of the calls of the first.
+    Zipf { actions: usize, calls_per_s: u64 },
+    /// One namespace sends `calls_per_s` slow calls. Another sends a twentieth as many short ones, to `actions` actions.
+    /// Only the short calls are measured.
+    Flood { actions: usize, calls_per_s: u64 },
     /// One client calls one action. After each response it waits `pause_us` and moves to the next node.
     Turns { pause_us: u64 },
     /// One action by two clients at two nodes, each calling again as soon as it has its answer.
@@ -76,7 +89,8 @@ impl Setting {
     pub fn new(nodes: usize, containers: usize, seed: u64) -> Self {
         let load = Load::Azure { actions: (containers / 4).max(1), calls_per_s: (containers / 10) as u64 };
         let (adverts, sharing) = (32, Sharing::Mesh);
-        Self { nodes, containers, adverts, load, sharing, warm_up_s: 20, seconds: 30, seed }
+        let (memory_mb, packs_gossip) = (None, true);
+        Self { nodes, containers, adverts, memory_mb, packs_gossip, load, sharing, warm_up_s: 20, seconds: 30, seed }
     }
 }
 

@@ -86,6 +86,8 @@ pub struct Gossip {
     random: Rng,
     digest_bytes: usize,
     counting: bool,
+    /// If not, a delta has no size and no limit.
+    pub packs: bool,
     pub spread: GossipStats,
 }
 
@@ -104,6 +106,7 @@ impl Gossip {
             random,
             digest_bytes: 2 + names.iter().map(|name| digest_entry_bytes(name)).sum::<usize>(),
             counting: false,
+            packs: true,
             spread: GossipStats { nodes: members, ..GossipStats::default() },
             names,
         }
@@ -183,6 +186,9 @@ impl Gossip {
     /// come first, then those with the most updates.
     fn delta(&mut self, of: usize, known: &[u32], beside: usize) -> (Vec<(usize, u32)>, usize) {
         let own = self.digest_of(of);
+        if !self.packs {
+            return (own.into_iter().enumerate().filter(|(subject, version)| *version > known[*subject]).collect(), 0);
+        }
         let mut stale: Vec<_> = (0..own.len())
             .filter(|subject| own[*subject] > known[*subject])
             .map(|subject| {

@@ -62,6 +62,8 @@ pub struct Report {
     pub answered: u64,
     pub refused: u64,
     pub indeterminate: u64,
+    /// Refusals at a moment when some node could have run the call with the help of its idle containers.
+    pub refused_beside_idle: u64,
     /// Activations that arrived at a node with no idle container of their action.
     pub local_misses: u64,
     /// Answered activations, by how they got their slot.

@@ -7,16 +7,23 @@ use std::sync::Arc;
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 
 use super::{Load, Setting};
-use crate::azure::Shape;
+use crate::azure::{Shape, harmonic};
 use crate::rng::Rng;
 
-/// How long runs take where one action alone is called.
+/// How long runs take, except in Azure's shape and in a flood.
 const RUNS_US: u64 = 50_000;
 /// By this time gossip has converged.
 const FIRST_CALL_US: u64 = 2_000_000;
+/// The default limit of an action.
+const MEMORY_MB: u64 = 256;
+/// A flood goes to this many actions, which come first. Its runs take from half of `FLOOD_RUNS_US` to all of it.
+const FLOODED: usize = 3;
+pub(super) const FLOOD_RUNS_US: u64 = 5_000_000;
 
 pub(super) struct Action {
     pub(super) spec: Arc<ActionSpec>,
+    /// What a paused container holds: 12 MB on average, as for a small Python function.
+    pub(super) paused_mb: u64,
     per_s: f64,
     shape: Shape,
 }
@@ -38,6 +45,8 @@ pub(super) struct Call {
     pub(super) action: usize,
     pub(super) node: usize,
     pub(super) runs_us: u64,
+    /// Whether the call belongs in the report.
+    pub(super) measured: bool,
 }
 
 impl Action {
@@ -54,16 +63,25 @@ impl Action {
 impl Workload {
     pub(super) fn new(setting: &Setting) -> Self {
         let (count, calls_per_s) = match setting.load {
-            Load::Azure { actions, calls_per_s } => (actions, calls_per_s as f64),
+            Load::Azure { actions, calls_per_s } | Load::Zipf { actions, calls_per_s } => (actions, calls_per_s as f64),
+            Load::Flood { actions, calls_per_s } => (FLOODED + actions, calls_per_s as f64),
             Load::Turns { .. } | Load::Contention | Load::Herd { .. } => (1, 0.0),
             Load::Steady { busy } => (1, busy * 1e6 / RUNS_US as f64),
         };
         let slots = if let Load::Herd { slots, .. } = setting.load { slots } else { 1 };
         let mut random = Rng::for_scale(setting.seed, 3);
+        let (mut sizes, zipf_sum) = (Rng::new(setting.seed, "paused"), harmonic(count));
         let action = |rank| {
             let shape = Shape::draw(rank, count, &mut random);
-            let per_s = calls_per_s * if count == 1 { 1.0 } else { shape.share };
-            Action { spec: spec(rank, slots, &shape), per_s, shape }
+            let colour = ["red", "green", "blue"][rank % 3];
+            let (namespace, share, memory_mb) = match setting.load {
+                Load::Zipf { .. } => (colour, 1.0 / (rank + 1) as f64 / zipf_sum, MEMORY_MB),
+                Load::Flood { .. } if rank < FLOODED => ("flood", 1.0 / FLOODED as f64, MEMORY_MB),
+                Load::Flood { actions, .. } => ("light", 0.05 / actions as f64, MEMORY_MB),
+                _ => (colour, if count == 1 { 1.0 } else { shape.share }, shape.memory_mb.clamp(64.0, 512.0) as u64),
+            };
+            let paused_mb = (sizes.log_normal(11.0, 0.3).ceil() as u64).min(memory_mb);
+            Action { spec: spec(namespace, rank, slots, memory_mb), paused_mb, per_s: calls_per_s * share, shape }
         };
         let actions: Vec<Action> = (0..count).map(action).collect();
         let mut arrivals = BinaryHeap::new();
@@ -71,6 +89,7 @@ impl Workload {
             // Start at a random point in the first gap, as in a steady state.
             let first = match setting.load {
                 Load::Azure { .. } => (action.gap_us(&mut random) as f64 * random.unit()) as u64,
+                Load::Zipf { .. } | Load::Flood { .. } => (random.exponential() / action.per_s * 1e6) as u64,
                 Load::Turns { .. } | Load::Steady { .. } | Load::Contention | Load::Herd { .. } => 0,
             };
             arrivals.push(Reverse((FIRST_CALL_US + first, nth)));
@@ -105,8 +124,16 @@ impl Workload {
 
     /// The action's spec, which is the same at every node.
     pub(super) fn spec(&self, action: &ActionId) -> Option<Arc<ActionSpec>> {
-        let rank: usize = action.name()[1..].parse().ok()?;
-        self.actions.get(rank).map(|action| action.spec.clone())
+        self.action(action).map(|action| action.spec.clone())
+    }
+
+    pub(super) fn action(&self, action: &ActionId) -> Option<&Action> {
+        self.actions.get(action.name()[1..].parse::<usize>().ok()?)
+    }
+
+    /// The calls up to `until`, each with its time. For loads whose clients don't wait for answers.
+    pub(super) fn calls_until(&mut self, until: u64) -> Vec<(u64, Call)> {
+        std::iter::from_fn(|| Some(self.next_at()).filter(|at| *at <= until).zip(self.next())).collect()
     }
 
     pub(super) fn next_at(&self) -> u64 {
@@ -118,6 +145,7 @@ impl Workload {
         let action = &self.actions[nth];
         let (in_turn, any) = (self.calls % self.nodes, self.balancer.index(self.nodes));
         self.calls += 1;
+        let floods = matches!(self.load, Load::Flood { .. }) && nth < FLOODED;
         let (node, gap_us, runs_us) = match self.load {
             Load::Azure { .. } => {
                 let gap_us = action.gap_us(&mut self.random);
@@ -125,14 +153,15 @@ impl Workload {
             }
             Load::Turns { .. } => (in_turn, None, RUNS_US),
             Load::Contention => (self.calls % 2, None, RUNS_US),
-            Load::Steady { .. } => {
+            Load::Steady { .. } | Load::Zipf { .. } | Load::Flood { .. } => {
                 let mut around = |mean_us: f64| (self.random.exponential() * mean_us) as u64 + 1;
-                (any, Some(around(1e6 / action.per_s)), around(RUNS_US as f64))
+                let (gap_us, runs_us) = (around(1e6 / action.per_s), around(RUNS_US as f64));
+                (any, Some(gap_us), if floods { self.random.within(FLOOD_RUNS_US / 2, FLOOD_RUNS_US) } else { runs_us })
             }
             Load::Herd { calls, .. } => (in_turn, (self.calls < calls * self.nodes).then_some(1_000), RUNS_US),
         };
         self.arrivals.extend(gap_us.map(|gap_us| Reverse((at + gap_us, nth))));
-        Some(Call { action: nth, node, runs_us })
+        Some(Call { action: nth, node, runs_us, measured: !floods })
     }
 
     /// Each node's memory: a little more than the initial containers need. If there are none, four per action are
@@ -153,12 +182,12 @@ impl Workload {
     }
 }
 
-fn spec(rank: usize, concurrency: u32, shape: &Shape) -> Arc<ActionSpec> {
+fn spec(namespace: &str, rank: usize, concurrency: u32, memory_mb: u64) -> Arc<ActionSpec> {
     Arc::new(ActionSpec {
-        action: ActionId::new(["red", "green", "blue"][rank % 3], &format!("a{rank}")),
+        action: ActionId::new(namespace, &format!("a{rank}")),
         revision: Revision { counter: 1, node: NodeId::new("n1") },
         concurrency,
-        memory_mb: shape.memory_mb.clamp(64.0, 512.0) as u64,
+        memory_mb,
         timeout_us: 60_000_000,
         idempotent: false,
         image: "image".into(),

@@ -8,7 +8,7 @@ use embermesh_core::container::Lifecycle;
 use embermesh_core::input::{RemoteEnd, RunEnd};
 use embermesh_core::output::{Attempt, Event as CoreEvent, Output, Served};
 use embermesh_core::time::{MS, SECOND};
-use embermesh_core::{ActivationId, Config, Epoch, Input, Micros, Node, NodeId, RequestId, RunId, Time};
+use embermesh_core::{ActionSpec, ActivationId, Config, Epoch, Input, Micros, Node, NodeId, RequestId, RunId, Time};
 
 use super::gossip::{Gossip, Key};
 use super::stats::{GossipStats, Report};
@@ -22,7 +22,7 @@ use crate::rng::Rng;
 const FACTS_EVERY: Micros = 500 * MS;
 const ROOM_STEP_MB: u64 = 128;
 /// The mean start time. Each start takes 0.5 to 1.5 times as long.
-const START_US: Micros = 300 * MS;
+pub(super) const START_US: Micros = 300 * MS;
 const EPOCH: Epoch = Epoch(1);
 
 pub(super) struct World<'a> {
@@ -55,9 +55,12 @@ struct Host {
     intents: u64,
     facts: String,
     memory_mb: u64,
+    /// What each container holds when it is paused, by its number.
+    paused_mb: BTreeMap<u64, u64>,
 }
 
 struct Body {
+    action: usize,
     runs_us: u64,
     arrived: u64,
     counted: bool,
@@ -105,7 +108,7 @@ impl<'a> World<'a> {
             Sharing::Nothing => (setting.nodes, 0, 1),
         };
         let workload = Workload::new(setting);
-        let memory_mb = workload.memory_mb(setting.containers) * each as u64;
+        let memory_mb = setting.memory_mb.unwrap_or_else(|| workload.memory_mb(setting.containers)) * each as u64;
         let parallel_starts = Config::default().parallel_starts * each;
         let adverts_per_peer = setting.adverts;
         let config = Arc::new(Config { memory_mb, parallel_starts, adverts_per_peer, ..Config::default() });
@@ -115,6 +118,7 @@ impl<'a> World<'a> {
             intents: 0,
             facts: String::new(),
             memory_mb,
+            paused_mb: BTreeMap::new(),
         });
         let mut world = Self {
             setting,
@@ -133,6 +137,7 @@ impl<'a> World<'a> {
             counting: false,
             report: Report { nodes: setting.nodes, seconds: setting.seconds, ..Report::default() },
         };
+        world.gossip.packs = setting.packs_gossip;
         world.form(members);
         if setting.containers > 0 {
             world.adopt();
@@ -260,13 +265,14 @@ impl<'a> World<'a> {
     }
 
     fn arrive(&mut self) {
-        let Some(Call { action, node, runs_us }) = self.workload.next() else { return };
+        let Some(Call { action, node, runs_us, measured }) = self.workload.next() else { return };
         let (spec, host) = (self.workload.actions[action].spec.clone(), node % self.hosts.len());
         self.activations += 1;
         let activation = ActivationId(self.activations);
-        self.bodies.insert(activation, Body { runs_us, arrived: self.now, counted: self.counting });
-        self.report.arrived += u64::from(self.counting);
-        if self.counting && self.setting.sharing == Sharing::Mesh {
+        let counted = self.counting && measured;
+        self.bodies.insert(activation, Body { action, runs_us, arrived: self.now, counted });
+        self.report.arrived += u64::from(counted);
+        if counted && self.setting.sharing == Sharing::Mesh {
             let idle = |c: &embermesh_core::node::ContainerView<'_>| match c.container.state() {
                 Lifecycle::Warm => c.container.idle() > 0,
                 state => state == Lifecycle::Paused,
@@ -353,10 +359,22 @@ impl<'a> World<'a> {
                 self.report.messages += counted;
             }
             Output::SendIntent { to, .. } => self.report.messages += counted * to.len() as u64,
-            Output::Refuse { activation, .. } => self.report.refused += self.finish(*activation),
+            Output::Refuse { activation, .. } => {
+                if let Some(body) = self.bodies.get(activation).filter(|body| body.counted) {
+                    let spec = &self.workload.actions[body.action].spec;
+                    self.report.refused_beside_idle += u64::from(self.hosts.iter().any(|host| host.could_run(spec)));
+                }
+                self.report.refused += self.finish(*activation);
+            }
             Output::Indeterminate { activation } => self.report.indeterminate += self.finish(*activation),
             Output::PublishAdvert { .. } => self.report.published += counted,
             Output::Event(CoreEvent::Evicting { .. }) => self.report.evicted += counted,
+            Output::Event(
+                CoreEvent::ContainerStarting { container, action } | CoreEvent::ContainerAdopted { container, action },
+            ) => self.hosts[host].paused_mb.extend(self.workload.action(action).map(|a| (*container, a.paused_mb))),
+            Output::RemoveContainer { container } => {
+                self.hosts[host].paused_mb.remove(container);
+            }
             Output::StartContainer { .. } => self.report.started += counted,
             Output::AdoptContainer { container, .. } => {
                 self.step(host, Input::ContainerAdopted { container: *container, paused: false });
@@ -457,6 +475,24 @@ impl<'a> World<'a> {
 
     fn after(&mut self, delay: u64, event: Event) {
         self.events.push(self.now + delay, event);
+    }
+}
+
+impl Host {
+    /// Whether the action has a free slot here, or would fit if all idle containers gave way.
+    fn could_run(&self, spec: &ActionSpec) -> bool {
+        let mut busy_mb = 0;
+        for container in self.node.containers().map(|view| view.container) {
+            let state = container.state();
+            if container.action == spec.action && state == Lifecycle::Warm && container.idle() > 0 {
+                return true;
+            }
+            let comes_up = matches!(state, Lifecycle::Starting | Lifecycle::Initializing | Lifecycle::Resuming);
+            if comes_up || !container.runs().is_empty() {
+                busy_mb += container.memory_mb;
+            }
+        }
+        busy_mb + spec.memory_mb <= self.memory_mb
     }
 }
 
