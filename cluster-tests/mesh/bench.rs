@@ -4,6 +4,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use crate::concurrency::found;
+
 fn bench(args: &str) -> std::process::Output {
     Command::new(env!("CARGO_BIN_EXE_embermesh")).arg("bench").args(args.split(' ')).output().unwrap()
 }
@@ -32,8 +34,28 @@ fn each_scenario_measures_its_calls_beside_a_limit() {
 }
 
 #[test]
+fn pressure_counts_cold_starts_and_sets_a_resumed_call_beside_a_warm_one() {
+    if !found("python3", &["-c", "import sys; sys.exit(sys.version_info < (3, 8))"]) {
+        return;
+    }
+    let output = bench("pressure --nodes 2 --memory 4GiB --functions 3 --rate 10 --duration 1s --json");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let (rows, pool) = (report["rows"].as_array().unwrap(), &report["pool"]);
+    assert!(rows.iter().map(|row| &row["name"]).eq(&["zipf", "warm", "resumed"]), "{report}");
+    assert!(rows.iter().map(|row| &row["calls"]).eq(&[10, 2, 2]), "{report}");
+    assert!(pool["memory_mb"] == 4_096 && pool["functions_used"] == 3 && pool["refused"] == 0, "{report}");
+    assert!((3..=10).contains(&pool["cold_starts"].as_u64().unwrap()), "{report}");
+}
+
+#[test]
 fn options_that_a_scenario_would_ignore_are_refused() {
-    for (args, advice) in [("reuse --rate 5", "leave out --rate"), ("noop --api 127.0.0.1:1", "leave out --api")] {
+    for (args, advice) in [
+        ("reuse --rate 5", "leave out --rate"),
+        ("noop --api 127.0.0.1:1", "leave out --api"),
+        ("noop --nodes 2", "leave out --nodes"),
+        ("pressure --functions 1,2", "one number each"),
+    ] {
         let output = bench(args);
         assert!(
             output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(advice),

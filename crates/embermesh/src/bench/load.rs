@@ -14,6 +14,8 @@ use tokio::time::{Instant, sleep_until};
 use crate::local_mesh::DEADLINE;
 use crate::samples::Samples;
 
+pub(super) const BLOCKING: &str = "?blocking=true&result=true";
+
 /// One request, and where it is sent.
 pub(super) struct Target {
     pub(super) client: Rc<Client>,
@@ -43,7 +45,7 @@ pub(super) fn client(address: Address) -> Rc<Client> {
 }
 
 impl Target {
-    async fn call(&self) -> Result<(), String> {
+    pub(super) async fn call(&self) -> Result<(), String> {
         let answer = self.client.post(&self.path, self.body.clone(), DEADLINE, Connecting::Once).await;
         match answer.map_err(|error| error.to_string())?.reply {
             reply if reply.status < 300 => Ok(()),
@@ -77,7 +79,7 @@ impl Load {
         totals
     }
 
-    async fn drive(self, call: &impl AsyncFn(u64) -> Result<(), String>) -> Measured {
+    pub(super) async fn drive(self, call: &impl AsyncFn(u64) -> Result<(), String>) -> Measured {
         let (start, next, measured) = (Instant::now(), Cell::new(0), RefCell::new(Measured::default()));
         let connection = async |_| {
             loop {

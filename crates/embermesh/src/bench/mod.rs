@@ -3,6 +3,7 @@
 pub(crate) mod bare_function;
 pub(crate) mod bare_proxy;
 mod load;
+mod pressure;
 mod report;
 mod scenarios;
 
@@ -42,6 +43,13 @@ fn mistake(target: &TargetArgs, args: &BenchArgs) -> Option<String> {
     if let Some(api) = &target.api {
         return Some(format!("`bench` starts a mesh of its own and does not call {api}: leave out --api"));
     }
+    if args.scenario == Scenario::Pressure {
+        return (args.functions.len() > 1 || args.connections.len() > 1)
+            .then(|| "`pressure` runs one load: give --functions and --connections one number each".to_owned());
+    }
+    if args.nodes.is_some() || args.memory.is_some() {
+        return Some("only `pressure` has a mesh of any size: leave out --nodes and --memory".to_owned());
+    }
     let shapes_load = args.rate.is_some() || !args.connections.is_empty() || !args.functions.is_empty();
     (args.scenario == Scenario::Reuse && shapes_load).then(|| {
         "`reuse` makes single calls: leave out --rate, --connections and --functions, or use `lease`".to_owned()
@@ -50,12 +58,12 @@ fn mistake(target: &TargetArgs, args: &BenchArgs) -> Option<String> {
 
 async fn measure(args: &BenchArgs) -> anyhow::Result<Report> {
     let interrupted = interruption()?;
-    let mut mesh = scenarios::mesh_for(args.scenario).await?;
-    let rows = tokio::select! {
-        rows = Box::pin(scenarios::run(&mut mesh, args)) => rows,
+    let mut mesh = scenarios::mesh_for(args).await?;
+    let report = tokio::select! {
+        report = Box::pin(scenarios::run(&mut mesh, args)) => report,
         error = interrupted => Err(error),
     };
     // Containers end with their agent, and no record is worth a hand-over.
     mesh.abort().await;
-    Ok(Report { scenario: args.scenario, rate: args.rate, rows: rows? })
+    report
 }

@@ -12,6 +12,21 @@ pub(super) struct Report {
     pub(super) scenario: Scenario,
     pub(super) rate: Option<u32>,
     pub(super) rows: Vec<Row>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) pool: Option<Pool>,
+}
+
+/// What the load of `pressure` cost the mesh.
+#[derive(Debug, Serialize)]
+pub(super) struct Pool {
+    pub(super) nodes: usize,
+    /// Of each node.
+    pub(super) memory_mb: u64,
+    /// The functions that got a call. Each needs one cold start.
+    pub(super) functions_used: usize,
+    pub(super) cold_starts: u64,
+    /// The failed calls that an agent refused. The others timed out, or failed in their run.
+    pub(super) refused: u64,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -79,7 +94,18 @@ impl Report {
                 row.first_failure.as_ref()?
             ))
         });
-        table(&headings, self.rows.iter().map(Row::cells)) + &failures.collect::<String>()
+        let notes = self.pool.iter().map(Pool::line).chain(failures);
+        table(&headings, self.rows.iter().map(Row::cells)) + &notes.collect::<String>()
+    }
+}
+
+impl Pool {
+    fn line(&self) -> String {
+        let Self { nodes, memory_mb, functions_used, cold_starts, refused } = *self;
+        format!(
+            "\n{nodes} × {memory_mb} MB: {refused} calls refused, {cold_starts} cold starts for {functions_used} functions used ({:.2} ×)",
+            cold_starts as f64 / functions_used.max(1) as f64
+        )
     }
 }
 

@@ -9,18 +9,23 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::Instant;
 
-use super::load::{Load, Target, client};
-use super::report::{Limit, Row};
+use super::load::{BLOCKING, Load, Target, client};
+use super::pressure;
+use super::report::{Limit, Report, Row};
 use crate::cli::bench::{BenchArgs, Scenario};
 use crate::demo::steps::{cold_sample, warm_samples};
 use crate::local_mesh::{LocalMesh, LocalNode, Setup};
 use crate::samples::Samples;
 
-const BLOCKING: &str = "?blocking=true&result=true";
+const DURATION: Duration = Duration::from_secs(3);
 const COLD_SAMPLES: usize = 50;
 const TURN: Duration = Duration::from_millis(500);
 
-pub(super) async fn mesh_for(scenario: Scenario) -> anyhow::Result<LocalMesh> {
+pub(super) async fn mesh_for(args: &BenchArgs) -> anyhow::Result<LocalMesh> {
+    let scenario = args.scenario;
+    if scenario == Scenario::Pressure {
+        return LocalMesh::new(pressure::setup(args)).await;
+    }
     let nodes = if matches!(scenario, Scenario::Lease | Scenario::Reuse) { 2 } else { 1 };
     // A built-in function uses far less memory than is booked for it.
     let mut mesh =
@@ -34,22 +39,25 @@ pub(super) async fn mesh_for(scenario: Scenario) -> anyhow::Result<LocalMesh> {
     Ok(mesh)
 }
 
-pub(super) async fn run(mesh: &mut LocalMesh, args: &BenchArgs) -> anyhow::Result<Vec<Row>> {
+pub(super) async fn run(mesh: &mut LocalMesh, args: &BenchArgs) -> anyhow::Result<Report> {
     mesh.start().await?;
+    let report = |rows| Report { scenario: args.scenario, rate: args.rate, rows, pool: None };
+    let duration = args.duration.unwrap_or(DURATION);
     let (wait_ms, counts, connections): (u32, &[u32], &[u32]) = match args.scenario {
         Scenario::Noop => (0, &[1], &[1, 64]),
         Scenario::Async => (175, &[1], &[100]),
         Scenario::Tps => (20, &[1, 10, 100, 1_000], &[500]),
         Scenario::Durable => (0, &[1], &[64]),
         Scenario::Lease => (0, &[1, 16], &[64]),
-        Scenario::Reuse => return reuse(mesh).await,
+        Scenario::Reuse => return reuse(mesh).await.map(report),
+        Scenario::Pressure => return pressure::run(mesh, args).await,
     };
     let or = |given: &[u32], default: &[u32]| if given.is_empty() { default } else { given }.to_vec();
     let (mut functions, mut rows) = (Functions { owner: &mesh.nodes[0], wait_ms, containers: Vec::new() }, Vec::new());
     for count in or(&args.functions, counts) {
         functions.start(count).await?;
         for connections in or(&args.connections, connections) {
-            let load = Load { connections, duration: args.duration, rate: args.rate };
+            let load = Load { connections, duration, rate: args.rate };
             let local = ("local", functions.at(&mesh.nodes[0], count, BLOCKING));
             let pair = match args.scenario {
                 Scenario::Lease => [local, ("leased", functions.at(&mesh.nodes[1], count, BLOCKING))],
@@ -59,7 +67,7 @@ pub(super) async fn run(mesh: &mut LocalMesh, args: &BenchArgs) -> anyhow::Resul
             let mut limit = arithmetic_limit(load, wait_ms);
             // A short turn would cut off calls that wait, and let the work that 202s leave behind run in the other's time.
             let alternates = limit.is_none() && args.scenario != Scenario::Durable;
-            let turns = if alternates { (args.duration.div_duration_f64(TURN) as u32).max(1) } else { 1 };
+            let turns = if alternates { (duration.div_duration_f64(TURN) as u32).max(1) } else { 1 };
             let measured = load.compare(pair.each_ref().map(|(_, targets)| &targets[..]), turns).await;
             for ((name, _), measured) in pair.into_iter().zip(measured) {
                 ensure!(
@@ -73,7 +81,7 @@ pub(super) async fn run(mesh: &mut LocalMesh, args: &BenchArgs) -> anyhow::Resul
             }
         }
     }
-    Ok(rows)
+    Ok(report(rows))
 }
 
 /// A closed loop on a function that takes no time has none: its limit is measured.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
+use embermesh_node::config::ByteSize;
 use serde::Serialize;
 
 use super::values;
@@ -13,9 +14,9 @@ pub(crate) struct BenchArgs {
     #[arg(value_enum, ignore_case = true, default_value_t = Scenario::Noop)]
     pub(crate) scenario: Scenario,
 
-    /// How long each row is measured
-    #[arg(long, value_name = "DURATION", value_parser = values::duration, default_value = "3s")]
-    pub(crate) duration: Duration,
+    /// How long each row is measured [default: 3s; for `pressure` 20s]
+    #[arg(long, value_name = "DURATION", value_parser = values::duration)]
+    pub(crate) duration: Option<Duration>,
 
     /// Connections, up to 500; a row for each [default: the scenario's]
     #[arg(long, value_name = "N,…", value_delimiter = ',', value_parser = value_parser!(u32).range(1..=500))]
@@ -28,6 +29,14 @@ pub(crate) struct BenchArgs {
     /// Open loop: begin so many calls a second, and count the wait for a connection as latency [default: closed loop]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
+
+    /// For `pressure`: agents, up to 10 [default: 3]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=10))]
+    pub(crate) nodes: Option<u32>,
+
+    /// For `pressure`: each agent's memory for containers [default: 1GiB]
+    #[arg(long, value_name = "SIZE", value_parser = str::parse::<ByteSize>)]
+    pub(crate) memory: Option<ByteSize>,
 
     /// Print the figures as one JSON object
     #[arg(long)]
@@ -49,4 +58,6 @@ pub(crate) enum Scenario {
     Lease,
     /// Single calls: local, on a held lease, on a new lease, cold
     Reuse,
+    /// 60 Python functions on three agents of 1 GiB, called with a skew at random nodes, 20 times a second
+    Pressure,
 }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use embermesh_node::api_types::{Container, Containers, IntentOutcome, Leases};
+use embermesh_node::api_types::{Container, Containers, IntentOutcome, Leases, Status};
 use hyper::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -52,9 +52,12 @@ impl LocalNode {
     }
 
     pub(crate) async fn create_with(&self, name: &str, main: &str, limits: &Value) -> anyhow::Result<()> {
-        let body = json!({"exec": {"kind": "builtin:1", "main": main}, "limits": limits});
+        self.put(name, &json!({"exec": {"kind": "builtin:1", "main": main}, "limits": limits})).await
+    }
+
+    pub(crate) async fn put(&self, name: &str, action: &Value) -> anyhow::Result<()> {
         let path = format!("/api/v1/namespaces/_/actions/{name}?overwrite=true");
-        self.client.send(Method::PUT, &path, Some(&body), DEADLINE).await?.ok()?;
+        self.client.send(Method::PUT, &path, Some(action), DEADLINE).await?.ok()?;
         Ok(())
     }
 
@@ -77,6 +80,10 @@ impl LocalNode {
         let annotations = record["annotations"].as_array().cloned().unwrap_or_default();
         let served = annotations.iter().find(|a| a["key"] == "served").and_then(|a| a["value"].as_str());
         Ok(Ran { proof, served: served.unwrap_or_default().to_owned(), took })
+    }
+
+    pub(crate) async fn status(&self) -> anyhow::Result<Status> {
+        Ok(self.client.get("/mesh/v1/status").await?.parse()?)
     }
 
     pub(crate) async fn leases(&self) -> anyhow::Result<Leases> {
