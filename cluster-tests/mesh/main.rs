@@ -15,6 +15,7 @@ mod disks;
 mod endings;
 mod failures;
 mod forming;
+mod full_pool;
 mod host;
 mod idle;
 mod intents;
