@@ -20,7 +20,7 @@ pub struct Config {
     pub max_lease_age_us: Micros,
     /// How long peers may veto.
     pub window_us: Micros,
-    /// The same when memory is needed now.
+    /// The same for a removal that makes room. A pause that makes room has a tenth of it.
     pub urgent_window_us: Micros,
     /// The longest that one veto holds.
     pub max_hold_us: Micros,
@@ -38,8 +38,10 @@ pub struct Config {
     pub queue_bytes: u64,
     /// The longest an owner holds a Reserve.
     pub max_wait_us: Micros,
-    /// The longest a start waits for memory.
+    /// The longest a start or resume waits for memory.
     pub max_memory_wait_us: Micros,
+    /// The least time that a container serves its backlog before it makes way for an action that has none.
+    pub turn_us: Micros,
     /// The longest an activation waits before it is refused: longer than a caller waits for a 202.
     /// `max_promise_wait_us` is the limit for a journaled activation.
     pub max_queue_wait_us: Micros,
@@ -59,7 +61,7 @@ pub struct Config {
     pub holders: usize,
     /// Reserves of peers that wait for one action.
     pub waiting_per_action: usize,
-    /// Actions whose adverts one peer may have here, and this node gossips.
+    /// Actions whose adverts one peer may have here, and this node gossips. Further ones are only listed.
     pub adverts_per_peer: usize,
     /// Minimum time between two adverts of one action. An advert of the first free slots is exempt.
     pub advert_interval_us: Micros,
@@ -86,6 +88,7 @@ impl Default for Config {
             queue_bytes: 100 << 20,
             max_wait_us: SECOND,
             max_memory_wait_us: 10 * SECOND,
+            turn_us: 100 * MS,
             max_queue_wait_us: 65 * SECOND,
             max_promise_wait_us: 600 * SECOND,
             memory_mb: 4096,

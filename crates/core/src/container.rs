@@ -16,10 +16,12 @@ mod lifecycle;
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
+use crate::cause::ColdCause;
 use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, Revision, RunId};
 use crate::mutations::{Mutation, on};
-use crate::output::{RunRefusal, Served};
+use crate::output::{IntentKind, RunRefusal, Served};
 use crate::time::{Micros, Time};
 
 pub use intent::{Cause, Closing, OpenIntent, Rounds};
@@ -30,7 +32,12 @@ pub struct Container {
     pub action: ActionId,
     pub revision: Revision,
     pub slots: u32,
+    /// The action's limit.
     pub memory_mb: u64,
+    /// What counts against the node's memory: the limit, or what the container holds from its pause to its resume.
+    pub charge_mb: u64,
+    /// The charge that its next pause is expected to leave.
+    pub paused_mb: u64,
     state: Lifecycle,
     /// When the container entered its current state.
     pub since: Time,
@@ -41,7 +48,7 @@ pub struct Container {
     leased: u32,
     /// Runs on no lease, those over their time-out included.
     outside: u32,
-    /// Since when it has neither run nor lease.
+    /// When its last run or lease ended.
     pub idle_since: Time,
     /// Runs started since it began, and ended.
     pub runs_started: u64,
@@ -56,6 +63,12 @@ pub struct Container {
     pub stays: bool,
     /// The node's eviction clock at the last use. The model checker ignores it, like all keep-alive state.
     pub eviction_clock: u64,
+    /// While it is paused: its value by the keep-alive policy.
+    pub value: Option<u64>,
+    /// From then on it may have to make way for an action that has no container.
+    pub turn_ends: Time,
+    /// Why it was started.
+    pub cold_cause: Option<Arc<ColdCause>>,
 }
 
 /// A right of a holder to `slots` slots, as its owner keeps it.
@@ -119,7 +132,7 @@ impl Hash for Container {
         } = self;
         let Self { idle_since, runs_started, runs_ended, intent, rounds, fresh, idle_timer, stays, .. } = self;
         (action, revision, slots, memory_mb, state, leases, runs, leased, outside).hash(hasher);
-        (runs_started, runs_ended, intent, rounds, fresh, idle_timer, stays).hash(hasher);
+        (runs_started, runs_ended, intent, rounds, fresh, idle_timer, stays, self.charge_mb).hash(hasher);
         (*runs_ended == 0).then_some(created_at).hash(hasher);
         let warm = *state == Lifecycle::Warm;
         ((!warm).then_some(since), (warm && self.unused()).then_some(idle_since)).hash(hasher);
@@ -133,6 +146,8 @@ impl Container {
             revision,
             slots,
             memory_mb,
+            charge_mb: memory_mb,
+            paused_mb: 0,
             state: Lifecycle::Starting,
             since: now,
             created_at: now,
@@ -149,6 +164,9 @@ impl Container {
             idle_timer: None,
             stays: false,
             eviction_clock: 0,
+            value: None,
+            turn_ends: now,
+            cold_cause: None,
         }
     }
 
@@ -173,15 +191,29 @@ impl Container {
         self.leased
     }
 
-    /// Slots that are neither leased nor busy; none unless it is warm.
+    /// Slots that are neither leased nor busy; none unless it takes new work.
     pub fn free(&self) -> u32 {
-        if self.state == Lifecycle::Warm { self.slots - self.leased - self.outside } else { 0 }
+        if self.takes_work() { self.slots - self.leased - self.outside } else { 0 }
     }
 
     /// Slots without a run, leased or not. Excludes leased slots that await their first run.
     pub fn idle(&self) -> u32 {
         let leased = self.leases.values().map(Lease::idle).sum::<u32>();
-        if self.state == Lifecycle::Warm { self.free() + leased } else { 0 }
+        if self.takes_work() { self.free() + leased } else { 0 }
+    }
+
+    pub fn takes_work(&self) -> bool {
+        self.state == Lifecycle::Warm && !self.gives_way()
+    }
+
+    /// Whether it only finishes its runs, and is then paused for another action.
+    pub fn gives_way(&self) -> bool {
+        self.intent.as_ref().is_some_and(|intent| intent.cause == Cause::Demand)
+    }
+
+    /// The memory that a pause is expected to free, or that a removal frees.
+    pub fn frees_mb(&self, kind: IntentKind) -> u64 {
+        self.charge_mb - if kind == IntentKind::Pause { self.paused_mb.min(self.charge_mb) } else { 0 }
     }
 
     /// Since when the oldest run has been in progress or awaited.
@@ -387,6 +419,10 @@ impl Container {
         if self.leases.values().any(|l| l.running + l.awaited > l.slots || l.slots == 0) {
             return Err("a lease has more runs than slots, or no slot".to_owned());
         }
+        let runs_code = matches!(self.state, Lifecycle::Resuming | Lifecycle::Warm | Lifecycle::Pausing);
+        if runs_code && self.charge_mb != self.memory_mb {
+            return Err(format!("M1_memory_within_limit: it is {} and charged {} MB", self.state, self.charge_mb));
+        }
         let used = !self.may_end();
         if used && matches!(self.state, Lifecycle::Pausing | Lifecycle::Paused | Lifecycle::Removing) {
             return Err(format!("R1_nothing_begins_on_a_used_container: {:?}", self.state));
@@ -420,7 +456,7 @@ impl Container {
     }
 
     fn note_idle(&mut self, now: Time) {
-        if self.unused() {
+        if self.runs.is_empty() {
             self.idle_since = now;
         }
     }

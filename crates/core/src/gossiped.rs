@@ -1,10 +1,17 @@
-//! The text encoding of adverts and intents in gossip. Malformed text parses to `None`. Newer versions append their
+//! The text encoding of adverts, lists, room and intents in gossip. Malformed text parses to `None`. Newer versions append their
 //! fields, and the parser ignores those.
 
 use std::fmt;
+use std::sync::Arc;
 
 use crate::ids::{ActionHash, ContainerId, Epoch, NodeId};
-use crate::output::{Advert, IntentKind, IntentNotice};
+use crate::output::{Advert, IntentKind, IntentNotice, Room};
+
+/// The pages of a node's list. An action's hash decides its page, so a start or a removal changes only one.
+pub const LIST_PAGES: usize = 64;
+/// The most actions on a page, which then fills one gossip value.
+pub const PAGE_ACTIONS: usize = 128;
+const HASH_DIGITS: usize = 8;
 
 /// `warm,paused,starting,bucket`; the action's hash stands before it.
 impl fmt::Display for Advert {
@@ -25,6 +32,30 @@ impl fmt::Display for IntentNotice {
         let IntentNotice { container, hash, round, window_us, .. } = self;
         write!(f, "{},{hash},{round},{kind},{urgent},{window_us},{last}", container.number)
     }
+}
+
+/// Whether the node drains, and its room. Older versions read the first two fields, and take the second for free memory.
+pub fn facts_text(draining: bool, Room { ready_mb, unused_mb, total_mb, idle_s }: Room) -> String {
+    format!("{},{ready_mb},{unused_mb},{total_mb},{idle_s}", u8::from(draining))
+}
+
+pub fn facts(text: &str) -> Option<(bool, Room)> {
+    let mut parts = text.split(',');
+    let draining = parts.next()? == "1";
+    let mut number = || parts.next()?.parse().ok();
+    let ready_mb = number()?;
+    let mut whole = || Some(Room { ready_mb, unused_mb: number()?, total_mb: number()?, idle_s: number()? });
+    Some((draining, whole().unwrap_or(Room::free(ready_mb))))
+}
+
+/// A page of a list: its hashes, without separators.
+pub fn page_text(hashes: impl IntoIterator<Item = ActionHash>) -> String {
+    hashes.into_iter().map(|hash| hash.to_string()).collect()
+}
+
+pub fn page(text: &str) -> Option<Arc<[ActionHash]>> {
+    let digits = text.split(',').next()?.as_bytes();
+    digits.chunks(HASH_DIGITS).map(|hash| str::from_utf8(hash).ok()?.parse().ok()).collect()
 }
 
 /// Reads an advert behind its action's hash.
@@ -83,6 +114,24 @@ mod tests {
         let read = |text| intent(NodeId::new("n1"), Epoch(7), text);
         assert!(read(text).is_some());
         assert_eq!(read(&format!("{text},new")), read(text));
+    }
+
+    #[test]
+    fn facts_of_older_and_newer_versions_are_read_as_far_as_they_are_known() {
+        let room = Room { ready_mb: 1, unused_mb: 2, total_mb: 3, idle_s: 4 };
+        assert_eq!(facts(&facts_text(true, room)), Some((true, room)));
+        assert_eq!(facts(&(facts_text(false, room) + ",x")), Some((false, room)));
+        assert_eq!(facts("1,640"), Some((true, Room::free(640))));
+        assert_eq!((facts("1"), facts("1,"), facts("")), (None, None, None));
+    }
+
+    #[test]
+    fn a_page_survives_gossip_and_a_full_one_fits_a_value() {
+        let hashes: Vec<_> = (0..PAGE_ACTIONS as u64).map(|n| ActionHash(n << 30)).collect();
+        let text = page_text(hashes.iter().copied());
+        assert_eq!((text.len(), page(&text).as_deref()), (1024, Some(&hashes[..])));
+        assert_eq!(page("").as_deref(), Some(&[][..]));
+        assert_eq!((page("0000001"), page("0000000é")), (None, None));
     }
 
     #[test]

@@ -12,8 +12,8 @@
 mod invariants;
 mod judge;
 mod ledger;
-mod shares;
 mod table;
+mod turns;
 
 use crate::container::{Cause, Lifecycle};
 use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision, RunId};
@@ -58,6 +58,9 @@ pub struct Premises {
     /// The time limit from opening the first round on an unused container to closing the last; 0 if not recorded.
     #[cfg_attr(feature = "serde", serde(default))]
     pub rounds_within_us: Micros,
+    /// The least length of a container's turn; `None` for a version that knows no turns.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub turn_us: Option<Micros>,
 }
 
 /// What a history record states. Containers are named by their number where they are the node's own.
@@ -131,12 +134,12 @@ pub enum Fact {
     Settled {
         container: ContainerId,
     },
-    /// A start waits for a permit and for memory.
+    /// A claim is made: a start or a resume waits for memory, or for a permit.
     StartQueued {
         action: ActionId,
         memory_mb: u64,
     },
-    /// A start left the queue.
+    /// A claim no longer waits.
     StartLeft {
         action: ActionId,
         memory_mb: u64,
@@ -148,6 +151,14 @@ pub enum Fact {
         revision: Revision,
         slots: u32,
         memory_mb: u64,
+        /// The charge of a container that was found paused.
+        #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+        paused_mb: Option<u64>,
+    },
+    /// The container counts with this much memory from now on.
+    Charged {
+        container: u64,
+        charge_mb: u64,
     },
     Moved {
         container: u64,
@@ -262,15 +273,14 @@ pub enum Fact {
     },
 }
 
-/// How a start leaves the stage that namespaces share.
+/// How a claim ends.
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum LeftStage {
-    /// Its namespace's turn was used for it, whether it was still needed then or not.
+    /// It is met.
+    #[cfg_attr(feature = "serde", serde(alias = "passing"))]
     InTurn,
-    /// The start fits in memory and overtakes the one in turn, which waits for memory.
-    Passing,
-    /// It waited too long, or its action can't be started here any more.
+    /// It is no longer needed, waited too long, or can't be met here any more.
     Dropped,
 }
 

@@ -277,6 +277,7 @@ pub struct ActionHash(pub u64);
 
 impl ActionHash {
     const BITS: u64 = (1 << 40) - 1;
+    const PER_PAGE: u64 = (Self::BITS + 1) / crate::gossiped::LIST_PAGES as u64;
     const DIGITS: &'static [u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 
     pub fn of(action: &ActionId, revision: &Revision) -> Self {
@@ -287,6 +288,16 @@ impl ActionHash {
         }
         hash.add(&revision.counter.to_be_bytes());
         Self(hash.mixed() & Self::BITS)
+    }
+
+    /// The page of a node's list on which the action stands.
+    pub fn page(self) -> usize {
+        (self.0 / Self::PER_PAGE) as usize
+    }
+
+    /// All hashes that belong on a page.
+    pub fn on_page(page: usize) -> std::ops::Range<Self> {
+        Self(page as u64 * Self::PER_PAGE)..Self((page as u64 + 1) * Self::PER_PAGE)
     }
 
     /// A node's weight for this action in rendezvous hashing: the largest comes first.

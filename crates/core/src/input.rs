@@ -6,7 +6,7 @@ use crate::ids::{
     ActionHash, ActionId, ActionSpec, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision, RunId,
 };
 use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
-use crate::output::{Advert, Denial, IntentKind, IntentNotice, RunRefusal};
+use crate::output::{Advert, Denial, IntentKind, IntentNotice, Room, RunRefusal};
 use crate::time::Micros;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -94,12 +94,12 @@ pub enum Input {
         peer: NodeId,
         epoch: Epoch,
     },
-    /// Slowly changing facts of a peer.
+    /// What a peer gossips of itself.
     PeerFacts {
         peer: NodeId,
         epoch: Epoch,
         draining: bool,
-        room_mb: u64,
+        room: Room,
     },
     /// The new content of one of a peer's advert slots.
     AdvertReceived {
@@ -108,6 +108,13 @@ pub enum Input {
         slot: usize,
         hash: ActionHash,
         advert: Advert,
+    },
+    /// The new content of one page of a peer's list: the actions that have containers there and no advert slot.
+    ListReceived {
+        peer: NodeId,
+        epoch: Epoch,
+        page: usize,
+        hashes: Arc<[ActionHash]>,
     },
     /// Arrives directly from the owner or through gossip. Duplicates are ignored.
     IntentReceived {
@@ -172,7 +179,8 @@ pub enum Input {
     },
     PauseEnded {
         container: u64,
-        ok: bool,
+        /// What the container holds, and can't exceed until it is resumed. `None` if the pause failed.
+        charge_mb: Option<u64>,
     },
     ResumeEnded {
         container: u64,
@@ -186,6 +194,8 @@ pub enum Input {
     ContainerFound {
         found: u64,
         spec: Arc<ActionSpec>,
+        /// The charge of a paused container, if it is less than its limit.
+        paused_mb: Option<u64>,
     },
     /// The container now belongs to this epoch, and no run of an earlier epoch remains in it.
     ContainerAdopted {

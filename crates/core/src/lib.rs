@@ -16,7 +16,7 @@
 //! | [`gossiped`] | adverts and intents as gossip carries them |
 //! | [`estimates`], [`policy`] | measured figures, and the decisions that users may replace |
 //! | [`history`] | what happened, as nodes tell it, and the invariants that judge it |
-//! | [`fair_queue`] | what namespaces share, by deficit round robin |
+//! | [`cause`] | why a call was cold or refused |
 //! | [`api_keys`] | API keys and their rights |
 //! | [`trust`] | members, tokens and replay windows of a secured mesh |
 //! | [`copies`] | which nodes keep what the mesh must not lose |
@@ -25,11 +25,12 @@
 //! Payloads never enter: the core sees ids, sizes and deadlines.
 
 pub mod api_keys;
+mod aside;
+pub mod cause;
 pub mod config;
 pub mod container;
 pub mod copies;
 pub mod estimates;
-pub mod fair_queue;
 pub mod gossiped;
 pub mod history;
 pub mod ids;

@@ -38,7 +38,7 @@ pub enum Mutation {
     BusyLeaked,
     /// An owner takes a slot back from a lease although a run goes on there.
     BusyTakenBack,
-    /// The stage serves the namespace in front until it has nothing left.
+    /// A backlog keeps its containers until it has nothing left, whoever waits.
     StageStarves,
     /// Of nodes with a copy each counts those of the others as the last: all of them may go.
     AllAreSpare,

@@ -13,7 +13,12 @@
 //! | `request_dedup` | what was answered to which request, so that a late copy changes nothing |
 //! | `engine` | own containers coming up, pausing, ending |
 //! | `intents` | both sides of intents and vetoes |
-//! | `starts` | the shared start stage: permits, memory, eviction |
+//! | `claims` | starts and resumes that wait for memory or a permit |
+//! | `memory` | what containers are charged, and how soon it could be had back |
+//! | `reclaim` | which containers are paused or removed to make room |
+//! | `turns` | whose claim goes first, and which backlog gives way |
+//! | `starts` | whether an action may be started here, and its start |
+//! | `causes` | why a start was needed, or a call refused |
 //! | `home` | notices against herds of cold starts |
 //! | `peers` | membership, and what peers advertise |
 //! | `adverts` | what this node advertises, and in which gossip slot |
@@ -24,18 +29,23 @@ mod acquire;
 mod actions;
 mod adopt;
 mod adverts;
+mod causes;
+mod claims;
 mod drain;
 mod engine;
 mod holder;
 mod home;
 mod intents;
+mod memory;
 mod origin;
 mod owner;
 mod peers;
+mod reclaim;
 mod request_dedup;
 mod requests;
 mod reserve;
 mod starts;
+mod turns;
 mod view;
 mod waiting;
 
@@ -46,10 +56,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use crate::aside::Aside;
 use crate::config::Config;
 use crate::container::Container;
 use crate::estimates::Estimates;
-use crate::fair_queue::FairQueue;
 use crate::history::{Fact, Premises, Record};
 use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, RunId};
 use crate::input::Input;
@@ -60,15 +70,17 @@ use crate::time::Time;
 
 use actions::Action;
 use adverts::Published;
+use causes::Eviction;
+use claims::Claim;
 use drain::Drain;
 use holder::HeldLease;
 use home::{HomeStep, NoticedStart};
 use intents::Heard;
 use origin::{Activation, Kept};
 use peers::Peer;
+use reclaim::Shortage;
 use request_dedup::RequestDedup;
 use requests::OutRequest;
-use starts::StartRequest;
 use waiting::Waiting;
 
 pub use view::{ContainerView, IntentView, LeaseView, UnfinishedView};
@@ -90,27 +102,34 @@ pub struct Node {
     /// Per action, the number of journaled activations that the driver has yet to submit.
     awaited: BTreeMap<ActionId, usize>,
     containers: BTreeMap<u64, Container>,
+    /// Index of the containers that are not paused, or have an open intent.
+    active: BTreeSet<u64>,
+    /// Index of the paused containers by their value.
+    by_value: Aside<BTreeSet<(u64, u64)>>,
     held: BTreeMap<LeaseKey, HeldLease>,
     requests: BTreeMap<u64, OutRequest>,
     answers: RequestDedup,
     waiting: BTreeMap<RequestId, Waiting>,
     peers: BTreeMap<NodeId, Peer>,
     adverts: BTreeMap<ActionHash, BTreeMap<NodeId, Advert>>,
+    /// Index of the peers' lists.
+    listed: BTreeMap<ActionHash, Vec<NodeId>>,
     /// What this node gossips, by slot. A slot with an advert of zeros is free.
     advert_slots: Vec<(ActionHash, Advert)>,
     /// Index of the free slots in `advert_slots`.
     free_advert_slots: BTreeSet<usize>,
-    /// Actions that have containers here and found no free advert slot.
-    unadvertised: BTreeSet<ActionId>,
+    /// This node's list: the actions that have containers here and found no free advert slot.
+    list: BTreeSet<ActionHash>,
     heard: BTreeMap<ContainerId, Heard>,
     /// Starts announced to this node as their action's home.
     notices: BTreeMap<ActionHash, NoticedStart>,
-    starts: FairQueue<StartRequest>,
+    claims: Vec<Claim>,
+    /// The sum of the containers' charges.
     memory_used_mb: u64,
     /// Runs of containers that failed, until each is reported as ended.
     voided: BTreeMap<RunId, ActivationId>,
-    /// When the start stage is looked at again.
-    stage_at: Option<Time>,
+    /// When claims and room are looked at again.
+    claims_at: Option<Time>,
     drain: Option<Drain>,
     timers: BTreeSet<(Time, Timer)>,
     counters: Counters,
@@ -144,7 +163,7 @@ enum Timer {
     WaitEnd(RequestId),
     HomeSilent(ActionId),
     Decide(ActionId),
-    Stage,
+    Claims,
     Advert(ActionHash),
     Forget(ActionId),
     Drain,
@@ -159,13 +178,17 @@ struct Env {
     keep: Arc<dyn KeepAlive>,
     estimates: Estimates,
     eviction_clock: u64,
+    shortage: Option<Shortage>,
+    /// The action that was the last to need memory.
+    room_for: Option<ActionId>,
+    evictions: BTreeMap<ActionHash, Eviction>,
     /// Namespace of the container that was paused or removed last: the next one has its turn.
     last_commit: String,
     random: u64,
     out: Vec<Output>,
     dirty: Vec<ActionId>,
-    /// A container's state changed: starts that wait may have their turn.
-    stage_moved: bool,
+    /// The use of memory has changed since claims were last served.
+    memory_moved: bool,
     /// The step number, if this node records its history.
     step: Option<u64>,
 }
@@ -198,21 +221,24 @@ impl Node {
             kept_bytes: 0,
             awaited: BTreeMap::new(),
             containers: BTreeMap::new(),
+            active: BTreeSet::new(),
+            by_value: Aside::default(),
             held: BTreeMap::new(),
             requests: BTreeMap::new(),
             answers: RequestDedup::default(),
             waiting: BTreeMap::new(),
             peers: BTreeMap::new(),
             adverts: BTreeMap::new(),
+            listed: BTreeMap::new(),
             advert_slots: Vec::new(),
             free_advert_slots: BTreeSet::new(),
-            unadvertised: BTreeSet::new(),
+            list: BTreeSet::new(),
             heard: BTreeMap::new(),
             notices: BTreeMap::new(),
-            starts: FairQueue::new(256),
+            claims: Vec::new(),
             memory_used_mb: 0,
             voided: BTreeMap::new(),
-            stage_at: None,
+            claims_at: None,
             drain: None,
             timers: BTreeSet::new(),
             counters: Counters::default(),
@@ -222,11 +248,14 @@ impl Node {
                 keep: Arc::new(GreedyDual),
                 estimates: Estimates::default(),
                 eviction_clock: 0,
+                shortage: None,
+                room_for: None,
+                evictions: BTreeMap::new(),
                 last_commit: String::new(),
                 random: seed | 1,
                 out: Vec::new(),
                 dirty: Vec::new(),
-                stage_moved: false,
+                memory_moved: false,
                 step: None,
             },
         }
@@ -288,20 +317,13 @@ impl Node {
 
     /// What must hold between steps; the message names the invariant.
     pub fn check(&self) -> Result<(), String> {
-        let mut memory = 0;
         for (number, container) in &self.containers {
             container.check().map_err(|e| format!("container {number}: {e}"))?;
-            memory += container.memory_mb;
             if container.leases().keys().any(|f| f.epoch != self.epoch || f.counter > self.counters.fence) {
                 return Err(format!("L2_fence_monotonic: container {number} has a lease that was not granted here"));
             }
         }
-        if memory != self.memory_used_mb {
-            return Err(format!("memory is {memory} MB, counted {} MB", self.memory_used_mb));
-        }
-        if memory > self.cfg().memory_mb {
-            return Err(format!("M1_memory_within_limit: {memory} MB of {} MB", self.cfg().memory_mb));
-        }
+        self.check_memory()?;
         let advertised = self.actions.values().filter(|a| a.published.is_some()).count();
         let used = self.published().count();
         if advertised != used {
@@ -368,10 +390,11 @@ impl Node {
             Input::ActionDeleted { action, revision } => self.handle_deleted(&action, &revision),
             Input::PeerUp { peer, epoch } => self.on_peer_up(peer, epoch),
             Input::PeerDown { peer, epoch } => self.on_peer_down(&peer, epoch),
-            Input::PeerFacts { peer, epoch, draining, room_mb } => self.on_peer_facts(&peer, epoch, draining, room_mb),
+            Input::PeerFacts { peer, epoch, draining, room } => self.on_peer_facts(&peer, epoch, draining, room),
             Input::AdvertReceived { peer, epoch, slot, hash, advert } => {
                 self.on_advert(peer, epoch, slot, hash, advert)
             }
+            Input::ListReceived { peer, epoch, page, hashes } => self.on_list(&peer, epoch, page, hashes),
             Input::IntentReceived { notice } => self.on_intent(notice),
             Input::ReserveReceived { reserve, spec } => self.on_reserve(reserve, spec),
             Input::RunReceived(run) => self.on_run(run),
@@ -388,10 +411,10 @@ impl Node {
             Input::ContainerCreated { container } => self.handle_created(container),
             Input::ContainerReady { container } => self.handle_ready(container),
             Input::ContainerFailed { container, failure } => self.handle_failed(container, failure),
-            Input::PauseEnded { container, ok } => self.handle_pause_ended(container, ok),
+            Input::PauseEnded { container, charge_mb } => self.handle_pause_ended(container, charge_mb),
             Input::ResumeEnded { container, ok } => self.handle_resume_ended(container, ok),
             Input::RemoveEnded { container } => self.handle_remove_ended(container),
-            Input::ContainerFound { found, spec } => self.handle_found(found, spec),
+            Input::ContainerFound { found, spec, paused_mb } => self.handle_found(found, spec, paused_mb),
             Input::ContainerAdopted { container, paused } => self.handle_adopted(container, paused),
             Input::ContainerDied { container } => self.handle_died(container),
             Input::RunFinished { container, run, end } => self.handle_run_finished(container, run, end),
@@ -413,7 +436,7 @@ impl Node {
                 Timer::HomeSilent(action) => self.home_silent(&action),
                 Timer::Decide(action) => self.decide_due(&action),
                 Timer::Forget(action) => self.forget_due(&action),
-                Timer::Stage => self.stage_due(),
+                Timer::Claims => self.claims_due(),
                 Timer::Advert(hash) => self.advert_due(hash),
                 Timer::Drain => self.drain_due(),
             }
@@ -440,10 +463,10 @@ impl Node {
         self.drain_progress();
     }
 
-    /// An action to be served; when there is none left, those whose starts now have their turn.
+    /// An action to be served; when there is none left, those whose claims are now met.
     fn next_dirty(&mut self) -> Option<ActionId> {
-        if self.env.dirty.is_empty() && std::mem::take(&mut self.env.stage_moved) {
-            self.pump_starts();
+        while self.env.dirty.is_empty() && self.env.memory_moved {
+            self.serve_claims();
         }
         self.env.dirty.pop()
     }
@@ -488,6 +511,7 @@ impl Node {
                     late_after_us: node.cfg().gossip_interval_us,
                     max_hold_us: node.cfg().max_hold_us,
                     memory_mb: node.cfg().memory_mb,
+                    turn_us: Some(node.cfg().turn_us),
                     max_wait_us: node.cfg().max_queue_wait_us,
                     max_promise_wait_us: node.cfg().max_promise_wait_us,
                     rounds_within_us: node.cfg().rounds_within_us(),

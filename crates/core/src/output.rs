@@ -1,7 +1,9 @@
 //! The effects that a node requests. The driver executes each and reports the result as an [`Input`](crate::Input).
 
 use std::ops::Deref;
+use std::sync::Arc;
 
+use crate::cause::{ColdCause, Lack, QueueLimit};
 use crate::history::Record;
 use crate::ids::{
     ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision, RunId,
@@ -19,6 +21,8 @@ pub enum Output {
         container: u64,
         attempt: u32,
         served: Served,
+        /// Set if the container was started for it.
+        cold: Option<Arc<ColdCause>>,
     },
     /// Run it on a held lease; ends with `RunAnswered`.
     SendRun(SendRun),
@@ -112,6 +116,10 @@ pub enum Output {
         hash: ActionHash,
         advert: Advert,
     },
+    /// One page of this node's list has changed: see [`Node::list_page`](crate::Node::list_page).
+    PublishList {
+        page: usize,
+    },
 
     /// Answers `IntentRequested`: the round it opened, or why it could not.
     IntentAnswer {
@@ -155,6 +163,8 @@ pub struct SendRun {
     pub message: Run,
     pub timeout_us: Micros,
     pub served: Served,
+    /// Set if the owner started the container for it.
+    pub cold: Option<Arc<ColdCause>>,
 }
 
 /// A [`Reserve`] with what only its sender needs to know.
@@ -208,9 +218,9 @@ pub enum Served {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Refusal {
     /// The action's queue, or the node's, is full.
-    QueueFull { retry_after_us: Micros },
+    QueueFull { retry_after_us: Micros, limit: QueueLimit },
     /// No slot came free in time.
-    NoCapacity { retry_after_us: Micros },
+    NoCapacity { retry_after_us: Micros, lack: Lack },
     /// This node is draining.
     Draining,
     /// The activation is journaled, and a forced drain reached its deadline before the activation started.
@@ -266,7 +276,9 @@ pub enum Denial {
     StaleRevision,
     UnknownAction,
     NoCapacity,
-    /// The owner was asked to start a container and has no free memory for one.
+    /// The owner has no container of the action, and was not asked to start one.
+    NoContainer,
+    /// The owner was asked to start a container, and its memory is in use.
     NoRoom,
     /// The wait timed out while the awaited container was still coming up.
     StillComing,
@@ -371,6 +383,43 @@ impl Advert {
             _ => 4,
         }
     }
+}
+
+/// A node's memory as gossip shows it: a hint for where to start a container.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub struct Room {
+    /// What the node can give without removing a container.
+    pub ready_mb: u64,
+    /// What no running call holds.
+    pub unused_mb: u64,
+    pub total_mb: u64,
+    /// How long the container that it would remove first has been idle.
+    pub idle_s: u64,
+}
+
+impl Room {
+    /// The room of a node that tells only its free memory, and removes nothing for a peer.
+    pub fn free(free_mb: u64) -> Self {
+        Self { ready_mb: free_mb, unused_mb: free_mb, total_mb: free_mb, idle_s: 0 }
+    }
+
+    pub fn fit(&self, needed_mb: u64) -> Fit {
+        match needed_mb {
+            _ if needed_mb <= self.ready_mb => Fit::Ready,
+            _ if needed_mb <= self.unused_mb => Fit::Evicts { idle_s: self.idle_s },
+            _ if needed_mb <= self.total_mb => Fit::Busy,
+            _ => Fit::TooSmall,
+        }
+    }
+}
+
+/// How well a new container fits into a node, from worst to best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fit {
+    TooSmall,
+    Busy,
+    Evicts { idle_s: u64 },
+    Ready,
 }
 
 /// What happened, for metrics and for people who watch. The invariants are checked on [`crate::history::Fact`]s.
@@ -493,6 +542,19 @@ pub enum Event {
         container: u64,
         needed_mb: u64,
     },
+    /// A container's removal for memory was committed.
+    Evicted {
+        container: u64,
+        action: ActionId,
+        /// The action that needs the memory, or that was the last to need some.
+        for_action: Option<ActionId>,
+    },
+    /// A container was started for this node's calls, here or at a peer.
+    ColdStart {
+        action: ActionId,
+        at: NodeId,
+        cause: Arc<ColdCause>,
+    },
     HomeAsked {
         home: NodeId,
         action: ActionId,
@@ -518,6 +580,6 @@ pub enum IntentEnd {
     Used,
     /// The owner was stalled past the window; a new round follows.
     Late,
-    /// The container left the state that the intent was for.
+    /// The container left the state that the intent was for, or an urgent round took this one's place.
     Overtaken,
 }

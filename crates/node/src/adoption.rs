@@ -64,10 +64,12 @@ impl Node {
             return Settled::Discard(found);
         };
         let spec = self.catalog().spec(&entry);
-        let adopt = self.step_and_pick(Input::ContainerFound { found: number, spec }, |output| match output {
-            Output::AdoptContainer { found, container } if *found == number => Some(*container),
-            _ => None,
-        });
+        let paused_mb = found.charge_mb.filter(|_| found.paused);
+        let adopt =
+            self.step_and_pick(Input::ContainerFound { found: number, spec, paused_mb }, |output| match output {
+                Output::AdoptContainer { found, container } if *found == number => Some(*container),
+                _ => None,
+            });
         match adopt {
             Some(container) => Settled::Adopt { found, container, entry },
             None => Settled::Discard(found),

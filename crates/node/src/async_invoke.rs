@@ -165,7 +165,7 @@ impl Node {
         if let StepOutput::Now(Assignment::Refused(refusal)) = &first
             && let Err(error) = self.refused(&activation, *refusal)
         {
-            self.metrics().refused();
+            self.note_refusal(&activation, &error);
             self.step(Input::BodyDropped { activation: activation.id });
             reply.send(Err(error)).ok();
             return;
@@ -344,7 +344,7 @@ impl Node {
                 if may_have_run {
                     return self.lost(activation, &error.to_string());
                 }
-                self.metrics().refused();
+                self.note_refusal(activation, &error);
                 let outcome = Outcome::failed(ActivationStatus::InternalError, &error.to_string());
                 return After::Ended(Box::new(Ended::without_run(activation, outcome)));
             }

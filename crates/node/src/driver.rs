@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use embermesh_core::cause::ColdCause;
 use embermesh_core::output::{Output, Refusal, ReserveAnswer, SendReserve, SendRun, Served};
 use embermesh_core::{ActivationId, Input, RequestId, RunId, Time};
 use tokio::sync::{Notify, oneshot};
@@ -44,6 +45,7 @@ pub(crate) enum Assignment {
         container: u64,
         attempt: u32,
         served: Served,
+        cold: Option<Arc<ColdCause>>,
     },
     Leased(Arc<SendRun>),
     Reserve(Arc<SendReserve>),
@@ -278,6 +280,7 @@ impl Node {
                 Output::ResumeContainer { container } => self.spawn_resume(container),
                 Output::RemoveContainer { container } => self.spawn_remove(container),
                 Output::PublishAdvert { slot, .. } => self.membership().publish_advert(self.driver(), slot),
+                Output::PublishList { page } => self.membership().publish_page(self.driver(), page),
                 Output::Event(event) => self.telemetry().publish_event(self.identity(), event),
                 Output::Drained(end) => self.lifecycle().drain_ended(end),
                 Output::History(record) => self.telemetry().write_history(&record),
@@ -332,8 +335,8 @@ fn assigned_to(output: &Output) -> Option<ActivationId> {
 fn assignment(output: Output) -> Option<(ActivationId, Assignment)> {
     let id = assigned_to(&output)?;
     let assignment = match output {
-        Output::RunLocal { run, container, attempt, served, .. } => {
-            Assignment::Local { run, container, attempt, served }
+        Output::RunLocal { run, container, attempt, served, cold, .. } => {
+            Assignment::Local { run, container, attempt, served, cold }
         }
         Output::SendRun(send) => Assignment::Leased(send.into()),
         Output::SendReserve(send) => Assignment::Reserve(send.into()),

@@ -1,6 +1,6 @@
-//! The gossiped keys: `n` for static node metadata, `f` for drain state and free memory, `a/0` to `a/31` for adverts, `i/0`
-//! to `i/7` for a ring of intents, `r` for the registry's digest and `t` for the trust state's. The core's `gossiped`
-//! module encodes adverts and intents. Malformed values are dropped and counted.
+//! The gossiped keys: `n` for static node metadata, `f` for drain state and room, `a/0` to `a/31` for adverts, `l/0` to
+//! `l/63` for the list of further actions, `i/0` to `i/7` for a ring of intents, `r` for the registry's digest and `t` for
+//! the trust state's. The core's `gossiped` module encodes most values. Malformed ones are dropped and counted.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,15 +18,13 @@ use crate::peers::About;
 
 const INTENT_SLOTS: u64 = 8;
 const TWIN_CHECKS: u32 = 30;
-/// Free memory is rounded down to this step, so that not every container start causes a gossip update.
-const ROOM_STEP_MB: u64 = 128;
 
 /// Orders the writes to the gossip keys of intents and adverts.
 #[derive(Debug, Default)]
 pub(crate) struct GossipSlots {
     /// Intents gossiped so far, which gives the next one's place in the ring.
     intents: AtomicU64,
-    /// Held from reading an advert slot in the core until gossip has its content.
+    /// Held from reading an advert slot or a page in the core until gossip has its content.
     adverts: Mutex<()>,
 }
 
@@ -47,10 +45,19 @@ impl Membership {
         }
     }
 
-    /// Gossips all advert slots: adopted containers are advertised before gossip runs.
+    /// Like `publish_advert`, for a page of the node's list.
+    pub(crate) fn publish_page(&self, driver: &Driver, page: usize) {
+        let _in_order = self.slots().adverts.lock().unwrap_or_else(PoisonError::into_inner);
+        self.publish(&format!("l/{page}"), &driver.look(|core| gossiped::page_text(core.list_page(page))));
+    }
+
+    /// Gossips all advert slots and pages: adopted containers are advertised before gossip runs.
     pub(crate) fn publish_adverts(&self, driver: &Driver) {
         for slot in 0..driver.look(|core| core.advert_slots().len()) {
             self.publish_advert(driver, slot);
+        }
+        for page in (0..gossiped::LIST_PAGES).filter(|page| driver.look(|core| core.list_page(*page).count() > 0)) {
+            self.publish_page(driver, page);
         }
     }
 
@@ -74,13 +81,9 @@ impl Membership {
 }
 
 impl Node {
-    /// Gossips the drain state, the free memory and the registry's digest. Gossip ignores unchanged values.
+    /// Gossips the drain state, the room and the registry's digest. Gossip ignores unchanged values.
     pub(crate) fn publish_status(&self) {
-        let (room_mb, draining) = self
-            .driver()
-            .look(|core| (self.identity().memory_mb().saturating_sub(core.memory_used_mb()), core.draining()));
-        let room_mb = room_mb / ROOM_STEP_MB * ROOM_STEP_MB;
-        self.membership().publish("f", &format!("{},{room_mb}", u8::from(draining)));
+        self.membership().publish("f", &self.driver().look(|core| gossiped::facts_text(core.draining(), core.room())));
         self.membership().publish("r", &format!("{:016x}", self.registry().digest()));
     }
 
@@ -162,6 +165,8 @@ impl Node {
         if let Some(slot) = key.strip_prefix("a/") {
             let (hash, advert) = gossiped::advert(value)?;
             self.step(Input::AdvertReceived { peer, epoch, slot: slot.parse().ok()?, hash, advert });
+        } else if let Some(page) = key.strip_prefix("l/") {
+            self.step(Input::ListReceived { peer, epoch, page: page.parse().ok()?, hashes: gossiped::page(value)? });
         } else if key.starts_with("i/") {
             let notice = gossiped::intent(peer, epoch, value)?;
             self.step(Input::IntentReceived { notice });
@@ -169,9 +174,9 @@ impl Node {
             let about: About = serde_json::from_str(value).ok()?;
             self.peers().change(&peer, epoch, |p| p.about = about);
         } else if key == "f" {
-            let (draining, room_mb) = parse_status(value)?;
+            let (draining, room) = gossiped::facts(value)?;
             self.peers().change(&peer, epoch, |p| p.draining = draining);
-            self.step(Input::PeerFacts { peer, epoch, draining, room_mb });
+            self.step(Input::PeerFacts { peer, epoch, draining, room });
         } else if key == "t" {
             self.peers().change(&peer, epoch, |p| p.trust_digest = Some(value.to_owned()));
         } else if key == "r" {
@@ -183,23 +188,5 @@ impl Node {
         }
         // Ignore unknown keys, which a newer version may send.
         Some(())
-    }
-}
-
-/// Parses the value of `f`. Ignores fields that a newer version appends.
-fn parse_status(value: &str) -> Option<(bool, u64)> {
-    let mut parts = value.split(',');
-    Some((parts.next()? == "1", parts.next()?.parse().ok()?))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn facts_of_a_newer_version_are_read_as_far_as_they_are_known() {
-        assert_eq!((parse_status("1,640"), parse_status("0,0")), (Some((true, 640)), Some((false, 0))));
-        assert_eq!(parse_status("1,640,x,7"), Some((true, 640)));
-        assert_eq!((parse_status("1"), parse_status("1,"), parse_status("")), (None, None, None));
     }
 }

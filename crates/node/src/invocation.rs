@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_core::cause::{Lack, QueueLimit};
 
 use crate::store::ActivationRecord;
 
@@ -45,10 +46,10 @@ pub enum InvokeError {
     NotFound { namespace: String, name: String },
     #[error("Request defines parameters that are not allowed (e.g., reserved properties).")]
     ProtectedParameter { key: String },
-    #[error("too many activations of `{name}` are waiting; try again in {} ms", retry_after.as_millis())]
-    QueueFull { name: String, retry_after: Duration },
-    #[error("no capacity for `{name}` on this node or its peers; try again in {} ms", retry_after.as_millis())]
-    NoCapacity { name: String, retry_after: Duration },
+    #[error("too many activations of `{name}` are waiting: {}; try again in {} ms", limit_text(*limit), retry_after.as_millis())]
+    QueueFull { name: String, limit: QueueLimit, retry_after: Duration },
+    #[error("no capacity for `{name}` on this node or its peers: {}; try again in {} ms", lack_text(*lack), retry_after.as_millis())]
+    NoCapacity { name: String, lack: Lack, retry_after: Duration },
     #[error("this node is draining; use another one")]
     Draining,
     #[error("action `{namespace}/{name}` was deleted while the activation waited")]
@@ -67,4 +68,45 @@ pub enum InvokeError {
         "activation `{activation_id}` was not accepted, since no second node confirmed its copy; a node that got the copy may still run it: look the activation up before you call again"
     )]
     Unconfirmed { activation_id: String },
+}
+
+impl InvokeError {
+    /// All values of [`InvokeError::reason`].
+    pub(crate) const REASONS: [&str; 8] =
+        ["memory", "too_large", "all_busy", "engine", "queue_per_action", "queue_bytes", "draining", "other"];
+
+    /// As the metric of refusals shows it.
+    pub(crate) fn reason(&self) -> &'static str {
+        match self {
+            Self::NoCapacity { lack: Lack::Memory, .. } => "memory",
+            Self::NoCapacity { lack: Lack::LargeNode, .. } => "too_large",
+            Self::NoCapacity { lack: Lack::Slot, .. } => "all_busy",
+            Self::NoCapacity { lack: Lack::Engine, .. } => "engine",
+            Self::QueueFull { limit: QueueLimit::Calls, .. } => "queue_per_action",
+            Self::QueueFull { limit: QueueLimit::Bytes, .. } => "queue_bytes",
+            Self::Draining => "draining",
+            _ => "other",
+        }
+    }
+}
+
+fn limit_text(limit: QueueLimit) -> &'static str {
+    match limit {
+        QueueLimit::Calls => "their number has reached `protocol.queue_per_action`",
+        QueueLimit::Bytes => "waiting parameters fill this action's share of `protocol.queue_bytes`",
+    }
+}
+
+fn lack_text(lack: Lack) -> &'static str {
+    match lack {
+        Lack::Memory => {
+            "running calls held the memory for all of `protocol.max_memory_wait`, as do actions that wait for each other \
+             (add memory, or lower the actions' --memory)"
+        }
+        Lack::LargeNode => {
+            "no live node offers as much memory as the action needs (lower its --memory, or raise a node's)"
+        }
+        Lack::Slot => "all its containers stayed busy (add memory, or raise the action's --concurrency)",
+        Lack::Engine => "the engine brought no container up in time (see `embermesh doctor`)",
+    }
 }

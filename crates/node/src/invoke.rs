@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_core::cause::ColdCause;
 use embermesh_core::input::RemoteEnd;
 use embermesh_core::output::{Refusal, SendReserve, SendRun, Served};
 use embermesh_core::{ActivationId, Input};
@@ -195,8 +196,8 @@ impl Node {
             }
             // The large futures are boxed, because every call pays for the size of this one.
             let step = match assignment {
-                Assignment::Local { run, container, served, .. } => {
-                    self.run_local(activation, run, container, served).await
+                Assignment::Local { run, container, served, cold, .. } => {
+                    self.run_local(activation, run, container, served, cold).await
                 }
                 Assignment::Leased(send) => self.run_leased(activation, &send).await,
                 Assignment::Reserve(send) => Box::pin(self.reserve_and_run(activation, &send)).await,
@@ -206,7 +207,7 @@ impl Node {
                     Err(error) => {
                         // An accepted asynchronous activation may be retried, so it does not count as refused yet.
                         if !activation.durability.is_promised() {
-                            self.metrics().refused();
+                            self.note_refusal(activation, &error);
                         }
                         return Err(error);
                     }
@@ -238,6 +239,7 @@ impl Node {
         run: embermesh_core::RunId,
         container: u64,
         served: Served,
+        cold: Option<Arc<ColdCause>>,
     ) -> Step {
         let (local, Call { params, transaction_id, .. }) = (self.local_containers().get(container), &activation.call);
         let (began, started_ms) = (Instant::now(), self.wall_ms());
@@ -255,6 +257,7 @@ impl Node {
             started_ms,
             waited,
             init_ms,
+            cold,
             ran_at: None,
             log: local.map(|local| local.log.clone()),
             indeterminate: false,
@@ -271,7 +274,8 @@ impl Node {
         match answer {
             Ok(outcome) => {
                 self.step(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
-                Step::Ended(Ended::remote(outcome.outcome, send.served, started_ms, waited, send.to.clone()))
+                let ended = Ended::remote(outcome.outcome, send.served, started_ms, waited, send.to.clone());
+                Step::Ended(Ended { cold: send.cold.clone(), ..ended })
             }
             Err(end) => self.not_run(activation, Input::RunAnswered { request, end }),
         }
@@ -310,16 +314,20 @@ impl Node {
         }
     }
 
+    pub(crate) fn note_refusal(&self, activation: &Activation, error: &InvokeError) {
+        self.telemetry().refused(&activation.call, error);
+    }
+
     /// Maps a refusal to a failed activation if its container can't start or a forced drain aborted it. Any other
     /// refusal becomes an error without a record.
     pub(crate) fn refused(&self, activation: &Activation, refusal: Refusal) -> Result<Ended, InvokeError> {
         let (namespace, name) = (activation.call.namespace.clone(), activation.call.name.clone());
         let outcome = match refusal {
-            Refusal::QueueFull { retry_after_us } => {
-                return Err(InvokeError::QueueFull { name, retry_after: Duration::from_micros(retry_after_us) });
+            Refusal::QueueFull { retry_after_us, limit } => {
+                return Err(InvokeError::QueueFull { name, limit, retry_after: Duration::from_micros(retry_after_us) });
             }
-            Refusal::NoCapacity { retry_after_us } => {
-                return Err(InvokeError::NoCapacity { name, retry_after: Duration::from_micros(retry_after_us) });
+            Refusal::NoCapacity { retry_after_us, lack } => {
+                return Err(InvokeError::NoCapacity { name, lack, retry_after: Duration::from_micros(retry_after_us) });
             }
             Refusal::Draining => return Err(InvokeError::Draining),
             Refusal::Cancelled => return Err(InvokeError::Cancelled),

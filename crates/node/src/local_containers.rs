@@ -131,19 +131,21 @@ impl LocalContainers {
         lines.split_off(last_cut.map_or(0, |at| at + 1))
     }
 
-    async fn engine_call(&self, container: u64, call: EngineCall) -> bool {
+    /// Returns `None` if the call failed. Otherwise a pause returns the container's charge in MB.
+    async fn engine_call(&self, container: u64, call: EngineCall) -> Option<u64> {
         // The container failed before the engine was asked to start it.
-        let Some(id) = self.read().get(&container).map(|o| o.id.clone()) else { return true };
+        let Some(id) = self.read().get(&container).map(|o| o.id.clone()) else { return Some(0) };
         let ended = match call {
-            EngineCall::Pause => self.engine.pause(&id).await.map(drop),
-            EngineCall::Resume => self.engine.resume(&id).await,
-            EngineCall::Remove => self.engine.remove(&id).await,
+            EngineCall::Pause => self.engine.pause(&id).await,
+            EngineCall::Resume => self.engine.resume(&id).await.map(|()| 0),
+            EngineCall::Remove => self.engine.remove(&id).await.map(|()| 0),
         };
         match ended {
-            Ok(()) | Err(EngineError::Unknown(_)) => true,
+            Ok(charge_mb) => Some(charge_mb),
+            Err(EngineError::Unknown(_)) => Some(0),
             Err(error) => {
                 tracing::warn!(container = %id, ?call, %error, "an engine call failed");
-                false
+                None
             }
         }
     }
@@ -311,15 +313,15 @@ impl Node {
     pub(crate) fn spawn_pause(&self, container: u64) {
         let node = self.clone();
         tokio::spawn(async move {
-            let ok = node.local_containers().engine_call(container, EngineCall::Pause).await;
-            node.step(Input::PauseEnded { container, ok });
+            let charge_mb = node.local_containers().engine_call(container, EngineCall::Pause).await;
+            node.step(Input::PauseEnded { container, charge_mb });
         });
     }
 
     pub(crate) fn spawn_resume(&self, container: u64) {
         let node = self.clone();
         tokio::spawn(async move {
-            let ok = node.local_containers().engine_call(container, EngineCall::Resume).await;
+            let ok = node.local_containers().engine_call(container, EngineCall::Resume).await.is_some();
             node.step(Input::ResumeEnded { container, ok });
         });
     }
@@ -329,7 +331,7 @@ impl Node {
         let node = self.clone();
         tokio::spawn(async move {
             let mut pause = Duration::from_millis(100);
-            while !node.local_containers().engine_call(container, EngineCall::Remove).await {
+            while node.local_containers().engine_call(container, EngineCall::Remove).await.is_none() {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(Duration::from_secs(10));
             }

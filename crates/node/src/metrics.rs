@@ -8,10 +8,12 @@ use std::time::Duration;
 use metrics::{Counter, Gauge, Key, Label, Level, Metadata, Recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 
+use embermesh_core::cause::ColdCause;
 use embermesh_core::output::{Event, IntentEnd, Served};
 
 use crate::api::Refusals;
 use crate::api_types;
+use crate::invocation::InvokeError;
 use crate::trust::metrics::{REASONS, TrustMetrics};
 use histogram::Histogram;
 
@@ -23,6 +25,9 @@ pub(crate) struct Metrics {
     refused: Both,
     indeterminate: Both,
     cold_starts: Both,
+    cold_causes: ByReason,
+    refusals: ByReason,
+    evictions: Counter,
     leases_granted: Both,
     leases_denied: Both,
     leases_expired: Both,
@@ -82,6 +87,19 @@ impl Both {
     }
 }
 
+/// One counter for each value of the label `reason`.
+struct ByReason(Vec<(&'static str, Counter)>);
+
+impl ByReason {
+    fn new(recorder: &PrometheusRecorder, name: &'static str, reasons: &[&'static str]) -> Self {
+        Self(reasons.iter().map(|why| (*why, recorder.register_counter(&key(name, "reason", why), &META))).collect())
+    }
+
+    fn add(&self, reason: &str) {
+        self.0.iter().filter(|(why, _)| *why == reason).for_each(|(_, counter)| counter.increment(1));
+    }
+}
+
 impl std::fmt::Debug for Metrics {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Metrics").finish_non_exhaustive()
@@ -101,6 +119,9 @@ impl Metrics {
             refused: served("refused"),
             indeterminate: served("indeterminate"),
             cold_starts: counter(r, "embermesh_cold_starts_total", "", ""),
+            cold_causes: ByReason::new(r, "embermesh_cold_start_reasons_total", &ColdCause::NAMES),
+            refusals: ByReason::new(r, "embermesh_refusals_total", &InvokeError::REASONS),
+            evictions: r.register_counter(&key("embermesh_evictions_total", "", ""), &META),
             leases_granted: counter(r, "embermesh_leases_total", "outcome", "granted"),
             leases_denied: counter(r, "embermesh_leases_total", "outcome", "denied"),
             leases_expired: counter(r, "embermesh_leases_total", "outcome", "expired"),
@@ -166,8 +187,9 @@ impl Metrics {
         self.served[index].add();
     }
 
-    pub(crate) fn refused(&self) {
+    pub(crate) fn refused(&self, reason: &str) {
         self.refused.add();
+        self.refusals.add(reason);
     }
 
     pub(crate) fn indeterminate(&self) {
@@ -181,6 +203,8 @@ impl Metrics {
                 self.cold_starts.add();
                 self.cold_start_seconds.record(Duration::from_micros(*cold_us));
             }
+            Event::ColdStart { cause, .. } => self.cold_causes.add(cause.name()),
+            Event::Evicted { .. } => self.evictions.increment(1),
             Event::LeaseGranted { .. } => self.leases_granted.add(),
             Event::LeaseDenied { .. } => self.leases_denied.add(),
             Event::LeaseExpired { .. } => self.leases_expired.add(),
@@ -228,10 +252,13 @@ fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static st
     Both { exported: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
 }
 
-const COUNTERS: [(&str, &str); 17] = [
+const COUNTERS: [(&str, &str); 20] = [
     ("embermesh_api_refusals_total", "Requests and connections that a secured API refused."),
     ("embermesh_activations_total", "Activations accepted here, by how each was served."),
     ("embermesh_cold_starts_total", "Containers started that became warm."),
+    ("embermesh_cold_start_reasons_total", "Containers started for this node's calls, here or at peers, by cause."),
+    ("embermesh_refusals_total", "Calls that were refused, by what they lacked or the limit that they met."),
+    ("embermesh_evictions_total", "Paused containers that were removed to make room."),
     ("embermesh_leases_total", "Leases asked of this node, by outcome."),
     ("embermesh_intents_total", "Rounds of this node's intents, by outcome."),
     ("embermesh_vetoes_total", "Vetoes sent, counted and ignored."),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_core::cause::ColdCause;
 use embermesh_core::history::Fact;
 use embermesh_core::output::Served;
 use embermesh_core::{ActivationId, Input, NodeId};
@@ -26,6 +27,8 @@ pub(crate) struct Ended {
     pub(crate) started_ms: u64,
     pub(crate) waited: Duration,
     pub(crate) init_ms: Option<u64>,
+    /// Why a container had to be started for it.
+    pub(crate) cold: Option<Arc<ColdCause>>,
     /// The peer that ran the activation and has its log lines. A local run sets `log` instead.
     pub(crate) ran_at: Option<NodeId>,
     pub(crate) log: Option<Arc<ContainerLog>>,
@@ -43,6 +46,7 @@ impl Ended {
             started_ms: activation.arrived_ms,
             waited: activation.arrived.elapsed(),
             init_ms: None,
+            cold: None,
             ran_at: None,
             log: None,
             indeterminate: false,
@@ -58,6 +62,7 @@ impl Ended {
             started_ms,
             waited,
             init_ms: None,
+            cold: None,
             ran_at: Some(peer),
             log: None,
             indeterminate: false,
@@ -94,6 +99,10 @@ impl Node {
             served: ended.served.map(served_name),
             node: ended.ran_at.as_ref().or(ended.log.as_ref().map(|_| self.id())).cloned(),
         });
+        if let Some(cause) = &ended.cold {
+            annotations.add("coldStart", cause.name());
+            annotations.add("coldStartDetail", cause.seen_by(&activation.call.namespace).to_string());
+        }
         if ended.indeterminate {
             annotations.add("indeterminate", true);
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_core::cause::QueueLimit;
 use embermesh_core::output::Refusal;
 use embermesh_core::{ActionId, Input};
 use futures::future::BoxFuture;
@@ -89,7 +90,10 @@ impl Node {
             return Assignment::Refused(Refusal::Draining);
         }
         let Some(permit) = self.sequences().admit(sequence.call.params.len()) else {
-            return Assignment::Refused(Refusal::QueueFull { retry_after_us: RETRY_AFTER_US });
+            return Assignment::Refused(Refusal::QueueFull {
+                retry_after_us: RETRY_AFTER_US,
+                limit: QueueLimit::Calls,
+            });
         };
         self.keep_body(sequence);
         Assignment::Sequence(permit)

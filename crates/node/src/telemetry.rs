@@ -1,18 +1,22 @@
-//! What a node reports about itself: metrics, events for subscribers, and the history for checkers.
+//! What a node reports about itself: metrics, causes in the log, events for subscribers, and the history for checkers.
 
 mod event_view;
+mod log_pace;
 
 use std::sync::Arc;
 
 use embermesh_core::history::{Fact, Record};
 use embermesh_core::output::Event;
 use tokio::sync::broadcast;
+use tokio::time::Instant;
 
 use crate::api_types;
 use crate::clock::Clock;
 use crate::history::HistorySink;
+use crate::invocation::{Call, InvokeError};
 use crate::metrics::Metrics;
 use crate::node::NodeIdentity;
+use log_pace::LogPace;
 
 /// How many events a slow subscriber may lag behind.
 const EVENT_BACKLOG: usize = 1024;
@@ -22,6 +26,7 @@ pub(crate) struct Telemetry {
     events: broadcast::Sender<Arc<api_types::EventView>>,
     core_events: broadcast::Sender<Event>,
     history: Option<Arc<dyn HistorySink>>,
+    log_pace: LogPace,
 }
 
 impl Telemetry {
@@ -31,6 +36,7 @@ impl Telemetry {
             events: broadcast::channel(EVENT_BACKLOG).0,
             core_events: broadcast::channel(EVENT_BACKLOG).0,
             history,
+            log_pace: LogPace::default(),
         }
     }
 
@@ -49,11 +55,37 @@ impl Telemetry {
 
     pub(crate) fn publish_event(&self, identity: &NodeIdentity, event: Event) {
         self.metrics.event(&event);
+        self.log(&event);
         if self.core_events.receiver_count() > 0 {
             self.core_events.send(event.clone()).ok();
         }
         if self.events.receiver_count() > 0 {
             self.events.send(Arc::new(event_view::of(identity, event))).ok();
+        }
+    }
+
+    pub(crate) fn refused(&self, Call { namespace, name, .. }: &Call, error: &InvokeError) {
+        let reason = error.reason();
+        self.metrics.refused(reason);
+        if let Some(left_out) = self.log_pace.admit("refusal", reason, Instant::now()) {
+            tracing::warn!(action = %format_args!("{namespace}/{name}"), reason, left_out, "a call was refused: {error}");
+        }
+    }
+
+    fn log(&self, event: &Event) {
+        match event {
+            Event::ColdStart { action, at, cause } => {
+                if let Some(left_out) = self.log_pace.admit("cold start", cause.name(), Instant::now()) {
+                    tracing::info!(%action, %at, reason = cause.name(), left_out, "a cold start: {cause}");
+                }
+            }
+            Event::Evicted { action, for_action, .. } => {
+                if let Some(left_out) = self.log_pace.admit("eviction", "", Instant::now()) {
+                    let for_action = for_action.as_ref().map(tracing::field::display);
+                    tracing::info!(%action, for_action, left_out, "a paused container is removed to make room");
+                }
+            }
+            _ => {}
         }
     }
 

@@ -19,7 +19,7 @@ Usage: scale [OPTIONS]
 
   --nodes LIST       sizes to simulate [default: 100,300,600]
   --containers N     containers over all nodes [default: 10000]
-  --adverts N        adverts of one node at a time, at most 64 [default: 32]
+  --adverts N        adverts of one node at a time, at most 48 [default: 32]
   --seconds N        how long to count [default: 30; with --pressure 1800]
   --seed N           decides everything [default: 1]
   --pool LIST        compares a mesh of these sizes with one perfect pool and with nodes that share nothing
@@ -135,7 +135,7 @@ fn options(arguments: impl Iterator<Item = String>) -> Result<Option<Options>, S
             "--agents" => options.agents = Some(value.into()),
             "--seeds" => options.seeds = within(&value, 1, 10_000)? as u64,
             "--containers" => options.containers = within(&value, 40, 1_000_000)?,
-            "--adverts" => options.adverts = within(&value, 1, 64)?,
+            "--adverts" => options.adverts = within(&value, 1, 48)?,
             "--seconds" => {
                 options.seconds = within(&value, 1, 3_600)? as u64;
                 options.pressure.seconds = options.seconds;

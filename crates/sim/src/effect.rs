@@ -11,6 +11,9 @@ use embermesh_core::{
     ActionHash, ActionId, ActionSpec, ActivationId, Epoch, Input, Micros, NodeId, Output, RequestId, RunId,
 };
 
+/// What a paused container holds.
+pub(crate) const PAUSED_MB: u64 = 16;
+
 pub(crate) enum Effect {
     /// A one-way message: its receiver, and the receiver's input.
     Send(NodeId, Input),
@@ -26,6 +29,10 @@ pub(crate) enum Effect {
         slot: usize,
         hash: ActionHash,
         advert: Advert,
+    },
+    /// A page of the sender's list has changed.
+    List {
+        page: usize,
     },
     Engine {
         container: u64,
@@ -103,6 +110,7 @@ impl Effect {
             Output::AnswerNotice { to, hash, advice } => Self::Send(to, Input::NoticeAnswered { hash, advice }),
             Output::SendIntent { to, gossip, notice } => Self::Intent { to, gossip, notice },
             Output::PublishAdvert { slot, hash, advert } => Self::Advert { slot, hash, advert },
+            Output::PublishList { page } => Self::List { page },
             Output::StartContainer { container, .. } => Self::Engine { container, call: EngineCall::Start },
             Output::PauseContainer { container } => Self::Engine { container, call: EngineCall::Pause },
             Output::ResumeContainer { container } => Self::Engine { container, call: EngineCall::Resume },
@@ -132,7 +140,7 @@ impl EngineCall {
         match self {
             Self::Start if ok => Input::ContainerCreated { container },
             Self::Start => Input::ContainerFailed { container, failure: StartFailure::Engine },
-            Self::Pause => Input::PauseEnded { container, ok },
+            Self::Pause => Input::PauseEnded { container, charge_mb: ok.then_some(PAUSED_MB) },
             Self::Resume => Input::ResumeEnded { container, ok },
             Self::Remove => Input::RemoveEnded { container },
         }

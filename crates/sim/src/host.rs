@@ -5,11 +5,12 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use embermesh_core::history::{Fact, Record};
-use embermesh_core::output::Advert;
+use embermesh_core::output::{Advert, Room};
 use embermesh_core::policy::{GreedyDual, VetoPolicy, VetoView};
 use embermesh_core::{ActionHash, Config, Epoch, Input, Node, NodeId, Time};
 
 type AdvertSlots = BTreeMap<usize, (ActionHash, Advert)>;
+type Pages = BTreeMap<usize, Arc<[ActionHash]>>;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Host<D> {
@@ -22,6 +23,7 @@ pub(crate) struct Host<D> {
     pub(crate) always_vetoes: bool,
     pub(crate) clock: Clock,
     pub(crate) adverts: AdvertSlots,
+    pages: Pages,
     /// The last gossip state received of each other host.
     pub(crate) peers: BTreeMap<usize, GossipState>,
     /// The calls and runs in progress, which a crash loses.
@@ -37,9 +39,10 @@ pub(crate) struct Clock {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct GossipState {
     pub(crate) epoch: Epoch,
-    /// Whether the node drains, and its free memory. None while the host is down.
-    facts: Option<(bool, u64)>,
+    /// Whether the node drains, and its room. None while the host is down.
+    facts: Option<(bool, Room)>,
     adverts: AdvertSlots,
+    pages: Pages,
 }
 
 #[derive(Debug)]
@@ -61,8 +64,8 @@ impl Clock {
 impl<D: Default> Host<D> {
     pub(crate) fn new(index: usize, config: Config, always_vetoes: bool, clock: Clock) -> Self {
         let (id, config) = (NodeId::new(&format!("n{index}")), Arc::new(config));
-        let (adverts, peers, driver) = Default::default();
-        Self { id, epoch: Epoch(1), node: None, config, always_vetoes, clock, adverts, peers, driver }
+        let (adverts, pages, peers, driver) = Default::default();
+        Self { id, epoch: Epoch(1), node: None, config, always_vetoes, clock, adverts, pages, peers, driver }
     }
 
     /// Starts the node in its next epoch.
@@ -80,6 +83,7 @@ impl<D: Default> Host<D> {
     pub(crate) fn crash(&mut self) -> Option<(Node, D)> {
         let node = self.node.take()?;
         self.adverts.clear();
+        self.pages.clear();
         self.peers.clear();
         Some((node, std::mem::take(&mut self.driver)))
     }
@@ -89,23 +93,32 @@ impl<D: Default> Host<D> {
         Record { at: self.clock.at(now), node: self.id.clone(), epoch: self.epoch, step: 0, what }
     }
 
+    pub(crate) fn publish_page(&mut self, page: usize) {
+        self.pages.extend(self.node.as_ref().map(|node| (page, node.list_page(page).collect())));
+    }
+
     pub(crate) fn gossip_state(&self) -> GossipState {
-        let facts = |node: &Node| (node.draining(), self.config.memory_mb.saturating_sub(node.memory_used_mb()));
-        GossipState { epoch: self.epoch, facts: self.node.as_ref().map(facts), adverts: self.adverts.clone() }
+        let facts = self.node.as_ref().map(|node| (node.draining(), node.room()));
+        GossipState { epoch: self.epoch, facts, adverts: self.adverts.clone(), pages: self.pages.clone() }
     }
 
     /// Stores the gossip state of host `from`, whose node is `peer`, and returns the inputs for this node.
     pub(crate) fn receive_gossip(&mut self, from: usize, peer: NodeId, state: GossipState) -> Vec<Input> {
         let epoch = state.epoch;
         let known = self.peers.insert(from, state.clone()).filter(|known| known.epoch == epoch);
-        let Some((draining, room_mb)) = state.facts else { return vec![Input::PeerDown { peer, epoch }] };
+        let Some((draining, room)) = state.facts else { return vec![Input::PeerDown { peer, epoch }] };
         let mut inputs = vec![
             Input::PeerUp { peer: peer.clone(), epoch },
-            Input::PeerFacts { peer: peer.clone(), epoch, draining, room_mb },
+            Input::PeerFacts { peer: peer.clone(), epoch, draining, room },
         ];
         for (slot, (hash, advert)) in state.adverts {
             if known.as_ref().and_then(|known| known.adverts.get(&slot)) != Some(&(hash, advert)) {
                 inputs.push(Input::AdvertReceived { peer: peer.clone(), epoch, slot, hash, advert });
+            }
+        }
+        for (page, hashes) in state.pages {
+            if known.as_ref().and_then(|known| known.pages.get(&page)) != Some(&hashes) {
+                inputs.push(Input::ListReceived { peer: peer.clone(), epoch, page, hashes });
             }
         }
         inputs
@@ -115,6 +128,6 @@ impl<D: Default> Host<D> {
 /// Omits the fields that never change.
 impl<D: Hash> Hash for Host<D> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.node, self.epoch, &self.driver, &self.adverts, &self.peers).hash(state);
+        (&self.node, self.epoch, &self.driver, &self.adverts, &self.pages, &self.peers).hash(state);
     }
 }

@@ -3,52 +3,71 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use embermesh_core::fair_queue::FairQueue;
-use embermesh_core::history::{Fact, Judge, LeftStage, Premises, Record, Violation};
+use embermesh_core::history::{Judge, Violation};
 use embermesh_core::input::RunEnd;
 use embermesh_core::output::IntentKind;
+use embermesh_core::time::MS;
 use embermesh_core::{ActionId, ActionSpec, ActivationId, Config, Epoch, Input, Node, NodeId, Output, Revision, Time};
 
+use crate::effect::{Effect, EngineCall};
+use crate::event_queue::EventQueue;
 use crate::rng::Rng;
 
-const QUANTUM_MB: u64 = 256;
-
-/// Checks the start stage's history under random arrivals from several namespaces, one of them greedy.
+/// Checks the history of a full node under random arrivals from several namespaces, one of them greedy.
 pub fn fair_share(seed: u64) -> Result<(), Violation> {
-    let mut random = Rng::for_gate(seed);
-    let names = ["red", "green", "blue"];
-    let mut stage = FairQueue::new(QUANTUM_MB);
-    let (mut judge, mut step) = (Judge::with_story(), 0);
-    let mut record = |what| {
-        step += 1;
-        judge.observe(&Record { at: Time(step), node: NodeId::new("n1"), epoch: Epoch(1), step, what })
-    };
-    record(Fact::Began(Premises::default()))?;
-    for _ in 0..400 {
-        if random.below(5) < 3 {
-            let action = ActionId::new(names[(random.below(6).saturating_sub(3)) as usize], "a");
-            let memory_mb = 128 << random.below(3);
-            stage.push(action.namespace(), memory_mb, (action.clone(), memory_mb));
-            record(Fact::StartQueued { action, memory_mb })?;
-        } else if let Some((action, memory_mb)) = stage.pop() {
-            record(Fact::StartLeft { action, memory_mb, how: LeftStage::InTurn })?;
+    let (mut random, mut events, mut judge) = (Rng::for_gate(seed), EventQueue::new(), Judge::with_story());
+    for n in 0..200 {
+        let namespace = ["red", "green", "blue"][random.below(12).saturating_sub(9) as usize];
+        let spec = spec(ActionId::new(namespace, ["a", "b"][random.index(2)]));
+        let activation = ActivationId(n.into());
+        events.push(
+            n * 20 * MS,
+            Input::InvokeRequested { activation, spec, body_bytes: 1, attempt: 0, journaled: false },
+        );
+    }
+    let config = Config { memory_mb: 600, ..Config::default() };
+    let mut node = Node::new(NodeId::new("n1"), Epoch(1), Arc::new(config), seed).with_history();
+    while let Some((now, input)) = events.pop() {
+        let mut outputs = Vec::new();
+        node.handle(Time(now), input, &mut outputs);
+        for output in outputs {
+            if let Output::History(record) = &output {
+                judge.observe(record)?;
+            }
+            match Effect::of(node.id(), output) {
+                Some(Effect::Engine { container, call }) => {
+                    events.push(now + 5 * MS, call.result(container, true));
+                    if call == EngineCall::Start {
+                        events.push(now + 50 * MS, Input::ContainerReady { container });
+                    }
+                }
+                Some(Effect::RunLocal { container, run, .. }) => {
+                    let end = RunEnd::Answered;
+                    events.push(now + random.below(200 * MS), Input::RunFinished { container, run, end });
+                }
+                _ => {}
+            }
         }
     }
     Ok(())
 }
 
-/// Checks that exactly one node treats its warm container as the last copy, when all have one and know each other.
-/// Otherwise either all copies would be removed together when they expire, or none.
-pub fn one_keeper(nodes: usize) -> Result<(), String> {
-    let spec = Arc::new(ActionSpec {
-        action: ActionId::new("red", "a"),
+fn spec(action: ActionId) -> Arc<ActionSpec> {
+    Arc::new(ActionSpec {
+        action,
         revision: Revision { counter: 1, node: NodeId::new("n0") },
         concurrency: 1,
         memory_mb: 256,
         timeout_us: 1_000_000,
         idempotent: false,
         image: "image".into(),
-    });
+    })
+}
+
+/// Checks that exactly one node treats its warm container as the last copy, when all have one and know each other.
+/// Otherwise either all copies would be removed together when they expire, or none.
+pub fn one_keeper(nodes: usize) -> Result<(), String> {
+    let spec = spec(ActionId::new("red", "a"));
     let mut mesh = Vec::new();
     for n in 0..nodes {
         let mut node = Node::new(NodeId::new(&format!("n{n}")), Epoch(1), Arc::new(Config::default()), 1);
@@ -102,8 +121,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn namespaces_with_queued_work_get_the_same_share_of_a_stage() {
-        for seed in 1..200 {
+    fn namespaces_with_queued_work_get_the_same_share_of_a_full_node() {
+        for seed in 1..40 {
             assert_eq!(fair_share(seed), Ok(()), "seed {seed}");
         }
     }

@@ -15,10 +15,11 @@ pub struct OpenIntent {
     pub round: u32,
     pub kind: IntentKind,
     pub cause: Cause,
+    pub window_us: Micros,
     pub closes_at: Time,
     /// Countable vetoes with how long each wants the container kept.
     pub vetoes: BTreeMap<NodeId, Micros>,
-    /// Vetoes are ignored and grants denied: the container was kept unused for too many rounds, or an operator insists.
+    /// Vetoes are ignored and grants denied: the container was kept unused for too many rounds, or the cause insists.
     pub last_word: bool,
     /// The window has closed unopposed; it waits for the engine, the container still usable.
     pub awaits_permit: bool,
@@ -29,11 +30,24 @@ pub struct OpenIntent {
 pub enum Cause {
     #[default]
     Idle,
-    /// Memory is needed for another start.
+    /// Memory is needed for another container.
     Memory,
+    /// A call waits for this memory and has no other choice: the round has the last word, and no window.
+    Demand,
     Operator,
     /// An operator insists: the round has the last word.
     Force,
+}
+
+impl Cause {
+    /// Whether the round has the last word, whatever vetoes came before.
+    pub fn insists(self) -> bool {
+        matches!(self, Self::Demand | Self::Force)
+    }
+
+    pub fn is_urgent(self) -> bool {
+        matches!(self, Self::Memory | Self::Demand)
+    }
 }
 
 /// The outcome of a closed window.
@@ -47,7 +61,7 @@ pub enum Closing {
 
 impl OpenIntent {
     pub fn urgent(&self) -> bool {
-        self.cause == Cause::Memory
+        self.cause.is_urgent()
     }
 
     /// Counts a veto; `false` if this round ignores it or has closed.
@@ -118,6 +132,7 @@ mod tests {
             round: 1,
             kind: IntentKind::Remove,
             cause: Cause::Idle,
+            window_us: 1000,
             closes_at: Time(1000),
             vetoes: BTreeMap::new(),
             last_word: false,

@@ -141,6 +141,7 @@ mod tests {
     /// What is wrong with these, each a step of one node.
     fn violations(all: impl IntoIterator<Item = Fact>) -> Vec<&'static str> {
         let premises = Premises {
+            turn_us: None,
             accepts_us: 1,
             late_after_us: 1,
             max_hold_us: 1,
@@ -220,7 +221,7 @@ mod tests {
         let revision = Revision { counter: 1, node: NodeId::new("n1") };
         let made = |slots, memory_mb| {
             let action = ActionId::new("ns", "a");
-            Fact::Made { container: 1, action, revision: revision.clone(), slots, memory_mb }
+            Fact::Made { container: 1, action, revision: revision.clone(), slots, memory_mb, paused_mb: None }
         };
         let moved = |to| Fact::Moved { container: 1, to };
         let granted = |counter, slots, name| Fact::Granted {

@@ -1,11 +1,11 @@
 //! The state derived from the records so far: the checker's independent copy of every owner's table.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{Hash, Hasher};
 
-use super::shares::Shares;
 use super::table::Container;
+use super::turns::Turns;
 use super::{End, Fact, Heard, Premises, Record};
+use crate::aside::Aside;
 use crate::container::Lifecycle;
 use crate::ids::{ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, RunId};
 use crate::input::RunEnd;
@@ -54,7 +54,8 @@ pub(super) enum Kept {
 pub(super) struct Life {
     pub(super) epoch: Epoch,
     pub(super) premises: Premises,
-    /// The number and time of the last step that emitted a record.
+    /// The number and time of the last step that emitted a record. They matter only to checks between steps, which
+    /// [`Glance`](super::Glance) also makes on the nodes.
     pub(super) last: Aside<(u64, Time)>,
     pub(super) containers: BTreeMap<u64, Container>,
     /// The node is handing over to its next epoch, so paused containers stay paused.
@@ -68,24 +69,7 @@ pub(super) struct Life {
     pub(super) bodies: BTreeMap<RequestId, Attempt>,
     /// The newest epoch of each peer that gossip showed to this incarnation.
     pub(super) shown: BTreeMap<NodeId, Epoch>,
-    pub(super) shares: Shares,
-}
-
-/// Auxiliary data that a model checker ignores when it compares ledgers. (The time of a step matters only to checks
-/// between steps, which [`Glance`](super::Glance) also makes on the nodes.)
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Aside<T>(pub(super) T);
-
-impl<T> PartialEq for Aside<T> {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl<T> Eq for Aside<T> {}
-
-impl<T> Hash for Aside<T> {
-    fn hash<H: Hasher>(&self, _: &mut H) {}
+    pub(super) turns: Turns,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -201,8 +185,6 @@ impl Ledger {
                 *known = (*known).max(*epoch);
             }
             Fact::HandsOver => life.hands_over = true,
-            Fact::StartQueued { action, memory_mb } => life.shares.queued(action.namespace(), *memory_mb),
-            Fact::StartLeft { action, memory_mb, how } => life.shares.left(action.namespace(), *memory_mb, *how),
             Fact::Granted { request, fence, .. } => {
                 life.grants.insert(request.clone(), *fence);
             }
@@ -225,6 +207,7 @@ impl Ledger {
             _ => {}
         }
         life.apply_to_container(record);
+        life.apply_to_turns(record);
     }
 
     /// Applies records made outside the node's steps, even before the first. They belong to no incarnation.
@@ -299,7 +282,7 @@ impl Ledger {
             outside: BTreeSet::new(),
             bodies: BTreeMap::new(),
             shown: BTreeMap::new(),
-            shares: Shares::default(),
+            turns: Turns::default(),
         };
         self.lives.insert(record.node.clone(), life);
     }
@@ -452,7 +435,12 @@ mod tests {
             for second in 3..2_000 {
                 let outputs = step(&mut judge, &mut node, second * 1_000_000, Input::Tick);
                 if outputs.iter().any(|o| matches!(o, Output::PauseContainer { .. })) {
-                    step(&mut judge, &mut node, second * 1_000_000 + 1, Input::PauseEnded { container: 1, ok: true });
+                    step(
+                        &mut judge,
+                        &mut node,
+                        second * 1_000_000 + 1,
+                        Input::PauseEnded { container: 1, charge_mb: Some(256) },
+                    );
                 }
                 opened = node.intents().first().map(|i| i.notice.round).filter(|_| second > 600);
                 if opened.is_some() {

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ledger::{Aside, Life};
+use super::ledger::Life;
 use super::{Fact, Record};
+use crate::aside::Aside;
 use crate::container::{Cause, Lifecycle};
 use crate::ids::{ActionId, Epoch, Fence, NodeId, Revision, RunId};
 use crate::input::RunEnd;
@@ -16,7 +17,10 @@ pub(super) struct Container {
     pub(super) revision: Revision,
     pub(super) slots: u32,
     pub(super) memory_mb: u64,
+    pub(super) charge_mb: u64,
     pub(super) state: Lifecycle,
+    /// When its last start or resume began, and when that ended.
+    pub(super) woke: Aside<(Time, Time)>,
     pub(super) leases: BTreeMap<Fence, Lease>,
     pub(super) runs: BTreeMap<RunId, Run>,
     /// Leases of which slots were taken back, until they would have ended: their holders may not know yet.
@@ -71,8 +75,9 @@ impl Life {
         let at = record.at;
         let expires_at = at + self.premises.accepts_us;
         let number = match &record.what {
-            Fact::Made { container, action, revision, slots, memory_mb } => {
-                let made = Container::new(action.clone(), revision.clone(), *slots, *memory_mb);
+            Fact::Made { container, action, revision, slots, memory_mb, paused_mb } => {
+                let mut made = Container::new(action.clone(), revision.clone(), *slots, *memory_mb);
+                (made.charge_mb, made.woke) = (paused_mb.unwrap_or(*memory_mb), Aside((at, at)));
                 self.containers.insert(*container, made);
                 return;
             }
@@ -81,6 +86,7 @@ impl Life {
                 return;
             }
             Fact::Moved { container, .. }
+            | Fact::Charged { container, .. }
             | Fact::Granted { container, .. }
             | Fact::RunBegan { container, .. }
             | Fact::RunEnded { container, .. }
@@ -97,7 +103,8 @@ impl Life {
         };
         let Some(container) = self.containers.get_mut(&number) else { return };
         match &record.what {
-            Fact::Moved { to, .. } => container.moved(*to),
+            Fact::Moved { to, .. } => container.moved(*to, at),
+            Fact::Charged { charge_mb, .. } => container.charge_mb = *charge_mb,
             Fact::Granted { request, fence, slots, .. } => {
                 container.explain(|end| *end == IntentEnd::Used, true);
                 let (holder, holder_epoch) = (request.holder.clone(), request.epoch);
@@ -154,6 +161,7 @@ impl Life {
                 container.inside.remove(run);
             }
             Fact::Opened { intent, window_us, last_word, cause, .. } => {
+                container.explain(|end| *end == IntentEnd::Overtaken && cause.is_urgent(), false);
                 if *cause == Cause::Idle {
                     container.rounds_since.0.get_or_insert(at);
                 }
@@ -190,7 +198,9 @@ impl Container {
             revision,
             slots,
             memory_mb,
+            charge_mb: memory_mb,
             state: Lifecycle::Starting,
+            woke: Aside::default(),
             leases: BTreeMap::new(),
             runs: BTreeMap::new(),
             taken_back: Aside::default(),
@@ -210,14 +220,18 @@ impl Container {
         leased + self.runs.values().filter(|r| r.lease.is_none()).count() as u32
     }
 
-    pub(super) fn moved(&mut self, to: Lifecycle) {
+    pub(super) fn moved(&mut self, to: Lifecycle, at: Time) {
         match to {
             Lifecycle::Failed => {
                 self.leases.clear();
                 self.runs.clear();
                 self.round = None;
             }
-            Lifecycle::Resuming => self.explain(|end| *end == IntentEnd::Used, true),
+            Lifecycle::Resuming => {
+                self.woke.0.0 = at;
+                self.explain(|end| *end == IntentEnd::Used, true);
+            }
+            Lifecycle::Warm => self.woke.0.1 = at,
             Lifecycle::Retiring => self.explain(|end| *end == IntentEnd::Overtaken, false),
             Lifecycle::Pausing | Lifecycle::Removing => self.explain(|end| *end == IntentEnd::Committed, false),
             _ => {}

@@ -1,13 +1,14 @@
 //! The ladder: where the next slot for a queue comes from. The cheapest of a lease, a resume and a start is taken, if it
 //! costs less than waiting. docs/protocol.md has the costs, and docs/testing.md what each rule is worth.
 
+use super::claims::Outlook;
 use super::home::HomeStep;
 use super::requests::OutReserve;
 use super::reserve::{MOST_PROBES, MOST_STARTERS};
 use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::ids::ActionId;
-use crate::output::Refusal;
+use crate::output::{Fit, Refusal};
 use crate::time::{Micros, SECOND};
 
 /// Steps of one look at a backlog; the next look follows after `decide_interval`.
@@ -22,12 +23,12 @@ pub(super) struct Supply {
     pub(super) reserving: u32,
     /// Of own containers that are starting, resuming or pausing.
     under_way: u32,
-    /// Of starts that have yet to get their turn.
+    /// Of claims that have yet to be met.
     planned: u32,
-    /// Those under way, and those planned if there is memory for them.
+    /// Those under way, and those planned whose memory comes sooner than a start elsewhere would.
     pub(super) coming: u32,
     /// The mean run time, or the age of the oldest run in progress if that is more.
-    service_us: Micros,
+    pub(super) service_us: Micros,
 }
 
 impl Supply {
@@ -76,18 +77,19 @@ impl Node {
         let (queued, supply) = (action.queue.len() as u32, self.supply(action));
         let needed = queued.saturating_sub(supply.reserving);
         let wait_with = |more| supply.wait_us(queued, supply.reserving + more);
-        let paused = self.current(action).find(|(_, c)| c.state() == Lifecycle::Paused).map(|(number, _)| number);
-        let resume = paused.map(|_| self.env.estimates.resume(self.start_us(action)));
-        let resume = resume.filter(|cost| needed > supply.under_way && *cost < wait_with(supply.coming));
-        let ahead = supply.under_way + supply.planned;
-        let start = (needed > ahead && self.may_start(name)).then(|| self.start_cost(action));
+        let (ahead, can_resume) = (supply.under_way + supply.planned, self.has_unclaimed_paused(action));
+        // While one claim depends on the end of a run, a second would gain nothing.
+        let may_claim = needed > ahead && self.claims_of(action).all(|c| matches!(c.outlook, Outlook::Coming(_)));
+        let resume = (may_claim && can_resume).then(|| self.resume_cost(action));
+        let resume = resume.filter(|cost| *cost < wait_with(supply.coming));
+        let start = (may_claim && !can_resume && self.may_start(name)).then(|| self.start_cost(action));
         let here = resume.or(start.filter(|cost| *cost < wait_with(ahead)));
         match (needed > 0).then(|| self.best_candidate(name, &supply)).flatten() {
             // Time already lost counts against the lease, so that slow or busy peers can't put a start off for long.
             Some(lease) if here.is_none_or(|cost| lease.cost + lease.lost_us <= cost) => {
                 self.send_reserve(name, lease, needed)
             }
-            _ if resume.is_some() => paused.is_some_and(|number| self.resume(number)),
+            _ if resume.is_some() => self.claim(name),
             _ => here.is_some() && self.start_or_ask_home(name),
         }
     }
@@ -98,9 +100,8 @@ impl Node {
         if self.cfg().alone && self.peers.is_empty() && self.is_too_large(name) {
             return self.refuse_queue(name, Refusal::TooLarge { needs_mb: action.spec.memory_mb }, false);
         }
-        let at_peers =
-            !action.reserving.is_empty() || !action.held.is_empty() || self.adverts.contains_key(&action.hash);
-        if !self.is_unfit(name) || at_peers || self.worth_waiting(name) {
+        let at_peers = || !action.reserving.is_empty() || !action.held.is_empty() || self.owners(action).count() > 0;
+        if !self.is_unfit(name) || at_peers() || self.worth_waiting(name) {
             return;
         }
         for id in action.queue.values().copied().collect::<Vec<_>>() {
@@ -115,8 +116,7 @@ impl Node {
                 (false, false) => 0,
             };
             if self.now.since(activation.waits_since) >= patience_us {
-                let full = Refusal::NoCapacity { retry_after_us: SECOND };
-                self.refuse(id, if may_ask { full } else { Refusal::StartFailed });
+                self.refuse(id, if may_ask { self.no_capacity(name) } else { Refusal::StartFailed });
             }
         }
     }
@@ -144,15 +144,18 @@ impl Node {
     pub(super) fn supply(&self, action: &Action) -> Supply {
         let mut supply = Supply::default();
         for (_, container) in self.current(action) {
-            if container.state() == Lifecycle::Warm {
+            if container.takes_work() {
                 supply.slots += container.slots;
             } else if self.is_under_way(container) {
                 supply.under_way += container.slots;
             }
         }
         let asks_home = matches!(action.home, HomeStep::Asked { .. });
-        supply.planned = (action.starts_queued + u32::from(asks_home)) * action.spec.concurrency;
-        supply.coming = supply.under_way + if self.has_room(action.spec.memory_mb) { supply.planned } else { 0 };
+        let is_soon = |outlook: Outlook| outlook.wait_us().is_some_and(|wait_us| wait_us <= self.start_us(action));
+        let soon = self.claims_of(action).filter(|claim| is_soon(claim.outlook)).count() as u32;
+        supply.planned = (action.claims + u32::from(asks_home)) * action.spec.concurrency;
+        let starts_soon = asks_home && is_soon(self.outlook_for(action));
+        supply.coming = supply.under_way + (soon + u32::from(starts_soon)) * action.spec.concurrency;
         supply.slots += self.leased_slots(action);
         let expected = |r: &&OutReserve| self.is_serving(&r.send.to) && !r.is_overdue(self.now);
         supply.reserving = self.reserves(action).filter(expected).map(OutReserve::slots_for_queue).sum();
@@ -180,10 +183,28 @@ impl Node {
         self.env.estimates.start(&action.spec.image)
     }
 
-    /// A start here, behind those ahead of it, and behind an eviction if memory is short.
+    pub(super) fn has_unclaimed_paused(&self, action: &Action) -> bool {
+        self.resumable(action).nth(action.claims as usize).is_some()
+    }
+
+    /// How long a new claim of the action would wait for memory.
+    pub(super) fn memory_wait_us(&self, action: &Action) -> Micros {
+        self.outlook_for(action).wait_us().unwrap_or(self.cfg().max_memory_wait_us)
+    }
+
+    fn resume_cost(&self, action: &Action) -> Micros {
+        self.memory_wait_us(action) + self.env.estimates.resume(self.start_us(action))
+    }
+
+    /// A start here, behind those ahead of it. One that displaces containers costs at least the window for that.
     fn start_cost(&self, action: &Action) -> Micros {
-        let rounds = 1 + (self.starting() + self.starts.iter().count()) / self.cfg().parallel_starts;
-        let eviction_us = if self.has_room(action.spec.memory_mb) { 0 } else { self.cfg().urgent_window_us };
-        self.start_us(action).saturating_mul(rounds as u64) + eviction_us
+        let rounds = 1 + (self.starting() + self.claims.len()) / self.cfg().parallel_starts;
+        let eviction_us = if self.own_fit(action) == Fit::Ready { 0 } else { self.cfg().urgent_window_us };
+        self.start_us(action).saturating_mul(rounds as u64) + self.memory_wait_us(action).max(eviction_us)
+    }
+
+    /// How well another container of the action would fit into this node.
+    pub(super) fn own_fit(&self, action: &Action) -> Fit {
+        if self.may_start(&action.spec.action) { self.room().fit(action.spec.memory_mb) } else { Fit::TooSmall }
     }
 }

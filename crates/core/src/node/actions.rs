@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use super::reserve::{Ask, Lead};
 use super::{Activation, HomeStep, LeaseKey, Node, Published, Timer};
+use crate::aside::Aside;
+use crate::cause::ColdCause;
 use crate::container::Container;
 use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, NodeId, RequestId, Revision};
 use crate::output::{Denial, Refusal};
@@ -32,8 +34,12 @@ pub(super) struct Action {
     pub(super) waiting: BTreeMap<u64, RequestId>,
     /// Since when no slot here has been idle, counted from the first peer that had to wait.
     pub(super) saturated_since: Option<Time>,
-    /// Starts that wait for a permit or for memory.
-    pub(super) starts_queued: u32,
+    /// Peers that were lately denied a place in the line, so that they start containers of their own.
+    pub(super) sent_away: Vec<Time>,
+    /// Its claims that wait for a permit or for memory.
+    pub(super) claims: u32,
+    /// The peer that was last asked to start a container, and why.
+    pub(super) start_asked: Aside<Option<(NodeId, Arc<ColdCause>)>>,
     /// Starts of its containers that failed in a row.
     pub(super) starts_failed: u32,
     /// Consecutive starts for which the engine or the source of the code did not respond.
@@ -68,7 +74,9 @@ impl Action {
             out: BTreeSet::new(),
             waiting: BTreeMap::new(),
             saturated_since: None,
-            starts_queued: 0,
+            sent_away: Vec::new(),
+            claims: 0,
+            start_asked: Aside::default(),
             starts_failed: 0,
             starts_away: 0,
             unfit_until: None,
@@ -116,8 +124,8 @@ impl Node {
                 let published = action.published.take();
                 self.forget_hash(old, &name);
                 self.hashes.entry(new).or_default().insert(name.clone());
-                // Queued starts were costed with the old revision's memory.
-                self.drop_queued_starts(&name);
+                // Claims were costed with the old revision's memory.
+                self.drop_claims_of(&name);
                 // The denials applied to the old revision.
                 self.for_each_queued(&name, Activation::forget_denials);
                 let Some(action) = self.actions.get(&name) else { return };
@@ -146,7 +154,7 @@ impl Node {
             self.refuse(activation, Refusal::Deleted);
         }
         self.deny_all_waiting(action, Denial::UnknownAction);
-        self.drop_queued_starts(action);
+        self.drop_claims_of(action);
         for container in containers {
             self.retire(container);
         }
@@ -170,7 +178,7 @@ impl Node {
             && state.held.is_empty()
             && state.reserving.is_empty()
             && state.waiting.is_empty()
-            && state.starts_queued == 0
+            && state.claims == 0
             && state.published.is_none()
             && state.home == HomeStep::Unasked
             // A dispatched activation may still return to the queue.

@@ -10,8 +10,9 @@ use crate::ids::ActionSpec;
 use crate::output::{Event, Output};
 
 impl Node {
-    pub(super) fn handle_found(&mut self, found: u64, spec: Arc<ActionSpec>) {
-        let fits = self.memory_used_mb + spec.memory_mb <= self.cfg().memory_mb;
+    pub(super) fn handle_found(&mut self, found: u64, spec: Arc<ActionSpec>, paused_mb: Option<u64>) {
+        let charge_mb = paused_mb.map_or(spec.memory_mb, |paused_mb| paused_mb.min(spec.memory_mb));
+        let fits = charge_mb <= self.free_mb() && spec.memory_mb <= self.cfg().memory_mb;
         let newest = self.actions.get(&spec.action).is_none_or(|a| !a.deleted && a.spec.revision <= spec.revision);
         if !fits || !newest || self.drain.is_some() {
             return self.emit(Output::DiscardFound { found });
@@ -20,24 +21,22 @@ impl Node {
         self.learn_spec(spec.clone());
         self.counters.container += 1;
         let number = self.counters.container;
-        let container =
+        let mut container =
             Container::found(name.clone(), spec.revision.clone(), spec.concurrency, spec.memory_mb, self.now);
-        self.record_made(number, &spec);
+        container.charge_mb = charge_mb;
+        self.add_container(number, container);
         self.record(|_| Fact::Moved { container: number, to: Lifecycle::Adopting });
-        self.memory_used_mb += spec.memory_mb;
-        self.containers.insert(number, container);
-        if let Some(action) = self.actions.get_mut(&name) {
-            action.containers.insert(number);
-        }
         self.emit(Output::AdoptContainer { found, container: number });
         self.touch(&name);
     }
 
     pub(super) fn handle_adopted(&mut self, number: u64, paused: bool) {
-        let adopting = self.containers.get(&number).is_some_and(|c| c.state() == Lifecycle::Adopting);
-        if !adopting || !self.moved(number, if paused { Lifecycle::Paused } else { Lifecycle::Warm }) {
-            return;
+        let Some(container) = self.containers.get(&number).filter(|c| c.state() == Lifecycle::Adopting) else { return };
+        if !paused && container.charge_mb < container.memory_mb {
+            // It was found paused, and may grow beyond its charge now.
+            return self.fail_container(number);
         }
+        self.moved(number, if paused { Lifecycle::Paused } else { Lifecycle::Warm });
         let Some(name) = self.containers.get(&number).map(|c| c.action.clone()) else { return };
         self.note(Event::ContainerAdopted { container: number, action: name.clone() });
         if self.drains(&name) || self.is_outdated(number) {

@@ -1,7 +1,9 @@
 //! What this node advertises. Gossip never forgets a key, so adverts share a fixed number of slots.
+//! Actions that find no slot stand in a list, which says only that they have containers here.
 
 use super::{Action, Node, Timer};
 use crate::container::Lifecycle;
+use crate::gossiped::PAGE_ACTIONS;
 use crate::ids::{ActionHash, ActionId};
 use crate::output::{Advert, Output};
 use crate::time::Time;
@@ -24,6 +26,11 @@ impl Node {
         self.advert_slots.iter().copied().filter(|(_, advert)| !advert.is_empty())
     }
 
+    /// What peers should have on one page of this node's list.
+    pub fn list_page(&self, page: usize) -> impl Iterator<Item = ActionHash> {
+        self.list.range(ActionHash::on_page(page)).take(PAGE_ACTIONS).copied()
+    }
+
     /// Publishes a change at most every `advert_interval`, but the first free slots at once.
     pub(super) fn refresh_advert(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
@@ -41,10 +48,10 @@ impl Node {
             None => self.free_advert_slot().filter(|_| !advert.is_empty()),
         };
         if slot.is_none() && !advert.is_empty() {
-            self.unadvertised.insert(name.clone());
+            self.set_listed(hash, true);
             return;
         }
-        let waited = self.unadvertised.remove(name);
+        let waited = self.set_listed(hash, false);
         if let (Some(slot), Some(action)) = (slot, self.actions.get_mut(name)) {
             action.published = (!advert.is_empty()).then_some(Published { slot, at: self.now });
             self.publish(slot, hash, advert);
@@ -61,9 +68,19 @@ impl Node {
 
     /// Frees the slot of a revision that is no longer the newest.
     pub(super) fn withdraw_advert(&mut self, hash: ActionHash, published: Option<Published>) {
+        self.set_listed(hash, false);
         if let Some(Published { slot, .. }) = published {
             self.publish(slot, hash, Advert::default());
         }
+    }
+
+    /// Returns whether that changed the list.
+    fn set_listed(&mut self, hash: ActionHash, is_listed: bool) -> bool {
+        let changed = if is_listed { self.list.insert(hash) } else { self.list.remove(&hash) };
+        if changed {
+            self.emit(Output::PublishList { page: hash.page() });
+        }
+        changed
     }
 
     fn advert_for(&self, action: &Action) -> Advert {
@@ -106,12 +123,14 @@ impl Node {
 
     /// Offers a free slot to the most recently used of the actions that have none.
     fn offer_advert_slot(&mut self) {
-        let used = |name: &&ActionId| {
-            let containers = self.actions.get(*name).into_iter().flat_map(|action| self.current(action));
-            containers.map(|(_, c)| if c.unused() { c.idle_since } else { self.now }).max()
+        if self.free_advert_slot().is_none() {
+            return;
+        }
+        let used = |action: &&Action| {
+            self.current(action).map(|(_, c)| if c.unused() { c.idle_since } else { self.now }).max()
         };
-        if let Some(next) = self.free_advert_slot().and_then(|_| self.unadvertised.iter().max_by_key(used).cloned()) {
-            self.touch(&next);
+        if let Some(next) = self.list.iter().filter_map(|hash| self.action_of(*hash)).max_by_key(used) {
+            self.touch(&next.spec.action.clone());
         }
     }
 }

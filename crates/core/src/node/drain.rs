@@ -112,7 +112,7 @@ impl Node {
         if !self.drains(name) {
             return;
         }
-        self.drop_queued_starts(name);
+        self.drop_claims_of(name);
         let Some(action) = self.actions.get(name) else { return };
         let held = action.held.iter().filter(|key| self.held.get(key).is_some_and(|lease| !lease.recalled));
         let (held, containers): (Vec<_>, Vec<_>) =

@@ -20,7 +20,6 @@ const STARTS_REST_US: Micros = 2 * SECOND;
 impl Node {
     pub(super) fn handle_created(&mut self, number: u64) {
         self.moved(number, Lifecycle::Initializing);
-        self.pump_starts();
     }
 
     pub(super) fn handle_ready(&mut self, number: u64) {
@@ -58,7 +57,7 @@ impl Node {
         if failure == StartFailure::Unfit {
             // Peers are asked instead, or the queue is refused where it is looked at next.
             action.unfit_until = Some(self.now + UNFIT_FOR_US);
-            self.drop_queued_starts(&name);
+            self.drop_claims_of(&name);
             if !self.worth_waiting(&name) {
                 self.deny_all_waiting(&name, Denial::NoCapacity);
             }
@@ -72,7 +71,7 @@ impl Node {
             action.containers.iter().filter_map(|n| self.containers.get(n)).any(|c| c.state() == Lifecycle::Warm);
         if too_often && (warm || away) {
             action.starts_rest_until = Some(self.now + STARTS_REST_US);
-            self.drop_queued_starts(&name);
+            self.drop_claims_of(&name);
         }
         if failure == StartFailure::Init && !warm {
             // The code itself is at fault: the next start would end the same.
@@ -93,20 +92,21 @@ impl Node {
         }
     }
 
-    pub(super) fn handle_pause_ended(&mut self, number: u64, ok: bool) {
-        if !ok {
-            return self.fail_container(number);
-        }
+    pub(super) fn handle_pause_ended(&mut self, number: u64, charge_mb: Option<u64>) {
+        let Some(charge_mb) = charge_mb else { return self.fail_container(number) };
         let paused = self.moved(number, Lifecycle::Paused);
         self.resume_commits();
-        if paused {
+        if let Some(container) = self.containers.get_mut(&number).filter(|_| paused) {
+            let charge_mb = charge_mb.min(container.memory_mb);
+            container.paused_mb = charge_mb;
+            self.charge(number, charge_mb);
+            self.index(number);
             let name = self.containers[&number].action.clone();
             self.note(Event::ContainerPaused { container: number, action: name.clone() });
             self.arm_idle(number);
             if self.drains(&name) || self.is_outdated(number) {
                 return self.retire_or_keep(number);
             }
-            self.resume_for_waiting(&name);
             self.touch(&name);
         }
     }
@@ -141,14 +141,15 @@ impl Node {
             self.containers.insert(number, container);
             return;
         }
-        self.memory_used_mb -= container.memory_mb;
+        self.memory_used_mb -= container.charge_mb;
+        self.active.remove(&number);
+        self.env.memory_moved = true;
         if let Some(action) = self.actions.get_mut(&container.action) {
             action.containers.remove(&number);
         }
         self.note(Event::ContainerRemoved { container: number, action: container.action.clone() });
         self.touch(&container.action);
         self.resume_commits();
-        self.pump_starts();
     }
 
     pub(super) fn handle_died(&mut self, number: u64) {
@@ -165,14 +166,30 @@ impl Node {
         }
     }
 
-    /// Resumes a paused container; an intent to remove it is overtaken.
-    pub(super) fn resume(&mut self, number: u64) -> bool {
+    /// Resumes a paused container, which cancels an intent to remove it. The caller has checked that its limit fits.
+    pub(super) fn resume(&mut self, number: u64) {
+        let Some(memory_mb) = self.containers.get(&number).map(|container| container.memory_mb) else { return };
         self.note_use(number);
-        if !self.moved(number, Lifecycle::Resuming) {
-            return false;
+        self.charge(number, memory_mb);
+        if self.moved(number, Lifecycle::Resuming) {
+            self.emit(Output::ResumeContainer { container: number });
         }
-        self.emit(Output::ResumeContainer { container: number });
-        true
+    }
+
+    /// A run or a lease has ended: the container may be due for a pause, or for its end.
+    pub(super) fn slot_freed(&mut self, number: u64) {
+        let Some(container) = self.containers.get(&number) else { return };
+        let (name, gives_way, is_idle) = (container.action.clone(), container.gives_way(), container.runs().is_empty());
+        if gives_way {
+            self.take_back_idle(number);
+            self.close_window(number);
+        }
+        if is_idle {
+            self.became_idle();
+        }
+        self.arm_idle(number);
+        self.touch(&name);
+        self.end_if_retired(number);
     }
 
     /// Retires a warm or paused container without a round. Nothing more is granted or started on it, and it is removed
@@ -284,7 +301,7 @@ impl Node {
     }
 
     fn open_removals(&self) -> usize {
-        let open = self.containers.values().filter_map(|c| c.intent.as_ref());
+        let open = self.active().filter_map(|(_, container)| container.intent.as_ref());
         open.filter(|i| i.kind == IntentKind::Remove && !i.urgent()).count()
     }
 
@@ -322,12 +339,24 @@ impl Node {
     }
 
     pub(super) fn moved(&mut self, number: u64, to: Lifecycle) -> bool {
-        let now = self.now;
-        let moved = self.containers.get_mut(&number).is_some_and(|c| c.transition(to, now).is_ok());
-        if moved {
-            self.env.stage_moved = true;
-            self.record(|_| Fact::Moved { container: number, to });
+        let (now, turn_us) = (self.now, self.cfg().turn_us);
+        let Some(container) = self.containers.get_mut(&number) else { return false };
+        let from = container.state();
+        let asked_at = if from == Lifecycle::Initializing { container.created_at } else { container.since };
+        if container.transition(to, now).is_err() {
+            return false;
         }
-        moved
+        if to == Lifecycle::Warm {
+            // A turn lasts at least as long as it took to begin.
+            container.turn_ends = now + now.since(asked_at).max(turn_us);
+        }
+        let name = container.action.clone();
+        self.env.memory_moved = true;
+        self.record(|_| Fact::Moved { container: number, to });
+        self.index(number);
+        if from.is_copy() != to.is_copy() {
+            self.copies_changed(&name);
+        }
+        true
     }
 }

@@ -6,15 +6,18 @@
 use std::collections::btree_map::Range;
 use std::iter::successors;
 use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
 
 use super::requests::{MOST_TRIES, OutRequest, OutReserve, OutRun, RETRY_AT_LEAST, left};
 use super::{LeaseKey, Node, Timer};
+use crate::aside::Aside;
+use crate::cause::ColdCause;
 use crate::history::Fact;
 use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision};
 use crate::input::RemoteEnd;
 use crate::message::{Granted, Recall, Release, Run};
 use crate::mutations::{Mutation, on};
-use crate::output::{Attempt, Denial, Event, Output, Refusal, RunRefusal, SendReserve, SendRun, Served};
+use crate::output::{Attempt, Denial, Event, Output, RunRefusal, SendReserve, SendRun, Served};
 use crate::time::Time;
 
 /// Recalls kept for a grant that may still be on its way.
@@ -37,6 +40,8 @@ pub(super) struct HeldLease {
     lost: bool,
     /// No run was sent on it yet but the one it was made for.
     fresh: bool,
+    /// Until its first run: why the owner was asked to start the container.
+    cold: Aside<Option<Arc<ColdCause>>>,
 }
 
 impl HeldLease {
@@ -87,7 +92,7 @@ impl Node {
         slots
     }
 
-    fn is_live(&self, peer: &NodeId) -> bool {
+    pub(super) fn is_live(&self, peer: &NodeId) -> bool {
         self.peers.get(peer).is_some_and(|peer| peer.live)
     }
 
@@ -107,6 +112,7 @@ impl Node {
         lease.slots = lease.peak.max(needed).min(lease.slots);
         lease.peak = lease.running;
         let served = if std::mem::take(&mut lease.fresh) { Served::NewLease } else { Served::HeldLease };
+        let cold = lease.cold.0.take();
         let message = Run {
             request,
             owner_epoch: key.1.epoch,
@@ -119,7 +125,7 @@ impl Node {
             attempt: Attempt { activation: id, attempt },
         };
         self.index_room(&key);
-        let send = SendRun { to: key.0.clone(), message, timeout_us, served };
+        let send = SendRun { to: key.0.clone(), message, timeout_us, served, cold };
         self.record(|_| Fact::Asked { to: send.to.clone(), owner_epoch: send.owner_epoch });
         self.emit(Output::SendRun(send.clone()));
         let run = Box::new(OutRun { lease: key, sent_at: self.now, tries: 1, unsure: false, send });
@@ -168,8 +174,11 @@ impl Node {
             self.back_off(&reserve, None);
             return self.touch(&name);
         }
-        if let Some(action) = self.actions.get_mut(&name) {
-            action.held.insert(key.clone());
+        let Some(action) = self.actions.get_mut(&name) else { return };
+        action.held.insert(key.clone());
+        let cold = action.start_asked.0.take_if(|(peer, _)| *peer == key.0).map(|(_, cause)| cause);
+        if let Some(cause) = cold.clone() {
+            self.note(Event::ColdStart { action: name.clone(), at: key.0.clone(), cause });
         }
         let running = u32::from(with_run);
         self.note(Event::LeaseHeld { owner: key.0.clone(), container: container.clone(), fence, slots });
@@ -185,6 +194,7 @@ impl Node {
             recalled: false,
             lost: false,
             fresh: !with_run,
+            cold: Aside(cold),
         };
         self.held.insert(key.clone(), lease);
         self.index_room(&key);
@@ -400,7 +410,7 @@ impl Node {
             activation.waits_since = self.now;
             self.requeue(id);
         } else {
-            self.refuse(id, Refusal::NoCapacity { retry_after_us: 0 });
+            self.refuse_for_lack(id);
         }
     }
 

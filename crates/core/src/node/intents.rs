@@ -5,7 +5,7 @@
 use super::{Node, Timer};
 use crate::container::{Cause, Closing, Container, Lifecycle, OpenIntent};
 use crate::history::Fact;
-use crate::ids::{ContainerId, IntentId, NodeId};
+use crate::ids::{ActionHash, ActionId, ContainerId, IntentId, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::output::{Event, IntentEnd, IntentKind, IntentNotice, IntentProblem, Output};
 use crate::policy::VetoView;
@@ -28,8 +28,9 @@ impl Node {
     pub(super) fn open_intent(&mut self, number: u64, kind: IntentKind, cause: Cause) -> Option<IntentId> {
         let last_copy = self.is_last_copy(number);
         let id = self.container_id(number);
-        let (now, window_us) = (self.now, self.window_us(cause));
-        let forced = cause == Cause::Force;
+        let now = self.now;
+        let to = self.recent_askers(&self.containers.get(&number)?.action);
+        let (window_us, forced) = (self.window_us(kind, cause, !to.is_empty()), cause.insists());
         let container = self.containers.get_mut(&number)?;
         if container.intent.is_some() || (now < container.rounds.hold_until && !forced) {
             return None;
@@ -41,6 +42,7 @@ impl Node {
             round,
             kind,
             cause,
+            window_us,
             closes_at,
             vetoes: Default::default(),
             last_word,
@@ -48,28 +50,48 @@ impl Node {
         });
         let name = container.action.clone();
         let revision = container.revision.clone();
-        let urgent = cause == Cause::Memory;
-        let hash = crate::ids::ActionHash::of(&name, &revision);
+        let urgent = cause.is_urgent();
+        let hash = ActionHash::of(&name, &revision);
         let intent = IntentId { container: id.clone(), round };
-        self.arm(closes_at, Timer::Close(number));
+        self.index(number);
         self.record(|_| Fact::Opened { intent: intent.clone(), kind, window_us, last_word, cause });
         let operator = matches!(cause, Cause::Operator | Cause::Force);
         self.note(Event::IntentOpened { intent: intent.clone(), kind, urgent, operator });
         let notice = IntentNotice { container: id, hash, round, kind, urgent, window_us, last_copy };
-        let recently = 60 * SECOND;
-        let to = self.actions.get(&name).map_or_else(Vec::new, |a| {
-            let recent = a.askers.iter().filter(|(_, at)| now.since(**at) < recently);
-            recent.map(|(peer, _)| peer.clone()).filter(|p| self.peers.get(p).is_some_and(|p| p.live)).collect()
-        });
+        self.note_removal(&notice);
         self.emit(Output::SendIntent { to, gossip: kind == IntentKind::Remove, notice });
         if forced {
             self.recall_all(number);
         }
+        if window_us == 0 {
+            self.close_window(number);
+        } else {
+            self.arm(closes_at, Timer::Close(number));
+        }
         Some(intent)
     }
 
-    pub(super) fn window_us(&self, cause: Cause) -> Micros {
-        if cause == Cause::Memory { self.cfg().urgent_window_us } else { self.cfg().window_us }
+    /// The live peers that are told of the action's intents directly.
+    fn recent_askers(&self, name: &ActionId) -> Vec<NodeId> {
+        let askers = self.actions.get(name).into_iter().flat_map(|action| &action.askers);
+        let recent = askers.filter(|(peer, at)| self.now.since(**at) < 60 * SECOND && self.is_live(peer));
+        recent.map(|(peer, _)| peer.clone()).collect()
+    }
+
+    /// A waiting call waits only for vetoes that can come and would count. Gossip is slower than an urgent window.
+    fn window_us(&self, kind: IntentKind, cause: Cause, has_askers: bool) -> Micros {
+        match (cause, kind) {
+            (Cause::Demand, _) => 0,
+            (Cause::Memory, _) if !has_askers && (!self.claims.is_empty() || self.live_peers() == 0) => 0,
+            (Cause::Memory, IntentKind::Pause) => self.short_window_us(),
+            (Cause::Memory, IntentKind::Remove) => self.cfg().urgent_window_us,
+            (Cause::Idle | Cause::Operator | Cause::Force, _) => self.cfg().window_us,
+        }
+    }
+
+    /// The window of a pause that makes room. A veto that misses it costs only a resume.
+    pub(super) fn short_window_us(&self) -> Micros {
+        self.cfg().urgent_window_us.div_ceil(10)
     }
 
     pub(super) fn handle_intent_request(&mut self, number: u64, kind: IntentKind, force: bool) {
@@ -122,7 +144,8 @@ impl Node {
         });
     }
 
-    /// Ends the round because the container retires, is handed over, or is in a state that the intent does not fit.
+    /// Ends the round because the container retires, is handed over, is in a state that the intent does not fit, or gets
+    /// an urgent round instead.
     pub(super) fn overtake_intent(&mut self, number: u64) {
         self.end_round(number, IntentEnd::Overtaken, |_, _| {});
     }
@@ -173,12 +196,14 @@ impl Node {
             }
             Closing::Late => {
                 self.end_round(number, IntentEnd::Late, |_, _| {});
-                self.open_intent(number, kind, cause);
+                // A round for memory follows only if the memory is still needed.
+                if !cause.is_urgent() {
+                    self.open_intent(number, kind, cause);
+                }
             }
         }
         self.arm_idle(number);
         self.touch_container(number);
-        self.pump_starts();
     }
 
     /// The one step that carries an intent out: no lease, no run, no countable veto, an engine permit, and then
@@ -190,6 +215,10 @@ impl Node {
         }
         let Some(container) = self.containers.get(&number) else { return };
         let Some(intent) = container.intent.as_ref().filter(|i| i.awaits_permit) else { return };
+        if !container.unused() && container.gives_way() {
+            // The end of its last run commits the round.
+            return;
+        }
         if !container.unused() && !on(Mutation::CommitWithoutRecheck) {
             return self.note_use(number);
         }
@@ -201,12 +230,12 @@ impl Node {
         if !fits {
             return self.overtake_intent(number);
         }
-        if intent.urgent()
-            && let Some(view) = self.keep_view(number)
-        {
-            self.env.eviction_clock = self.env.keep.value(&view);
-        }
         self.env.last_commit = container.action.namespace().to_owned();
+        if let Some(value) = container.value.filter(|_| intent.urgent()) {
+            self.env.eviction_clock = self.env.eviction_clock.max(value);
+            let (action, for_action) = (container.action.clone(), self.evicted_for(container));
+            self.note(Event::Evicted { container: number, action, for_action });
+        }
         self.end_round(number, IntentEnd::Committed, |_, _| {});
         match kind {
             IntentKind::Pause => {
@@ -218,7 +247,8 @@ impl Node {
         }
     }
 
-    /// Gives free engine permits to waiting commits, round robin between namespaces.
+    /// Gives free engine permits to waiting commits, round robin between namespaces. Pauses go first: they are
+    /// quicker, and free more.
     pub(super) fn resume_commits(&mut self) {
         while self.engine_calls() < self.cfg().parallel_starts
             && let Some(number) = self.next_commit()
@@ -229,17 +259,18 @@ impl Node {
     }
 
     fn next_commit(&self) -> Option<u64> {
-        let waiting = self.containers.iter().filter(|(_, c)| c.intent.as_ref().is_some_and(|i| i.awaits_permit));
+        let is_due =
+            |c: &Container| c.intent.as_ref().is_some_and(|i| i.awaits_permit) && (c.unused() || !c.gives_way());
+        let waiting = self.active().filter(|(_, container)| is_due(container));
         let turn = |container: &Container| {
             let namespace = container.action.namespace();
-            (namespace <= self.env.last_commit.as_str(), namespace.to_owned())
+            (
+                container.intent.as_ref().map(|i| i.kind),
+                namespace <= self.env.last_commit.as_str(),
+                namespace.to_owned(),
+            )
         };
-        waiting.min_by_key(|(number, container)| (turn(container), **number)).map(|(number, _)| *number)
-    }
-
-    /// Whether the container is being removed and the removal is not stuck.
-    pub(super) fn is_leaving(&self, container: &Container) -> bool {
-        container.state() == Lifecycle::Removing && !self.is_stuck(container)
+        waiting.min_by_key(|(number, container)| (turn(container), *number)).map(|(number, _)| number)
     }
 
     /// Whether the container's removal has lasted `STUCK_CALL_US` or more.
@@ -249,8 +280,8 @@ impl Node {
 
     /// Pauses and removals that the engine is busy with; one that is stuck takes no permit from the others.
     fn engine_calls(&self) -> usize {
-        let busy = self.containers.values().filter(|c| matches!(c.state(), Lifecycle::Pausing | Lifecycle::Removing));
-        busy.filter(|c| self.now.since(c.since) < STUCK_CALL_US).count()
+        let busy = self.active().filter(|(_, c)| matches!(c.state(), Lifecycle::Pausing | Lifecycle::Removing));
+        busy.filter(|(_, c)| self.now.since(c.since) < STUCK_CALL_US).count()
     }
 
     fn end_round(&mut self, number: u64, end: IntentEnd, then: impl FnOnce(&mut Container, Time)) {
@@ -261,6 +292,12 @@ impl Node {
         then(container, now);
         let closed = IntentId { container: id, round: intent.round };
         let name = container.action.clone();
+        if intent.urgent() && end != IntentEnd::Committed {
+            let hash = ActionHash::of(&name, &container.revision);
+            self.forget_eviction(hash);
+        }
+        self.index(number);
+        self.env.memory_moved = true;
         self.record(|node| Fact::Closed {
             intent: closed.clone(),
             end: end.clone(),
@@ -284,8 +321,9 @@ impl Node {
             let until = now + notice.window_us.min(self.cfg().window_us);
             self.heard.insert(notice.container.clone(), Heard { notice: notice.clone(), until });
         }
+        self.note_removal(&notice);
         let view = self.veto_view(&notice);
-        if let Some(hold_us) = self.env.veto.hold(&view) {
+        if let Some(hold_us) = self.env.veto.hold(&view).filter(|_| notice.window_us > 0) {
             self.send_veto(&notice.container, notice.round, hold_us.min(self.cfg().max_hold_us));
         }
     }
@@ -308,18 +346,21 @@ impl Node {
     fn veto_view(&self, notice: &IntentNotice) -> VetoView {
         let action = self.action_of(notice.hash);
         let name = action.map(|a| &a.spec.action);
-        let leased = action.map_or(0, |a| {
+        // An owner takes idle slots back before it opens an urgent round. Its recall may still be on the way.
+        let leased = action.filter(|_| !notice.urgent).map_or(0, |a| {
             let held = a.held.iter().filter_map(|k| self.held.get(k));
             held.filter(|l| l.container == notice.container).map(|l| l.slots).sum()
         });
         let own_free =
             action.map_or(0, |a| a.containers.iter().filter_map(|n| self.containers.get(n)).map(|c| c.idle()).sum());
         let estimates = &self.env.estimates;
+        // A forecast does not outweigh a need for memory when only a resume is at stake.
+        let forecast = name.filter(|_| !notice.urgent || notice.kind == IntentKind::Remove);
         VetoView {
             queued: action.map_or(0, |a| a.queue.len() as u32),
             leased,
             own_free,
-            gap: name.and_then(|n| estimates.gap(n)).map(|(gap, last)| (gap, self.now.since(last))),
+            gap: forecast.and_then(|n| estimates.gap(n)).map(|(gap, last)| (gap, self.now.since(last))),
             start_us: action.map_or(0, |a| estimates.start(&a.spec.image)),
             last_copy: notice.last_copy,
             max_hold_us: self.cfg().max_hold_us,

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use super::{Node, Timer};
+use super::{Action, Node, Timer};
+use crate::aside::Aside;
+use crate::cause::{ColdCause, QueueLimit};
 use crate::history::{End, Fact};
 use crate::ids::{ActionId, ActionSpec, ActivationId, NodeId, RunId};
 use crate::input::RunEnd;
@@ -29,6 +31,8 @@ pub(super) struct Activation {
     /// Reserves for it that brought no slot, and the time that they took.
     pub(super) denials: u32,
     pub(super) lost_us: Micros,
+    /// What the last of these Reserves showed.
+    pub(super) setback: Aside<Option<ColdCause>>,
     /// Peers that had room and did not start a container while it waited.
     pub(super) failed_starters: BTreeSet<NodeId>,
     /// When a peer was asked for the start that this activation still awaits.
@@ -99,16 +103,12 @@ impl Node {
         }
         let queued = action.queue.len();
         let more_bytes = if self.kept.contains_key(&id) { 0 } else { body_bytes };
-        let bytes = self.queued_bytes.saturating_add(self.kept_bytes).saturating_add(more_bytes);
-        // Journaled activations may wait long, so they get only half of `queue_bytes`.
-        let promised = if journaled { self.kept_bytes.saturating_add(more_bytes) } else { 0 };
-        let too_many = bytes > self.cfg().queue_bytes || promised > self.cfg().queue_bytes / 2;
-        if queued >= self.cfg().queue_per_action || (more_bytes > 0 && too_many) {
+        if let Some(limit) = self.passed_limit(action, more_bytes, journaled) {
             let retry_after_us = self.env.estimates.service(&name).unwrap_or(SECOND).max(100 * MS);
             if queued == 0 {
                 self.touch(&name);
             }
-            return self.turn_away(id, Refusal::QueueFull { retry_after_us }, attempt);
+            return self.turn_away(id, Refusal::QueueFull { retry_after_us, limit }, attempt);
         }
         if journaled {
             self.keep_body(id, body_bytes);
@@ -123,6 +123,7 @@ impl Node {
             maybe_ran: attempt > 0,
             denials: 0,
             lost_us: 0,
+            setback: Aside::default(),
             failed_starters: BTreeSet::new(),
             peer_starts_since: None,
             attempt,
@@ -142,6 +143,31 @@ impl Node {
             self.serve_queue(&name);
         }
         self.touch(&name);
+    }
+
+    /// The limit that another call of the action would pass.
+    fn passed_limit(&self, action: &Action, more_bytes: u64, journaled: bool) -> Option<QueueLimit> {
+        if action.queue.len() >= self.cfg().queue_per_action {
+            return Some(QueueLimit::Calls);
+        }
+        // The last eighth is for actions that have little queued, so that no backlog shuts the others out.
+        let passes = |used: u64, limit: u64| {
+            let total = used.saturating_add(more_bytes);
+            total > limit || (total > limit - limit / 8 && self.has_queued_more_than(action, limit / 64))
+        };
+        // Journaled activations may wait long, so they get only half of `queue_bytes`.
+        let too_many = passes(self.queued_bytes.saturating_add(self.kept_bytes), self.cfg().queue_bytes)
+            || (journaled && passes(self.kept_bytes, self.cfg().queue_bytes / 2));
+        (more_bytes > 0 && too_many).then_some(QueueLimit::Bytes)
+    }
+
+    fn has_queued_more_than(&self, action: &Action, bytes: u64) -> bool {
+        let mut queued_bytes = 0;
+        action.queue.values().any(|id| {
+            queued_bytes += self.activations.get(id).map_or(0, |activation| activation.body_bytes);
+            queued_bytes += self.kept.get(id).map_or(0, |kept| kept.bytes);
+            queued_bytes > bytes
+        })
     }
 
     /// Refuses an activation without queueing it.
@@ -258,6 +284,7 @@ impl Node {
         // The first run after a start or a resume is the one that paid for it.
         let fresh = container.fresh.take();
         let served = fresh.unwrap_or(Served::Local);
+        let cold = if served == Served::Cold { container.cold_cause.clone() } else { None };
         container.start_own(run, id, fresh, now);
         let attempt = self.activations.get(&id).map_or(0, |a| a.attempt);
         let (action, revision) = (container.action.clone(), container.revision.clone());
@@ -265,10 +292,14 @@ impl Node {
             let attempt = Attempt { activation: id, attempt };
             Fact::RunBegan { run, container: number, attempt, action, revision, lease: None }
         });
-        self.emit(Output::RunLocal { activation: id, run, container: number, attempt, served });
+        self.emit(Output::RunLocal { activation: id, run, container: number, attempt, served, cold });
     }
 
     pub(super) fn handle_run_finished(&mut self, number: u64, run: RunId, end: RunEnd) {
+        // Timers of this step may have changed the outlook of claims, on which it depends whether to give way.
+        if self.env.memory_moved {
+            self.serve_claims();
+        }
         let now = self.now;
         let Some(container) = self.containers.get_mut(&number).filter(|c| c.runs().contains_key(&run)) else {
             return self.voided_run_finished(run, end);
@@ -281,13 +312,12 @@ impl Node {
                 self.answered(ended.activation);
                 match end {
                     RunEnd::Spoiled => self.retire_for_good(number),
-                    _ => self.arm_idle(number),
+                    _ => self.offer_turn(number),
                 }
             }
             RunEnd::Withdrawn => {
                 let Some(withdrawn) = container.withdraw_run(run, now) else { return };
                 self.withdrawn(withdrawn.activation);
-                self.arm_idle(number);
             }
             RunEnd::NeverStarted => {
                 let Some(ended) = container.end_run(run, now) else { return };
@@ -306,8 +336,7 @@ impl Node {
                 }
             }
         }
-        self.touch_container(number);
-        self.end_if_retired(number);
+        self.slot_freed(number);
     }
 
     /// Handles the end of a run whose container had already failed or been removed. Only the activation is affected.
@@ -352,7 +381,7 @@ impl Node {
         if activation.cancelled {
             self.refuse(id, Refusal::Cancelled);
         } else if self.now.since(activation.waits_since) >= self.patience_us(id) {
-            self.refuse(id, Refusal::NoCapacity { retry_after_us: SECOND });
+            self.refuse_for_lack(id);
         } else if self.drain.is_some() && !self.finishes(id) {
             let refusal = self.drain_refusal(id);
             self.refuse(id, refusal);
@@ -381,6 +410,13 @@ impl Node {
         self.touch(&activation.action);
     }
 
+    /// Refuses an activation that has waited in vain.
+    pub(super) fn refuse_for_lack(&mut self, id: ActivationId) {
+        if let Some(activation) = self.activations.get(&id) {
+            self.refuse(id, self.no_capacity(&activation.action));
+        }
+    }
+
     /// Refuses the action's queued activations. Journaled ones are included only if `promised_too`.
     pub(super) fn refuse_queue(&mut self, name: &ActionId, refusal: Refusal, promised_too: bool) {
         let Some(action) = self.actions.get(name) else { return };
@@ -397,7 +433,7 @@ impl Node {
         for id in action.queue.values().copied().collect::<Vec<_>>() {
             let late = self.activations.get(&id).is_some_and(|a| a.waits_since <= since);
             if late && !self.kept.contains_key(&id) {
-                self.refuse(id, Refusal::NoCapacity { retry_after_us: SECOND });
+                self.refuse_for_lack(id);
             }
         }
     }
@@ -406,7 +442,7 @@ impl Node {
         let patience_us = self.patience_us(id);
         let Some(activation) = self.activations.get_mut(&id).filter(|a| a.is_queued()) else { return };
         if self.now.since(activation.waits_since) >= patience_us {
-            return self.refuse(id, Refusal::NoCapacity { retry_after_us: SECOND });
+            return self.refuse_for_lack(id);
         }
         // Peers that refused it may have what it needs by now.
         activation.forget_denials();

@@ -54,7 +54,6 @@ impl Node {
         if self.drain.is_some() {
             return self.deny(&reserve, Denial::Draining);
         }
-        let memory_mb = known.memory_mb;
         self.learn_spec(known);
         let name = reserve.action.clone();
         self.touch(&name);
@@ -67,15 +66,17 @@ impl Node {
         {
             return self.grant(number, &reserve);
         }
-        // No container is evicted for a peer. If memory is short, the peer should ask another node at once.
-        let (starts, has_room) = (reserve.start && self.may_start(&name), self.has_room(memory_mb));
-        if reserve.wait_us > 0 && ((starts && has_room) || (self.worth_waiting(&name) && self.serves_soon(&name, 1))) {
+        // If no memory is in sight, the peer should ask another node at once.
+        let starts = reserve.start && self.may_start(&name);
+        let (has_room, has_container) = (starts && self.has_room_soon(&name), self.worth_waiting(&name));
+        if reserve.wait_us > 0 && (has_room || (has_container && self.serves_soon(&name, 1))) {
             return self.wait_for_slot(reserve);
         }
         let denial = match starts && !has_room {
             true => Denial::NoRoom,
             false if own_waits => Denial::Busy,
-            false => Denial::NoCapacity,
+            false if has_container || reserve.start => Denial::NoCapacity,
+            false => Denial::NoContainer,
         };
         self.deny(&reserve, denial);
     }
@@ -152,7 +153,10 @@ impl Node {
         let container = self.containers.get_mut(&number).ok_or(RunRefusal::UnknownContainer)?;
         container.start_leased(id, run.attempt.activation, holder, run.fence, run.keep, now)?;
         container.fresh = None;
-        self.note_use(number);
+        // A container that gives way still takes the run for which a slot was granted.
+        if !container.gives_way() {
+            self.note_use(number);
+        }
         let own_waits = self.actions.get(&run.action).is_some_and(|a| !a.queue.is_empty());
         let lasts = self.accepts_us();
         let max_age = self.cfg().max_lease_age_us;
@@ -190,9 +194,7 @@ impl Node {
             if over {
                 self.note(Event::LeaseReleased { holder: holder.clone(), container: number, fence });
             }
-            self.arm_idle(number);
-            self.touch_container(number);
-            self.end_if_retired(number);
+            self.slot_freed(number);
         }
     }
 
@@ -207,9 +209,7 @@ impl Node {
         if let Some(lease) = container.expire(fence, now) {
             self.note(Event::LeaseExpired { holder: lease.holder, container: number, fence });
         }
-        self.arm_idle(number);
-        self.touch_container(number);
-        self.end_if_retired(number);
+        self.slot_freed(number);
     }
 
     /// How long this node accepts runs after a grant or a renewing run.
@@ -244,6 +244,10 @@ impl Node {
                 self.note(Event::LeaseTakenBack { holder, container: number, fence });
             }
         }
+    }
+
+    pub(super) fn take_back_idle(&mut self, number: u64) {
+        self.free_slots(number, u32::MAX);
     }
 
     pub(super) fn send_recall(&mut self, to: NodeId, fence: Fence) {

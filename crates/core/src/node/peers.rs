@@ -2,23 +2,30 @@
 //! newer one.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::{Action, Node};
 use crate::config::MOST_PEERS;
 use crate::container::{Container, Lifecycle};
+use crate::gossiped::{LIST_PAGES, PAGE_ACTIONS};
 use crate::history::Fact;
 use crate::ids::{ActionHash, ActionId, Epoch, NodeId};
 use crate::mutations::{Mutation, on};
-use crate::output::{Advert, Event};
+use crate::output::{Advert, Event, Fit, Room};
+
+/// What is assumed of a listed action. The owner resumes its container only if no warm one is idle.
+const LISTED: Advert = Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Peer {
     pub(super) epoch: Epoch,
     pub(super) live: bool,
     pub(super) draining: bool,
-    pub(super) room_mb: u64,
+    pub(super) room: Room,
     /// The action in each of its advert slots.
     slots: BTreeMap<usize, ActionHash>,
+    /// The pages of its list that are not empty.
+    pages: BTreeMap<usize, Arc<[ActionHash]>>,
     /// How many requests were sent to it.
     pub(super) sent: u64,
     /// The numbers of the requests that may still be retried, each with the value that `sent` had then.
@@ -30,6 +37,23 @@ impl Node {
     pub fn view_of(&self, name: &NodeId, epoch: Epoch) -> Option<impl Iterator<Item = (ActionHash, Advert)>> {
         self.peers.get(name).filter(|peer| peer.live && peer.epoch == epoch)?;
         Some(self.adverts.iter().filter_map(move |(hash, adverts)| Some((*hash, *adverts.get(name)?))))
+    }
+
+    /// A page of a peer's list as this node has it.
+    pub fn page_of(&self, name: &NodeId, page: usize) -> &[ActionHash] {
+        self.peers.get(name).and_then(|peer| peer.pages.get(&page)).map_or(&[], |hashes| hashes)
+    }
+
+    /// The peers whose adverts or lists name the action.
+    pub(super) fn gossiped_owners(&self, hash: ActionHash) -> impl Iterator<Item = (&NodeId, Advert)> {
+        let adverts = self.adverts.get(&hash);
+        let listers = self.listed.get(&hash).into_iter().flatten();
+        let only_listed = listers.filter(move |peer| adverts.is_none_or(|adverts| !adverts.contains_key(peer)));
+        adverts
+            .into_iter()
+            .flatten()
+            .map(|(peer, advert)| (peer, *advert))
+            .chain(only_listed.map(|peer| (peer, LISTED)))
     }
 
     /// How many adverts this node has of all peers.
@@ -51,7 +75,7 @@ impl Node {
             Some(peer) if peer.epoch == epoch && peer.live => return,
             Some(peer) if peer.epoch == epoch => peer.live = true,
             Some(peer) => {
-                (peer.epoch, peer.live, peer.draining, peer.room_mb) = (epoch, true, false, 0);
+                (peer.epoch, peer.live, peer.draining, peer.room) = (epoch, true, false, Room::default());
                 self.env.estimates.forget_peer(&name);
                 self.void_held_of(&name, epoch);
                 self.forget_containers_of(&name);
@@ -80,17 +104,46 @@ impl Node {
         self.backlogs(|_| true).iter().for_each(|action| self.touch(action));
     }
 
-    pub(super) fn on_peer_facts(&mut self, name: &NodeId, epoch: Epoch, draining: bool, room_mb: u64) {
+    pub(super) fn on_peer_facts(&mut self, name: &NodeId, epoch: Epoch, draining: bool, room: Room) {
         let Some(peer) = self.peers.get_mut(name).filter(|peer| peer.epoch == epoch) else { return };
         peer.draining = draining;
-        let before_mb = std::mem::replace(&mut peer.room_mb, room_mb);
-        if draining || room_mb <= before_mb {
+        let before = std::mem::replace(&mut peer.room, room);
+        if draining || self.activations.is_empty() {
             return;
         }
-        for action in self.backlogs(|action| (before_mb + 1..=room_mb).contains(&action.spec.memory_mb)) {
+        let fits_now = |needed_mb| before.fit(needed_mb) <= Fit::Busy && room.fit(needed_mb) > before.fit(needed_mb);
+        for action in self.backlogs(|action| fits_now(action.spec.memory_mb)) {
             self.end_backoff(&action, name);
             self.touch(&action);
         }
+    }
+
+    pub(super) fn on_list(&mut self, name: &NodeId, epoch: Epoch, page: usize, hashes: Arc<[ActionHash]>) {
+        let Some(peer) = self.peers.get_mut(name).filter(|peer| peer.epoch == epoch) else { return };
+        if page >= LIST_PAGES || hashes.len() > PAGE_ACTIONS || hashes.iter().any(|hash| hash.page() != page) {
+            return;
+        }
+        let before = if hashes.is_empty() { peer.pages.remove(&page) } else { peer.pages.insert(page, hashes.clone()) };
+        let before = before.unwrap_or_default();
+        before.iter().filter(|hash| !hashes.contains(hash)).for_each(|hash| self.forget_listed(name, *hash));
+        for hash in hashes.iter().filter(|hash| !before.contains(hash)) {
+            let listers = self.listed.entry(*hash).or_default();
+            if !listers.contains(name) {
+                listers.push(name.clone());
+            }
+            self.forget_eviction(*hash);
+            if let Some(action) = self.peer_copies_changed(*hash) {
+                self.end_backoff(&action, name);
+                self.touch(&action);
+            }
+        }
+    }
+
+    /// Returns the action, if it is in use here.
+    fn peer_copies_changed(&mut self, hash: ActionHash) -> Option<ActionId> {
+        let action = self.action_of(hash)?.spec.action.clone();
+        self.copies_changed(&action);
+        Some(action)
     }
 
     pub(super) fn on_advert(&mut self, name: NodeId, epoch: Epoch, slot: usize, hash: ActionHash, advert: Advert) {
@@ -109,13 +162,16 @@ impl Node {
         }
         self.record(|_| Fact::AdvertTaken { peer: name.clone(), epoch });
         let before = self.adverts.entry(hash).or_default().insert(name.clone(), advert);
+        let had_copy = before.is_some_and(|before| before.has_copy());
+        if advert.has_copy() && !had_copy {
+            self.forget_eviction(hash);
+        }
         let Some(action) = self.action_of(hash).map(|action| action.spec.action.clone()) else { return };
         let Some(state) = self.actions.get_mut(&action) else { return };
         state.lead.take_if(|lead| lead.owner == name && advert.has_copy());
         let has_backlog = !state.queue.is_empty();
-        if advert.has_copy() && !before.is_some_and(|before| before.has_copy()) {
-            // Own paused containers may be spare now, and spare ones are removed sooner.
-            state.containers.clone().into_iter().for_each(|number| self.arm_idle(number));
+        if advert.has_copy() != had_copy {
+            self.copies_changed(&action);
         }
         if advert.free_bucket > 0 || advert.paused > 0 {
             self.end_backoff(&action, &name);
@@ -134,8 +190,7 @@ impl Node {
         let oldest = action.containers.iter().find(|n| self.containers.get(n).is_some_and(is_copy));
         let hash = ActionHash::of(&container.action, &container.revision);
         let own = (hash.weight(&self.id), &self.id);
-        let adverts = self.adverts.get(&hash).into_iter().flatten();
-        let mut others = adverts.filter(|(peer, advert)| advert.has_copy() && self.is_serving(peer));
+        let mut others = self.gossiped_owners(hash).filter(|(peer, advert)| advert.has_copy() && self.is_serving(peer));
         oldest.is_none_or(|oldest| *oldest == number)
             && others.all(|(peer, _)| (hash.weight(peer), peer) < own && !on(Mutation::AllAreSpare))
     }
@@ -148,6 +203,17 @@ impl Node {
         self.notices.retain(|_, start| start.notice.from != *name);
         let slots = self.peers.get_mut(name).map(|peer| std::mem::take(&mut peer.slots)).unwrap_or_default();
         slots.into_values().for_each(|hash| self.forget_advert(name, hash));
+        let pages = self.peers.get_mut(name).map(|peer| std::mem::take(&mut peer.pages)).unwrap_or_default();
+        pages.values().flat_map(|page| page.iter()).for_each(|hash| self.forget_listed(name, *hash));
+    }
+
+    fn forget_listed(&mut self, name: &NodeId, hash: ActionHash) {
+        let Some(listers) = self.listed.get_mut(&hash) else { return };
+        listers.retain(|lister| lister != name);
+        if listers.is_empty() {
+            self.listed.remove(&hash);
+        }
+        self.peer_copies_changed(hash);
     }
 
     fn forget_advert(&mut self, name: &NodeId, hash: ActionHash) {
@@ -156,6 +222,7 @@ impl Node {
         if adverts.is_empty() {
             self.adverts.remove(&hash);
         }
+        self.peer_copies_changed(hash);
     }
 
     /// A bug on purpose.

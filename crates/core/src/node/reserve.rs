@@ -2,12 +2,14 @@
 //! containers and whom to try first. The owner's answer settles the rest.
 
 use super::acquire::{Supply, overdue_after};
+use super::claims::Outlook;
 use super::requests::{OutRequest, OutReserve};
 use super::{Action, Activation, Node};
+use crate::cause::ColdCause;
 use crate::history::Fact;
 use crate::ids::{ActionId, ActivationId, Epoch, NodeId};
 use crate::message::Reserve;
-use crate::output::{Advert, Attempt, Denial, Output, SendReserve};
+use crate::output::{Advert, Attempt, Denial, Fit, Output, SendReserve};
 use crate::time::{Micros, SECOND};
 
 /// Denials after which an activation stops probing.
@@ -65,7 +67,7 @@ impl Node {
         };
         let mut ranked: Vec<_> = self.owners(action).filter_map(rank).collect();
         let Some(best) = ranked.iter().map(|(rank, _)| *rank).min() else {
-            return self.peer_with_room(action).filter(pays);
+            return self.peer_with_room(action, &pays);
         };
         // A random one of the best, so that origins spread over the owners.
         ranked.retain(|(rank, _)| *rank == best);
@@ -75,9 +77,9 @@ impl Node {
     /// The peers that are believed to have containers of the action.
     pub(super) fn owners<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, Advert)> {
         let lead = action.lead.as_ref().filter(|l| self.peers.get(&l.owner).is_some_and(|p| p.epoch == l.epoch));
-        let gossiped = self.adverts.get(&action.hash).into_iter().flatten();
-        let others = gossiped.filter(move |(peer, _)| lead.is_none_or(|lead| lead.owner != **peer));
-        let all = others.map(|(peer, advert)| (peer, *advert)).chain(lead.map(|lead| (&lead.owner, lead.advert)));
+        let others =
+            self.gossiped_owners(action.hash).filter(move |(peer, _)| lead.is_none_or(|lead| lead.owner != **peer));
+        let all = others.chain(lead.map(|lead| (&lead.owner, lead.advert)));
         all.filter(|(peer, _)| self.is_serving(peer))
     }
 
@@ -124,19 +126,26 @@ impl Node {
         Some(Candidate { peer: peer.clone(), ask, cost, lost_us: asker.lost_us, wait_us: wait_us.min(longest_us), run })
     }
 
-    /// The peer with most room, if this node is short of memory or can't start the action.
-    fn peer_with_room(&self, action: &Action) -> Option<Candidate> {
-        let needed_mb = action.spec.memory_mb;
+    /// The peer into which a new container fits best, if it fits better there than here. Among equals all nodes choose
+    /// the same, so that calls which come together share one start.
+    fn peer_with_room(&self, action: &Action, pays: &dyn Fn(&Candidate) -> bool) -> Option<Candidate> {
         let failed = &self.activations.get(action.queue.values().next_back()?)?.failed_starters;
-        if failed.len() >= MOST_STARTERS || (self.has_room(needed_mb) && self.may_start(&action.spec.action)) {
-            return None;
-        }
-        let roomy = self.serving_peers().filter(|(name, peer)| {
-            peer.room_mb >= needed_mb && !failed.contains(*name) && self.may_ask(action, name, Ask::Start)
-        });
-        let peer = roomy.max_by_key(|(_, peer)| peer.room_mb)?.0.clone();
-        let cost = self.env.estimates.rtt(&peer) + self.start_us(action);
-        Some(Candidate { peer, ask: Ask::Start, cost, lost_us: 0, wait_us: self.cfg().longest_wait_us(), run: None })
+        let candidate = |peer: &NodeId, rtt_us| {
+            let (cost, wait_us) = (rtt_us + self.start_us(action), self.cfg().longest_wait_us());
+            Some(Candidate { peer: peer.clone(), ask: Ask::Start, cost, lost_us: 0, wait_us, run: None }).filter(pays)
+        };
+        // Most backlogs are short, and are settled without a look at every peer.
+        candidate(&self.id, 0).filter(|_| failed.len() < MOST_STARTERS)?;
+        let waits_for_runs = self.claims_of(action).any(|claim| !matches!(claim.outlook, Outlook::Coming(_)));
+        let own = if waits_for_runs { Fit::Busy } else { self.own_fit(action) };
+        // A busy peer can only offer a turn, which is for actions that have no container anywhere.
+        let has_copy = self.owners(action).next().is_some();
+        let least = if has_copy { own.max(Fit::Busy) } else { own };
+        let fits = self.serving_peers().map(|(name, peer)| (peer.room.fit(action.spec.memory_mb), name));
+        let better = fits.filter(|(fit, name)| *fit > least && !failed.contains(*name));
+        let askable = better.filter(|(_, name)| self.may_ask(action, name, Ask::Start));
+        let (_, peer) = askable.max_by_key(|(fit, name)| (*fit, action.hash.weight(name)))?;
+        candidate(peer, self.env.estimates.rtt(peer))
     }
 
     /// A peer is left alone during its backoff, while an answer is overdue, and while the queue has a place in its line.
@@ -155,7 +164,11 @@ impl Node {
         let Candidate { peer: to, ask, wait_us, run, .. } = candidate;
         let Some(owner_epoch) = self.peers.get(&to).map(|peer| peer.epoch) else { return false };
         let (request, open_from) = (self.next_request(&to), self.open_from(&to));
+        let cause = self.actions.get(name).filter(|_| ask == Ask::Start).map(|action| self.cold_cause(action));
         let Some(state) = self.actions.get_mut(name) else { return false };
+        if let Some(cause) = cause.filter(|_| state.start_asked.0.as_ref().is_none_or(|(peer, _)| *peer != to)) {
+            state.start_asked.0 = Some((to.clone(), cause));
+        }
         state.reserving.insert(request.number);
         // A lease is on one container.
         let slots = needed.min(state.spec.concurrency).min(MOST_SLOTS);
@@ -198,6 +211,13 @@ impl Node {
                 asker.peer_starts_since = asked_at;
                 return;
             }
+            if !send.start {
+                asker.setback.0 = Some(match denial {
+                    Some(Denial::NoContainer) => ColdCause::StaleAdvert,
+                    Some(Denial::NoCapacity | Denial::Busy | Denial::StillComing) => ColdCause::AllBusy,
+                    _ => ColdCause::Denied,
+                });
+            }
             asker.denials += 1;
             asker.lost_us += now.since(reserve.sent_at);
         }
@@ -205,6 +225,7 @@ impl Node {
         let busy_us = waited_us.max(self.cfg().decide_interval_us / 10).min(news_us);
         let (asks, pause_us): (&[Ask], _) = match denial {
             Some(Denial::NoRoom) => (&[Ask::Start], news_us),
+            Some(Denial::NoContainer) => (&[Ask::Probe, Ask::Wait], busy_us),
             Some(Denial::NoCapacity | Denial::Busy) if send.wait_us == 0 => (&[Ask::Probe], busy_us),
             Some(Denial::NoCapacity | Denial::Busy) => (&[Ask::Probe, Ask::Wait], busy_us),
             _ => (&[Ask::Probe, Ask::Wait, Ask::Start], news_us),
@@ -213,6 +234,7 @@ impl Node {
             self.for_each_queued(&send.action, |activation| activation.failed_starters.extend([send.to.clone()]));
         }
         let Some(action) = self.actions.get_mut(&send.action) else { return };
+        action.start_asked.0.take_if(|(peer, _)| *peer == send.to);
         action.lead.take_if(|lead| lead.owner == send.to && asks.contains(&Ask::Wait));
         action.backoff.retain(|_, until| *until > now);
         action.backoff.extend(asks.iter().map(|ask| ((send.to.clone(), *ask), now + pause_us)));

@@ -3,16 +3,21 @@
 #![allow(clippy::unwrap_used)]
 
 mod adopt;
+mod causes;
 mod drain;
 mod holder;
 mod home;
 mod intents;
 mod ladder;
+mod lists;
 mod origin;
 mod owner;
 mod peers;
+mod pool;
 mod recall;
+mod reclaim;
 mod revisions;
+mod shares;
 mod starts;
 mod turns;
 mod view;
@@ -22,7 +27,7 @@ use crate::container::Lifecycle;
 use crate::ids::{ActionSpec, ContainerId, Revision, RunId};
 use crate::input::RunEnd;
 use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
-use crate::output::{Advert, Attempt, ReserveAnswer, RunAnswer, SendReserve, SendRun};
+use crate::output::{Advert, Attempt, ReserveAnswer, Room, RunAnswer, SendReserve, SendRun};
 use crate::time::{MS, Micros, SECOND};
 
 /// One node with its clock.
@@ -382,6 +387,7 @@ fn the_check_names_the_invariant_that_is_broken() {
     let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
     let container = rig.warm(&spec(1));
     rig.node.containers.get_mut(&container).unwrap().memory_mb = 300;
+    rig.node.containers.get_mut(&container).unwrap().charge_mb = 300;
     rig.node.memory_used_mb = 300;
     assert!(rig.node.check().unwrap_err().starts_with("M1_memory_within_limit"));
 }

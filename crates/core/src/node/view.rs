@@ -104,7 +104,7 @@ impl Node {
                     round: intent.round,
                     kind: intent.kind,
                     urgent: intent.urgent(),
-                    window_us: self.window_us(intent.cause),
+                    window_us: intent.window_us,
                     last_copy: self.is_last_copy(*number),
                 },
                 action: Some(container.action.clone()),
@@ -156,6 +156,7 @@ impl Node {
         self.containers.values().map(|c| c.runs().len()).sum()
     }
 
+    /// The sum of the containers' charges.
     pub fn memory_used_mb(&self) -> u64 {
         self.memory_used_mb
     }

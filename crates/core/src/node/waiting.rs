@@ -1,12 +1,14 @@
 //! The owner's line: Reserves of peers that wait here for a slot. A peer that is denied a place starts a container of its
 //! own, so this is where a second container is decided.
 
+use super::claims::Outlook;
 use super::request_dedup::Answer;
 use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionId, RequestId};
 use crate::message::Reserve;
 use crate::output::Denial;
+use crate::time::Micros;
 
 /// A Reserve held until a slot comes free or its wait is over.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -31,7 +33,6 @@ impl Node {
         let until = self.now + reserve.wait_us.min(self.cfg().max_wait_us);
         self.arm(until, Timer::WaitEnd(reserve.request.clone()));
         self.waiting.insert(reserve.request.clone(), Waiting { reserve, seq });
-        self.resume_for_waiting(&name);
     }
 
     /// Grants free slots to peers that wait, in order of arrival, once no own activation does.
@@ -57,34 +58,32 @@ impl Node {
         }
     }
 
-    /// Queues a start for peers that requested one and find no slot here.
+    /// Claims a container for peers that requested a start and find no slot here.
     pub(super) fn start_for_waiting(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         let asked = action.waiting.values().filter_map(|r| self.waiting.get(r)).any(|w| w.reserve.start);
-        // Memory that was free when the peer asked may be taken by now.
-        if asked && self.has_room(action.spec.memory_mb) && !self.slot_comes(name) && self.still_needed(name) {
-            self.request_start(name);
+        if asked && self.may_start(name) && !self.slot_comes(name) && self.is_short_of_slots(action) {
+            self.claim(name);
+        }
+    }
+
+    /// Whether a peer that asks for a start may expect the memory within its wait.
+    pub(super) fn has_room_soon(&self, name: &ActionId) -> bool {
+        let Some(action) = self.actions.get(name) else { return false };
+        match self.claims_of(action).next().map_or_else(|| self.outlook_for(action), |claim| claim.outlook) {
+            Outlook::Coming(_) => true,
+            Outlook::AfterRuns(wait_us) => wait_us <= self.cfg().longest_wait_us(),
+            Outlook::Unknown => false,
         }
     }
 
     /// Peers wait and nothing warm is there or coming: a paused container is resumed for them.
     pub(super) fn resume_for_waiting(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name).filter(|a| !a.waiting.is_empty()) else { return };
-        let stays = |c: &&Container| {
-            c.revision == action.spec.revision && !c.intent.as_ref().is_some_and(|intent| intent.last_word)
-        };
-        let mut paused = None;
-        for number in &action.containers {
-            let Some(container) = self.containers.get(number).filter(stays) else { continue };
-            if container.idle() > 0 || self.is_under_way(container) {
-                return;
-            }
-            if container.state() == Lifecycle::Paused {
-                paused = Some(*number);
-            }
-        }
-        if let Some(number) = paused {
-            self.resume(number);
+        let is_leaving = |c: &Container| c.intent.as_ref().is_some_and(|intent| intent.last_word);
+        let serves = |c: &Container| !is_leaving(c) && (c.idle() > 0 || self.is_under_way(c));
+        if action.claims == 0 && self.has_unclaimed_paused(action) && !self.current(action).any(|(_, c)| serves(c)) {
+            self.claim(name);
         }
     }
 
@@ -95,13 +94,37 @@ impl Node {
         self.touch(&name);
     }
 
-    /// Whether containers are on their way that would serve all who wait here within the time of one start.
+    /// Whether a peer whose wait is over should ask again: containers are on their way or have just come, and all who
+    /// wait here will be served within the time of one start.
     fn still_comes(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
-        let slots = self.slots_where(action, |c| self.is_under_way(c)) + action.starts_queued * action.spec.concurrency;
+        let is_new = |c: &Container| c.takes_work() && c.runs_ended > 0 && self.now < c.turn_ends;
+        let coming = self.slots_where(action, |c| self.is_under_way(c) || is_new(c));
+        let slots = coming + action.claims * action.spec.concurrency;
         let waiting = (action.queue.len() + action.waiting.len()) as u64;
-        let work = waiting.saturating_mul(self.env.estimates.service(name).unwrap_or(0));
-        slots > 0 && work / u64::from(slots) <= self.start_us(action)
+        let service_us = self.env.estimates.service(name).unwrap_or(0);
+        slots > 0
+            && waiting.saturating_mul(service_us) / u64::from(slots + self.slots_sent_away(action, service_us))
+                <= self.start_us(action)
+    }
+
+    /// The slots of the containers that peers start because they were sent away. They count only for short runs, where the
+    /// line moves on meanwhile: whoever stays in it can't use them.
+    fn slots_sent_away(&self, action: &Action, service_us: Micros) -> u32 {
+        let starting = action.sent_away.iter().filter(|until| self.now < **until).count() as u32;
+        if service_us <= self.start_us(action) / 4 { starting * action.spec.concurrency } else { 0 }
+    }
+
+    /// Counts on a denied peer's container for as long as its start takes. Otherwise all who are one too many would be
+    /// denied at once, and each would start a container.
+    fn note_sent_away(&mut self, name: &ActionId) {
+        let Some(until) = self.actions.get(name).map(|action| self.now + self.start_us(action)) else { return };
+        let (now, most) = (self.now, self.cfg().waiting_per_action);
+        let Some(action) = self.actions.get_mut(name).filter(|action| !action.waiting.is_empty()) else { return };
+        action.sent_away.retain(|until| now < *until);
+        if action.sent_away.len() < most {
+            action.sent_away.push(until);
+        }
     }
 
     fn slots_where(&self, action: &Action, which: impl Fn(&Container) -> bool) -> u32 {
@@ -113,8 +136,11 @@ impl Node {
         let Some(action) = self.actions.get(name) else { return false };
         let waiting = (action.queue.len() + action.waiting.len()) as u32 + more;
         let supply = self.supply(action);
-        let coming = supply.coming + self.slots_where(action, |c| c.state() == Lifecycle::Paused);
-        supply.slots + coming == 0 || waiting <= coming || supply.wait_us(waiting, coming) <= self.start_us(action)
+        let paused = self.resumable(action).skip(action.claims as usize).map(|(_, c)| c.slots).sum::<u32>();
+        let resumes_soon = paused > 0 && self.memory_wait_us(action) <= self.start_us(action);
+        let coming = supply.coming + if resumes_soon { paused } else { 0 };
+        let beside = if supply.slots + coming > 0 { self.slots_sent_away(action, supply.service_us) } else { 0 };
+        waiting <= coming || supply.wait_us(waiting, coming + beside) <= self.start_us(action)
     }
 
     /// Denies the peers for which a container of their own pays, the last in line first.
@@ -127,11 +153,12 @@ impl Node {
                 return self.arm_decide(name);
             }
             self.deny_waiting(&last, Denial::NoCapacity);
+            self.note_sent_away(name);
             saturated = false;
         }
     }
 
-    /// Short waits add up. A container costs at least its start and its pause grace, before which it can't be evicted.
+    /// Short waits add up. A container costs its start, and its full memory for the pause grace.
     /// This is true once each time that the slots here have been contended for that long without a break.
     fn saturation_due(&mut self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
@@ -150,7 +177,7 @@ impl Node {
     pub(super) fn slot_comes(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let mut containers = action.containers.iter().filter_map(|n| self.containers.get(n));
-        action.starts_queued > 0
+        action.claims > 0
             || containers.any(|c| {
                 let coming = matches!(
                     c.state(),
@@ -164,7 +191,7 @@ impl Node {
     pub(super) fn worth_waiting(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let mut containers = action.containers.iter().filter_map(|n| self.containers.get(n));
-        action.starts_queued > 0
+        action.claims > 0
             || matches!(action.home, super::HomeStep::Asked { .. })
             || containers.any(|c| {
                 c.revision == action.spec.revision

@@ -193,13 +193,13 @@ pub struct ProtocolSection {
     /// An intent is open for vetoes this long. Default `1s`.
     #[serde(with = "values::duration")]
     pub window: Duration,
-    /// The veto window when another container start needs the memory. Default `100ms`.
+    /// The veto window of a removal that makes room. A pause has a tenth of it. Default `100ms`.
     #[serde(with = "values::duration")]
     pub urgent_window: Duration,
     /// The longest a veto can hold a container. Default `30s`.
     #[serde(with = "values::duration")]
     pub max_hold: Duration,
-    /// Idle for this long, a container is proposed for a pause. Default `10s`.
+    /// Idle for this long, a container is proposed for a pause even if there is room. Default `10s`.
     #[serde(with = "values::duration")]
     pub pause_grace: Duration,
     /// Replaces `pause_grace` for containers whose action allows concurrency. Default `60s`.

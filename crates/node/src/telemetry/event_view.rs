@@ -38,6 +38,10 @@ pub(super) fn of(identity: &NodeIdentity, event: Event) -> api_types::EventView 
         Event::ContainerResumed { container: n, action } => container("container_resumed", *n, action),
         Event::ContainerRetiring { container: n, action } => container("container_retiring", *n, action),
         Event::ContainerRemoved { container: n, action } => container("container_removed", *n, action),
+        Event::Evicted { container: n, action, for_action } => {
+            container("container_evicted", *n, action);
+            view.detail = for_action.as_ref().map(|action| format!("for {action}"));
+        }
         _ => other_event(identity, &event, &mut view),
     }
     view
@@ -117,6 +121,11 @@ fn other_event(identity: &NodeIdentity, event: &Event, view: &mut api_types::Eve
             view.kind = "evicting".to_owned();
             view.container_id = own(container);
             view.detail = Some(format!("{needed_mb} MB are needed"));
+        }
+        Event::ColdStart { action, at, cause } => {
+            peer(view, "cold_start", at, cause.to_string());
+            view.peer.take_if(|_| at == identity.id());
+            view.action = Some(action.to_string());
         }
         Event::HomeAsked { home, action } => {
             peer(view, "home_asked", home, String::new());

@@ -91,6 +91,7 @@ impl World {
             Effect::Advert { slot, hash, advert } => {
                 self.hosts[host].adverts.insert(slot, (hash, advert));
             }
+            Effect::List { page } => self.hosts[host].publish_page(page),
             Effect::Engine { container, call } => self.call_engine(host, container, call),
             Effect::RunLocal { container, run, activation } => self.start_run(host, container, run, activation),
         }

@@ -25,6 +25,7 @@ pub(crate) fn config(setting: &Setting) -> Config {
         queue_bytes: 10_000,
         max_wait_us: setting.wait_ms * MS,
         max_memory_wait_us: 800 * MS,
+        turn_us: 20 * MS,
         max_queue_wait_us: 2 * SECOND,
         memory_mb: 1024,
         parallel_starts: 2,
@@ -33,6 +34,8 @@ pub(crate) fn config(setting: &Setting) -> Config {
         // One fewer than the number of requesters, so that some are closed.
         holders: setting.nodes - 1,
         waiting_per_action: setting.nodes,
+        // Fewer than there are actions, so that some are only listed.
+        adverts_per_peer: 3,
         advert_interval_us: 100 * MS,
         decide_interval_us: 50 * MS,
         ..Config::default()

@@ -71,6 +71,7 @@ impl State {
             Effect::Advert { slot, hash, advert } => {
                 self.hosts[host].adverts.insert(slot, (hash, advert));
             }
+            Effect::List { page } => self.hosts[host].publish_page(page),
             Effect::Engine { container, call } => self.begin_op(host, container, Op::Call(call)),
             Effect::RunLocal { container, run, .. } => self.begin_run(host, container, run),
         }

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use embermesh_core::{ActionId, ActionSpec, Config, NodeId, Revision};
 
+use crate::effect::PAUSED_MB;
+
 /// One configuration. The first node owns the containers; the others have no room for any.
 #[derive(Debug, Clone)]
 pub struct Setting {
@@ -12,6 +14,8 @@ pub struct Setting {
     pub nodes: usize,
     /// Actions, each with one container of its own.
     pub containers: usize,
+    /// The owner's memory holds one running container beside paused ones, and not all of them running.
+    pub full: bool,
     pub slots: u32,
     /// How many activations each node accepts, at moments of its choice.
     pub invokes: [u8; 3],
@@ -86,6 +90,9 @@ pub enum Goal {
     NotBegun,
     Removed,
     TakenBack,
+    /// A pause made room, and a paused container took its limit back.
+    Reclaimed,
+    GaveWay,
 }
 
 impl Goal {
@@ -100,6 +107,7 @@ const BASE: Setting = Setting {
     name: "",
     nodes: 3,
     containers: 1,
+    full: false,
     slots: 1,
     invokes: [0, 1, 1],
     large: false,
@@ -317,6 +325,16 @@ impl Setting {
                 expects: &[Grant, TwoHolders, Expired, Removed],
                 ..BASE
             },
+            Setting {
+                name: "a prompt peer and the owner, two containers, memory for one to run",
+                nodes: 2,
+                containers: 2,
+                full: true,
+                invokes: [1, 1, 0],
+                delays: prompt,
+                expects: &[Grant, TakenBack, Reclaimed, GaveWay, Removed],
+                ..BASE
+            },
         ]
     }
 
@@ -414,8 +432,13 @@ impl Setting {
             gossip_interval_us: 1_000,
             max_wait_us: 2_000,
             max_memory_wait_us: 5_000,
+            turn_us: 0,
             max_queue_wait_us: 15_000,
-            memory_mb: if host == 0 { 256 * self.containers as u64 } else { 0 },
+            memory_mb: match host {
+                0 if self.full => 256 + PAUSED_MB * (self.containers as u64 - 1),
+                0 => 256 * self.containers as u64,
+                _ => 0,
+            },
             small_body_bytes: 1_000,
             answers_per_holder: 8,
             advert_interval_us: 0,

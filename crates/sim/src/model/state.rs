@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use embermesh_core::container::Cause;
 use embermesh_core::estimates::Estimates;
 use embermesh_core::history::{Fact, Glance, Judge, Violation};
 use embermesh_core::message::Run;
@@ -263,6 +264,8 @@ impl State {
                 }
                 Goal::Expired
             }
+            Fact::Opened { cause: Cause::Memory, .. } => Goal::Reclaimed,
+            Fact::Opened { cause: Cause::Demand, .. } => Goal::GaveWay,
             Fact::Opened { last_word: true, .. } => Goal::LastWord,
             Fact::Closed { end, .. } => match end {
                 IntentEnd::Committed => Goal::Committed,

@@ -43,6 +43,10 @@ impl Key {
         Key(11 + slot as u8)
     }
 
+    pub fn list(page: usize) -> Key {
+        Key(64 + page as u8)
+    }
+
     fn bit(self) -> u128 {
         1 << self.0
     }
@@ -53,7 +57,8 @@ impl Key {
             1 => "f".to_owned(),
             2 => "r".to_owned(),
             n @ 3..=10 => format!("i/{}", n - 3),
-            n => format!("a/{}", n - 11),
+            n @ 11..=63 => format!("a/{}", n - 11),
+            n => format!("l/{}", n - 64),
         }
     }
 }

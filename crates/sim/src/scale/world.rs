@@ -8,7 +8,9 @@ use embermesh_core::container::Lifecycle;
 use embermesh_core::input::{RemoteEnd, RunEnd};
 use embermesh_core::output::{Attempt, Event as CoreEvent, Output, Served};
 use embermesh_core::time::{MS, SECOND};
-use embermesh_core::{ActionSpec, ActivationId, Config, Epoch, Input, Micros, Node, NodeId, RequestId, RunId, Time};
+use embermesh_core::{
+    ActionSpec, ActivationId, Config, Epoch, Input, Micros, Node, NodeId, RequestId, RunId, Time, gossiped,
+};
 
 use super::gossip::{Gossip, Key};
 use super::stats::{GossipStats, Report};
@@ -18,9 +20,8 @@ use crate::effect::{Effect, EngineCall, Execution};
 use crate::event_queue::EventQueue;
 use crate::rng::Rng;
 
-/// How often a node publishes its free memory, and at what granularity. Both match `embermesh-node`.
+/// How often a node publishes its room, as in `embermesh-node`.
 const FACTS_EVERY: Micros = 500 * MS;
-const ROOM_STEP_MB: u64 = 128;
 /// The mean start time. Each start takes 0.5 to 1.5 times as long.
 pub(super) const START_US: Micros = 300 * MS;
 const EPOCH: Epoch = Epoch(1);
@@ -166,7 +167,7 @@ impl<'a> World<'a> {
         }
         for (nth, action) in actions.into_iter().enumerate() {
             let spec = self.workload.actions[action].spec.clone();
-            self.step(nth % self.hosts.len(), Input::ContainerFound { found: nth as u64, spec });
+            self.step(nth % self.hosts.len(), Input::ContainerFound { found: nth as u64, spec, paused_mb: None });
         }
     }
 
@@ -413,6 +414,12 @@ impl<'a> World<'a> {
                 let input = Input::AdvertReceived { peer: name(host), epoch: EPOCH, slot, hash, advert };
                 self.publish(host, Key::advert(slot), format!("{hash},{advert}"), Some(input));
             }
+            Effect::List { page } => {
+                let hashes: Arc<[_]> = self.hosts[host].node.list_page(page).collect();
+                let text = gossiped::page_text(hashes.iter().copied());
+                let input = Input::ListReceived { peer: name(host), epoch: EPOCH, page, hashes };
+                self.publish(host, Key::list(page), text, Some(input));
+            }
             Effect::Engine { container, call: EngineCall::Start } => {
                 let mean_us = if let Load::Herd { start_us, .. } = self.setting.load { start_us } else { START_US };
                 let create = mean_us / 3 + self.starts.below(mean_us / 2);
@@ -423,7 +430,13 @@ impl<'a> World<'a> {
             Effect::Engine { container, call } => {
                 let mean_us = if call == EngineCall::Remove { 40 * MS } else { 10 * MS };
                 let delay = mean_us / 2 + self.random.below(mean_us);
-                self.after(delay, Event::Input { to: host, input: call.result(container, true) });
+                let input = match call {
+                    EngineCall::Pause => {
+                        Input::PauseEnded { container, charge_mb: self.hosts[host].paused_mb.get(&container).copied() }
+                    }
+                    _ => call.result(container, true),
+                };
+                self.after(delay, Event::Input { to: host, input });
             }
             Effect::RunLocal { container, run, activation } => self.begin(host, container, run, activation, None),
         }
@@ -452,11 +465,11 @@ impl<'a> World<'a> {
 
     fn publish_facts(&mut self, host: usize) {
         let here = &mut self.hosts[host];
-        let room_mb = here.memory_mb.saturating_sub(here.node.memory_used_mb()) / ROOM_STEP_MB * ROOM_STEP_MB;
-        let text = format!("0,{room_mb}");
+        let room = here.node.room();
+        let text = gossiped::facts_text(false, room);
         if here.facts != text {
             here.facts.clone_from(&text);
-            let input = Input::PeerFacts { peer: name(host), epoch: EPOCH, draining: false, room_mb };
+            let input = Input::PeerFacts { peer: name(host), epoch: EPOCH, draining: false, room };
             self.publish(host, Key::FACTS, text, Some(input));
         }
     }

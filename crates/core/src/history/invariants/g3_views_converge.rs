@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Checked, FromRecords, Invariant};
+use crate::gossiped::LIST_PAGES;
 use crate::history::{Glance, Ledger};
 use crate::node::Node;
 use crate::output::Advert;
@@ -45,5 +46,8 @@ pub fn believes(node: &Node, peer: &Node) -> Result<(), String> {
             ));
         }
     }
-    Ok(())
+    match (0..LIST_PAGES).find(|page| !peer.list_page(*page).eq(node.page_of(peer.id(), *page).iter().copied())) {
+        Some(page) => Err(format!("{} has a stale page {page} of {}'s list", node.id(), peer.id())),
+        None => Ok(()),
+    }
 }

@@ -38,6 +38,9 @@ fn differs(id: &ContainerId, own: &Container, told: &Told) -> Checked {
     if own.state() != told.state {
         return Err(format!("{id} is {}, but the history says {}", own.state(), told.state));
     }
+    if own.charge_mb != told.charge_mb {
+        return Err(format!("{id} is charged {} MB, but the history says {} MB", own.charge_mb, told.charge_mb));
+    }
     let has = own.leases().iter().map(|(fence, l)| (*fence, l.slots, l.running, l.expires_at));
     let is_told = told.leases.iter().map(|(fence, l)| (*fence, l.slots, l.running, l.expires_at));
     if !has.clone().eq(is_told.clone()) {

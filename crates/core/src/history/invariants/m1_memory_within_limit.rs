@@ -1,24 +1,39 @@
 //! M1_memory_within_limit
 
 use super::{Checked, Invariant};
+use crate::container::Lifecycle;
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Made { .. }),
+    about: |what| matches!(what, Fact::Made { .. } | Fact::Charged { .. }),
     observe,
     ..Invariant::named(
         "M1_memory_within_limit",
-        "the total memory reserved for a node's containers never exceeds the node's limit",
+        "the charges of a node's containers never exceed the node's limit; a container is charged its own limit, except \
+         from its pause until it is resumed",
     )
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    let Fact::Made { memory_mb, .. } = &record.what else { return Ok(()) };
+    let more_mb = match &record.what {
+        Fact::Made { memory_mb, paused_mb, .. } => paused_mb.unwrap_or(*memory_mb),
+        Fact::Charged { container, charge_mb } => match before.container(record, *container) {
+            Some(c) if c.state == Lifecycle::Paused => charge_mb.saturating_sub(c.charge_mb),
+            other => return Err(format!("container {container} is charged anew while {:?}", other.map(|c| c.state))),
+        },
+        Fact::Moved { container, to: Lifecycle::Resuming | Lifecycle::Warm } => {
+            return match before.container(record, *container).filter(|c| c.charge_mb < c.memory_mb) {
+                Some(c) => Err(format!("container {container} wakes with {} of its {} MB", c.charge_mb, c.memory_mb)),
+                None => Ok(()),
+            };
+        }
+        _ => return Ok(()),
+    };
     let Some(life) = before.life(record) else { return Ok(()) };
-    let used: u64 = life.containers.values().map(|c| c.memory_mb).sum();
-    let limit = life.premises.memory_mb;
-    if used + memory_mb > limit {
-        Err(format!("{used} MB in use + {memory_mb} MB exceed the limit of {limit} MB"))
+    let used_mb: u64 = life.containers.values().map(|c| c.charge_mb).sum();
+    let limit_mb = life.premises.memory_mb;
+    if used_mb + more_mb > limit_mb {
+        Err(format!("{used_mb} MB in use + {more_mb} MB exceed the limit of {limit_mb} MB"))
     } else {
         Ok(())
     }

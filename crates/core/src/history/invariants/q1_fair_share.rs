@@ -1,26 +1,22 @@
 //! Q1_fair_share
 
 use super::{Checked, Invariant};
-use crate::history::{Fact, Ledger, LeftStage, Record};
+use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::StartLeft { how: LeftStage::InTurn, .. }),
+    about: |what| matches!(what, Fact::StartQueued { .. }),
     observe,
     ..Invariant::named(
         "Q1_fair_share",
-        "while two namespaces both have starts waiting, the memory that one gets in its turns exceeds what the other \
-         gets by at most two quanta plus the largest start of each",
+        "while a namespace, or an action within one, has nothing running and waits for memory, another's container that \
+         is large enough and has had its turn begins no further run, unless other memory is on its way",
     )
 };
 
-/// What a namespace may spend each turn.
-const QUANTUM_MB: u64 = 256;
-
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    let Fact::StartLeft { action, memory_mb, how: LeftStage::InTurn } = &record.what else { return Ok(()) };
-    let name = action.namespace();
-    match before.life(record).and_then(|life| life.shares.falls_behind(name, *memory_mb, QUANTUM_MB)) {
-        Some((other, mine, theirs)) => Err(format!("{name} gets {mine} MB and {other} {theirs} MB, both waiting")),
+    let Fact::RunBegan { container, action, .. } = &record.what else { return Ok(()) };
+    match before.life(record).and_then(|life| life.turns.owed.get(container)) {
+        Some(starved) => Err(format!("container {container} of {action} begins another run while {starved} starves")),
         None => Ok(()),
     }
 }

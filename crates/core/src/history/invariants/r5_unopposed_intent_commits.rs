@@ -9,8 +9,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "R5_unopposed_intent_commits",
-        "a round commits unless it is vetoed, the owner notices its end too late, or the container is used, changes \
-         state or is handed over",
+        "a round commits unless it is vetoed, the owner notices its end too late, an urgent round replaces it, or the \
+         container is used, changes state or is handed over",
     )
 };
 

@@ -43,7 +43,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         }
     }
     match container {
-        Some(c) if (c.cancelled >= MOST_IN_VAIN || *cause == Cause::Force) != *last_word => {
+        Some(c) if (c.cancelled >= MOST_IN_VAIN || cause.insists()) != *last_word => {
             Err(format!("{intent} has the last word: {last_word}, after {} cancelled rounds", c.cancelled))
         }
         _ => Ok(()),

@@ -4,7 +4,7 @@ use super::*;
 use crate::output::{IntentKind, Served};
 
 fn found(spec: &Arc<ActionSpec>) -> Input {
-    Input::ContainerFound { found: 7, spec: spec.clone() }
+    Input::ContainerFound { found: 7, spec: spec.clone(), paused_mb: None }
 }
 
 fn adopting(out: &[Output]) -> Option<u64> {
@@ -157,7 +157,7 @@ fn a_paused_container_stays_paused_for_the_next_life() {
     let mut rig = Rig::new();
     let container = rig.warm(&spec(1));
     rig.pass(11 * SECOND);
-    rig.step(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     let out = rig.step(HAND_OVER);
     assert_eq!((drained(&out), rig.node.handed_over()), (Some(Vec::new()), vec![container]));
     assert_eq!(rig.state(container), Some(Lifecycle::Paused));
@@ -179,7 +179,7 @@ fn a_paused_container_can_be_removed_by_force_while_its_node_hands_over() {
     let mut rig = Rig::new();
     let container = rig.warm(&spec(1));
     rig.pass(11 * SECOND);
-    rig.step(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     rig.step(HAND_OVER);
     let out = rig.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
     assert!(out.contains(&Output::RemoveContainer { container }));

@@ -67,7 +67,7 @@ fn a_container_of_concurrent_runs_has_its_own_grace() {
 fn a_container_paused_for_long_is_removed() {
     let (mut rig, _, container) = idle();
     rig.pass(SECOND);
-    rig.step(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     let out = rig.pass(600 * SECOND);
     assert_eq!(opened(&out), Some((2, IntentKind::Remove)));
     assert!(rig.pass(SECOND).contains(&Output::RemoveContainer { container }));
@@ -83,7 +83,7 @@ fn of_two_copies_of_one_node_the_elder_is_kept_longer_whichever_is_paused_first(
         rig.pass(11 * SECOND);
         for container in if elder_first { [elder, other] } else { [other, elder] } {
             assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
-            rig.step(Input::PauseEnded { container, ok: true });
+            rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
         }
         let spare_goes = rig.pass(301 * SECOND);
         assert!(spare_goes.contains(&Output::RemoveContainer { container: other }), "{elder_first}: {spare_goes:?}");
@@ -105,7 +105,7 @@ fn a_pause_intent_goes_to_recent_askers_and_a_remove_intent_to_everyone() {
     let (to, gossip, _) = notice(&rig.pass(10 * SECOND)).unwrap();
     assert_eq!((to, gossip), (vec![NodeId::new("n2")], false));
     rig.pass(SECOND);
-    rig.step(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     let (_, gossip, notice) = notice(&rig.step(ask(container, IntentKind::Remove))).unwrap();
     assert!(gossip);
     assert_eq!((notice.kind, notice.round, notice.window_us), (IntentKind::Remove, 2, SECOND));
@@ -219,7 +219,7 @@ fn peers_that_only_ask_do_not_keep_a_paused_container_from_its_last_word() {
         rig.pass(4 * SECOND);
     }
     rig.pass(SECOND);
-    rig.step(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     rig.step(ask(container, IntentKind::Remove));
     let out = rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, ..Ask::default() });
     assert!(!out.contains(&Output::ResumeContainer { container }));
@@ -253,7 +253,10 @@ fn a_commit_waits_for_the_engines_permit_with_the_container_still_usable() {
     assert_eq!((rig.state(a), rig.state(b)), (Some(Lifecycle::Pausing), Some(Lifecycle::Warm)));
     let (_, run) = ran(&rig.invoke(1, &second)).unwrap();
     rig.finish(b, run, RunEnd::Answered);
-    assert!(!rig.step(Input::PauseEnded { container: a, ok: true }).contains(&Output::PauseContainer { container: b }));
+    assert!(
+        !rig.step(Input::PauseEnded { container: a, charge_mb: Some(256) })
+            .contains(&Output::PauseContainer { container: b })
+    );
 }
 
 #[test]
@@ -261,7 +264,7 @@ fn a_commit_that_waited_for_its_permit_is_made_when_one_comes_free() {
     let mut rig = Rig::with(Config { parallel_starts: 1, ..Config::default() });
     let (a, b) = (rig.warm(&spec(1)), rig.warm(&named("ns", "b", 1)));
     rig.pass(11 * SECOND);
-    let out = rig.step(Input::PauseEnded { container: a, ok: true });
+    let out = rig.step(Input::PauseEnded { container: a, charge_mb: Some(256) });
     assert!(out.contains(&Output::PauseContainer { container: b }));
 }
 
@@ -275,7 +278,7 @@ fn commits_that_wait_for_a_permit_get_it_from_namespace_to_namespace_in_turn() {
     while let Some(container) = containers.into_iter().find(|c| out.contains(&Output::PauseContainer { container: *c }))
     {
         turns.push(names[container as usize - 1].0);
-        out = rig.step(Input::PauseEnded { container, ok: true });
+        out = rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     }
     assert_eq!(turns, ["red", "blue", "green", "red", "red"]);
 }
@@ -284,7 +287,7 @@ fn commits_that_wait_for_a_permit_get_it_from_namespace_to_namespace_in_turn() {
 fn a_pause_of_unknown_outcome_ends_the_container() {
     let (mut rig, _, container) = idle();
     rig.pass(SECOND);
-    let out = rig.step(Input::PauseEnded { container, ok: false });
+    let out = rig.step(Input::PauseEnded { container, charge_mb: None });
     assert!(out.contains(&Output::RemoveContainer { container }));
     assert_eq!(rig.state(container), Some(Lifecycle::Removing));
 }
@@ -325,7 +328,7 @@ fn an_operators_intent_that_cannot_be_says_why() {
     rig.pass(SECOND);
     assert_eq!(problem(rig.step(ask(container, IntentKind::Pause))), Some(IntentProblem::Held(3_000)));
     rig.pass(30 * SECOND);
-    rig.step(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     let wrong = IntentProblem::WrongState(Lifecycle::Paused);
     assert_eq!(problem(rig.step(ask(container, IntentKind::Pause))), Some(wrong));
 }
@@ -429,7 +432,7 @@ fn of_two_copies_one_owner_is_the_keeper_and_the_other_counts_its_own_as_spare()
 fn a_paused_copy_that_becomes_spare_is_kept_no_longer_than_a_spare_one() {
     let (mut rig, spec, container) = idle();
     rig.pass(SECOND);
-    rig.step(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     rig.pass(100 * SECOND);
     let weight = |name: &str| spec.action_hash().weight(&NodeId::new(name));
     let keeper = (2..).map(|n| format!("n{n}")).find(|name| weight(name) > weight("n1")).unwrap();
@@ -506,7 +509,7 @@ fn of_nine_removals_that_are_due_together_the_last_begins_when_the_first_have_en
     let containers: Vec<u64> = specs.iter().map(|spec| rig.warm(spec)).collect();
     rig.pass(20 * SECOND);
     for container in &containers {
-        rig.step(Input::PauseEnded { container: *container, ok: true });
+        rig.step(Input::PauseEnded { container: *container, charge_mb: Some(256) });
     }
     let opened = |out: &[Output]| out.iter().filter(|o| matches!(o, Output::Event(Event::IntentOpened { .. }))).count();
     let idle_us = rig.node.cfg().idle_timeout_us;

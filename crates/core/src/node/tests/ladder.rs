@@ -102,7 +102,7 @@ fn a_paused_container_is_resumed_before_another_is_started() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     rig.pass(12 * SECOND);
-    rig.step(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     let out = rig.invoke(1, &spec);
     assert!(out.contains(&Output::ResumeContainer { container }));
     assert_eq!(starts(&out), 0);
@@ -177,7 +177,7 @@ fn a_node_short_of_memory_asks_a_peer_with_room_to_start_one() {
     let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
     rig.warm(&named("ns", "other", 1));
     rig.peer("n2");
-    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 1_000 });
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(1_000) });
     let reserve = reserved(&rig.invoke(1, &spec(1))).unwrap();
     assert!(reserve.start && reserve.wait_us > 0);
     assert_eq!(reserve.run, None);
@@ -203,7 +203,7 @@ fn a_draining_peer_and_a_dead_one_are_not_asked() {
         rig.peer(peer);
         rig.advert(peer, &spec, FREE);
     }
-    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: true, room_mb: 0 });
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: true, room: Room::free(0) });
     rig.step(Input::PeerDown { peer: NodeId::new("n3"), epoch: Epoch(1) });
     assert_eq!(reserved(&rig.invoke(1, &spec)), None);
 }
@@ -394,12 +394,13 @@ fn full_of_work() -> Rig {
     let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
     rig.warm(&named("ns", "busy", 1));
     rig.invoke(1, &named("ns", "busy", 1));
+    rig.pass(SECOND);
     rig.peer("n2");
     rig
 }
 
 fn room(rig: &mut Rig, room_mb: u64) -> Vec<Output> {
-    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb })
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(room_mb) })
 }
 
 #[test]
@@ -409,7 +410,7 @@ fn a_start_that_waits_for_memory_keeps_nobody_from_asking_a_peer() {
     rig.advert("n2", &spec, Advert { free_bucket: 1, ..FREE });
     let reserve = reserved(&rig.invoke(2, &spec)).unwrap();
     assert_eq!(reserved(&denied_twice(&mut rig, &reserve)), None);
-    assert_eq!(rig.node.starts.iter().count(), 1, "its own start waits");
+    assert_eq!(rig.node.claims.len(), 1, "its own start waits");
     assert!(reserved(&rig.advert("n2", &spec, PAUSED)).is_some());
 }
 
@@ -447,7 +448,7 @@ fn a_call_that_comes_as_its_container_is_being_paused_has_it_resumed_and_starts_
     rig.pass(11 * SECOND + 100 * MS);
     assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
     assert!(!begins(&rig.invoke(1, &spec)));
-    let out = rig.step(Input::PauseEnded { container, ok: true });
+    let out = rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     assert_eq!((out.contains(&Output::ResumeContainer { container }), begins(&out)), (true, false));
 }
 
@@ -467,7 +468,7 @@ fn an_engine_that_hangs_over_a_resume_is_not_waited_for() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     rig.pass(12 * SECOND);
-    rig.step(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     assert!(rig.invoke(1, &spec).contains(&Output::ResumeContainer { container }));
     assert_eq!(starts(&rig.pass(SECOND)), 0);
     assert_eq!(starts(&rig.pass(3 * SECOND)), 1);
@@ -485,7 +486,10 @@ fn a_paused_container_is_resumed_for_a_queue_that_has_planned_starts_already() {
     let mut out = rig.invoke(1, &spec);
     (2..=3).for_each(|id| out.extend(rig.invoke(id, &spec)));
     assert_eq!(starts(&out), 1);
-    assert!(rig.step(Input::PauseEnded { container, ok: true }).contains(&Output::ResumeContainer { container }));
+    assert!(
+        rig.step(Input::PauseEnded { container, charge_mb: Some(256) })
+            .contains(&Output::ResumeContainer { container })
+    );
 }
 
 #[test]
@@ -495,7 +499,7 @@ fn a_slow_resume_is_not_the_last_one() {
     let container = rig.warm(&spec);
     for id in 1..=3 {
         rig.pass(12 * SECOND);
-        rig.step(Input::PauseEnded { container, ok: true });
+        rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
         assert!(rig.invoke(id, &spec).contains(&Output::ResumeContainer { container }), "{id}");
         rig.now = rig.now + 2 * SECOND;
         let (_, run) = ran(&rig.step(Input::ResumeEnded { container, ok: true })).unwrap();

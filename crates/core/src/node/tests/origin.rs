@@ -21,7 +21,9 @@ fn an_activation_over_the_actions_queue_bound_is_refused_with_a_time_to_come_bac
     rig.invoke(1, &spec);
     rig.invoke(2, &spec);
     let out = rig.invoke(3, &spec);
-    assert!(matches!(refused(&out)[..], [(3, Refusal::QueueFull { retry_after_us })] if retry_after_us >= 100 * MS));
+    assert!(
+        matches!(refused(&out)[..], [(3, Refusal::QueueFull { retry_after_us, .. })] if retry_after_us >= 100 * MS)
+    );
     assert_eq!(rig.node.queued(), 2);
 }
 
@@ -251,7 +253,7 @@ fn what_was_promised_waits_for_an_engine_that_is_away() {
 fn while_the_engine_is_away_a_peer_with_room_starts_what_was_promised() {
     let (mut rig, spec) = (Rig::new(), spec(1));
     rig.peer("n2");
-    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 4096 });
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(4096) });
     let mut out = rig.invoke_journaled(1, &spec, 100, 0);
     // Its home may have been asked before.
     out.extend(rig.pass(SECOND));
@@ -280,7 +282,7 @@ fn a_promise_that_all_peers_refused_asks_them_again_after_a_minute() {
 fn beside_a_roomy_peer() -> Rig {
     let mut rig = Rig::with(Config { memory_mb: 64, ..Config::default() });
     rig.peer("n2");
-    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 4096 });
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(4096) });
     rig
 }
 
@@ -394,7 +396,7 @@ fn a_node_that_lacks_what_an_action_needs_refuses_it_at_once_where_nobody_else_i
 fn a_node_that_lacks_what_an_action_needs_asks_a_peer_to_start_it() {
     let mut rig = Rig::new();
     rig.peer("n2");
-    let room = Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 4096 };
+    let room = Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(4096) };
     rig.step(room);
     let spec = spec(1);
     rig.invoke(1, &spec);
@@ -421,7 +423,7 @@ fn a_node_that_lacks_what_an_action_needs_waits_for_a_peer_that_has_no_room_at_t
     assert!(refused(&out).is_empty() && reserved(&out).is_none(), "{out:?}");
     let mut later = Rig { node: rig.node.clone(), now: rig.now };
     assert!(matches!(refused(&later.pass(10 * SECOND))[..], [(1, Refusal::NoCapacity { .. })]));
-    let room = Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room_mb: 4096 };
+    let room = Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(4096) };
     let request = reserved(&rig.step(room)).unwrap().request.clone();
     // Somebody else was faster.
     let out = rig.step(Input::ReserveDenied { request, denial: crate::output::Denial::NoRoom });

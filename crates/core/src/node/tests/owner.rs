@@ -190,6 +190,7 @@ fn a_waiting_reserve_is_denied_when_its_wait_is_over() {
     let mut rig = Rig::new();
     let spec = spec(1);
     rig.warm(&spec);
+    rig.pass(SECOND);
     rig.invoke(1, &spec);
     rig.reserve(&spec, Ask { wait_us: 100 * MS, ..Ask::default() });
     assert_eq!(answered(&rig.pass(99 * MS)), None);
@@ -203,12 +204,10 @@ fn an_action_is_forgotten_once_the_last_peer_that_waited_for_it_is_denied() {
     let container = rig.warm(&spec);
     rig.pass(SECOND);
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
-    // Longer than its advert may take to be withdrawn: the action is looked at then.
     rig.reserve(&spec, Ask { wait_us: 600 * MS, ..Ask::default() });
-    rig.finish(container, run, RunEnd::Lost);
-    rig.step(Input::ContainerDied { container });
+    assert_eq!(denial(answered(&rig.finish(container, run, RunEnd::Lost))), Some(Denial::NoCapacity));
     rig.step(Input::RemoveEnded { container });
-    assert_eq!(denial(answered(&rig.pass(600 * MS))), Some(Denial::NoCapacity));
+    rig.pass(600 * MS);
     // Its arrivals are the forecast that vetoes rest on, and kept as long as they may tell of the next.
     rig.pass(2 * Config::default().max_hold_us);
     assert!(rig.node.actions.is_empty());
@@ -254,7 +253,7 @@ fn a_reserve_resumes_a_paused_container_and_waits_for_it() {
     let spec = spec(1);
     let container = rig.warm(&spec);
     rig.pass(11 * SECOND);
-    rig.step(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     let out = rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, ..Ask::default() });
     assert!(out.contains(&Output::ResumeContainer { container }), "{out:?}");
     let out = rig.step(Input::ResumeEnded { container, ok: true });
@@ -268,7 +267,7 @@ fn each_peer_that_waits_has_a_paused_container_resumed() {
     let containers = rig.warm_pair(&spec);
     rig.pass(12 * SECOND);
     for container in containers {
-        rig.step(Input::PauseEnded { container, ok: true });
+        rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
         assert_eq!(rig.state(container), Some(Lifecycle::Paused));
     }
     let waits = || Ask { wait_us: SECOND, ..Ask::default() };
@@ -292,7 +291,7 @@ fn a_reserve_that_asks_for_a_start_gets_one_and_any_other_does_not() {
     let mut rig = Rig::new();
     let spec = spec(1);
     let out = rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, ..Ask::default() });
-    assert_eq!((starts(&out), denial(answered(&out))), (0, Some(Denial::NoCapacity)));
+    assert_eq!((starts(&out), denial(answered(&out))), (0, Some(Denial::NoContainer)));
     let out = rig.reserve_out("n2", &spec, Ask { number: 2, wait_us: SECOND, start: true, ..Ask::default() });
     assert_eq!(starts(&out), 1);
 }
@@ -458,19 +457,6 @@ fn a_full_container_does_not_keep_a_start_from_a_peer_that_asks_for_one() {
     let out = rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, start: true, ..Ask::default() });
     assert_eq!(starts(&out), 1, "{out:?}");
     rig.finish(container, run, RunEnd::Answered);
-}
-
-#[test]
-fn a_start_for_a_peer_that_does_not_fit_is_dropped_and_evicts_nobody() {
-    let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
-    let victim = rig.warm(&named("ns", "other", 1));
-    rig.pass(12 * SECOND);
-    rig.step(Input::PauseEnded { container: victim, ok: true });
-    assert_eq!(rig.state(victim), Some(Lifecycle::Paused), "it could be asked for");
-    rig.peer("n2");
-    let out = rig.reserve_out("n2", &spec(1), Ask { wait_us: SECOND, start: true, ..Ask::default() });
-    assert_eq!((starts(&out), noted(&out, |e| matches!(e, Event::Evicting { .. }))), (0, false));
-    assert_eq!(denial(answered(&out)), Some(Denial::NoRoom), "at once: it can ask another");
 }
 
 #[test]

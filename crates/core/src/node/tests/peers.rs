@@ -33,7 +33,7 @@ fn an_older_epoch_never_replaces_a_newer() {
     rig.step(up(4));
     rig.step(advert(&spec, 4, Advert { free_bucket: 0, ..FREE }));
     rig.step(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(4) });
-    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(4), draining: true, room_mb: 0 });
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(4), draining: true, room: Room::free(0) });
     assert_eq!(rig.node, before);
     assert_eq!(reserved(&rig.invoke(1, &spec)).map(|r| r.owner_epoch), Some(Epoch(5)));
 }

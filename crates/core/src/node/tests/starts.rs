@@ -1,4 +1,4 @@
-//! The start stage: permits, memory, turns, eviction.
+//! Starts: permits, memory and eviction, with an engine whose pauses save no memory.
 
 use super::*;
 use crate::output::{IntentKind, Refusal};
@@ -35,10 +35,26 @@ fn full() -> (Rig, [u64; 2]) {
     }
     rig.pass(4 * SECOND);
     for container in [a, b] {
-        rig.step(Input::PauseEnded { container, ok: true });
+        rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
         assert_eq!(rig.state(container), Some(Lifecycle::Paused));
     }
     (rig, [a, b])
+}
+
+/// Makes `n2` a live peer that has asked for both actions, and so is told of intents.
+fn with_asker((mut rig, containers): (Rig, [u64; 2])) -> (Rig, [u64; 2]) {
+    rig.peer("n2");
+    for (number, name) in [(1, "first"), (2, "second")] {
+        rig.reserve(&named("ns", name, 1), Ask { number, ..Ask::default() });
+    }
+    (rig, containers)
+}
+
+/// Calls an action that has no container, and lets its home agree to a start.
+fn invoke_new(rig: &mut Rig) -> Vec<Output> {
+    let new = named("ns", "new", 1);
+    let advice = Input::NoticeAnswered { hash: new.action_hash(), advice: crate::input::Advice::Start };
+    [rig.invoke(1, &new), rig.step(advice)].concat()
 }
 
 #[test]
@@ -129,8 +145,8 @@ fn an_activation_whose_start_finds_no_memory_in_time_is_refused() {
 
 #[test]
 fn when_memory_is_short_the_container_worth_least_is_asked_for_by_an_urgent_intent() {
-    let (mut rig, [unused, used]) = full();
-    let out = rig.invoke(1, &named("ns", "new", 1));
+    let (mut rig, [unused, used]) = with_asker(full());
+    let out = invoke_new(&mut rig);
     assert_eq!(evicted(&out), [unused], "not {used}, which served more");
     let urgent = out.iter().find_map(|o| match o {
         Output::SendIntent { notice, gossip, .. } => Some((notice.clone(), *gossip)),
@@ -172,15 +188,15 @@ fn a_container_that_was_used_much_long_ago_makes_way_for_what_is_used_now() {
             out = if id < 5 { rig.invoke(1_000 * n + id, &new) } else { Vec::new() };
         }
         rig.pass(4 * SECOND);
-        rig.step(Input::PauseEnded { container, ok: true });
+        rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     }
     assert!(victims.contains(&used), "{used} is not in {victims:?}");
 }
 
 #[test]
 fn an_urgent_eviction_that_is_vetoed_takes_its_next_victim() {
-    let (mut rig, [first, second]) = full();
-    rig.invoke(1, &named("ns", "new", 1));
+    let (mut rig, [first, second]) = with_asker(full());
+    invoke_new(&mut rig);
     let round = rig.node.intents().iter().find(|i| i.notice.urgent).unwrap().notice.round;
     let from = NodeId::new("n2");
     rig.step(Input::VetoReceived { from, container: own(first), round, hold_us: 30 * SECOND });
@@ -188,20 +204,6 @@ fn an_urgent_eviction_that_is_vetoed_takes_its_next_victim() {
     assert_eq!(evicted(&out), [second]);
     assert!(out.contains(&Output::RemoveContainer { container: second }));
     assert_eq!(rig.state(first), Some(Lifecycle::Paused));
-}
-
-#[test]
-fn a_container_in_its_grace_or_before_its_first_run_is_no_victim() {
-    let mut rig = Rig::with(Config { memory_mb: 512, ..Config::default() });
-    rig.warm(&named("ns", "fresh", 1));
-    let unused = named("ns", "unused", 1);
-    let container = started(&rig.invoke(1, &unused)).unwrap();
-    rig.created(container);
-    rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
-    rig.ready(container);
-    let mut out = rig.invoke(2, &named("ns", "new", 1));
-    out.extend(rig.pass(5 * SECOND));
-    assert_eq!(evicted(&out), []);
 }
 
 #[test]
@@ -267,7 +269,7 @@ fn each_start_that_waits_for_a_permit_is_given_up_in_its_own_time() {
 }
 
 #[test]
-fn a_container_that_nobody_needed_in_the_end_is_a_victim_after_its_grace() {
+fn a_container_that_nobody_needed_in_the_end_is_a_victim_too() {
     let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
     let out = rig.invoke(1, &named("ns", "given-up", 1));
     let container = started(&out).unwrap();
@@ -275,7 +277,7 @@ fn a_container_that_nobody_needed_in_the_end_is_a_victim_after_its_grace() {
     rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     rig.ready(container);
     rig.pass(12 * SECOND);
-    rig.step(Input::PauseEnded { container, ok: true });
+    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
     assert_eq!(rig.state(container), Some(Lifecycle::Paused));
     assert_eq!(evicted(&rig.invoke(2, &named("ns", "other", 1))), [container]);
 }

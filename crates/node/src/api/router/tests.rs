@@ -40,7 +40,12 @@ pub(in crate::api) fn routes() -> Vec<Route<ApiState>> {
     }
     async fn busy(_: Arc<ApiState>, _: Request) -> Answer {
         let retry_after = Duration::from_millis(1_200);
-        Err(InvokeError::QueueFull { name: "hello".to_owned(), retry_after }.into())
+        Err(InvokeError::QueueFull {
+            name: "hello".to_owned(),
+            limit: embermesh_core::cause::QueueLimit::Calls,
+            retry_after,
+        }
+        .into())
     }
     async fn echo(_: Arc<ApiState>, mut request: Request) -> Answer {
         let body = request.read(&Intake::new("the parameters", 7, "send less")).await?;

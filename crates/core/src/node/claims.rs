@@ -1,0 +1,264 @@
+//! Claims: an action's request for one more running container. A claim is met by resuming a paused container, or else by
+//! starting one. Both need memory, and a start needs an engine permit too.
+//!
+//! Claims are served in the order of `turns`. Memory that is on its way to a claim is reserved for it, and a claim that
+//! has no prospect holds up no other.
+
+use std::collections::BTreeMap;
+
+use super::memory::Survey;
+use super::reclaim::Plan;
+use super::turns::Holdings;
+use super::{Action, Node, Timer};
+use crate::container::{Container, Lifecycle};
+use crate::history::{Fact, LeftStage};
+use crate::ids::ActionId;
+use crate::time::{Micros, Time};
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Claim {
+    pub(super) action: ActionId,
+    /// The action's limit.
+    pub(super) memory_mb: u64,
+    pub(super) asked_at: Time,
+    /// Orders namespaces that hold the same memory: the one served longest ago has the lowest.
+    pub(super) turn: u64,
+    pub(super) outlook: Outlook,
+}
+
+/// When a claim can expect its memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Outlook {
+    /// It is free, or the pauses and removals that free it take about this long.
+    Coming(Micros),
+    /// When runs have ended, in about this long.
+    AfterRuns(Micros),
+    /// Not soon: long runs hold it, or backlogs that owe the claim no turn.
+    Unknown,
+}
+
+impl Outlook {
+    pub(super) fn wait_us(self) -> Option<Micros> {
+        match self {
+            Self::Coming(wait_us) | Self::AfterRuns(wait_us) => Some(wait_us),
+            Self::Unknown => None,
+        }
+    }
+}
+
+enum Next {
+    /// The claim at this place can be met now, with this paused container or a new one.
+    Meet {
+        at: usize,
+        paused: Option<u64>,
+    },
+    Wait(Plan),
+}
+
+impl Node {
+    pub(super) fn claim(&mut self, name: &ActionId) -> bool {
+        let Some(action) = self.actions.get_mut(name) else { return false };
+        action.claims += 1;
+        let memory_mb = action.spec.memory_mb;
+        let sibling = self.claims.iter().find(|claim| claim.action.namespace() == name.namespace());
+        let turn = sibling.map_or_else(|| self.next_turn(), |sibling| sibling.turn);
+        let outlook = Outlook::Unknown;
+        self.claims.push(Claim { action: name.clone(), memory_mb, asked_at: self.now, turn, outlook });
+        self.record(|_| Fact::StartQueued { action: name.clone(), memory_mb });
+        self.serve_claims();
+        true
+    }
+
+    /// Meets the claims that memory and permits allow, and makes room for the others and for those to come.
+    pub(super) fn serve_claims(&mut self) {
+        self.env.memory_moved = false;
+        self.drop_needless_claims();
+        while !self.claims.is_empty() {
+            match self.plan() {
+                Next::Meet { at, paused } => self.meet(at, paused),
+                Next::Wait(plan) => {
+                    self.make_room(&plan);
+                    // Look again soon, because runs age and vetoes lapse.
+                    let oldest = self.claims.iter().map(|claim| claim.asked_at + self.cfg().max_memory_wait_us);
+                    let next =
+                        oldest.filter(|at| *at > self.now).fold(self.now + self.cfg().decide_interval_us, Time::min);
+                    self.arm_claims(next);
+                    break;
+                }
+            }
+        }
+        self.withdraw_turns();
+        if self.claims.is_empty() {
+            self.make_room_ahead();
+        }
+    }
+
+    /// Gives each claim its outlook. Stops at the first that can be met now.
+    fn plan(&mut self) -> Next {
+        let (survey, holdings) = (self.survey(), self.holdings());
+        self.claims.sort_by_cached_key(|claim| holdings.place_of(claim));
+        let mut permits = self.cfg().parallel_starts.saturating_sub(self.starting());
+        let (mut plan, mut earlier, mut pinned_mb) = (Plan::default(), BTreeMap::new(), 0);
+        for at in 0..self.claims.len() {
+            let claim = &self.claims[at];
+            let nth = *earlier.entry(claim.action.clone()).and_modify(|nth| *nth += 1).or_insert(0);
+            let paused = self.actions.get(&claim.action).and_then(|action| self.resumable(action).nth(nth));
+            let (paused, held_mb) = paused.map_or((None, 0), |(number, container)| (Some(number), container.charge_mb));
+            let total_mb = plan.pause_for_mb + claim.memory_mb - held_mb;
+            let has_permit = paused.is_some() || (permits > 0 && self.may_start(&claim.action));
+            if has_permit && total_mb <= survey.free_mb {
+                return Next::Meet { at, paused };
+            }
+            let outlook = self.outlook(claim, total_mb, pinned_mb + held_mb, &survey, &holdings);
+            if has_permit && outlook != Outlook::Unknown {
+                permits -= usize::from(paused.is_none());
+                (plan.pause_for_mb, pinned_mb) = (total_mb, pinned_mb + held_mb);
+                plan.first.get_or_insert(at);
+                if matches!(outlook, Outlook::Coming(_)) {
+                    plan.remove_for_mb = total_mb;
+                    plan.pinned.extend(paused);
+                }
+            }
+            self.claims[at].outlook = outlook;
+        }
+        Next::Wait(plan)
+    }
+
+    /// When `total_mb` can be free, without removing paused containers of `pinned_mb`, which are to be resumed.
+    ///
+    /// One running container displaces many paused ones. So a claim first waits a little for a run that is about to end,
+    /// the longer the more containers it would evict.
+    fn outlook(&self, claim: &Claim, total_mb: u64, pinned_mb: u64, survey: &Survey, holdings: &Holdings) -> Outlook {
+        let Some(action) = self.actions.get(&claim.action) else { return Outlook::Unknown };
+        let start_us = self.start_us(action);
+        if total_mb <= survey.free_mb {
+            return Outlook::Coming(0);
+        } else if total_mb <= survey.ready_mb {
+            return Outlook::Coming(self.env.estimates.resume(start_us));
+        } else if total_mb + pinned_mb > survey.unused_mb {
+            let runs_us = self.runs_free(claim, total_mb + pinned_mb - survey.unused_mb, holdings);
+            return runs_us.map_or(Outlook::Unknown, Outlook::AfterRuns);
+        }
+        let short_mb = total_mb - survey.ready_mb;
+        let more_victims = (short_mb - 1).checked_div(self.mean_paused_mb()).unwrap_or(0);
+        let patience_us = (more_victims * start_us / 8).min(self.cfg().max_memory_wait_us / 10);
+        let left_us = (claim.asked_at + patience_us).since(self.now);
+        // The claims ahead will run in the same memory, one after the other.
+        match self.runs_free(claim, short_mb.min(claim.memory_mb), holdings) {
+            _ if left_us == 0 => Outlook::Coming(self.cfg().urgent_window_us),
+            Some(runs_us) if runs_us < left_us => Outlook::AfterRuns(runs_us),
+            // The action's own runs may still work its backlog off.
+            _ if holdings.of_action(&claim.action) > 0 => Outlook::AfterRuns(left_us),
+            _ => Outlook::Coming(self.cfg().urgent_window_us),
+        }
+    }
+
+    /// The outlook of a claim that the action would make now.
+    pub(super) fn outlook_for(&self, action: &Action) -> Outlook {
+        let paused = self.resumable(action).nth(action.claims as usize);
+        let held_mb = paused.map_or(0, |(_, container)| container.charge_mb);
+        let total_mb = self.claimed_mb() + action.spec.memory_mb - held_mb;
+        if total_mb <= self.free_mb() {
+            return Outlook::Coming(0);
+        }
+        let (action, memory_mb) = (action.spec.action.clone(), action.spec.memory_mb);
+        let claim = Claim { action, memory_mb, asked_at: self.now, turn: 0, outlook: Outlook::Unknown };
+        self.outlook(&claim, total_mb, held_mb, &self.survey(), &self.holdings())
+    }
+
+    /// The memory that is spoken for by claims which will soon be met.
+    pub(super) fn claimed_mb(&self) -> u64 {
+        let coming = self.claims.iter().filter(|claim| matches!(claim.outlook, Outlook::Coming(_)));
+        coming.map(|claim| claim.memory_mb).sum()
+    }
+
+    pub(super) fn claims_of<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = &'n Claim> {
+        self.claims.iter().filter(|claim| claim.action == action.spec.action).take(action.claims as usize)
+    }
+
+    /// The action's paused containers. A peer can't have one whose removal has the last word.
+    pub(super) fn resumable<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
+        let stays = |c: &Container| !action.queue.is_empty() || !c.intent.as_ref().is_some_and(|i| i.last_word);
+        self.current(action).filter(move |(_, container)| container.state() == Lifecycle::Paused && stays(container))
+    }
+
+    fn meet(&mut self, at: usize, paused: Option<u64>) {
+        let claim = self.claims.remove(at);
+        self.claim_left(&claim, LeftStage::InTurn);
+        self.had_turn(claim.action.namespace());
+        match paused {
+            Some(number) => self.resume(number),
+            None => self.begin_start(&claim.action),
+        }
+        self.env.room_for = Some(claim.action);
+        self.drop_needless_claims();
+    }
+
+    /// The reason for a claim may have gone: another slot came first, or is on its way.
+    pub(super) fn is_short_of_slots(&self, action: &Action) -> bool {
+        let coming = self.current(action).filter(|(_, container)| self.is_under_way(container));
+        action.queue.len() + action.waiting.len() > coming.map(|(_, container)| container.slots as usize).sum()
+    }
+
+    pub(super) fn drop_needless_claims(&mut self) {
+        self.drop_claims(|node, claim| {
+            let can_be_met = |action| node.may_start(&claim.action) || node.resumable(action).next().is_some();
+            !node.actions.get(&claim.action).is_some_and(|action| node.is_short_of_slots(action) && can_be_met(action))
+        });
+    }
+
+    pub(super) fn drop_claims_of(&mut self, name: &ActionId) {
+        self.drop_claims(|_, claim| claim.action == *name);
+    }
+
+    fn drop_claims(&mut self, which: impl Fn(&Node, &Claim) -> bool) {
+        for at in (0..self.claims.len()).rev() {
+            if which(self, &self.claims[at]) {
+                let claim = self.claims.remove(at);
+                self.claim_left(&claim, LeftStage::Dropped);
+                self.env.memory_moved = true;
+            }
+        }
+    }
+
+    fn claim_left(&mut self, Claim { action: name, memory_mb, .. }: &Claim, how: LeftStage) {
+        self.record(|_| Fact::StartLeft { action: name.clone(), memory_mb: *memory_mb, how });
+        if let Some(action) = self.actions.get_mut(name) {
+            action.claims -= 1;
+            self.touch(name);
+        }
+    }
+
+    /// Gives up the claims that have waited too long, and refuses their activations unless a slot is in sight.
+    pub(super) fn claims_due(&mut self) {
+        if self.claims_at.take_if(|at| *at <= self.now).is_none() {
+            return;
+        }
+        self.serve_claims();
+        let (since, holdings) = (self.now - self.cfg().max_memory_wait_us, self.holdings());
+        let has_permit = self.starting() < self.cfg().parallel_starts;
+        let is_late = |node: &Node, claim: &Claim| {
+            let is_coming = has_permit && matches!(claim.outlook, Outlook::Coming(_));
+            claim.asked_at <= since && !is_coming && !node.awaits_other_namespace(claim, &holdings)
+        };
+        let late: Vec<_> = self.claims.iter().filter(|claim| is_late(self, claim)).map(|c| c.action.clone()).collect();
+        self.drop_claims(is_late);
+        for name in late {
+            let Some(action) = self.actions.get(&name) else { continue };
+            let serves = |c: &Container| c.state() == Lifecycle::Warm || self.is_under_way(c);
+            let hopeful = self.supply(action).reserving > 0
+                || !action.held.is_empty()
+                || self.current(action).any(|(_, container)| serves(container));
+            if !hopeful {
+                self.refuse_waiting_since(&name, since);
+            }
+        }
+    }
+
+    pub(super) fn arm_claims(&mut self, at: Time) {
+        if self.claims_at.is_none_or(|armed| armed > at) {
+            self.claims_at = Some(at);
+            self.arm(at, Timer::Claims);
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Makes room: pauses idle containers, least recently used first, and then removes paused ones, least valuable first.
+//!
+//! Both go through urgent intents. A veto moves the choice to another container. When none is left, a waiting call
+//! overrules it. Once a call has had to wait, room is also made ahead of need, like a kernel's background reclaim.
+
+use super::Node;
+use super::memory::Usage;
+use crate::container::{Cause, Container};
+use crate::output::{Event, IntentKind};
+use crate::time::{Micros, Time};
+
+/// The last time that a claim found too little free memory.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Shortage {
+    at: Time,
+    memory_mb: u64,
+}
+
+/// The room that the waiting claims need, all together.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// To be made by pausing idle containers, as far as they suffice.
+    pub(super) pause_for_mb: u64,
+    /// To be made by removing paused ones too.
+    pub(super) remove_for_mb: u64,
+    /// The paused containers that these claims will resume.
+    pub(super) pinned: Vec<u64>,
+    /// The place of the first of these claims.
+    pub(super) first: Option<usize>,
+}
+
+impl Node {
+    pub(super) fn make_room(&mut self, plan: &Plan) {
+        let Some(claim) = plan.first.and_then(|at| self.claims.get(at)) else { return };
+        self.env.shortage = Some(Shortage { at: self.now, memory_mb: claim.memory_mb });
+        self.env.room_for = Some(claim.action.clone());
+        for cause in [Cause::Memory, Cause::Demand] {
+            self.pause_idle(plan.pause_for_mb, 0, cause);
+        }
+        for cause in [Cause::Memory, Cause::Demand] {
+            self.remove_paused(plan.remove_for_mb, &plan.pinned, cause);
+        }
+    }
+
+    /// Keeps the watermark free by pauses, and a little slack by removals.
+    pub(super) fn make_room_ahead(&mut self) {
+        let Some((watermark_mb, rest_us)) = self.watermark() else { return };
+        if let Some(idle_since) = self.pause_idle(watermark_mb, rest_us, Cause::Memory) {
+            self.arm_claims((idle_since + rest_us).max(self.now + self.short_window_us()));
+        }
+        let (survey, slack_mb) = (self.survey(), self.slack_mb());
+        if survey.ready_mb < slack_mb && survey.unused_mb < self.cfg().memory_mb {
+            self.remove_paused(slack_mb - (survey.ready_mb - survey.coming_mb), &[], Cause::Memory);
+        }
+    }
+
+    /// A container's last run or awaited slot is gone.
+    pub(super) fn became_idle(&mut self) {
+        if !self.claims.is_empty() {
+            self.env.memory_moved = true;
+        } else if let Some((_, rest_us)) = self.watermark() {
+            self.arm_claims(self.now + rest_us);
+        }
+    }
+
+    /// While less than the watermark is free: the watermark, and how long a container must be idle to be paused for it.
+    ///
+    /// That time is a hundredth of the time since the last shortage. Containers that all fit are therefore soon left
+    /// alone, and under pressure about one claim in a hundred has to wait.
+    fn watermark(&self) -> Option<(u64, Micros)> {
+        let shortage = self.env.shortage.filter(|_| self.drain.is_none())?;
+        let watermark_mb = shortage.memory_mb.max(self.cfg().memory_mb / 16);
+        let rest_us = (self.now.since(shortage.at) / 100).max(self.short_window_us());
+        (self.free_mb() < watermark_mb).then_some((watermark_mb, rest_us))
+    }
+
+    /// Pauses containers that have been idle for `rest_us`, until `wanted_mb` are free or being freed. If that is not
+    /// reached, returns since when the next candidate has been idle.
+    fn pause_idle(&mut self, wanted_mb: u64, rest_us: Micros, cause: Cause) -> Option<Time> {
+        let mut short_mb = wanted_mb.checked_sub(self.survey().coming_mb).filter(|short_mb| *short_mb > 0)?;
+        let idle = self.active().filter(|(_, c)| self.usage(c) == Usage::Idle && self.may_take(c, cause));
+        let mut idle: Vec<_> = idle.map(|(n, c)| (c.idle_since, n, c.frees_mb(IntentKind::Pause))).collect();
+        idle.sort_unstable();
+        for (idle_since, number, frees_mb) in idle {
+            if self.now.since(idle_since) < rest_us {
+                return Some(idle_since);
+            }
+            self.open_urgent(number, IntentKind::Pause, cause);
+            short_mb = short_mb.checked_sub(frees_mb).filter(|short_mb| *short_mb > 0)?;
+        }
+        None
+    }
+
+    /// Removes paused containers until `wanted_mb` are free or being freed.
+    fn remove_paused(&mut self, wanted_mb: u64, pinned: &[u64], cause: Cause) {
+        let needed_mb = wanted_mb.saturating_sub(self.survey().coming_mb);
+        // Containers that are being paused will be candidates in a moment, so nobody's veto is overruled yet.
+        let pausing = |c: &Container| matches!(self.usage(c), Usage::Leaving(frees_mb) if frees_mb < c.charge_mb);
+        if needed_mb == 0 || (cause == Cause::Demand && self.active().any(|(_, container)| pausing(container))) {
+            return;
+        }
+        let paused = self.by_value.0.iter().filter_map(|(_, number)| Some((*number, self.containers.get(number)?)));
+        let candidates = paused.filter(|(_, c)| self.usage(c) == Usage::Paused && self.may_take(c, cause));
+        // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.
+        let is_claimed = |c: &Container| self.actions.get(&c.action).is_some_and(|action| action.claims > 0);
+        let unclaimed = candidates.clone().filter(|(_, container)| !is_claimed(container));
+        let behind = candidates.filter(|(n, c)| cause == Cause::Demand && is_claimed(c) && !pinned.contains(n));
+        let (mut victims, mut freed_mb) = (Vec::new(), 0);
+        for (number, container) in unclaimed.chain(behind) {
+            victims.push(number);
+            freed_mb += container.charge_mb;
+            if freed_mb >= needed_mb {
+                break;
+            }
+        }
+        for number in victims {
+            self.note(Event::Evicting { container: number, needed_mb });
+            self.open_urgent(number, IntentKind::Remove, cause);
+        }
+    }
+
+    /// Whether a container can be reclaimed for that cause. Only a waiting call overrules a veto.
+    fn may_take(&self, container: &Container, cause: Cause) -> bool {
+        let is_vetoed = container.intent.as_ref().is_some_and(|intent| !intent.vetoes.is_empty());
+        cause == Cause::Demand || (!is_vetoed && self.now >= container.rounds.hold_until)
+    }
+
+    /// Opens an urgent round in place of a slow one, on a container whose idle leases are taken back first.
+    pub(super) fn open_urgent(&mut self, number: u64, kind: IntentKind, cause: Cause) {
+        self.take_back_idle(number);
+        self.overtake_intent(number);
+        self.open_intent(number, kind, cause);
+        self.touch_container(number);
+    }
+}

@@ -1,0 +1,94 @@
+//! Every cold start and every refusal says why.
+
+use super::pool::{Pool, functions};
+use super::*;
+use crate::cause::{ColdCause, Lack};
+use crate::output::{Denial, IntentKind, IntentNotice, Refusal};
+
+/// The cause that a run carries, which an event has to report too.
+fn cause(out: &[Output]) -> ColdCause {
+    let carried = out.iter().find_map(|output| match output {
+        Output::RunLocal { cold, .. } | Output::SendRun(SendRun { cold, .. }) => cold.clone(),
+        _ => None,
+    });
+    assert!(noted(out, |event| matches!(event, Event::ColdStart { cause, .. } if Some(cause) == carried.as_ref())));
+    ColdCause::clone(&carried.unwrap())
+}
+
+fn lack(out: &[Output]) -> Option<Lack> {
+    refused(out)
+        .pop()
+        .and_then(|(_, refusal)| if let Refusal::NoCapacity { lack, .. } = refusal { Some(lack) } else { None })
+}
+
+#[test]
+fn a_first_call_finds_no_copy_and_one_behind_a_long_run_finds_all_busy() {
+    let (mut pool, [f]) = (Pool::of(1024), functions());
+    assert_eq!(cause(&pool.call(&f)), ColdCause::NoCopy);
+    pool.pass(SECOND);
+    assert_eq!(cause(&pool.call(&f)), ColdCause::AllBusy);
+}
+
+#[test]
+fn a_call_of_an_evicted_action_learns_when_and_for_whom_but_not_after_a_later_expiry() {
+    let (mut pool, [evicted, other]) = (Pool::of(256), functions());
+    pool.run(&evicted);
+    pool.run(&other);
+    pool.pass(5 * SECOND - MS);
+    let (at, for_action) = (NodeId::new("n1"), Some(other.action.clone()));
+    assert_eq!(cause(&pool.run(&evicted)), ColdCause::Evicted { at, ago_us: 5 * SECOND, for_action });
+    pool.pass(700 * SECOND);
+    assert_eq!(cause(&pool.run(&evicted)), ColdCause::NoCopy);
+}
+
+#[test]
+fn an_eviction_at_a_peer_is_known_from_its_intent() {
+    let (mut pool, [f]) = (Pool::of(256), functions());
+    pool.rig.peer("n2");
+    let container = ContainerId { owner: NodeId::new("n2"), ..own(1) };
+    let (hash, kind) = (f.action_hash(), IntentKind::Remove);
+    let notice = IntentNotice { container, hash, round: 1, kind, urgent: true, window_us: 0, last_copy: true };
+    pool.step(Input::IntentReceived { notice });
+    let out = [pool.call(&f), pool.pass(SECOND)].concat();
+    assert!(matches!(cause(&out), ColdCause::Evicted { at, for_action: None, .. } if at.as_str() == "n2"));
+}
+
+#[test]
+fn a_start_after_a_denial_says_what_the_owner_answered() {
+    for (denial, expected) in [
+        (Denial::NoContainer, ColdCause::StaleAdvert),
+        (Denial::NoCapacity, ColdCause::AllBusy),
+        (Denial::Draining, ColdCause::Denied),
+    ] {
+        let (mut pool, [f]) = (Pool::of(256), functions());
+        pool.rig.peer("n2");
+        pool.rig.advert("n2", &f, Advert { paused: 1, ..Advert::default() });
+        let request = reserved(&pool.call(&f)).unwrap().message.request;
+        assert_eq!(cause(&pool.step(Input::ReserveDenied { request, denial })), expected);
+    }
+}
+
+#[test]
+fn a_start_at_a_peer_has_its_cause_at_the_origin() {
+    let (mut pool, [f]) = (Pool::of(0), functions());
+    pool.rig.peer("n2");
+    pool.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(256) });
+    let reserve = reserved(&pool.call(&f)).unwrap();
+    let out = pool.step(granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 1));
+    assert_eq!(cause(&out), ColdCause::NoCopy);
+}
+
+#[test]
+fn a_refusal_says_what_the_call_lacked() {
+    let (mut pool, [busy, other]) = (Pool::of(256), functions());
+    pool.call(&busy);
+    pool.call(&other);
+    assert_eq!(lack(&pool.pass(10 * SECOND)), Some(Lack::Memory));
+    pool.call(&busy);
+    assert_eq!(lack(&pool.pass(65 * SECOND)), Some(Lack::Slot));
+    pool.call(&Arc::new(ActionSpec { memory_mb: 512, ..(*named("ns", "large", 1)).clone() }));
+    assert_eq!(lack(&pool.pass(65 * SECOND)), Some(Lack::LargeNode));
+    let mut hung = Rig::new();
+    hung.invoke(1, &busy);
+    assert_eq!(lack(&hung.pass(65 * SECOND)), Some(Lack::Engine));
+}

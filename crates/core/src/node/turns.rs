@@ -1,0 +1,178 @@
+//! Turns: how namespaces, and within each its actions, share a pool that running calls fill.
+//!
+//! Shares are max-min fair in the memory of busy containers. The claim of whoever holds least goes first. A container
+//! whose holder has more *gives way* to it at the end of a run, even with a backlog. Where there are fewer containers
+//! than actions that want one, they rotate, and each keeps its container for a *turn*.
+
+use std::collections::BTreeMap;
+
+use super::Node;
+use super::claims::{Claim, Outlook};
+use super::memory::Usage;
+use crate::container::{Cause, Container, Lifecycle};
+use crate::ids::ActionId;
+use crate::mutations::{Mutation, on};
+use crate::output::IntentKind;
+use crate::time::{Micros, Time};
+
+/// The memory of each action's busy containers.
+#[derive(Debug, Default)]
+pub(super) struct Holdings {
+    actions: BTreeMap<ActionId, u64>,
+    namespaces: BTreeMap<String, u64>,
+}
+
+impl Holdings {
+    pub(super) fn of_action(&self, name: &ActionId) -> u64 {
+        self.actions.get(name).copied().unwrap_or(0)
+    }
+
+    fn of_namespace(&self, name: &ActionId) -> u64 {
+        self.namespaces.get(name.namespace()).copied().unwrap_or(0)
+    }
+
+    fn add(&mut self, container: &Container) {
+        *self.actions.entry(container.action.clone()).or_default() += container.charge_mb;
+        match self.namespaces.get_mut(container.action.namespace()) {
+            Some(held_mb) => *held_mb += container.charge_mb,
+            None => drop(self.namespaces.insert(container.action.namespace().to_owned(), container.charge_mb)),
+        }
+    }
+
+    /// Sorts claims into the order in which they are served.
+    pub(super) fn place_of(&self, claim: &Claim) -> (u64, u64, u64, Time) {
+        (self.of_namespace(&claim.action), claim.turn, self.of_action(&claim.action), claim.asked_at)
+    }
+
+    /// Whether a busy container has to give way to a claim at that time: at once if that evens the shares out, and at the
+    /// end of its turn if they only swap and the claim's action has nothing.
+    fn owes(&self, container: &Container, claim: &Claim, at: Time) -> bool {
+        let between_actions = container.action.namespace() == claim.action.namespace();
+        let held = |name| if between_actions { self.of_action(name) } else { self.of_namespace(name) };
+        let (holder_mb, claimant_mb) = (held(&container.action), held(&claim.action));
+        let rotates = claimant_mb < holder_mb && self.of_action(&claim.action) == 0 && at >= container.turn_ends;
+        claimant_mb + claim.memory_mb < holder_mb || rotates
+    }
+}
+
+impl Node {
+    pub(super) fn holdings(&self) -> Holdings {
+        let mut holdings = Holdings::default();
+        self.busy().for_each(|(_, container)| holdings.add(container));
+        holdings
+    }
+
+    fn busy(&self) -> impl Iterator<Item = (u64, &Container)> {
+        self.active().filter(|(_, container)| self.usage(container) == Usage::Busy)
+    }
+
+    /// A run has ended. The container gives way if it owes that to a claim for which no other memory is on its way.
+    pub(super) fn offer_turn(&mut self, number: u64) {
+        if self.claims.is_empty() || on(Mutation::StageStarves) {
+            return;
+        }
+        self.drop_needless_claims();
+        let Some(container) = self.containers.get(&number) else { return };
+        if container.state() != Lifecycle::Warm || container.intent.is_some() || self.has_long_run(container) {
+            return;
+        }
+        let (mut holdings, mut unused_mb) = (self.holdings(), self.survey().unused_mb);
+        if self.usage(container) == Usage::Idle {
+            // Its caller may be back at once.
+            holdings.add(container);
+            unused_mb -= container.charge_mb;
+        }
+        let can_be_met = |claim: &Claim| {
+            let owing = self.busy().filter(|(n, c)| *n != number && self.comes_free(c, claim, &holdings));
+            claim.memory_mb <= unused_mb + container.charge_mb + owing.map(|(_, c)| c.charge_mb).sum::<u64>()
+        };
+        let owed = self.unmet().filter(|claim| holdings.owes(container, claim, self.now) && can_be_met(claim));
+        let giving_mb = self.busy().filter(|(_, c)| c.gives_way()).map(|(_, c)| c.charge_mb).sum();
+        if owed.map(|claim| claim.memory_mb).sum::<u64>() > giving_mb {
+            let (name, now) = (container.action.clone(), self.now);
+            // Its own claims go to the back, or they would take the memory again.
+            self.had_turn(name.namespace());
+            self.claims.iter_mut().filter(|claim| claim.action == name).for_each(|claim| claim.asked_at = now);
+            self.open_urgent(number, IntentKind::Pause, Cause::Demand);
+        }
+    }
+
+    /// Lets containers with several slots take calls again, if they began to give way in vain.
+    pub(super) fn withdraw_turns(&mut self) {
+        let giving = self.active().filter(|(_, container)| container.gives_way() && !container.unused());
+        let in_vain = giving.filter(|(_, container)| {
+            let holdings = self.holdings();
+            self.has_long_run(container) || !self.unmet().any(|claim| holdings.owes(container, claim, self.now))
+        });
+        for number in in_vain.map(|(number, _)| number).collect::<Vec<_>>() {
+            self.note_use(number);
+            self.touch_container(number);
+        }
+    }
+
+    /// The claims that depend on the end of a run.
+    fn unmet(&self) -> impl Iterator<Item = &Claim> {
+        self.claims.iter().filter(|claim| !matches!(claim.outlook, Outlook::Coming(_)))
+    }
+
+    /// How long it may take until busy containers have freed so much for the claim. `None` if that is not in sight.
+    pub(super) fn runs_free(&self, claim: &Claim, short_mb: u64, holdings: &Holdings) -> Option<Micros> {
+        let coming = self.busy().filter(|(_, container)| self.comes_free(container, claim, holdings));
+        let mut ends: Vec<_> =
+            coming.map(|(_, container)| (self.busy_for_us(container), container.charge_mb)).collect();
+        ends.sort_unstable();
+        let mut freed_mb = 0;
+        ends.into_iter().find_map(|(in_us, charge_mb)| {
+            freed_mb += charge_mb;
+            (freed_mb >= short_mb).then_some(in_us)
+        })
+    }
+
+    /// Whether a busy container's memory can be expected to pass to the claim when its runs end.
+    fn comes_free(&self, container: &Container, claim: &Claim, holdings: &Holdings) -> bool {
+        let first_calls = match container.state() {
+            Lifecycle::Warm | Lifecycle::Retiring => 0,
+            _ if self.is_under_way(container) => container.slots as usize,
+            _ => return false,
+        };
+        let ends = self.backlog(&container.action) <= first_calls || holdings.owes(container, claim, Time::FAR);
+        ends && container.action != claim.action && !self.has_long_run(container)
+    }
+
+    /// An estimate of the rest of a container's start and runs. What has overrun is expected to take as long again.
+    fn busy_for_us(&self, container: &Container) -> Micros {
+        let run_us = self.env.estimates.service(&container.action).unwrap_or(0);
+        let (since, takes_us) = match container.state() {
+            Lifecycle::Starting | Lifecycle::Initializing => {
+                let start_us = self.actions.get(&container.action).map_or(0, |action| self.start_us(action));
+                (container.created_at, start_us + run_us)
+            }
+            _ => (container.busy_since().unwrap_or(self.now), run_us),
+        };
+        let age_us = self.now.since(since);
+        takes_us.checked_sub(age_us).unwrap_or(age_us)
+    }
+
+    /// No memory is kept free for the end of a run that has already lasted half of a claim's patience.
+    fn has_long_run(&self, container: &Container) -> bool {
+        let oldest = container.runs().values().next();
+        oldest.is_some_and(|run| self.now.since(run.started_at) >= self.cfg().max_memory_wait_us / 2)
+    }
+
+    /// Whether another namespace's backlog owes the claim a turn. Such a claim outwaits the backlog's runs.
+    pub(super) fn awaits_other_namespace(&self, claim: &Claim, holdings: &Holdings) -> bool {
+        let others = self.busy().filter(|(_, c)| c.action.namespace() != claim.action.namespace());
+        let mut backlogged = others.filter(|(_, container)| self.backlog(&container.action) > 0);
+        backlogged.any(|(_, container)| holdings.owes(container, claim, Time::FAR))
+    }
+
+    /// A turn after those of all claims that wait.
+    pub(super) fn next_turn(&self) -> u64 {
+        self.claims.iter().map(|claim| claim.turn + 1).max().unwrap_or(0)
+    }
+
+    pub(super) fn had_turn(&mut self, namespace: &str) {
+        let turn = self.next_turn();
+        self.claims.iter_mut().filter(|claim| claim.action.namespace() == namespace).for_each(|c| c.turn = turn);
+    }
+}
