@@ -49,6 +49,8 @@ pub const CONCURRENCY_VARIABLE: &str = "EMBERMESH_ACTION_CONCURRENCY";
 pub const WATCH_STDIN_VARIABLE: &str = "EMBERMESH_ACTION_WATCH_STDIN";
 /// The container's id. Set by agents; makes log lines carry the activation id.
 pub const CONTAINER_VARIABLE: &str = "__EMBERMESH_CONTAINER";
+/// The container's memory limit.
+pub const MEMORY_VARIABLE: &str = "__EMBERMESH_MEMORY_MB";
 /// The id of the node that owns the container.
 pub const NODE_VARIABLE: &str = "__EMBERMESH_NODE";
 /// The Unix socket on which the agent serves its API to a container that has no network.

@@ -231,6 +231,8 @@ async function load({ source, main: name, env }) {
   loader._initPaths();
   const [file, exported] = fs.statSync(source).isDirectory() ? enterArchive(source, name) : [source, name];
   process.argv = [process.argv[0], file];
+  // Workers refuse the heap flags, and forked processes should not each plan for the whole limit.
+  process.execArgv = [];
   return evaluate(file, fs.readFileSync(file, 'utf8').replace(/^\uFEFF/, ''), exported);
 }
 
@@ -451,6 +453,7 @@ function adviceFor(error) {
       "or install it on the node's host or in its image (npm install -g). "
     );
   }
+  if (shown(error).includes('Array buffer allocation failed')) return `Out of memory with ${Math.ceil(process.memoryUsage.rss() / 2 ** 20)} MB resident. `;
   const lacksKey = !realEnv.__OW_API_KEY && shown(error).includes('Missing api_key parameter');
   return lacksKey ? 'The action has no API key: give it the annotation provide-api-key=true. ' : '';
 }

@@ -7,7 +7,7 @@ inherit it. It attributes log lines, and selects the call's __OW_ values in os.e
 
 from __future__ import annotations
 
-import concurrent.futures.thread
+import _socket
 import contextvars
 import functools
 import importlib
@@ -15,20 +15,23 @@ import io
 import json
 import os
 import select
-import socket
 import sys
 import threading
-import traceback
+from importlib.machinery import PathFinder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from concurrent.futures import ThreadPoolExecutor
+    from types import TracebackType
     from typing import Any, Awaitable, Callable, Dict, List, Optional, Set, Tuple
 
     Request = Dict[str, Any]
 
-# asyncio and inspect are imported lazily, because they would lengthen a cold start by half.
+# asyncio, concurrent.futures, inspect and traceback are imported lazily, and socket not at all. They would lengthen
+# each cold start, and add megabytes to each paused container.
 
 CHANNEL_FD = 3
+EXECUTORS = "concurrent.futures.thread"
 CHUNK_BYTES = 65536
 # A line has at most 64 KB, including its prefix.
 MAX_LINE_BYTES = 65536 - 34
@@ -55,8 +58,6 @@ open_lines: Dict[Tuple[bytes, int, int], bytes] = {}
 # Flushes C's stdout, once native code is loaded. known_modules is the module count at the last check for such code.
 flush_c: Optional[Callable[[], Any]] = None
 known_modules = 0
-# The original RLIMIT_DATA, before thread stacks are added. Read on first use.
-least_data: Optional[int] = None
 
 
 class Call:
@@ -200,42 +201,48 @@ class CallEnviron(type(os.environ)):  # type: ignore[misc]
         return value
 
 
-def make_room_for_stacks() -> None:
-    """Raises RLIMIT_DATA, which counts each thread's whole stack. Actual memory use is limited separately."""
-    global least_data
-    try:
-        import resource
-
-        soft, hard = resource.getrlimit(resource.RLIMIT_DATA)
-        if least_data is None:
-            least_data = soft
-        if least_data != resource.RLIM_INFINITY:
-            stacks = (threading.active_count() + 1) * max(threading.stack_size(), STACK_BYTES)
-            wanted = least_data + stacks
-            resource.setrlimit(resource.RLIMIT_DATA, (wanted if hard < 0 else min(wanted, hard), hard))
-    except (ImportError, OSError, ValueError):
-        # The thread may still fit within the old limit.
-        pass
-
-
 def inherit_context() -> None:
     """Makes threads and executors part of the call that started them."""
     start = threading.Thread.start
-    submit: Any = concurrent.futures.ThreadPoolExecutor.submit
 
     @functools.wraps(start)
     def start_in_context(self: threading.Thread) -> None:
         if current.get() is not None:
             self.run = functools.partial(contextvars.copy_context().run, self.run)  # type: ignore[method-assign]
-        make_room_for_stacks()
         return start(self)
+
+    threading.Thread.start = start_in_context  # type: ignore[method-assign]
+    if EXECUTORS in sys.modules:
+        inherit_context_in_executors(sys.modules[EXECUTORS])
+    else:
+        sys.meta_path.insert(0, ExecutorsFinder())
+
+
+def inherit_context_in_executors(module: Any) -> None:
+    submit = module.ThreadPoolExecutor.submit
 
     @functools.wraps(submit)
     def submit_in_context(self: Any, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         return submit(self, contextvars.copy_context().run, fn, *args, **kwargs)
 
-    threading.Thread.start = start_in_context  # type: ignore[method-assign]
-    concurrent.futures.ThreadPoolExecutor.submit = submit_in_context  # type: ignore[method-assign]
+    module.ThreadPoolExecutor.submit = submit_in_context
+
+
+class ExecutorsFinder:
+    """Patches the executors' module when it is imported."""
+
+    def find_spec(self, name: str, path: Any, target: Any = None) -> Any:
+        spec: Any = PathFinder.find_spec(name, path, target) if name == EXECUTORS else None
+        if spec is not None:
+            execute = spec.loader.exec_module
+
+            def execute_and_patch(module: Any) -> None:
+                execute(module)
+                if module.__name__ == EXECUTORS:
+                    inherit_context_in_executors(module)
+
+            spec.loader.exec_module = execute_and_patch
+        return spec
 
 
 def after_fork_in_child() -> None:
@@ -280,7 +287,20 @@ def describe(error: BaseException) -> str:
     return name + ": " + text if text else name
 
 
+def format_trace(error: BaseException, trace: Optional[TracebackType]) -> str:
+    try:
+        import traceback
+
+        return "".join(traceback.format_exception(type(error), error, trace))
+    except Exception:
+        # Memory may be short, or one of the action's modules may hide one that traceback needs.
+        return describe(error) + "\n"
+
+
 def advice_for(error: BaseException) -> str:
+    if isinstance(error, MemoryError):
+        with open("/proc/self/statm", "rb") as pages:
+            return " with %d MB resident" % (int(pages.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20)
     return MISSING_MODULE_ADVICE if isinstance(error, ModuleNotFoundError) else ""
 
 
@@ -338,11 +358,11 @@ class Launcher:
     main: Callable[[Any], Any]
     asyncio: Any
     loop: Any
-    pool: concurrent.futures.ThreadPoolExecutor
+    pool: ThreadPoolExecutor
     rest: bytes
     parts: List[bytes]
 
-    def __init__(self, channel: socket.socket) -> None:
+    def __init__(self, channel: _socket.socket) -> None:
         self.channel = channel
         self.concurrency = 1
         self.max_result_bytes = 0
@@ -378,8 +398,7 @@ class Launcher:
             trace = error.__traceback__
             while trace is not None and trace.tb_frame.f_code.co_filename != file:
                 trace = trace.tb_next
-            lines = traceback.format_exception(type(error), error, trace)
-            why = "".join(lines)[-2000:].strip() + advice_for(error)
+            why = format_trace(error, trace)[-2000:].strip() + advice_for(error)
             put(2, (why + "\n").encode("utf-8", "backslashreplace"))
             end_lines()
             self.send(0, 502, json.dumps({"error": "the code cannot be loaded: " + why}))
@@ -400,8 +419,10 @@ class Launcher:
         self.coroutine = is_coroutine_function(self.main)
         if self.concurrency == 1 and not self.coroutine:
             return self.serve_one_at_a_time(rest)
+        from concurrent.futures import ThreadPoolExecutor
+
         self.make_loop()
-        self.pool = concurrent.futures.ThreadPoolExecutor(min(self.concurrency, MAX_THREADS))
+        self.pool = ThreadPoolExecutor(min(self.concurrency, MAX_THREADS))
         self.rest = rest
         self.start_waiting()
         self.loop.add_reader(CHANNEL_FD, self.on_readable)
@@ -449,7 +470,7 @@ class Launcher:
 
     def on_readable(self) -> None:
         try:
-            data = self.channel.recv(CHUNK_BYTES, socket.MSG_DONTWAIT)
+            data = self.channel.recv(CHUNK_BYTES, _socket.MSG_DONTWAIT)
         except (BlockingIOError, InterruptedError):
             return
         except OSError:
@@ -550,10 +571,11 @@ class Launcher:
     def fail(self, number: int, call: Call, error: BaseException) -> None:
         # Omit the launcher's own frame.
         trace = error.__traceback__.tb_next if error.__traceback__ else None
-        put(2, "".join(traceback.format_exception(type(error), error, trace)).encode("utf-8", "backslashreplace"))
+        put(2, format_trace(error, trace).encode("utf-8", "backslashreplace"))
         call.close()
-        # As in OpenWhisk, an exception is an application error, and an attempt to exit a developer error.
-        status, text = (200, message_of(error)) if isinstance(error, Exception) else (502, describe(error))
+        # As in OpenWhisk, an exception is an application error, and an exit or want of memory a developer error.
+        is_own = isinstance(error, Exception) and not isinstance(error, MemoryError)
+        status, text = (200, message_of(error)) if is_own else (502, describe(error))
         self.send(number, status, json.dumps({"error": text[:MAX_ERROR_LENGTH] + advice_for(error)}))
 
     def refuse(self, number: int, call: Call, error: str, status: int = 502) -> None:
@@ -563,8 +585,8 @@ class Launcher:
 
 
 def main() -> None:
-    channel = socket.socket(fileno=CHANNEL_FD)
-    channel.set_inheritable(False)
+    channel = _socket.socket(fileno=CHANNEL_FD)
+    os.set_inheritable(CHANNEL_FD, False)
     sys.stdout = sys.__stdout__ = Output(1, "<stdout>")  # type: ignore[assignment,misc]
     sys.stderr = sys.__stderr__ = Output(2, "<stderr>")  # type: ignore[assignment,misc]
     inherit_context()

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::signal::{self, Signal};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
@@ -83,7 +84,7 @@ impl Children {
         loop {
             let (pid, how) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
                 Ok(WaitStatus::Exited(pid, code)) => (pid, format!("exit code {code}")),
-                Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, format!("killed by {signal}")),
+                Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, killed_by(signal)),
                 Ok(WaitStatus::StillAlive) | Err(_) => return,
                 Ok(_) => continue,
             };
@@ -93,6 +94,16 @@ impl Children {
                 sender.send_replace(Some(how));
             }
         }
+    }
+}
+
+/// Names the largest child's memory with the signals by which the kernel or a runtime ends a process that wants more.
+fn killed_by(signal: Signal) -> String {
+    match (signal, getrusage(UsageWho::RUSAGE_CHILDREN)) {
+        (Signal::SIGKILL | Signal::SIGABRT | Signal::SIGTRAP, Ok(usage)) => {
+            format!("killed by {signal} with up to {} MB resident", usage.max_rss() >> 10)
+        }
+        _ => format!("killed by {signal}"),
     }
 }
 

@@ -19,7 +19,7 @@ use super::channel::{Channel, Reply};
 use super::child::Child;
 use super::output::Output;
 use super::{Host, code, init_patience};
-use crate::contract::{InitRequest, MAX_RESULT_BYTES};
+use crate::contract::{InitRequest, MAX_RESULT_BYTES, MEMORY_VARIABLE};
 use crate::gate;
 use crate::server::{Answer, Call, Initialised, Target, Task};
 
@@ -43,6 +43,17 @@ impl Language {
         match self {
             Self::Python => (".embermesh-launcher.py", include_str!("../launchers/launcher.py")),
             Self::NodeJs => (".embermesh-launcher.cjs", include_str!("../launchers/launcher.js")),
+        }
+    }
+
+    /// V8 would size its heap by the host's memory where it sees no cgroup, and collect garbage too late for the limit.
+    fn flags(self) -> Vec<String> {
+        match (self, std::env::var(MEMORY_VARIABLE).ok().and_then(|mb| mb.parse::<u64>().ok())) {
+            (Self::NodeJs, Some(mb)) => vec![
+                format!("--max-old-space-size={}", mb - mb / 8),
+                format!("--max-semi-space-size={}", (mb / 64).clamp(1, 16)),
+            ],
+            _ => Vec::new(),
         }
     }
 
@@ -127,7 +138,8 @@ impl Launched {
         let (stdout, stdout_fd) = io::pipe().map_err(setup)?;
         let (stderr, stderr_fd) = io::pipe().map_err(setup)?;
         let mut command = self.host.command(&interpreter);
-        command.arg(launcher).stdin(Stdio::null()).stdout(Stdio::from(stdout_fd)).stderr(Stdio::from(stderr_fd));
+        command.args(self.language.flags()).arg(launcher);
+        command.stdin(Stdio::null()).stdout(Stdio::from(stdout_fd)).stderr(Stdio::from(stderr_fd));
         // An arena for each thread would count against a small container's memory.
         command.env("MALLOC_ARENA_MAX", "2");
         let mapping = FdMapping { parent_fd: OwnedFd::from(theirs), child_fd: CHANNEL_FD };

@@ -101,6 +101,7 @@ def main(args):
     how = args['how']
     if how == 'raise': raise ValueError('no luck')
     if how == 'exit': sys.exit(3)
+    if how == 'memory': return b'x' * (1 << 60)
     if how == 'number': return 7
     if how == 'set': return {'s': {1, 2}}
     if how == 'nan': return {'x': float('nan')}
@@ -127,6 +128,7 @@ async def waits():
             ("exit", "SystemExit: 3"),
             ("exits later", "SystemExit: 4"),
             ("waits for an exit", "SystemExit: 4"),
+            ("memory", "MemoryError with "),
             ("number", "did not return a dictionary or array, but int"),
             ("set", "not JSON serializable"),
             ("nan", "not JSON compliant"),
@@ -155,6 +157,22 @@ async def waits():
         assert_eq!(container.run(&id(94), json!({"how": "half a character"})).status, 200);
         let own = container.run(&id(92), json!({"how": "error"}));
         assert_eq!((own.status, own.json()), (200, json!({"error": "mine"})));
+    }
+}
+
+#[test]
+fn an_executor_serves_each_call_in_its_context_though_the_launcher_does_not_import_it() {
+    let code = "
+from concurrent.futures import ThreadPoolExecutor
+submit = ThreadPoolExecutor(1).submit
+def main(args):
+    submit(print, args['n']).result()
+    return {}
+";
+    let Some(container) = ready(1, code) else { return };
+    for n in 1..=2 {
+        container.run(&id(n), json!({ "n": n }));
+        assert_eq!(container.stdout.of(&id(n)), [n.to_string()]);
     }
 }
 

@@ -119,6 +119,7 @@ impl Container {
             .args(["--runtime", runtime, "--concurrency", &concurrency.to_string(), "--workdir"])
             .arg(folder.path())
             .env("__EMBERMESH_CONTAINER", "n1-1-1")
+            .env("__EMBERMESH_MEMORY_MB", "256")
             .env("__EMBERMESH_NODE", "n1")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
