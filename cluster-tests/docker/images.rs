@@ -137,7 +137,10 @@ fn a_python_action_over_its_memory_is_ended_by_the_engine_and_the_next_one_is_se
         &json!({"exec": {"kind": "python:3", "code": source, "binary": false}, "limits": {"memory": 128}}),
     );
     assert_eq!(mesh[1].run("eats", &json!({"mb": 20})).number("mb"), 20);
-    assert_eq!(mesh[1].invoke("eats", &json!({"mb": 500})).status, 502);
+    let ran = mesh[1].invoke("eats", &json!({"mb": 500}));
+    assert_eq!(ran.status, 502);
+    let names_use = [" MB resident", " MB in use"].iter().any(|words| ran.error().contains(words));
+    assert!(names_use && ran.error().contains("128 MB: raise it with --memory"), "{}", ran.error());
     until("the agent tells why", || mesh[1].log().contains("out of memory: over the limit of 128 MB"));
     assert_eq!(mesh[1].run("eats", &json!({"mb": 10})).number("mb"), 10);
 }

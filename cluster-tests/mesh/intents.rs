@@ -128,7 +128,7 @@ fn an_idle_container_is_paused_resumed_by_a_call_and_removed_in_the_end() {
     let first = mesh[1].run("idle", &json!({}));
     let is_stopped = || {
         let processes = mesh.place.processes();
-        processes.iter().any(|p| p.pid as u64 == first.number("pid") && p.state == 'T')
+        processes.iter().any(|p| p.pid as u64 == first.number("pid") && p.is_paused())
     };
     until("its process is stopped", is_stopped);
     until("it is shown as paused", || mesh[1].containers()[0]["state"] == "paused");

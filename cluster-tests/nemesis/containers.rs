@@ -44,7 +44,7 @@ pub(crate) async fn disturb(mesh: &LocalMesh, how: How, rng: &mut Rng) -> anyhow
 
 /// The pid and id of each container that is not paused.
 fn running(mesh: &LocalMesh) -> Vec<(i32, String)> {
-    let processes = processes_of(mesh.folder()).into_iter().filter(|process| process.state != 'T');
+    let processes = processes_of(mesh.folder()).into_iter().filter(|process| !process.is_paused());
     let containers = processes.filter_map(|process| {
         process.args.split(' ').nth(1).filter(|command| *command == "__container")?;
         let environment = fs::read_to_string(format!("/proc/{}/environ", process.pid)).ok()?;

@@ -248,6 +248,12 @@ fn process_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<Pro
     let engine = ProcessEngine::new(process).context("the process engine can't run here")?;
     confinement::enforce(config, &engine)?;
     tracing::info!(isolation = %engine.isolation(), confined = engine.confines(), "containers are processes of this host");
+    if let Some(why) = engine.cgroups_refused() {
+        tracing::info!(
+            why,
+            "containers get no cgroups: their memory is sampled, so they can briefly exceed their limits"
+        );
+    }
     Ok(engine)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The agent serves calls in batches, so it frees hundreds of equal blocks at once and then needs them again. glibc's
 //! own cache keeps seven of a size, and none as large as a call's futures. mimalloc does not fit this binary, which
-//! also runs in every container: its arenas count against a container's `RLIMIT_DATA`.
+//! also runs in every container: its arenas would add to each container's memory.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};

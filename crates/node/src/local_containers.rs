@@ -13,10 +13,10 @@ use tokio::time::{Instant, timeout};
 
 use crate::api_keys::ActionKey;
 use crate::blocking::Blocking;
-use crate::containers::{ContainerSpec, Engine, EngineError, EngineEvent, Reply};
+use crate::containers::{ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
 use crate::logbook::{ContainerLog, LogBook, Unmarked};
 use crate::node::Node;
-use crate::outcome::{Outcome, init_error};
+use crate::outcome::{Outcome, init_error, with_memory_advice};
 use crate::parameters::with_defaults;
 use crate::registry::action::{ActionEntry, Collection, Kind};
 use crate::registry::name;
@@ -42,6 +42,7 @@ pub(crate) struct LocalContainer {
     entry: Arc<ActionEntry>,
     pub(crate) log: Arc<ContainerLog>,
     pub(crate) init_ms: OnceLock<u64>,
+    pub(crate) memory_use: Arc<MemoryUse>,
     run_template: RunTemplate,
 }
 
@@ -246,13 +247,16 @@ impl Node {
             EngineError::Timeout(limit) => {
                 (StartFailure::Init, format!("Initialization did not answer within {} ms", limit.as_millis()))
             }
-            other => (StartFailure::Init, format!("Initialization has failed: {other}")),
+            other => (
+                StartFailure::Init,
+                with_memory_advice(format!("Initialization has failed: {other}"), entry.limits.memory),
+            ),
         })?;
         if is_shutting_down(entry.kind, &reply) {
             return Err((StartFailure::Engine, SHUTTING_DOWN.to_owned()));
         }
         if reply.status != 200 {
-            return Err((StartFailure::Init, init_error(&reply)));
+            return Err((StartFailure::Init, init_error(&reply, entry.limits.memory)));
         }
         if let Some(local) = self.local_containers().get(container) {
             local.init_ms.get_or_init(|| u64::try_from(began.elapsed().as_millis()).unwrap_or(0));
@@ -287,11 +291,13 @@ impl Node {
         let runtime = entry.kind.runtime();
         let unmarked = Unmarked::of(runtime, entry.limits.concurrency);
         let log = self.local_containers().logbook().container(id.clone(), unmarked, limit_bytes);
+        let memory_use = Arc::<MemoryUse>::default();
         let local = LocalContainer {
             id: id.clone(),
             entry: entry.clone(),
             log: log.clone(),
             init_ms: OnceLock::new(),
+            memory_use: memory_use.clone(),
             run_template: RunTemplate::new(entry),
         };
         self.local_containers().write().insert(container, Arc::new(local));
@@ -304,6 +310,7 @@ impl Node {
             image: entry.image.clone(),
             code_bytes: entry.code_bytes,
             memory_mb: entry.limits.memory,
+            memory_use,
             concurrency: entry.limits.concurrency,
             logs: log,
             api: entry.gets_api_key().then(|| Arc::new(self.clone()) as _),
@@ -370,7 +377,8 @@ impl Node {
                 (None, RunEnd::NeverStarted)
             }
             Ok(reply) => {
-                let outcome = Outcome::of_reply(reply, payload_bytes, took);
+                let outcome = Outcome::of_reply(reply, local.entry.limits.memory, payload_bytes, took);
+                let outcome = Outcome { memory_used_mb: local.memory_use.mb(), ..outcome };
                 let end = end_of_answered(local.entry.kind, outcome.status);
                 (Some(outcome), end)
             }

@@ -27,6 +27,8 @@ pub(crate) struct Outcome {
     /// The number of log lines of the run, if the runtime counts them.
     pub(crate) log_lines: Option<u32>,
     pub(crate) timed_out: bool,
+    /// The latest sample of what the container holds, if it answered.
+    pub(crate) memory_used_mb: Option<u32>,
     /// What a container printed before its start failed.
     pub(crate) start_logs: Vec<String>,
 }
@@ -40,18 +42,19 @@ impl Outcome {
             took: Duration::ZERO,
             log_lines: None,
             timed_out: false,
+            memory_used_mb: None,
             start_logs: Vec::new(),
         }
     }
 
     /// From the container's answer to `/run`.
-    pub(crate) fn of_reply(reply: Reply, limit_bytes: usize, took: Duration) -> Self {
+    pub(crate) fn of_reply(reply: Reply, memory_mb: u64, limit_bytes: usize, took: Duration) -> Self {
         let log_lines = reply.log_lines;
         let judged = match reply.status {
             RESULT_TOO_LARGE => Self::too_large(limit_bytes),
             _ if reply.body.len() > limit_bytes => Self::too_large(limit_bytes),
             200 => Self::of_result(&reply.body),
-            status => Self::of_failure(status, &reply.body),
+            status => Self::of_failure(status, &reply.body, memory_mb),
         };
         Self { took, log_lines, ..judged }
     }
@@ -69,9 +72,9 @@ impl Outcome {
             EngineError::TooLarge { .. } => Self::too_large(limit_bytes),
             other => Self::failed(
                 ActivationStatus::DeveloperError,
-                &format!(
-                    "The action did not produce a valid response and exited unexpectedly: {other}{}",
-                    memory_advice(other, limits.memory)
+                &with_memory_advice(
+                    format!("The action did not produce a valid response and exited unexpectedly: {other}"),
+                    limits.memory,
                 ),
             ),
         };
@@ -86,7 +89,15 @@ impl Outcome {
             2 => ActivationStatus::DeveloperError,
             _ => ActivationStatus::InternalError,
         };
-        Self { status, result: raw(body).ok(), took, log_lines, timed_out: false, start_logs: Vec::new() }
+        Self {
+            status,
+            result: raw(body).ok(),
+            took,
+            log_lines,
+            timed_out: false,
+            memory_used_mb: None,
+            start_logs: Vec::new(),
+        }
     }
 
     fn too_large(limit_bytes: usize) -> Self {
@@ -109,6 +120,7 @@ impl Outcome {
                 took: Duration::ZERO,
                 log_lines: None,
                 timed_out: false,
+                memory_used_mb: None,
                 start_logs: Vec::new(),
             },
             Err(why) => {
@@ -119,7 +131,7 @@ impl Outcome {
         }
     }
 
-    fn of_failure(status: u16, body: &Bytes) -> Self {
+    fn of_failure(status: u16, body: &Bytes, memory_mb: u64) -> Self {
         #[derive(Deserialize)]
         struct ErrorBody {
             error: Json,
@@ -127,7 +139,7 @@ impl Outcome {
         let reported = serde_json::from_slice::<ErrorBody>(body).ok();
         let reported = reported.map(|reported| reported.error.to_text());
         let text = reported.unwrap_or_else(|| format!("The action's runtime answered {status}: {}", excerpt(body)));
-        Self::failed(ActivationStatus::DeveloperError, &text)
+        Self::failed(ActivationStatus::DeveloperError, &with_memory_advice(text, memory_mb))
     }
 
     /// The line count for the wire, where `u32::MAX` means unknown.
@@ -141,21 +153,20 @@ impl Outcome {
 }
 
 /// The error message of a failed `/init`.
-pub(crate) fn init_error(reply: &Reply) -> String {
-    let failed = Outcome::of_failure(reply.status, &reply.body);
+pub(crate) fn init_error(reply: &Reply, memory_mb: u64) -> String {
+    let failed = Outcome::of_failure(reply.status, &reply.body, memory_mb);
     let text = failed.result.and_then(|r| serde_json::from_str::<serde_json::Value>(r.get()).ok());
     let reported = text.and_then(|v| v.get("error").and_then(|e| e.as_str().map(str::to_owned)));
     format!("Initialization has failed: {}", reported.unwrap_or_default())
 }
 
-/// Advice for a container that may have run out of memory. A process aborts when allocation fails, and seldom reports
-/// why.
-fn memory_advice(error: &EngineError, memory_mb: u64) -> String {
-    match error {
-        EngineError::Died(how) if how.starts_with("out of memory") || how.starts_with("killed by") => {
-            format!("; its memory limit is {memory_mb} MB: raise it with --memory if it needs more")
-        }
-        _ => String::new(),
+/// Adds advice to a runtime's or engine's error that may be for want of memory. A process aborts when allocation fails,
+/// and seldom reports why.
+pub(crate) fn with_memory_advice(error: String, memory_mb: u64) -> String {
+    match ["out of memory", "killed by SIG", "MemoryError", "allocation failed"].iter().any(|sign| error.contains(sign))
+    {
+        true => format!("{error}; its memory limit is {memory_mb} MB: raise it with --memory if it needs more"),
+        false => error,
     }
 }
 
@@ -189,7 +200,7 @@ mod tests {
 
     fn judge(status: u16, body: &str) -> Outcome {
         let reply = Reply { status, body: Bytes::copy_from_slice(body.as_bytes()), log_lines: None };
-        Outcome::of_reply(reply, 100, Duration::ZERO)
+        Outcome::of_reply(reply, 192, 100, Duration::ZERO)
     }
 
     #[test]
@@ -240,6 +251,11 @@ mod tests {
             assert!(reported(how).contains("192 MB") && reported(how).contains("--memory"), "{}", reported(how));
         }
         assert!(!reported("exit status 7").contains("--memory"));
+        for error in ["MemoryError with 9 MB resident", "the action's process ended: killed by SIGKILL"] {
+            let body = format!(r#"{{"error": "{error}"}}"#);
+            assert!(judge(502, &body).result.unwrap().get().contains("limit is 192 MB: raise it with --memory"));
+            assert_eq!(judge(200, &body).result.unwrap().get(), body, "the action's own result stays as it is");
+        }
     }
 
     #[test]

@@ -12,6 +12,16 @@ pub struct Process {
     pub args: String,
 }
 
+impl Process {
+    /// Whether a signal has stopped the process, or its v2 cgroup is frozen.
+    pub fn is_paused(&self) -> bool {
+        let cgroups = fs::read_to_string(format!("/proc/{}/cgroup", self.pid)).unwrap_or_default();
+        let cgroup = cgroups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();
+        let events = |mount| fs::read_to_string(format!("/sys/fs/cgroup{mount}{cgroup}/cgroup.events"));
+        self.state == 'T' || ["", "/unified"].into_iter().flat_map(events).any(|events| events.contains("frozen 1"))
+    }
+}
+
 /// The other processes that have `folder` in their arguments or environment. Zombies have neither.
 pub fn processes_of(folder: &Path) -> Vec<Process> {
     let mark = folder.display().to_string();

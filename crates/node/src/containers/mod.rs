@@ -3,13 +3,16 @@
 //! The driver makes every decision. An engine only executes commands and reports events.
 
 mod call;
+mod cgroup;
 pub mod docker;
 mod folder;
 pub mod http;
 mod last_lines;
 pub mod logs;
+mod memory;
 pub mod process;
 pub(crate) mod remove_tree;
+mod resident;
 mod table;
 
 use std::net::IpAddr;
@@ -21,6 +24,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use logs::LogSink;
+pub use memory::MemoryUse;
 
 /// The user and group of Docker containers and confined processes, if the agent is root.
 const ACTION_USER: (u32, u32) = (65532, 65532);
@@ -40,6 +44,8 @@ pub struct ContainerSpec {
     /// The stored size of the action's code.
     pub code_bytes: u64,
     pub memory_mb: u64,
+    /// Receives samples of what the container holds.
+    pub memory_use: Arc<MemoryUse>,
     /// Maximum number of concurrent activations in the container.
     pub concurrency: u32,
     /// Receives the container's output.

@@ -133,6 +133,7 @@ impl Bench {
             image: None,
             code_bytes: 0,
             memory_mb: 128,
+            memory_use: Arc::default(),
             concurrency: 4,
             logs: self.lines.clone(),
         }

@@ -30,6 +30,8 @@ macro_rules! cases {
     };
 }
 
+pub(crate) mod memory;
+
 cases![
     a_container_starts_runs_pauses_resumes_and_is_removed,
     its_environment_and_limits_are_its_own,
@@ -47,7 +49,6 @@ cases![
     an_abandoned_run_leaves_the_container_usable,
     a_run_over_its_time_out_says_so,
     an_answer_that_is_too_large_says_so,
-    a_container_over_its_memory_is_ended_with_the_reason,
     a_container_with_too_many_processes_is_ended_with_the_reason,
     lines_arrive_with_their_activation,
     a_second_socket_is_used_only_inside_the_own_folder,
@@ -88,6 +89,8 @@ fn config(root: PathBuf, mode: &str) -> ProcessEngineConfig {
         CONFINED => config.confine = true,
         isolation => config.isolation = isolation.parse().unwrap(),
     }
+    // As usual on real hosts, only what root uses has cgroups.
+    config.cgroups = config.isolation == Isolation::PidNamespace;
     config.max_processes = 60;
     config.max_files = 300;
     config
@@ -113,6 +116,7 @@ impl Bench {
     pub(crate) async fn end(self) {
         self.engine.shutdown().await;
         assert!(processes::of(&self.id).is_empty(), "a case left a process behind");
+        assert_eq!(processes::cgroups_of(&self.id), [""; 0].map(PathBuf::from), "a case left a cgroup behind");
     }
 
     fn spec(&self) -> ContainerSpec {
@@ -163,6 +167,7 @@ fn spec(id: &str, logs: Arc<dyn LogSink>) -> ContainerSpec {
         image: None,
         code_bytes: 0,
         memory_mb: 128,
+        memory_use: Arc::default(),
         concurrency: 4,
         logs,
     }
@@ -181,7 +186,7 @@ async fn a_container_starts_runs_pauses_resumes_and_is_removed(bench: &Bench) {
     let begun = Instant::now();
     bench.engine.pause(&bench.id).await.unwrap();
     println!("  paused ten processes in {:?}", begun.elapsed());
-    assert!(processes::inside(&bench.id).iter().all(|process| process.state == 'T'));
+    assert!(processes::inside(&bench.id).iter().all(|process| process.stopped));
     let stuck = bench.ask(json!({"do": "echo"}), Duration::from_millis(100)).await;
     assert!(matches!(stuck, Err(EngineError::Timeout(_))), "{stuck:?}");
     bench.engine.pause(&bench.id).await.unwrap();
@@ -210,6 +215,7 @@ async fn its_environment_and_limits_are_its_own(bench: &Bench) {
     let work = bench.container_folder().canonicalize().unwrap().join("work");
     for (name, value) in [
         ("__EMBERMESH_CONTAINER", bench.id.as_str()),
+        ("__EMBERMESH_MEMORY_MB", "128"),
         ("__EMBERMESH_NODE", "n1"),
         ("__OW_API_HOST", "http://127.0.0.1:3233"),
         ("__OW_ALLOW_CONCURRENT", "true"),
@@ -218,12 +224,12 @@ async fn its_environment_and_limits_are_its_own(bench: &Bench) {
     ] {
         assert_eq!(environment[name], value, "{name}");
     }
-    // These six, PATH and LANG.
-    assert_eq!(environment.as_object().unwrap().len(), 8, "{environment}");
+    // These seven, PATH and LANG.
+    assert_eq!(environment.as_object().unwrap().len(), 9, "{environment}");
 
     let limits = bench.run(json!({"do": "limits"})).await;
     let line = |name: &str| limits.as_str().unwrap().lines().find(|line| line.starts_with(name)).unwrap().to_owned();
-    assert!(line("Max data size").contains(&((128 + 64) << 20).to_string()), "{}", line("Max data size"));
+    assert!(line("Max data size").contains("unlimited"), "{}", line("Max data size"));
     assert!(line("Max open files").contains(" 300 "), "{}", line("Max open files"));
     assert!(line("Max core file size").contains(" 0 "), "{}", line("Max core file size"));
     if bench.isolation == Isolation::UserAndPidNamespace {
@@ -237,9 +243,9 @@ async fn grandchildren_that_left_their_session_stop_continue_and_end_with_it(ben
     let daemons = || processes::inside(&bench.id).into_iter().filter(|process| process.args.contains("stays"));
     until("three daemons run", || daemons().count() == 3).await;
     bench.engine.pause(&bench.id).await.unwrap();
-    assert_eq!(daemons().filter(|daemon| daemon.state == 'T').count(), 3);
+    assert_eq!(daemons().filter(|daemon| daemon.stopped).count(), 3);
     bench.engine.resume(&bench.id).await.unwrap();
-    until("all run again", || daemons().filter(|daemon| daemon.state != 'T').count() == 3).await;
+    until("all run again", || daemons().filter(|daemon| !daemon.stopped).count() == 3).await;
     bench.engine.remove(&bench.id).await.unwrap();
     assert_eq!(daemons().count(), 0);
 }
@@ -328,6 +334,7 @@ async fn nothing_outlives_a_killed_agent(bench: &Bench) {
     let all_gone = || processes::of(&bench.id).is_empty() && processes::of(&other).is_empty();
     let took = within(10 * SECOND, "all are gone", all_gone).await;
     println!("  all gone after {took:?}");
+    until("their cgroups are gone", || processes::cgroups_of(&bench.id).is_empty()).await;
     assert!(root.join(&bench.id).exists());
     let _next_life = ProcessEngine::new(config(root.clone(), bench.mode)).unwrap();
     assert!(!root.join(&bench.id).exists(), "the folder was left over");
@@ -424,18 +431,6 @@ async fn an_answer_that_is_too_large_says_so(bench: &Bench) {
     let outcome = bench.ask(json!({"do": "answer", "bytes": 2 << 20}), LONG).await;
     assert!(matches!(outcome, Err(EngineError::TooLarge { .. })), "{outcome:?}");
     bench.run(json!({"do": "echo"})).await;
-}
-
-async fn a_container_over_its_memory_is_ended_with_the_reason(bench: &Bench) {
-    bench.start().await;
-    bench.run(json!({"do": "hogs", "count": 1, "mb": 20})).await;
-    let run = bench.ask(json!({"do": "sleep", "ms": 60_000}), LONG);
-    // Each process stays within the per-process limit, but together they exceed the container's.
-    let (outcome, _) = tokio::join!(run, bench.ask(json!({"do": "hogs", "count": 3, "mb": 60}), LONG));
-    expect_ended(&outcome, "out of memory: ");
-    let reason = bench.only_death().await;
-    assert!(reason.ends_with(" MB over the limit of 128 MB"), "{reason}");
-    assert!(processes::of(&bench.id).is_empty());
 }
 
 async fn a_container_with_too_many_processes_is_ended_with_the_reason(bench: &Bench) {

@@ -30,7 +30,7 @@ fn run_tests(args: impl Iterator<Item = String>) -> ExitCode {
     // `hidden`: some isolation mode put the container's processes in a PID namespace.
     let (mut hidden, mut refused) = (false, false);
     for mode in Isolation::ALL.map(Isolation::as_str).into_iter().chain([cases::CONFINED]) {
-        for (name, case) in cases::ALL {
+        for (name, case) in cases::ALL.iter().chain(cases::memory::ALL) {
             let name = format!("{mode}::{name}");
             if !filters.is_empty() && !filters.iter().any(|filter| name.contains(*filter)) {
                 continue;

@@ -1,6 +1,7 @@
 //! Finds a container's processes without the engine's help, by the container id in their environment.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const POLICY_AFTER_NAME: usize = 38;
@@ -9,7 +10,8 @@ const POLICY_AFTER_NAME: usize = 38;
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) pid: i32,
-    pub(crate) state: char,
+    /// By a signal, or by a freezer.
+    pub(crate) stopped: bool,
     pub(crate) policy: i32,
     pub(crate) args: String,
 }
@@ -25,7 +27,10 @@ pub(crate) fn of(container: &str) -> Vec<Process> {
         let fields = stat.rsplit(") ").next()?;
         let (state, policy) = (fields.chars().next()?, fields.split(' ').nth(POLICY_AFTER_NAME)?.parse().ok()?);
         let args = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?.replace('\0', " ");
-        Some(Process { pid, state, policy, args })
+        let events =
+            cgroups(&pid.to_string()).into_iter().flat_map(|cgroup| fs::read_to_string(cgroup.join("cgroup.events")));
+        let stopped = state == 'T' || events.collect::<String>().contains("frozen 1");
+        Some(Process { pid, stopped, policy, args })
     })
     .collect()
 }
@@ -33,6 +38,29 @@ pub(crate) fn of(container: &str) -> Vec<Process> {
 /// The container's processes without its supervisor.
 pub(crate) fn inside(container: &str) -> Vec<Process> {
     of(container).into_iter().filter(|process| !process.args.contains("__supervise")).collect()
+}
+
+/// The cgroups below this process's own that are named after the container.
+pub(crate) fn cgroups_of(container: &str) -> Vec<PathBuf> {
+    let below = cgroups("self").into_iter().flat_map(fs::read_dir).flatten().flatten();
+    below.filter(|entry| entry.file_name().to_string_lossy().contains(container)).map(|entry| entry.path()).collect()
+}
+
+pub(crate) fn memory_limit(cgroup: &Path) -> Option<u64> {
+    let text =
+        ["memory.limit_in_bytes", "memory.max"].iter().find_map(|file| fs::read_to_string(cgroup.join(file)).ok());
+    text?.trim().parse().ok()
+}
+
+/// Where the usual mounts would have a process's cgroups for memory and of v2.
+fn cgroups(process: &str) -> Vec<PathBuf> {
+    let list = fs::read_to_string(format!("/proc/{process}/cgroup")).unwrap_or_default();
+    let mounts = [(":memory:", "/memory"), ("0::", "/unified"), ("0::", "")];
+    let folder = |(mark, mount): (&str, &str)| {
+        let (_, path) = list.lines().find_map(|line| line.split_once(mark))?;
+        Some(format!("/sys/fs/cgroup{mount}{path}").into())
+    };
+    mounts.into_iter().filter_map(folder).collect()
 }
 
 /// Waits until `condition` holds; fails with `what` after ten seconds.

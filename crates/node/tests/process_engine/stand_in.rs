@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::fs::File;
+use std::hint::black_box;
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
@@ -75,14 +76,16 @@ pub(crate) async fn answer(request: Request<Incoming>) -> Result<Response<Full<B
 
 async fn act(asked: &Value) -> String {
     let number = |name: &str| asked[name].as_u64().unwrap();
+    let bytes = || usize::try_from(number("mb")).unwrap() << 20;
     match asked["do"].as_str().unwrap() {
         "echo" => {}
         "environment" => return json!(std::env::vars().collect::<HashMap<_, _>>()).to_string(),
         "limits" => return json!(std::fs::read_to_string("/proc/self/limits").unwrap()).to_string(),
         "sleep" => tokio::time::sleep(Duration::from_millis(number("ms"))).await,
-        "swallow" => {
-            std::hint::black_box(vec![1_u8; usize::try_from(number("mb")).unwrap() << 20]);
-        }
+        "swallow" => drop(black_box(vec![1_u8; bytes()])),
+        "keep" => std::mem::forget(black_box(vec![1_u8; bytes()])),
+        "reserve" => std::mem::forget(black_box(Vec::<u8>::with_capacity(bytes()))),
+        "fill" => std::fs::write(asked["path"].as_str().unwrap(), vec![1_u8; bytes()]).unwrap(),
         "connect" => {
             let to = asked["to"].as_str().unwrap();
             let connected = tokio::time::timeout(Duration::from_secs(2), tokio::net::TcpStream::connect(to)).await;
@@ -136,7 +139,7 @@ pub(crate) fn hog(mut args: impl Iterator<Item = String>) -> ExitCode {
     let memory = vec![1_u8; mb << 20];
     loop {
         std::thread::sleep(Duration::from_secs(1));
-        std::hint::black_box(&memory);
+        black_box(&memory);
     }
 }
 

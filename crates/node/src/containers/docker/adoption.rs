@@ -11,6 +11,8 @@ use std::sync::Arc;
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum as State};
 
 use super::engine::Shared;
+use super::meter::Meter;
+use crate::containers::memory::{Charge, Held};
 use crate::containers::{ContainerSpec, EngineError, Found};
 use crate::data_dir::write_durably;
 
@@ -23,6 +25,8 @@ pub(super) struct Leftover {
     pub(super) label: String,
     pub(super) docker_id: String,
     pub(super) paused: bool,
+    /// What a paused container holds, and its limit in MB.
+    pub(super) held: Option<(Held, u64)>,
     /// A clean shutdown recorded the container as idle.
     pub(super) idle: bool,
     namespace: String,
@@ -38,7 +42,7 @@ impl Leftover {
             action: self.action.clone(),
             revision: self.revision.clone(),
             paused: self.paused,
-            charge_mb: None,
+            charge_mb: self.held.map(|(held, limit_mb)| Charge::new(held, limit_mb).mb),
         }
     }
 }
@@ -52,6 +56,9 @@ impl Shared {
         for listed in self.api.list(&self.owner.filter()).await? {
             let Some(label) = self.owner.own_id(&listed) else { continue };
             match self.read_leftover(&listed, label, &idle) {
+                Some(found) if found.paused => {
+                    leftovers.push(Leftover { held: self.measure(&found.docker_id).await, ..found })
+                }
                 Some(found) => leftovers.push(found),
                 None => useless.extend(listed.id),
             }
@@ -66,6 +73,12 @@ impl Shared {
         Ok(leftovers)
     }
 
+    async fn measure(&self, docker_id: &str) -> Option<(Held, u64)> {
+        let inspected = self.api.inspect(docker_id).await.ok()?;
+        let limit_mb = u64::try_from(inspected.host_config?.memory? >> 20).ok().filter(|mb| *mb > 0)?;
+        Some((Meter::of(&inspected.state?, docker_id)?.held()?, limit_mb))
+    }
+
     fn read_leftover(&self, listed: &ContainerSummary, label: String, idle: &BTreeSet<String>) -> Option<Leftover> {
         let paused = match listed.state? {
             State::RUNNING => false,
@@ -77,6 +90,7 @@ impl Shared {
         Some(Leftover {
             docker_id: listed.id.clone()?,
             paused,
+            held: None,
             idle: idle.contains(&label),
             namespace: namespace.to_owned(),
             action: action.to_owned(),

@@ -26,11 +26,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::api::Failure;
 use super::engine::Shared;
+use super::meter::Meter;
 use super::spec;
 use crate::containers::call;
 use crate::containers::folder::Folder;
 use crate::containers::http::{Address, Answer, Client, Connecting};
 use crate::containers::last_lines::LastLines;
+use crate::containers::memory::{Account, Held};
 use crate::containers::{CallbackApi, ContainerSpec, EngineError, Reply, Runtime};
 use crate::write_batching::Cohort;
 
@@ -52,7 +54,9 @@ pub(super) struct Container {
     pub(super) id: Arc<str>,
     /// The id given by the incarnation that created the container. The labels and the folder use this id.
     pub(super) label: Arc<str>,
-    memory_mb: u64,
+    account: Account,
+    /// Set once the container has started, if its cgroup is readable.
+    meter: OnceLock<Meter>,
     /// An image that serves TCP, without a folder.
     custom_image: bool,
     concurrency: usize,
@@ -84,7 +88,8 @@ impl Container {
         Self {
             id: spec.id.clone(),
             label: spec.id.clone(),
-            memory_mb: spec.memory_mb,
+            account: Account::new(spec),
+            meter: OnceLock::new(),
             custom_image: spec.runtime == Runtime::Image,
             concurrency: spec.concurrency as usize,
             folder,
@@ -157,6 +162,24 @@ impl Container {
         self.docker_id().filter(|_| ready).ok_or_else(|| EngineError::Refused("the container is still starting".into()))
     }
 
+    /// Without a meter, the container is charged its limit.
+    async fn find_meter(&self, engine: &Shared, id: &str) {
+        let state = engine.api.inspect(id).await.ok().and_then(|inspected| inspected.state);
+        if let Some(meter) = state.and_then(|state| Meter::of(&state, id)) {
+            self.meter.get_or_init(|| meter);
+        }
+    }
+
+    fn held(&self) -> Option<Held> {
+        self.meter.get()?.held()
+    }
+
+    pub(super) fn sample_memory(&self) {
+        if let Some(held) = self.held() {
+            self.account.note(held);
+        }
+    }
+
     pub(super) fn ran_out_of_memory(&self, ago: Duration) {
         let at = Instant::now().checked_sub(ago);
         let mut last = self.out_of_memory.lock().unwrap_or_else(PoisonError::into_inner);
@@ -194,7 +217,7 @@ impl Container {
         tokio::spawn(async move {
             container.last_lines.wait_for_readers().await;
             let how = match container.ended_out_of_memory(&engine, code).await {
-                true => format!("out of memory: over the limit of {} MB ({how})", container.memory_mb),
+                true => format!("{} ({how})", container.account.out_of_memory(container.account.limit_mb)),
                 false => how,
             };
             let reason = format!("{how}{}", container.last_lines.error_suffix());

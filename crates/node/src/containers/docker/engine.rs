@@ -24,7 +24,7 @@ use super::images::ImageStore;
 use super::isolation::Isolation;
 use super::labels::{self, Owner};
 use super::subnet::Subnet;
-use super::{DockerEngineConfig, monitor, network};
+use super::{DockerEngineConfig, meter, monitor, network};
 use crate::boxed::boxed;
 use crate::containers::folder::{Folder, Needs, Roots};
 use crate::containers::http::Connecting;
@@ -116,6 +116,7 @@ impl DockerEngine {
             .map_err(|error| unusable(&shared.config.root, error))?;
         *shared.leftovers() = leftovers;
         tokio::spawn(monitor::watch(shared.clone()));
+        tokio::spawn(meter::watch(shared.clone()));
         let engine = shared.clone();
         tokio::spawn(async move { engine.probe_isolation_at_startup().await });
         Ok(Self { shared })
@@ -162,7 +163,11 @@ impl Engine for DockerEngine {
     }
 
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
-        self.shared.table.get(id)?.post("/init", body, timeout, Connecting::UntilTimeout).await
+        let container = self.shared.table.get(id)?;
+        let reply = container.post("/init", body, timeout, Connecting::UntilTimeout).await;
+        // For the first run's record.
+        container.sample_memory();
+        reply
     }
 
     fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {

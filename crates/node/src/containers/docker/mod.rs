@@ -14,6 +14,7 @@
 //! - `images`, `bundle`: pull images, and build one from the running executable.
 //! - `network`, `subnet`: the bridge and its addresses; `isolation`: whether it keeps containers apart.
 //! - `monitor`: detects outages and unrequested changes through events, pings and listings.
+//! - `meter`: what a container holds.
 //! - `baseline`: what a bare start costs.
 //! - `api`: the calls, each with its deadline, and what their failures mean; `flavour`: what differs between engines.
 //!
@@ -30,6 +31,7 @@ mod flavour;
 mod images;
 mod isolation;
 mod labels;
+mod meter;
 mod monitor;
 mod network;
 mod spec;

@@ -75,6 +75,7 @@ pub(super) fn body(
     let mut env = contract_env(config, spec);
     env.extend([PATH, "LANG=C.UTF-8", "HOME=/tmp", "TMPDIR=/tmp"].map(str::to_owned));
     env.push(format!("__EMBERMESH_CONTAINER={}", spec.id));
+    env.push(format!("__EMBERMESH_MEMORY_MB={size}"));
     env.push(format!("__EMBERMESH_NODE={}", config.node_id));
     ContainerCreateBody {
         user: Some(format!("{user}:{group}")),

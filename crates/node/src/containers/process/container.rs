@@ -5,7 +5,7 @@
 //!     └─ failed ──────────┴─ remove ──────────────── terminate ───────────────┘
 //! ```
 //!
-//! One task, `run_lifecycle`, owns the container's process and folder throughout. Other tasks only send it requests
+//! One task, `run_lifecycle`, owns the container's process, cgroup and folder throughout. Other tasks only send it requests
 //! through [`Container`]: `remove`, or `kill_over_limit` from the memory watcher. Callers may therefore be cancelled at
 //! any time.
 
@@ -21,6 +21,8 @@ use tokio::sync::{Notify, SetOnce, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::cgroups::Cgroup;
+use super::control::{Activity, Control, Limits};
 use super::engine::Shared;
 use super::freeze::{self, FreezeError};
 use super::launch;
@@ -45,16 +47,14 @@ const REMOVE_DEADLINE: Duration = Duration::from_secs(8);
 
 pub(super) struct Container {
     id: Arc<str>,
-    pub(super) memory_mb: u64,
-    pub(super) max_processes: u64,
     folder: Folder,
     client: Client,
     /// The supervisor's stdin. Closing it makes the supervisor kill the container.
     stdin: Mutex<Option<ChildStdin>>,
     /// Set once the container accepts connections.
-    scope: OnceLock<Scope>,
-    /// Whether the processes are stopped. Locked during a pause or a resume.
-    paused: Mutex<bool>,
+    control: OnceLock<Control>,
+    /// Set before the first process starts, if the host gives one.
+    cgroup: OnceLock<Cgroup>,
     over_limit: CancellationToken,
     limit_reason: OnceLock<String>,
     /// Cancelled when removal is requested.
@@ -71,16 +71,14 @@ pub(super) struct Container {
 }
 
 impl Container {
-    pub(super) fn new(spec: &ContainerSpec, folder: Folder, max_processes: u64) -> Self {
+    pub(super) fn new(spec: &ContainerSpec, folder: Folder) -> Self {
         Self {
             id: spec.id.clone(),
-            memory_mb: spec.memory_mb,
-            max_processes,
             client: Client::new(Address::Unix(folder.socket()), spec.concurrency as usize + 1, MAX_ANSWER_BYTES),
             folder,
             stdin: Mutex::default(),
-            scope: OnceLock::new(),
-            paused: Mutex::default(),
+            control: OnceLock::new(),
+            cgroup: OnceLock::new(),
             over_limit: CancellationToken::new(),
             limit_reason: OnceLock::new(),
             removal: CancellationToken::new(),
@@ -109,7 +107,14 @@ impl Container {
                 output.finish_lines(&*self.last_lines);
             }
         }
-        Ok(self.follow_redirect(answer?))
+        let reply = self.follow_redirect(answer?);
+        // The proxy knows only that its child was killed.
+        if reply.status != 200
+            && let Some(reason) = self.end_if_out_of_memory()
+        {
+            return Err(EngineError::Died(reason));
+        }
+        Ok(reply)
     }
 
     /// Follows a redirect to another socket only inside the container's folder, because action code is untrusted.
@@ -124,27 +129,21 @@ impl Container {
         answer.reply
     }
 
-    /// Stops or continues all processes of the container.
-    pub(super) async fn set_paused(self: Arc<Self>, pause: bool) -> Result<(), EngineError> {
+    /// Calls the container's control on a blocking thread.
+    pub(super) async fn with_control<T: Send + 'static>(
+        self: Arc<Self>,
+        call: fn(&Control) -> Result<T, FreezeError>,
+    ) -> Result<T, EngineError> {
         if let Some(reason) = self.ended.get() {
             return Err(EngineError::Died(reason.clone()));
         }
-        let container = self.clone();
         let outcome = tokio::task::spawn_blocking(move || {
-            let Some(scope) = container.scope.get() else {
-                return Err(EngineError::Refused("the container is still starting".into()));
-            };
-            let mut paused = container.paused.lock().unwrap_or_else(PoisonError::into_inner);
-            let outcome = if pause { freeze::stop(scope) } else { freeze::resume(scope) };
-            match outcome {
-                Ok(()) => {
-                    *paused = pause;
-                    Ok(())
-                }
-                Err(FreezeError::Gone) => Err(EngineError::Died(FreezeError::Gone.to_string())),
-                Err(error @ FreezeError::StillRunning { .. }) => Err(EngineError::Refused(error.to_string())),
-                Err(error @ FreezeError::Proc(_)) => Err(EngineError::Indeterminate(error.to_string())),
-            }
+            let starting = || EngineError::Refused("the container is still starting".into());
+            call(self.control.get().ok_or_else(starting)?).map_err(|error| match error {
+                FreezeError::Gone => EngineError::Died(error.to_string()),
+                FreezeError::StillRunning { .. } => EngineError::Refused(error.to_string()),
+                FreezeError::Io(_) => EngineError::Indeterminate(error.to_string()),
+            })
         });
         outcome.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
     }
@@ -174,10 +173,21 @@ impl Container {
         }
     }
 
-    /// The processes for the memory watcher to check. `None` unless the container is running.
-    pub(super) fn watched_scope(&self) -> Option<Scope> {
-        let paused = *self.paused.try_lock().ok()?;
-        if paused || self.ended.initialized() { None } else { self.scope.get().cloned() }
+    /// `None` until the container has started, and after it has ended.
+    pub(super) fn control(&self) -> Option<&Control> {
+        self.control.get().filter(|_| !self.ended.initialized())
+    }
+
+    pub(super) fn activity(&self) -> Option<Activity> {
+        self.control()?.activity()
+    }
+
+    /// Ends the container if the kernel has killed one of its processes at the memory limit, and returns the reason.
+    #[cold]
+    fn end_if_out_of_memory(&self) -> Option<String> {
+        let reason = self.control.get()?.check_oom_kills().err()?;
+        self.kill_over_limit(reason.clone());
+        Some(reason)
     }
 
     /// Kills a container that exceeded a limit, and reports the reason.
@@ -196,8 +206,9 @@ pub(super) async fn run_lifecycle(
     spec: ContainerSpec,
     mut caller: oneshot::Sender<Result<(), EngineError>>,
 ) {
+    let limits = Limits::new(&spec, engine.config.max_processes, container.folder.path(), engine.confines);
     let (outcome, mut process) = match launch(&engine, &container, spec).await {
-        Ok(mut process) => (ready(&container, &mut process, &mut caller).await, Some(process)),
+        Ok(mut process) => (ready(&container, &mut process, limits, &mut caller).await, Some(process)),
         Err(message) => (Err(message), None),
     };
     let failed_start = match outcome {
@@ -224,8 +235,15 @@ struct Process {
 }
 
 async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: ContainerSpec) -> Result<Process, String> {
-    let (engine, folder) = (engine.clone(), container.folder.clone());
-    let launched = tokio::task::spawn_blocking(move || launch::start(&engine, &spec, &folder));
+    let (engine, starting) = (engine.clone(), container.clone());
+    let launched = tokio::task::spawn_blocking(move || {
+        match engine.cgroups.as_ref().map(|cgroups| cgroups.create(&spec.id, spec.memory_mb)) {
+            Some(Ok(cgroup)) => drop(starting.cgroup.set(cgroup)),
+            Some(Err(error)) => tracing::warn!(container = %spec.id, %error, "a container runs without a cgroup"),
+            None => {}
+        }
+        launch::start(&engine, &spec, &starting.folder, starting.cgroup.get())
+    });
     let mut child = launched.await.map_err(|error| format!("the launch was cancelled: {error}"))??;
     *container.stdin.lock().unwrap_or_else(PoisonError::into_inner) = child.stdin.take();
     if let (Some(stdout), Some(stderr)) = (child.stdout.take(), child.stderr.take()) {
@@ -244,6 +262,7 @@ async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: Containe
 async fn ready(
     container: &Container,
     process: &mut Process,
+    limits: Limits,
     caller: &mut oneshot::Sender<Result<(), EngineError>>,
 ) -> Result<(), String> {
     let accepts = async {
@@ -265,7 +284,7 @@ async fn ready(
         }
         () = accepts => {}
     }
-    let _ = container.scope.set(Scope::of(process.pid));
+    container.control.get_or_init(|| Control::new(process.pid, container.cgroup.get().cloned(), limits));
     Ok(())
 }
 
@@ -277,6 +296,7 @@ async fn serve(engine: &Shared, container: &Container, process: &mut Process) {
         status = process.child.wait() => status.ok(),
         () = container.over_limit.cancelled() => None,
     };
+    container.end_if_out_of_memory();
     container.client.close();
     // If this fails, the removal retries and reports the error.
     let _ = terminate(container, process).await;
@@ -320,6 +340,10 @@ async fn clean(container: &Container, process: &mut Option<Process>) -> Result<(
     if let Some(process) = process {
         terminate(container, process).await?;
     }
+    if let Some(cgroup) = container.cgroup.get().cloned() {
+        let removed = tokio::task::spawn_blocking(move || cgroup.remove()).await;
+        removed.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string())?;
+    }
     container.folder.remove().await
 }
 
@@ -330,7 +354,7 @@ async fn terminate(container: &Container, process: &mut Process) -> Result<(), S
     }
     drop(container.stdin.lock().unwrap_or_else(PoisonError::into_inner).take());
     let deadline = Instant::now() + END_DEADLINE;
-    let scope = container.scope.get().cloned().unwrap_or(Scope::Supervisor(process.pid));
+    let scope = container.control.get().map_or(Scope::Supervisor(process.pid), |control| control.scope.clone());
     while timeout(END_PATIENCE, process.child.wait()).await.is_err() {
         kill_all(&scope).await;
         if Instant::now() >= deadline {

@@ -9,11 +9,13 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
+use super::cgroups::Cgroups;
 use super::confinement::Confinement;
 use super::container::{self, Container};
+use super::control::Control;
 use super::interpreters::Interpreters;
 use super::launch::Binary;
-use super::{Isolation, ProcessEngineConfig, memory};
+use super::{Isolation, ProcessEngineConfig, watcher};
 use crate::boxed::boxed;
 use crate::containers::folder::{Needs, Roots};
 use crate::containers::http::Connecting;
@@ -25,6 +27,7 @@ use crate::containers::{ContainerSpec, Engine, EngineError, EngineEvent, Reply, 
 pub struct ProcessEngine {
     shared: Arc<Shared>,
     confinement_refused: Option<String>,
+    cgroups_refused: Option<String>,
 }
 
 /// State shared by the engine and the container tasks.
@@ -35,6 +38,7 @@ pub(super) struct Shared {
     pub(super) binary: Binary,
     pub(super) isolation: Isolation,
     pub(super) confines: bool,
+    pub(super) cgroups: Option<Cgroups>,
     /// Whether containers are scheduled as batch processes.
     pub(super) batch: bool,
     pub(super) interpreters: Interpreters,
@@ -44,7 +48,7 @@ pub(super) struct Shared {
 }
 
 impl ProcessEngine {
-    /// Removes the folders of earlier incarnations and probes the host's isolation. Blocks for some milliseconds.
+    /// Removes the folders and cgroups of earlier incarnations and probes the host's isolation. Blocks for some milliseconds.
     pub fn new(config: ProcessEngineConfig) -> Result<Self, EngineError> {
         let refused = |what: &str, path: &std::path::Path, error: &dyn fmt::Display| {
             EngineError::Refused(format!("cannot {what} {}: {error}", path.display()))
@@ -63,6 +67,11 @@ impl ProcessEngine {
         let confinement_refused = probed.map_err(|error| refused("probe confinement with", &config.binary, &error))?;
         let confines = config.confine && confinement_refused.is_none();
         let isolation = if confines { confinement.isolation } else { binary.strongest_isolation(config.isolation) };
+        let (cgroups, cgroups_refused) = match config.cgroups.then(|| binary.usable_cgroups(roots.usual())).transpose()
+        {
+            Ok(cgroups) => (cgroups, None),
+            Err(error) => (None, Some(error.to_string())),
+        };
         let batch = binary.may_schedule_as_batch();
         let (interpreters, table) = (Interpreters::new(), ContainerTable::new());
         let shared = Shared {
@@ -71,12 +80,13 @@ impl ProcessEngine {
             binary,
             isolation,
             confines,
+            cgroups,
             batch,
             interpreters,
             table,
             watching: Mutex::default(),
         };
-        Ok(Self { shared: Arc::new(shared), confinement_refused })
+        Ok(Self { shared: Arc::new(shared), confinement_refused, cgroups_refused })
     }
 
     /// Whether actions are confined.
@@ -87,6 +97,11 @@ impl ProcessEngine {
     /// Why actions are not confined although the configuration asks for it.
     pub fn confinement_refused(&self) -> Option<&str> {
         self.confinement_refused.as_deref()
+    }
+
+    /// Why containers get no cgroups although the configuration asks for them.
+    pub fn cgroups_refused(&self) -> Option<&str> {
+        self.cgroups_refused.as_deref()
     }
 
     /// The isolation in use on this host.
@@ -119,7 +134,7 @@ impl Engine for ProcessEngine {
         // Room for the code both as received and unpacked.
         let needs = Needs { bytes: 2 * spec.code_bytes, executes: spec.runtime.executes_its_code() };
         let folder = self.shared.roots.new_folder(&spec.id, needs).await.map_err(EngineError::Refused)?;
-        let container = Container::new(&spec, folder, self.shared.config.max_processes);
+        let container = Container::new(&spec, folder);
         let container = self.shared.table.insert(&spec.id, container)?;
         self.shared.ensure_memory_watcher();
         tokio::spawn(container::run_lifecycle(self.shared.clone(), container, spec, caller));
@@ -127,7 +142,11 @@ impl Engine for ProcessEngine {
     }
 
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
-        self.shared.table.get(id)?.post("/init", body, timeout, Connecting::UntilTimeout).await
+        let container = self.shared.table.get(id)?;
+        let reply = container.post("/init", body, timeout, Connecting::UntilTimeout).await?;
+        // For the first run's record. The watcher acts on an excess.
+        container.with_control(|control| Ok(control.check(&control.processes()?))).await.ok();
+        Ok(reply)
     }
 
     fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
@@ -135,12 +154,11 @@ impl Engine for ProcessEngine {
     }
 
     async fn pause(&self, id: &str) -> Result<u64, EngineError> {
-        let container = self.shared.table.get(id)?;
-        container.clone().set_paused(true).await.map(|()| container.memory_mb)
+        self.shared.table.get(id)?.with_control(Control::pause).await
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {
-        self.shared.table.get(id)?.set_paused(false).await
+        self.shared.table.get(id)?.with_control(|control| Ok(control.resume()?)).await
     }
 
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
@@ -168,7 +186,7 @@ impl Engine for ProcessEngine {
 impl Shared {
     fn ensure_memory_watcher(self: &Arc<Self>) {
         if !std::mem::replace(&mut *self.watching.lock().unwrap_or_else(PoisonError::into_inner), true) {
-            tokio::spawn(memory::watch(Arc::downgrade(self)));
+            tokio::spawn(watcher::watch(Arc::downgrade(self)));
         }
     }
 

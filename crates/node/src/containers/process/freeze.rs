@@ -20,48 +20,33 @@ pub(super) enum FreezeError {
     Gone,
     #[error("{running} processes were still running after {MAX_PASSES} attempts to stop them")]
     StillRunning { running: usize },
-    #[error("cannot read /proc: {0}")]
-    Proc(#[from] io::Error),
+    #[error("{0}")]
+    Io(#[from] io::Error),
 }
 
-/// Stops all members and waits until none runs. Resumes them all if some can't be stopped.
-pub(super) fn stop(scope: &Scope) -> Result<(), FreezeError> {
-    let mut running = Vec::new();
+/// Stops what `members` lists, waits until none runs, and returns them. Continues them all if some can't be stopped.
+pub(super) fn stop(members: impl Fn() -> io::Result<Vec<i32>>) -> Result<Vec<i32>, FreezeError> {
+    let (mut pids, mut running) = (Vec::new(), Vec::new());
     for pass in 0..MAX_PASSES {
-        let pids = members(scope)?;
+        pids = members()?;
         if pids.is_empty() {
             return Err(FreezeError::Gone);
         }
-        if pass == 0 {
-            // Signal every process, because its reported state covers only its main thread.
-            signal_all(&pids, Signal::SIGSTOP);
-            running = pids;
-        } else {
-            running = pids.into_iter().filter(|pid| runs(*pid)).collect();
-            if running.is_empty() {
-                return Ok(());
-            }
-            signal_all(&running, Signal::SIGSTOP);
+        // At first signal every process, because its reported state covers only its main thread.
+        running = pids.iter().copied().filter(|pid| pass == 0 || runs(*pid)).collect();
+        if running.is_empty() {
+            return Ok(pids);
         }
+        signal_all(&running, Signal::SIGSTOP);
         thread::sleep(BETWEEN_PASSES);
     }
     // A process in uninterruptible sleep stops before it returns to user space.
     running.retain(|pid| Stat::read(*pid).is_some_and(|stat| stat.state != b'D'));
     if running.is_empty() {
-        return Ok(());
-    }
-    resume(scope)?;
-    Err(FreezeError::StillRunning { running: running.len() })
-}
-
-/// Continues all members.
-pub(super) fn resume(scope: &Scope) -> Result<(), FreezeError> {
-    let pids = members(scope)?;
-    if pids.is_empty() {
-        return Err(FreezeError::Gone);
+        return Ok(pids);
     }
     signal_all(&pids, Signal::SIGCONT);
-    Ok(())
+    Err(FreezeError::StillRunning { running: running.len() })
 }
 
 /// Kills the current members and returns their number, excluding zombies. Repeat until it returns 0.
@@ -76,7 +61,7 @@ fn runs(pid: i32) -> bool {
     Stat::read(pid).is_some_and(|stat| !matches!(stat.state, b'T' | b't' | b'Z' | b'X'))
 }
 
-fn signal_all(pids: &[i32], signal: Signal) {
+pub(super) fn signal_all(pids: &[i32], signal: Signal) {
     for pid in pids {
         // The process may have exited meanwhile. The next pass checks.
         let _ = kill(Pid::from_raw(*pid), signal);
@@ -108,13 +93,14 @@ mod tests {
         let (mut shell, scope) = family();
         let all = members(&scope).unwrap();
         assert!(all.len() >= 10);
+        assert!(super::super::members::walk(shell.id().cast_signed()).is_none_or(|found| found.len() == all.len()));
         let begun = Instant::now();
-        stop(&scope).unwrap();
+        let stopped = stop(|| members(&scope)).unwrap();
         println!("stopped {} processes in {:?}", all.len(), begun.elapsed());
         for pid in members(&scope).unwrap() {
             assert_eq!(Stat::read(pid).unwrap().state, b'T');
         }
-        resume(&scope).unwrap();
+        signal_all(&stopped, Signal::SIGCONT);
         let deadline = Instant::now() + Duration::from_secs(5);
         while members(&scope).unwrap().iter().any(|pid| !runs(*pid)) {
             assert!(Instant::now() < deadline, "some stayed stopped");
@@ -124,6 +110,6 @@ mod tests {
             assert!(Instant::now() < deadline, "some are still there");
         }
         shell.wait().unwrap();
-        assert!(matches!(stop(&scope), Err(FreezeError::Gone)));
+        assert!(matches!(stop(|| members(&scope)), Err(FreezeError::Gone)));
     }
 }

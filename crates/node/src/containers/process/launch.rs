@@ -13,6 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Isolation;
+use super::cgroups::{Cgroup, Cgroups};
 use super::confinement::Confinement;
 use super::engine::Shared;
 use super::failure::is_refusal;
@@ -22,9 +23,7 @@ use crate::containers::folder::Folder;
 use crate::containers::{ContainerSpec, Runtime};
 use crate::local_nodes;
 
-/// How much a runtime may allocate beyond the container's memory limit. This covers reserved but untouched memory,
-/// mostly thread stacks (40 MB in Node.js). The memory watcher limits actual use.
-const DATA_HEADROOM_MB: u64 = 64;
+const PROBE_MEMORY_MB: u64 = 64;
 const PROBE_DEADLINE: Duration = Duration::from_secs(20);
 const PROBE_POLL: Duration = Duration::from_millis(1);
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
@@ -71,6 +70,23 @@ impl Binary {
         matches!(Self::refusal_of(self.command().arg("--probe-batch")), Ok(None))
     }
 
+    /// The parents of containers' cgroups, if a process can run in such a cgroup.
+    pub(super) fn usable_cgroups(&self, containers_folder: &Path) -> io::Result<Cgroups> {
+        let cgroups = Cgroups::open(containers_folder)?;
+        let cgroup = cgroups.create("probe", PROBE_MEMORY_MB)?;
+        let mut command = self.command();
+        command.args(cgroup_arguments(Some(&cgroup)));
+        let refusal = Self::refusal_of(command.args([
+            "--enter",
+            supervisor::COMMAND,
+            "--probe",
+            Isolation::ProcessGroup.as_str(),
+        ]));
+        let measured = cgroup.memory.usage();
+        cgroup.remove()?;
+        refusal?.map_or(measured.map(|_| cgroups), |reason| Err(io::Error::other(reason)))
+    }
+
     fn refusal_of(command: &mut Command) -> io::Result<Option<String>> {
         command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = spawn_retrying(|| command.spawn())?;
@@ -96,7 +112,12 @@ impl Binary {
 }
 
 /// Starts the supervisor of a new container. Blocks for some milliseconds; must be called inside the runtime.
-pub(super) fn start(engine: &Shared, spec: &ContainerSpec, folder: &Folder) -> Result<tokio::process::Child, String> {
+pub(super) fn start(
+    engine: &Shared,
+    spec: &ContainerSpec,
+    folder: &Folder,
+    cgroup: Option<&Cgroup>,
+) -> Result<tokio::process::Child, String> {
     let Shared { config, binary, isolation, .. } = engine;
     let interpreter = engine.interpreters.find(spec.runtime)?;
     let mut command = binary.command();
@@ -118,7 +139,7 @@ pub(super) fn start(engine: &Shared, spec: &ContainerSpec, folder: &Folder) -> R
     command
         .args(engine.batch.then_some("--batch"))
         .args(["--isolation", isolation.as_str()])
-        .args(["--data-mb", &(spec.memory_mb + DATA_HEADROOM_MB).to_string()])
+        .args(cgroup_arguments(cgroup))
         .args(["--files", &config.max_files.to_string()])
         .args(["--processes", &config.max_processes.to_string()])
         .arg("--")
@@ -140,6 +161,7 @@ pub(super) fn start(engine: &Shared, spec: &ContainerSpec, folder: &Folder) -> R
         .envs(module_paths(spec.runtime))
         .env("TMPDIR", work.join("tmp"))
         .env("__EMBERMESH_CONTAINER", &*spec.id)
+        .env("__EMBERMESH_MEMORY_MB", spec.memory_mb.to_string())
         .env("__EMBERMESH_NODE", &config.node_id)
         .env("__OW_API_HOST", &config.api_url)
         .stdin(Stdio::piped())
@@ -150,6 +172,10 @@ pub(super) fn start(engine: &Shared, spec: &ContainerSpec, folder: &Folder) -> R
     }
     let mut command = tokio::process::Command::from(command);
     spawn_retrying(|| command.spawn()).map_err(|error| format!("cannot start the container's supervisor: {error}"))
+}
+
+fn cgroup_arguments(cgroup: Option<&Cgroup>) -> impl Iterator<Item = PathBuf> {
+    cgroup.map(Cgroup::entrances).into_iter().flatten().flat_map(|entrance| ["--cgroup".into(), entrance])
 }
 
 fn confinement(engine: &Shared, runtime: Runtime, interpreters: &[Interpreter], folder: &Folder) -> Confinement {

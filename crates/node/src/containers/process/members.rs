@@ -7,13 +7,15 @@ use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use crate::pace;
 
 /// Bounds the walk up the process tree, because PID reuse during the walk could create a cycle.
 const MOST_GENERATIONS: usize = 100;
+/// Bounds the walk down the process tree, which may grow meanwhile.
+const MOST_WALKED: usize = 1000;
 
 /// What makes a process a member.
 #[derive(Debug, Clone)]
@@ -45,6 +47,23 @@ impl Scope {
 /// The members of `scope` at this moment, zombies included.
 pub(super) fn members(scope: &Scope) -> io::Result<Vec<i32>> {
     Ok(members_of(&[scope])?.pop().unwrap_or_default())
+}
+
+/// The descendants of `supervisor`, without a pass over all of /proc. Orphans stay among them, because the container's
+/// first process or the supervisor adopts them. The list is exact only while they are stopped. `None` if the kernel does
+/// not list children.
+pub(super) fn walk(supervisor: i32) -> Option<Vec<i32>> {
+    let numbers = |list: String| list.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect::<Vec<i32>>();
+    let mut found = numbers(fs::read_to_string(format!("/proc/{supervisor}/task/{supervisor}/children")).ok()?);
+    let mut next = 0;
+    while let Some(pid) = found.get(next).filter(|_| next < MOST_WALKED) {
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+        found.extend(
+            threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).flat_map(numbers),
+        );
+        next += 1;
+    }
+    (next < MOST_WALKED).then_some(found)
 }
 
 /// The members of each scope, in their order.
@@ -132,20 +151,6 @@ impl Stat {
     }
 }
 
-/// The total memory of the processes, in bytes. Shared pages (programs, libraries, shared memory) can't be deduplicated
-/// cheaply, so only the largest shared size counts.
-pub(super) fn used_bytes(pids: &[i32]) -> u64 {
-    let sizes = pids.iter().filter_map(|pid| {
-        let line = fs::read_to_string(format!("/proc/{pid}/statm")).ok()?;
-        let mut pages = line.split_ascii_whitespace().skip(1).map(str::parse::<u64>);
-        Some((pages.next()?.ok()?, pages.next()?.ok()?))
-    });
-    let (own, shared) = sizes.fold((0, 0), |(own, largest), (resident, shared)| {
-        (own + resident.saturating_sub(shared), shared.max(largest))
-    });
-    (own + shared) * page_bytes()
-}
-
 fn descendants(supervisor: i32, tree: &[(i32, Stat)]) -> Vec<i32> {
     let mut members: HashSet<i32> = HashSet::from([supervisor]);
     members.extend(tree.iter().filter(|(_, stat)| stat.session == supervisor).map(|(pid, _)| *pid));
@@ -163,18 +168,6 @@ fn descendants(supervisor: i32, tree: &[(i32, Stat)]) -> Vec<i32> {
     }
     members.remove(&supervisor);
     members.into_iter().collect()
-}
-
-/// From the auxiliary vector; the usual size where it can't be read.
-fn page_bytes() -> u64 {
-    const AT_PAGESZ: usize = 6;
-    static SIZE: OnceLock<u64> = OnceLock::new();
-    *SIZE.get_or_init(|| {
-        let words = fs::read(Path::new("/proc/self/auxv")).unwrap_or_default();
-        let word = |bytes: &[u8]| bytes.try_into().map(usize::from_ne_bytes).unwrap_or(0);
-        let mut pairs = words.chunks_exact(2 * size_of::<usize>()).map(|pair| pair.split_at(size_of::<usize>()));
-        pairs.find(|(key, _)| word(key) == AT_PAGESZ).map_or(4096, |(_, value)| word(value) as u64)
-    })
 }
 
 #[cfg(test)]
@@ -235,15 +228,10 @@ mod tests {
     }
 
     #[test]
-    fn this_process_is_a_member_of_its_own_namespace_and_has_memory() {
+    fn this_process_is_a_member_of_its_own_namespace() {
         let own = fs::read_link("/proc/self/ns/pid").unwrap().into_os_string();
         let pid = std::process::id().cast_signed();
         let held = Arc::new(File::open("/proc/self/ns/pid").unwrap());
         assert!(members(&Scope::Namespace { link: own, _held: held }).unwrap().contains(&pid));
-        let used = used_bytes(&[pid]);
-        assert!(used > 1 << 20);
-        assert!(used_bytes(&[pid, pid]) < 2 * used, "what is shared counts once");
-        assert_eq!(used_bytes(&[]), 0);
-        assert!(page_bytes().is_power_of_two());
     }
 }

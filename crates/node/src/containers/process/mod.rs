@@ -12,24 +12,27 @@
 //! - `failure`: the supervisor's exit status for a container that can't start.
 //! - `confinement`, `root_fs`: keep an action from the files, sockets and processes of the host.
 //! - `members`, `freeze`: which processes are in a container; stopping, continuing, killing them.
-//! - `memory`: kills containers that exceed their limits.
+//! - `cgroups`: a cgroup for each container, where the host gives the agent one.
+//! - `control`: measures, pauses and resumes one container; `watcher` kills those that exceed their limits.
 //! - `interpreters`: where Python and Node.js are.
 //!
 //! Containers don't outlive the agent. When the pipe closes for any reason, the supervisor kills the container and the
 //! proxy exits. [`Isolation`] describes the limits on hosts that forbid namespaces.
 
+mod cgroups;
 mod confinement;
 mod container;
+mod control;
 mod engine;
 mod failure;
 mod freeze;
 mod interpreters;
 mod launch;
 mod members;
-mod memory;
 mod output;
 mod root_fs;
 pub mod supervisor;
+mod watcher;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -58,6 +61,8 @@ pub struct ProcessEngineConfig {
     pub max_files: u64,
     /// The strongest isolation to use; weaker ones are taken when the host refuses it.
     pub isolation: Isolation,
+    /// Uses cgroups if the host allows it: see [`ProcessEngine::cgroups_refused`].
+    pub cgroups: bool,
     /// Confines actions if the host allows it: see [`ProcessEngine::confinement_refused`]. Overrides `isolation`.
     pub confine: bool,
     /// Absolute paths that confined actions must not see, even among installed software. The user's home folder and the
@@ -81,6 +86,7 @@ impl ProcessEngineConfig {
             max_processes: 256,
             max_files: 1024,
             isolation: Isolation::PidNamespace,
+            cgroups: true,
             confine: false,
             hidden: Vec::new(),
         }

@@ -1,19 +1,20 @@
 //! `__supervise`: the program between an agent and a container.
 //!
-//! The supervisor stays outside the container's PID namespace and process group, so pausing the container does not stop
+//! The supervisor stays outside the container's PID namespace, process group and cgroup, so a pause does not stop
 //! it. It kills the container when its own stdin closes, which happens when the agent removes the container or exits.
 //!
 //! The supervisor is single-threaded. A multi-threaded process can't enter a user namespace, no thread can be created
 //! after entering a PID namespace, and the proxy's parent-death signal is tied to the spawning thread.
 //!
-//! Arguments: `[--confine JSON] [--batch] --isolation NAME --data-mb N --files N --processes N -- ARGUMENTS`; the last
-//! are for `__container`. `[--confine JSON] --probe NAME` exits with 0 if this host allows that isolation and
-//! confinement, and `--probe-batch` if it allows batch scheduling.
-//! `--enter JSON ARGUMENTS` confines the process, and then runs this program with the arguments.
+//! Arguments: `[PLACE] [--batch] --isolation NAME --files N --processes N -- ARGUMENTS`; the last are for
+//! `__container`. `PLACE` is `[--cgroup FILE]… [--confine JSON]`. `[PLACE] --probe NAME` exits with 0 if this host allows
+//! that isolation and confinement, and `--probe-batch` if it allows batch scheduling.
+//! `PLACE --enter ARGUMENTS` joins the cgroups, confines the process, and then runs this program with the arguments.
 
 use std::fs;
 use std::io;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::thread;
 use std::time::Duration;
@@ -32,15 +33,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::confinement::Confinement;
 use super::failure::{FAILED, Failure, REFUSED, is_refusal};
 use super::members::Scope;
-use super::{Isolation, freeze, root_fs};
+use super::{Isolation, cgroups, freeze, root_fs};
 
 /// The subcommand that runs the supervisor.
 pub(super) const COMMAND: &str = "__supervise";
 const CONTAINER_COMMAND: &str = "__container";
 pub(super) const OWN_BINARY: &str = "/proc/self/exe";
-/// How much an action may reserve for thread stacks beyond its memory limit. Stacks stay mostly untouched, so the
-/// runtime raises the soft limit for each thread.
-const STACKS_MB: u64 = 256 * 8;
 /// Makes the OOM killer prefer containers when the host runs out of memory.
 const OOM_SCORE: &str = "500";
 const BUSY_ATTEMPTS: u32 = 50;
@@ -53,9 +51,9 @@ const END_DEADLINE: Duration = Duration::from_secs(5);
 /// has any other thread.
 pub fn supervise(args: impl Iterator<Item = String>) -> ExitCode {
     let outcome = match Task::parse(args) {
-        Ok(Task::Probe(isolation, confinement)) => probe(isolation, confinement.as_deref()).map(|()| 0),
+        Ok(Task::Probe(isolation, place)) => probe(isolation, &place).map(|()| 0),
         Ok(Task::ProbeBatch) => schedule_as_batch().map(|()| 0).map_err(|error| Failure::of("SCHED_BATCH", error)),
-        Ok(Task::Enter(confinement, args)) => Err(enter(&confinement, &args)),
+        Ok(Task::Enter(place, args)) => enter(&place, &args),
         Ok(Task::Run(options)) => run(&options),
         Err(message) => Err(message.into()),
     };
@@ -85,18 +83,25 @@ pub(super) fn spawn_retrying<C>(mut spawn: impl FnMut() -> io::Result<C>) -> io:
 #[derive(Debug, PartialEq, Eq)]
 enum Task {
     Run(Options),
-    Probe(Isolation, Option<String>),
+    Probe(Isolation, Place),
     ProbeBatch,
-    Enter(Confinement, Vec<String>),
+    Enter(Place, Vec<String>),
+}
+
+/// What the first process of a container enters.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Place {
+    /// The files through which it joins its cgroups.
+    cgroups: Vec<String>,
+    /// A [`Confinement`] as JSON.
+    confinement: Option<String>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct Options {
     isolation: Isolation,
-    /// A [`Confinement`] as JSON.
-    confinement: Option<String>,
+    place: Place,
     batch: bool,
-    data_mb: u64,
     files: u64,
     processes: u64,
     container: Vec<String>,
@@ -104,16 +109,15 @@ struct Options {
 
 impl Task {
     fn parse(mut args: impl Iterator<Item = String>) -> Result<Task, String> {
-        let (mut isolation, mut confinement, mut batch) = (None, None, false);
-        let (mut data_mb, mut files, mut processes) = (None, None, None);
+        let (mut isolation, mut place, mut batch) = (None, Place::default(), false);
+        let (mut files, mut processes) = (None, None);
         while let Some(name) = args.next() {
             if name == "--" {
-                let missing = || "an option is missing: --isolation, --data-mb, --files, --processes".to_owned();
+                let missing = || "an option is missing: --isolation, --files, --processes".to_owned();
                 return Ok(Task::Run(Options {
                     isolation: isolation.ok_or_else(missing)?,
-                    confinement,
+                    place,
                     batch,
-                    data_mb: data_mb.ok_or_else(missing)?,
                     files: files.ok_or_else(missing)?,
                     processes: processes.ok_or_else(missing)?,
                     container: args.collect(),
@@ -121,6 +125,9 @@ impl Task {
             }
             if name == "--probe-batch" {
                 return Ok(Task::ProbeBatch);
+            }
+            if name == "--enter" {
+                return Ok(Task::Enter(place, args.collect()));
             }
             if name == "--batch" {
                 batch = true;
@@ -130,14 +137,9 @@ impl Task {
             let number = || value.parse().map_err(|_| format!("{name} {value}: not a number"));
             match name.as_str() {
                 "--isolation" => isolation = Some(value.parse()?),
-                "--probe" => return Ok(Task::Probe(value.parse()?, confinement)),
-                "--confine" => confinement = Some(value),
-                "--enter" => {
-                    let confinement =
-                        serde_json::from_str(&value).map_err(|error| format!("{name} {value}: {error}"))?;
-                    return Ok(Task::Enter(confinement, args.collect()));
-                }
-                "--data-mb" => data_mb = Some(number()?),
+                "--probe" => return Ok(Task::Probe(value.parse()?, place)),
+                "--confine" => place.confinement = Some(value),
+                "--cgroup" => place.cgroups.push(value),
                 "--files" => files = Some(number()?),
                 "--processes" => processes = Some(number()?),
                 _ => return Err(format!("unknown option {name}")),
@@ -149,12 +151,12 @@ impl Task {
 
 fn run(options: &Options) -> Result<u8, Failure> {
     prepare(options)?;
-    isolate(options.isolation, options.confinement.is_some())?;
+    isolate(options.isolation, options.place.confinement.is_some())?;
     if options.isolation == Isolation::UserAndPidNamespace {
         // The kernel counts this limit per user namespace, so here it covers only this container. Otherwise it would
         // cover all of the user's processes, and not apply to root. The engine's watcher enforces the limit in those
         // cases.
-        limit(Resource::RLIMIT_NPROC, options.processes, options.processes)?;
+        limit(Resource::RLIMIT_NPROC, options.processes)?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -177,13 +179,21 @@ fn run(options: &Options) -> Result<u8, Failure> {
             }
         };
         tokio::pin!(exited);
-        let status = tokio::select! {
-            status = &mut exited => status,
-            () = closed(&stdin) => end(child, &mut exited).await,
-            _ = terminated.recv() => end(child, &mut exited).await,
+        let (status, was_ended) = tokio::select! {
+            // The proxy may exit first when stdin closes.
+            biased;
+            () = closed(&stdin) => (end(child, &mut exited).await, true),
+            _ = terminated.recv() => (end(child, &mut exited).await, true),
+            status = &mut exited => (status, false),
         };
         if options.isolation == Isolation::ProcessGroup {
             sweep();
+        }
+        // The agent may be gone. If the container ended by itself, the agent still has to read the cause in the cgroup.
+        if was_ended {
+            for folder in options.place.cgroups.iter().filter_map(|entrance| Path::new(entrance).parent()) {
+                cgroups::remove(folder).ok();
+            }
         }
         Ok(status)
     })
@@ -195,6 +205,8 @@ fn prepare(options: &Options) -> Result<(), String> {
     // Detach from the agent's terminal and its Ctrl-C. Fails only if this process is already a group leader.
     let _ = setsid();
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
+    // Huge pages would round small heaps up, and the kernel would go on forming them in a paused container.
+    let _ = prctl::set_thp_disable(true);
     if options.batch {
         let _ = schedule_as_batch();
     }
@@ -203,10 +215,8 @@ fn prepare(options: &Options) -> Result<(), String> {
     if options.isolation == Isolation::ProcessGroup {
         prctl::set_child_subreaper(true).map_err(|error| format!("cannot adopt orphans: {error}"))?;
     }
-    limit(Resource::RLIMIT_CORE, 0, 0)?;
-    limit(Resource::RLIMIT_NOFILE, options.files, options.files)?;
-    let [data, most_data] = [options.data_mb, options.data_mb.saturating_add(STACKS_MB)];
-    limit(Resource::RLIMIT_DATA, data.saturating_mul(1 << 20), most_data.saturating_mul(1 << 20))
+    limit(Resource::RLIMIT_CORE, 0)?;
+    limit(Resource::RLIMIT_NOFILE, options.files)
 }
 
 /// A batch process has its usual share of the processor, but does not preempt others when it wakes. Otherwise each
@@ -217,10 +227,10 @@ fn schedule_as_batch() -> Result<(), Errno> {
     Errno::result(unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed()) }).map(drop)
 }
 
-fn limit(resource: Resource, value: u64, most: u64) -> Result<(), String> {
+fn limit(resource: Resource, value: u64) -> Result<(), String> {
     let failed = |error: Errno| format!("cannot limit {resource:?} to {value}: {error}");
     let (_, hard) = getrlimit(resource).map_err(failed)?;
-    setrlimit(resource, value.min(hard), most.min(hard)).map_err(failed)
+    setrlimit(resource, value.min(hard), value.min(hard)).map_err(failed)
 }
 
 /// Takes effect for the processes that are started from now on.
@@ -248,14 +258,13 @@ pub(super) fn enter_user_namespace((user, group): (u32, u32)) -> io::Result<()> 
 }
 
 /// Tests an isolation by applying it to this disposable process.
-fn probe(isolation: Isolation, confinement: Option<&str>) -> Result<(), Failure> {
-    isolate(isolation, confinement.is_some())?;
+fn probe(isolation: Isolation, place: &Place) -> Result<(), Failure> {
+    isolate(isolation, place.confinement.is_some())?;
     if isolation == Isolation::ProcessGroup {
         return Ok(());
     }
-    let inside = spawn_retrying(|| {
-        first_process(confinement).args([COMMAND, "--probe", Isolation::ProcessGroup.as_str()]).spawn()
-    });
+    let inside =
+        spawn_retrying(|| first_process(place).args([COMMAND, "--probe", Isolation::ProcessGroup.as_str()]).spawn());
     match inside.and_then(|mut child| child.wait()) {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(Failure {
@@ -267,27 +276,38 @@ fn probe(isolation: Isolation, confinement: Option<&str>) -> Result<(), Failure>
 }
 
 /// The command that runs this program as the first process of a container.
-fn first_process(confinement: Option<&str>) -> Command {
+fn first_process(place: &Place) -> Command {
     let mut command = Command::new(OWN_BINARY);
     command.arg0("embermesh");
-    if let Some(confinement) = confinement {
-        // A pipe of its own: an action could open the agent's for writing through /proc, and so outlive the agent.
-        command.args([COMMAND, "--enter", confinement]).stdin(Stdio::piped());
+    if *place != Place::default() {
+        command.arg(COMMAND).args(place.cgroups.iter().flat_map(|entrance| ["--cgroup", entrance]));
+        if let Some(confinement) = &place.confinement {
+            // A pipe of its own: an action could open the agent's for writing through /proc, and so outlive the agent.
+            command.args(["--confine", confinement]).stdin(Stdio::piped());
+        }
+        command.arg("--enter");
     }
     command
 }
 
 /// Returns only on failure. The change of user clears the parent-death signal, which the proxy sets afterwards.
-fn enter(confinement: &Confinement, args: &[String]) -> Failure {
-    if let Err(error) = confinement.apply() {
-        return error;
+fn enter(place: &Place, args: &[String]) -> Result<u8, Failure> {
+    for entrance in &place.cgroups {
+        cgroups::join(Path::new(entrance)).map_err(|error| Failure::of("cannot join the container's cgroup", error))?;
     }
-    let error = Command::new(root_fs::PROGRAM).arg0("embermesh").args(args).exec();
-    Failure::of("cannot run this program in the confined root", error)
+    let mut program = OWN_BINARY;
+    if let Some(json) = &place.confinement {
+        serde_json::from_str::<Confinement>(json).map_err(|error| format!("--confine {json}: {error}"))?.apply()?;
+        program = root_fs::PROGRAM;
+    }
+    Err(Failure::of(
+        "cannot run this program in the container",
+        Command::new(program).arg0("embermesh").args(args).exec(),
+    ))
 }
 
 fn spawn_container(options: &Options) -> Result<Child, String> {
-    let mut command = first_process(options.confinement.as_deref());
+    let mut command = first_process(&options.place);
     command.arg(CONTAINER_COMMAND).args(&options.container).process_group(0);
     spawn_retrying(|| command.spawn()).map_err(|error| format!("cannot start {CONTAINER_COMMAND}: {error}"))
 }
@@ -354,9 +374,9 @@ mod tests {
 
     #[test]
     fn what_follows_the_dashes_is_for_the_container() {
-        let line = "--isolation process-group --data-mb 1 --files 2 --processes 3 -- --socket s --files 9";
+        let line = "--isolation process-group --cgroup a --cgroup b --files 2 --processes 3 -- --socket s --files 9";
         let Task::Run(options) = parse(line).unwrap() else { panic!("not a run") };
-        assert_eq!((options.isolation, options.data_mb), (Isolation::ProcessGroup, 1));
+        assert_eq!((options.isolation, options.place.cgroups.join(" ")), (Isolation::ProcessGroup, "a b".to_owned()));
         assert_eq!((options.files, options.processes), (2, 3));
         assert_eq!(options.container, ["--socket", "s", "--files", "9"]);
     }

@@ -19,6 +19,7 @@ cases![
     a_container_that_somebody_removes_is_reported_soon,
     a_container_that_somebody_pauses_goes_on,
     a_paused_container_that_somebody_resumes_is_paused_again,
+    a_paused_container_that_grows_while_somebody_has_resumed_it_is_ended,
     somebody_who_insists_ends_the_container,
     a_container_over_its_memory_is_reported_with_the_limit,
     one_that_went_over_its_memory_while_the_engine_was_gone_is_told_as_that,
@@ -75,6 +76,21 @@ async fn a_paused_container_that_somebody_resumes_is_paused_again(bench: &Bench)
     bench.echo().await;
     // Docker reports the new state some time after the container resumes.
     until("it is resumed", LONG, || async { !bench.is_paused().await }).await;
+}
+
+async fn a_paused_container_that_grows_while_somebody_has_resumed_it_is_ended(bench: &Bench) {
+    let relay = relay_at(&bench.folder.path().join("relay.sock"));
+    let engine = bench.other(|config| config.socket = bench.folder.path().join("relay.sock")).await.unwrap();
+    let mut events = engine.events().unwrap();
+    start(&engine, bench.spec()).await.unwrap();
+    engine.pause(&bench.id).await.unwrap();
+    relay.stall();
+    bench.docker.unpause_container(&bench.docker_name()).await.unwrap();
+    engine.run(&bench.id, Bytes::from_static(br#"{"do": "keep", "mb": 20}"#), LONG).await.unwrap();
+    relay.resume();
+    let reason = death(&mut events, LONG).await;
+    assert!(reason.contains("over its charge"), "{reason}");
+    engine.shutdown().await;
 }
 
 async fn somebody_who_insists_ends_the_container(bench: &Bench) {

@@ -16,6 +16,7 @@ cases![
     what_an_earlier_life_left_is_found_and_goes_when_it_is_discarded,
     what_an_earlier_life_left_goes_with_its_folder_though_the_engine_was_gone_at_first,
     what_an_earlier_life_left_serves_on_under_a_new_id_once_it_is_adopted,
+    a_paused_container_is_charged_what_it_holds_in_the_next_life_too_and_gets_its_limit_back,
 ];
 
 /// Starts a foreign container with this name and these labels.
@@ -138,5 +139,23 @@ async fn what_an_earlier_life_left_serves_on_under_a_new_id_once_it_is_adopted(b
     assert_eq!(ask().await.unwrap().status, 200);
     next.remove(&spec.id).await.unwrap();
     assert!(bench.listed().await.is_empty() && !bench.container_folder().exists());
+    next.shutdown().await;
+}
+
+async fn a_paused_container_is_charged_what_it_holds_in_the_next_life_too_and_gets_its_limit_back(bench: &Bench) {
+    bench.start().await;
+    bench.run(serde_json::json!({"do": "fill", "path": "/tmp/file", "mb": 20})).await;
+    let charge = bench.engine.pause(&bench.id).await.unwrap();
+    assert!((22..44).contains(&charge), "{charge} MB");
+    let (next, found) = next_life(bench).await;
+    assert!(found.charge_mb.is_some_and(|found| found.abs_diff(charge) <= 2), "{found:?} after {charge} MB");
+    // The first life would take the resume for somebody else's.
+    bench.engine.hand_over(&[]).await;
+    std::fs::remove_file(bench.config.root.join("idle-at-last-stop")).unwrap();
+    let spec = ContainerSpec { id: format!("{}0", bench.id).into(), ..bench.spec() };
+    next.adopt(&found, spec.clone()).await.unwrap();
+    next.resume(&spec.id).await.unwrap();
+    next.run(&spec.id, Bytes::from_static(br#"{"do": "keep", "mb": 60}"#), LONG).await.unwrap();
+    until("its use is sampled", LONG, || async { spec.memory_use.mb() > Some(80) }).await;
     next.shutdown().await;
 }

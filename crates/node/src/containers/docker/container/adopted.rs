@@ -33,14 +33,18 @@ impl Container {
         leftover: &Leftover,
         folder: Folder,
     ) -> Self {
-        Self {
+        let container = Self {
             label: leftover.label.as_str().into(),
             docker_id: OnceLock::from(leftover.docker_id.clone()),
             pausing: Arc::new(AsyncMutex::new(Pausing::new(leftover.paused))),
             wants_pause: AtomicBool::new(leftover.paused),
             adoption_pending: AtomicBool::new(leftover.paused),
             ..Self::new(spec, folder)
+        };
+        if let Some((held, _)) = leftover.held {
+            container.account.charge(held);
         }
+        container
     }
 
     /// Takes the container into service. Returns how many runs of earlier incarnations are still active in it. A paused
@@ -51,6 +55,7 @@ impl Container {
         was_idle: bool,
     ) -> Result<u32, EngineError> {
         let id = self.docker_id().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?;
+        self.find_meter(engine, id).await;
         self.connect(engine, id).await?;
         let paused = self.adoption_pending.load(Ordering::Acquire);
         if paused && Freezer::of(&engine.api, id).await.is_some_and(|freezer| freezer.is_thawed()) {

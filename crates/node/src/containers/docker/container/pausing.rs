@@ -15,6 +15,7 @@ use super::{Container, failed};
 use crate::containers::EngineError;
 use crate::containers::docker::api::{Api, Failure};
 use crate::containers::docker::engine::Shared;
+use crate::containers::memory::Held;
 
 /// Maximum number of external pauses or resumes reverted within a minute. One more ends the container.
 const MOST_CORRECTIONS: usize = 5;
@@ -23,6 +24,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// further attempts.
 const RESUME_ATTEMPTS: u32 = 5;
 const RESUME_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The kernel charges a cgroup 256 KB ahead on each processor where it runs. That is no growth.
+const CHARGED_AHEAD_BYTES: u64 = 1 << 20;
 
 /// The desired and the known pause state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,13 +45,13 @@ impl Pausing {
 impl Container {
     /// While the engine is unavailable, the pause is deferred. The core treats the container as paused and sends it
     /// nothing, and the monitor applies the pause once the engine responds. An outage therefore costs no warm
-    /// container.
+    /// container. Only a confirmed pause is charged less than the limit.
     pub(in super::super) async fn pause(self: &Arc<Self>, engine: &Shared) -> Result<u64, EngineError> {
         let mut pausing = self.pausing.lock().await;
         let id = self.ready_id()?;
         self.want(&mut pausing, true);
         if engine.is_unavailable() {
-            return Ok(self.memory_mb);
+            return Ok(self.account.limit_mb);
         }
         match self.change(&engine.api, id, true).await {
             Ok(()) => {
@@ -56,12 +59,15 @@ impl Container {
                 if self.freezer.get().is_none() {
                     tokio::spawn(self.clone().find_freezer(engine.api.clone(), id.to_owned()));
                 }
+                if let Some(held) = self.held() {
+                    return Ok(self.account.charge(held).mb);
+                }
             }
             Err(Failure::Unreachable(_)) => {}
             Err(Failure::Unknown(_)) => pausing.known = None,
             Err(failure) => return Err(failed(failure)),
         }
-        Ok(self.memory_mb)
+        Ok(self.account.limit_mb)
     }
 
     /// Returns when the container runs again. The cgroup shows this some milliseconds before the engine responds. The
@@ -71,6 +77,7 @@ impl Container {
         let mut pausing = self.pausing.clone().lock_owned().await;
         let id = self.ready_id()?.to_owned();
         self.want(&mut pausing, false);
+        self.account.release();
         // The pause was deferred and never applied.
         if pausing.known == Some(false) {
             return Ok(());
@@ -121,6 +128,18 @@ impl Container {
         }
     }
 
+    /// Ends a paused container that has grown beyond its charge while somebody else had resumed it.
+    fn check_charge(self: &Arc<Self>, engine: &Arc<Shared>) {
+        let held = || self.held().map(|held| Held { inside: held.inside.saturating_sub(CHARGED_AHEAD_BYTES), ..held });
+        if let Err(reason) = self.account.sample(held) {
+            self.died(engine, &reason);
+        }
+    }
+
+    pub(in super::super) fn wants_pause(&self) -> bool {
+        self.wants_pause.load(Ordering::Acquire)
+    }
+
     fn want(&self, pausing: &mut Pausing, pause: bool) {
         pausing.wanted = pause;
         self.wants_pause.store(pause, Ordering::Release);
@@ -144,7 +163,7 @@ impl Container {
         match self.pausing.try_lock() {
             Ok(pausing) => pausing.wanted == paused && pausing.known == Some(paused),
             // A change is in progress.
-            Err(_) => self.wants_pause.load(Ordering::Acquire) == paused,
+            Err(_) => self.wants_pause() == paused,
         }
     }
 
@@ -180,7 +199,7 @@ pub(in super::super) async fn reconcile_pause(engine: &Arc<Shared>, container: &
     let pause = pausing.wanted;
     if state.paused == Some(pause) || container.removal.is_cancelled() {
         pausing.known = state.paused;
-        return;
+        return container.check_charge(engine);
     }
     // The mismatch is this agent's own after a deferred pause or a call with an unknown outcome.
     let own = pausing.known.is_none() || (pause && pausing.known != Some(true));
@@ -196,6 +215,7 @@ pub(in super::super) async fn reconcile_pause(engine: &Arc<Shared>, container: &
         Ok(()) => pausing.known = Some(pause),
         Err(error) => tracing::warn!(container = %container.id, %error, "the pause state can't be restored"),
     }
+    container.check_charge(engine);
 }
 
 /// Whether the container is in the requested state although the engine refused the change. `frozen` is the kernel's

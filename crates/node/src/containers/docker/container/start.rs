@@ -102,6 +102,7 @@ async fn create_and_start(
     tokio::spawn(read_lines(engine.api.clone(), container.clone(), output));
     unless_removed(container, async { Ok(()) }).await?;
     engine.api.start(&id).await.map_err(|failure| with_likely_cause(failure, container, &image))?;
+    container.find_meter(engine, &id).await;
     container.connect(engine, &id).await
 }
 

@@ -1,0 +1,214 @@
+//! Finds a process's cgroups, and reads and sets the memory controller of either cgroup version.
+//!
+//! The kernel answers from memory, so a call blocks for only microseconds unless it changes the hierarchy.
+
+use std::fmt::Display;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+/// The folders of one process's cgroups.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Placement {
+    pub(super) memory_v1: Option<PathBuf>,
+    /// In the v2 hierarchy. Beside v1 it has a freezer, but no memory controller.
+    pub(super) unified: Option<PathBuf>,
+}
+
+impl Placement {
+    /// `process` is a pid, or `self`.
+    pub(super) fn of(process: impl Display) -> Self {
+        let read = |path: &str| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
+        Self::parse(&read(&format!("/proc/{process}/cgroup")), &read("/proc/self/mountinfo"))
+    }
+
+    fn parse(groups: &str, mounts: &str) -> Self {
+        let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
+        let folder = |is_hierarchy: &dyn Fn(&str) -> bool, is_mount: &dyn Fn(&str, &str) -> bool| {
+            let mut groups = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+            let (_, group) = groups.find(|(controllers, _)| is_hierarchy(controllers))?;
+            mounts.lines().find_map(|line| {
+                let (mount, source) = line.split_once(" - ")?;
+                let (mut mount, mut source) = (mount.split(' ').skip(3), source.split(' '));
+                let (root, point) = (mount.next()?, mount.next()?);
+                // A container may have only a part of the hierarchy mounted, and sees cgroups outside of it as `/..`.
+                let below = Path::new(group).strip_prefix(root).ok().filter(|below| !below.starts_with(".."))?;
+                is_mount(source.next()?, source.nth(1)?).then(|| Path::new(point).join(below))
+            })
+        };
+        Self {
+            memory_v1: folder(&has_memory, &|kind, options| kind == "cgroup" && has_memory(options)),
+            unified: folder(&str::is_empty, &|kind, _| kind == "cgroup2"),
+        }
+    }
+
+    /// Where the memory controller is, if it is enabled.
+    pub(super) fn memory(&self) -> Option<MemoryController> {
+        let v1 = self.memory_v1.clone().map(|folder| MemoryController { folder, version: Version::V1 });
+        v1.or_else(|| self.unified.clone().map(|folder| MemoryController { folder, version: Version::V2 }))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Version {
+    V1,
+    V2,
+}
+
+/// The memory controller of one cgroup.
+#[derive(Debug, Clone)]
+pub(super) struct MemoryController {
+    pub(super) folder: PathBuf,
+    pub(super) version: Version,
+}
+
+/// What a cgroup is charged by the kernel, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Usage {
+    /// What the kernel can't drop: anonymous and swapped pages, files in memory, and its own structures.
+    pub(super) held: u64,
+    /// Cached files. They are charged to whoever read them first, though all containers share them.
+    pub(super) cache: u64,
+}
+
+impl MemoryController {
+    pub(super) fn usage(&self) -> io::Result<Usage> {
+        let (total, files) = match self.version {
+            Version::V1 => ("memory.usage_in_bytes", "cache"),
+            Version::V2 => ("memory.current", "file"),
+        };
+        // The total includes what each processor has charged in advance, so it errs upwards.
+        let (total, stat) = (self.number(total)?, self.read("memory.stat")?);
+        let bytes = |key| value_of(&stat, key).unwrap_or(0);
+        let cache = bytes(files).saturating_sub(bytes("shmem") + bytes("unevictable")).min(total);
+        Ok(Usage { held: total - cache + bytes("swap"), cache })
+    }
+
+    /// Sets the limit of a new cgroup, which swap does not extend.
+    pub(super) fn configure(&self, limit_bytes: u64) -> io::Result<()> {
+        self.set_limit(limit_bytes)?;
+        let optional: &[(&str, u64)] = match self.version {
+            // A cgroup inherits `oom_kill_disable`, with which it would hang at its limit.
+            Version::V1 => {
+                &[("memory.memsw.limit_in_bytes", limit_bytes), ("memory.swappiness", 0), ("memory.oom_control", 0)]
+            }
+            Version::V2 => &[("memory.swap.max", 0), ("memory.oom.group", 1)],
+        };
+        for (file, value) in optional {
+            // Kernels lack some of these, depending on their age and configuration.
+            write(&self.folder.join(file), value).ok();
+        }
+        Ok(())
+    }
+
+    /// A limit below the present usage makes the kernel drop pages, or kill.
+    pub(super) fn set_limit(&self, bytes: u64) -> io::Result<()> {
+        let file = match self.version {
+            Version::V1 => "memory.limit_in_bytes",
+            Version::V2 => "memory.max",
+        };
+        write(&self.folder.join(file), bytes)
+    }
+
+    /// Whether the kernel has killed a process because the cgroup, and not the host, was out of memory.
+    pub(super) fn ran_out(&self, limit_bytes: u64) -> bool {
+        let counted = |file, key| self.read(file).is_ok_and(|text| value_of(&text, key).is_some_and(|n| n > 0));
+        match self.version {
+            Version::V1 => {
+                counted("memory.oom_control", "oom_kill")
+                    && self
+                        .number("memory.max_usage_in_bytes")
+                        .is_ok_and(|peak| peak.div_ceil(1 << 20) << 20 >= limit_bytes)
+            }
+            Version::V2 => counted("memory.events", "oom_kill") && counted("memory.events", "oom"),
+        }
+    }
+
+    fn number(&self, file: &str) -> io::Result<u64> {
+        self.read(file)?.trim().parse().map_err(io::Error::other)
+    }
+
+    fn read(&self, file: &str) -> io::Result<String> {
+        fs::read_to_string(self.folder.join(file))
+    }
+}
+
+/// Writes a control file in one call.
+pub(super) fn write(file: &Path, value: impl Display) -> io::Result<()> {
+    let written = OpenOptions::new().write(true).truncate(true).open(file);
+    let written = written.and_then(|mut opened| opened.write_all(value.to_string().as_bytes()));
+    written
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot write {value} to {}: {error}", file.display())))
+}
+
+/// The number after `key` in the kernel's lists, such as `shmem 4096` or `RssAnon: 8 kB`.
+pub(super) fn value_of(list: &str, key: &str) -> Option<u64> {
+    list.lines().find_map(|line| {
+        let mut words = line.split_ascii_whitespace();
+        (words.next()? == key).then(|| words.next()?.parse().ok())?
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    const HYBRID: &str = "37 36 0:33 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n\
+                          40 36 0:36 / /sys/fs/cgroup/memory rw shared:9 - cgroup cgroup rw,memory\n\
+                          46 36 0:42 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
+
+    fn controller(version: Version, files: &[(&str, &str)]) -> (tempfile::TempDir, MemoryController) {
+        let folder = tempfile::tempdir().unwrap();
+        files.iter().for_each(|(name, text)| fs::write(folder.path().join(name), text).unwrap());
+        let controller = MemoryController { folder: folder.path().to_owned(), version };
+        (folder, controller)
+    }
+
+    #[test]
+    fn cgroups_are_found_in_both_versions_and_in_a_partial_mount() {
+        let folders = |groups, mounts| {
+            let found = Placement::parse(groups, mounts);
+            [found.memory_v1, found.unified].map(Option::unwrap_or_default)
+        };
+        let both = ["/sys/fs/cgroup/memory/a", "/sys/fs/cgroup/unified/b:c"];
+        assert_eq!(folders("1:cpu:/x\n4:memory:/a\n0::/b:c\n", HYBRID), both.map(PathBuf::from));
+        let v2 = "30 23 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw,memory_recursiveprot";
+        assert_eq!(folders("0::/a.service\n", v2), ["", "/sys/fs/cgroup/a.service"].map(PathBuf::from));
+        let partial = "40 36 0:36 /docker/a /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory";
+        assert_eq!(folders("4:memory:/docker/a/b\n", partial), ["/sys/fs/cgroup/memory/b", ""].map(PathBuf::from));
+        for (groups, mounts) in [("4:memory:/docker/ab", partial), ("0::/../other", v2), ("rubbish", HYBRID)] {
+            assert_eq!(Placement::parse(groups, mounts), Placement::default(), "{groups}");
+        }
+    }
+
+    #[test]
+    fn cached_files_are_not_held_but_files_in_memory_and_swapped_pages_are() {
+        let stat = "cache 600\nrss 300\nshmem 100\nswap 7\ntotal_cache 1\n";
+        let (_folder, v1) = controller(Version::V1, &[("memory.usage_in_bytes", "1000\n"), ("memory.stat", stat)]);
+        assert_eq!(v1.usage().unwrap(), Usage { held: 507, cache: 500 });
+        let stat = "anon 300\nfile 600\nkernel 100\nshmem 100\nfile_mapped 9\nswapcached 5\nunevictable 50\n";
+        let (_folder, v2) = controller(Version::V2, &[("memory.current", "1000\n"), ("memory.stat", stat)]);
+        assert_eq!(v2.usage().unwrap(), Usage { held: 550, cache: 450 });
+    }
+
+    #[test]
+    fn v2_gets_a_limit_without_swap_and_a_missing_controller_is_an_error() {
+        let (_folder, v2) = controller(Version::V2, &[("memory.max", "max\n"), ("memory.swap.max", "max\n")]);
+        v2.configure(4096).unwrap();
+        assert_eq!(["memory.max", "memory.swap.max"].map(|file| v2.read(file).unwrap()), ["4096", "0"]);
+        let (_folder, disabled) = controller(Version::V2, &[]);
+        assert!(disabled.configure(4096).unwrap_err().to_string().contains("memory.max"));
+    }
+
+    #[test]
+    fn a_kill_for_the_hosts_want_of_memory_is_not_put_down_to_the_limit() {
+        let ran_out = |version, files: &[(&str, &str)]| controller(version, files).1.ran_out(8 << 20);
+        assert!(ran_out(Version::V2, &[("memory.events", "max 9\noom 1\noom_kill 2\n")]));
+        assert!(!ran_out(Version::V2, &[("memory.events", "max 0\noom 0\noom_kill 2\n")]));
+        let killed = ("memory.oom_control", "oom_kill_disable 0\nunder_oom 0\noom_kill 1\n");
+        assert!(ran_out(Version::V1, &[killed, ("memory.max_usage_in_bytes", "8388608\n")]));
+        assert!(!ran_out(Version::V1, &[killed, ("memory.max_usage_in_bytes", "4096\n")]));
+    }
+}
