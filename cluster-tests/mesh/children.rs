@@ -171,7 +171,7 @@ fn create(agent: &Agent, name: &str, kind: &str, code: &str, concurrency: u32) {
     agent.create(name, &json!({"exec": exec, "limits": {"memory": 256, "concurrency": concurrency}}));
 }
 
-fn found_python() -> bool {
+pub(crate) fn found_python() -> bool {
     found("python3", &["-c", "import sys; sys.exit(sys.version_info < (3, 8))"])
 }
 

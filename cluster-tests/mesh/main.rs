@@ -20,6 +20,7 @@ mod host;
 mod idle;
 mod intents;
 mod journal;
+mod memory;
 mod node_loss;
 mod options;
 mod records;

@@ -66,7 +66,11 @@ pub struct Container {
     /// Slots that peers hold by lease.
     pub leased: u32,
     pub idle_ms: u64,
+    /// The limit.
     pub memory_mb: u64,
+    /// The latest sample of what the container holds, if its engine can measure it.
+    #[serde(default)]
+    pub memory_used_mb: Option<u32>,
     /// Total runs started in the container.
     pub runs: u64,
     /// The open intent's id, if there is one.

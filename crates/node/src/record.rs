@@ -95,6 +95,7 @@ impl Node {
             timed_out: ended.outcome.timed_out,
             wait_ms: waited_ms,
             limits: RecordedLimits { concurrency, logs, memory, timeout },
+            memory_used_mb: ended.outcome.memory_used_mb.filter(|_| ended.components.is_none()),
             init_ms,
             served: ended.served.map(served_name),
             node: ended.ran_at.as_ref().or(ended.log.as_ref().map(|_| self.id())).cloned(),

@@ -85,6 +85,7 @@ impl Node {
                 leased: c.container.leased_slots(),
                 idle_ms: c.idle_us / 1000,
                 memory_mb: c.container.memory_mb,
+                memory_used_mb: self.local_containers().get(c.id.number).and_then(|local| local.memory_use.mb()),
                 runs: c.container.runs_started,
             };
             core.containers().map(view).collect()

@@ -183,7 +183,7 @@ impl Record {
 }
 
 /// Annotations that are not specific to the activation, or that have their own row.
-const NOT_SHOWN: [&str; 6] = ["limits", "path", "kind", "timeout", "initTime", "waitTime"];
+const NOT_SHOWN: [&str; 7] = ["limits", "memoryUsed", "path", "kind", "timeout", "initTime", "waitTime"];
 
 pub(super) fn record_details(record: &Record) -> String {
     let unpackaged = || format!("{}/{}", record.namespace, record.name);
@@ -197,6 +197,11 @@ pub(super) fn record_details(record: &Record) -> String {
     ];
     if let Some(wait_ms) = number(&record.annotations, "waitTime") {
         rows.push(("waited", human_ms(wait_ms)));
+    }
+    if let Some(used_mb) = number(&record.annotations, "memoryUsed") {
+        let limits = record.annotations.iter().find(|a| a.key == "limits");
+        let limit_mb = limits.and_then(|a| a.value.read::<serde_json::Value>()?["memory"].as_u64());
+        rows.push(("memory", format!("{used_mb}{} MB", limit_mb.map(|mb| format!(" of {mb}")).unwrap_or_default())));
     }
     for key in ["served", "node"] {
         if let Some(annotation) = record.annotations.iter().find(|a| a.key == key) {

@@ -123,7 +123,20 @@ fn members_table(members: &[Member]) -> String {
 
 fn containers_table(containers: &[Container]) -> String {
     table(
-        &["CONTAINER", "NODE", "ACTION", "REVISION", "STATE", "BUSY", "LEASED", "IDLE", "MEMORY", "RUNS", "INTENT"],
+        &[
+            "CONTAINER",
+            "NODE",
+            "ACTION",
+            "REVISION",
+            "STATE",
+            "BUSY",
+            "LEASED",
+            "IDLE",
+            "USED",
+            "MEMORY",
+            "RUNS",
+            "INTENT",
+        ],
         containers.iter().map(|c| {
             vec![
                 c.container_id.clone(),
@@ -134,6 +147,7 @@ fn containers_table(containers: &[Container]) -> String {
                 format!("{}/{}", c.busy, c.slots),
                 c.leased.to_string(),
                 if c.busy > 0 { "-".to_owned() } else { human_ms(c.idle_ms) },
+                c.memory_used_mb.map_or_else(|| "-".to_owned(), |mb| human_mb(mb.into())),
                 human_mb(c.memory_mb),
                 c.runs.to_string(),
                 c.intent.clone().unwrap_or_else(|| "-".to_owned()),

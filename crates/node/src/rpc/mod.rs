@@ -224,6 +224,7 @@ fn run_end(reply: v1::RunReply) -> Result<Answered, RemoteEnd> {
             Ok(Answered {
                 outcome: Outcome {
                     timed_out: result.timed_out,
+                    memory_used_mb: Some(result.memory_used_mb).filter(|mb| *mb > 0),
                     ..Outcome::of_parts(result.status, &result.body, took, log_lines)
                 },
                 renewed_us: result.renewed_us,
@@ -259,6 +260,7 @@ pub(crate) fn result_message(outcome: &Outcome, renewed_us: u64) -> v1::RunReply
             renewed_us,
             log_lines: outcome.log_lines_message(),
             timed_out: outcome.timed_out,
+            memory_used_mb: outcome.memory_used_mb.unwrap_or(0),
         })),
     }
 }

@@ -28,6 +28,7 @@ pub(crate) struct UsualAnnotations {
     pub(crate) timed_out: bool,
     pub(crate) wait_ms: u64,
     pub(crate) limits: RecordedLimits,
+    pub(crate) memory_used_mb: Option<u32>,
     pub(crate) init_ms: Option<u64>,
     pub(crate) served: Option<&'static str>,
     pub(crate) node: Option<NodeId>,
@@ -65,6 +66,9 @@ impl Annotations {
             .number(r#","memory":"#, usual.limits.memory)
             .number(r#","timeout":"#, usual.limits.timeout)
             .literal("}}");
+        if let Some(used_mb) = usual.memory_used_mb {
+            json.number(r#",{"key":"memoryUsed","value":"#, used_mb.into()).literal("}");
+        }
         if let Some(init_ms) = usual.init_ms {
             json.number(r#",{"key":"initTime","value":"#, init_ms).literal("}");
         }

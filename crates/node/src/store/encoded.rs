@@ -154,6 +154,7 @@ mod tests {
             timed_out: true,
             wait_ms: 1,
             limits: RecordedLimits { concurrency: 2, logs: 3, memory: 4, timeout: 5 },
+            memory_used_mb: Some(7),
             init_ms: Some(6),
             served: Some("cold"),
             node: Some(NodeId::new("n1")),
@@ -163,6 +164,7 @@ mod tests {
             {"key": "path", "value": "guest/\"a"}, {"key": "kind", "value": "python:3"},
             {"key": "timeout", "value": true}, {"key": "waitTime", "value": 1},
             {"key": "limits", "value": {"concurrency": 2, "logs": 3, "memory": 4, "timeout": 5}},
+            {"key": "memoryUsed", "value": 7},
             {"key": "initTime", "value": 6}, {"key": "served", "value": "cold"}, {"key": "node", "value": "n1"},
             {"key": "indeterminate", "value": true},
         ]);

@@ -45,6 +45,7 @@ fn container(container_id: &str, state: &str) -> Container {
         leased: 2,
         idle_ms: 12_300,
         memory_mb: 256,
+        memory_used_mb: (state == "paused").then_some(9),
         runs: 1_204,
         intent: (state == "paused").then(|| format!("{container_id}-r1")),
     }
@@ -114,9 +115,9 @@ async fn containers_as_table_and_json() {
     };
     let (table, json) = shown("containers --all-nodes", &view).await;
     insta::assert_snapshot!(table.answers, @r"
-    CONTAINER  NODE  ACTION       REVISION  STATE   BUSY  LEASED   IDLE  MEMORY  RUNS  INTENT
-    n1-7-1     n1    guest/hello  3@n1      warm     1/4       2      -  256 MB  1204  -
-    n1-7-12    n1    guest/hello  3@n1      paused   0/4       2  12.3s  256 MB  1204  n1-7-12-r1
+    CONTAINER  NODE  ACTION       REVISION  STATE   BUSY  LEASED   IDLE  USED  MEMORY  RUNS  INTENT
+    n1-7-1     n1    guest/hello  3@n1      warm     1/4       2      -     -  256 MB  1204  -
+    n1-7-12    n1    guest/hello  3@n1      paused   0/4       2  12.3s  9 MB  256 MB  1204  n1-7-12-r1
     ");
     insta::assert_snapshot!(table.remarks, @"n3 did not answer in time: its containers are missing here");
     insta::assert_snapshot!(json.answers, @r#"
@@ -134,6 +135,7 @@ async fn containers_as_table_and_json() {
           "leased": 2,
           "idle_ms": 12300,
           "memory_mb": 256,
+          "memory_used_mb": null,
           "runs": 1204,
           "intent": null
         },
@@ -149,6 +151,7 @@ async fn containers_as_table_and_json() {
           "leased": 2,
           "idle_ms": 12300,
           "memory_mb": 256,
+          "memory_used_mb": 9,
           "runs": 1204,
           "intent": "n1-7-12-r1"
         }
