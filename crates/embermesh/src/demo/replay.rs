@@ -161,10 +161,8 @@ impl Usage {
     async fn count(&mut self, mesh: &LocalMesh) -> anyhow::Result<()> {
         let mut memory_mb = 0;
         for node in &mesh.nodes {
-            for container in node.containers().await? {
-                memory_mb += u128::from(container.memory_mb);
-                self.seen.insert(container.container_id);
-            }
+            memory_mb += u128::from(node.status().await?.memory_used_mb);
+            self.seen.extend(node.containers().await?.into_iter().map(|container| container.container_id));
         }
         self.memory_mb_ms += memory_mb * self.counted_at.elapsed().as_millis();
         self.counted_at = Instant::now();

@@ -79,7 +79,8 @@ struct Container {
     action: String,
     revision: String,
     slots: u32,
-    memory_mb: u64,
+    /// What it holds when it is paused.
+    paused_mb: u64,
     ready: bool,
     paused: bool,
     runs: Vec<Run>,
@@ -309,7 +310,7 @@ impl Engine for SimulatedEngine {
                 action: spec.action,
                 revision: spec.revision,
                 slots: spec.concurrency,
-                memory_mb: spec.memory_mb,
+                paused_mb: spec.memory_mb / 16,
                 ready: false,
                 paused: false,
                 runs: Vec::new(),
@@ -355,7 +356,7 @@ impl Engine for SimulatedEngine {
             self.change(id, |c| c.paused = true)?;
         }
         taken.told()?;
-        self.table().containers.get(id).map(|c| c.memory_mb).ok_or_else(|| EngineError::Unknown(id.to_owned()))
+        self.table().containers.get(id).map(|c| c.paused_mb).ok_or_else(|| EngineError::Unknown(id.to_owned()))
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {
@@ -402,7 +403,7 @@ impl Engine for SimulatedEngine {
             action: container.action.clone(),
             revision: container.revision.clone(),
             paused: container.paused,
-            charge_mb: None,
+            charge_mb: Some(container.paused_mb),
         });
         Ok(found.collect())
     }
