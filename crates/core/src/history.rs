@@ -142,8 +142,6 @@ pub enum Fact {
     /// A claim no longer waits.
     StartLeft {
         action: ActionId,
-        memory_mb: u64,
-        how: LeftStage,
     },
     Made {
         container: u64,
@@ -271,17 +269,6 @@ pub enum Fact {
         peer: NodeId,
         epoch: Epoch,
     },
-}
-
-/// How a claim ends.
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum LeftStage {
-    /// It is met.
-    #[cfg_attr(feature = "serde", serde(alias = "passing"))]
-    InTurn,
-    /// It is no longer needed, waited too long, or can't be met here any more.
-    Dropped,
 }
 
 /// The lease that a run shows.

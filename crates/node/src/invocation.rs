@@ -104,9 +104,11 @@ fn lack_text(lack: Lack) -> &'static str {
              (add memory, or lower the actions' --memory)"
         }
         Lack::LargeNode => {
-            "no live node offers as much memory as the action needs (lower its --memory, or raise a node's)"
+            "no live node reports as much memory as the action needs (lower its --memory, or raise a node's)"
         }
-        Lack::Slot => "all its containers stayed busy (add memory, or raise the action's --concurrency)",
+        Lack::Slot => {
+            "all its containers stayed busy, as they do if the action calls itself (add memory, or raise the action's --concurrency)"
+        }
         Lack::Engine => "the engine brought no container up in time (see `embermesh doctor`)",
     }
 }

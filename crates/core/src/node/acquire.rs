@@ -79,7 +79,7 @@ impl Node {
         let wait_with = |more| supply.wait_us(queued, supply.reserving + more);
         let (ahead, can_resume) = (supply.under_way + supply.planned, self.has_unclaimed_paused(action));
         // While one claim depends on the end of a run, a second would gain nothing.
-        let may_claim = needed > ahead && self.claims_of(action).all(|c| matches!(c.outlook, Outlook::Coming(_)));
+        let may_claim = needed > ahead && self.claims_of(action).all(|c| c.outlook.is_coming());
         let resume = (may_claim && can_resume).then(|| self.resume_cost(action));
         let resume = resume.filter(|cost| *cost < wait_with(supply.coming));
         let start = (may_claim && !can_resume && self.may_start(name)).then(|| self.start_cost(action));

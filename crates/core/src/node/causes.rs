@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::claims::Outlook;
 use super::{Action, Node};
 use crate::cause::{ColdCause, Lack};
 use crate::container::{Container, Lifecycle};
@@ -77,7 +76,7 @@ impl Node {
         } else if self.is_too_large(name) && self.serving_peers().all(|(_, peer)| peer.room.total_mb < needed_mb) {
             Lack::LargeNode
         } else if self.current(action).any(|(_, c)| self.is_under_way(c))
-            || (self.may_start(name) && matches!(self.outlook_for(action), Outlook::Coming(_)))
+            || (self.may_start(name) && self.outlook_for(action).is_coming())
         {
             Lack::Engine
         } else {

@@ -11,7 +11,7 @@ use super::reclaim::Plan;
 use super::turns::Holdings;
 use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
-use crate::history::{Fact, LeftStage};
+use crate::history::Fact;
 use crate::ids::ActionId;
 use crate::time::{Micros, Time};
 
@@ -38,6 +38,10 @@ pub(super) enum Outlook {
 }
 
 impl Outlook {
+    pub(super) fn is_coming(self) -> bool {
+        matches!(self, Self::Coming(_))
+    }
+
     pub(super) fn wait_us(self) -> Option<Micros> {
         match self {
             Self::Coming(wait_us) | Self::AfterRuns(wait_us) => Some(wait_us),
@@ -57,14 +61,10 @@ enum Next {
 
 impl Node {
     pub(super) fn claim(&mut self, name: &ActionId) -> bool {
-        let Some(action) = self.actions.get_mut(name) else { return false };
-        action.claims += 1;
-        let memory_mb = action.spec.memory_mb;
-        let sibling = self.claims.iter().find(|claim| claim.action.namespace() == name.namespace());
-        let turn = sibling.map_or_else(|| self.next_turn(), |sibling| sibling.turn);
-        let outlook = Outlook::Unknown;
-        self.claims.push(Claim { action: name.clone(), memory_mb, asked_at: self.now, turn, outlook });
-        self.record(|_| Fact::StartQueued { action: name.clone(), memory_mb });
+        let Some(claim) = self.actions.get(name).map(|action| self.claim_of(action)) else { return false };
+        self.actions.entry(name.clone()).and_modify(|action| action.claims += 1);
+        self.record(|_| Fact::StartQueued { action: name.clone(), memory_mb: claim.memory_mb });
+        self.claims.push(claim);
         self.serve_claims();
         true
     }
@@ -114,7 +114,7 @@ impl Node {
                 permits -= usize::from(paused.is_none());
                 (plan.pause_for_mb, pinned_mb) = (total_mb, pinned_mb + held_mb);
                 plan.first.get_or_insert(at);
-                if matches!(outlook, Outlook::Coming(_)) {
+                if outlook.is_coming() {
                     plan.remove_for_mb = total_mb;
                     plan.pinned.extend(paused);
                 }
@@ -161,14 +161,20 @@ impl Node {
         if total_mb <= self.free_mb() {
             return Outlook::Coming(0);
         }
+        self.outlook(&self.claim_of(action), total_mb, held_mb, &self.survey(), &self.holdings())
+    }
+
+    /// The claim that the action would make now.
+    pub(super) fn claim_of(&self, action: &Action) -> Claim {
+        let sibling = self.claims.iter().find(|claim| claim.action.namespace() == action.spec.action.namespace());
+        let turn = sibling.map_or_else(|| self.next_turn(), |sibling| sibling.turn);
         let (action, memory_mb) = (action.spec.action.clone(), action.spec.memory_mb);
-        let claim = Claim { action, memory_mb, asked_at: self.now, turn: 0, outlook: Outlook::Unknown };
-        self.outlook(&claim, total_mb, held_mb, &self.survey(), &self.holdings())
+        Claim { action, memory_mb, asked_at: self.now, turn, outlook: Outlook::Unknown }
     }
 
     /// The memory that is spoken for by claims which will soon be met.
     pub(super) fn claimed_mb(&self) -> u64 {
-        let coming = self.claims.iter().filter(|claim| matches!(claim.outlook, Outlook::Coming(_)));
+        let coming = self.claims.iter().filter(|claim| claim.outlook.is_coming());
         coming.map(|claim| claim.memory_mb).sum()
     }
 
@@ -184,7 +190,7 @@ impl Node {
 
     fn meet(&mut self, at: usize, paused: Option<u64>) {
         let claim = self.claims.remove(at);
-        self.claim_left(&claim, LeftStage::InTurn);
+        self.claim_left(&claim.action);
         self.had_turn(claim.action.namespace());
         match paused {
             Some(number) => self.resume(number),
@@ -215,14 +221,14 @@ impl Node {
         for at in (0..self.claims.len()).rev() {
             if which(self, &self.claims[at]) {
                 let claim = self.claims.remove(at);
-                self.claim_left(&claim, LeftStage::Dropped);
+                self.claim_left(&claim.action);
                 self.env.memory_moved = true;
             }
         }
     }
 
-    fn claim_left(&mut self, Claim { action: name, memory_mb, .. }: &Claim, how: LeftStage) {
-        self.record(|_| Fact::StartLeft { action: name.clone(), memory_mb: *memory_mb, how });
+    fn claim_left(&mut self, name: &ActionId) {
+        self.record(|_| Fact::StartLeft { action: name.clone() });
         if let Some(action) = self.actions.get_mut(name) {
             action.claims -= 1;
             self.touch(name);
@@ -238,7 +244,7 @@ impl Node {
         let (since, holdings) = (self.now - self.cfg().max_memory_wait_us, self.holdings());
         let has_permit = self.starting() < self.cfg().parallel_starts;
         let is_late = |node: &Node, claim: &Claim| {
-            let is_coming = has_permit && matches!(claim.outlook, Outlook::Coming(_));
+            let is_coming = has_permit && claim.outlook.is_coming();
             claim.asked_at <= since && !is_coming && !node.awaits_other_namespace(claim, &holdings)
         };
         let late: Vec<_> = self.claims.iter().filter(|claim| is_late(self, claim)).map(|c| c.action.clone()).collect();

@@ -1,7 +1,7 @@
 //! Makes room: pauses idle containers, least recently used first, and then removes paused ones, least valuable first.
 //!
-//! Both go through urgent intents. A veto moves the choice to another container. When none is left, a waiting call
-//! overrules it. Once a call has had to wait, room is also made ahead of need, like a kernel's background reclaim.
+//! Both go through urgent intents. A veto moves the choice to another container. A waiting call overrules vetoes when
+//! none is left, or when they have held it up for long. Once a call has had to wait, room is also made ahead of need, like a kernel's background reclaim.
 
 use super::Node;
 use super::memory::Usage;
@@ -34,10 +34,13 @@ impl Node {
         let Some(claim) = plan.first.and_then(|at| self.claims.get(at)) else { return };
         self.env.shortage = Some(Shortage { at: self.now, memory_mb: claim.memory_mb });
         self.env.room_for = Some(claim.action.clone());
-        for cause in [Cause::Memory, Cause::Demand] {
+        // Holds may lapse faster than the containers are tried.
+        let is_overdue = self.now.since(claim.asked_at) >= self.cfg().max_memory_wait_us / 5;
+        let causes = [Cause::Memory, Cause::Demand].into_iter().skip(is_overdue.into());
+        for cause in causes.clone() {
             self.pause_idle(plan.pause_for_mb, 0, cause);
         }
-        for cause in [Cause::Memory, Cause::Demand] {
+        for cause in causes {
             self.remove_paused(plan.remove_for_mb, &plan.pinned, cause);
         }
     }

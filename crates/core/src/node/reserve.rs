@@ -2,7 +2,6 @@
 //! containers and whom to try first. The owner's answer settles the rest.
 
 use super::acquire::{Supply, overdue_after};
-use super::claims::Outlook;
 use super::requests::{OutRequest, OutReserve};
 use super::{Action, Activation, Node};
 use crate::cause::ColdCause;
@@ -67,7 +66,8 @@ impl Node {
         };
         let mut ranked: Vec<_> = self.owners(action).filter_map(rank).collect();
         let Some(best) = ranked.iter().map(|(rank, _)| *rank).min() else {
-            return self.peer_with_room(action, &pays);
+            let is_short = action.queue.len() as u32 > supply.reserving + supply.coming;
+            return is_short.then(|| self.peer_with_room(action, &pays))?;
         };
         // A random one of the best, so that origins spread over the owners.
         ranked.retain(|(rank, _)| *rank == best);
@@ -136,11 +136,11 @@ impl Node {
         };
         // Most backlogs are short, and are settled without a look at every peer.
         candidate(&self.id, 0).filter(|_| failed.len() < MOST_STARTERS)?;
-        let waits_for_runs = self.claims_of(action).any(|claim| !matches!(claim.outlook, Outlook::Coming(_)));
+        let waits_for_runs = self.claims_of(action).any(|claim| !claim.outlook.is_coming());
         let own = if waits_for_runs { Fit::Busy } else { self.own_fit(action) };
-        // A busy peer can only offer a turn, which is for actions that have no container anywhere.
-        let has_copy = self.owners(action).next().is_some();
-        let least = if has_copy { own.max(Fit::Busy) } else { own };
+        // A busy peer can only offer a turn, which is for actions that run nowhere.
+        let runs = self.owners(action).any(|(_, advert)| advert.warm + advert.starting > 0);
+        let least = if runs { own.max(Fit::Busy) } else { own };
         let fits = self.serving_peers().map(|(name, peer)| (peer.room.fit(action.spec.memory_mb), name));
         let better = fits.filter(|(fit, name)| *fit > least && !failed.contains(*name));
         let askable = better.filter(|(_, name)| self.may_ask(action, name, Ask::Start));

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::Node;
-use super::claims::{Claim, Outlook};
+use super::claims::Claim;
 use super::memory::Usage;
 use crate::container::{Cause, Container, Lifecycle};
 use crate::ids::ActionId;
@@ -73,7 +73,7 @@ impl Node {
         }
         self.drop_needless_claims();
         let Some(container) = self.containers.get(&number) else { return };
-        if container.state() != Lifecycle::Warm || container.intent.is_some() || self.has_long_run(container) {
+        if container.state() != Lifecycle::Warm || container.intent.is_some() {
             return;
         }
         let (mut holdings, mut unused_mb) = (self.holdings(), self.survey().unused_mb);
@@ -86,7 +86,7 @@ impl Node {
             let owing = self.busy().filter(|(n, c)| *n != number && self.comes_free(c, claim, &holdings));
             claim.memory_mb <= unused_mb + container.charge_mb + owing.map(|(_, c)| c.charge_mb).sum::<u64>()
         };
-        let owed = self.unmet().filter(|claim| holdings.owes(container, claim, self.now) && can_be_met(claim));
+        let owed = self.owed_by(container, &holdings).filter(|claim| can_be_met(claim));
         let giving_mb = self.busy().filter(|(_, c)| c.gives_way()).map(|(_, c)| c.charge_mb).sum();
         if owed.map(|claim| claim.memory_mb).sum::<u64>() > giving_mb {
             let (name, now) = (container.action.clone(), self.now);
@@ -100,19 +100,17 @@ impl Node {
     /// Lets containers with several slots take calls again, if they began to give way in vain.
     pub(super) fn withdraw_turns(&mut self) {
         let giving = self.active().filter(|(_, container)| container.gives_way() && !container.unused());
-        let in_vain = giving.filter(|(_, container)| {
-            let holdings = self.holdings();
-            self.has_long_run(container) || !self.unmet().any(|claim| holdings.owes(container, claim, self.now))
-        });
+        let in_vain = giving.filter(|(_, container)| self.owed_by(container, &self.holdings()).next().is_none());
         for number in in_vain.map(|(number, _)| number).collect::<Vec<_>>() {
             self.note_use(number);
             self.touch_container(number);
         }
     }
 
-    /// The claims that depend on the end of a run.
-    fn unmet(&self) -> impl Iterator<Item = &Claim> {
-        self.claims.iter().filter(|claim| !matches!(claim.outlook, Outlook::Coming(_)))
+    /// The claims that depend on the end of a run, and for which the container has to give way.
+    fn owed_by<'n>(&'n self, container: &'n Container, holdings: &'n Holdings) -> impl Iterator<Item = &'n Claim> {
+        let unmet = self.claims.iter().filter(|claim| !claim.outlook.is_coming());
+        unmet.filter(|claim| holdings.owes(container, claim, self.now) && self.is_worth_waiting_for(container, claim))
     }
 
     /// How long it may take until busy containers have freed so much for the claim. `None` if that is not in sight.
@@ -136,7 +134,7 @@ impl Node {
             _ => return false,
         };
         let ends = self.backlog(&container.action) <= first_calls || holdings.owes(container, claim, Time::FAR);
-        ends && container.action != claim.action && !self.has_long_run(container)
+        ends && container.action != claim.action && self.is_worth_waiting_for(container, claim)
     }
 
     /// An estimate of the rest of a container's start and runs. What has overrun is expected to take as long again.
@@ -153,17 +151,25 @@ impl Node {
         takes_us.checked_sub(age_us).unwrap_or(age_us)
     }
 
-    /// No memory is kept free for the end of a run that has already lasted half of a claim's patience.
-    fn has_long_run(&self, container: &Container) -> bool {
-        let oldest = container.runs().values().next();
-        oldest.is_some_and(|run| self.now.since(run.started_at) >= self.cfg().max_memory_wait_us / 2)
+    /// No memory is kept free for the end of a start or run that has already lasted half of a claim's patience, unless
+    /// the claim will outwait it.
+    fn is_worth_waiting_for(&self, container: &Container, claim: &Claim) -> bool {
+        let since = match container.state() {
+            Lifecycle::Starting | Lifecycle::Initializing => container.created_at,
+            _ => container.runs().values().next().map_or(self.now, |run| run.started_at),
+        };
+        self.now.since(since) < self.cfg().max_memory_wait_us / 2 || self.is_foreign_backlog(container, claim)
+    }
+
+    fn is_foreign_backlog(&self, container: &Container, claim: &Claim) -> bool {
+        container.action.namespace() != claim.action.namespace()
+            && container.state() == Lifecycle::Warm
+            && self.backlog(&container.action) > 0
     }
 
     /// Whether another namespace's backlog owes the claim a turn. Such a claim outwaits the backlog's runs.
     pub(super) fn awaits_other_namespace(&self, claim: &Claim, holdings: &Holdings) -> bool {
-        let others = self.busy().filter(|(_, c)| c.action.namespace() != claim.action.namespace());
-        let mut backlogged = others.filter(|(_, container)| self.backlog(&container.action) > 0);
-        backlogged.any(|(_, container)| holdings.owes(container, claim, Time::FAR))
+        self.busy().any(|(_, c)| self.is_foreign_backlog(c, claim) && holdings.owes(c, claim, Time::FAR))
     }
 
     /// A turn after those of all claims that wait.

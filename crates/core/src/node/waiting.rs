@@ -67,13 +67,13 @@ impl Node {
         }
     }
 
-    /// Whether a peer that asks for a start may expect the memory within its wait.
+    /// Whether a peer that asks for a start may expect the memory within its wait, or is owed a turn.
     pub(super) fn has_room_soon(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         match self.claims_of(action).next().map_or_else(|| self.outlook_for(action), |claim| claim.outlook) {
             Outlook::Coming(_) => true,
-            Outlook::AfterRuns(wait_us) => wait_us <= self.cfg().longest_wait_us(),
-            Outlook::Unknown => false,
+            Outlook::AfterRuns(wait_us) if wait_us <= self.cfg().longest_wait_us() => true,
+            _ => self.awaits_other_namespace(&self.claim_of(action), &self.holdings()),
         }
     }
 
@@ -88,8 +88,14 @@ impl Node {
     }
 
     pub(super) fn wait_end(&mut self, request: &RequestId) {
-        let Some(name) = self.waiting.get(request).map(|waiting| waiting.reserve.action.clone()) else { return };
-        self.deny_waiting(request, if self.still_comes(&name) { Denial::StillComing } else { Denial::NoCapacity });
+        let Some(Waiting { reserve, .. }) = self.waiting.get(request) else { return };
+        let name = reserve.action.clone();
+        let denial = match self.still_comes(&name) {
+            true => Denial::StillComing,
+            false if reserve.start && self.actions.get(&name).is_some_and(|action| action.claims > 0) => Denial::NoRoom,
+            false => Denial::NoCapacity,
+        };
+        self.deny_waiting(request, denial);
         // The action may now be unused on this node.
         self.touch(&name);
     }

@@ -151,13 +151,14 @@ fn an_activation_cut_off_on_its_way_is_indeterminate_and_run_again_only_if_its_u
 fn a_202_that_a_peer_has_refused_runs_in_the_next_life_of_its_node_whatever_was_asked_of_that_peer_since() {
     // Room for both containers, at the first node alone.
     with_memory(5, [512, 128, 128], |mut mesh| {
-        for action in ["busy", "other"] {
-            create(&mut mesh, N3, action, 1, false);
+        for (action, slots) in [("busy", 1), ("other", 2)] {
+            create(&mut mesh, N3, action, slots, false);
             assert_eq!(invoke(&mut mesh, N1, action).owner(), "n1");
         }
         mesh.pass(ADVERT).unwrap();
-        let busy = begin(&mesh, N1, "busy", 20_000);
-        mesh.until("the slot is taken", PROMPT, |mesh| mesh.node(N1).unwrap().status().running == 1).unwrap();
+        // An idle container would make room for a second one of `busy`.
+        let [busy, other] = ["busy", "other"].map(|action| begin(&mesh, N1, action, 20_000));
+        mesh.until("both containers run", PROMPT, |mesh| mesh.node(N1).unwrap().status().running == 2).unwrap();
         // Its body goes to n1, which shows a free slot still, and comes back.
         let late = begin_for(&mesh, N2, "busy", 0, Duration::from_secs(2));
         mesh.until("n1 has refused it", PROMPT, |mesh| mesh.node(N1).unwrap().status().served.leases_denied > 0)
@@ -170,6 +171,7 @@ fn a_202_that_a_peer_has_refused_runs_in_the_next_life_of_its_node_whatever_was_
         mesh.restart(N2);
         mesh.until("all see all again", GOSSIP, |mesh| mesh.agree_on_live(&NODES)).unwrap();
         answer(&mut mesh, busy);
+        answer(&mut mesh, other);
         let record = stored(&mut mesh, N2, activation_id);
         assert_eq!(record.response.status, ActivationStatus::Success, "{record:?}");
         assert_eq!(mesh.observer().runs_of(&record.activation_id), 1);

@@ -182,6 +182,21 @@ fn a_start_goes_where_it_displaces_nothing_or_else_what_has_been_idle_longest() 
 }
 
 #[test]
+fn a_call_for_which_a_container_is_resumed_here_starts_none_at_a_peer_that_has_more_room() {
+    let (mut rig, slow) = (Rig::with(Config { memory_mb: 300, ..Config::default() }), spec(1));
+    let container = rig.warm(&slow);
+    let (_, run) = ran(&rig.invoke(1, &slow)).unwrap();
+    rig.pass(8 * SECOND);
+    rig.finish(container, run, RunEnd::Answered);
+    rig.pass(12 * SECOND);
+    rig.step(Input::PauseEnded { container, charge_mb: Some(HELD_MB) });
+    rig.peer("n2");
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(1024) });
+    let out = rig.invoke(2, &slow);
+    assert_eq!((out.contains(&Output::ResumeContainer { container }), reserved(&out)), (true, None));
+}
+
+#[test]
 fn paused_containers_are_adopted_at_their_charge() {
     let mut rig = Rig::with(Config { memory_mb: 512, ..Config::default() });
     for (found, spec) in (1..).zip(functions::<30>()) {

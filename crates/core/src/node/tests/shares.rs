@@ -91,6 +91,37 @@ fn a_call_behind_another_namespaces_backlog_outwaits_a_run_that_is_longer_than_t
 }
 
 #[test]
+fn another_namespaces_container_with_several_slots_gives_way_however_long_its_runs_are() {
+    let (flood, light) = (named("batch", "slow", 2), named("shop", "quick", 1));
+    let mut pool = flooded(1, &flood);
+    pool.call(&light);
+    for left in [1, 0] {
+        pool.pass(8 * SECOND);
+        pool.end(&flood);
+        assert_eq!((pool.runs_of(&flood), pool.runs_of(&light)), (left, 1 - left));
+    }
+}
+
+#[test]
+fn a_peer_that_can_not_run_an_action_itself_gets_a_turn_in_a_flooded_pool() {
+    let (flood, light) = (named("batch", "slow", 1), named("shop", "quick", 1));
+    let mut pool = flooded(2, &flood);
+    pool.pass(8 * SECOND);
+    assert_eq!(pool.rig.reserve(&light, Ask { start: true, wait_us: SECOND, ..Ask::default() }), None);
+    assert!(matches!(answered(&pool.end(&flood)), Some(ReserveAnswer::Granted { .. })));
+}
+
+#[test]
+fn free_memory_is_not_kept_for_a_large_action_beside_a_start_that_hangs() {
+    let sized = |name, memory_mb| Arc::new(ActionSpec { memory_mb, ..(*named("ns", name, 1)).clone() });
+    let mut rig = Rig::with(Config { memory_mb: 1024, ..Config::default() });
+    rig.invoke(1, &sized("hangs", 512));
+    rig.invoke(2, &sized("large", 768));
+    rig.pass(5 * SECOND);
+    assert_eq!(starts(&rig.invoke(3, &sized("small", 256))), 1);
+}
+
+#[test]
 fn a_large_action_collects_the_memory_of_several_runs() {
     let flood = named("batch", "slow", 1);
     let large = Arc::new(ActionSpec { memory_mb: 768, ..(*named("shop", "large", 1)).clone() });
