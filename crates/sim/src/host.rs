@@ -21,9 +21,11 @@ pub(crate) struct Host<D> {
     pub(crate) config: Arc<Config>,
     /// The node vetoes every intent for as long as allowed.
     pub(crate) always_vetoes: bool,
+    /// The node gossips only its free memory, as older versions do, so peers ask it for no start that needs room made.
+    pub(crate) tells_only_free: bool,
     pub(crate) clock: Clock,
     pub(crate) adverts: AdvertSlots,
-    pages: Pages,
+    pub(crate) pages: Pages,
     /// The last gossip state received of each other host.
     pub(crate) peers: BTreeMap<usize, GossipState>,
     /// The calls and runs in progress, which a crash loses.
@@ -65,7 +67,19 @@ impl<D: Default> Host<D> {
     pub(crate) fn new(index: usize, config: Config, always_vetoes: bool, clock: Clock) -> Self {
         let (id, config) = (NodeId::new(&format!("n{index}")), Arc::new(config));
         let (adverts, pages, peers, driver) = Default::default();
-        Self { id, epoch: Epoch(1), node: None, config, always_vetoes, clock, adverts, pages, peers, driver }
+        Self {
+            id,
+            epoch: Epoch(1),
+            node: None,
+            config,
+            always_vetoes,
+            tells_only_free: false,
+            clock,
+            adverts,
+            pages,
+            peers,
+            driver,
+        }
     }
 
     /// Starts the node in its next epoch.
@@ -98,7 +112,11 @@ impl<D: Default> Host<D> {
     }
 
     pub(crate) fn gossip_state(&self) -> GossipState {
-        let facts = self.node.as_ref().map(|node| (node.draining(), node.room()));
+        let room = |node: &Node| match self.tells_only_free {
+            true => Room::free(self.config.memory_mb.saturating_sub(node.memory_used_mb())),
+            false => node.room(),
+        };
+        let facts = self.node.as_ref().map(|node| (node.draining(), room(node)));
         GossipState { epoch: self.epoch, facts, adverts: self.adverts.clone(), pages: self.pages.clone() }
     }
 

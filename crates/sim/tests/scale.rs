@@ -2,7 +2,7 @@
 
 use embermesh_sim::scale::baseline::{Comparison, Cost, azure, loads};
 use embermesh_sim::scale::gossip::spread_alone;
-use embermesh_sim::scale::{Load, Setting, Sharing, run};
+use embermesh_sim::scale::{Load, Report, Setting, Sharing, run};
 
 #[test]
 fn forty_nodes_share_what_is_warm_and_know_of_it_soon() {
@@ -81,6 +81,33 @@ fn a_load_in_the_shape_of_azures_costs_little_more_than_in_a_perfect_pool() {
 #[test]
 fn a_herd_that_fits_into_one_container_starts_one() {
     within(10, Load::Herd { calls: 100, slots: 100, start_us: 300_000 }, 4, 1.0);
+}
+
+#[test]
+fn a_herd_of_first_calls_starts_little_more_than_a_perfect_pool() {
+    for start_us in [300_000, 1_200_000] {
+        let load = Load::Herd { calls: 1, slots: 1, start_us };
+        let compared = Comparison::simulated(10, load, 10, 1..31);
+        assert!(compared.started() <= 1.3, "{}", compared.row(load));
+    }
+}
+
+/// Three nodes of 1 GiB.
+fn full(load: Load) -> Report {
+    run(&Setting { load, memory_mb: Some(1_024), packs_gossip: false, seconds: 120, ..Setting::new(3, 0, 1) })
+}
+
+#[test]
+fn a_mesh_with_more_functions_than_memory_evicts_and_refuses_nothing() {
+    let report = full(Load::Zipf { actions: 2_000, calls_per_s: 10 });
+    assert!(report.evicted > 100 && report.answered == report.arrived, "{report}");
+}
+
+#[test]
+fn a_light_namespace_beside_a_flood_waits_for_no_more_than_a_run_and_a_start() {
+    let report = full(Load::Flood { actions: 6, calls_per_s: 6 });
+    assert!(report.arrived > 20 && report.answered == report.arrived, "{report}");
+    assert!(report.waited_us.iter().all(|us| *us <= 5_450_000), "{report}");
 }
 
 #[test]

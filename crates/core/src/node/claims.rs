@@ -141,12 +141,17 @@ impl Node {
         }
         let short_mb = total_mb - survey.ready_mb;
         let more_victims = (short_mb - 1).checked_div(self.mean_paused_mb()).unwrap_or(0);
-        let patience_us = (more_victims * start_us / 8).min(self.cfg().max_memory_wait_us / 10);
+        // A call that will start cold is slow enough already.
+        let least_us = self.resumable(action).next().map_or(0, |_| self.cfg().urgent_window_us);
+        let price_us = least_us + more_victims * start_us / 8;
+        let patience_us = price_us.min(self.cfg().max_memory_wait_us / 10);
         let left_us = (claim.asked_at + patience_us).since(self.now);
         // The claims ahead will run in the same memory, one after the other.
         match self.runs_free(claim, short_mb.min(claim.memory_mb), holdings) {
             _ if left_us == 0 => Outlook::Coming(self.cfg().urgent_window_us),
             Some(runs_us) if runs_us < left_us => Outlook::AfterRuns(runs_us),
+            // A claim ahead is about to become a run, which may be a short one.
+            _ if total_mb > claim.memory_mb => Outlook::AfterRuns(left_us.min(start_us)),
             // The action's own runs may still work its backlog off.
             _ if holdings.of_action(&claim.action) > 0 => Outlook::AfterRuns(left_us),
             _ => Outlook::Coming(self.cfg().urgent_window_us),

@@ -118,7 +118,7 @@ impl Node {
     /// line moves on meanwhile: whoever stays in it can't use them.
     fn slots_sent_away(&self, action: &Action, service_us: Micros) -> u32 {
         let starting = action.sent_away.iter().filter(|until| self.now < **until).count() as u32;
-        if service_us <= self.start_us(action) / 4 { starting * action.spec.concurrency } else { 0 }
+        if service_us <= self.start_us(action) / 3 { starting * action.spec.concurrency } else { 0 }
     }
 
     /// Counts on a denied peer's container for as long as its start takes. Otherwise all who are one too many would be

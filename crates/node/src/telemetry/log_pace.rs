@@ -8,9 +8,11 @@ use tokio::time::Instant;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
+type Topic = (&'static str, &'static str);
+
 /// For each subject and reason: when its last line was written, and how many were left out since.
 #[derive(Debug, Default)]
-pub(super) struct LogPace(Mutex<BTreeMap<(&'static str, &'static str), (Instant, u64)>>);
+pub(super) struct LogPace(Mutex<BTreeMap<Topic, (Instant, u64)>>);
 
 impl LogPace {
     /// If a line may be written now, returns how many like it were left out before it.

@@ -63,7 +63,11 @@ impl State {
     /// All nodes are up and know each other, and each container is warm and was used once.
     pub(super) fn first(setting: &Setting) -> Self {
         let clock = |n: usize| Clock { offset: 0, rate_ppm: setting.rates[n] };
-        let host = |n| Host::new(n, setting.config(n), setting.always_vetoes && n > 0, clock(n));
+        // Starts that need room multiply the states, so only a full owner invites them.
+        let host = |n| Host {
+            tells_only_free: !setting.full,
+            ..Host::new(n, setting.config(n), setting.always_vetoes && n > 0, clock(n))
+        };
         let mut state = Self {
             now: BEGINNING,
             hosts: (0..setting.nodes).map(|n| CopyOnWrite::new(host(n))).collect(),

@@ -127,6 +127,17 @@ fn a_call_waits_for_a_run_that_is_about_to_end_rather_than_evict_twenty_containe
 }
 
 #[test]
+fn calls_that_queue_for_memory_use_it_one_after_the_other_and_evict_nothing() {
+    let (mut pool, all) = crowded();
+    let mut out: Vec<_> = all[..6].iter().flat_map(|spec| pool.call(spec)).collect();
+    for spec in &all[..6] {
+        out.extend(pool.pass(20 * MS));
+        out.extend(pool.end(spec));
+    }
+    assert_eq!(removed(&out), 0);
+}
+
+#[test]
 fn paused_containers_are_evicted_when_the_runs_last() {
     let (mut pool, all) = crowded();
     all[..2].iter().for_each(|spec| drop(pool.call(spec)));
