@@ -55,6 +55,8 @@ fn the_cases_reach_every_part_of_the_protocol() {
         "round Used",
         "round Late",
         "urgent",
+        "urgent pause",
+        "listed",
         "home asked",
         "container died",
         "restart",

@@ -59,7 +59,12 @@ impl World {
             EngineCall::Resume => (MS + self.random.below(20 * MS), self.chance(30)),
             EngineCall::Remove => (MS + self.random.below(60 * MS), false),
         };
-        self.engine_after(host, delay, EngineEvent::Lifecycle(call.result(container, !fails)));
+        let mut result = call.result(container, !fails);
+        if let Input::PauseEnded { charge_mb: Some(charge_mb), .. } = &mut result {
+            // Some containers hold so much that they have to be removed for others.
+            *charge_mb <<= 2 * (container % 3);
+        }
+        self.engine_after(host, delay, EngineEvent::Lifecycle(result));
     }
 
     pub(crate) fn start_run(&mut self, host: usize, container: u64, run: RunId, activation: ActivationId) {

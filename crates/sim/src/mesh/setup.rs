@@ -27,7 +27,7 @@ pub(crate) fn config(setting: &Setting) -> Config {
         max_memory_wait_us: 800 * MS,
         turn_us: 20 * MS,
         max_queue_wait_us: 2 * SECOND,
-        memory_mb: 1024,
+        memory_mb: 640,
         parallel_starts: 2,
         small_body_bytes: 1_000,
         answers_per_holder: 8,
@@ -35,7 +35,7 @@ pub(crate) fn config(setting: &Setting) -> Config {
         holders: setting.nodes - 1,
         waiting_per_action: setting.nodes,
         // Fewer than there are actions, so that some are only listed.
-        adverts_per_peer: 3,
+        adverts_per_peer: 2,
         advert_interval_us: 100 * MS,
         decide_interval_us: 50 * MS,
         ..Config::default()

@@ -380,6 +380,10 @@ impl World {
                 Output::Event(CoreEvent::VetoCounted { .. }) => "veto counted",
                 Output::Event(CoreEvent::VetoIgnored { .. }) => "veto ignored",
                 Output::Event(CoreEvent::Evicting { .. }) => "urgent",
+                Output::SendIntent { notice, .. } if notice.urgent && notice.kind == IntentKind::Pause => {
+                    "urgent pause"
+                }
+                Output::PublishList { .. } => "listed",
                 Output::Event(CoreEvent::IntentClosed { end, .. }) => match end {
                     IntentEnd::Committed => "round Committed",
                     IntentEnd::Vetoed { .. } => "round Vetoed",

@@ -1,7 +1,9 @@
 //! L6_release_matches_fence
 
 use super::{Checked, Invariant};
+use crate::container::Lease;
 use crate::history::{Fact, Glance, Ledger, Record};
+use crate::ids::Fence;
 use crate::input::Input;
 use crate::message::Release;
 
@@ -29,18 +31,23 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
     }
 }
 
-/// The step itself: all other leases are what they were.
+/// The step itself: all other leases are what they were. A valid release may leave its container idle, and the owner may
+/// then take idle slots back to make room, which L8 judges.
 fn look(_: &Ledger, glance: &Glance<'_>) -> Checked {
     let Some((before, Input::ReleaseReceived(Release { fence, holder, holder_epoch, .. }), after)) = &glance.step
     else {
         return Ok(());
     };
+    let is_named =
+        |of: &Fence, lease: &Lease| of == fence && (&lease.holder, lease.holder_epoch) == (holder, *holder_epoch);
+    let is_valid = before.containers().any(|view| view.container.leases().iter().any(|(of, l)| is_named(of, l)));
     for view in before.containers() {
         let now = after.containers().find(|c| c.id == view.id);
         for (of, lease) in view.container.leases() {
             let kept = now.as_ref().and_then(|c| c.container.leases().get(of));
-            let named = of == fence && lease.holder == *holder && lease.holder_epoch == *holder_epoch;
-            if !named && kept.map(|l| (l.slots, l.running)) != Some((lease.slots, lease.running)) {
+            let (slots, running) = kept.map_or((0, 0), |kept| (kept.slots, kept.running));
+            let stays = running == lease.running && (slots == lease.slots || (is_valid && slots < lease.slots));
+            if !stays && !is_named(of, lease) {
                 return Err(format!("{of:?} {lease:?} became {kept:?}"));
             }
         }
