@@ -34,6 +34,8 @@ pub struct Granted {
     pub slots: u32,
     /// The holder counts it from its first send of the request.
     pub ttl_us: Micros,
+    /// The container has served before, so this lease is no cold start.
+    pub reused: bool,
 }
 
 /// Runs an activation on a held lease.

@@ -85,11 +85,11 @@ fn a_herd_that_fits_into_one_container_starts_one() {
 
 /// Herds vary widely, so fewer seeds would flatter the mesh.
 #[test]
-fn a_herd_of_first_calls_starts_at_most_half_as_many_again_as_a_perfect_pool() {
-    for (start_us, most) in [(300_000, 1.3), (1_200_000, 1.5)] {
+fn a_herd_of_first_calls_starts_at_most_three_tenths_more_than_a_perfect_pool() {
+    for start_us in [300_000, 1_200_000] {
         let load = Load::Herd { calls: 1, slots: 1, start_us };
         let compared = Comparison::simulated(10, load, 10, 1..101);
-        assert!(compared.started() <= most, "{}", compared.row(load));
+        assert!(compared.started() <= 1.3, "{}", compared.row(load));
     }
 }
 

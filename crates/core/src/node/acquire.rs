@@ -151,7 +151,9 @@ impl Node {
             }
         }
         let asks_home = matches!(action.home, HomeStep::Asked { .. });
-        let is_soon = |outlook: Outlook| outlook.wait_us().is_some_and(|wait_us| wait_us <= self.start_us(action));
+        let is_soon = |outlook: Outlook| {
+            outlook.is_coming() || outlook.wait_us().is_some_and(|wait_us| wait_us <= self.start_us(action))
+        };
         let soon = self.claims_of(action).filter(|claim| is_soon(claim.outlook)).count() as u32;
         supply.planned = (action.claims + u32::from(asks_home)) * action.spec.concurrency;
         let starts_soon = asks_home && is_soon(self.outlook_for(action));

@@ -99,6 +99,8 @@ impl Node {
         self.claims.sort_by_cached_key(|claim| holdings.place_of(claim));
         let mut permits = self.cfg().parallel_starts.saturating_sub(self.starting());
         let (mut plan, mut earlier, mut pinned_mb) = (Plan::default(), BTreeMap::new(), 0);
+        // What the claims so far will get from runs that end. Later claims need not leave it free.
+        let mut from_runs_mb = 0;
         for at in 0..self.claims.len() {
             let claim = &self.claims[at];
             let nth = *earlier.entry(claim.action.clone()).and_modify(|nth| *nth += 1).or_insert(0);
@@ -106,17 +108,27 @@ impl Node {
             let (paused, held_mb) = paused.map_or((None, 0), |(number, container)| (Some(number), container.charge_mb));
             let total_mb = plan.pause_for_mb + claim.memory_mb - held_mb;
             let has_permit = paused.is_some() || (permits > 0 && self.may_start(&claim.action));
-            if has_permit && total_mb <= survey.free_mb {
+            let now_mb = total_mb - from_runs_mb;
+            if has_permit && now_mb <= survey.free_mb {
                 return Next::Meet { at, paused };
             }
-            let outlook = self.outlook(claim, total_mb, pinned_mb + held_mb, &survey, &holdings);
+            let outlook_of = |needed_mb| self.outlook(claim, needed_mb, pinned_mb + held_mb, &survey, &holdings);
+            let outlook = match outlook_of(now_mb) {
+                outlook if outlook.is_coming() || from_runs_mb == 0 => outlook,
+                _ if total_mb + pinned_mb + held_mb > survey.unused_mb => outlook_of(total_mb),
+                outlook => outlook,
+            };
             if has_permit && outlook != Outlook::Unknown {
                 permits -= usize::from(paused.is_none());
                 (plan.pause_for_mb, pinned_mb) = (total_mb, pinned_mb + held_mb);
                 plan.first.get_or_insert(at);
                 if outlook.is_coming() {
-                    plan.remove_for_mb = total_mb;
+                    plan.remove_for_mb = now_mb;
                     plan.pinned.extend(paused);
+                } else if let Some(short_mb @ 1..) = (total_mb + pinned_mb).checked_sub(survey.unused_mb)
+                    && let Some((_, freed_mb)) = self.runs_free(claim, short_mb, &holdings)
+                {
+                    from_runs_mb = freed_mb.min(total_mb);
                 }
             }
             self.claims[at].outlook = outlook;
@@ -136,8 +148,8 @@ impl Node {
         } else if total_mb <= survey.ready_mb {
             return Outlook::Coming(self.env.estimates.resume(start_us));
         } else if total_mb + pinned_mb > survey.unused_mb {
-            let runs_us = self.runs_free(claim, total_mb + pinned_mb - survey.unused_mb, holdings);
-            return runs_us.map_or(Outlook::Unknown, Outlook::AfterRuns);
+            let runs = self.runs_free(claim, total_mb + pinned_mb - survey.unused_mb, holdings);
+            return runs.map_or(Outlook::Unknown, |(runs_us, _)| Outlook::AfterRuns(runs_us));
         }
         let short_mb = total_mb - survey.ready_mb;
         let more_victims = (short_mb - 1).checked_div(self.mean_paused_mb()).unwrap_or(0);
@@ -149,7 +161,7 @@ impl Node {
         // The claims ahead will run in the same memory, one after the other.
         match self.runs_free(claim, short_mb.min(claim.memory_mb), holdings) {
             _ if left_us == 0 => Outlook::Coming(self.cfg().urgent_window_us),
-            Some(runs_us) if runs_us < left_us => Outlook::AfterRuns(runs_us),
+            Some((runs_us, _)) if runs_us < left_us => Outlook::AfterRuns(runs_us),
             // A claim ahead is about to become a run, which may be a short one.
             _ if total_mb > claim.memory_mb => Outlook::AfterRuns(left_us.min(start_us)),
             // The action's own runs may still work its backlog off.

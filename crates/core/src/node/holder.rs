@@ -137,7 +137,7 @@ impl Node {
     }
 
     pub(super) fn on_granted(&mut self, request: &RequestId, granted: Granted) {
-        let Granted { container, fence, slots, ttl_us } = granted;
+        let Granted { container, fence, slots, ttl_us, reused } = granted;
         if request.epoch != self.epoch {
             return;
         }
@@ -176,7 +176,7 @@ impl Node {
         }
         let Some(action) = self.actions.get_mut(&name) else { return };
         action.held.insert(key.clone());
-        let cold = action.start_asked.0.take_if(|(peer, _)| *peer == key.0).map(|(_, cause)| cause);
+        let cold = action.start_asked.0.take_if(|(peer, _)| *peer == key.0).map(|(_, cause)| cause).filter(|_| !reused);
         if let Some(cause) = cold.clone() {
             self.note(Event::ColdStart { action: name.clone(), at: key.0.clone(), cause });
         }

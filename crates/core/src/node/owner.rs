@@ -11,7 +11,7 @@ use crate::history::{Fact, OnLease};
 use crate::ids::{ActionId, ActionSpec, Fence, NodeId, RequestId, Revision, RunId};
 use crate::message::{Granted, Recall, Release, Reserve, Run};
 use crate::mutations::{Mutation, on};
-use crate::output::{Attempt, Denial, Event, Output, ReserveAnswer, RunAnswer, RunRefusal};
+use crate::output::{Attempt, Denial, Event, Output, ReserveAnswer, RunAnswer, RunRefusal, Served};
 use crate::time::Micros;
 
 /// Askers remembered for one action.
@@ -268,7 +268,7 @@ impl Node {
         let Some(container) = self.containers.get_mut(&number) else { return };
         let slots = slots.clamp(1, container.free());
         let (action, revision) = (container.action.clone(), container.revision.clone());
-        container.fresh = None;
+        let reused = container.fresh.take() != Some(Served::Cold);
         container.grant(
             fence,
             Lease {
@@ -293,7 +293,7 @@ impl Node {
         }
         self.arm(expires_at, Timer::LeaseEnd(number, fence));
         self.note(Event::LeaseGranted { holder: request.holder.clone(), container: number, fence, slots });
-        let granted = Granted { container: id, fence, slots, ttl_us };
+        let granted = Granted { container: id, fence, slots, ttl_us, reused };
         let answer = ReserveAnswer::Granted { granted, run: started, first: true };
         self.answers.keep(request, Answer::Reserve(answer.clone()));
         self.answer_reserve(request, answer);

@@ -37,6 +37,13 @@ impl Node {
         // Holds may lapse faster than the containers are tried.
         let is_overdue = self.now.since(claim.asked_at) >= self.cfg().max_memory_wait_us / 5;
         let causes = [Cause::Memory, Cause::Demand].into_iter().skip(is_overdue.into());
+        for number in &plan.pinned {
+            // A container that is about to be resumed counts as used.
+            if self.containers.get(number).and_then(|c| c.intent.as_ref()).is_some_and(|intent| !intent.last_word) {
+                self.note_use(*number);
+                self.touch_container(*number);
+            }
+        }
         for cause in causes.clone() {
             self.pause_idle(plan.pause_for_mb, 0, cause);
         }

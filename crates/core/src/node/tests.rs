@@ -292,7 +292,7 @@ fn granted_by(owner: &str, reserve: &SendReserve, fence: Fence, slots: u32) -> I
     let container = ContainerId { owner: NodeId::new(owner), epoch: Epoch(1), number: 5 };
     Input::ReserveGranted {
         request: reserve.request.clone(),
-        granted: Granted { container, fence, slots, ttl_us: 5 * SECOND },
+        granted: Granted { container, fence, slots, ttl_us: 5 * SECOND, reused: false },
     }
 }
 

@@ -87,7 +87,10 @@ impl Node {
             claim.memory_mb <= unused_mb + container.charge_mb + owing.map(|(_, c)| c.charge_mb).sum::<u64>()
         };
         let owed = self.owed_by(container, &holdings).filter(|claim| can_be_met(claim));
-        let giving_mb = self.busy().filter(|(_, c)| c.gives_way()).map(|(_, c)| c.charge_mb).sum();
+        // A container that gives way but is held up by a long run does not excuse this one.
+        let soon_us = self.busy_for_us(container) + self.cfg().urgent_window_us;
+        let giving = self.busy().filter(|(_, c)| c.gives_way() && self.busy_for_us(c) <= soon_us);
+        let giving_mb = giving.map(|(_, c)| c.charge_mb).sum();
         if owed.map(|claim| claim.memory_mb).sum::<u64>() > giving_mb {
             let (name, now) = (container.action.clone(), self.now);
             // Its own claims go to the back, or they would take the memory again.
@@ -113,8 +116,9 @@ impl Node {
         unmet.filter(|claim| holdings.owes(container, claim, self.now) && self.is_worth_waiting_for(container, claim))
     }
 
-    /// How long it may take until busy containers have freed so much for the claim. `None` if that is not in sight.
-    pub(super) fn runs_free(&self, claim: &Claim, short_mb: u64, holdings: &Holdings) -> Option<Micros> {
+    /// How long it may take until busy containers have freed so much for the claim, and the MB that they free by then.
+    /// `None` if that is not in sight.
+    pub(super) fn runs_free(&self, claim: &Claim, short_mb: u64, holdings: &Holdings) -> Option<(Micros, u64)> {
         let coming = self.busy().filter(|(_, container)| self.comes_free(container, claim, holdings));
         let mut ends: Vec<_> =
             coming.map(|(_, container)| (self.busy_for_us(container), container.charge_mb)).collect();
@@ -122,7 +126,7 @@ impl Node {
         let mut freed_mb = 0;
         ends.into_iter().find_map(|(in_us, charge_mb)| {
             freed_mb += charge_mb;
-            (freed_mb >= short_mb).then_some(in_us)
+            (freed_mb >= short_mb).then_some((in_us, freed_mb))
         })
     }
 

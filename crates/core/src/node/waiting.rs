@@ -104,7 +104,7 @@ impl Node {
     /// wait here will be served within the time of one start.
     fn still_comes(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
-        let is_new = |c: &Container| c.takes_work() && c.runs_ended > 0 && self.now < c.turn_ends;
+        let is_new = |c: &Container| c.takes_work() && self.now < c.turn_ends;
         let coming = self.slots_where(action, |c| self.is_under_way(c) || is_new(c));
         let slots = coming + action.claims * action.spec.concurrency;
         let waiting = (action.queue.len() + action.waiting.len()) as u64;

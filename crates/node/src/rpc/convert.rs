@@ -156,6 +156,7 @@ pub(crate) fn granted(message: v1::Granted) -> Result<Granted, Status> {
         fence: fence(message.fence)?,
         slots: message.slots,
         ttl_us: message.ttl_us,
+        reused: message.reused,
     })
 }
 
@@ -165,6 +166,7 @@ pub(crate) fn granted_message(granted: &Granted, started: bool) -> v1::Granted {
         fence: Some(fence_message(granted.fence)),
         slots: granted.slots,
         ttl_us: granted.ttl_us,
+        reused: granted.reused,
         started,
     }
 }

@@ -79,6 +79,30 @@ fn a_start_at_a_peer_has_its_cause_at_the_origin() {
 }
 
 #[test]
+fn only_the_first_lease_on_a_container_that_was_started_for_peers_counts_as_a_cold_start() {
+    let (mut owner, [f]) = (Pool::of(256), functions());
+    let mut is_reused = |number| {
+        let ask = Ask { number, start: true, wait_us: SECOND, ..Ask::default() };
+        let out = owner.rig.reserve_out("n2", &f, ask);
+        let Some(ReserveAnswer::Granted { granted, .. }) = answered(&owner.settle(out)) else { panic!("denied") };
+        owner.rig.release(granted.container.number, granted.fence, 0);
+        granted.reused
+    };
+    assert_eq!([is_reused(1), is_reused(2)], [false, true]);
+
+    let mut origin = Pool::of(0);
+    origin.rig.peer("n2");
+    origin.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(256) });
+    let reserve = reserved(&origin.call(&f)).unwrap();
+    let mut grant = granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 1);
+    if let Input::ReserveGranted { granted, .. } = &mut grant {
+        granted.reused = true;
+    }
+    let out = origin.step(grant);
+    assert!(sent_run(&out).unwrap().cold.is_none() && !noted(&out, |e| matches!(e, Event::ColdStart { .. })));
+}
+
+#[test]
 fn a_refusal_says_what_the_call_lacked() {
     let (mut pool, [busy, other]) = (Pool::of(256), functions());
     pool.call(&busy);

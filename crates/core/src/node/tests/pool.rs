@@ -72,6 +72,14 @@ impl Pool {
     /// Ends the action's oldest run.
     pub(super) fn end(&mut self, spec: &ActionSpec) -> Vec<Output> {
         let at = self.running.iter().position(|(action, ..)| *action == spec.action).unwrap();
+        self.end_at(at)
+    }
+
+    pub(super) fn end_newest(&mut self, spec: &ActionSpec) -> Vec<Output> {
+        self.end_at(self.running.iter().rposition(|(action, ..)| *action == spec.action).unwrap())
+    }
+
+    fn end_at(&mut self, at: usize) -> Vec<Output> {
         let (_, container, run) = self.running.remove(at);
         self.step(Input::RunFinished { container, run, end: RunEnd::Answered })
     }

@@ -217,3 +217,28 @@ fn paused_containers_are_adopted_at_their_charge() {
     assert_eq!((rig.state(1), rig.state(30)), (Some(Lifecycle::Removing), Some(Paused)), "the first was not paused");
     assert_eq!(rig.node.memory_used_mb(), 30 * HELD_MB);
 }
+
+#[test]
+fn a_call_that_waits_for_memory_saves_its_paused_container_from_an_open_removal() {
+    let (mut pool, [wanted, idle]) = (Pool::of(300), functions());
+    pool.run(&wanted);
+    pool.run(&idle);
+    pool.lend(&idle);
+    pool.step(Input::IntentRequested { container: 1, kind: crate::output::IntentKind::Remove, force: false });
+    pool.pass(Config::default().window_us - MS);
+    let out = [pool.call(&wanted), pool.pass(100 * MS)].concat();
+    assert_eq!((pool.runs_of(&wanted), starts(&out), removed(&out)), (1, 0, 0));
+}
+
+#[test]
+fn a_call_that_makes_room_here_asks_no_peer_to_start_as_well_however_quick_starts_are() {
+    let (mut pool, [old, new]) = (Pool::of(256), functions());
+    pool.rig.node = pool.rig.node.clone().with_estimates(Estimates::frozen().assuming_start("image", 25 * MS));
+    pool.run(&old);
+    pool.pass(12 * SECOND);
+    pool.rig.peer("n2");
+    let room = Room { ready_mb: 0, unused_mb: 256, total_mb: 256, idle_s: 0 };
+    pool.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room });
+    let out = [pool.call(&new), pool.pass(200 * MS)].concat();
+    assert_eq!((pool.runs_of(&new), reserved(&out)), (1, None));
+}

@@ -122,6 +122,30 @@ fn free_memory_is_not_kept_for_a_large_action_beside_a_start_that_hangs() {
 }
 
 #[test]
+fn free_memory_is_not_kept_for_a_claim_that_a_run_will_meet_by_itself() {
+    let sized = |namespace, name, memory_mb| Arc::new(ActionSpec { memory_mb, ..(*named(namespace, name, 1)).clone() });
+    let (slow, big, small) = (sized("batch", "slow", 512), sized("shop", "big", 512), sized("batch", "small", 128));
+    let mut pool = Pool::of(768);
+    [&slow, &slow, &big, &small].into_iter().for_each(|spec| drop(pool.call(spec)));
+    assert_eq!((pool.runs_of(&big), pool.runs_of(&small)), (0, 1));
+    pool.pass(8 * SECOND);
+    pool.end(&slow);
+    assert_eq!(pool.runs_of(&big), 1);
+}
+
+#[test]
+fn a_container_that_gives_way_behind_a_long_run_does_not_excuse_one_that_is_done_sooner() {
+    let (mut pool, light) = (Pool::of(600), named("shop", "quick", 1));
+    let [mixed, short] = ["mixed", "short"].map(|name| named("batch", name, 10));
+    pool.call(&mixed);
+    pool.pass(2 * SECOND);
+    [&mixed, &short, &short, &light].into_iter().for_each(|spec| drop(pool.call(spec)));
+    pool.end_newest(&mixed);
+    (0..2).for_each(|_| drop(pool.end(&short)));
+    assert_eq!((pool.runs_of(&mixed), pool.runs_of(&light)), (1, 1));
+}
+
+#[test]
 fn a_large_action_collects_the_memory_of_several_runs() {
     let flood = named("batch", "slow", 1);
     let large = Arc::new(ActionSpec { memory_mb: 768, ..(*named("shop", "large", 1)).clone() });
