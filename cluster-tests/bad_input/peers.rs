@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_gossip::{Gossip, GossipConfig, UdpDatagrams};
 use embermesh_http::multiplex::Caller;
 use embermesh_http::{Headers, client};
-use embermesh_node::gossip::{Gossip, GossipConfig, UdpDatagrams};
 use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_client::MeshClient;
 use prost::Message as _;

@@ -1,9 +1,9 @@
 //! The runtime images that deploy/images makes.
 
+use embermesh_host::clock::wall_ms;
+use embermesh_host::data_dir::DataDir;
 use embermesh_node::api_keys;
-use embermesh_node::clock::wall_ms;
 use embermesh_node::config::NodeConfig;
-use embermesh_node::data_dir::DataDir;
 use embermesh_node::trust::TokenTerms;
 use embermesh_node::trust::enrol::Enrolment;
 use serde_json::{Value, json};

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use embermesh_node::containers::docker::executable_archive;
+use embermesh_engine::docker::executable_archive;
 use serde_json::{Value, json};
 
 use crate::engine::{DockerMesh, Image, docker, is_here};

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::thread;
 
-use embermesh_node::json::compact;
+use embermesh_types::json::compact;
 use serde_json::{Value, json};
 
 use crate::concurrency::lines;

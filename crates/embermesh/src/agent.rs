@@ -6,27 +6,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use embermesh_node::blocking::Blocking;
-use embermesh_node::clock::{Clock, wall_us};
+use embermesh_engine::Engine;
+use embermesh_engine::docker::{DockerEngine, DockerEngineConfig, Images, Pull};
+use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
+use embermesh_gossip::UdpDatagrams;
+use embermesh_host::blocking::Blocking;
+use embermesh_host::clock::{Clock, wall_us};
+use embermesh_host::data_dir::DataDir;
+use embermesh_host::local_nodes::{LocalNode, Registration};
+use embermesh_node::config::address::connectable;
 use embermesh_node::config::{DockerSection, EngineKind, NodeConfig, PullPolicy};
-use embermesh_node::containers::Engine;
-use embermesh_node::containers::docker::{DockerEngine, DockerEngineConfig, Images, Pull};
-use embermesh_node::containers::process::{ProcessEngine, ProcessEngineConfig};
-use embermesh_node::data_dir::DataDir;
 use embermesh_node::faults::Faults;
-use embermesh_node::gossip::UdpDatagrams;
-use embermesh_node::local_nodes::Registration;
 use embermesh_node::net::HostNet;
 use embermesh_node::trust::{TrustError, is_secured};
 use embermesh_node::{Dependencies, Leaving, Node, StartError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::cli::{AgentArgs, LogFormat};
-use crate::log;
 use crate::open_store::open_store;
 use crate::output::with_causes;
 use crate::signals::StopSignals;
-use crate::{confinement, host_node, interfaces, membership, service, settings};
+use crate::{confinement, host_node, interfaces, log, membership, service, settings};
 
 /// Exit code for an invalid command line or configuration, and for lost credentials. systemd does not restart after it.
 const USAGE: u8 = 2;
@@ -154,6 +154,25 @@ async fn stdin_closes(watched: bool) {
     }
 }
 
+/// Describes this agent to others on the host. If `engine.memory` is unset, sets it to a share of what they leave.
+fn local_node(config: &mut NodeConfig, others_mb: u64) -> std::io::Result<LocalNode> {
+    let memory = config.engine.memory_beside(others_mb);
+    config.engine.memory = Some(memory);
+    Ok(LocalNode {
+        node_id: config.node.id.clone(),
+        cluster: config.node.cluster.clone(),
+        data_dir: config.node.data_dir.canonicalize()?,
+        mesh: config.listen.mesh,
+        api: connectable(config.listen.api),
+        api_on_all_addresses: config.listen.api.ip().is_unspecified(),
+        engine: config.engine.kind,
+        memory_mb: memory.as_mb(),
+        pid: std::process::id(),
+        serving: false,
+        confined: false,
+    })
+}
+
 async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node, Registration)> {
     for ip in [config.listen.mesh.ip(), config.listen.api.ip()] {
         anyhow::ensure!(
@@ -176,7 +195,8 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
         );
     }
     let data_dir = DataDir::open(&config.node.data_dir, &config.node.id, &config.node.cluster)?;
-    let mut registration = Registration::new(&mut config).await.context(NOT_REGISTERED)?;
+    let mut registration =
+        Registration::new(|others_mb| local_node(&mut config, others_mb)).await.context(NOT_REGISTERED)?;
     log_memory_shares();
     let store = open_store(data_dir.store_file()).await?;
     let (engine, confined): (Arc<dyn Engine>, _) = match config.engine.kind {

@@ -3,8 +3,8 @@
 use std::path::{self, PathBuf};
 
 use anyhow::bail;
+use embermesh_engine::process::ProcessEngine;
 use embermesh_node::config::{ConfinementPolicy, NodeConfig};
-use embermesh_node::containers::process::ProcessEngine;
 use embermesh_node::trust::is_secured;
 use nix::unistd::geteuid;
 

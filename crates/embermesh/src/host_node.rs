@@ -3,8 +3,8 @@
 use std::net::TcpStream;
 use std::time::Duration;
 
+use embermesh_host::local_nodes::{self, LocalNode};
 use embermesh_node::config::{ListenSection, host};
-use embermesh_node::local_nodes::{self, LocalNode};
 
 use crate::output::human_mb;
 

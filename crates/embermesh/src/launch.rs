@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use anyhow::{Context as _, bail, ensure};
+use embermesh_host::local_nodes::running_on;
 use embermesh_node::config::NodeConfig;
 use embermesh_node::config::address::{API_PORT, MESH_PORT};
-use embermesh_node::local_nodes::running_on;
 
 use crate::cli::LaunchArgs;
 use crate::settings::{self, UNSET};

@@ -31,7 +31,7 @@ use std::process::ExitCode;
 
 pub use allocator::Allocator;
 use cli::{Cli, Command};
-use embermesh_node::containers::docker;
+use embermesh_engine::docker;
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
@@ -42,7 +42,7 @@ pub fn main() -> ExitCode {
     let args = std::env::args_os().skip(2).map(|arg| arg.to_string_lossy().into_owned());
     // Hidden commands come first, because the supervisor must be the only thread of its process.
     match first.as_ref().and_then(|first| first.to_str()) {
-        Some("__supervise") => return embermesh_node::containers::process::supervisor::supervise(args),
+        Some("__supervise") => return embermesh_engine::process::supervisor::supervise(args),
         Some("__container") => {
             return match embermesh_action::proxy::ContainerOptions::from_args(args) {
                 Ok(options) => embermesh_action::proxy::run(options),

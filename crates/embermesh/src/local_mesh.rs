@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use embermesh_node::api_types::Members;
+use embermesh_engine::docker::remove_cluster;
+use embermesh_host::data_dir::clear_host;
 use embermesh_node::config::DockerSection;
-use embermesh_node::containers::docker::remove_cluster;
-use embermesh_node::data_dir::clear_host;
+use embermesh_types::mesh_api::Members;
 use futures::future::join_all;
 use hyper::Method;
 use tempfile::TempDir;

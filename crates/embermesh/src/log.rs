@@ -3,7 +3,7 @@
 use std::env::{self, VarError};
 use std::io::{IsTerminal as _, stderr};
 
-use embermesh_node::text;
+use embermesh_types::text;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
@@ -86,7 +86,7 @@ mod tests {
             ("off", "off"),
             ("embermesh_node:debug", "embermesh_node=debug"),
             ("embermesh-node = DEBUG", "embermesh_node=debug"),
-            ("embermesh_node::gossip=trace", "embermesh_node::gossip=trace"),
+            ("embermesh_gossip=trace", "embermesh_gossip=trace"),
             ("embermesh_node", "embermesh_node=trace"),
         ] {
             assert_eq!(filter(wanted).unwrap().to_string(), read, "{wanted}");

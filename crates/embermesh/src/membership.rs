@@ -8,8 +8,8 @@ use std::path::{self, Path, PathBuf};
 use std::{env, fs};
 
 use anyhow::Context as _;
+use embermesh_host::data_dir::write_durably;
 use embermesh_node::config::{ListenSection, NodeConfig, host};
-use embermesh_node::data_dir::write_durably;
 use embermesh_node::trust::enrol::{enrolled, member_mark, remains_of_credentials};
 
 use crate::cli::AgentArgs;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use embermesh_node::store::RedbStore;
+use embermesh_store::RedbStore;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 

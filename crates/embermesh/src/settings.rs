@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{self, Path, PathBuf};
 
 use anyhow::Context as _;
+use embermesh_host::data_dir::{self, write_durably};
 use embermesh_node::config::{NodeConfig, host};
-use embermesh_node::data_dir::{self, write_durably};
-use embermesh_node::text;
+use embermesh_types::text;
 use toml::{Table, Value};
 
 use crate::cli::AgentArgs;

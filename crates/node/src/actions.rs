@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::{ActionId, Input, NodeId, Revision};
+use embermesh_engine::EngineError;
+use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
+use embermesh_store::CodeError;
+use embermesh_types::action::{ActionEntry, Collection, EntryRevision, Kind};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
-use crate::containers::EngineError;
-use crate::detached::Detached;
 use crate::node::Node;
 use crate::peers::Client;
-use crate::registry::action::{ActionEntry, Collection, EntryRevision, Kind};
 use crate::registry::wire::{self, DecodeError};
 use crate::registry::{ActionChange, CodeRef, Deleted, MAX_SEQUENCE_ACTIONS, Registry, RegistryError};
-use crate::store::CodeError;
 
 mod code_transfer;
 mod copies;
@@ -90,7 +90,7 @@ impl Node {
                 let concurrency = change.limits.concurrency.unwrap_or(1);
                 // Check only without peers: a peer may support a runtime that this host lacks.
                 if node.peers().live().is_empty() {
-                    node.engine().supports(kind.runtime(), concurrency)?;
+                    node.engine().supports(kind.into(), concurrency)?;
                 }
                 let now = node.wall_ms();
                 Ok(match overwrite {

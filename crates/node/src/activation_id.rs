@@ -55,9 +55,9 @@ mod tests {
     #[test]
     fn ids_rise_with_their_time_and_end_with_their_nodes_mark() {
         let [n1, n2] = ["n1", "n2"].map(|node| Mark::of(&NodeId::new(node)));
-        let before = crate::clock::wall_ms();
+        let before = embermesh_host::clock::wall_ms();
         let ids: Vec<_> = (0..1_000).map(|_| n1.new_id()).collect();
-        let after = crate::clock::wall_ms();
+        let after = embermesh_host::clock::wall_ms();
         assert!(ids.is_sorted_by(|a, b| a < b), "none twice");
         for id in ids {
             assert!(n1.is_on(id) && !n2.is_on(id));

@@ -10,13 +10,12 @@ use embermesh_core::history::Fact;
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::Output;
 use embermesh_core::{ContainerId, Input};
-use futures::StreamExt;
-use futures::stream;
+use embermesh_engine::{EngineError, Found};
+use embermesh_types::action::ActionEntry;
+use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::containers::{EngineError, Found};
 use crate::node::Node;
-use crate::registry::action::ActionEntry;
 
 /// How many containers are adopted or discarded concurrently.
 const PARALLEL: usize = 8;

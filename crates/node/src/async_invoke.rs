@@ -14,12 +14,14 @@ use embermesh_core::input::{RemoteEnd, RunEnd};
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::{SendReserve, SendRun};
 use embermesh_core::{ActivationId, Input, RunId};
+use embermesh_host::boxed::boxed;
 use embermesh_proto::v1;
+use embermesh_store::ActivationStatus;
+use embermesh_store::journal::{AcceptedCall, JournalError, Request, Started};
 use futures::future::BoxFuture;
 use prost::Message as _;
 use tokio::sync::oneshot;
 
-use crate::boxed::boxed;
 use crate::driver::{Assignment, StepOutput};
 use crate::invocation::InvokeError;
 use crate::invoke::{Activation, HangUp, LOST, Next, Rest};
@@ -28,8 +30,6 @@ use crate::outcome::Outcome;
 use crate::record::Ended;
 use crate::replication::Progress;
 use crate::rpc::convert;
-use crate::store::ActivationStatus;
-use crate::store::journal::{AcceptedCall, JournalError, Request, Started};
 
 /// The longest backoff before an accepted activation retries a full queue.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);

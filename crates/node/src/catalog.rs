@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::ActionSpec;
+use embermesh_host::blocking::Blocking;
+use embermesh_store::{CodeStore, Store, StoreError};
+use embermesh_types::action::ActionEntry;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
 use self::specs::Specs;
 use crate::actions::ActionError;
-use crate::blocking::Blocking;
 use crate::registry::Registry;
-use crate::registry::action::ActionEntry;
-use crate::store::{CodeStore, Store, StoreError};
 
 /// Code that no action has used for this long is removed at startup.
 const UNUSED_CODE: Duration = Duration::from_secs(24 * 3600);

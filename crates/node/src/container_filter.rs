@@ -1,16 +1,15 @@
 //! Drops mesh connections and gossip datagrams that come from this node's own containers. Action code may reach the
 //! network, but not the agent that runs it. The HTTP API does its own check.
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use async_trait::async_trait;
+use embermesh_engine::Engine;
+use embermesh_gossip::{DatagramSocket, Datagrams, KernelBuffer};
 use tokio::net::TcpListener;
 
-use crate::containers::Engine;
-use crate::gossip::{DatagramSocket, Datagrams, KernelBuffer};
 use crate::net::{Listener, Net, Stream};
 
 /// Wraps a transport and checks each source address with the engine.

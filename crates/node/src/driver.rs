@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use embermesh_core::cause::ColdCause;
 use embermesh_core::output::{Output, Refusal, ReserveAnswer, SendReserve, SendRun, Served};
 use embermesh_core::{ActivationId, Input, RequestId, RunId, Time};
+use embermesh_host::clock::Clock;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep_until;
 
-use crate::clock::Clock;
 use crate::node::Node;
 
 /// Owns the core. Its mutex is held for microseconds at a time.

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::NodeId;
+use embermesh_gossip::Datagrams;
 use embermesh_proto::v1;
 use futures::future::join_all;
 use tokio::time::timeout;
 
 use crate::config::NodeConfig;
-use crate::gossip::Datagrams;
 use crate::known_peers::saved_peers;
 use crate::net::Net;
 use crate::peers::client_on;
@@ -132,8 +132,8 @@ mod tests {
     use tonic::codegen::http;
 
     use super::*;
-    use crate::gossip::{DatagramSocket, UdpDatagrams};
     use crate::net::{Listener, Stream};
+    use embermesh_gossip::{DatagramSocket, UdpDatagrams};
 
     /// A network whose only node accepts connections immediately and responds after the given delay.
     #[derive(Debug)]

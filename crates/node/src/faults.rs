@@ -18,19 +18,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use embermesh_engine::Engine;
+use embermesh_gossip::Datagrams;
+use embermesh_host::clock::Clock;
+use embermesh_types::mesh_api::Direction;
 use serde::{Deserialize, Serialize};
 
-use crate::clock::Clock;
-use crate::containers::Engine;
-use crate::gossip::Datagrams;
 use crate::net::Net;
 
 pub use rng::Rng;
 
 /// How often a blocked operation checks whether its fault has ended.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
-/// Longest delay of a link.
-pub const MAX_DELAY: Duration = Duration::from_secs(60);
 
 /// The active faults of this node.
 #[derive(Debug)]
@@ -49,20 +48,6 @@ pub struct LinkFault {
     pub receive: Direction,
 }
 
-/// One direction of a link.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Direction {
-    /// Connections hang and datagrams are lost.
-    pub cut: bool,
-    /// The added latency, at most a minute.
-    pub delay_ms: u64,
-    /// Share of datagrams that are lost, 0 to 1.
-    pub loss: f64,
-    /// Share of datagrams that are duplicated, 0 to 1.
-    pub duplicate: f64,
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
     Send,
@@ -75,25 +60,6 @@ struct Fate {
     /// 0 if the datagram is lost.
     copies: usize,
     delay: Duration,
-}
-
-impl Direction {
-    /// Validates the shares and the delay.
-    pub fn check(&self) -> Result<(), String> {
-        for (name, share) in [("loss", self.loss), ("duplicate", self.duplicate)] {
-            if !(0.0..=1.0).contains(&share) {
-                return Err(format!("`{name}` {share} is not a fraction: give 0 to 1"));
-            }
-        }
-        if self.delay() > MAX_DELAY {
-            return Err(format!("`delay_ms` {} is over a minute: cut the link instead", self.delay_ms));
-        }
-        Ok(())
-    }
-
-    fn delay(&self) -> Duration {
-        Duration::from_millis(self.delay_ms)
-    }
 }
 
 impl Faults {

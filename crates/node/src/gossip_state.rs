@@ -8,10 +8,10 @@ use std::sync::{Mutex, PoisonError};
 
 use embermesh_core::output::IntentNotice;
 use embermesh_core::{Epoch, Input, NodeId, gossiped};
+use embermesh_gossip::{GossipError, GossipEvent, STATE_KEY, STATE_LEFT};
 
 use crate::driver::Driver;
 use crate::duplicate_id::is_confirmed_twin;
-use crate::gossip::{GossipError, GossipEvent, STATE_KEY, STATE_LEFT};
 use crate::membership::Membership;
 use crate::node::{Leaving, Node};
 use crate::peers::About;

@@ -20,11 +20,11 @@ use std::time::Duration;
 use embermesh_core::history::{Fact, INVARIANTS, Invariant, Judge, Record, Violation};
 use embermesh_core::time::SECOND;
 use embermesh_core::{Epoch, Micros, NodeId, Time};
+use embermesh_host::clock::{Clock, wall_us};
 use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use self::read::{Boots, read};
-use crate::clock::{Clock, wall_us};
 
 const VERSION: u32 = 1;
 /// How late a real node may act, because its machine is busy or its process was suspended.

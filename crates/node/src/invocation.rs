@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::cause::{Lack, QueueLimit};
-
-use crate::store::ActivationRecord;
+use embermesh_store::ActivationRecord;
 
 /// A user's call of an action.
 #[derive(Debug, Clone)]

@@ -9,9 +9,9 @@ use std::time::Duration;
 use std::{fs, io};
 
 use embermesh_core::NodeId;
+use embermesh_host::data_dir::write_durably;
 
 use crate::config::NodeConfig;
-use crate::data_dir::write_durably;
 use crate::node::{Lifecycle, NodeIdentity};
 use crate::peers::Peers;
 

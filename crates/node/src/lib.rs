@@ -22,7 +22,7 @@
 //! | [`blocking`] | blocking disk I/O |
 //! | [`api`] | the HTTP API |
 //! | [`config`], [`quantity`], [`text`] | configuration, units and text encodings |
-//! | `operate`, `status`, [`api_types`], `telemetry`, `metrics` | operator commands, status views, events and metrics |
+//! | `operate`, `status`, [`mesh_api`], `telemetry`, `metrics` | operator commands, status views, events and metrics |
 //! | [`faults`] | opt-in fault injection |
 //!
 //! Gossip, containers and rpc don't know each other: they meet in the driver.
@@ -32,31 +32,21 @@ mod activation_id;
 mod adoption;
 pub mod api;
 pub mod api_keys;
-pub mod api_types;
 mod async_invoke;
-pub mod blocking;
-mod boxed;
 mod catalog;
-pub mod clock;
 pub mod config;
 mod container_filter;
-pub mod containers;
-pub mod data_dir;
-mod detached;
 mod driver;
 mod duplicate_id;
 pub mod faults;
-pub mod gossip;
 mod gossip_state;
 mod guest;
 pub mod history;
 pub mod invocation;
 mod invoke;
-pub mod json;
 mod known_peers;
 pub mod links;
 mod local_containers;
-pub mod local_nodes;
 mod logbook;
 mod membership;
 mod metrics;
@@ -64,10 +54,8 @@ pub mod net;
 pub mod node;
 mod operate;
 mod outcome;
-mod pace;
 mod parameters;
 mod peers;
-pub mod quantity;
 mod record;
 mod records;
 mod recovery;
@@ -78,12 +66,9 @@ mod runtime_request;
 mod security;
 mod sequence;
 mod status;
-pub mod store;
 mod target;
 mod telemetry;
-pub mod text;
 pub mod trust;
-mod write_batching;
 
 pub use actions::ActionError;
 pub use duplicate_id::Taken;

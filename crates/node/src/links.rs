@@ -10,14 +10,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use embermesh_core::NodeId;
+use embermesh_gossip::{Gossip, MAX_NODE_ID_BYTES};
 use embermesh_proto::v1;
+use embermesh_types::mesh_api::{LinkCheck, LinkChecks, Problem};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use self::table::{Finding, Table, Target};
-use crate::api_types::{LinkCheck, LinkChecks, Problem};
-use crate::gossip::{Gossip, MAX_NODE_ID_BYTES};
 use crate::node::Node;
 use crate::operate::service;
 

@@ -8,20 +8,20 @@ use bytes::Bytes;
 use embermesh_core::history::Fact;
 use embermesh_core::input::{RunEnd, StartFailure};
 use embermesh_core::{ActionId, ContainerId, Input, Revision, RunId};
+use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
+use embermesh_host::blocking::Blocking;
+use embermesh_store::ActivationStatus;
+use embermesh_types::action::{ActionEntry, Collection, Kind};
+use embermesh_types::name;
 use foldhash::fast::FixedState;
 use tokio::time::{Instant, timeout};
 
 use crate::api_keys::ActionKey;
-use crate::blocking::Blocking;
-use crate::containers::{ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
 use crate::logbook::{ContainerLog, LogBook, Unmarked};
 use crate::node::Node;
 use crate::outcome::{Outcome, init_error, with_memory_advice};
 use crate::parameters::with_defaults;
-use crate::registry::action::{ActionEntry, Collection, Kind};
-use crate::registry::name;
 use crate::runtime_request::{RunTemplate, init_body};
-use crate::store::ActivationStatus;
 
 /// The minimum timeout for `/init`, even if the action's timeout is shorter.
 const INIT_AT_LEAST: Duration = Duration::from_secs(10);
@@ -157,7 +157,7 @@ impl LocalContainers {
             EngineError::Away(_) | EngineError::Indeterminate(_) => return StartFailure::Away,
             _ => {}
         }
-        let (engine, runtime, concurrency) = (self.engine.clone(), entry.kind.runtime(), entry.limits.concurrency);
+        let (engine, runtime, concurrency) = (self.engine.clone(), entry.kind.into(), entry.limits.concurrency);
         // Probing for an interpreter may block for as long as the interpreter takes to start.
         let supported = move || engine.supports(runtime, concurrency).is_ok();
         match blocking.run(supported).await {
@@ -288,7 +288,7 @@ impl Node {
     pub(crate) fn register_container(&self, container: u64, entry: &Arc<ActionEntry>) -> ContainerSpec {
         let id: Arc<str> = self.identity().container_id(container).to_string().into();
         let limit_bytes = usize::try_from(entry.limits.logs << 20).unwrap_or(usize::MAX);
-        let runtime = entry.kind.runtime();
+        let runtime = entry.kind.into();
         let unmarked = Unmarked::of(runtime, entry.limits.concurrency);
         let log = self.local_containers().logbook().container(id.clone(), unmarked, limit_bytes);
         let memory_use = Arc::<MemoryUse>::default();

@@ -12,12 +12,11 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use embermesh_engine::Runtime;
+use embermesh_engine::logs::{END_MARK, LogSink, Stream};
+use embermesh_host::clock::{log_stamp, wall_ms};
 use tokio::sync::Notify;
 use tokio::time::Instant;
-
-use crate::clock::{log_stamp, wall_ms};
-use crate::containers::Runtime;
-use crate::containers::logs::{END_MARK, LogSink, Stream};
 
 /// The maximum number of activations with buffered lines. The oldest are evicted first.
 const MOST_ACTIVATIONS: usize = 10_000;

@@ -3,11 +3,11 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use embermesh_gossip::{Datagrams, Gossip, GossipConfig, GossipError, GossipEvent};
 use tokio::sync::mpsc;
 
 use crate::config::NodeConfig;
 use crate::driver::Driver;
-use crate::gossip::{Datagrams, Gossip, GossipConfig, GossipError, GossipEvent};
 use crate::gossip_state::GossipSlots;
 use crate::known_peers::{is_alone, saved_peers};
 use crate::links::Links;

@@ -5,14 +5,13 @@ mod histogram;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use embermesh_core::cause::ColdCause;
+use embermesh_core::output::{Event, IntentEnd, Served};
+use embermesh_types::mesh_api;
 use metrics::{Counter, Gauge, Key, Label, Level, Metadata, Recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
 
-use embermesh_core::cause::ColdCause;
-use embermesh_core::output::{Event, IntentEnd, Served};
-
 use crate::api::Refusals;
-use crate::api_types;
 use crate::invocation::InvokeError;
 use crate::trust::metrics::{REASONS, TrustMetrics};
 use histogram::Histogram;
@@ -221,8 +220,8 @@ impl Metrics {
     }
 
     /// For `status`.
-    pub(crate) fn served_view(&self) -> api_types::Served {
-        api_types::Served {
+    pub(crate) fn served_view(&self) -> mesh_api::Served {
+        mesh_api::Served {
             local: self.served[0].value(),
             leased: self.served[1].value() + self.served[2].value(),
             resumed: self.served[3].value(),

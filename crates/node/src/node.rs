@@ -15,12 +15,13 @@ use std::sync::Arc;
 
 use embermesh_core::history::Fact;
 use embermesh_core::{Epoch, NodeId, Time};
+use embermesh_engine::Engine;
+use embermesh_store::Journal;
+use embermesh_types::mesh_api;
 use tokio::sync::broadcast;
 
-use crate::api_types;
 use crate::catalog::Catalog;
 use crate::config::{LimitsSection, NodeConfig};
-use crate::containers::Engine;
 use crate::driver::Driver;
 use crate::faults::Faults;
 use crate::local_containers::LocalContainers;
@@ -33,7 +34,6 @@ use crate::replication::Replication;
 use crate::rpc::runs_for_peers::RunsForPeers;
 use crate::security::Security;
 use crate::sequence::Sequences;
-use crate::store::Journal;
 use crate::telemetry::Telemetry;
 use crate::trust::{Keyring, Trust};
 
@@ -162,7 +162,7 @@ impl Node {
     }
 
     /// Subscribes to this node's events.
-    pub fn events(&self) -> broadcast::Receiver<Arc<api_types::EventView>> {
+    pub fn events(&self) -> broadcast::Receiver<Arc<mesh_api::EventView>> {
         self.0.telemetry.events()
     }
 

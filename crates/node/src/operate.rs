@@ -12,12 +12,12 @@ use std::time::Duration;
 use embermesh_core::ids::{IntentId, LeaseId};
 use embermesh_core::output::{DrainEnd, Event, IntentEnd, IntentKind, IntentProblem, Output};
 use embermesh_core::{ContainerId, Input};
+use embermesh_types::mesh_api;
 use futures::future::BoxFuture;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
-use crate::api_types;
 use crate::faults::{Faults, LinkFault};
 use crate::node::Node;
 use crate::status::{end_words, kind_name, veto_views};
@@ -51,7 +51,7 @@ impl Node {
         container: &str,
         kind: IntentKind,
         force: bool,
-    ) -> Result<api_types::IntentOutcome, OperatorError> {
+    ) -> Result<mesh_api::IntentOutcome, OperatorError> {
         let id: ContainerId = parse(container)?;
         if id.owner != *self.id() {
             return Err(OperatorError::Conflict(format!(
@@ -96,7 +96,7 @@ impl Node {
             IntentEnd::Vetoed { by } => veto_views(by),
             _ => Vec::new(),
         };
-        Ok(api_types::IntentOutcome {
+        Ok(mesh_api::IntentOutcome {
             intent_id: intent.to_string(),
             container_id: id.to_string(),
             kind: kind_name(kind).to_owned(),
@@ -107,14 +107,14 @@ impl Node {
     }
 
     /// The faults currently injected at this node.
-    pub fn injected_faults(&self) -> Result<api_types::FaultsView, OperatorError> {
+    pub fn injected_faults(&self) -> Result<mesh_api::FaultsView, OperatorError> {
         let faults = self.fault_injection()?;
-        let links = faults.link_faults().into_iter().map(|(peer, fault)| api_types::LinkFaultView {
+        let links = faults.link_faults().into_iter().map(|(peer, fault)| mesh_api::LinkFaultView {
             peer: peer.to_string(),
             send: fault.send,
             receive: fault.receive,
         });
-        Ok(api_types::FaultsView {
+        Ok(mesh_api::FaultsView {
             links: links.collect(),
             engine_stalled: faults.engine_stalled(),
             clock_drift_ppm: faults.drift_ppm(),
@@ -122,7 +122,7 @@ impl Node {
     }
 
     /// Injects all requested faults, or none if any of them is invalid.
-    pub fn change_faults(&self, request: api_types::FaultsRequest) -> Result<(), OperatorError> {
+    pub fn change_faults(&self, request: mesh_api::FaultsRequest) -> Result<(), OperatorError> {
         let faults = self.fault_injection()?;
         let mut links = Vec::new();
         for link in request.links {
@@ -233,7 +233,7 @@ impl Node {
         &self,
         deadline: Option<Duration>,
         force: bool,
-    ) -> BoxFuture<'_, Result<api_types::DrainOutcome, OperatorError>> {
+    ) -> BoxFuture<'_, Result<mesh_api::DrainOutcome, OperatorError>> {
         Box::pin(self.drain_all(deadline, force))
     }
 
@@ -241,14 +241,14 @@ impl Node {
         &self,
         deadline: Option<Duration>,
         force: bool,
-    ) -> Result<api_types::DrainOutcome, OperatorError> {
+    ) -> Result<mesh_api::DrainOutcome, OperatorError> {
         let deadline = deadline.unwrap_or(self.config().protocol.drain_deadline);
         let deadline_us = u64::try_from(deadline.as_micros()).unwrap_or(u64::MAX);
         match self.drain_with(Input::DrainRequested { deadline_us, force }, deadline).await {
             Some(_) if !self.driver().look(|core| core.draining()) => {
                 Err(OperatorError::Conflict(format!("`undrain` ended the drain: node {} serves again", self.id())))
             }
-            Some(end) => Ok(api_types::DrainOutcome {
+            Some(end) => Ok(mesh_api::DrainOutcome {
                 drained: end.is_empty(),
                 left: end.containers.iter().map(|n| self.identity().container_id(*n).to_string()).collect(),
                 at_peers: end.at_peers,

@@ -4,15 +4,14 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_engine::{EngineError, Reply};
+use embermesh_store::ActivationStatus;
+use embermesh_types::action::Limits;
+use embermesh_types::json::{self, Json};
+use embermesh_types::text::shortened;
 use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-
-use crate::containers::{EngineError, Reply};
-use crate::json::{self, Json};
-use crate::registry::action::Limits;
-use crate::store::ActivationStatus;
-use crate::text::shortened;
 
 /// Our runtimes respond with this status instead of a result that is far over the limit.
 const RESULT_TOO_LARGE: u16 = 507;

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use crate::json::{self, ObjectWriter};
-use crate::registry::action::KeyValue;
+use embermesh_types::action::KeyValue;
+use embermesh_types::json::{self, ObjectWriter};
 
 /// Of several parameters with one key, the last counts.
 pub(crate) fn by_key<'a>(parameters: impl IntoIterator<Item = &'a KeyValue>) -> BTreeMap<&'a [u8], &'a KeyValue> {
@@ -56,7 +55,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::json::Json;
+    use embermesh_types::json::Json;
 
     #[test]
     fn an_actions_parameters_are_added_to_the_callers_which_stay_as_they_came() {

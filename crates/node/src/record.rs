@@ -7,18 +7,18 @@ use embermesh_core::cause::ColdCause;
 use embermesh_core::history::Fact;
 use embermesh_core::output::Served;
 use embermesh_core::{ActivationId, Input, NodeId};
+use embermesh_host::clock::log_stamp;
+use embermesh_store::annotations::{Annotations, RecordedLimits, UsualAnnotations};
+use embermesh_store::journal::AcceptedCall;
+use embermesh_store::{ActivationRecord, ActivationResponse, ActivationStatus};
+use embermesh_types::action::Limits;
 
-use crate::clock::log_stamp;
 use crate::invoke::Activation;
 use crate::logbook::ContainerLog;
 use crate::node::Node;
 use crate::outcome::Outcome;
-use crate::registry::action::Limits;
 use crate::replication::Progress;
 use crate::sequence::{self, Components};
-use crate::store::annotations::{Annotations, RecordedLimits, UsualAnnotations};
-use crate::store::journal::AcceptedCall;
-use crate::store::{ActivationRecord, ActivationResponse, ActivationStatus};
 
 /// How an activation ended at its origin.
 pub(crate) struct Ended {

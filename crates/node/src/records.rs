@@ -5,19 +5,21 @@ mod local;
 mod merging;
 mod queries;
 mod remote;
+#[cfg(test)]
+pub(crate) mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::ActivationId;
-
-use self::queries::RecordTurns;
-use crate::blocking::Blocking;
-use crate::config::NodeConfig;
-use crate::node::Node;
-use crate::store::{
+use embermesh_host::blocking::Blocking;
+use embermesh_store::{
     ActivationFilter, ActivationRecord, ActivationSummary, RecordWriter, Retention, Store, StoreError, WriterOptions,
 };
+
+use self::queries::RecordTurns;
+use crate::config::NodeConfig;
+use crate::node::Node;
 
 pub(crate) use queries::{Gathered, RecordsError, Scope, Sought};
 pub(crate) use remote::Pieces;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use embermesh_core::history::Fact;
 use embermesh_core::output::Served;
 use embermesh_core::{ActionId, Input, NodeId};
+use embermesh_store::journal::{AcceptedCall, Entry, Started};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::async_invoke::Durability;
@@ -17,7 +18,6 @@ use crate::node::Node;
 use crate::record::Ended;
 use crate::replication::Stored;
 use crate::rpc::recover_run::RecoveredRun;
-use crate::store::journal::{AcceptedCall, Entry, Started};
 
 /// The limit of concurrently recovered activations per action. Recovery also leaves at least three quarters of the
 /// action's queue to new calls.

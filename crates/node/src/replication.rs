@@ -22,13 +22,13 @@ use std::time::Duration;
 use embermesh_core::copies::FolderId;
 use embermesh_core::replication::{PairId, PairState, Role, Votes};
 use embermesh_core::{ActivationId, NodeId};
+use embermesh_store::ActivationRecord;
+use embermesh_store::journal::{AcceptedCall, Entry, Started};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::config::JournalSection;
 use crate::node::Node;
-use crate::store::ActivationRecord;
-use crate::store::journal::{AcceptedCall, Entry, Started};
 use backup::Copies;
 use pair::{Link, Pairing};
 pub(crate) use primary::ReplicatedEntry;

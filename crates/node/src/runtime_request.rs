@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use embermesh_types::action::{ActionEntry, Kind};
+use embermesh_types::json::{ObjectWriter, Template};
+use embermesh_types::name;
 use serde::{Serialize, Serializer};
 
-use crate::json::{ObjectWriter, Template};
 use crate::parameters;
-use crate::registry::action::{ActionEntry, Kind};
-use crate::registry::name;
 
 #[derive(Serialize)]
 struct Init<'a> {

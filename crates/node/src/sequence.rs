@@ -11,6 +11,10 @@ use bytes::Bytes;
 use embermesh_core::cause::QueueLimit;
 use embermesh_core::output::Refusal;
 use embermesh_core::{ActionId, Input};
+use embermesh_store::{ActivationRecord, ActivationStatus};
+use embermesh_types::action::{Kind, Limits};
+use embermesh_types::json::Json;
+use embermesh_types::name::EntityName;
 use futures::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
@@ -20,14 +24,10 @@ use crate::config::NodeConfig;
 use crate::driver::Assignment;
 use crate::invocation::{Call, InvokeError};
 use crate::invoke::Activation;
-use crate::json::Json;
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::record::Ended;
-use crate::registry::action::{Kind, Limits};
-use crate::registry::name::EntityName;
 use crate::registry::{MAX_SEQUENCE_ACTIONS, ReferenceError};
-use crate::store::{ActivationRecord, ActivationStatus};
 
 /// The retry delay suggested to a caller when too many sequences are in progress.
 const RETRY_AFTER_US: u64 = 1_000_000;

@@ -5,15 +5,15 @@ use std::sync::atomic::Ordering;
 use embermesh_core::NodeId;
 use embermesh_core::ids::{IntentId, LeaseId};
 use embermesh_core::output::{IntentEnd, IntentKind};
+use embermesh_types::mesh_api;
 use futures::future::join_all;
 
-use crate::api_types;
 use crate::node::Node;
 use crate::trust::{Keyring, TrustError};
 
 impl Node {
-    pub fn members(&self) -> api_types::Members {
-        let mut members = vec![api_types::Member {
+    pub fn members(&self) -> mesh_api::Members {
+        let mut members = vec![mesh_api::Member {
             node_id: self.id().to_string(),
             instance: self.identity().instance().to_owned(),
             epoch: self.epoch().0,
@@ -33,7 +33,7 @@ impl Node {
                 (_, _, true) => "draining",
                 _ => "live",
             };
-            members.push(api_types::Member {
+            members.push(mesh_api::Member {
                 instance: peer.about.instance,
                 epoch: peer.epoch.0,
                 mesh_addr: peer.mesh.to_string(),
@@ -48,16 +48,16 @@ impl Node {
             });
         }
         members.sort_by(|a, b| a.node_id.cmp(&b.node_id));
-        api_types::Members { members }
+        mesh_api::Members { members }
     }
 
     /// Own containers, and with `all_nodes` those of all live peers.
-    pub async fn containers(&self, all_nodes: bool) -> api_types::Containers {
-        let mut shown = api_types::Containers { containers: self.own_containers(), unreachable: Vec::new() };
+    pub async fn containers(&self, all_nodes: bool) -> mesh_api::Containers {
+        let mut shown = mesh_api::Containers { containers: self.own_containers(), unreachable: Vec::new() };
         if all_nodes {
             let ask = |(id, client)| async move { (id, self.call_inspect(client, "containers").await) };
             for (id, json) in join_all(self.peers().live().into_iter().map(ask)).await {
-                match json.and_then(|j| serde_json::from_slice::<Vec<api_types::Container>>(&j).ok()) {
+                match json.and_then(|j| serde_json::from_slice::<Vec<mesh_api::Container>>(&j).ok()) {
                     Some(theirs) => shown.containers.extend(theirs),
                     None => shown.unreachable.push(NodeId::to_string(&id)),
                 }
@@ -66,9 +66,9 @@ impl Node {
         shown
     }
 
-    pub(crate) fn own_containers(&self) -> Vec<api_types::Container> {
+    pub(crate) fn own_containers(&self) -> Vec<mesh_api::Container> {
         self.look_now(|core| {
-            let view = |c: embermesh_core::node::ContainerView<'_>| api_types::Container {
+            let view = |c: embermesh_core::node::ContainerView<'_>| mesh_api::Container {
                 intent: c
                     .container
                     .intent
@@ -92,8 +92,8 @@ impl Node {
         })
     }
 
-    pub fn leases(&self) -> api_types::Leases {
-        let view = |lease: embermesh_core::node::LeaseView| api_types::Lease {
+    pub fn leases(&self) -> mesh_api::Leases {
+        let view = |lease: embermesh_core::node::LeaseView| mesh_api::Lease {
             lease_id: LeaseId { owner: lease.owner.clone(), fence: lease.fence }.to_string(),
             owner: lease.owner.to_string(),
             holder: lease.holder.to_string(),
@@ -104,14 +104,14 @@ impl Node {
             busy: lease.running,
             expires_in_ms: lease.expires_in_us / 1000,
         };
-        self.look_now(|core| api_types::Leases {
+        self.look_now(|core| mesh_api::Leases {
             held: core.held_leases().map(view).collect(),
             granted: core.granted_leases().map(view).collect(),
         })
     }
 
-    pub fn intents(&self) -> api_types::Intents {
-        let view = |i: embermesh_core::node::IntentView| api_types::Intent {
+    pub fn intents(&self) -> mesh_api::Intents {
+        let view = |i: embermesh_core::node::IntentView| mesh_api::Intent {
             intent_id: IntentId { container: i.notice.container.clone(), round: i.notice.round }.to_string(),
             owner: i.notice.container.owner.to_string(),
             container_id: i.notice.container.to_string(),
@@ -123,10 +123,10 @@ impl Node {
             closes_in_ms: i.closes_in_us / 1000,
             vetoes: veto_views(&i.vetoes),
         };
-        api_types::Intents { intents: self.look_now(|core| core.intents()).into_iter().map(view).collect() }
+        mesh_api::Intents { intents: self.look_now(|core| core.intents()).into_iter().map(view).collect() }
     }
 
-    pub fn status(&self) -> api_types::Status {
+    pub fn status(&self) -> mesh_api::Status {
         let (draining, peers_live, containers, memory_used_mb, queued, running) = self.driver().look(|core| {
             (
                 core.draining(),
@@ -140,7 +140,7 @@ impl Node {
         let gossip = self.membership().gossip().map(|g| (g.counters().snapshot(), g.joining(), g.restarts()));
         let (stats, joining, gossip_restarts) = gossip.unwrap_or_default();
         let not_ready = self.not_ready();
-        api_types::Status {
+        mesh_api::Status {
             node_id: self.id().to_string(),
             instance: self.identity().instance().to_owned(),
             epoch: self.epoch().0,
@@ -237,8 +237,8 @@ pub(crate) fn kind_name(kind: IntentKind) -> &'static str {
     }
 }
 
-pub(crate) fn veto_views(vetoes: &[(NodeId, u64)]) -> Vec<api_types::VetoView> {
-    vetoes.iter().map(|(peer, hold)| api_types::VetoView { peer: peer.to_string(), hold_ms: hold / 1000 }).collect()
+pub(crate) fn veto_views(vetoes: &[(NodeId, u64)]) -> Vec<mesh_api::VetoView> {
+    vetoes.iter().map(|(peer, hold)| mesh_api::VetoView { peer: peer.to_string(), hold_ms: hold / 1000 }).collect()
 }
 
 /// The outcome of a round, as a keyword and an explanation.

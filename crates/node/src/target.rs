@@ -6,13 +6,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use embermesh_types::action::{ActionEntry, Collection, KeyValue, Kind};
+use embermesh_types::annotations::FINAL;
+use embermesh_types::{json, name};
 
 use crate::invocation::InvokeError;
 use crate::node::Node;
-use crate::registry::action::{ActionEntry, Collection, KeyValue, Kind};
-use crate::registry::annotations::FINAL;
-use crate::registry::{RegistryError, name};
-use crate::{json, parameters};
+use crate::parameters;
+use crate::registry::RegistryError;
 
 /// The action that a name resolves to.
 #[derive(Debug)]

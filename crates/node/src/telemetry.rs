@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use embermesh_core::history::{Fact, Record};
 use embermesh_core::output::Event;
+use embermesh_host::clock::Clock;
+use embermesh_types::mesh_api;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
-use crate::api_types;
-use crate::clock::Clock;
 use crate::history::HistorySink;
 use crate::invocation::{Call, InvokeError};
 use crate::metrics::Metrics;
@@ -23,7 +23,7 @@ const EVENT_BACKLOG: usize = 1024;
 
 pub(crate) struct Telemetry {
     metrics: Metrics,
-    events: broadcast::Sender<Arc<api_types::EventView>>,
+    events: broadcast::Sender<Arc<mesh_api::EventView>>,
     core_events: broadcast::Sender<Event>,
     history: Option<Arc<dyn HistorySink>>,
     log_pace: LogPace,
@@ -45,7 +45,7 @@ impl Telemetry {
     }
 
     /// Subscribes to this node's events.
-    pub(crate) fn events(&self) -> broadcast::Receiver<Arc<api_types::EventView>> {
+    pub(crate) fn events(&self) -> broadcast::Receiver<Arc<mesh_api::EventView>> {
         self.events.subscribe()
     }
 

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use embermesh_node::containers::http::{Address, Client, Connecting};
+use embermesh_engine::http::{Address, Client, Connecting};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::task::coop::unconstrained;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::ensure;
-use embermesh_node::containers::http::Address;
+use embermesh_engine::http::Address;
 use embermesh_node::faults::Rng;
 use futures::future::try_join_all;
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::ensure;
-use embermesh_node::containers::http::Address;
+use embermesh_engine::http::Address;
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::Instant;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use clap::ValueEnum as _;
 use embermesh_node::config::EngineKind;
-use embermesh_node::text;
+use embermesh_types::text;
 
 use super::checks::{self, Check, Verdict};
 use super::report::Report;

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use embermesh_node::api_types::{FaultsRequest, LinkFaultView};
 use embermesh_node::config::DockerSection;
-use embermesh_node::faults::{Direction, Rng};
+use embermesh_node::faults::Rng;
+use embermesh_types::mesh_api::{Direction, FaultsRequest, LinkFaultView};
 use hyper::Method;
 use tokio::time::Instant;
 

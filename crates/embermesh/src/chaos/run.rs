@@ -7,9 +7,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use embermesh_node::api_types::{Containers, Leases, Members, Status};
-use embermesh_node::clock::wall_ms;
+use embermesh_host::clock::wall_ms;
 use embermesh_node::config::{DockerSection, EngineKind};
+use embermesh_types::mesh_api::{Containers, Leases, Members, Status};
 use futures::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};

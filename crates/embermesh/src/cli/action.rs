@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use embermesh_node::quantity;
+use embermesh_types::quantity;
 
 use super::values::{self, ActionName};
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser};
 use embermesh_node::config::address::{self, API_PORT, MESH_PORT};
 use embermesh_node::config::path;
-use embermesh_node::json::Json;
-use embermesh_node::quantity;
+use embermesh_types::json::Json;
+use embermesh_types::quantity;
 
 /// `/NAMESPACE/NAME`, or a name in the user's own namespace, which is written `_`. NAME may be `PACKAGE/ACTION`.
 #[derive(Debug, Clone, PartialEq, Eq)]

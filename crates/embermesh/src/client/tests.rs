@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
-use embermesh_node::api_types::Members;
+use embermesh_types::mesh_api::Members;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;

@@ -1,17 +1,17 @@
 //! `action create|update|get|list|delete`.
 
-use embermesh_node::json::Json;
-use embermesh_node::registry::action::KeyValue;
-use embermesh_node::registry::annotations::{REQUIRE_AUTH, WEB_EXPORT};
-use embermesh_node::registry::name::DEFAULT_PACKAGE;
+use embermesh_types::action::KeyValue;
+use embermesh_types::annotations::{REQUIRE_AUTH, WEB_EXPORT};
+use embermesh_types::json::Json;
+use embermesh_types::name::DEFAULT_PACKAGE;
 use hyper::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::code::Source;
+use super::code::{self, Source};
 use super::error::HintOn;
 use super::metadata::{self, Metadata};
-use super::{CommandError, Exit, code, kind};
+use super::{CommandError, Exit, kind};
 use crate::cli::action::{ActionArgs, CreateArgs, GetArgs, ListArgs, SettingsArgs, UpdateArgs};
 use crate::cli::values::ActionName;
 use crate::cli::{ActionCommand, Format};

@@ -1,7 +1,7 @@
 //! `activation get|list|logs|result`, and how an activation is shown. `poll` has a file of its own.
 
-use embermesh_node::json::{Json, compact};
-use embermesh_node::text;
+use embermesh_types::json::{Json, compact};
+use embermesh_types::text;
 use hyper::StatusCode;
 use serde::Deserialize;
 

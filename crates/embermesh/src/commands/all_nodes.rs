@@ -1,6 +1,6 @@
 //! `--node` and `--all-nodes`: one command for another member, or for each. The asked node passes the calls on.
 
-use embermesh_node::api_types::{Member, Members};
+use embermesh_types::mesh_api::{Member, Members};
 use futures::stream::{self, StreamExt as _};
 use serde::Serialize;
 use serde_json::json;

@@ -7,11 +7,11 @@ use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
-use embermesh_node::api_types::{Entities, EntityRef};
 use embermesh_node::config::path;
-use embermesh_node::json::Json;
-use embermesh_node::registry::action::KeyValue;
-use embermesh_node::registry::name::EntityName;
+use embermesh_types::action::KeyValue;
+use embermesh_types::json::Json;
+use embermesh_types::mesh_api::{Entities, EntityRef};
+use embermesh_types::name::EntityName;
 use hyper::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::json;

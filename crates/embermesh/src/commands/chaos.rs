@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use embermesh_node::api_types::{FaultsRequest, FaultsView, LinkFaultView};
-use embermesh_node::faults::Direction;
+use embermesh_types::mesh_api::{Direction, FaultsRequest, FaultsView, LinkFaultView};
 use hyper::{Method, StatusCode};
 
 use super::error::HintOn;

@@ -7,7 +7,7 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use embermesh_action::proxy::{ArchiveFormat, other_file};
-use embermesh_node::registry::action::Kind;
+use embermesh_types::action::Kind;
 use serde_json::{Value, json};
 
 use super::{CommandError, folder, kind};

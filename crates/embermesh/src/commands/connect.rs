@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
+use embermesh_host::local_nodes::{self, LocalNode};
 use embermesh_node::api_keys::host_key;
-use embermesh_node::local_nodes::{self, LocalNode};
-use embermesh_node::text;
 use embermesh_node::trust::is_secured;
+use embermesh_types::text;
 
 use super::CommandError;
 use crate::cli::TargetArgs;

@@ -5,11 +5,11 @@ mod host;
 mod network;
 mod trust;
 
-use embermesh_node::api_types::{LinkChecks, Members, Status};
-use embermesh_node::clock::wall_ms;
+use embermesh_host::clock::wall_ms;
+use embermesh_host::local_nodes::{self, LocalNode};
 use embermesh_node::config::{ListenSection, NodeConfig};
-use embermesh_node::local_nodes::{self, LocalNode};
 use embermesh_node::trust::is_secured;
+use embermesh_types::mesh_api::{LinkChecks, Members, Status};
 use hyper::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

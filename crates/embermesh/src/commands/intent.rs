@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use embermesh_node::api_types::{IntentOutcome, IntentRequest, VetoRequest};
+use embermesh_types::mesh_api::{IntentOutcome, IntentRequest, VetoRequest};
 use hyper::{Method, StatusCode};
 
 use super::error::HintOn;

@@ -1,6 +1,6 @@
 //! Commands that show a node's state: `status`, `members`, `containers`, `leases`, `intents`.
 
-use embermesh_node::api_types::{
+use embermesh_types::mesh_api::{
     Container, Containers, Intent, Intents, Lease, Leases, Member, Members, Status, VetoView,
 };
 

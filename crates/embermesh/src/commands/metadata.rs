@@ -1,8 +1,8 @@
 //! The parameters and annotations that a command sets on an action or a package.
 
-use embermesh_node::json::Json;
-use embermesh_node::registry::action::KeyValue;
-use embermesh_node::registry::annotations::{FINAL, RAW_HTTP, REQUIRE_AUTH, WEB_EXPORT};
+use embermesh_types::action::KeyValue;
+use embermesh_types::annotations::{FINAL, RAW_HTTP, REQUIRE_AUTH, WEB_EXPORT};
+use embermesh_types::json::Json;
 use serde::Serialize;
 
 use super::CommandError;

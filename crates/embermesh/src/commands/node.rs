@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use embermesh_node::api_types::{DrainOutcome, DrainRequest, Forgotten, LeaveRequest};
+use embermesh_types::mesh_api::{DrainOutcome, DrainRequest, Forgotten, LeaveRequest};
 use hyper::{Method, StatusCode};
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! `package create|update|bind|get|list|delete`.
 
-use embermesh_node::registry::action::KeyValue;
-use embermesh_node::registry::name::EntityName;
+use embermesh_types::action::KeyValue;
+use embermesh_types::name::EntityName;
 use hyper::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -4,9 +4,9 @@
 use std::io::Read;
 use std::path::Path;
 
-use embermesh_node::json::{self, Json};
-use embermesh_node::registry::action::KeyValue;
-use embermesh_node::text;
+use embermesh_types::action::KeyValue;
+use embermesh_types::json::{self, Json};
+use embermesh_types::text;
 
 use super::CommandError;
 use crate::cli::values;

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::future::Future;
 use std::time::Duration;
 
-use embermesh_node::api_types::EventView;
+use embermesh_types::mesh_api::EventView;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use serde::de::IgnoredAny;
 

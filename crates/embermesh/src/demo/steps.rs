@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use embermesh_engine::docker::Baseline;
 use embermesh_node::config::DockerSection;
-use embermesh_node::containers::docker::Baseline;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

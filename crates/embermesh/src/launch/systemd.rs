@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
+use embermesh_host::data_dir::write_durably;
 use embermesh_node::config::{NodeSection, host};
-use embermesh_node::data_dir::write_durably;
 
 const TEMPLATE: &str = include_str!("../../../../deploy/systemd/embermesh.service");
 const UNITS: &str = "/etc/systemd/system";

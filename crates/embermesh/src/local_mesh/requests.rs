@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use embermesh_node::api_types::{Container, Containers, IntentOutcome, Leases, Status};
+use embermesh_types::mesh_api::{Container, Containers, IntentOutcome, Leases, Status};
 use hyper::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};

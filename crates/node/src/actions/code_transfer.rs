@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use embermesh_core::NodeId;
 use embermesh_proto::v1;
+use embermesh_store::code;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
@@ -17,7 +18,6 @@ use crate::config::LimitsSection;
 use crate::membership::MeshWait;
 use crate::node::Node;
 use crate::peers::{Client, Peers};
-use crate::store::code;
 
 const FETCH_CODE: Duration = Duration::from_secs(30);
 /// How many peers are asked in parallel.

@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use embermesh_core::NodeId;
 use embermesh_core::copies::{COPIES, in_order, keeps};
+use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
+use embermesh_store::CodeError;
 use futures::StreamExt as _;
 use futures::stream::{self, FuturesUnordered};
 use tokio::time::timeout;
 
 use super::code_transfer::CodeTransfer;
 use super::{ActionError, SILENT};
-use crate::detached::Detached;
 use crate::driver::Driver;
 use crate::node::Node;
 use crate::peers::Client;
-use crate::store::CodeError;
 
 /// How long a change waits for its code to be replicated. Missing copies are made later.
 const SPREAD: Duration = Duration::from_secs(30);

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use embermesh_core::{Epoch, NodeId};
 use embermesh_proto::v1;
+use embermesh_types::action::{ActionEntry, EntryRevision};
 use tokio::time::{Instant, timeout};
 
 use super::LOOK_UP;
 use crate::node::Node;
 use crate::peers::MAX_MESSAGE_BYTES;
-use crate::registry::action::{ActionEntry, EntryRevision};
 use crate::registry::{SummaryItem, wire};
 
 const ANSWER: Duration = LOOK_UP.saturating_mul(5);

@@ -1,5 +1,6 @@
 //! The routes that describe the API, the namespaces and their limits.
 
+use embermesh_types::action::Kind;
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 
@@ -7,7 +8,6 @@ use super::Shared;
 use super::request::{Answer, Request, json};
 use crate::config::LimitsSection;
 use crate::registry::MAX_SEQUENCE_ACTIONS;
-use crate::registry::action::Kind;
 
 const MEGABYTE: u64 = 1 << 20;
 /// Users are not throttled. OpenWhisk's clients expect a number all the same.

@@ -5,15 +5,15 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use embermesh_types::action::{ActionEntry, KeyValue, Kind, Limits, UnknownKind};
+use embermesh_types::annotations::PROVIDE_API_KEY;
+use embermesh_types::json::Json;
+use embermesh_types::name::{self, EntityName};
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
 use super::request::real_namespace;
 use super::{body, entities};
-use crate::json::Json;
-use crate::registry::action::{ActionEntry, KeyValue, Kind, Limits, UnknownKind};
-use crate::registry::annotations::PROVIDE_API_KEY;
-use crate::registry::name::{self, EntityName};
 use crate::registry::{ActionChange, LimitsChange};
 use crate::runtime_request::Code;
 
@@ -217,7 +217,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::registry::action::EntryRevision;
+    use embermesh_types::action::EntryRevision;
 
     fn entry(kind: Kind) -> ActionEntry {
         ActionEntry {
@@ -239,7 +239,7 @@ mod tests {
             parameters: vec![KeyValue::new("greeting", json!("hi"))],
             annotations: vec![KeyValue::new("idempotent", json!(true))],
             updated_ms: 1_735_689_600_000,
-            further: crate::registry::action::Further::new(),
+            further: embermesh_types::action::Further::new(),
         }
     }
 

@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::api_keys::Right;
+use embermesh_host::detached::Detached;
+use embermesh_types::action::{ActionEntry, Collection};
+use embermesh_types::annotations::REQUIRE_AUTH;
 use http::StatusCode;
 use tokio::time::timeout;
 
@@ -13,9 +16,6 @@ use super::entities::{self, METADATA_BODY_BYTES};
 use super::error::ApiError;
 use super::request::{Answer, LARGE_BYTES, Request, apart_if, json_sized};
 use super::{Shared, action_json, unsupported};
-use crate::detached::Detached;
-use crate::registry::action::{ActionEntry, Collection};
-use crate::registry::annotations::REQUIRE_AUTH;
 use crate::target::Target;
 
 /// Uploads of at least this size share a concurrency limit.

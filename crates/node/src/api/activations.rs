@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use embermesh_core::ActivationId;
+use embermesh_store::{ActivationFilter, ActivationLogs, ActivationRecord};
 use http::StatusCode;
 use serde_json::json;
 
@@ -11,7 +12,6 @@ use super::query::Query;
 use super::request::{Answer, Request, json, json_large};
 use super::{Shared, unanswered};
 use crate::records::{Gathered, Scope, Sought};
-use crate::store::{ActivationFilter, ActivationLogs, ActivationRecord};
 
 const ID_DIGITS: usize = 32;
 

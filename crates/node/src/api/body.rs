@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_http::BodyError;
 use embermesh_http::server::Body;
+use embermesh_types::json;
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
 use super::error::ApiError;
-use crate::json;
 
 /// The timeout between two chunks of a body.
 const IDLE: Duration = Duration::from_secs(10);

@@ -1,6 +1,7 @@
 //! The API for actions in containers without a network: OpenWhisk's paths on a Unix socket, and none of the mesh's.
 
 use async_trait::async_trait;
+use embermesh_engine::CallbackApi;
 use embermesh_http::server::Connection;
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
@@ -10,7 +11,6 @@ use super::router::Router;
 use super::server::{ACCEPT_PAUSE, connection};
 use super::{Front, openwhisk_routes};
 use crate::Node;
-use crate::containers::CallbackApi;
 
 /// Connections of one container at a time; more wait in the listener's backlog.
 const MAX_CONNECTIONS: usize = 128;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use embermesh_types::action::{ActionEntry, KeyValue};
 use http::StatusCode;
 use serde::Serialize;
 use serde_json::json;
@@ -10,9 +11,7 @@ use serde_json::json;
 use super::Shared;
 use super::error::ApiError;
 use super::request::{Answer, Request, json, json_sized};
-use crate::registry::ActionChange;
-use crate::registry::MAX_METADATA_BYTES;
-use crate::registry::action::{ActionEntry, KeyValue};
+use crate::registry::{ActionChange, MAX_METADATA_BYTES};
 
 /// The maximum size of a PUT body excluding code: parameters, annotations and the surrounding JSON.
 pub(super) const METADATA_BODY_BYTES: u64 = MAX_METADATA_BYTES as u64 + (1 << 20);

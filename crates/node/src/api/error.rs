@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use embermesh_core::NodeId;
 use embermesh_http::Response;
+use embermesh_store::{CodeError, StoreError};
+use embermesh_types::action::UnknownKind;
+use embermesh_types::text::shortened;
 use http::StatusCode;
 use serde::Serialize;
 
@@ -15,10 +18,7 @@ use super::unanswered;
 use super::web::WebError;
 use crate::invocation::InvokeError;
 use crate::records::RecordsError;
-use crate::registry::action::UnknownKind;
 use crate::registry::{ReferenceError, RegistryError};
-use crate::store::{CodeError, StoreError};
-use crate::text::shortened;
 use crate::trust::TrustError;
 use crate::{ActionError, OperatorError};
 

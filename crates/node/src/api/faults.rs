@@ -1,11 +1,11 @@
 //! `/mesh/v1/faults`: fault injection, for agents started with `--enable-fault-injection`.
 
+use embermesh_types::mesh_api::FaultsRequest;
 use http::StatusCode;
 
 use super::Shared;
 use super::body::{self, Intake};
 use super::request::{Answer, Request, empty, json};
-use crate::api_types::FaultsRequest;
 
 const MAX_BODY_BYTES: u64 = 64 << 10;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_http::Response;
+use embermesh_store::{ActivationRecord, ActivationStatus};
 use http::StatusCode;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -13,7 +14,6 @@ use super::body::{self, Intake};
 use super::request::{Answer, JSON, Request, json, with_body};
 use super::{Shared, actions, activations};
 use crate::invocation::{Call, Invoked, Wait};
-use crate::store::{ActivationRecord, ActivationStatus};
 
 pub(super) const ACTIVATION_ID: &str = "x-openwhisk-activation-id";
 /// The maximum and default wait of a blocking invocation.
@@ -93,8 +93,8 @@ mod tests {
 
     use super::*;
     use crate::api::router::tests::text_of;
-    use crate::store::ActivationResponse;
-    use crate::store::activation::tests::record;
+    use crate::records::tests::record;
+    use embermesh_store::ActivationResponse;
 
     fn shown(response: Response) -> (u16, String, String) {
         (response.status.as_u16(), response.headers.text(ACTIVATION_ID).unwrap().to_owned(), text_of(&response))

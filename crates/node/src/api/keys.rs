@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use embermesh_core::api_keys::{ApiKeys, Grant, KeyError};
+use embermesh_host::detached::Detached;
 use http::StatusCode;
 
 use super::Shared;
@@ -12,7 +13,6 @@ use super::trust::{read, secured};
 use crate::OperatorError;
 use crate::api_keys::views::{CreatedKey, KeyList, KeyRequest, KeyView, RevokedKey};
 use crate::api_keys::{KeyKind, PlainKey};
-use crate::detached::Detached;
 use crate::registry::check_name;
 use crate::trust::{Trust, Unconfirmed};
 

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use embermesh_core::output::IntentKind;
+use embermesh_host::detached::Detached;
+use embermesh_types::mesh_api::{Entities, EntityRef, IntentOutcome, IntentRequest, VetoRequest};
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 
@@ -10,8 +12,6 @@ use super::Shared;
 use super::body::{self, Intake};
 use super::error::ApiError;
 use super::request::{Answer, Request, apart_if, empty, json};
-use crate::api_types::{Entities, EntityRef, IntentOutcome, IntentRequest, VetoRequest};
-use crate::detached::Detached;
 use crate::known_peers::is_alone;
 
 const MAX_BODY_BYTES: u64 = 64 << 10;
@@ -101,7 +101,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::api_types::DrainRequest;
+    use embermesh_types::mesh_api::DrainRequest;
 
     #[test]
     fn only_an_intent_that_was_carried_out_is_ok() {

@@ -1,12 +1,12 @@
 //! Commands for one node: for this one under `/mesh/v1`, and for any member under `/mesh/v1/nodes/{node}`.
 
+use embermesh_types::mesh_api::LeaveRequest;
 use http::StatusCode;
 
 use super::Shared;
 use super::error::ApiError;
 use super::mesh::{body, nothing};
 use super::request::{Answer, Request, empty, json};
-use crate::api_types::LeaveRequest;
 use crate::links;
 use crate::operate::remote::{Member, forget_everywhere};
 

@@ -1,5 +1,9 @@
 //! `…/packages`: create, update, get, list and delete packages and bindings.
 
+use embermesh_host::detached::Detached;
+use embermesh_types::action::{ActionEntry, Collection, KeyValue, Kind};
+use embermesh_types::json::Json;
+use embermesh_types::name::EntityName;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -10,10 +14,6 @@ use super::body::{self, Intake};
 use super::entities::{self, METADATA_BODY_BYTES};
 use super::error::ApiError;
 use super::request::{Answer, Request, json, real_namespace};
-use crate::detached::Detached;
-use crate::json::Json;
-use crate::registry::action::{ActionEntry, Collection, KeyValue, Kind};
-use crate::registry::name::EntityName;
 use crate::registry::{ActionChange, RegistryError};
 
 const WHAT: &str = "the package";

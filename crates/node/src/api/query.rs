@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
+use embermesh_types::quantity;
+use embermesh_types::text::as_truth;
+
 use super::error::ApiError;
-use crate::config::as_truth;
-use crate::quantity;
 
 /// The maximum page size, which `limit=0` selects.
 const MAX_LIMIT: u64 = 200;

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use embermesh_host::boxed::boxed;
 use embermesh_http::{Headers, Response, server};
 use futures::future::BoxFuture;
 use http::{Method, StatusCode};
@@ -13,7 +14,6 @@ use super::access::{Access, AccessError};
 use super::error::ApiError;
 use super::request::{Answer, ApiState, PathParameters, Request, empty};
 use crate::api_keys::{Caller, KeyKind};
-use crate::boxed::boxed;
 
 const METHODS: &str = "GET, DELETE, POST, PUT, HEAD";
 const HEADERS: &str = "Authorization, Origin, X-Requested-With, Content-Type, Accept, User-Agent, X-Request-ID";

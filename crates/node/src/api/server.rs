@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_host::write_batching::Cohort;
 use embermesh_http::server::Connection;
 use socket2::{SockFilter, SockRef};
 use tokio::net::{TcpListener, TcpStream};
@@ -19,7 +20,6 @@ use super::acceptor::{Acceptor, Client, is_remote};
 use super::request::ApiState;
 use super::router::Router;
 use super::strangers::Stranger;
-use crate::write_batching::Cohort;
 
 /// Further connections wait in the listener's backlog.
 pub(super) const MAX_CONNECTIONS: usize = 4096;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_http::{Content, Headers};
+use embermesh_types::annotations::{CUSTOM_OPTIONS, RAW_HTTP, WEB_EXPORT};
 use http::{Method, StatusCode};
 
 use super::access::AccessError;
@@ -18,7 +19,6 @@ use super::router::refusal;
 use super::{Shared, unsupported};
 use crate::guest::GUEST;
 use crate::invocation::{Call, Invoked, Wait};
-use crate::registry::annotations::{CUSTOM_OPTIONS, RAW_HTTP, WEB_EXPORT};
 use crate::target::Target;
 
 mod argument;

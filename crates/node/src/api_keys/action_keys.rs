@@ -8,10 +8,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use embermesh_core::api_keys::{Grant, Right};
+use embermesh_types::action::ActionEntry;
 
 use super::{Authenticator, PlainKey};
 use crate::guest;
-use crate::registry::action::ActionEntry;
 
 pub(super) struct ActionKeys {
     seed: [u8; 32],

@@ -4,8 +4,9 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use embermesh_host::data_dir::DurableFile;
+
 use super::PlainKey;
-use crate::data_dir::DurableFile;
 
 #[derive(Debug, thiserror::Error)]
 #[error("the host's API key {} can't be used ({cause}): the agent makes a new one at its start if the file is missing", path.display())]

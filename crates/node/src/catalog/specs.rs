@@ -4,9 +4,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use embermesh_core::{ActionId, ActionSpec, Revision};
+use embermesh_types::action::ActionEntry;
 use foldhash::fast::FixedState;
-
-use crate::registry::action::ActionEntry;
 
 const MOST_SPECS: usize = 10_000;
 

@@ -1,17 +1,16 @@
 //! Reads the file and the environment into one [`NodeConfig`], and says exactly what is wrong with either.
 
 use std::ffi::OsString;
-use std::fmt;
-use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
+use embermesh_types::text;
 use serde::Deserialize as _;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 use toml::{Spanned, Table, Value};
 
 use super::{NodeConfig, keys};
-use crate::text;
 
 const PREFIX: &str = "EMBERMESH_";
 /// Variables of the command line, not of the configuration.

@@ -21,11 +21,11 @@ pub mod path;
 mod validate;
 mod values;
 
+pub use embermesh_host::local_nodes::EngineKind;
 pub use keys::nearest;
 pub use load::ConfigError;
 pub(crate) use validate::is_name;
 pub use values::ByteSize;
-pub(crate) use values::as_truth;
 
 /// All settings of a node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -116,15 +116,6 @@ pub enum ConfinementPolicy {
     /// In any mesh. The agent does not start if the host refuses it.
     Required,
     Off,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum EngineKind {
-    /// Containers are processes of this host; nothing else has to be installed.
-    Process,
-    /// Containers run in this host's Docker engine.
-    Docker,
 }
 
 /// The Docker engine, where `engine.kind` is `docker`.
@@ -336,7 +327,7 @@ impl EngineSection {
     }
 
     /// The same on a host where other agents have `taken_mb`: three quarters of the rest.
-    pub(crate) fn memory_beside(&self, taken_mb: u64) -> ByteSize {
+    pub fn memory_beside(&self, taken_mb: u64) -> ByteSize {
         self.memory.unwrap_or_else(|| ByteSize(host::memory_bytes(ByteSize::mib(taken_mb).bytes()) / 4 * 3))
     }
 }

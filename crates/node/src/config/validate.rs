@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use embermesh_gossip::{INTERVALS, MAX_SEEDS};
+use embermesh_store::MAX_CODE_BYTES;
+
 use super::address::{self, MESH_PORT};
 use super::{
     ByteSize, ConfigError, DockerSection, EngineKind, JournalSection, LimitsSection, ListenSection, NodeConfig,
     NodeSection, ProtocolSection,
 };
-use crate::gossip::{INTERVALS, MAX_SEEDS};
-use crate::store::MAX_CODE_BYTES;
 
 pub(super) const NAME_MAX: usize = 32;
 /// More than the core count of any host.

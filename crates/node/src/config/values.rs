@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
+use embermesh_types::quantity;
+use embermesh_types::text::as_truth;
 use serde::de::{self, IntoDeserializer as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::address::{self, API_PORT, MESH_PORT};
-use crate::quantity;
 
 const KIB: u64 = 1024;
 const SIZE_UNITS: [(&str, u64); 8] = [
@@ -124,15 +125,6 @@ pub(super) fn word<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer:
 
 pub(super) fn megabytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     deserializer.deserialize_any(Text("a number of megabytes such as 512", quantity::megabytes))
-}
-
-/// Parses the common spellings of true and false.
-pub(crate) fn as_truth(text: &str) -> Option<bool> {
-    match text.trim().to_ascii_lowercase().as_str() {
-        "true" | "yes" | "on" | "1" => Some(true),
-        "false" | "no" | "off" | "0" => Some(false),
-        _ => None,
-    }
 }
 
 /// A visitor for string values, with a description of the expected form and a parser. Numbers and booleans are

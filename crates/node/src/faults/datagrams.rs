@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use embermesh_gossip::{DatagramSocket, Datagrams, KernelBuffer};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::{Faults, Way};
-use crate::gossip::{DatagramSocket, Datagrams, KernelBuffer};
 
 /// Maximum number of delayed datagrams. Further ones are dropped.
 const MAX_HELD: usize = 4096;

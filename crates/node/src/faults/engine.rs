@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
 use futures::future::BoxFuture;
 use tokio::time::sleep;
 
 use super::{Faults, LOOK_AGAIN};
-use crate::containers::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
 
 pub(super) struct FaultyEngine {
     inner: Arc<dyn Engine>,

@@ -6,9 +6,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use embermesh_core::NodeId;
+use embermesh_types::mesh_api::Problem;
 use tokio::time::Instant;
-
-use crate::api_types::Problem;
 
 const PROBES_AT_ONCE: usize = 4;
 const MOST_PROBLEMS: usize = 16;

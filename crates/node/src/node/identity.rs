@@ -5,10 +5,10 @@ use std::path::Path;
 
 use embermesh_core::copies::FolderId;
 use embermesh_core::{ActivationId, ContainerId, Epoch, NodeId};
+use embermesh_host::data_dir::DataDir;
 
 use crate::activation_id::Mark;
 use crate::config::NodeConfig;
-use crate::data_dir::DataDir;
 
 #[derive(Debug)]
 pub(crate) struct NodeIdentity {

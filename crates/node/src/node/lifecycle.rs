@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use embermesh_core::output::DrainEnd;
+use embermesh_host::blocking::Blocking;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tokio_util::task::TaskTracker;
 
-use crate::blocking::Blocking;
 use crate::operate::departure::Departure;
 
 /// How long shutdown waits for cancelled tasks.

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use embermesh_host::clock::wall_ms;
+use embermesh_types::mesh_api::EventView;
 use futures::{Stream, stream};
-use tokio::sync::broadcast::{Receiver, error::RecvError};
+use tokio::sync::broadcast::Receiver;
+use tokio::sync::broadcast::error::RecvError;
 
-use crate::api_types::EventView;
-use crate::clock::wall_ms;
 use crate::node::Node;
 
 pub(super) fn of(node: &Node) -> impl Stream<Item = Arc<EventView>> + use<> {

@@ -7,13 +7,13 @@ use embermesh_core::NodeId;
 use embermesh_proto::v1;
 use embermesh_proto::v1::operate_request::Command;
 use embermesh_proto::v1::operator_client::OperatorClient;
+use embermesh_types::mesh_api::{self, DrainOutcome, DrainRequest, EventView, Forgotten};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 
 use super::{INTENT_PATIENCE, OperatorError, events, service};
-use crate::api_types::{self, DrainOutcome, DrainRequest, EventView, Forgotten};
 use crate::node::Node;
 use crate::rpc::channel::Channel;
 
@@ -40,7 +40,7 @@ impl<'a> Member<'a> {
         Ok(Self { node, client: Some(service::client(node, address, Some(&id))), id })
     }
 
-    pub(crate) async fn status(&self) -> Result<api_types::Status, OperatorError> {
+    pub(crate) async fn status(&self) -> Result<mesh_api::Status, OperatorError> {
         if self.client.is_none() {
             return Ok(self.node.status());
         }

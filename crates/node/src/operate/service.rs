@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use embermesh_core::NodeId;
 use embermesh_core::trust::Identity;
+use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_proto::v1::operate_request::Command;
 use embermesh_proto::v1::operator_client::OperatorClient;
@@ -15,7 +16,6 @@ use tonic::codegen::http::Uri;
 use tonic::{Request, Response, Status};
 
 use super::{OperatorError, events};
-use crate::detached::Detached;
 use crate::node::Node;
 use crate::rpc::channel::Channel;
 use crate::rpc::peer_authorization::{Sender, authorized};

@@ -7,6 +7,8 @@ use std::time::Duration;
 use embermesh_core::NodeId;
 use embermesh_core::copies::{FolderId, add_folders, in_order, lacks_copy};
 use embermesh_proto::v1;
+use embermesh_store::Journal;
+use embermesh_store::replica_rows::{Among, RecordCopy, Writes};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
@@ -15,8 +17,6 @@ use crate::config::NodeConfig;
 use crate::node::{Node, NodeIdentity};
 use crate::peers::Peers;
 use crate::replication::wire;
-use crate::store::Journal;
-use crate::store::copies::{Among, RecordCopy, Writes};
 
 /// How long a peer may take to store one batch.
 const BATCH_PATIENCE: Duration = Duration::from_secs(10);

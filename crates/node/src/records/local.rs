@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use embermesh_core::copies::counts_record;
 use embermesh_core::{ActionId, ActivationId};
+use embermesh_store::{ActivationFilter, ActivationRecord, ActivationSummary, StoreError, Unfinished, UnfinishedState};
 use serde::{Deserialize, Serialize};
 
 use super::RECORD_PATIENCE;
 use super::queries::RecordQueries;
 use crate::activation_id::{made_between, made_ms};
-use crate::store::{ActivationFilter, ActivationRecord, ActivationSummary, StoreError, Unfinished, UnfinishedState};
 
 /// A query for records.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -117,7 +117,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::store::activation::tests::record;
+    use crate::records::tests::record;
 
     #[test]
     fn a_record_passes_between_nodes_with_its_results_very_bytes() {

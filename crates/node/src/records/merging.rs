@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::vec::IntoIter;
 
-use crate::store::{ActivationFilter, ActivationSummary};
+use embermesh_store::{ActivationFilter, ActivationSummary};
 
 /// Maximum entries in one page, as also stated in proto/embermesh/v1/mesh.proto.
 pub(super) const MOST_PAGE: usize = 1_000;
@@ -131,8 +131,8 @@ impl Merging {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::activation::tests::record;
-    use crate::store::{Unfinished, UnfinishedState};
+    use crate::records::tests::record;
+    use embermesh_store::{Unfinished, UnfinishedState};
 
     /// A node's list: starts and ids, the newest first.
     type Node = Vec<(u64, u64)>;

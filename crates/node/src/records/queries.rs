@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use embermesh_core::{ActivationId, Epoch, NodeId};
+use embermesh_store::{ActivationFilter, ActivationRecord, ActivationSummary, MAX_LIST_BYTES, StoreError};
 use futures::stream::{self, StreamExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
@@ -24,7 +25,6 @@ use crate::membership::MeshWait;
 use crate::node::{Node, NodeIdentity};
 use crate::peers::{Client, Peers, RecordKeepers};
 use crate::registry::Registry;
-use crate::store::{ActivationFilter, ActivationRecord, ActivationSummary, MAX_LIST_BYTES, StoreError};
 
 /// How long a peer may take to begin its answer.
 const ANSWER: Duration = Duration::from_secs(2);

@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use embermesh_core::{Epoch, NodeId};
 use embermesh_proto::v1;
 use embermesh_proto::v1::records_request::Wanted as Message;
+use embermesh_store::{ActivationFilter, MAX_LIST_BYTES};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -17,7 +18,6 @@ use super::queries::RecordQueries;
 use crate::node::Node;
 use crate::peers::Client;
 use crate::rpc::convert;
-use crate::store::{ActivationFilter, MAX_LIST_BYTES};
 
 const PIECE_BYTES: usize = 1 << 20;
 

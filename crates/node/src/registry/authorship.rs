@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use embermesh_core::trust::Membership;
+use embermesh_types::action::ActionEntry;
 use serde_json::value::RawValue;
 
-use super::action::ActionEntry;
 use super::{Registry, RegistryError};
 use crate::trust::metrics::Refusal;
 use crate::trust::verify;

@@ -1,11 +1,11 @@
 //! Validates a user's change and builds the entry's next revision from it.
 
-use crate::registry::action::{ActionEntry, Collection, EntryRevision, KeyValue, Kind, Limits};
-use crate::store::code::is_hash;
+use embermesh_store::code::is_hash;
+use embermesh_types::action::{ActionEntry, Collection, EntryRevision, KeyValue, Kind, Limits};
+use embermesh_types::name::EntityName;
 
-use super::name::{self, EntityName};
 use super::references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
-use super::{RegistryError, RegistryLimits, annotations};
+use super::{RegistryError, RegistryLimits, annotation_checks, name_checks};
 
 const TIMEOUT_MIN_MS: u64 = 100;
 const LOGS_MAX_MB: u64 = 10;
@@ -75,7 +75,7 @@ impl ActionChange {
         let kind = self.kind.or(before.map(|b| b.kind)).ok_or(RegistryError::KindMissing)?;
         let concurrency = match (self.limits.concurrency, &self.annotations) {
             (Some(given), _) => Some(given),
-            (None, Some(set)) if kind.has_containers() => annotations::concurrency_of(set)?,
+            (None, Some(set)) if kind.has_containers() => annotation_checks::concurrency_of(set)?,
             (None, _) => None,
         };
         let old = before.map(|b| b.limits.clone()).unwrap_or_default();
@@ -98,7 +98,7 @@ impl ActionChange {
         let old_annotations = before.map(|b| b.annotations.clone()).unwrap_or_default();
         let annotations = match kind {
             Kind::Package => self.annotations.unwrap_or(old_annotations),
-            _ => annotations::updated(
+            _ => annotation_checks::updated(
                 kind,
                 old_annotations,
                 self.annotations.unwrap_or_default(),
@@ -197,14 +197,17 @@ fn check_init_parameters(entry: &ActionEntry) -> Result<(), RegistryError> {
 /// bounds and file paths.
 pub(super) fn check_shape(entry: &ActionEntry) -> Result<(), RegistryError> {
     match entry.kind.collection() {
-        Collection::Actions => name::check_action(&entry.namespace, &entry.name)?,
-        Collection::Packages => name::check_package(&entry.namespace, &entry.name)?,
+        Collection::Actions => name_checks::check_action(&entry.namespace, &entry.name)?,
+        Collection::Packages => name_checks::check_package(&entry.namespace, &entry.name)?,
     }
     if entry.components.len() > MAX_SEQUENCE_ACTIONS {
         return Err(ReferenceError::SequenceTooLong.into());
     }
-    entry.components.iter().try_for_each(|component| name::check_action(&component.namespace, &component.name))?;
-    entry.binding.iter().try_for_each(|package| name::check_package(&package.namespace, &package.name))?;
+    entry
+        .components
+        .iter()
+        .try_for_each(|component| name_checks::check_action(&component.namespace, &component.name))?;
+    entry.binding.iter().try_for_each(|package| name_checks::check_package(&package.namespace, &package.name))?;
     if entry.main.len() > MAIN_MAX_BYTES {
         return Err(RegistryError::MainTooLong { bytes: entry.main.len(), limit: MAIN_MAX_BYTES });
     }

@@ -1,8 +1,9 @@
 //! Why the registry refuses a change. Messages that scripts match on begin with OpenWhisk's text.
 
-use super::action::{Collection, Kind};
+use embermesh_store::StoreError;
+use embermesh_types::action::{Collection, Kind};
+
 use super::{BUILTINS, ReferenceError};
-use crate::store::StoreError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::action::{ActionEntry, Kind};
+use embermesh_types::action::{ActionEntry, Kind};
+
 use super::{MAX_SEQUENCE_ACTIONS, Registry};
 
 impl Registry {

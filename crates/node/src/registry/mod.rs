@@ -7,26 +7,27 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use embermesh_store::{Store, StoreError};
+use embermesh_types::name;
+
 use crate::config::LimitsSection;
-use crate::store::{Store, StoreError};
 use crate::trust::Keyring;
 
-pub mod action;
-pub mod annotations;
+mod annotation_checks;
 mod authorship;
 mod change;
 mod error;
 mod inventory;
-pub mod name;
+mod name_checks;
 mod references;
 pub(crate) mod wire;
 
-use action::{ActionEntry, Collection, EntryRevision};
-use name::EntityName;
+use embermesh_types::action::{ActionEntry, Collection, EntryRevision};
+use embermesh_types::name::EntityName;
 
 pub use change::{ActionChange, BUILTINS, CodeRef, LimitsChange, MAX_METADATA_BYTES};
 pub use error::RegistryError;
-pub use name::check_name;
+pub use name_checks::check_name;
 pub use references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
 
 /// The registry. One for the node, shared.

@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
-use super::action::{ActionEntry, Kind};
-use super::name::{self, DEFAULT_PACKAGE, EntityName};
+use embermesh_types::action::{ActionEntry, Kind};
+use embermesh_types::name::{self, DEFAULT_PACKAGE, EntityName};
+
 use super::{Collection, Registry, RegistryError};
 
 /// The most actions that a sequence runs, those of nested sequences included. Also the deepest nesting.

@@ -3,13 +3,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use embermesh_store::RedbStore;
+use embermesh_store::journal::{Entry, Step};
+use embermesh_types::action::{self, KeyValue, Kind};
 use serde_json::{Value, json};
 
-use super::action::KeyValue;
 use super::*;
-use crate::registry::action::Kind;
-use crate::store::RedbStore;
-use crate::store::journal::{Entry, Step};
 
 fn limits() -> RegistryLimits {
     RegistryLimits::from(&LimitsSection::default())
@@ -24,7 +23,7 @@ fn echo() -> ActionChange {
 }
 
 fn python() -> ActionChange {
-    let code = CodeRef { hash: crate::store::code::hash(b"def main(): pass"), bytes: 16, archive: false };
+    let code = CodeRef { hash: embermesh_store::code::hash(b"def main(): pass"), bytes: 16, archive: false };
     ActionChange { kind: Some(Kind::Python), code: Some(code), ..ActionChange::default() }
 }
 
@@ -354,7 +353,7 @@ fn code_is_needed_by_all_kinds_but_builtin_and_images_and_bounded() {
         create(ActionChange { code: Some(CodeRef { hash: hash.to_owned(), bytes, archive: false }), ..python() })
     };
     let limit = 48 * 1024 * 1024;
-    let hash = crate::store::code::hash(b"");
+    let hash = embermesh_store::code::hash(b"");
     with_code(&hash, limit).unwrap();
     assert!(matches!(with_code(&hash, limit + 1).unwrap_err(), RegistryError::CodeTooLarge { .. }));
     assert!(matches!(with_code("../../x", 1).unwrap_err(), RegistryError::BadCodeHash { .. }));
@@ -503,7 +502,7 @@ struct Refusing {
 }
 
 impl Store for Refusing {
-    fn copies(&self) -> &dyn crate::store::CopyStore {
+    fn copies(&self) -> &dyn embermesh_store::CopyStore {
         &self.inner
     }
 
@@ -516,23 +515,27 @@ impl Store for Refusing {
         }
         self.inner.put_actions(entries)
     }
-    fn append_activations(&self, records: &[crate::store::EncodedRecord]) -> Result<(), StoreError> {
+    fn append_activations(&self, records: &[embermesh_store::EncodedRecord]) -> Result<(), StoreError> {
         self.inner.append_activations(records)
     }
     fn sync(&self) -> Result<(), StoreError> {
         self.inner.sync()
     }
-    fn activation(&self, namespace: &str, id: &str) -> Result<Option<crate::store::ActivationRecord>, StoreError> {
+    fn activation(&self, namespace: &str, id: &str) -> Result<Option<embermesh_store::ActivationRecord>, StoreError> {
         self.inner.activation(namespace, id)
     }
     fn list_summaries(
         &self,
         namespace: &str,
-        filter: &crate::store::ActivationFilter,
-    ) -> Result<Vec<crate::store::ActivationSummary>, StoreError> {
+        filter: &embermesh_store::ActivationFilter,
+    ) -> Result<Vec<embermesh_store::ActivationSummary>, StoreError> {
         self.inner.list_summaries(namespace, filter)
     }
-    fn count_activations(&self, namespace: &str, filter: &crate::store::ActivationFilter) -> Result<u64, StoreError> {
+    fn count_activations(
+        &self,
+        namespace: &str,
+        filter: &embermesh_store::ActivationFilter,
+    ) -> Result<u64, StoreError> {
         self.inner.count_activations(namespace, filter)
     }
     fn load_journal(&self) -> Result<Vec<Entry>, StoreError> {
@@ -541,7 +544,11 @@ impl Store for Refusing {
     fn commit_journal(&self, _: &[Step]) -> Result<(), StoreError> {
         unreachable!()
     }
-    fn prune(&self, passed_ms: u64, retention: crate::store::Retention) -> Result<crate::store::Pruned, StoreError> {
+    fn prune(
+        &self,
+        passed_ms: u64,
+        retention: embermesh_store::Retention,
+    ) -> Result<embermesh_store::Pruned, StoreError> {
         self.inner.prune(passed_ms, retention)
     }
 }

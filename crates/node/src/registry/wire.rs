@@ -4,10 +4,9 @@
 //! with an archive or with init parameters has a kind that older nodes know: they would fail to start it, or pass it on
 //! without `init`. Such an entry travels in an envelope with a kind of its own.
 
+use embermesh_types::action::{ActionEntry, Kind};
+use embermesh_types::json::Json;
 use serde::{Deserialize, Serialize};
-
-use super::action::{ActionEntry, Kind};
-use crate::json::Json;
 
 const ENVELOPE_KIND: &str = "entry:2";
 

@@ -7,14 +7,15 @@ use embermesh_core::ActivationId;
 use embermesh_core::history::Fact;
 use embermesh_core::replication::{PairId, PairState, Role};
 use embermesh_proto::v1;
+use embermesh_store::journal::AcceptedCall;
+use embermesh_store::replica_rows::{RecordCopy, Writes};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
+use super::rows::WriteRows as _;
 use super::{Link, Pair, Progress, State, wire};
 use crate::node::Node;
 use crate::rpc::convert::{activation_id, bad, missing};
-use crate::store::copies::{RecordCopy, Writes};
-use crate::store::journal::AcceptedCall;
 
 /// Maximum entries that a node holds for all primaries together.
 const MOST_COPIES: usize = 1 << 18;

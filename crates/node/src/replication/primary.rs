@@ -10,15 +10,16 @@ use embermesh_core::copies::FolderId;
 use embermesh_core::history::Fact;
 use embermesh_core::replication::{Next, Replica, Role};
 use embermesh_proto::v1;
+use embermesh_store::ActivationRecord;
+use embermesh_store::journal::{AcceptedCall, JournalError, PATIENCE, Started};
+use embermesh_store::replica_rows::{RecordCopy, Writes};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::rows::WriteRows as _;
 use super::{Link, Progress, wire};
 use crate::node::Node;
 use crate::rpc::peer_authorization::add_mandate;
-use crate::store::ActivationRecord;
-use crate::store::copies::{RecordCopy, Writes};
-use crate::store::journal::{AcceptedCall, JournalError, PATIENCE, Started};
 
 const ABANDONED: &str =
     "The other nodes that knew of this activation stayed out of reach: whether it ran is not known.";

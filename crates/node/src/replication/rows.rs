@@ -9,12 +9,12 @@ use bytes::Bytes;
 use embermesh_core::ActivationId;
 use embermesh_core::replication::{PairId, Vote, Votes};
 use embermesh_proto::v1;
+use embermesh_store::StoreError;
+use embermesh_store::journal::AcceptedCall;
+use embermesh_store::replica_rows::{CopyStore, RowKey, Writes};
 use prost::Message;
 
 use super::{Pair, Progress, wire};
-use crate::store::StoreError;
-use crate::store::copies::{CopyStore, RowKey, Writes};
-use crate::store::journal::AcceptedCall;
 
 const CALL: u8 = 0;
 const PROGRESS: u8 = 1;
@@ -28,34 +28,43 @@ pub(crate) struct Stored {
     pub(super) entries: Vec<(Arc<AcceptedCall>, Progress)>,
 }
 
-impl Writes {
-    pub(super) fn put_call(&mut self, pair: &Pair, accepted: &AcceptedCall) {
+/// Adds changes of a pair's rows to a transaction.
+pub(super) trait WriteRows {
+    fn put_call(&mut self, pair: &Pair, accepted: &AcceptedCall);
+    fn put_progress(&mut self, pair: PairId, id: ActivationId, progress: &Progress);
+    fn remove_entry(&mut self, pair: PairId, id: ActivationId);
+    fn put_vote(&mut self, pair: PairId, vote: &Vote);
+    fn forget_votes(&mut self, pairs: &[PairId]);
+}
+
+impl WriteRows for Writes {
+    fn put_call(&mut self, pair: &Pair, accepted: &AcceptedCall) {
         let call = v1::JournalCall { pair: Some(wire::pair_message(pair)), ..wire::call_message(accepted) };
-        self.put((pair.id.0, accepted.id.0, CALL), &call);
+        put(self, (pair.id.0, accepted.id.0, CALL), &call);
     }
 
-    pub(super) fn put_progress(&mut self, pair: PairId, id: ActivationId, progress: &Progress) {
-        self.put((pair.0, id.0, PROGRESS), &wire::progress_message(progress));
+    fn put_progress(&mut self, pair: PairId, id: ActivationId, progress: &Progress) {
+        put(self, (pair.0, id.0, PROGRESS), &wire::progress_message(progress));
     }
 
-    pub(super) fn remove_entry(&mut self, pair: PairId, id: ActivationId) {
+    fn remove_entry(&mut self, pair: PairId, id: ActivationId) {
         self.rows.extend([CALL, PROGRESS].map(|kind| ((pair.0, id.0, kind), None)));
     }
 
-    pub(super) fn put_vote(&mut self, pair: PairId, vote: &Vote) {
-        self.put((pair.0, 0, VOTE), &wire::vote_message(vote));
+    fn put_vote(&mut self, pair: PairId, vote: &Vote) {
+        put(self, (pair.0, 0, VOTE), &wire::vote_message(vote));
     }
 
-    pub(super) fn forget_votes(&mut self, pairs: &[PairId]) {
+    fn forget_votes(&mut self, pairs: &[PairId]) {
         self.rows.extend(pairs.iter().map(|pair| ((pair.0, 0, VOTE), None)));
         if let Some(horizon) = pairs.last() {
             self.rows.push(((0, 0, HORIZON), Some(Bytes::copy_from_slice(&horizon.0.to_be_bytes()))));
         }
     }
+}
 
-    fn put(&mut self, key: RowKey, value: &impl Message) {
-        self.rows.push((key, Some(value.encode_to_vec().into())));
-    }
+fn put(writes: &mut Writes, key: RowKey, value: &impl Message) {
+    writes.rows.push((key, Some(value.encode_to_vec().into())));
 }
 
 pub(crate) fn load(store: &dyn CopyStore) -> Result<(Votes, Vec<Stored>), StoreError> {

@@ -3,14 +3,15 @@
 use embermesh_core::copies::FolderId;
 use embermesh_core::replication::{PairId, PairState, Role, Vote, Votes};
 use embermesh_proto::v1;
+use embermesh_store::replica_rows::Writes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
+use super::rows::WriteRows as _;
 use super::{Copies, Member, Pair, State, wire};
 use crate::node::Node;
-use crate::store::copies::Writes;
 
 impl Node {
     /// Claims the pair's entries until there is a verdict, or `journal.abandon_after` has passed.

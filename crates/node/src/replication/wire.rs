@@ -6,20 +6,20 @@ use bytes::Bytes;
 use embermesh_core::ActivationId;
 use embermesh_core::copies::FolderId;
 use embermesh_core::replication::{PairId, Vote};
+use embermesh_host::clock::{log_stamp, wall_ms};
 use embermesh_proto::v1;
 use embermesh_proto::v1::journal_dispatch::Request as RequestMessage;
 use embermesh_proto::v1::journal_progress::State;
 use embermesh_proto::v1::vote::Winner;
+use embermesh_store::ActivationRecord;
+use embermesh_store::journal::{AcceptedCall, Request, Started};
 use prost::Message as _;
 use tonic::Status;
 use uuid::Uuid;
 
 use super::{Member, Pair, Progress};
-use crate::clock::{log_stamp, wall_ms};
 use crate::peers::MAX_MESSAGE_BYTES;
 use crate::rpc::convert::{activation_id, bad, missing, node_id};
-use crate::store::ActivationRecord;
-use crate::store::journal::{AcceptedCall, Request, Started};
 
 /// Leaves room in a message for the rest of a batch.
 const MOST_RECORD_BYTES: usize = MAX_MESSAGE_BYTES / 4 * 3;
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn a_record_that_no_message_holds_is_copied_with_fewer_log_lines_and_says_so() {
-        let mut large = crate::store::activation::tests::record("guest", "loud", 1, 1);
+        let mut large = crate::records::tests::record("guest", "loud", 1, 1);
         large.logs = vec!["\u{1}".repeat(1 << 20); 3];
         let copy = record(&record_json(&large)).unwrap();
         assert!(copy.logs.len() == 2 && copy.logs[0] == large.logs[0]);

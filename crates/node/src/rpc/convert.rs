@@ -11,7 +11,7 @@ use tonic::Status;
 /// Longest node id taken from the wire, in bytes.
 const MAX_NODE_ID: usize = 64;
 /// Longest namespace or action name.
-const MAX_NAME: usize = crate::registry::name::PATH_MAX_BYTES;
+const MAX_NAME: usize = embermesh_types::name::PATH_MAX_BYTES;
 
 pub(crate) fn node_id(text: &str, field: &'static str) -> Result<NodeId, Status> {
     let sound = !text.is_empty() && text.len() <= MAX_NODE_ID && text.is_ascii();

@@ -269,7 +269,7 @@ pub(crate) fn result_message(outcome: &Outcome, renewed_us: u64) -> v1::RunReply
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::store::ActivationStatus;
+    use embermesh_store::ActivationStatus;
     use v1::reserve_reply::Reply;
     use v1::run_reply::End;
 

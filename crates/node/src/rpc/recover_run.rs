@@ -12,6 +12,7 @@ use embermesh_core::input::RemoteEnd;
 use embermesh_core::output::{Denial, RunRefusal};
 use embermesh_core::{Epoch, Input, NodeId, RequestId};
 use embermesh_proto::v1;
+use embermesh_store::journal::{AcceptedCall, Request, Started};
 use prost::Message as _;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
@@ -20,7 +21,6 @@ use super::{Answered, convert, reserve_input, run_end};
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::peers::{Client, never_sent};
-use crate::store::journal::{AcceptedCall, Request, Started};
 
 /// How long to wait for the owner to appear in the membership.
 const OWNER_PATIENCE: Duration = Duration::from_secs(10);

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_core::input::RemoteEnd;
 use embermesh_core::message::Run;
+use embermesh_host::boxed::boxed;
 use embermesh_http::multiplex::{self, Caller, MAX_RUN_BYTES, Sent};
 use embermesh_http::{Headers, client};
 use embermesh_proto::v1;
@@ -20,7 +21,6 @@ use tokio::time::{Instant, timeout};
 
 use super::run_frame::Encoder;
 use super::{SHORT, cluster, convert};
-use crate::boxed::boxed;
 use crate::net::Net;
 use crate::peers::{Client, never_sent};
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::message::Run;
+use embermesh_host::boxed::boxed;
 use embermesh_http::server::{Connection, Request};
 use embermesh_http::{Response, multiplex};
 use embermesh_proto::v1;
@@ -17,7 +18,6 @@ use super::cluster;
 use super::peer_authorization::authorize;
 use super::run_client::PATH;
 use super::run_frame::Decoder;
-use crate::boxed::boxed;
 use crate::net::Accepted;
 use crate::node::Node;
 use crate::trust::Caller;

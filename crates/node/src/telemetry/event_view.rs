@@ -3,14 +3,14 @@
 use embermesh_core::ids::{IntentId, LeaseId};
 use embermesh_core::output::Event;
 use embermesh_core::{ActionId, ContainerId, Fence, NodeId};
+use embermesh_host::clock::wall_ms;
+use embermesh_types::mesh_api;
 
-use crate::api_types;
-use crate::clock::wall_ms;
 use crate::node::NodeIdentity;
 use crate::status::{end_words, kind_name};
 
-pub(super) fn of(identity: &NodeIdentity, event: Event) -> api_types::EventView {
-    let mut view = api_types::EventView {
+pub(super) fn of(identity: &NodeIdentity, event: Event) -> mesh_api::EventView {
+    let mut view = mesh_api::EventView {
         at_ms: wall_ms(),
         node_id: identity.id().to_string(),
         kind: String::new(),
@@ -47,19 +47,19 @@ pub(super) fn of(identity: &NodeIdentity, event: Event) -> api_types::EventView 
     view
 }
 
-fn other_event(identity: &NodeIdentity, event: &Event, view: &mut api_types::EventView) {
+fn other_event(identity: &NodeIdentity, event: &Event, view: &mut mesh_api::EventView) {
     let own = |number: &u64| Some(identity.container_id(*number).to_string());
-    let intent = |id: &IntentId, view: &mut api_types::EventView, kind: &str| {
+    let intent = |id: &IntentId, view: &mut mesh_api::EventView, kind: &str| {
         view.kind = kind.to_owned();
         view.container_id = Some(ContainerId::to_string(&id.container));
     };
-    let lease = |view: &mut api_types::EventView, kind: &str, holder: &NodeId, number: &u64, fence: &Fence| {
+    let lease = |view: &mut mesh_api::EventView, kind: &str, holder: &NodeId, number: &u64, fence: &Fence| {
         view.kind = kind.to_owned();
         view.peer = Some(holder.to_string());
         view.container_id = own(number);
         view.detail = Some(LeaseId { owner: identity.id().clone(), fence: *fence }.to_string());
     };
-    let peer = |view: &mut api_types::EventView, kind: &str, peer: &NodeId, detail: String| {
+    let peer = |view: &mut mesh_api::EventView, kind: &str, peer: &NodeId, detail: String| {
         view.kind = kind.to_owned();
         view.peer = Some(peer.to_string());
         view.detail = Some(detail).filter(|d| !d.is_empty());

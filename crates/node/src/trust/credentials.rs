@@ -10,13 +10,13 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use embermesh_core::trust::{Fact, Identity, Membership, TokenRecord, Tokens, TrustState};
+use embermesh_host::data_dir::DurableFile;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::certificates::{PrivateKey, Subject, new_authority};
 use super::views::NewToken;
 use super::{CaPin, Token, TokenTerms, TrustError, random};
-use crate::data_dir::DurableFile;
 
 pub(super) const CREDENTIALS: &str = "credentials.json";
 const CA: &str = "ca.pem";

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use embermesh_core::api_keys::ApiKeys;
 use embermesh_core::trust::{Fact, GossipKey, Identity, Membership, Presented, Tokens, TrustState};
+use embermesh_host::data_dir::DataDir;
 use embermesh_proto::v1;
 use embermesh_proto::v1::trust_request::Call;
 use uuid::Uuid;
@@ -19,7 +20,6 @@ use super::tls::Expected;
 use super::views::{Backup, NewToken};
 use super::{CaPin, Token, TokenTerms, TrustError, client, random, verify};
 use crate::config::NodeConfig;
-use crate::data_dir::DataDir;
 use crate::known_peers::saved_peers;
 use crate::net::Net;
 

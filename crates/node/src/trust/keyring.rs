@@ -8,6 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use embermesh_core::trust::{HandshakeBudget, Membership, Presented, TrustState};
+use embermesh_host::blocking::Blocking;
+use embermesh_host::clock::Clock;
+use embermesh_host::data_dir::DataDir;
 use rustls::ServerConfig;
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
@@ -20,10 +23,7 @@ use super::credentials::{self, Credentials, to_json};
 use super::metrics::TrustMetrics;
 use super::sealed::Cipher;
 use super::{TrustError, tls, verify};
-use crate::blocking::Blocking;
-use crate::clock::Clock;
 use crate::config::NodeConfig;
-use crate::data_dir::DataDir;
 use crate::peers::MAX_MESSAGE_BYTES;
 
 /// The state must always fit into one message, or a member could block its own ejection.

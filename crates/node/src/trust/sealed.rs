@@ -18,11 +18,11 @@ use std::{fmt, io};
 use async_trait::async_trait;
 use chacha20poly1305::{AeadInPlace as _, KeyInit as _, XChaCha20Poly1305};
 use embermesh_core::trust::{BootId, Freshness, ReplayWindows};
+use embermesh_gossip::{DatagramSocket, Datagrams, KernelBuffer};
 
 use super::keyring::{Keyring, lock};
 use super::metrics::Refusal;
 use super::random;
-use crate::gossip::{DatagramSocket, Datagrams, KernelBuffer};
 
 const MAGIC: &[u8] = b"EMBR\x02";
 const NONCE_AT: usize = MAGIC.len() + 4;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::trust::{Identity, Membership};
+use embermesh_gossip::Datagrams;
 use futures::FutureExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -13,7 +14,6 @@ use super::certificates::api_names;
 use super::keyring::{Snapshot, lock};
 use super::{Trust, TrustError, client};
 use crate::duplicate_id;
-use crate::gossip::Datagrams;
 use crate::node::Node;
 
 /// How long a start waits for the states of peers.

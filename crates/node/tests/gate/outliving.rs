@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use embermesh_node::containers::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
+use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 

@@ -4,8 +4,8 @@ use embermesh_node::Node;
 use embermesh_node::config::ByteSize;
 use embermesh_node::invocation::{Call, Invoked, Wait};
 use embermesh_node::registry::ActionChange;
-use embermesh_node::registry::action::Kind;
-use embermesh_node::store::{ActivationRecord, ActivationStatus};
+use embermesh_store::{ActivationRecord, ActivationStatus};
+use embermesh_types::action::Kind;
 use serde_json::{Value, json};
 
 use crate::engine::EchoEngine;

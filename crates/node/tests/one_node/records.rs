@@ -1,7 +1,7 @@
 //! When records can be read.
 
 use embermesh_node::invocation::{Invoked, Wait};
-use embermesh_node::store::ActivationFilter;
+use embermesh_store::ActivationFilter;
 
 use crate::node::SOON;
 use crate::rig::Rig;

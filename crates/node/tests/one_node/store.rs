@@ -6,12 +6,12 @@ use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use embermesh_core::ActivationId;
-use embermesh_node::registry::action::ActionEntry;
-use embermesh_node::store::journal::{Entry, Step};
-use embermesh_node::store::{
+use embermesh_store::journal::{Entry, Step};
+use embermesh_store::{
     ActivationFilter, ActivationRecord, ActivationSummary, EncodedRecord, Pruned, RedbStore, Retention, Store,
     StoreError,
 };
+use embermesh_types::action::ActionEntry;
 
 /// Which transactions of the journal fail: those that hold such a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl FailingStore {
 }
 
 impl Store for FailingStore {
-    fn copies(&self) -> &dyn embermesh_node::store::CopyStore {
+    fn copies(&self) -> &dyn embermesh_store::CopyStore {
         self.inner.copies()
     }
 

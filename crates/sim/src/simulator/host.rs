@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{env, fs, io, iter, process};
 
-use embermesh_node::blocking::Blocking;
-use embermesh_node::clock::Clock;
+use embermesh_host::blocking::Blocking;
+use embermesh_host::clock::Clock;
+use embermesh_host::data_dir::DataDir;
 use embermesh_node::config::{ByteSize, EngineSection, GossipSection, ListenSection, NodeConfig, NodeSection};
-use embermesh_node::data_dir::DataDir;
 use embermesh_node::trust::enrol::Enrolment;
 use embermesh_node::{Dependencies, Node};
 use tokio::sync::{Notify, mpsc};

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use embermesh_node::gossip::{DatagramSocket, Datagrams};
+use embermesh_gossip::{DatagramSocket, Datagrams};
 use embermesh_node::net::{Listener, Net, Stream};
 use tokio::sync::watch;
 use tokio::time::sleep;

@@ -12,7 +12,7 @@ use embermesh_core::time::SECOND;
 use embermesh_core::{ActivationId, Micros, Node as Core, Time};
 use embermesh_node::history::HistorySink;
 use embermesh_node::invocation::{InvokeError, Invoked};
-use embermesh_node::store::{ActivationRecord, ActivationStatus};
+use embermesh_store::{ActivationRecord, ActivationStatus};
 
 use super::engine::Answered;
 

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use embermesh_node::invocation::{Call, Wait};
-use embermesh_node::registry::action::{KeyValue, Kind};
 use embermesh_node::registry::{ActionChange, LimitsChange};
-use embermesh_node::store::ActivationRecord;
+use embermesh_store::ActivationRecord;
+use embermesh_types::action::{KeyValue, Kind};
 use serde_json::json;
 
 use super::adverts::Adverts;

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::rng::Rng;
 use bytes::Bytes;
 use embermesh_core::ActivationId;
 use embermesh_core::copies::{FolderId, add_folders};
-use embermesh_node::registry::action::ActionEntry;
-use embermesh_node::store::copies::{Among, Choose, CopyStore, RecordCopy, RowKey, Scanned};
-use embermesh_node::store::journal::{Entry, Started, Step};
-use embermesh_node::store::{
+use embermesh_store::journal::{Entry, Started, Step};
+use embermesh_store::replica_rows::{Among, Choose, CopyStore, RecordCopy, RowKey, Scanned};
+use embermesh_store::{
     ActivationFilter, ActivationRecord, ActivationSummary, EncodedRecord, Pruned, Retention, Store, StoreError,
 };
+use embermesh_types::action::ActionEntry;
+
+use crate::rng::Rng;
 
 type Key = (String, String);
 

@@ -3,17 +3,16 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io::{self, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Once, PoisonError};
-use std::thread;
 use std::time::Duration;
+use std::{fmt, thread};
 
 use embermesh_core::{Node as Core, Time};
 use embermesh_node::Node;
-use embermesh_node::api_types::Member;
-use embermesh_node::store::{ActivationRecord, Store as _};
+use embermesh_store::{ActivationRecord, Store as _};
+use embermesh_types::mesh_api::Member;
 use tempfile::TempDir;
 use turmoil::Sim;
 

@@ -12,12 +12,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_node::config::{JournalSection, ProtocolSection};
 use embermesh_node::invocation::{Call, InvokeError, Invoked, Wait};
-use embermesh_node::registry::action::{KeyValue, Kind};
 use embermesh_node::registry::{ActionChange, LimitsChange};
-use embermesh_node::store::{ActivationRecord, ActivationStatus};
 use embermesh_sim::simulator::{
     Answered, Loses, NodeSetting, Parameters, Pending, Setting, World, on_a_thread_of_the_seed,
 };
+use embermesh_store::{ActivationRecord, ActivationStatus};
+use embermesh_types::action::{KeyValue, Kind};
 use serde_json::json;
 
 const NODES: [usize; 3] = [N1, N2, N3];

@@ -1,7 +1,7 @@
 //! Sequences whose caller hangs up, or whose node is cut off.
 
-use embermesh_node::registry::name::EntityName;
-use embermesh_node::store::ActivationFilter;
+use embermesh_store::ActivationFilter;
+use embermesh_types::name::EntityName;
 
 use super::*;
 

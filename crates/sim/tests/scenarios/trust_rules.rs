@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use embermesh_core::NodeId;
 use embermesh_core::copies::FolderId;
+use embermesh_host::data_dir::DataDir;
 use embermesh_http::{Headers, client, multiplex};
 use embermesh_node::Node;
 use embermesh_node::config::{JournalSection, NodeConfig, ProtocolSection};
-use embermesh_node::data_dir::DataDir;
 use embermesh_node::trust::enrol::Enrolment;
 use embermesh_node::trust::views::NewToken;
 use embermesh_node::trust::{TokenTerms, TrustError};

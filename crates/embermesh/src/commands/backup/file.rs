@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Seek as _, Write};
 
-use embermesh_node::api_types::EntityRef;
-use embermesh_node::json::Json;
-use embermesh_node::text;
+use embermesh_types::json::Json;
+use embermesh_types::mesh_api::EntityRef;
+use embermesh_types::text;
 use serde::{Deserialize, Serialize};
 
 pub(super) const FORMAT: u32 = 1;

@@ -1,8 +1,8 @@
 //! Checks that the `process` engine keeps actions from the node's keys.
 
+use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
+use embermesh_host::local_nodes::running_on;
 use embermesh_node::config::{ConfinementPolicy, EngineKind, NodeConfig};
-use embermesh_node::containers::process::{ProcessEngine, ProcessEngineConfig};
-use embermesh_node::local_nodes::running_on;
 use embermesh_node::trust::is_secured;
 
 use super::Finding;

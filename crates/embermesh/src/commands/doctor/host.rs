@@ -6,10 +6,10 @@ use std::path::{self, Path};
 use std::time::{Duration, SystemTime};
 
 use bollard::{API_DEFAULT_VERSION, Docker};
-use embermesh_node::clock::wall_ms;
+use embermesh_engine::process::{Isolation, ProcessEngine, ProcessEngineConfig};
+use embermesh_engine::{Engine as _, Runtime};
+use embermesh_host::clock::wall_ms;
 use embermesh_node::config::{EngineKind, NodeConfig};
-use embermesh_node::containers::process::{Isolation, ProcessEngine, ProcessEngineConfig};
-use embermesh_node::containers::{Engine as _, Runtime};
 use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{AccessFlags, access, geteuid};

@@ -4,8 +4,8 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
-use embermesh_node::api_types::{LinkCheck, Problem, Status};
 use embermesh_node::config::ListenSection;
+use embermesh_types::mesh_api::{LinkCheck, Problem, Status};
 use futures::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -1,6 +1,6 @@
 //! Tests the requests that the commands send and their handling of the responses.
 
-use embermesh_node::api_types::{IntentOutcome, VetoView};
+use embermesh_types::mesh_api::{IntentOutcome, VetoView};
 use serde_json::{Value, json};
 
 use super::*;

@@ -1,9 +1,9 @@
 //! Tests the `-o json` output for actions, activations and drains, using the node's own types.
 
 use embermesh_node::api::action_json;
-use embermesh_node::api_types::DrainOutcome;
-use embermesh_node::registry::action::{ActionEntry, EntryRevision, Further, KeyValue, Kind, Limits};
-use embermesh_node::store::{ActivationLogs, ActivationRecord, ActivationResponse, ActivationStatus};
+use embermesh_store::{ActivationLogs, ActivationRecord, ActivationResponse, ActivationStatus};
+use embermesh_types::action::{ActionEntry, EntryRevision, Further, KeyValue, Kind, Limits};
+use embermesh_types::mesh_api::DrainOutcome;
 use serde_json::value::to_raw_value;
 
 use super::views::shown;

@@ -1,6 +1,6 @@
 //! Each table and each JSON shape that operators and their scripts see.
 
-use embermesh_node::api_types::{
+use embermesh_types::mesh_api::{
     Container, Containers, Intent, Intents, Lease, Leases, Member, Members, Served, Status, VetoView,
 };
 use serde::Serialize;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use embermesh_types::json::{self, ObjectWriter};
 use http::header::{CONTENT_TYPE, COOKIE};
 use http::{HeaderMap, Method};
 use serde::{Serialize, Serializer};
@@ -15,7 +16,6 @@ use super::media::{self, Class};
 use crate::api::body::bad_json;
 use crate::api::error::ApiError;
 use crate::invocation::InvokeError;
-use crate::json::{self, ObjectWriter};
 
 /// The body's name in error messages.
 pub(super) const BODY: &str = "the request's body";

@@ -2,13 +2,13 @@
 
 use embermesh_core::api_keys::Right;
 use embermesh_http::Headers;
+use embermesh_types::action::ActionEntry;
+use embermesh_types::annotations::REQUIRE_AUTH;
 
 use super::WebError;
 use crate::api::access::{KEY_BYTES, sent_key};
 use crate::api::request::{ApiState, Request};
 use crate::guest::API_KEY;
-use crate::registry::action::ActionEntry;
-use crate::registry::annotations::REQUIRE_AUTH;
 
 const SECRET_HEADER: &str = "x-require-whisk-auth";
 

@@ -4,6 +4,8 @@ use base64::Engine as _;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::prelude::BASE64_STANDARD;
 use embermesh_http::{Headers, Response};
+use embermesh_store::{ActivationResponse, ActivationStatus};
+use embermesh_types::json::{self, Json};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde::{Deserialize, Deserializer};
@@ -12,8 +14,6 @@ use super::WebError;
 use super::media::{self, Class};
 use super::url::Extension;
 use crate::api::request::{JSON, empty, with_body};
-use crate::json::{self, Json};
-use crate::store::{ActivationResponse, ActivationStatus};
 
 const HTML: &str = "text/html; charset=UTF-8";
 const TEXT: &str = "text/plain; charset=UTF-8";

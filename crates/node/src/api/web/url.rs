@@ -1,9 +1,9 @@
 //! The parts of a web action's URL.
 
+use embermesh_types::name::DEFAULT_PACKAGE;
 use percent_encoding::percent_decode_str;
 
 use crate::registry::check_name;
-use crate::registry::name::DEFAULT_PACKAGE;
 
 #[derive(Debug)]
 pub(super) struct WebUrl {

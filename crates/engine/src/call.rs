@@ -1,0 +1,71 @@
+//! One request to a container, for any engine. Classifies the outcome if the container exits during the request.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::SetOnce;
+use tokio::time::timeout;
+
+use crate::EngineError;
+use crate::http::{Answer, CallError, Client, Connecting};
+
+/// A result of 1 MB plus its envelope.
+pub(super) const MAX_ANSWER_BYTES: usize = (1 << 20) + 64 * 1024;
+/// How long to wait for a response that the container wrote before it exited.
+const LAST_ANSWER: Duration = Duration::from_millis(100);
+/// How long to wait for the exit reason after a connection breaks. The break is noticed before the exit.
+const END_NOTICE: Duration = Duration::from_secs(1);
+
+/// Sends `body` once. `ended` holds the exit reason as soon as the container has exited.
+pub(super) async fn post(
+    client: &Client,
+    ended: &SetOnce<String>,
+    path: &'static str,
+    body: Bytes,
+    deadline: Duration,
+    connecting: Connecting,
+) -> Result<Answer, EngineError> {
+    if let Some(reason) = ended.get() {
+        return Err(died_before(path, reason));
+    }
+    let mut call = pin!(client.post(path, body, deadline, connecting));
+    let outcome = tokio::select! {
+        biased;
+        outcome = &mut call => outcome,
+        reason = ended.wait() => Box::pin(last_answer(call, reason)).await?,
+    };
+    match outcome {
+        Ok(answer) => Ok(answer),
+        Err(error) => Err(Box::pin(classify(error, path, ended)).await),
+    }
+}
+
+async fn last_answer<F: Future>(call: F, reason: &str) -> Result<F::Output, EngineError> {
+    timeout(LAST_ANSWER, call).await.map_err(|_| EngineError::Died(reason.to_owned()))
+}
+
+async fn classify(error: CallError, path: &str, ended: &SetOnce<String>) -> EngineError {
+    match error {
+        CallError::Timeout(after) => EngineError::Timeout(after),
+        CallError::TooLarge { limit } => EngineError::TooLarge { limit },
+        CallError::NotBegun(_) => EngineError::Refused(error.to_string()),
+        CallError::NotSent(_) => match timeout(END_NOTICE, ended.wait()).await {
+            Ok(reason) => died_before(path, reason),
+            Err(_) => EngineError::Refused(error.to_string()),
+        },
+        CallError::Lost(_) => match timeout(END_NOTICE, ended.wait()).await {
+            Ok(reason) => EngineError::Died(reason.clone()),
+            Err(_) => EngineError::Indeterminate(error.to_string()),
+        },
+    }
+}
+
+#[cold]
+fn died_before(path: &str, reason: &str) -> EngineError {
+    match path {
+        // The activation certainly did not start, so it may run elsewhere.
+        "/run" => EngineError::Refused(format!("the container had ended: {reason}")),
+        _ => EngineError::Died(reason.to_owned()),
+    }
+}

@@ -1,0 +1,143 @@
+//! Containers of earlier incarnations of this agent. Startup adopts or discards them, and shutdown hands them over.
+//!
+//! An adopted container keeps its labels and its folder, which carry its original id (`label`). A file beside the
+//! folders lists the containers that were idle at shutdown. That file is valid for the next startup only.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::{fs, io};
+
+use bollard::models::{ContainerSummary, ContainerSummaryStateEnum as State};
+use embermesh_host::data_dir::write_durably;
+
+use super::engine::Shared;
+use super::meter::Meter;
+use crate::memory::{Charge, Held};
+use crate::{ContainerSpec, EngineError, Found};
+
+/// The labels of containers that were idle at a clean stop, one a line.
+const IDLE: &str = "idle-at-last-stop";
+
+/// A container of an earlier incarnation.
+#[derive(Debug, Clone)]
+pub(super) struct Leftover {
+    pub(super) label: String,
+    pub(super) docker_id: String,
+    pub(super) paused: bool,
+    /// What a paused container holds, and its limit in MB.
+    pub(super) held: Option<(Held, u64)>,
+    /// A clean shutdown recorded the container as idle.
+    pub(super) idle: bool,
+    namespace: String,
+    action: String,
+    revision: String,
+}
+
+impl Leftover {
+    pub(super) fn found(&self) -> Found {
+        Found {
+            id: self.label.clone(),
+            namespace: self.namespace.clone(),
+            action: self.action.clone(),
+            revision: self.revision.clone(),
+            paused: self.paused,
+            charge_mb: self.held.map(|(held, limit_mb)| Charge::new(held, limit_mb).mb),
+        }
+    }
+}
+
+impl Shared {
+    /// Lists the containers that could be adopted. Removes those that have exited or have unreadable labels.
+    pub(super) async fn list_leftovers(&self) -> Result<Vec<Leftover>, EngineError> {
+        let record = fs::read_to_string(self.config.root.join(IDLE)).unwrap_or_default();
+        let idle: BTreeSet<String> = record.lines().map(str::to_owned).collect();
+        let (mut leftovers, mut useless) = (Vec::new(), Vec::new());
+        for listed in self.api.list(&self.owner.filter()).await? {
+            let Some(label) = self.owner.own_id(&listed) else { continue };
+            match self.read_leftover(&listed, label, &idle) {
+                Some(found) if found.paused => {
+                    leftovers.push(Leftover { held: self.measure(&found.docker_id).await, ..found })
+                }
+                Some(found) => leftovers.push(found),
+                None => useless.extend(listed.id),
+            }
+        }
+        if !useless.is_empty() {
+            tracing::info!(containers = useless.len(), "removing exited containers of earlier agent runs");
+        }
+        if let Err(error) = super::engine::remove_all(&self.api, useless.into_iter()).await {
+            // The monitor's next listing removes unknown containers.
+            tracing::warn!(%error, "exited containers of earlier agent runs could not be removed yet");
+        }
+        Ok(leftovers)
+    }
+
+    async fn measure(&self, docker_id: &str) -> Option<(Held, u64)> {
+        let inspected = self.api.inspect(docker_id).await.ok()?;
+        let limit_mb = u64::try_from(inspected.host_config?.memory? >> 20).ok().filter(|mb| *mb > 0)?;
+        Some((Meter::of(&inspected.state?, docker_id)?.held()?, limit_mb))
+    }
+
+    fn read_leftover(&self, listed: &ContainerSummary, label: String, idle: &BTreeSet<String>) -> Option<Leftover> {
+        let paused = match listed.state? {
+            State::RUNNING => false,
+            State::PAUSED => true,
+            _ => return None,
+        };
+        let (action, revision) = self.owner.serves(listed)?;
+        let (namespace, action) = action.split_once('/')?;
+        Some(Leftover {
+            docker_id: listed.id.clone()?,
+            paused,
+            held: None,
+            idle: idle.contains(&label),
+            namespace: namespace.to_owned(),
+            action: action.to_owned(),
+            revision,
+            label,
+        })
+    }
+
+    pub(super) async fn adopt(self: &Arc<Self>, found: &Found, spec: &ContainerSpec) -> Result<u32, EngineError> {
+        // The container enters the table here. If adoption fails, it is removed like any other container.
+        let (container, leftover) = self.insert_leftover(spec, &found.id)?;
+        container.adopt(self, leftover.idle).await
+    }
+
+    pub(super) async fn discard(&self, found: &Found) -> Result<(), EngineError> {
+        let leftover = self.take_leftover(&found.id).ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
+        // If the removal fails, the monitor's next listing finds an unknown container and retries.
+        self.remove_unknown(&leftover.label, &leftover.docker_id).await
+    }
+
+    /// Removes a container that is not in the table, and then its folder.
+    pub(super) async fn remove_unknown(&self, label: &str, docker_id: &str) -> Result<(), EngineError> {
+        let folder = self.folder(label)?;
+        let _permit = self.removals.acquire().await;
+        self.api.remove(docker_id).await?;
+        folder.remove().await.map_err(EngineError::Indeterminate)
+    }
+
+    /// Leaves all containers in place and records which are idle.
+    pub(super) fn hand_over(&self, idle: &[String]) {
+        let all = self.table.close();
+        for container in &all {
+            container.disconnect();
+        }
+        let idle: Vec<&str> =
+            all.iter().filter(|c| idle.iter().any(|id| **id == *c.id)).map(|c| c.label.as_ref()).collect();
+        let record = self.config.root.join(IDLE);
+        if let Err(error) = write_durably(&record, idle.join("\n").as_bytes()) {
+            let path = record.display();
+            tracing::warn!(%path, %error, "the list of idle containers can't be written: containers of custom images will not be adopted");
+        }
+    }
+
+    /// Deletes the idle record, which the next run would make stale. A record that can't be deleted is ignored.
+    pub(super) fn forget_idle_record(&self) {
+        let record = self.config.root.join(IDLE);
+        if fs::remove_file(&record).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
+            self.leftovers().iter_mut().for_each(|leftover| leftover.idle = false);
+        }
+    }
+}

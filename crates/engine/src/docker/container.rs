@@ -1,0 +1,299 @@
+//! One container: its start, its calls, pause and resume, its end.
+//!
+//! ```text
+//! image ─ folder or network ─ create ─ attach ─ start ─ accepts ─ serves ─ remove
+//!     └────────────── any failure: what was made is removed ───────────────┘
+//! ```
+//!
+//! `start_container` runs in its own task, so the caller of a start may be cancelled. The monitor reports changes that
+//! the agent did not request through [`Container::died`] and [`reconcile_pause`].
+
+mod adopted;
+mod freezer_state;
+mod lines;
+mod pausing;
+mod start;
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use embermesh_host::write_batching::Cohort;
+use tokio::sync::{Mutex as AsyncMutex, SetOnce};
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::api::Failure;
+use super::engine::Shared;
+use super::meter::Meter;
+use super::spec;
+use crate::folder::Folder;
+use crate::http::{Address, Answer, Client, Connecting};
+use crate::last_lines::LastLines;
+use crate::memory::{Account, Held};
+use crate::{CallbackApi, ContainerSpec, EngineError, Reply, Runtime, call};
+use freezer_state::Freezer;
+use pausing::Pausing;
+
+pub(super) use pausing::reconcile_pause;
+pub(super) use start::start_container;
+
+/// How long a cancelled start may take to finish: its longest engine call plus a margin.
+const CANCELLED_START_TIMEOUT: Duration = Duration::from_secs(70);
+
+/// Exit code of a process killed by SIGKILL.
+const KILLED: i64 = 137;
+/// An exit this soon after an OOM kill is attributed to that kill. The runtime reports the kill before it exits.
+const OOM_EXIT_WINDOW: Duration = Duration::from_secs(6);
+
+pub(super) struct Container {
+    pub(super) id: Arc<str>,
+    /// The id given by the incarnation that created the container. The labels and the folder use this id.
+    pub(super) label: Arc<str>,
+    account: Account,
+    /// Set once the container has started, if its cgroup is readable.
+    meter: OnceLock<Meter>,
+    /// An image that serves TCP, without a folder.
+    custom_image: bool,
+    concurrency: usize,
+    folder: Folder,
+    api: Option<Arc<dyn CallbackApi>>,
+    /// Held while the container starts.
+    starting: AsyncMutex<()>,
+    docker_id: OnceLock<String>,
+    client: OnceLock<Client>,
+    serving: AtomicBool,
+    /// The container was adopted while paused, so `/adopt` has not been sent yet.
+    adoption_pending: AtomicBool,
+    pausing: Arc<AsyncMutex<Pausing>>,
+    /// Looked up after a pause.
+    freezer: OnceLock<Freezer>,
+    /// A copy of `pausing.wanted`, for readers that must not wait for the lock.
+    wants_pause: AtomicBool,
+    corrections: Mutex<VecDeque<Instant>>,
+    /// The time of the last OOM kill that the engine reported for this container.
+    out_of_memory: Mutex<Option<Instant>>,
+    pub(super) removal: CancellationToken,
+    /// The exit reason.
+    ended: SetOnce<String>,
+    last_lines: Arc<LastLines>,
+}
+
+impl Container {
+    pub(super) fn new(spec: &ContainerSpec, folder: Folder) -> Self {
+        Self {
+            id: spec.id.clone(),
+            label: spec.id.clone(),
+            account: Account::new(spec),
+            meter: OnceLock::new(),
+            custom_image: spec.runtime == Runtime::Image,
+            concurrency: spec.concurrency as usize,
+            folder,
+            api: spec.api.clone().filter(|_| spec.runtime != Runtime::Image),
+            starting: AsyncMutex::default(),
+            docker_id: OnceLock::new(),
+            client: OnceLock::new(),
+            serving: AtomicBool::new(false),
+            adoption_pending: AtomicBool::new(false),
+            pausing: Arc::new(AsyncMutex::new(Pausing::new(false))),
+            freezer: OnceLock::new(),
+            wants_pause: AtomicBool::new(false),
+            corrections: Mutex::default(),
+            out_of_memory: Mutex::default(),
+            removal: CancellationToken::new(),
+            ended: SetOnce::new(),
+            last_lines: LastLines::new(spec),
+        }
+    }
+
+    /// Docker's id for the container, once it is created.
+    pub(super) fn docker_id(&self) -> Option<&str> {
+        self.docker_id.get().map(String::as_str)
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.ended.initialized()
+    }
+
+    pub(super) async fn post(
+        &self,
+        path: &'static str,
+        body: Bytes,
+        deadline: Duration,
+        connecting: Connecting,
+    ) -> Result<Reply, EngineError> {
+        let starting = || EngineError::Refused("the container is still starting".into());
+        let client = self.client.get().ok_or_else(starting)?;
+        if path == "/run" {
+            self.last_lines.run_begins();
+        }
+        // Unlike those of the process engine, these containers preempt the agent when it wakes them.
+        static CALLS: Cohort = Cohort::new();
+        let member = CALLS.join();
+        member.let_others_catch_up().await;
+        let answer = call::post(client, &self.ended, path, body, deadline, connecting).await?;
+        Ok(self.follow_redirect(client, answer))
+    }
+
+    /// Follows a redirect to another socket only inside the container's folder, because action code is untrusted.
+    fn follow_redirect(&self, client: &Client, answer: Answer) -> Reply {
+        if let Some(socket) = answer.socket.filter(|_| !self.custom_image) {
+            match spec::socket_on_host(&self.folder, &socket) {
+                Some(path) => client.redirect(Address::Unix(path)),
+                None => {
+                    tracing::warn!(container = %self.id, socket = %socket.display(), "not a socket in the container's folder: ignored");
+                }
+            }
+        }
+        // The output of concurrent runs can't be attributed, so don't wait for log lines.
+        let log_lines = if self.custom_image && self.concurrency > 1 { Some(0) } else { answer.reply.log_lines };
+        Reply { log_lines, ..answer.reply }
+    }
+
+    fn ready_id(&self) -> Result<&str, EngineError> {
+        if let Some(reason) = self.ended.get() {
+            return Err(EngineError::Died(reason.clone()));
+        }
+        let ready = self.serving.load(Ordering::Acquire);
+        self.docker_id().filter(|_| ready).ok_or_else(|| EngineError::Refused("the container is still starting".into()))
+    }
+
+    /// Without a meter, the container is charged its limit.
+    async fn find_meter(&self, engine: &Shared, id: &str) {
+        let state = engine.api.inspect(id).await.ok().and_then(|inspected| inspected.state);
+        if let Some(meter) = state.and_then(|state| Meter::of(&state, id)) {
+            self.meter.get_or_init(|| meter);
+        }
+    }
+
+    fn held(&self) -> Option<Held> {
+        self.meter.get()?.held()
+    }
+
+    pub(super) fn sample_memory(&self) {
+        if let Some(held) = self.held() {
+            self.account.note(held);
+        }
+    }
+
+    pub(super) fn ran_out_of_memory(&self, ago: Duration) {
+        let at = Instant::now().checked_sub(ago);
+        let mut last = self.out_of_memory.lock().unwrap_or_else(PoisonError::into_inner);
+        *last = (*last).max(at);
+    }
+
+    /// Whether the container exited because it ran out of memory. After an OOM kill of one process, the runtime may
+    /// exit shortly afterwards, or survive and exit later for another reason.
+    async fn ended_out_of_memory(&self, engine: &Shared, code: Option<i64>) -> bool {
+        let killed_at = *self.out_of_memory.lock().unwrap_or_else(PoisonError::into_inner);
+        if killed_at.is_some_and(|killed_at| killed_at.elapsed() < OOM_EXIT_WINDOW) {
+            return true;
+        }
+        // The event may have been missed.
+        let Some(id) = self.docker_id().filter(|_| code == Some(KILLED)) else { return false };
+        let state = engine.api.inspect(id).await.ok().and_then(|inspected| inspected.state);
+        state.is_some_and(|state| state.oom_killed == Some(true))
+    }
+
+    /// Like [`Container::died`], for a container that exited by itself. `code` is the exit code, if known.
+    pub(super) fn exited(self: &Arc<Self>, engine: &Arc<Shared>, code: Option<i64>) {
+        self.report_end(engine, describe_exit(code), code);
+    }
+
+    /// Reports, at most once, that the container ended without a request from this agent.
+    pub(super) fn died(self: &Arc<Self>, engine: &Arc<Shared>, how: &str) {
+        self.report_end(engine, how.to_owned(), None);
+    }
+
+    fn report_end(self: &Arc<Self>, engine: &Arc<Shared>, how: String, code: Option<i64>) {
+        if self.removal.is_cancelled() || self.has_ended() {
+            return;
+        }
+        let (engine, container) = (engine.clone(), self.clone());
+        tokio::spawn(async move {
+            container.last_lines.wait_for_readers().await;
+            let how = match container.ended_out_of_memory(&engine, code).await {
+                true => format!("{} ({how})", container.account.out_of_memory(container.account.limit_mb)),
+                false => how,
+            };
+            let reason = format!("{how}{}", container.last_lines.error_suffix());
+            if !container.end(&reason) || !container.serving.load(Ordering::Acquire) {
+                // A failed start reports its own error.
+                return;
+            }
+            tokio::select! {
+                biased;
+                () = container.removal.cancelled() => {}
+                () = engine.table.report_exit(&container.id, reason) => {}
+            }
+        });
+    }
+
+    /// Reports exits from now on. Returns the reason of an earlier exit, which produced no event.
+    fn begin_serving(&self) -> Option<&String> {
+        self.serving.store(true, Ordering::Release);
+        // With the fence in `end`, a simultaneous exit is seen here or finds `serving` set.
+        fence(Ordering::SeqCst);
+        self.ended.get()
+    }
+
+    /// Records the exit reason. Returns false if a reason was already recorded.
+    fn end(&self, reason: &str) -> bool {
+        let first = self.ended.set(reason.to_owned()).is_ok();
+        fence(Ordering::SeqCst);
+        // Close the connections first. Another container that reuses the address could be mistaken for this one.
+        if let Some(client) = self.client.get() {
+            client.close();
+        }
+        first
+    }
+
+    /// Kills the container and waits until it is completely removed.
+    pub(super) async fn remove(&self, engine: &Shared) -> Result<(), EngineError> {
+        self.removal.cancel();
+        let given_up = timeout(CANCELLED_START_TIMEOUT, self.starting.lock()).await;
+        let _none_starts = given_up.map_err(|_| EngineError::Indeterminate("the container's start is stuck".into()))?;
+        self.delete(engine).await
+    }
+
+    async fn delete(&self, engine: &Shared) -> Result<(), EngineError> {
+        self.end("it was removed");
+        let _permit = engine.removals.acquire().await;
+        match self.docker_id() {
+            Some(id) => engine.api.remove(id).await?,
+            // The create call may have succeeded without a response.
+            None => {
+                for (docker_id, id) in engine.own_containers().await? {
+                    if *id == *self.id {
+                        engine.api.remove(&docker_id).await?;
+                    }
+                }
+            }
+        }
+        if !self.custom_image {
+            self.folder.remove().await.map_err(EngineError::Indeterminate)?;
+        }
+        engine.table.remove(&self.id);
+        Ok(())
+    }
+}
+
+fn failed(failure: Failure) -> EngineError {
+    match failure {
+        Failure::Missing(text) => EngineError::Died(text),
+        other => other.into(),
+    }
+}
+
+/// Describes an exit code.
+pub(super) fn describe_exit(code: Option<i64>) -> String {
+    match code {
+        // As in shells, a signal is reported as 128 plus its number.
+        Some(KILLED) => "killed by SIGKILL".to_owned(),
+        Some(143) => "killed by SIGTERM".to_owned(),
+        Some(code) => format!("exit status {code}"),
+        None => "unknown status".to_owned(),
+    }
+}

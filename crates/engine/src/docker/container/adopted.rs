@@ -1,0 +1,142 @@
+//! Adopts containers of earlier incarnations of the agent.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use embermesh_core::ContainerId;
+use serde::Deserialize;
+use tokio::sync::Mutex as AsyncMutex;
+
+use super::freezer_state::Freezer;
+use super::lines::read_lines;
+use super::start::{PORT, own_address};
+use super::{Container, Pausing};
+use crate::call::MAX_ANSWER_BYTES;
+use crate::docker::adoption::Leftover;
+use crate::docker::engine::Shared;
+use crate::docker::spec;
+use crate::folder::Folder;
+use crate::http::{Address, Client, Connecting};
+use crate::{ContainerSpec, EngineError};
+
+/// Timeout for a runtime's response to `/adopt`.
+const ADOPT: Duration = Duration::from_secs(2);
+
+impl Container {
+    /// Represents a container that already exists on the engine.
+    pub(in crate::docker) fn from_leftover(spec: &ContainerSpec, leftover: &Leftover, folder: Folder) -> Self {
+        let container = Self {
+            label: leftover.label.as_str().into(),
+            docker_id: OnceLock::from(leftover.docker_id.clone()),
+            pausing: Arc::new(AsyncMutex::new(Pausing::new(leftover.paused))),
+            wants_pause: AtomicBool::new(leftover.paused),
+            adoption_pending: AtomicBool::new(leftover.paused),
+            ..Self::new(spec, folder)
+        };
+        if let Some((held, _)) = leftover.held {
+            container.account.charge(held);
+        }
+        container
+    }
+
+    /// Takes the container into service. Returns how many runs of earlier incarnations are still active in it. A paused
+    /// container has none, and receives `/adopt` when it is resumed.
+    pub(in crate::docker) async fn adopt(
+        self: &Arc<Self>,
+        engine: &Arc<Shared>,
+        was_idle: bool,
+    ) -> Result<u32, EngineError> {
+        let id = self.docker_id().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?;
+        self.find_meter(engine, id).await;
+        self.connect(engine, id).await?;
+        let paused = self.adoption_pending.load(Ordering::Acquire);
+        if paused && Freezer::of(&engine.api, id).await.is_some_and(|freezer| freezer.is_thawed()) {
+            // A run may have started in the container.
+            return Err(EngineError::Refused("the previous agent run was resuming the container".into()));
+        }
+        if self.custom_image && !paused && !was_idle {
+            return Err(EngineError::Refused("a custom image can't report whether it is idle".into()));
+        }
+        let runs = match if paused { Ok(0) } else { self.attach_and_fence(engine).await } {
+            // A CPU-bound handler may block its runtime. Assume one run, so that the query is repeated.
+            Err(EngineError::Timeout(_)) => 1,
+            runs => runs?,
+        };
+        match self.begin_serving() {
+            Some(reason) => Err(EngineError::Died(reason.clone())),
+            None => Ok(runs),
+        }
+    }
+
+    /// Completes the adoption of a container that was adopted while paused.
+    pub(in crate::docker) async fn finish_adoption(self: &Arc<Self>, engine: &Arc<Shared>) -> Result<(), EngineError> {
+        if self.adoption_pending.swap(false, Ordering::AcqRel) && self.attach_and_fence(engine).await? > 0 {
+            return Err(EngineError::Refused("the container still has runs from before the restart".into()));
+        }
+        Ok(())
+    }
+
+    /// Attaches to the container's output and fences off requests from earlier epochs.
+    async fn attach_and_fence(self: &Arc<Self>, engine: &Arc<Shared>) -> Result<u32, EngineError> {
+        let id = self.docker_id().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?;
+        let output = engine.api.attach(id).await?.output;
+        tokio::spawn(read_lines(engine.api.clone(), self.clone(), output));
+        self.runs_left().await
+    }
+
+    /// How many runs of earlier epochs are still active in the container.
+    pub(in crate::docker) async fn runs_left(&self) -> Result<u32, EngineError> {
+        #[derive(Deserialize)]
+        struct Adopted {
+            running: u32,
+        }
+        if self.custom_image {
+            return Ok(0);
+        }
+        let reply = self.post("/adopt", Bytes::new(), ADOPT, Connecting::Once).await?;
+        let adopted = serde_json::from_slice::<Adopted>(&reply.body).ok().filter(|_| reply.status == 200);
+        adopted.map(|adopted| adopted.running).ok_or_else(|| {
+            let said = String::from_utf8_lossy(&reply.body).into_owned();
+            EngineError::Refused(format!("the container can't be adopted: it answers {} {said}", reply.status))
+        })
+    }
+
+    /// Finds the container's address and creates its client.
+    pub(super) async fn connect(&self, engine: &Shared, id: &str) -> Result<(), EngineError> {
+        let address = match self.custom_image {
+            false => Address::Unix(self.folder.socket()),
+            true => Address::Tcp(SocketAddr::new(own_address(engine, self, id).await?, PORT)),
+        };
+        // A third-party server may close an idle connection at any time and break a run, so don't pool connections.
+        let idle = if self.custom_image { 0 } else { self.concurrency + 1 };
+        let client = Client::new(address, idle, MAX_ANSWER_BYTES);
+        let epoch = self.id.parse::<ContainerId>().ok().filter(|_| !self.custom_image).map(|id| id.epoch.0);
+        self.client.get_or_init(|| match epoch {
+            Some(epoch) => client.of_epoch(epoch),
+            None => client,
+        });
+        self.serve_api().await
+    }
+
+    /// Serves the API in the container's folder until removal, if the action may call back.
+    async fn serve_api(&self) -> Result<(), EngineError> {
+        let Some(api) = self.api.clone() else { return Ok(()) };
+        let (folder, removal) = (self.folder.clone(), self.removal.clone());
+        let listener = tokio::task::spawn_blocking(move || folder.listen_for_api(spec::owner())).await;
+        let listener = listener.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+            EngineError::Refused(format!("cannot serve the API in {}: {error}", self.folder.path().display()))
+        })?;
+        tokio::spawn(async move { removal.run_until_cancelled(api.serve(listener)).await });
+        Ok(())
+    }
+
+    /// Closes the connections and leaves the container in place.
+    pub(in crate::docker) fn disconnect(&self) {
+        if let Some(client) = self.client.get() {
+            client.close();
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Starts a container, and cleans up after a failed start.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use super::lines::read_lines;
+use super::{Container, describe_exit};
+use crate::docker::api::Failure;
+use crate::docker::engine::Shared;
+use crate::docker::images::Image;
+use crate::docker::{network, spec};
+use crate::{ContainerSpec, EngineError};
+
+/// The port on which custom images serve.
+pub(super) const PORT: u16 = 8080;
+const READY_POLL: Duration = Duration::from_millis(2);
+
+/// Starts the container and sends the result to `caller`. Removes the container if the caller is gone.
+pub(in crate::docker) async fn start_container(
+    engine: Arc<Shared>,
+    container: Arc<Container>,
+    spec: ContainerSpec,
+    mut caller: oneshot::Sender<Result<(), EngineError>>,
+) {
+    let _starting = container.starting.lock().await;
+    let outcome = match create_and_start(&engine, &container, &spec).await {
+        Ok(()) => tokio::select! {
+            biased;
+            outcome = ready(&engine, &container) => outcome,
+            () = container.removal.cancelled() => Err(EngineError::Refused("the container was removed while it started".into())),
+            () = caller.closed() => Err(EngineError::Refused("the caller cancelled the start".into())),
+        },
+        Err(error) => Err(error),
+    };
+    let outcome = match outcome {
+        Ok(()) => match container.begin_serving() {
+            Some(reason) => {
+                let error = format!("the container ended while it started: {reason}");
+                Some((caller, EngineError::Refused(error)))
+            }
+            None => match caller.send(Ok(())) {
+                Ok(()) => return,
+                Err(_) => None,
+            },
+        },
+        Err(error) => Some((caller, error)),
+    };
+    container.removal.cancel();
+    // Report the failure first: activations are waiting, and the removal may be slow.
+    if let Some((caller, error)) = outcome {
+        caller.send(Err(error)).ok();
+    }
+    if let Err(error) = container.delete(&engine).await {
+        // The container stays in the table, and the core retries its removal.
+        tracing::warn!(container = %container.id, %error, "the container of a failed start could not be removed yet");
+    }
+}
+
+async fn unless_removed<T>(
+    container: &Container,
+    step: impl Future<Output = Result<T, EngineError>>,
+) -> Result<T, EngineError> {
+    tokio::select! {
+        biased;
+        () = container.removal.cancelled() => Err(EngineError::Refused("the container was removed while it started".into())),
+        outcome = step => outcome,
+    }
+}
+
+/// Creates and starts the container. Engine calls have their own timeouts and are not cancelled, so that the agent
+/// knows what was created.
+async fn create_and_start(
+    engine: &Arc<Shared>,
+    container: &Arc<Container>,
+    spec: &ContainerSpec,
+) -> Result<(), EngineError> {
+    // Obtaining an image may take minutes, so this is the only step that can be cancelled.
+    let image = unless_removed(container, engine.images.choose(spec)).await?;
+    if !container.custom_image {
+        let folder = container.folder.clone();
+        let made = tokio::task::spawn_blocking(move || folder.create_for_socket(spec::owner())).await;
+        let failed = |why: String| {
+            let path = container.folder.path().display();
+            EngineError::Refused(format!("cannot make the folder {path}: {why}"))
+        };
+        made.map_err(|e| failed(e.to_string()))?.map_err(|e| failed(e.to_string()))?;
+    }
+    let id = match create(engine, container, spec, &image).await {
+        Err(Failure::Missing(_)) => {
+            unless_removed(container, engine.images.obtain(&image)).await?;
+            create(engine, container, spec, &image).await
+        }
+        outcome => outcome,
+    };
+    let id = id.map_err(|failure| with_likely_cause(failure, container, &image))?;
+    let id = container.docker_id.get_or_init(|| id).clone();
+    let output = engine.api.attach(&id).await?.output;
+    tokio::spawn(read_lines(engine.api.clone(), container.clone(), output));
+    unless_removed(container, async { Ok(()) }).await?;
+    engine.api.start(&id).await.map_err(|failure| with_likely_cause(failure, container, &image))?;
+    container.find_meter(engine, &id).await;
+    container.connect(engine, &id).await
+}
+
+async fn create(
+    engine: &Shared,
+    container: &Container,
+    spec: &ContainerSpec,
+    image: &Image,
+) -> Result<String, Failure> {
+    let network = match container.custom_image {
+        true => Some(isolated_network(engine).await.map_err(|error| match error {
+            EngineError::Away(text) => Failure::Unreachable(text),
+            EngineError::Indeterminate(text) => Failure::Unknown(text),
+            other => Failure::Refused(other.to_string()),
+        })?),
+        false => None,
+    };
+    let body =
+        spec::body(&engine.config, engine.flavour, &engine.owner, spec, image.name(), &container.folder, network);
+    engine.api.create(&engine.owner.name(&spec.id), body).await
+}
+
+/// The id of the network for custom images. Fails if the network does not isolate containers.
+async fn isolated_network(engine: &Shared) -> Result<String, EngineError> {
+    engine.supports_custom_images()?;
+    let network = network::ensure(&engine.api, &engine.config.network).await?;
+    engine.refresh_blocked_subnets().await?;
+    let id = network.id.clone().unwrap_or_default();
+    match engine.isolation.holds(engine, &id).await? {
+        true => Ok(id),
+        false => Err(EngineError::Refused(network::not_isolated(&network))),
+    }
+}
+
+/// Adds the likely cause to a failed start. Usually the image lacks the Embermesh runtime.
+fn with_likely_cause(failure: Failure, container: &Container, image: &Image) -> EngineError {
+    let text = failure.to_string();
+    let no_program = ["no such file or directory", "executable file not found", "permission denied"];
+    if !container.custom_image && text.contains(spec::PROGRAM) && no_program.iter().any(|words| text.contains(words)) {
+        return EngineError::Refused(format!(
+            "image `{}` has no Embermesh runtime in it: it needs one as {}; deploy/images makes such images ({text})",
+            image.name(),
+            spec::PROGRAM
+        ));
+    }
+    if text.contains("bind source path does not exist") {
+        return EngineError::Refused(format!(
+            "the Docker engine does not see the agent's data folder: it has to be at the same path for both, as where the \
+             agent runs in a container ({text})"
+        ));
+    }
+    if matches!(failure, Failure::Unreachable(_) | Failure::Unknown(_)) {
+        return failure.into();
+    }
+    EngineError::Refused(format!("a container of image `{}` can't be started: {text}", image.name()))
+}
+
+pub(super) async fn own_address(engine: &Shared, container: &Container, id: &str) -> Result<IpAddr, EngineError> {
+    let inspected = engine.api.inspect(id).await?;
+    let networks = inspected.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
+    let mut addresses = networks.into_values().filter_map(|network| network.ip_address?.parse().ok());
+    match addresses.next() {
+        Some(address) => Ok(address),
+        // The engine releases the address as soon as the container exits.
+        None => {
+            let state = inspected.state.unwrap_or_default();
+            match state.running {
+                Some(true) => Err(EngineError::Refused("the engine gave the container no address".into())),
+                _ => Err(ended_early(container, describe_exit(state.exit_code)).await),
+            }
+        }
+    }
+}
+
+async fn ended_early(container: &Container, how: String) -> EngineError {
+    container.last_lines.wait_for_readers().await;
+    EngineError::Refused(format!("the container ended while it started: {how}{}", container.last_lines.error_suffix()))
+}
+
+/// Waits until the container accepts connections.
+async fn ready(engine: &Shared, container: &Container) -> Result<(), EngineError> {
+    let Some(client) = container.client.get() else { return Err(EngineError::Unknown(container.id.to_string())) };
+    let limit = engine.config.start_timeout;
+    let accepts = async {
+        // A connect may take a second if another container on the bridge just had the same address.
+        while client.warm_up().await.is_err() {
+            sleep(READY_POLL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        reason = container.ended.wait() => {
+            Err(EngineError::Refused(format!("the container ended while it started: {reason}")))
+        }
+        () = sleep(limit) => {
+            let at = if container.custom_image { format!("port {PORT}") } else { "its socket".to_owned() };
+            let said = container.last_lines.error_suffix();
+            Err(EngineError::Refused(format!(
+                "the container did not accept connections on {at} within {limit:?} (docker.start_timeout){said}"
+            )))
+        }
+        () = accepts => Ok(()),
+    }
+}

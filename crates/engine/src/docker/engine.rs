@@ -1,0 +1,399 @@
+//! The Docker engine's `Engine` implementation.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::Duration;
+use std::{fmt, io};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use embermesh_host::boxed::boxed;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use tokio::sync::{Mutex as AsyncMutex, Semaphore, mpsc, oneshot, watch};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::adoption::Leftover;
+use super::api::{Api, Failure};
+use super::container::{self, Container};
+use super::flavour::Flavour;
+use super::images::ImageStore;
+use super::isolation::Isolation;
+use super::labels::{self, Owner};
+use super::subnet::Subnet;
+use super::{DockerEngineConfig, meter, monitor, network};
+use crate::folder::{Folder, Needs, Roots};
+use crate::http::Connecting;
+use crate::table::ContainerTable;
+use crate::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
+
+/// How long a start waits for an unavailable engine to recover.
+const OUTAGE_WAIT: Duration = Duration::from_secs(3);
+/// More concurrent removals would only queue inside the engine and delay starts.
+const PARALLEL_REMOVALS: usize = 4;
+/// Timeout for removing all containers at shutdown.
+const SHUTDOWN: Duration = Duration::from_secs(60);
+
+/// Runs containers on this host's Docker engine.
+#[derive(Debug)]
+pub struct DockerEngine {
+    shared: Arc<Shared>,
+}
+
+/// State shared by the engine, the monitor and the container tasks.
+pub(super) struct Shared {
+    pub(super) config: DockerEngineConfig,
+    roots: Roots,
+    pub(super) api: Api,
+    pub(super) flavour: Flavour,
+    pub(super) isolation: Isolation,
+    pub(super) owner: Owner,
+    pub(super) images: ImageStore,
+    pub(super) removals: Semaphore,
+    /// Why the engine is unavailable, if it is.
+    pub(super) trouble: watch::Sender<Option<String>>,
+    pub(super) stop: CancellationToken,
+    /// Container subnets. Every agent of this host that uses this engine rejects requests from them.
+    blocked_subnets: RwLock<Vec<Subnet>>,
+    listing_networks: AsyncMutex<()>,
+    /// The last network listing failed, and the failure has been logged.
+    networks_unlisted: AtomicBool,
+    pub(super) table: ContainerTable<Container>,
+    /// Containers of earlier incarnations that are not yet adopted or discarded. Locked before the table.
+    leftovers: Mutex<Vec<Leftover>>,
+}
+
+impl DockerEngine {
+    /// Connects, and looks for containers of earlier incarnations of this agent.
+    pub async fn connect(config: DockerEngineConfig) -> Result<Self, EngineError> {
+        let unusable = |root: &Path, error: io::Error| {
+            EngineError::Refused(format!("cannot prepare the folder for containers {}: {error}", root.display()))
+        };
+        let roots = Roots::new(&config.root, &config.spare_root).map_err(|error| unusable(&config.root, error))?;
+        // A bind's source ends at the first colon.
+        let root = roots.usual().to_str().filter(|root| !root.contains(':'));
+        if root.is_none() {
+            let root = config.root.display();
+            return Err(EngineError::Refused(format!(
+                "cannot use the folder {root}: Docker takes no path with `:` or without UTF-8; choose another data folder"
+            )));
+        }
+        let api = Api::connect(&config.socket).await?;
+        let flavour = api.flavour().await;
+        if flavour.rootless && nix::unistd::geteuid().is_root() {
+            return Err(EngineError::Refused(format!(
+                "the engine at {} is an ordinary user's, whose containers can't use this agent's folders: run the agent as \
+                 that user, or give the socket of root's engine with docker.socket",
+                config.socket.display()
+            )));
+        }
+        let shared = Arc::new(Shared {
+            owner: Owner::new(&config),
+            images: ImageStore::new(api.clone(), config.clone()),
+            api,
+            flavour,
+            isolation: Isolation::default(),
+            config,
+            roots,
+            removals: Semaphore::new(PARALLEL_REMOVALS),
+            trouble: watch::Sender::new(None),
+            stop: CancellationToken::new(),
+            blocked_subnets: RwLock::default(),
+            listing_networks: AsyncMutex::default(),
+            networks_unlisted: AtomicBool::default(),
+            table: ContainerTable::new(),
+            leftovers: Mutex::default(),
+        });
+        shared.try_refresh_blocked_subnets().await;
+        let leftovers = shared.list_leftovers().await?;
+        shared
+            .roots
+            .clear(|name| leftovers.iter().any(|leftover| leftover.label == name))
+            .map_err(|error| unusable(&shared.config.root, error))?;
+        *shared.leftovers() = leftovers;
+        tokio::spawn(monitor::watch(shared.clone()));
+        tokio::spawn(meter::watch(shared.clone()));
+        let engine = shared.clone();
+        tokio::spawn(async move { engine.probe_isolation_at_startup().await });
+        Ok(Self { shared })
+    }
+}
+
+impl Drop for DockerEngine {
+    /// Containers outlive an engine that was not shut down; the next one on this data folder finds them.
+    fn drop(&mut self) {
+        self.shared.stop.cancel();
+    }
+}
+
+#[async_trait]
+impl Engine for DockerEngine {
+    fn name(&self) -> &'static str {
+        "docker"
+    }
+
+    /// A missing image is detected only at the first start.
+    fn supports(&self, runtime: Runtime, concurrency: u32) -> Result<(), EngineError> {
+        runtime.check_concurrency(concurrency)?;
+        match runtime {
+            Runtime::Image if self.shared.isolation.is_missing() => {
+                Err(EngineError::Refused(format!("containers on `{}` reach each other", self.shared.config.network)))
+            }
+            Runtime::Image => self.shared.supports_custom_images(),
+            _ => Ok(()),
+        }
+    }
+
+    async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
+        // Fail early during an outage instead of waiting for the start's timeout.
+        if timeout(OUTAGE_WAIT, self.shared.until_available()).await.is_err()
+            && let Some(why) = self.trouble()
+        {
+            return Err(EngineError::Away(why));
+        }
+        let (caller, started) = oneshot::channel();
+        let folder = self.shared.roots.new_folder(&spec.id, Needs::default()).await.map_err(EngineError::Refused)?;
+        let container = self.shared.table.insert(&spec.id, Container::new(&spec, folder))?;
+        tokio::spawn(container::start_container(self.shared.clone(), container, spec, caller));
+        started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))
+    }
+
+    async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
+        let container = self.shared.table.get(id)?;
+        let reply = container.post("/init", body, timeout, Connecting::UntilTimeout).await;
+        // For the first run's record.
+        container.sample_memory();
+        reply
+    }
+
+    fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
+        boxed(|| async move { self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await })
+    }
+
+    async fn pause(&self, id: &str) -> Result<u64, EngineError> {
+        self.shared.table.get(id)?.pause(&self.shared).await
+    }
+
+    async fn resume(&self, id: &str) -> Result<(), EngineError> {
+        let container = self.shared.table.get(id)?;
+        container.resume(&self.shared).await?;
+        container.finish_adoption(&self.shared).await
+    }
+
+    async fn remove(&self, id: &str) -> Result<(), EngineError> {
+        match self.shared.table.get(id) {
+            Ok(container) => container.remove(&self.shared).await,
+            Err(_) => Ok(()),
+        }
+    }
+
+    fn hands_over(&self) -> bool {
+        true
+    }
+
+    async fn hand_over(&self, idle: &[String]) {
+        self.shared.hand_over(idle);
+        self.shared.stop.cancel();
+    }
+
+    async fn found(&self) -> Result<Vec<Found>, EngineError> {
+        // Startup is now committed: the agent holds its ports and its node id.
+        self.shared.forget_idle_record();
+        Ok(self.shared.leftovers().iter().map(Leftover::found).collect())
+    }
+
+    async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
+        self.shared.adopt(found, &spec).await
+    }
+
+    async fn runs_left(&self, id: &str) -> Result<u32, EngineError> {
+        self.shared.table.get(id)?.runs_left().await
+    }
+
+    async fn discard(&self, found: &Found) -> Result<(), EngineError> {
+        self.shared.discard(found).await
+    }
+
+    fn is_own_container(&self, from: IpAddr) -> bool {
+        let blocked_subnets = self.shared.blocked_subnets.read().unwrap_or_else(PoisonError::into_inner);
+        blocked_subnets.iter().any(|subnet| subnet.contains(from))
+    }
+
+    fn trouble(&self) -> Option<String> {
+        self.shared.trouble.borrow().clone()
+    }
+
+    fn slow(&self) -> Option<String> {
+        self.shared.api.health.warning()
+    }
+
+    fn events(&self) -> Option<mpsc::Receiver<EngineEvent>> {
+        self.shared.table.take_events()
+    }
+
+    async fn shutdown(&self) {
+        let containers = self.shared.table.close();
+        let end = async {
+            let ends = containers.iter().map(|container| container.remove(&self.shared));
+            for outcome in futures::future::join_all(ends).await {
+                if let Err(error) = outcome {
+                    tracing::error!(%error, "a container outlives the agent: its next start finds it");
+                }
+            }
+            if let Err(error) = self.shared.remove_own_containers().await {
+                tracing::warn!(%error, "leftover containers could not be listed or removed");
+            }
+            // Wait for a running isolation probe, which uses the network.
+            self.shared.isolation.forget().await;
+            network::remove_if_unused(&self.shared.api, &self.shared.config.network).await;
+        };
+        if timeout(SHUTDOWN, end).await.is_err() {
+            tracing::error!("containers outlive the agent: its next start finds them");
+        }
+        self.shared.stop.cancel();
+    }
+}
+
+impl Shared {
+    /// Fails if this engine is known to be unable to run custom images.
+    pub(super) fn supports_custom_images(&self) -> Result<(), EngineError> {
+        if self.flavour.rootless {
+            return Err(EngineError::Refused(
+                "the agent can't reach the bridges of a rootless engine: custom images need an engine that root runs"
+                    .to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Probes isolation in the background at startup. An existing bridge means that custom images are in use, so the
+    /// operator should be warned early. Without a bridge, the first start of a custom image runs the probe.
+    async fn probe_isolation_at_startup(&self) {
+        if let Err(error) = self.supports_custom_images() {
+            tracing::warn!(%error, "custom images are not run");
+            return;
+        }
+        let Ok(Some(network)) = network::look_up(&self.api, &self.config.network).await else { return };
+        match self.isolation.holds(self, &network.id.clone().unwrap_or_default()).await {
+            Ok(true) => {}
+            Ok(false) => tracing::warn!("{}", network::not_isolated(&network)),
+            Err(error) => tracing::warn!(%error, "the isolation probe failed: the first custom image retries it"),
+        }
+    }
+
+    /// Refreshes the blocked subnets. Must be called before a container may start on a new subnet.
+    pub(super) async fn refresh_blocked_subnets(&self) -> Result<(), Failure> {
+        // Serialize listings, so that an older one can't overwrite a newer one.
+        let _alone = self.listing_networks.lock().await;
+        let subnets = network::subnets(&self.api, &self.config.network).await?;
+        let mut blocked_subnets = self.blocked_subnets.write().unwrap_or_else(PoisonError::into_inner);
+        if *blocked_subnets != subnets {
+            tracing::info!(?subnets, "this agent ignores requests from container subnets");
+            *blocked_subnets = subnets;
+        }
+        Ok(())
+    }
+
+    /// A best-effort refresh, for when no start depends on it. On failure the known subnets stay blocked.
+    pub(super) async fn try_refresh_blocked_subnets(&self) {
+        let listed = self.refresh_blocked_subnets().await;
+        let was_logged = self.networks_unlisted.swap(listed.is_err(), Ordering::Relaxed);
+        if let Err(error) = listed
+            && !was_logged
+        {
+            tracing::warn!(%error, "the engine's networks can't be listed: containers of images are not started meanwhile");
+        }
+    }
+
+    /// Removes all containers of this agent, including those of earlier incarnations.
+    async fn remove_own_containers(&self) -> Result<(), EngineError> {
+        let own = self.own_containers().await?;
+        remove_all(&self.api, own.into_iter().map(|(docker_id, _)| docker_id)).await?;
+        Ok(())
+    }
+
+    /// Lists this agent's containers as pairs of Docker id and Embermesh id.
+    pub(super) async fn own_containers(&self) -> Result<Vec<(String, String)>, Failure> {
+        let listed = self.api.list(&self.owner.filter()).await?;
+        let own = |container: &bollard::models::ContainerSummary| {
+            Some((container.id.clone()?, self.owner.own_id(container)?))
+        };
+        Ok(listed.iter().filter_map(own).collect())
+    }
+
+    pub(super) fn folder(&self, label: &str) -> Result<Folder, EngineError> {
+        self.roots.folder_of(label).map_err(EngineError::Refused)
+    }
+
+    /// Atomically moves a container from `leftovers` to `table`, so that the monitor never sees it as unknown.
+    pub(super) fn insert_leftover(
+        &self,
+        spec: &ContainerSpec,
+        label: &str,
+    ) -> Result<(Arc<Container>, Leftover), EngineError> {
+        let folder = self.folder(label)?;
+        let mut leftovers = self.leftovers();
+        let unknown = || EngineError::Unknown(label.to_owned());
+        let leftover = leftovers.iter().find(|leftover| leftover.label == label).cloned().ok_or_else(unknown)?;
+        let container = self.table.insert(&spec.id, Container::from_leftover(spec, &leftover, folder))?;
+        leftovers.retain(|leftover| leftover.label != label);
+        Ok((container, leftover))
+    }
+
+    pub(super) fn is_unavailable(&self) -> bool {
+        self.trouble.borrow().is_some()
+    }
+
+    /// Waits until the engine is available.
+    pub(super) async fn until_available(&self) {
+        let mut trouble = self.trouble.subscribe();
+        trouble.wait_for(Option::is_none).await.ok();
+    }
+
+    /// Finds a container by the id in its labels.
+    pub(super) fn find_labelled(&self, label: &str) -> Option<Arc<Container>> {
+        self.table.find(|container| *container.label == *label)
+    }
+
+    /// Whether that label's container is in the table, or waits to be adopted or discarded.
+    pub(super) fn knows(&self, label: &str) -> bool {
+        let leftovers = self.leftovers();
+        leftovers.iter().any(|leftover| leftover.label == label) || self.find_labelled(label).is_some()
+    }
+
+    pub(super) fn take_leftover(&self, label: &str) -> Option<Leftover> {
+        let mut leftovers = self.leftovers();
+        let at = leftovers.iter().position(|leftover| leftover.label == label)?;
+        Some(leftovers.swap_remove(at))
+    }
+
+    pub(super) fn leftovers(&self) -> MutexGuard<'_, Vec<Leftover>> {
+        self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Removes all containers of a cluster, whichever node owned them, and the bridge if it is unused. Meant for tools that
+/// create a whole cluster, such as the demo. Returns the number of containers.
+pub async fn remove_cluster(socket: &Path, cluster: &str, network: &str) -> Result<usize, EngineError> {
+    let api = Api::connect(socket).await?;
+    let listed = api.list(&labels::cluster_filter(cluster)).await?;
+    let count = remove_all(&api, listed.into_iter().filter_map(|container| container.id)).await?;
+    network::remove_if_unused(&api, network).await;
+    Ok(count)
+}
+
+pub(super) async fn remove_all(api: &Api, ids: impl Iterator<Item = String>) -> Result<usize, Failure> {
+    let removals = futures::stream::iter(ids.map(|id| async move { api.remove(&id).await }));
+    let outcomes: Vec<_> = removals.buffer_unordered(PARALLEL_REMOVALS).collect().await;
+    let count = outcomes.len();
+    outcomes.into_iter().collect::<Result<(), Failure>>().map(|()| count)
+}
+
+impl fmt::Debug for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shared").field("config", &self.config).field("containers", &self.table).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,50 @@
+//! Measures a container through its cgroup's files, because Docker's `stats` takes a second.
+//!
+//! A paused container is frozen, so it can't grow. It gets no cap: `docker update` would take as long as the pause or
+//! resume itself.
+
+use std::fs;
+use std::sync::Arc;
+
+use bollard::models::ContainerState;
+use embermesh_host::pace;
+
+use super::container::Container;
+use super::engine::Shared;
+use crate::cgroup::{MemoryController, Placement, value_of};
+use crate::memory::{Held, sample_repeatedly};
+use crate::resident::Resident;
+
+#[derive(Debug, Clone)]
+pub(super) struct Meter {
+    memory: MemoryController,
+    /// containerd's shim, or Podman's conmon.
+    shim: Option<i32>,
+}
+
+impl Meter {
+    /// `None` if the agent can't see the container's first process and cgroup, as from inside another container.
+    pub(super) fn of(state: &ContainerState, docker_id: &str) -> Option<Self> {
+        let pid = state.pid?;
+        let memory = Placement::of(pid).memory().filter(|it| it.folder.to_string_lossy().contains(docker_id))?;
+        let parent = value_of(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "PPid:")?;
+        let command = fs::read_to_string(format!("/proc/{parent}/cmdline")).unwrap_or_default();
+        Some(Self { memory, shim: i32::try_from(parent).ok().filter(|_| command.contains(docker_id)) })
+    }
+
+    pub(super) fn held(&self) -> Option<Held> {
+        Some(Held { inside: self.memory.usage().ok()?.held, helper: Resident::of(self.shim.as_slice()).private })
+    }
+}
+
+/// Samples the containers that are not paused, until the engine is stopped or dropped.
+pub(super) async fn watch(engine: Arc<Shared>) {
+    let running = || Some(engine.table.all().into_iter().filter(|container| !container.wants_pause()).collect());
+    let sample = |containers: &[Arc<Container>]| {
+        for container in containers {
+            pace::give_way();
+            container.sample_memory();
+        }
+    };
+    engine.stop.run_until_cancelled(sample_repeatedly(running, sample)).await;
+}

@@ -1,0 +1,188 @@
+//! Builds the request that creates a container.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+
+use bollard::models::{ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount, MountTypeEnum, ResourcesUlimits};
+
+use super::DockerEngineConfig;
+use super::flavour::Flavour;
+use super::labels::Owner;
+use crate::folder::{API_SOCKET, Folder};
+use crate::{ACTION_USER, ContainerSpec, Runtime};
+
+/// The runtime's path in Embermesh images.
+pub(super) const PROGRAM: &str = "/embermesh";
+/// The mount point of the container's folder.
+const SOCKET_FOLDER: &str = "/run/embermesh";
+/// Where the proxy relays calls of the API, on the container's own loopback.
+const RELAYED_API_URL: &str = "http://127.0.0.1:3233";
+const PYTHON: &str = "/usr/bin/python3";
+const NODEJS: &str = "/usr/bin/node";
+const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// OpenWhisk's default memory maps to Docker's default CPU shares. Other sizes scale in proportion.
+const CPU_SHARES_PER_MB: u64 = 1024 / 256;
+const LEAST_CPU_SHARES: u64 = 2;
+
+/// The host user and group that run Embermesh runtimes and own the container's folder. An agent that isn't root can't
+/// change a folder's owner, so it uses its own ids.
+pub(super) fn owner() -> (u32, u32) {
+    if nix::unistd::geteuid().is_root() {
+        ACTION_USER
+    } else {
+        (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw())
+    }
+}
+
+/// The ids of `owner` as seen inside the container.
+fn user(flavour: Flavour) -> (u32, u32) {
+    if flavour.rootless { (0, 0) } else { owner() }
+}
+
+/// The create request. `network` applies only to images that serve TCP.
+pub(super) fn body(
+    config: &DockerEngineConfig,
+    flavour: Flavour,
+    owner: &Owner,
+    spec: &ContainerSpec,
+    image: String,
+    folder: &Folder,
+    network: Option<String>,
+) -> ContainerCreateBody {
+    let common = ContainerCreateBody {
+        image: Some(image),
+        labels: Some(owner.labels(spec)),
+        attach_stdin: Some(false),
+        // The runtime exits when stdin closes, so keep stdin open. Nothing is written to it.
+        open_stdin: Some(true),
+        stdin_once: Some(false),
+        // Before a removal, Podman waits this long for a graceful stop.
+        stop_timeout: Some(0),
+        ..ContainerCreateBody::default()
+    };
+    let limits = limits(config, flavour, spec);
+    if spec.runtime == Runtime::Image {
+        // A custom image keeps its own user, command, environment and files. It can't gain privileges.
+        return ContainerCreateBody {
+            env: Some(contract_env(config, spec)),
+            host_config: Some(HostConfig { network_mode: network, ..limits }),
+            ..common
+        };
+    }
+    let (user, group) = user(flavour);
+    let (binds, mounts) = socket_folder_mount(folder.path(), flavour);
+    let size = spec.memory_mb;
+    let mut env = contract_env(config, spec);
+    env.extend([PATH, "LANG=C.UTF-8", "HOME=/tmp", "TMPDIR=/tmp"].map(str::to_owned));
+    env.push(format!("__EMBERMESH_CONTAINER={}", spec.id));
+    env.push(format!("__EMBERMESH_MEMORY_MB={size}"));
+    env.push(format!("__EMBERMESH_NODE={}", config.node_id));
+    ContainerCreateBody {
+        user: Some(format!("{user}:{group}")),
+        entrypoint: Some(vec![PROGRAM.to_owned()]),
+        cmd: Some(command(spec)),
+        working_dir: Some("/tmp".to_owned()),
+        env: Some(env),
+        host_config: Some(HostConfig {
+            network_mode: Some("none".to_owned()),
+            // Otherwise an engine that remaps users would not run the container as the folder's owner.
+            userns_mode: Some("host".to_owned()),
+            readonly_rootfs: Some(true),
+            binds,
+            mounts,
+            // Files in `/tmp` count towards the container's memory. Native actions are executed there.
+            tmpfs: Some(HashMap::from([("/tmp".to_owned(), format!("rw,exec,nosuid,nodev,size={size}m,mode=1777"))])),
+            ..limits
+        }),
+        ..common
+    }
+}
+
+/// Mounts the container's folder. A mount fails if Docker can't see the folder, whereas a bind would silently create
+/// one owned by root. SELinux needs a bind, because only a bind can be labelled.
+fn socket_folder_mount(folder: &Path, flavour: Flavour) -> (Option<Vec<String>>, Option<Vec<Mount>>) {
+    let folder = folder.display().to_string();
+    if flavour.selinux {
+        return (Some(vec![format!("{folder}:{SOCKET_FOLDER}:rw,Z")]), None);
+    }
+    let mount = Mount {
+        typ: Some(MountTypeEnum::BIND),
+        source: Some(folder),
+        target: Some(SOCKET_FOLDER.to_owned()),
+        ..Mount::default()
+    };
+    (None, Some(vec![mount]))
+}
+
+/// Maps a socket path reported by the container to a host path. The socket must be directly in the shared folder,
+/// because a subfolder could be replaced by a symlink at any time.
+pub(super) fn socket_on_host(folder: &Folder, inside: &Path) -> Option<PathBuf> {
+    folder.own_socket(&folder.path().join(inside.strip_prefix(SOCKET_FOLDER).ok()?))
+}
+
+fn limits(config: &DockerEngineConfig, flavour: Flavour, spec: &ContainerSpec) -> HostConfig {
+    let memory = i64::try_from(spec.memory_mb << 20).unwrap_or(i64::MAX);
+    let files = i64::try_from(config.max_files).unwrap_or(i64::MAX);
+    let log = [("max-size", "1m"), ("max-file", "1"), ("compress", "false")];
+    HostConfig {
+        memory: Some(memory),
+        // Equal to `memory`, which disables swap.
+        memory_swap: Some(memory),
+        cpu_shares: i64::try_from((spec.memory_mb * CPU_SHARES_PER_MB).max(LEAST_CPU_SHARES)).ok(),
+        pids_limit: i64::try_from(config.max_processes).ok(),
+        ulimits: Some(vec![ResourcesUlimits { name: Some("nofile".to_owned()), soft: Some(files), hard: Some(files) }]),
+        cap_drop: Some(vec!["ALL".to_owned()]),
+        security_opt: Some(vec!["no-new-privileges".to_owned()]),
+        // Only for `docker logs`. The agent reads the streams directly.
+        log_config: Some(HostConfigLogConfig {
+            typ: Some(flavour.log_driver.to_owned()),
+            config: Some(log.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),
+        }),
+        ..HostConfig::default()
+    }
+}
+
+fn contract_env(config: &DockerEngineConfig, spec: &ContainerSpec) -> Vec<String> {
+    let mut env = match spec.api.is_some() && spec.runtime != Runtime::Image {
+        true => vec![
+            format!("__OW_API_HOST={RELAYED_API_URL}"),
+            format!("__EMBERMESH_API_SOCKET={SOCKET_FOLDER}/{API_SOCKET}"),
+        ],
+        false => vec![format!("__OW_API_HOST={}", config.api_url)],
+    };
+    if spec.concurrency > 1 {
+        env.push("__OW_ALLOW_CONCURRENT=true".to_owned());
+    }
+    env
+}
+
+fn command(spec: &ContainerSpec) -> Vec<String> {
+    let socket = format!("{SOCKET_FOLDER}/socket");
+    let concurrency = spec.concurrency.to_string();
+    let mut command = vec!["__container", "--socket", &socket, "--runtime", spec.runtime.argument()];
+    command.extend(["--concurrency", &concurrency, "--workdir", "/tmp"]);
+    match spec.runtime {
+        Runtime::Python => command.extend(["--interpreter", PYTHON]),
+        Runtime::NodeJs => command.extend(["--interpreter", NODEJS]),
+        _ => {}
+    }
+    command.into_iter().map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_containers_folder_is_a_mount_that_has_to_be_there_or_is_labelled_for_selinux() {
+        let of = |selinux| {
+            let flavour = Flavour { rootless: false, selinux, log_driver: "local" };
+            socket_folder_mount(Path::new("/data/c1"), flavour)
+        };
+        assert_eq!(of(true), (Some(vec!["/data/c1:/run/embermesh:rw,Z".to_owned()]), None));
+        let (binds, mounts) = of(false);
+        let mount = &mounts.unwrap()[0];
+        assert_eq!((binds, mount.source.as_deref(), mount.typ), (None, Some("/data/c1"), Some(MountTypeEnum::BIND)));
+    }
+}

@@ -1,0 +1,75 @@
+//! Keeps a container's last stderr lines, to explain its exit.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::ContainerSpec;
+use crate::logs::{LogSink, Stream};
+
+/// How long to wait for remaining output after a container exits.
+const DEADLINE: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(1);
+const KEPT_LINES: usize = 8;
+/// Generous, because the advice in an error message is often at its end.
+const KEPT_CHARS: usize = 2000;
+
+/// Forwards all lines, and keeps the last stderr lines that are not tagged with an activation.
+#[derive(Debug)]
+pub(super) struct LastLines {
+    sink: Arc<dyn LogSink>,
+    /// Untagged stderr lines. `None` if they could be the output of concurrent activations.
+    stderr: Mutex<Option<VecDeque<String>>>,
+    marked: bool,
+    concurrency: u32,
+}
+
+impl LogSink for LastLines {
+    fn line(&self, stream: Stream, activation: Option<&str>, text: &str) {
+        if stream == Stream::Stderr
+            && activation.is_none()
+            && let Some(kept) = &mut *self.stderr.lock().unwrap_or_else(PoisonError::into_inner)
+        {
+            if kept.len() == KEPT_LINES {
+                kept.pop_front();
+            }
+            kept.push_back(text.chars().take(KEPT_CHARS).collect());
+        }
+        self.sink.line(stream, activation, text);
+    }
+
+    fn end(&self, stream: Stream, activation: &str) {
+        self.sink.end(stream, activation);
+    }
+}
+
+impl LastLines {
+    pub(super) fn new(spec: &ContainerSpec) -> Arc<Self> {
+        let (marked, concurrency) = (spec.runtime.marks_lines(), spec.concurrency);
+        Arc::new(Self { sink: spec.logs.clone(), stderr: Mutex::new(Some(VecDeque::new())), marked, concurrency })
+    }
+
+    /// Discards lines that may belong to another activation, so that they don't appear in this activation's error.
+    pub(super) fn run_begins(&self) {
+        if !self.marked {
+            let alone = self.concurrency == 1;
+            *self.stderr.lock().unwrap_or_else(PoisonError::into_inner) = alone.then(VecDeque::new);
+        }
+    }
+
+    /// Waits until the readers have reached the end of their streams and dropped their references.
+    pub(super) async fn wait_for_readers(self: &Arc<Self>) {
+        let deadline = Instant::now() + DEADLINE;
+        while Arc::strong_count(self) > 1 && Instant::now() < deadline {
+            sleep(POLL).await;
+        }
+    }
+
+    pub(super) fn error_suffix(&self) -> String {
+        let kept = self.stderr.lock().unwrap_or_else(PoisonError::into_inner);
+        let lines: Vec<&str> = kept.iter().flatten().map(String::as_str).collect();
+        if lines.is_empty() { String::new() } else { format!("; it said: {}", lines.join(" | ")) }
+    }
+}

@@ -1,0 +1,273 @@
+//! The interface to container engines, and its implementations.
+//!
+//! The driver makes every decision. An engine only executes commands and reports events.
+
+mod call;
+mod cgroup;
+pub mod docker;
+mod folder;
+pub mod http;
+mod last_lines;
+pub mod logs;
+mod memory;
+pub mod process;
+mod resident;
+mod table;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use embermesh_types::action::Kind;
+use futures::future::BoxFuture;
+
+use logs::LogSink;
+pub use memory::MemoryUse;
+
+/// The user and group of Docker containers and confined processes, if the agent is root.
+const ACTION_USER: (u32, u32) = (65532, 65532);
+
+/// What an engine needs to know to start a container.
+#[derive(Debug, Clone)]
+pub struct ContainerSpec {
+    /// `node-epoch-n`, unique for ever; also the name of its folder.
+    pub id: Arc<str>,
+    pub namespace: String,
+    pub action: String,
+    /// `counter@node`.
+    pub revision: String,
+    pub runtime: Runtime,
+    /// The action's custom image, for `Runtime::Image`.
+    pub image: Option<String>,
+    /// The stored size of the action's code.
+    pub code_bytes: u64,
+    pub memory_mb: u64,
+    /// Receives samples of what the container holds.
+    pub memory_use: Arc<MemoryUse>,
+    /// Maximum number of concurrent activations in the container.
+    pub concurrency: u32,
+    /// Receives the container's output.
+    pub logs: Arc<dyn LogSink>,
+    /// The API, if the action may call it. The engine relays it into containers that have no network.
+    pub api: Option<Arc<dyn CallbackApi>>,
+}
+
+/// The node's API as an action may call it.
+#[async_trait]
+pub trait CallbackApi: std::fmt::Debug + Send + Sync {
+    /// Answers the calls that come to `listener`, until the future is dropped or the node stops.
+    async fn serve(&self, listener: tokio::net::UnixListener);
+}
+
+/// What serves the action contract inside the container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Runtime {
+    /// Example actions that ship in the binary; `main` names one.
+    Builtin,
+    /// An executable made with the SDK, which serves the contract itself.
+    Native,
+    /// An executable that speaks ActionLoop on stdin and fd 3; one activation at a time.
+    ActionLoop,
+    /// Python 3 source.
+    Python,
+    /// Node.js source.
+    NodeJs,
+    /// A custom image, named by the action, that serves on port 8080.
+    Image,
+}
+
+impl From<Kind> for Runtime {
+    fn from(kind: Kind) -> Self {
+        match kind {
+            // Sequences and packages start no container; like built-in actions they need nothing of the host.
+            Kind::Builtin | Kind::Sequence | Kind::Package => Self::Builtin,
+            Kind::Native => Self::Native,
+            Kind::ActionLoop => Self::ActionLoop,
+            Kind::Python => Self::Python,
+            Kind::NodeJs => Self::NodeJs,
+            Kind::Blackbox => Self::Image,
+        }
+    }
+}
+
+impl Runtime {
+    /// Whether the code is a file that is run as it is.
+    fn executes_its_code(self) -> bool {
+        matches!(self, Runtime::Native | Runtime::ActionLoop)
+    }
+
+    fn check_concurrency(self, concurrency: u32) -> Result<(), EngineError> {
+        if self == Runtime::ActionLoop && concurrency > 1 {
+            return Err(EngineError::Refused(format!(
+                "concurrency {concurrency}: an ActionLoop executable takes one activation at a time; use 1"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Whether the runtime tags each line with its activation. Otherwise lines are attributed by timing.
+    pub fn marks_lines(self) -> bool {
+        !matches!(self, Runtime::Native | Runtime::Image)
+    }
+
+    /// The value of the proxy's `--runtime` option.
+    fn argument(self) -> &'static str {
+        match self {
+            Runtime::Builtin => "builtin",
+            Runtime::Native => "native",
+            Runtime::ActionLoop => "actionloop",
+            Runtime::Python => "python",
+            Runtime::NodeJs => "nodejs",
+            Runtime::Image => "image",
+        }
+    }
+}
+
+/// The container's answer to `/init` or `/run`.
+#[derive(Debug, Clone)]
+pub struct Reply {
+    pub status: u16,
+    pub body: Bytes,
+    /// Lines that the activation wrote on stdout and stderr, if the runtime counts them.
+    pub log_lines: Option<u32>,
+}
+
+/// Runs containers. Each call may be slow, fail, or have an unknown outcome.
+#[async_trait]
+pub trait Engine: Send + Sync + 'static {
+    /// As shown by `status`: `process`, `docker`.
+    fn name(&self) -> &'static str;
+
+    /// Whether this host can run that runtime (e.g. has its interpreter); the error says what is missing.
+    fn supports(&self, runtime: Runtime, concurrency: u32) -> Result<(), EngineError>;
+
+    /// Creates and starts the container. Returns when its socket accepts connections.
+    async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError>;
+
+    /// `POST /init`, sent once (connecting is retried until `timeout`).
+    async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError>;
+
+    /// `POST /run`, sent once. Dropping the future does not cancel the run: it continues until it finishes or the
+    /// container ends.
+    fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>>;
+
+    /// Stops the container, and returns its *charge* in whole MB: what it holds, and can't exceed until it is resumed.
+    /// The charge is at least 1 and at most the container's limit. Where nothing can be measured, it is the limit.
+    async fn pause(&self, id: &str) -> Result<u64, EngineError>;
+
+    /// Gives the container its full limit back, and then lets it run.
+    async fn resume(&self, id: &str) -> Result<(), EngineError>;
+
+    /// Kills and removes the container. A missing container counts as success.
+    async fn remove(&self, id: &str) -> Result<(), EngineError>;
+
+    /// Whether the source address belongs to one of this node's containers. Such requests are not answered, because
+    /// action code must not have the rights of peers and users.
+    fn is_own_container(&self, _from: IpAddr) -> bool {
+        false
+    }
+
+    /// Why the engine is unavailable, if it is. Running containers may be unaffected.
+    fn trouble(&self) -> Option<String> {
+        None
+    }
+
+    /// A warning if the engine is available but slow.
+    fn slow(&self) -> Option<String> {
+        None
+    }
+
+    /// Takes the stream of unsolicited events. Later calls return `None`.
+    fn events(&self) -> Option<tokio::sync::mpsc::Receiver<EngineEvent>>;
+
+    /// Ends every container of this engine; called once, at shutdown.
+    async fn shutdown(&self);
+
+    /// Whether containers can outlive the agent, for its next incarnation to adopt.
+    fn hands_over(&self) -> bool {
+        false
+    }
+
+    /// Shuts down and leaves all containers in place. `idle` lists the containers without an active run. Called once,
+    /// instead of `shutdown`.
+    async fn hand_over(&self, _idle: &[String]) {
+        self.shutdown().await;
+    }
+
+    /// Lists the containers of earlier incarnations of this agent. Called once, before any start. Each container is
+    /// then adopted or discarded.
+    async fn found(&self) -> Result<Vec<Found>, EngineError> {
+        Ok(Vec::new())
+    }
+
+    /// Adopts a container under the id in `spec`. The container then rejects requests from earlier incarnations.
+    /// Returns how many of their runs are still active.
+    async fn adopt(&self, found: &Found, _spec: ContainerSpec) -> Result<u32, EngineError> {
+        Err(EngineError::Unknown(found.id.clone()))
+    }
+
+    /// How many runs of earlier incarnations are still active in an adopted container.
+    async fn runs_left(&self, id: &str) -> Result<u32, EngineError> {
+        Err(EngineError::Unknown(id.to_owned()))
+    }
+
+    /// Removes a found container instead of adopting it.
+    async fn discard(&self, found: &Found) -> Result<(), EngineError> {
+        Err(EngineError::Unknown(found.id.clone()))
+    }
+}
+
+/// A container of an earlier incarnation of this agent.
+#[derive(Debug, Clone)]
+pub struct Found {
+    /// The container's id in that incarnation.
+    pub id: String,
+    pub namespace: String,
+    pub action: String,
+    /// `counter@node`.
+    pub revision: String,
+    pub paused: bool,
+    /// The [charge](Engine::pause) of a paused container, which still holds after adoption. `None` means its limit.
+    pub charge_mb: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum EngineEvent {
+    /// The container ended unexpectedly.
+    Died { id: String, reason: String },
+}
+
+/// Why an engine call failed.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum EngineError {
+    #[error("container {0} is not known to the engine")]
+    Unknown(String),
+    /// The operation certainly did not happen.
+    #[error("{0}")]
+    Refused(String),
+    /// The operation certainly did not happen, because too many others are queued.
+    #[error("{0}")]
+    Busy(String),
+    /// The operation certainly did not happen, because the engine is unreachable.
+    #[error("{0}")]
+    Away(String),
+    /// The operation may or may not have happened.
+    #[error("{0}")]
+    Indeterminate(String),
+    #[error("no answer within {0:?}")]
+    Timeout(Duration),
+    /// The container ended before or during the call.
+    #[error("the container ended: {0}")]
+    Died(String),
+    /// The answer was larger than allowed, in bytes.
+    #[error("the answer is larger than {limit} bytes")]
+    TooLarge { limit: usize },
+}
+
+impl EngineError {
+    fn shutting_down() -> Self {
+        Self::Refused("the engine is shutting down".into())
+    }
+}

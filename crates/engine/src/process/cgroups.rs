@@ -1,0 +1,246 @@
+//! Gives each container a cgroup directly below the agent's own.
+//!
+//! The memory controller is that of v1 or v2, whichever has it. The freezer is always that of v2, which most hosts
+//! mount beside v1. Processes that v1 has frozen can't be killed, so they could outlive their agent.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+use nix::unistd::{AccessFlags, access};
+
+use super::freeze::signal_all;
+use crate::cgroup::{MemoryController, Placement, Version, value_of, write};
+
+/// In v2, a cgroup whose children have a memory controller can't hold processes. The agent moves into this child.
+const AGENT: &str = "embermesh-agent";
+/// How long a cgroup may take to freeze, or to empty.
+const DEADLINE: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_micros(100);
+
+/// The agent's own cgroups, as parents of its containers'.
+#[derive(Debug)]
+pub(super) struct Cgroups {
+    own: Cgroup,
+    /// Begins the names of this agent's cgroups. It identifies the containers' folder, which one agent uses at a time.
+    prefix: String,
+    /// Keeps the folder's inode number from going to another agent's if the folder is deleted.
+    _folder: File,
+}
+
+impl Cgroups {
+    /// Removes the cgroups of earlier incarnations. The error says why this agent can't have any.
+    pub(super) fn open(containers_folder: &Path) -> io::Result<Self> {
+        let placement = Placement::of("self");
+        if Path::new("/run/systemd/system").is_dir() && !placement.unified.as_deref().is_some_and(is_delegated) {
+            // Otherwise systemd may undo the limits, and stops the whole unit when a container runs out of memory.
+            return Err(io::Error::other("systemd has not delegated the agent's cgroup (Delegate=memory)"));
+        }
+        Self::below(placement, containers_folder)
+    }
+
+    fn below(placement: Placement, containers_folder: &Path) -> io::Result<Self> {
+        let memory = placement.memory().ok_or_else(|| io::Error::other("no cgroup hierarchy is mounted"))?;
+        if memory.version == Version::V2 {
+            enable_memory_below(&memory.folder)?;
+        }
+        let freezer = placement.unified.filter(|folder| access(folder, AccessFlags::W_OK).is_ok());
+        let folder = File::open(containers_folder)?;
+        let identity = folder.metadata()?;
+        let prefix = format!("embermesh-{:x}-{:x}-", identity.dev(), identity.ino());
+        let own = Cgroup { memory, freezer };
+        for folder in own.folders() {
+            for entry in fs::read_dir(folder)?.flatten() {
+                if entry.file_name().to_string_lossy().starts_with(&prefix) {
+                    remove(&entry.path())?;
+                }
+            }
+        }
+        Ok(Self { own, prefix, _folder: folder })
+    }
+
+    pub(super) fn create(&self, id: &str, limit_mb: u64) -> io::Result<Cgroup> {
+        let name = format!("{}{id}", self.prefix);
+        let cgroup = Cgroup {
+            memory: MemoryController { folder: self.own.memory.folder.join(&name), version: self.own.memory.version },
+            freezer: self.own.freezer.as_ref().map(|folder| folder.join(&name)),
+        };
+        let made = cgroup.folders().try_for_each(|folder| {
+            fs::create_dir(folder)
+                .map_err(|e| io::Error::new(e.kind(), format!("cannot make {}: {e}", folder.display())))
+        });
+        if let Err(error) = made.and_then(|()| cgroup.memory.configure(limit_mb << 20)) {
+            cgroup.remove().ok();
+            return Err(error);
+        }
+        Ok(cgroup)
+    }
+}
+
+/// One container's cgroup, in one or two hierarchies.
+#[derive(Debug, Clone)]
+pub(super) struct Cgroup {
+    pub(super) memory: MemoryController,
+    /// The folder in the v2 hierarchy.
+    freezer: Option<PathBuf>,
+}
+
+impl Cgroup {
+    /// The files for [`join`].
+    pub(super) fn entrances(&self) -> Vec<PathBuf> {
+        // Moving a single thread, which only v1 allows, spares newer kernels a global lock and its RCU wait.
+        let file = |folder| if Some(folder) == self.freezer.as_ref() { "cgroup.procs" } else { "tasks" };
+        self.folders().map(|folder| folder.join(file(folder))).collect()
+    }
+
+    pub(super) fn processes(&self) -> io::Result<Vec<i32>> {
+        processes(&self.memory.folder)
+    }
+
+    /// Freezes all processes. Returns false, with nothing frozen, if there is no freezer or it does not finish.
+    pub(super) fn freeze(&self) -> io::Result<bool> {
+        // Linux before 5.2 has no such file.
+        let Some(folder) = self.freezer.as_ref().filter(|folder| write(&folder.join("cgroup.freeze"), 1).is_ok())
+        else {
+            return Ok(false);
+        };
+        let deadline = Instant::now() + DEADLINE;
+        while value_of(&fs::read_to_string(folder.join("cgroup.events"))?, "frozen") != Some(1) {
+            if Instant::now() >= deadline {
+                return self.thaw().map(|()| false);
+            }
+            thread::sleep(POLL);
+        }
+        Ok(true)
+    }
+
+    pub(super) fn thaw(&self) -> io::Result<()> {
+        self.freezer.iter().try_for_each(|folder| write(&folder.join("cgroup.freeze"), 0))
+    }
+
+    pub(super) fn remove(&self) -> io::Result<()> {
+        self.folders().try_for_each(|folder| remove(folder))
+    }
+
+    fn folders(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.memory.folder].into_iter().chain(self.freezer.iter().filter(|folder| **folder != self.memory.folder))
+    }
+}
+
+/// Moves this process, which must have one thread.
+pub(super) fn join(entrance: &Path) -> io::Result<()> {
+    write(entrance, 0)
+}
+
+/// Removes a container's cgroup, and kills what is left in it. A missing cgroup counts as success.
+pub(super) fn remove(folder: &Path) -> io::Result<()> {
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        match fs::remove_dir(folder) {
+            Err(error) if error.kind() == ErrorKind::ResourceBusy && Instant::now() < deadline => {
+                signal_all(&processes(folder).unwrap_or_default(), Signal::SIGKILL);
+                thread::sleep(10 * POLL);
+            }
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                return Err(io::Error::new(error.kind(), format!("cannot remove {}: {error}", folder.display())));
+            }
+            _ => return Ok(()),
+        }
+    }
+}
+
+fn processes(folder: &Path) -> io::Result<Vec<i32>> {
+    let list = fs::read_to_string(folder.join("cgroup.procs"))?;
+    // A process of another PID namespace is listed as 0, which `kill` takes for the caller's group.
+    Ok(list.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect())
+}
+
+/// systemd marks a delegated cgroup. Only root can read the first mark, and the second exists since version 251.
+fn is_delegated(folder: &Path) -> bool {
+    let is_set = |mark: &str| rustix::fs::getxattr(folder, mark, &mut [0_u8; 8][..]).is_ok();
+    is_set("trusted.delegate") || is_set("user.delegate")
+}
+
+/// Gives the children of the agent's v2 cgroup a memory controller. Changes nothing if other processes share it.
+fn enable_memory_below(own: &Path) -> io::Result<()> {
+    let lists_memory =
+        |file| fs::read_to_string(own.join(file)).map(|list| list.split_whitespace().any(|name| name == "memory"));
+    if lists_memory("cgroup.subtree_control")? {
+        return Ok(());
+    }
+    if !lists_memory("cgroup.controllers")? {
+        return Err(io::Error::other(format!("{} has no memory controller", own.display())));
+    }
+    let pid = std::process::id();
+    if fs::read_to_string(own.join("cgroup.procs"))?.trim() != pid.to_string() {
+        return Err(io::Error::other(format!("the agent shares {} with other processes", own.display())));
+    }
+    fs::create_dir_all(own.join(AGENT))?;
+    write(&own.join(AGENT).join("cgroup.procs"), pid)?;
+    write(&own.join("cgroup.subtree_control"), "+memory")
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    /// Plain files in the place of a v2 cgroup.
+    fn v2(controllers: &str, processes: &str) -> (tempfile::TempDir, io::Result<Cgroups>) {
+        let own = tempfile::tempdir().unwrap();
+        fs::create_dir(own.path().join(AGENT)).unwrap();
+        for (file, text) in [
+            ("cgroup.controllers", controllers),
+            ("cgroup.procs", processes),
+            ("cgroup.subtree_control", ""),
+            ("embermesh-agent/cgroup.procs", ""),
+        ] {
+            fs::write(own.path().join(file), text).unwrap();
+        }
+        let cgroups = Cgroups::below(Placement { memory_v1: None, unified: Some(own.path().to_owned()) }, own.path());
+        (own, cgroups)
+    }
+
+    fn changes(own: &tempfile::TempDir) -> [String; 2] {
+        ["embermesh-agent/cgroup.procs", "cgroup.subtree_control"]
+            .map(|file| fs::read_to_string(own.path().join(file)).unwrap())
+    }
+
+    #[test]
+    fn an_agent_alone_in_its_v2_cgroup_moves_to_a_leaf_and_enables_the_controller() {
+        let pid = std::process::id().to_string();
+        let (own, cgroups) = v2("cpu memory pids\n", &format!("{pid}\n"));
+        assert_eq!(changes(&own), [&pid, "+memory"]);
+        assert_eq!(cgroups.unwrap().own.entrances(), [own.path().join("cgroup.procs")]);
+    }
+
+    #[test]
+    fn a_v2_cgroup_that_is_shared_or_has_no_memory_controller_is_left_alone() {
+        let pid = std::process::id();
+        for (controllers, processes, why) in
+            [("memory\n", format!("1\n{pid}\n"), "other processes"), ("pids\n", format!("{pid}\n"), "no memory")]
+        {
+            let (own, cgroups) = v2(controllers, &processes);
+            assert!(cgroups.unwrap_err().to_string().contains(why), "{why}");
+            assert_eq!(changes(&own), ["", ""]);
+        }
+    }
+
+    #[test]
+    fn only_the_cgroups_of_this_agents_earlier_incarnations_are_cleared() {
+        let (own, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let open =
+            || Cgroups::below(Placement { memory_v1: Some(own.path().to_owned()), unified: None }, folder.path());
+        let names = [format!("{}n1-1-1", open().unwrap().prefix), "embermesh-0-0-n1-1-1".to_owned()];
+        names.iter().for_each(|name| fs::create_dir(own.path().join(name)).unwrap());
+        let cgroups = open().unwrap();
+        assert_eq!(names.map(|name| own.path().join(name).exists()), [false, true]);
+        assert!(cgroups.create("n1-2-1", 128).is_err(), "a plain folder has no limit to set");
+        assert_eq!(fs::read_dir(own.path()).unwrap().count(), 1, "and is removed again");
+    }
+}

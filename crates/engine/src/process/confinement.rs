@@ -1,0 +1,102 @@
+//! Keeps an action from the files, sockets and processes of its host. The network stays the host's.
+//!
+//! The first process of the container's PID namespace confines itself, and then becomes the proxy:
+//!
+//! 1. It enters new mount and IPC namespaces, and a root of its own (`root_fs`).
+//! 2. It gives up its capabilities. Under root it becomes an unprivileged user. Under any other user it was root of the
+//!    supervisor's user namespace, and becomes that user again in a nested one, which has no rights over the mounts.
+//! 3. Landlock cuts it off from the host's abstract Unix sockets, which have no file to hide (Linux 6.12 and newer).
+
+use std::os::unix::fs::{FileTypeExt, chown};
+use std::path::{Path, PathBuf};
+use std::{env, fs, io};
+
+use landlock::{Ruleset, RulesetAttr, Scope};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::stat::{Mode, umask};
+use nix::unistd::{getegid, geteuid, setgid, setgroups, setuid};
+use serde::{Deserialize, Serialize};
+
+use super::Isolation;
+use super::failure::Failure;
+use super::root_fs::RootFs;
+use super::supervisor::enter_user_namespace;
+use crate::ACTION_USER;
+
+/// The confinement of one container. The agent passes it to the supervisor as JSON.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Confinement {
+    pub(super) isolation: Isolation,
+    /// The action's user and group on the host.
+    pub(super) user: (u32, u32),
+    /// The container's folder and its `/tmp`. A probe has none, so that a full disk can't fail it.
+    pub(super) own_folders: Option<[PathBuf; 2]>,
+    /// What the action may read besides the system's software.
+    pub(super) shown: Vec<PathBuf>,
+    /// What stays out even if it lies among that.
+    pub(super) hidden: Vec<PathBuf>,
+}
+
+impl Confinement {
+    /// For this process's user. Root gets no user namespace, in which its actions would still own root's files.
+    pub(super) fn new() -> Self {
+        let (isolation, user) = match geteuid().is_root() {
+            true => (Isolation::PidNamespace, ACTION_USER),
+            false => (Isolation::UserAndPidNamespace, (geteuid().as_raw(), getegid().as_raw())),
+        };
+        Self { isolation, user, own_folders: None, shown: Vec::new(), hidden: Vec::new() }
+    }
+
+    pub(super) fn to_argument(&self) -> Result<String, String> {
+        serde_json::to_string(self).map_err(|error| format!("cannot pass on the paths of {self:?}: {error}"))
+    }
+
+    /// Confines this process, which must have one thread. Its next `exec` drops the last capabilities.
+    pub(super) fn apply(&self) -> Result<(), Failure> {
+        let no_folder = |error: io::Error| format!("cannot use the container's folder: {error}");
+        let workdir = env::current_dir().map_err(no_folder)?;
+        unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC)
+            .map_err(|error| Failure::of("mount and IPC namespaces were refused", error))?;
+        // The action's user must be able to pass the folders that lead to each mount.
+        umask(Mode::S_IWGRP | Mode::S_IWOTH);
+        self.root_fs(&workdir).map_err(no_folder)?.enter()?;
+        env::set_current_dir(workdir).map_err(no_folder)?;
+        self.change_user().map_err(|error| Failure::of(format!("cannot become user {}", self.user.0), error))?;
+        let restrict = || Ruleset::default().scope(Scope::AbstractUnixSocket)?.create()?.restrict_self();
+        restrict().map_err(|error| format!("cannot apply Landlock: {error}"))?;
+        Ok(())
+    }
+
+    fn root_fs(&self, home: &Path) -> io::Result<RootFs> {
+        let mut root = RootFs::new();
+        self.shown.iter().for_each(|path| root.show(path));
+        self.hidden.iter().for_each(|path| root.hide(path));
+        if let Some([folder, tmp]) = &self.own_folders {
+            root.add_own_folders(folder, tmp)?;
+        }
+        let (user, group) = self.user;
+        root.add_text("/etc/passwd", format!("action:x:{user}:{group}::{}:/bin/sh\n", home.display()));
+        root.add_text("/etc/group", format!("action:x:{group}:\n"));
+        Ok(root)
+    }
+
+    fn change_user(&self) -> io::Result<()> {
+        if self.isolation == Isolation::UserAndPidNamespace {
+            return enter_user_namespace(self.user);
+        }
+        let (user, group) = self.user;
+        // Scripts open their pipes again by these names, which only the owner may do.
+        for stream in ["/dev/stdin", "/dev/stdout", "/dev/stderr"] {
+            if fs::metadata(stream)?.file_type().is_fifo() {
+                chown(stream, Some(user), Some(group))?;
+            }
+        }
+        setgroups(&[])?;
+        setgid(group.into())?;
+        setuid(user.into())?;
+        if !fs::read_to_string("/proc/self/status")?.contains("CapPrm:\t0000000000000000") {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, "the agent's securebits preserve its capabilities"));
+        }
+        Ok(())
+    }
+}

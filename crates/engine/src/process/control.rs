@@ -1,0 +1,174 @@
+//! Measures, pauses and resumes the processes of a started container: through its cgroup if it has one, else through
+//! /proc and signals. All calls block.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use nix::sys::signal::Signal;
+
+use super::cgroups::Cgroup;
+use super::freeze::{self, FreezeError};
+use super::members::{self, Scope};
+use crate::ContainerSpec;
+use crate::memory::{Account, Held};
+use crate::resident::{self, Resident};
+
+#[derive(Debug)]
+pub(super) struct Control {
+    supervisor: i32,
+    pub(super) scope: Scope,
+    pub(super) cgroup: Option<Cgroup>,
+    limits: Limits,
+    /// Locked during a pause or a resume.
+    state: Mutex<State>,
+}
+
+/// What a container may hold, and where it may have files in memory.
+#[derive(Debug)]
+pub(super) struct Limits {
+    account: Account,
+    max_processes: u64,
+    folder: PathBuf,
+    /// A confined container has a root and a `/dev/shm` of its own.
+    confined: bool,
+}
+
+impl Limits {
+    pub(super) fn new(spec: &ContainerSpec, max_processes: u64, folder: &Path, confined: bool) -> Self {
+        Self { account: Account::new(spec), max_processes, folder: folder.to_owned(), confined }
+    }
+}
+
+#[derive(Debug)]
+enum State {
+    Running,
+    Frozen { charge_mb: u64 },
+    Stopped { charge_mb: u64, pids: Vec<i32> },
+}
+
+/// How much watching a container needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Activity {
+    Running,
+    /// It can grow only if something continues it, such as a timer of its own.
+    Stopped,
+}
+
+impl Control {
+    pub(super) fn new(supervisor: i32, cgroup: Option<Cgroup>, limits: Limits) -> Self {
+        Self { supervisor, scope: Scope::of(supervisor), cgroup, limits, state: Mutex::new(State::Running) }
+    }
+
+    /// Returns the charge in MB.
+    pub(super) fn pause(&self) -> Result<u64, FreezeError> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if let State::Frozen { charge_mb } | State::Stopped { charge_mb, .. } = *state {
+            return Ok(charge_mb);
+        }
+        let (charge_mb, paused) = if self.cgroup.as_ref().map_or(Ok(false), Cgroup::freeze)? {
+            let charge_mb = self.charge(&[]);
+            (charge_mb, State::Frozen { charge_mb })
+        } else {
+            let pids = freeze::stop(|| self.processes())?;
+            let charge_mb = self.charge(&pids);
+            (charge_mb, State::Stopped { charge_mb, pids })
+        };
+        *state = paused;
+        Ok(charge_mb)
+    }
+
+    /// Charges the container with what it holds, and caps its cgroup there.
+    fn charge(&self, pids: &[i32]) -> u64 {
+        let account = &self.limits.account;
+        let Some(Cgroup { memory, .. }) = &self.cgroup else { return account.charge(self.held_in_proc(pids)).mb };
+        let Ok(usage) = memory.usage() else { return account.limit_mb };
+        let charge = account.charge(self.with_supervisor(usage.held));
+        // The cap leaves room for cached files. Dropping them would slow down every container that maps them.
+        if let Err(error) = memory.set_limit((charge.inside_bytes + usage.cache).min(account.limit_mb << 20)) {
+            tracing::debug!(%error, "a paused container can't be capped, so it is charged its limit");
+            account.release();
+            return account.limit_mb;
+        }
+        charge.mb
+    }
+
+    pub(super) fn resume(&self) -> io::Result<()> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        self.limits.account.release();
+        if let Some(cgroup) = &self.cgroup {
+            cgroup.memory.set_limit(self.limits.account.limit_mb << 20)?;
+        }
+        match &*state {
+            State::Running => {}
+            State::Frozen { .. } => self.cgroup.iter().try_for_each(Cgroup::thaw)?,
+            State::Stopped { pids, .. } => freeze::signal_all(pids, Signal::SIGCONT),
+        }
+        *state = State::Running;
+        Ok(())
+    }
+
+    /// `None` while the container is frozen, or changes its state.
+    pub(super) fn activity(&self) -> Option<Activity> {
+        match *self.state.try_lock().ok()? {
+            State::Running => Some(Activity::Running),
+            State::Stopped { .. } => Some(Activity::Stopped),
+            State::Frozen { .. } => None,
+        }
+    }
+
+    pub(super) fn processes(&self) -> io::Result<Vec<i32>> {
+        match &self.cgroup {
+            Some(cgroup) => cgroup.processes(),
+            None => members::walk(self.supervisor).map_or_else(|| members::members(&self.scope), Ok),
+        }
+    }
+
+    /// Takes a sample. Fails with the reason to end the container if it exceeds a limit or its charge.
+    pub(super) fn check(&self, pids: &[i32]) -> Result<(), String> {
+        let (processes, most) = (pids.len() as u64, self.limits.max_processes);
+        if processes > most {
+            return Err(format!("too many processes: {processes} over the limit of {most}"));
+        }
+        // Processes that end during a measurement leave their shares to the others, which then count twice.
+        self.check_memory(pids).or_else(|_| self.check_memory(pids))
+    }
+
+    fn check_memory(&self, pids: &[i32]) -> Result<(), String> {
+        self.check_oom_kills()?;
+        let account = &self.limits.account;
+        let held = account.sample(|| match &self.cgroup {
+            Some(cgroup) => Some(self.with_supervisor(cgroup.memory.usage().ok()?.held)),
+            None => Some(self.held_in_proc(pids)),
+        })?;
+        match held.map(|held| held.inside.div_ceil(1 << 20)) {
+            Some(used_mb) if used_mb > account.limit_mb => Err(account.out_of_memory(used_mb)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails with the reason to end the container if the kernel has killed any of its processes at the limit.
+    pub(super) fn check_oom_kills(&self) -> Result<(), String> {
+        let account = &self.limits.account;
+        match self.cgroup.as_ref().is_some_and(|cgroup| cgroup.memory.ran_out(account.limit_mb << 20)) {
+            true => Err(account.out_of_memory(account.limit_mb)),
+            false => Ok(()),
+        }
+    }
+
+    fn held_in_proc(&self, pids: &[i32]) -> Held {
+        let Limits { account, folder, confined, .. } = &self.limits;
+        let mut files = resident::folder_bytes(folder, account.limit_mb << 20);
+        if let Some(pid) = pids.first().filter(|_| *confined) {
+            let own = ["root", "root/dev/shm"].map(|path| PathBuf::from(format!("/proc/{pid}/{path}")));
+            files += own.iter().map(|path| resident::file_system_bytes(path)).sum::<u64>();
+        }
+        // A mapped file in memory appears in both.
+        let Resident { private, shared } = Resident::of(pids);
+        self.with_supervisor(private + shared.max(files))
+    }
+
+    fn with_supervisor(&self, inside: u64) -> Held {
+        Held { inside, helper: Resident::of(&[self.supervisor]).private }
+    }
+}

@@ -1,0 +1,200 @@
+//! The process engine's `Engine` implementation.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use embermesh_host::boxed::boxed;
+use futures::future::BoxFuture;
+use tokio::sync::{mpsc, oneshot};
+
+use super::cgroups::Cgroups;
+use super::confinement::Confinement;
+use super::container::{self, Container};
+use super::control::Control;
+use super::interpreters::Interpreters;
+use super::launch::Binary;
+use super::{Isolation, ProcessEngineConfig, watcher};
+use crate::folder::{Needs, Roots};
+use crate::http::Connecting;
+use crate::table::ContainerTable;
+use crate::{ContainerSpec, Engine, EngineError, EngineEvent, Reply, Runtime};
+
+/// Runs containers as processes of this host.
+#[derive(Debug)]
+pub struct ProcessEngine {
+    shared: Arc<Shared>,
+    confinement_refused: Option<String>,
+    cgroups_refused: Option<String>,
+}
+
+/// State shared by the engine and the container tasks.
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) config: ProcessEngineConfig,
+    pub(super) roots: Roots,
+    pub(super) binary: Binary,
+    pub(super) isolation: Isolation,
+    pub(super) confines: bool,
+    pub(super) cgroups: Option<Cgroups>,
+    /// Whether containers are scheduled as batch processes.
+    pub(super) batch: bool,
+    pub(super) interpreters: Interpreters,
+    pub(super) table: ContainerTable<Container>,
+    /// Whether the memory watcher runs.
+    watching: Mutex<bool>,
+}
+
+impl ProcessEngine {
+    /// Removes the folders and cgroups of earlier incarnations and probes the host's isolation. Blocks for some milliseconds.
+    pub fn new(config: ProcessEngineConfig) -> Result<Self, EngineError> {
+        let refused = |what: &str, path: &std::path::Path, error: &dyn fmt::Display| {
+            EngineError::Refused(format!("cannot {what} {}: {error}", path.display()))
+        };
+        let binary =
+            Binary::open(&config.binary).map_err(|error| refused("open the executable", &config.binary, &error))?;
+        let roots = Roots::new(&config.root, &config.spare_root)
+            .and_then(|roots| roots.clear(|_| false).map(|()| roots))
+            .map_err(|error| refused("prepare the folder for containers", &config.root, &error))?;
+        if roots.usual().to_str().is_none() {
+            return Err(refused("use the folder", &config.root, &"its path is not UTF-8; choose another data folder"));
+        }
+        let confinement = Confinement::new();
+        // Only a refusal by the host lets actions run unconfined. A probe without a result does not.
+        let probed = if config.confine { binary.probe(confinement.isolation, Some(&confinement)) } else { Ok(None) };
+        let confinement_refused = probed.map_err(|error| refused("probe confinement with", &config.binary, &error))?;
+        let confines = config.confine && confinement_refused.is_none();
+        let isolation = if confines { confinement.isolation } else { binary.strongest_isolation(config.isolation) };
+        let (cgroups, cgroups_refused) = match config.cgroups.then(|| binary.usable_cgroups(roots.usual())).transpose()
+        {
+            Ok(cgroups) => (cgroups, None),
+            Err(error) => (None, Some(error.to_string())),
+        };
+        let batch = binary.may_schedule_as_batch();
+        let (interpreters, table) = (Interpreters::new(), ContainerTable::new());
+        let shared = Shared {
+            config,
+            roots,
+            binary,
+            isolation,
+            confines,
+            cgroups,
+            batch,
+            interpreters,
+            table,
+            watching: Mutex::default(),
+        };
+        Ok(Self { shared: Arc::new(shared), confinement_refused, cgroups_refused })
+    }
+
+    /// Whether actions are confined.
+    pub fn confines(&self) -> bool {
+        self.shared.confines
+    }
+
+    /// Why actions are not confined although the configuration asks for it.
+    pub fn confinement_refused(&self) -> Option<&str> {
+        self.confinement_refused.as_deref()
+    }
+
+    /// Why containers get no cgroups although the configuration asks for them.
+    pub fn cgroups_refused(&self) -> Option<&str> {
+        self.cgroups_refused.as_deref()
+    }
+
+    /// The isolation in use on this host.
+    pub fn isolation(&self) -> Isolation {
+        self.shared.isolation
+    }
+}
+
+impl Drop for ProcessEngine {
+    /// Requests the removal of all containers. Call `shutdown` to wait for it.
+    fn drop(&mut self) {
+        self.shared.table.close().iter().for_each(|container| container.request_removal());
+    }
+}
+
+#[async_trait]
+impl Engine for ProcessEngine {
+    fn name(&self) -> &'static str {
+        "process"
+    }
+
+    /// The first call for Python or Node.js blocks while the interpreter starts.
+    fn supports(&self, runtime: Runtime, concurrency: u32) -> Result<(), EngineError> {
+        runtime.check_concurrency(concurrency)?;
+        self.shared.interpreters.find(runtime).map(|_| ()).map_err(EngineError::Refused)
+    }
+
+    async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
+        let (caller, started) = oneshot::channel();
+        // Room for the code both as received and unpacked.
+        let needs = Needs { bytes: 2 * spec.code_bytes, executes: spec.runtime.executes_its_code() };
+        let folder = self.shared.roots.new_folder(&spec.id, needs).await.map_err(EngineError::Refused)?;
+        let container = Container::new(&spec, folder);
+        let container = self.shared.table.insert(&spec.id, container)?;
+        self.shared.ensure_memory_watcher();
+        tokio::spawn(container::run_lifecycle(self.shared.clone(), container, spec, caller));
+        started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))
+    }
+
+    async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
+        let container = self.shared.table.get(id)?;
+        let reply = container.post("/init", body, timeout, Connecting::UntilTimeout).await?;
+        // For the first run's record. The watcher acts on an excess.
+        container.with_control(|control| Ok(control.check(&control.processes()?))).await.ok();
+        Ok(reply)
+    }
+
+    fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
+        boxed(|| async move { self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await })
+    }
+
+    async fn pause(&self, id: &str) -> Result<u64, EngineError> {
+        self.shared.table.get(id)?.with_control(Control::pause).await
+    }
+
+    async fn resume(&self, id: &str) -> Result<(), EngineError> {
+        self.shared.table.get(id)?.with_control(|control| Ok(control.resume()?)).await
+    }
+
+    async fn remove(&self, id: &str) -> Result<(), EngineError> {
+        match self.shared.table.get(id) {
+            Ok(container) => container.remove().await,
+            Err(_) => Ok(()),
+        }
+    }
+
+    fn events(&self) -> Option<mpsc::Receiver<EngineEvent>> {
+        self.shared.table.take_events()
+    }
+
+    async fn shutdown(&self) {
+        let containers = self.shared.table.close();
+        let ends = containers.iter().map(|container| container.remove());
+        for outcome in futures::future::join_all(ends).await {
+            if let Err(error) = outcome {
+                tracing::error!(%error, "a container outlives the engine");
+            }
+        }
+    }
+}
+
+impl Shared {
+    fn ensure_memory_watcher(self: &Arc<Self>) {
+        if !std::mem::replace(&mut *self.watching.lock().unwrap_or_else(PoisonError::into_inner), true) {
+            tokio::spawn(watcher::watch(Arc::downgrade(self)));
+        }
+    }
+
+    /// All containers. Returns `None` if there are none, and the watcher must then exit.
+    pub(super) fn containers_to_watch(&self) -> Option<Vec<Arc<Container>>> {
+        let mut watching = self.watching.lock().unwrap_or_else(PoisonError::into_inner);
+        let containers = self.table.all();
+        *watching = !containers.is_empty();
+        watching.then_some(containers)
+    }
+}

@@ -1,0 +1,222 @@
+//! Starting a container's supervisor.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Once;
+use std::time::{Duration, Instant};
+use std::{env, io, thread};
+
+use embermesh_host::local_nodes;
+
+use super::Isolation;
+use super::cgroups::{Cgroup, Cgroups};
+use super::confinement::Confinement;
+use super::engine::Shared;
+use super::failure::is_refusal;
+use super::interpreters::Interpreter;
+use super::supervisor::{self, spawn_retrying};
+use crate::folder::Folder;
+use crate::{ContainerSpec, Runtime};
+
+const PROBE_MEMORY_MB: u64 = 64;
+const PROBE_DEADLINE: Duration = Duration::from_secs(20);
+const PROBE_POLL: Duration = Duration::from_millis(1);
+const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
+
+/// An open handle to the executable that each container runs.
+#[derive(Debug)]
+pub(super) struct Binary(File);
+
+impl Binary {
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        File::open(path).map(Self)
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(format!("/proc/self/fd/{}", self.0.as_raw_fd()));
+        std::os::unix::process::CommandExt::arg0(&mut command, "embermesh").arg(supervisor::COMMAND);
+        command
+    }
+
+    /// The strongest isolation that this host allows, `most` at most. Takes some milliseconds.
+    pub(super) fn strongest_isolation(&self, most: Isolation) -> Isolation {
+        let candidates = Isolation::ALL.into_iter().skip_while(|isolation| *isolation != most);
+        for isolation in candidates.filter(|isolation| *isolation != Isolation::ProcessGroup) {
+            match self.probe(isolation, None) {
+                Ok(None) => return isolation,
+                Ok(Some(reason)) => tracing::debug!(%isolation, %reason, "isolation is not available"),
+                Err(error) => tracing::warn!(%isolation, %error, "cannot find out whether isolation is available"),
+            }
+        }
+        Isolation::ProcessGroup
+    }
+
+    /// Returns the reason if the host refuses that isolation or confinement.
+    pub(super) fn probe(&self, isolation: Isolation, confinement: Option<&Confinement>) -> io::Result<Option<String>> {
+        let mut command = self.command();
+        if let Some(confinement) = confinement {
+            command.arg("--confine").arg(confinement.to_argument().map_err(io::Error::other)?);
+        }
+        Self::refusal_of(command.args(["--probe", isolation.as_str()]))
+    }
+
+    /// Needs a probe, because a seccomp filter such as systemd's `~@resources` kills a process that only tries.
+    pub(super) fn may_schedule_as_batch(&self) -> bool {
+        matches!(Self::refusal_of(self.command().arg("--probe-batch")), Ok(None))
+    }
+
+    /// The parents of containers' cgroups, if a process can run in such a cgroup.
+    pub(super) fn usable_cgroups(&self, containers_folder: &Path) -> io::Result<Cgroups> {
+        let cgroups = Cgroups::open(containers_folder)?;
+        let cgroup = cgroups.create("probe", PROBE_MEMORY_MB)?;
+        let mut command = self.command();
+        command.args(cgroup_arguments(Some(&cgroup)));
+        let refusal = Self::refusal_of(command.args([
+            "--enter",
+            supervisor::COMMAND,
+            "--probe",
+            Isolation::ProcessGroup.as_str(),
+        ]));
+        let measured = cgroup.memory.usage();
+        cgroup.remove()?;
+        refusal?.map_or(measured.map(|_| cgroups), |reason| Err(io::Error::other(reason)))
+    }
+
+    fn refusal_of(command: &mut Command) -> io::Result<Option<String>> {
+        command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut child = spawn_retrying(|| command.spawn())?;
+        let deadline = Instant::now() + PROBE_DEADLINE;
+        loop {
+            match child.try_wait()? {
+                Some(status) if status.success() => return Ok(None),
+                Some(status) => {
+                    let stderr = child.stderr.take().map(io::read_to_string).transpose()?.unwrap_or_default();
+                    let reason = stderr.lines().find_map(|line| line.strip_prefix("supervisor: "));
+                    let reason = reason.map_or_else(|| format!("the probe ended with {status}"), str::to_owned);
+                    return if is_refusal(status) { Ok(Some(reason)) } else { Err(io::Error::other(reason)) };
+                }
+                None if Instant::now() < deadline => thread::sleep(PROBE_POLL),
+                None => {
+                    child.kill()?;
+                    child.wait()?;
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+            }
+        }
+    }
+}
+
+/// Starts the supervisor of a new container. Blocks for some milliseconds; must be called inside the runtime.
+pub(super) fn start(
+    engine: &Shared,
+    spec: &ContainerSpec,
+    folder: &Folder,
+    cgroup: Option<&Cgroup>,
+) -> Result<tokio::process::Child, String> {
+    let Shared { config, binary, isolation, .. } = engine;
+    let interpreter = engine.interpreters.find(spec.runtime)?;
+    let mut command = binary.command();
+    let mut path = env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
+    let created = if engine.confines {
+        let interpreters = engine.interpreters.used_by(spec.runtime);
+        let confinement = confinement(engine, spec.runtime, &interpreters, folder);
+        command.arg("--confine").arg(confinement.to_argument()?);
+        // The shims by which the host finds these interpreters are hidden.
+        let folders = interpreters.iter().filter_map(|interpreter| interpreter.program.parent().map(PathBuf::from));
+        let missing = folders.filter(|folder| !env::split_paths(&path).any(|listed| listed == *folder));
+        path = env::join_paths(missing.chain(env::split_paths(&path))).unwrap_or(path);
+        folder.create_confined(confinement.user)
+    } else {
+        folder.create()
+    };
+    created.map_err(|error| format!("cannot make the folder {}: {error}", folder.path().display()))?;
+    let work = folder.work();
+    command
+        .args(engine.batch.then_some("--batch"))
+        .args(["--isolation", isolation.as_str()])
+        .args(cgroup_arguments(cgroup))
+        .args(["--files", &config.max_files.to_string()])
+        .args(["--processes", &config.max_processes.to_string()])
+        .arg("--")
+        .arg("--socket")
+        .arg(folder.socket())
+        .args(["--runtime", spec.runtime.argument()])
+        .args(["--concurrency", &spec.concurrency.to_string()])
+        .arg("--workdir")
+        .arg(&work);
+    if let Some(interpreter) = interpreter {
+        command.arg("--interpreter").arg(interpreter.program);
+    }
+    command
+        .current_dir(&work)
+        .env_clear()
+        .env("PATH", path)
+        .env("LANG", env::var_os("LANG").unwrap_or_else(|| "C.UTF-8".into()))
+        .env("HOME", &work)
+        .envs(module_paths(spec.runtime))
+        .env("TMPDIR", work.join("tmp"))
+        .env("__EMBERMESH_CONTAINER", &*spec.id)
+        .env("__EMBERMESH_MEMORY_MB", spec.memory_mb.to_string())
+        .env("__EMBERMESH_NODE", &config.node_id)
+        .env("__OW_API_HOST", &config.api_url)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    if spec.concurrency > 1 {
+        command.env("__OW_ALLOW_CONCURRENT", "true");
+    }
+    let mut command = tokio::process::Command::from(command);
+    spawn_retrying(|| command.spawn()).map_err(|error| format!("cannot start the container's supervisor: {error}"))
+}
+
+fn cgroup_arguments(cgroup: Option<&Cgroup>) -> impl Iterator<Item = PathBuf> {
+    cgroup.map(Cgroup::entrances).into_iter().flatten().flat_map(|entrance| ["--cgroup".into(), entrance])
+}
+
+fn confinement(engine: &Shared, runtime: Runtime, interpreters: &[Interpreter], folder: &Folder) -> Confinement {
+    let mut shown: Vec<_> = interpreters.iter().flat_map(Interpreter::files).collect();
+    for (name, value) in module_paths(runtime) {
+        match name {
+            // The rest of `~/.local` holds the user's data.
+            "PYTHONUSERBASE" => shown.push(Path::new(&value).join("lib")),
+            _ => shown.extend(env::split_paths(&value)),
+        }
+    }
+    shown.retain(|path| path.is_absolute());
+    if nix::unistd::geteuid().is_root() {
+        warn_if_private(&shown);
+    }
+    let mut hidden = engine.config.hidden.clone();
+    hidden.extend([engine.roots.usual().to_owned(), engine.config.spare_root.clone()]);
+    hidden.extend(env::home_dir());
+    hidden.extend(local_nodes::running().into_iter().map(|node| node.data_dir));
+    Confinement { own_folders: Some([folder.path().to_owned(), folder.tmp()]), shown, hidden, ..Confinement::new() }
+}
+
+/// The actions of root's agent run as another user, who can't read what was installed under a strict umask.
+fn warn_if_private(shown: &[PathBuf]) {
+    static WARNED: Once = Once::new();
+    let paths: Vec<_> = shown.iter().filter(|path| path.metadata().is_ok_and(|it| it.mode() & 0o004 == 0)).collect();
+    if !paths.is_empty() {
+        WARNED.call_once(|| {
+            tracing::warn!(?paths, "confined actions can't read these interpreter files: run `chmod -R o+rX` on them");
+        });
+    }
+}
+
+/// The variables by which an interpreter finds the modules that are installed for the agent's user.
+fn module_paths(runtime: Runtime) -> impl Iterator<Item = (&'static str, OsString)> {
+    let inherited = |name| Some((name, env::var_os(name)?));
+    // The target of `pip install --user`. It must be explicit, because a container has a different HOME.
+    let user_base = || Some(("PYTHONUSERBASE", env::home_dir()?.join(".local").into()));
+    let variables = match runtime {
+        Runtime::NodeJs => [inherited("NODE_PATH"), None],
+        Runtime::Python => [inherited("PYTHONPATH"), inherited("PYTHONUSERBASE").or_else(user_base)],
+        _ => [None, None],
+    };
+    variables.into_iter().flatten()
+}

@@ -1,0 +1,93 @@
+//! An engine's containers by id, and the channel on which it reports their exits.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use foldhash::fast::FixedState;
+use tokio::sync::mpsc;
+
+use crate::{EngineError, EngineEvent};
+
+/// Capacity of the event channel. Senders wait when it is full, so no exit is lost.
+const MAX_EVENTS: usize = 64;
+
+/// A container is in the table from before its start until its removal has succeeded.
+pub(super) struct ContainerTable<C> {
+    state: RwLock<State<C>>,
+    events: mpsc::Sender<EngineEvent>,
+    receiver: Mutex<Option<mpsc::Receiver<EngineEvent>>>,
+}
+
+struct State<C> {
+    containers: HashMap<Arc<str>, Arc<C>, FixedState>,
+    closed: bool,
+}
+
+impl<C> ContainerTable<C> {
+    pub(super) fn new() -> Self {
+        let (events, receiver) = mpsc::channel(MAX_EVENTS);
+        let state = RwLock::new(State { containers: HashMap::default(), closed: false });
+        Self { state, events, receiver: Mutex::new(Some(receiver)) }
+    }
+
+    pub(super) fn insert(&self, id: &Arc<str>, container: C) -> Result<Arc<C>, EngineError> {
+        let mut state = self.write();
+        if state.closed {
+            return Err(EngineError::shutting_down());
+        }
+        if state.containers.contains_key(id) {
+            return Err(EngineError::Refused(format!("container {id} exists already")));
+        }
+        let container = Arc::new(container);
+        state.containers.insert(id.clone(), container.clone());
+        Ok(container)
+    }
+
+    pub(super) fn get(&self, id: &str) -> Result<Arc<C>, EngineError> {
+        self.read().containers.get(id).cloned().ok_or_else(|| EngineError::Unknown(id.to_owned()))
+    }
+
+    pub(super) fn find(&self, matches: impl Fn(&C) -> bool) -> Option<Arc<C>> {
+        self.read().containers.values().find(|container| matches(container)).cloned()
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<C>> {
+        self.read().containers.values().cloned().collect()
+    }
+
+    pub(super) fn remove(&self, id: &str) {
+        self.write().containers.remove(id);
+    }
+
+    /// Refuses further containers, and returns the present ones.
+    pub(super) fn close(&self) -> Vec<Arc<C>> {
+        self.write().closed = true;
+        self.all()
+    }
+
+    /// Reports an exit that nobody requested. Waits while the channel is full.
+    pub(super) async fn report_exit(&self, id: &str, reason: String) {
+        // Fails only if the node has stopped listening.
+        self.events.send(EngineEvent::Died { id: id.to_owned(), reason }).await.ok();
+    }
+
+    /// Later calls return `None`.
+    pub(super) fn take_events(&self) -> Option<mpsc::Receiver<EngineEvent>> {
+        self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, State<C>> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, State<C>> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<C> fmt::Debug for ContainerTable<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.read().containers.keys()).finish()
+    }
+}

@@ -1,0 +1,174 @@
+//! A user or the kernel interferes with a container.
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::time::Instant;
+
+use bollard::query_parameters::{EventsOptionsBuilder, KillContainerOptions, RemoveContainerOptionsBuilder};
+use bytes::Bytes;
+use embermesh_engine::{Engine, EngineError};
+use futures::StreamExt;
+use serde_json::json;
+
+use super::{Case, NOTICED, SECOND, cases};
+use crate::bench::{Bench, LONG, death, start, until};
+use crate::relay_at;
+
+cases![
+    a_container_that_somebody_kills_is_reported_soon,
+    a_container_that_somebody_removes_is_reported_soon,
+    a_container_that_somebody_pauses_goes_on,
+    a_paused_container_that_somebody_resumes_is_paused_again,
+    a_paused_container_that_grows_while_somebody_has_resumed_it_is_ended,
+    somebody_who_insists_ends_the_container,
+    a_container_over_its_memory_is_reported_with_the_limit,
+    one_that_went_over_its_memory_while_the_engine_was_gone_is_told_as_that,
+    an_end_long_after_a_child_went_over_the_memory_is_not_told_as_that,
+    an_old_want_of_memory_that_is_told_again_after_a_break_is_not_taken_for_a_new_one,
+];
+
+async fn a_container_that_somebody_kills_is_reported_soon(bench: &Bench) {
+    let mut events = bench.engine.events().unwrap();
+    assert!(bench.engine.events().is_none());
+    bench.start().await;
+    let run = bench.ask(json!({"do": "sleep", "ms": 60_000}), LONG);
+    let kill = async {
+        // Let the run reach the container first, or the kill is not reported to it.
+        bench.echo().await;
+        bench.docker.kill_container(&bench.docker_name(), None::<KillContainerOptions>).await.unwrap();
+    };
+    let (outcome, ()) = tokio::join!(run, kill);
+    assert!(matches!(&outcome, Err(EngineError::Died(_) | EngineError::Indeterminate(_))), "{outcome:?}");
+    let reason = death(&mut events, NOTICED).await;
+    assert!(reason.contains("SIGKILL"), "{reason}");
+    // A request after the container's death is refused, so it certainly did not run.
+    let later = bench.ask(json!({"do": "echo"}), LONG).await;
+    assert!(matches!(&later, Err(EngineError::Refused(why)) if why.ends_with(&reason)), "{later:?}");
+    bench.engine.remove(&bench.id).await.unwrap();
+    assert!(events.try_recv().is_err(), "reported twice");
+}
+
+async fn a_container_that_somebody_removes_is_reported_soon(bench: &Bench) {
+    let mut events = bench.engine.events().unwrap();
+    bench.start().await;
+    let options = RemoveContainerOptionsBuilder::new().force(true).build();
+    bench.docker.remove_container(&bench.docker_name(), Some(options)).await.unwrap();
+    death(&mut events, NOTICED).await;
+    bench.engine.remove(&bench.id).await.unwrap();
+}
+
+async fn a_container_that_somebody_pauses_goes_on(bench: &Bench) {
+    let mut events = bench.engine.events().unwrap();
+    bench.start().await;
+    bench.pause_by_hand().await;
+    let took = until("it runs again", LONG, || async { !bench.is_paused().await }).await;
+    println!("  changed back after {took:?}");
+    bench.echo().await;
+    assert!(events.try_recv().is_err());
+}
+
+async fn a_paused_container_that_somebody_resumes_is_paused_again(bench: &Bench) {
+    bench.start().await;
+    bench.engine.pause(&bench.id).await.unwrap();
+    bench.docker.unpause_container(&bench.docker_name()).await.unwrap();
+    until("it is paused again", LONG, || bench.is_paused()).await;
+    bench.engine.resume(&bench.id).await.unwrap();
+    bench.echo().await;
+    // Docker reports the new state some time after the container resumes.
+    until("it is resumed", LONG, || async { !bench.is_paused().await }).await;
+}
+
+async fn a_paused_container_that_grows_while_somebody_has_resumed_it_is_ended(bench: &Bench) {
+    let relay = relay_at(&bench.folder.path().join("relay.sock"));
+    let engine = bench.other(|config| config.socket = bench.folder.path().join("relay.sock")).await.unwrap();
+    let mut events = engine.events().unwrap();
+    start(&engine, bench.spec()).await.unwrap();
+    engine.pause(&bench.id).await.unwrap();
+    relay.stall();
+    bench.docker.unpause_container(&bench.docker_name()).await.unwrap();
+    engine.run(&bench.id, Bytes::from_static(br#"{"do": "keep", "mb": 20}"#), LONG).await.unwrap();
+    relay.resume();
+    let reason = death(&mut events, LONG).await;
+    assert!(reason.contains("over its charge"), "{reason}");
+    engine.shutdown().await;
+}
+
+async fn somebody_who_insists_ends_the_container(bench: &Bench) {
+    let mut events = bench.engine.events().unwrap();
+    bench.start().await;
+    for _ in 0..6 {
+        bench.pause_by_hand().await;
+        until("somebody gives in", LONG, || async {
+            !bench.is_paused().await
+                || bench.ask(json!({"do": "echo"}), SECOND / 20).await.is_err_and(|e| e.to_string().contains("ended"))
+        })
+        .await;
+    }
+    let reason = death(&mut events, LONG).await;
+    assert!(reason.contains("again and again"), "{reason}");
+    bench.engine.remove(&bench.id).await.unwrap();
+}
+
+async fn a_container_over_its_memory_is_reported_with_the_limit(bench: &Bench) {
+    let mut events = bench.engine.events().unwrap();
+    bench.start().await;
+    bench.run(json!({"do": "swallow", "mb": 50})).await;
+    assert!(bench.ask(json!({"do": "swallow", "mb": 200}), LONG).await.is_err());
+    let reason = death(&mut events, LONG).await;
+    assert!(reason.starts_with("out of memory: over the limit of 128 MB"), "{reason}");
+}
+
+async fn one_that_went_over_its_memory_while_the_engine_was_gone_is_told_as_that(bench: &Bench) {
+    let relay = relay_at(&bench.folder.path().join("relay.sock"));
+    let engine = bench.other(|config| config.socket = bench.folder.path().join("relay.sock")).await.unwrap();
+    let mut events = engine.events().unwrap();
+    start(&engine, bench.spec()).await.unwrap();
+    let path = relay.stop();
+    until("it is told", LONG, || async { engine.trouble().is_some() }).await;
+    let run = engine.run(&bench.id, Bytes::from_static(br#"{"do": "swallow", "mb": 200}"#), LONG);
+    assert!(run.await.is_err());
+    until("it has ended", LONG, || async { bench.inspect().await.state.unwrap().running == Some(false) }).await;
+    let ended = Instant::now();
+    until("its events are too old to be told again", LONG, || async { ended.elapsed() > 7 * SECOND }).await;
+    let _relay = relay_at(&path);
+    let reason = death(&mut events, LONG).await;
+    assert!(reason.starts_with("out of memory: over the limit of 128 MB"), "{reason}");
+    engine.shutdown().await;
+}
+
+async fn an_end_long_after_a_child_went_over_the_memory_is_not_told_as_that(bench: &Bench) {
+    let mut events = bench.engine.events().unwrap();
+    bench.start().await;
+    let name = bench.docker_name();
+    let filter = HashMap::from([("event", vec!["oom"]), ("container", vec![name.as_str()])]);
+    let options = EventsOptionsBuilder::new().since("0").filters(&filter).build();
+    let mut told = pin!(bench.docker.events(Some(options)));
+    bench.run(json!({"do": "hogs", "count": 1, "mb": 200})).await;
+    tokio::time::timeout(LONG, told.next()).await.expect("the child was not killed for it").unwrap().unwrap();
+    let killed = Instant::now();
+    bench.echo().await;
+    until("that is long ago", LONG, || async { killed.elapsed() > 7 * SECOND }).await;
+    assert!(bench.ask(json!({"do": "exit", "code": 7}), LONG).await.is_err());
+    let reason = death(&mut events, LONG).await;
+    assert!(reason.starts_with("exit status 7"), "{reason}");
+}
+
+async fn an_old_want_of_memory_that_is_told_again_after_a_break_is_not_taken_for_a_new_one(bench: &Bench) {
+    let relay = relay_at(&bench.folder.path().join("relay.sock"));
+    let engine = bench.other(|config| config.socket = bench.folder.path().join("relay.sock")).await.unwrap();
+    let mut events = engine.events().unwrap();
+    start(&engine, bench.spec()).await.unwrap();
+    let run = |body: &'static [u8]| engine.run(&bench.id, Bytes::from_static(body), LONG);
+    run(br#"{"do": "hogs", "count": 1, "mb": 200}"#).await.unwrap();
+    let killed = Instant::now();
+    until("that is a while ago", LONG, || async { killed.elapsed() > 3 * SECOND }).await;
+    let path = relay.stop();
+    until("it is told", LONG, || async { engine.trouble().is_some() }).await;
+    let _relay = relay_at(&path);
+    until("it is well again", LONG, || async { engine.trouble().is_none() }).await;
+    until("that is long ago", LONG, || async { killed.elapsed() > 7 * SECOND }).await;
+    assert!(run(br#"{"do": "exit", "code": 7}"#).await.is_err());
+    let reason = death(&mut events, LONG).await;
+    assert!(reason.starts_with("exit status 7"), "{reason}");
+    engine.shutdown().await;
+}

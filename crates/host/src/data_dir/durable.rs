@@ -1,0 +1,66 @@
+//! Atomic, durable file writes. A power loss never leaves a partial file under the final name.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Writes a file that is on disk when this returns.
+pub fn write_durably(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = DurableFile::create(path)?;
+    file.write_all(content)?;
+    file.commit()
+}
+
+/// A file that has a temporary name until it is committed. Dropping it earlier deletes it.
+#[derive(Debug)]
+pub struct DurableFile {
+    file: File,
+    temporary: PathBuf,
+    path: PathBuf,
+}
+
+impl DurableFile {
+    pub fn create(path: &Path) -> io::Result<Self> {
+        Self::with_mode(path, 0o666)
+    }
+
+    pub fn with_mode(path: &Path, mode: u32) -> io::Result<Self> {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let name = path.file_name().ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
+        // Unique, as two threads may write the same file at once.
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let temporary = folder(path).join(format!("{}.{}-{number}.tmp", name.to_string_lossy(), std::process::id()));
+        let file = File::options().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
+        Ok(Self { file, temporary, path: path.to_owned() })
+    }
+
+    /// Syncs the file and renames it to its final name.
+    pub fn commit(self) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(&self.temporary, &self.path)?;
+        File::open(folder(&self.path))?.sync_all()
+    }
+}
+
+impl Write for DurableFile {
+    fn write(&mut self, content: &[u8]) -> io::Result<usize> {
+        self.file.write(content)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+impl Drop for DurableFile {
+    fn drop(&mut self) {
+        // After a commit the temporary file no longer exists.
+        let _ = fs::remove_file(&self.temporary);
+    }
+}
+
+fn folder(path: &Path) -> &Path {
+    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}

@@ -1,0 +1,296 @@
+//! The [`Store`] on redb.
+//!
+//! ```text
+//! meta        schema, first_record, next_record, record_bytes, ran_ms
+//! actions     (namespace, name)               -> ActionEntry, JSON
+//! blocks      first record number             -> activation records (`record_log`)
+//! block_ids, block_starts, periods            -> their indexes (`record_index`)
+//! journal     activation id                   -> what is needed to run it (`journal::AcceptedCall`)
+//! started     activation id                   -> where it was dispatched (`journal::Started`)
+//! ages        total agent uptime              -> the next record's number then (`retention`)
+//! replicated  (pair, activation id, kind)     -> entries with two copies, and votes (`replication::rows`)
+//! record_folders  number                      -> the data folders that have a copy of the record
+//! ```
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use embermesh_types::action::ActionEntry;
+use redb::backends::InMemoryBackend;
+use redb::{Database, DatabaseError, Durability, ReadableTable, StorageBackend, StorageError, TableDefinition};
+
+use crate::activation::{ActivationRecord, ActivationStatus, ActivationSummary};
+use crate::journal::{Entry, Step};
+use crate::{ActivationFilter, CopyStore, EncodedRecord, Pruned, Retention, Store, StoreError, decode};
+
+mod journal;
+mod migration;
+mod opened;
+mod record_index;
+mod record_log;
+mod replica_tables;
+mod retention;
+
+use opened::{Opened, Reading, Writing};
+use record_log::{LogReader, LogWriter};
+
+/// Schema 2 added the journal, and schema 3 the record log.
+const SCHEMA: u64 = 3;
+/// redb's own default is a gigabyte.
+const CACHE_BYTES: usize = 8 << 20;
+
+const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
+const ACTIONS: TableDefinition<'_, (&str, &str), &[u8]> = TableDefinition::new("actions");
+
+const META_SCHEMA: &str = "schema";
+
+/// The database in one file, or in memory.
+#[derive(Debug)]
+pub struct RedbStore {
+    opened: Opened,
+}
+
+impl RedbStore {
+    /// Opens the file, creating it when missing. A damaged file is an error and stays as it is.
+    pub fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
+        Self::open_with_progress(path.as_ref(), |_| ())
+    }
+
+    /// Like `open`. A repair after a crash and a migration each report their progress, from 0 to 1.
+    pub fn open_with_progress(path: &Path, progress: impl Fn(f64) + 'static) -> Result<Self, StoreError> {
+        let progress = Rc::new(progress);
+        let of_repair = progress.clone();
+        let store = Self { opened: Opened::file(path, move |part| of_repair(part))? };
+        // redb panics on some kinds of corruption.
+        match catch_unwind(AssertUnwindSafe(|| store.prepare(path, &*progress))) {
+            Ok(prepared) => prepared.map(|()| store),
+            Err(_) => {
+                Err(StoreError::Corrupt { path: path.to_owned(), reason: "its pages contradict each other".to_owned() })
+            }
+        }
+    }
+
+    /// The same database without a file, for simulations.
+    pub fn in_memory() -> Result<Self, StoreError> {
+        Self::on(InMemoryBackend::new())
+    }
+
+    pub(super) fn on(backend: impl StorageBackend) -> Result<Self, StoreError> {
+        let path = PathBuf::from("(in memory)");
+        let database = Database::builder()
+            .set_cache_size(CACHE_BYTES)
+            .create_with_backend(backend)
+            .map_err(|error| open_error(&path, error))?;
+        let store = Self { opened: Opened::new(database, None) };
+        store.prepare(&path, &|_| ())?;
+        Ok(store)
+    }
+
+    #[cfg(test)]
+    pub(super) fn note_io_error(&self) {
+        self.opened.note_io_error();
+    }
+
+    /// Checks the schema, and makes all tables so that readers find them.
+    fn prepare(&self, path: &Path, progress: &dyn Fn(f64)) -> Result<(), StoreError> {
+        let transaction = self.begin_write("prepare its tables")?;
+        let found = {
+            let mut meta = transaction.open_table(META).map_err(failed("open its tables"))?;
+            let found = meta.get(META_SCHEMA).map_err(failed("read its schema"))?.map(|schema| schema.value());
+            let found = found.unwrap_or(SCHEMA);
+            if found <= SCHEMA {
+                meta.insert(META_SCHEMA, SCHEMA).map_err(failed("write its schema"))?;
+            }
+            found
+        };
+        if found > SCHEMA {
+            return Err(StoreError::NewerSchema { path: path.to_owned(), found, known: SCHEMA });
+        }
+        transaction.open_table(ACTIONS).map_err(failed("open its tables"))?;
+        transaction.open_table(replica_tables::RECORD_FOLDERS).map_err(failed("open its tables"))?;
+        LogWriter::open(&transaction).map_err(failed("open its tables"))?;
+        journal::Tables::open(&transaction)?;
+        let must_migrate = migration::is_due(&transaction).map_err(failed("open its tables"))?;
+        transaction.commit("prepare its tables")?;
+        if must_migrate { migration::run(self, progress) } else { Ok(()) }
+    }
+
+    fn begin_write(&self, what: &'static str) -> Result<Writing<'_>, StoreError> {
+        self.opened.begin_write(what)
+    }
+
+    fn begin_read(&self, what: &'static str) -> Result<Reading<'_>, StoreError> {
+        self.opened.begin_read(what)
+    }
+
+    fn read_log<T>(
+        &self,
+        what: &'static str,
+        read: impl FnOnce(LogReader<'_>) -> Result<T, redb::Error>,
+    ) -> Result<T, StoreError> {
+        LogReader::open(&*self.begin_read(what)?).and_then(read).map_err(failed(what))
+    }
+}
+
+impl Store for RedbStore {
+    fn copies(&self) -> &dyn CopyStore {
+        self
+    }
+
+    fn load_actions(&self) -> Result<Vec<ActionEntry>, StoreError> {
+        const WHAT: &str = "load actions";
+        let transaction = self.begin_read(WHAT)?;
+        let table = transaction.open_table(ACTIONS).map_err(failed(WHAT))?;
+        let entries = table.iter().map_err(failed(WHAT))?;
+        entries
+            .map(|entry| {
+                let (key, content) = entry.map_err(failed(WHAT))?;
+                decode(content.value(), || format!("action {}/{}", key.value().0, key.value().1))
+            })
+            .collect()
+    }
+
+    fn put_actions(&self, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
+        const WHAT: &str = "write actions";
+        let transaction = self.begin_write(WHAT)?;
+        {
+            let mut table = transaction.open_table(ACTIONS).map_err(failed(WHAT))?;
+            for entry in entries {
+                let content = serde_json::to_vec(&**entry).map_err(failed(WHAT))?;
+                let key = (entry.namespace.as_str(), entry.name.as_str());
+                table.insert(key, content.as_slice()).map_err(failed(WHAT))?;
+            }
+        }
+        transaction.commit(WHAT)
+    }
+
+    fn append_activations(&self, records: &[EncodedRecord]) -> Result<(), StoreError> {
+        const WHAT: &str = "write activation records";
+        let mut transaction = self.begin_write(WHAT)?;
+        transaction.set_durability(Durability::None).map_err(failed(WHAT))?;
+        LogWriter::open(&transaction).and_then(|mut log| log.append(records)).map_err(failed(WHAT))?;
+        transaction.commit(WHAT)
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        // An empty transaction makes those before it durable.
+        self.begin_write("sync")?.commit("sync")?;
+        if self.opened.was_reopened() {
+            return Err(failed("sync")("the file was opened again, and unsynced writes were lost"));
+        }
+        Ok(())
+    }
+
+    fn activation(&self, namespace: &str, id: &str) -> Result<Option<ActivationRecord>, StoreError> {
+        let read = |log: LogReader<'_>| log.find(namespace, id)?.map(|number| log.json(number)).transpose();
+        let json = self.read_log("read an activation record", read)?;
+        let record = json.map(|json| decode::<ActivationRecord>(&json, || format!("activation record {id}")));
+        Ok(record.transpose()?.filter(|record| record.namespace == namespace && record.activation_id == id))
+    }
+
+    fn list_summaries(&self, namespace: &str, filter: &ActivationFilter) -> Result<Vec<ActivationSummary>, StoreError> {
+        let mut found = Vec::new();
+        self.read_log("list activations", |log| {
+            log.for_each_match(namespace, filter, |number| {
+                found.push(decode(&log.json(number)?, || format!("activation record {number}")));
+                Ok(found.len() < filter.limit)
+            })
+        })?;
+        found.into_iter().take(filter.limit).map(|stored| stored.map(Stored::into_summary)).collect()
+    }
+
+    fn count_activations(&self, namespace: &str, filter: &ActivationFilter) -> Result<u64, StoreError> {
+        self.count(namespace, filter, &|_| true)
+    }
+
+    fn prune(&self, passed_ms: u64, retention: Retention) -> Result<Pruned, StoreError> {
+        retention::prune(self, passed_ms, retention)
+    }
+
+    fn ran_ms(&self) -> Result<u64, StoreError> {
+        retention::ran_ms(self)
+    }
+
+    fn load_journal(&self) -> Result<Vec<Entry>, StoreError> {
+        journal::load(self)
+    }
+
+    fn commit_journal(&self, steps: &[Step]) -> Result<(), StoreError> {
+        journal::commit(self, steps)
+    }
+}
+
+/// The fields of a stored record that a summary needs. Logs and result are skipped.
+#[derive(serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Stored {
+    activation_id: String,
+    namespace: String,
+    name: String,
+    cause: Option<String>,
+    version: String,
+    subject: String,
+    start: u64,
+    end: u64,
+    duration: u64,
+    publish: bool,
+    annotations: Vec<embermesh_types::action::KeyValue>,
+    response: StoredResponse,
+}
+
+#[derive(serde::Deserialize)]
+struct StoredResponse {
+    status: ActivationStatus,
+}
+
+impl Stored {
+    fn into_summary(self) -> ActivationSummary {
+        ActivationSummary {
+            activation_id: self.activation_id,
+            namespace: self.namespace,
+            name: self.name,
+            cause: self.cause,
+            version: self.version,
+            subject: self.subject,
+            start_ms: self.start,
+            end_ms: Some(self.end),
+            duration_ms: Some(self.duration),
+            publish: self.publish,
+            annotations: self.annotations,
+            status_code: Some(self.response.status.code()),
+            unfinished: None,
+        }
+    }
+}
+
+/// A number in the `meta` table; 0 if it was never written.
+fn figure(meta: &impl ReadableTable<&'static str, u64>, key: &str) -> Result<u64, StorageError> {
+    Ok(meta.get(key)?.map_or(0, |figure| figure.value()))
+}
+
+fn failed<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> StoreError {
+    move |error| StoreError::Failed { what, reason: error.to_string() }
+}
+
+fn open_error(path: &Path, error: DatabaseError) -> StoreError {
+    let path = path.to_owned();
+    match error {
+        DatabaseError::DatabaseAlreadyOpen => StoreError::InUse { path },
+        DatabaseError::Storage(StorageError::Corrupted(reason)) => StoreError::Corrupt { path, reason },
+        // redb returns these errors for a truncated file or one of another format.
+        DatabaseError::Storage(StorageError::Io(error))
+            if matches!(error.kind(), std::io::ErrorKind::InvalidData | std::io::ErrorKind::UnexpectedEof) =>
+        {
+            StoreError::Corrupt { path, reason: "it is cut short, or not a store".to_owned() }
+        }
+        DatabaseError::UpgradeRequired(found) => {
+            StoreError::Open { path, reason: format!("its file format {found} is of another database version") }
+        }
+        other => StoreError::Open { path, reason: other.to_string() },
+    }
+}
+
+#[cfg(test)]
+mod tests;

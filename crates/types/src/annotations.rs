@@ -1,0 +1,46 @@
+//! The annotations that change what a node does with an action.
+
+use crate::action::ActionEntry;
+use crate::json::Json;
+
+/// Callers can't override the parameters that the action defines.
+pub const FINAL: &str = "final";
+/// The action gets `__OW_API_KEY`.
+pub const PROVIDE_API_KEY: &str = "provide-api-key";
+/// The action has a URL under `/api/v1/web`.
+pub const WEB_EXPORT: &str = "web-export";
+/// A web action gets query and body unparsed.
+pub const RAW_HTTP: &str = "raw-http";
+/// A web action demands an API key or a secret.
+pub const REQUIRE_AUTH: &str = "require-whisk-auth";
+/// A web action answers OPTIONS and sets CORS headers itself.
+pub const CUSTOM_OPTIONS: &str = "web-custom-options";
+/// Sets the concurrency like `limits.concurrency`, for clients that only know annotations.
+pub const MAX_CONCURRENT: &str = "max-concurrent";
+/// Allows retrying a run whose outcome is unknown.
+pub const IDEMPOTENT: &str = "idempotent";
+
+impl ActionEntry {
+    pub fn annotation(&self, key: &str) -> Option<&Json> {
+        self.annotations.iter().find(|annotation| annotation.key == key).map(|annotation| &annotation.value)
+    }
+
+    /// Whether the annotation is the boolean `true`.
+    pub fn has_flag(&self, key: &str) -> bool {
+        self.annotation(key).is_some_and(|value| value.get() == "true")
+    }
+
+    /// Whether the user allows retrying a run whose outcome is unknown.
+    pub fn idempotent(&self) -> bool {
+        self.has_flag(IDEMPOTENT)
+    }
+
+    pub fn gets_api_key(&self) -> bool {
+        self.annotation(PROVIDE_API_KEY).is_some_and(is_truthy)
+    }
+}
+
+/// JavaScript's truthiness.
+pub fn is_truthy(value: &Json) -> bool {
+    !matches!(value.get(), "false" | "null" | "\"\"") && value.get().parse() != Ok(0.0)
+}

@@ -1,0 +1,9 @@
+//! The API's data, and the syntax of the values that users write. Nodes and commands share them.
+
+pub mod action;
+pub mod annotations;
+pub mod json;
+pub mod mesh_api;
+pub mod name;
+pub mod quantity;
+pub mod text;
