@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
-use embermesh_node::faults::Rng;
+use embermesh_node::operate::faults::Rng;
 use serde_json::json;
 
 use crate::expect_it_serves;

@@ -2,10 +2,10 @@
 
 use embermesh_host::clock::wall_ms;
 use embermesh_host::data_dir::DataDir;
-use embermesh_node::api_keys;
 use embermesh_node::config::NodeConfig;
-use embermesh_node::trust::TokenTerms;
-use embermesh_node::trust::enrol::Enrolment;
+use embermesh_node::security::api_keys;
+use embermesh_node::security::trust::TokenTerms;
+use embermesh_node::security::trust::enrol::Enrolment;
 use serde_json::{Value, json};
 
 use crate::engine::{DockerMesh, Image, is_here};

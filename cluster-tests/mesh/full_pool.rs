@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use embermesh_node::faults::Rng;
+use embermesh_node::operate::faults::Rng;
 use serde_json::{Value, json};
 
 use crate::concurrency::found;

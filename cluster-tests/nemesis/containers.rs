@@ -9,7 +9,7 @@ use embermesh::chaos::{Effect, Hold};
 use embermesh::harness::eventually;
 use embermesh::harness::processes::{processes_of, state};
 use embermesh::local_mesh::LocalMesh;
-use embermesh_node::faults::Rng;
+use embermesh_node::operate::faults::Rng;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

@@ -3,7 +3,7 @@
 use embermesh::chaos::generate::{FaultTiming, random_fault, schedule};
 use embermesh::chaos::scenario::{Fault, How, Kind, Scenario, Span, Way};
 use embermesh_node::config::EngineKind;
-use embermesh_node::faults::Rng;
+use embermesh_node::operate::faults::Rng;
 
 use crate::NODES;
 use crate::packets::{HELD_MS, Impairment};

@@ -13,7 +13,7 @@ use embermesh::harness::eventually;
 use embermesh::harness::processes::processes_of;
 use embermesh::local_mesh::{LocalMesh, LocalNode};
 use embermesh_node::config::EngineKind;
-use embermesh_node::faults::Rng;
+use embermesh_node::operate::faults::Rng;
 
 use crate::engine::Docker;
 use crate::packets::{Impairment, Packets};

@@ -1,12 +1,11 @@
 //! Several agents that form one mesh.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::ops::Index;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
-use embermesh_node::history;
+use embermesh_node::telemetry::history;
 use nix::sys::signal::Signal;
 use serde_json::json;
 

@@ -12,13 +12,13 @@ use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
 use embermesh_gossip::UdpDatagrams;
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::{Clock, wall_us};
-use embermesh_host::data_dir::DataDir;
+use embermesh_host::data_dir::{DataDir, is_secured};
 use embermesh_host::local_nodes::{LocalNode, Registration};
 use embermesh_node::config::address::connectable;
 use embermesh_node::config::{DockerSection, EngineKind, NodeConfig, PullPolicy};
-use embermesh_node::faults::Faults;
-use embermesh_node::net::HostNet;
-use embermesh_node::trust::{TrustError, is_secured};
+use embermesh_node::operate::faults::Faults;
+use embermesh_node::peers::net::HostNet;
+use embermesh_node::security::trust::TrustError;
 use embermesh_node::{Dependencies, Leaving, Node, StartError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
@@ -113,7 +113,7 @@ async fn serve(config: NodeConfig, args: &AgentArgs) -> anyhow::Result<ExitCode>
         node = %node.id(), epoch = node.epoch().0, mesh = %node.mesh_addr(), api = %node.api_addr(),
         "the node is up"
     );
-    embermesh_node::links::monitor(&node);
+    node.monitor_links();
     service::ready(&node);
     let why = tokio::select! {
         () = service::watchdog(node.clone()) => None,
@@ -152,6 +152,14 @@ async fn stdin_closes(watched: bool) {
     } else {
         std::future::pending::<()>().await;
     }
+}
+
+/// The core's state may be half changed. A restart is safe: the journal has all promises, and containers are adopted.
+fn exit_after_core_panic() {
+    tracing::error!(
+        "the protocol core has panicked, so this agent stops: start it again, and report the message above"
+    );
+    std::process::exit(1);
 }
 
 /// Describes this agent to others on the host. If `engine.memory` is unset, sets it to a share of what they leave.
@@ -218,6 +226,7 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
         faults,
         blocking: Blocking::Threads,
         history: None,
+        on_core_panic: exit_after_core_panic,
     };
     drop(ports);
     let node = Node::start(config, dependencies).await?;

@@ -4,8 +4,8 @@ use std::path::{self, PathBuf};
 
 use anyhow::bail;
 use embermesh_engine::process::ProcessEngine;
+use embermesh_host::data_dir::is_secured;
 use embermesh_node::config::{ConfinementPolicy, NodeConfig};
-use embermesh_node::trust::is_secured;
 use nix::unistd::geteuid;
 
 pub(crate) const UNCONFINED: &str = "actions are NOT confined, and can read this node's keys and files";

@@ -9,15 +9,15 @@ use std::{fs, thread};
 
 use anyhow::{Context as _, anyhow, ensure};
 use embermesh_host::clock::wall_ms;
-use embermesh_host::data_dir::DataDir;
+use embermesh_host::data_dir::{DataDir, is_secured};
 use embermesh_host::local_nodes::running_on;
-use embermesh_node::api_keys;
 use embermesh_node::config::NodeConfig;
 use embermesh_node::config::address::MESH_PORT;
-use embermesh_node::net::HostNet;
-use embermesh_node::trust::enrol::{Enrolment, cluster_of, enrolled, member_mark};
-use embermesh_node::trust::views::Backup;
-use embermesh_node::trust::{Token, TrustError, is_secured};
+use embermesh_node::peers::net::HostNet;
+use embermesh_node::security::api_keys;
+use embermesh_node::security::trust::enrol::{Enrolment, cluster_of, enrolled, member_mark};
+use embermesh_node::security::trust::views::Backup;
+use embermesh_node::security::trust::{Token, TrustError};
 use embermesh_types::text;
 use serde_json::{Value, json};
 

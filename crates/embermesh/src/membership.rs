@@ -10,7 +10,7 @@ use std::{env, fs};
 use anyhow::Context as _;
 use embermesh_host::data_dir::write_durably;
 use embermesh_node::config::{ListenSection, NodeConfig, host};
-use embermesh_node::trust::enrol::{enrolled, member_mark, remains_of_credentials};
+use embermesh_node::security::trust::enrol::{enrolled, member_mark, remains_of_credentials};
 
 use crate::cli::AgentArgs;
 use crate::launch::systemd;

@@ -22,6 +22,9 @@ pub use durable::write_durably;
 use lock::{LockError, LockFile};
 pub(crate) use lock::{check_owner, own_folder, runtime_dirs};
 
+/// The folder of a secured node's secrets, and the file in it that makes the node a member.
+pub const TRUST_FOLDER: &str = "trust";
+pub const CREDENTIALS: &str = "credentials.json";
 /// The layout that this version writes; a folder with a larger number is left alone.
 const FORMAT: u32 = 1;
 const IDENTITY: &str = "node.toml";
@@ -303,3 +306,8 @@ fn unusable(path: &Path, source: io::Error) -> DataDirError {
 
 #[cfg(test)]
 mod tests;
+
+/// Whether the data folder belongs to a secured mesh.
+pub fn is_secured(data_dir: &Path) -> bool {
+    data_dir.join(TRUST_FOLDER).join(CREDENTIALS).exists()
+}

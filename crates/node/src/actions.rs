@@ -6,22 +6,28 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::{ActionId, Input, NodeId, Revision};
-use embermesh_engine::EngineError;
+use embermesh_engine::{Engine, EngineError};
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_store::CodeError;
 use embermesh_types::action::{ActionEntry, Collection, EntryRevision, Kind};
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use tokio::time::timeout;
 
-use crate::node::Node;
+use crate::actions::catalog::Catalog;
+use crate::actions::registry::wire::{self, DecodeError};
+use crate::actions::registry::{ActionChange, CodeRef, Deleted, MAX_SEQUENCE_ACTIONS, Registry, RegistryError};
+use crate::context::Context;
 use crate::peers::Client;
-use crate::registry::wire::{self, DecodeError};
-use crate::registry::{ActionChange, CodeRef, Deleted, MAX_SEQUENCE_ACTIONS, Registry, RegistryError};
+use crate::peers::membership::Membership;
 
+pub(crate) mod catalog;
+mod code_replicas;
 mod code_transfer;
-mod copies;
-pub(crate) mod exchange;
+mod exchange;
+pub(crate) mod parameters;
+pub mod registry;
+pub(crate) mod target;
 
 /// The timeout for pushing a change to a peer. Peers that miss the push learn of the change through gossip.
 const PUSH: Duration = Duration::from_secs(1);
@@ -36,6 +42,14 @@ const SILENT: Duration = Duration::from_secs(2);
 /// How zip and gzip files begin.
 const ARCHIVE_MAGICS: [&[u8]; 2] = [b"PK\x03\x04", b"\x1f\x8b"];
 
+/// The actions and packages of the mesh, as this node changes and finds them.
+pub(crate) struct Actions {
+    catalog: Arc<Catalog>,
+    engine: Arc<dyn Engine>,
+    membership: Arc<Membership>,
+    context: Arc<Context>,
+}
+
 /// Why an action can't be changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ActionError {
@@ -49,21 +63,31 @@ pub enum ActionError {
     GoingDown,
 }
 
-impl Node {
-    /// Creates or updates an action or a package, and pushes it to all live peers.
-    pub fn put_action<'a>(
-        &'a self,
-        namespace: &'a str,
-        name: &'a str,
-        change: ActionChange,
-        code: Option<Bytes>,
-        overwrite: bool,
-    ) -> BoxFuture<'a, Result<Arc<ActionEntry>, ActionError>> {
-        Box::pin(self.store_action(namespace, name, change, code, overwrite))
+impl Actions {
+    pub(crate) fn new(
+        catalog: Arc<Catalog>,
+        engine: Arc<dyn Engine>,
+        membership: Arc<Membership>,
+        context: Arc<Context>,
+    ) -> Self {
+        Self { catalog, engine, membership, context }
     }
 
-    async fn store_action(
-        &self,
+    pub(crate) fn catalog(&self) -> &Arc<Catalog> {
+        &self.catalog
+    }
+
+    pub(crate) fn registry(&self) -> &Registry {
+        self.catalog.registry()
+    }
+
+    pub(crate) fn publish_digest(&self) {
+        self.membership.publish_registry(self.registry().digest());
+    }
+
+    /// Creates or updates an action or a package, and pushes it to all live peers.
+    pub(crate) async fn put_action(
+        self: &Arc<Self>,
         namespace: &str,
         name: &str,
         mut change: ActionChange,
@@ -76,7 +100,7 @@ impl Node {
         let lookups: Vec<_> = references.map(|other| self.find_action(&other.namespace, &other.name)).collect();
         join_all(lookups).await;
         let has_new_code = code.is_some();
-        let (node, namespace, name) = (self.clone(), namespace.to_owned(), name.to_owned());
+        let (actions, namespace, name) = (self.clone(), namespace.to_owned(), name.to_owned());
         let entry = self
             .catalog()
             .on_disk(move |catalog| {
@@ -89,10 +113,10 @@ impl Node {
                 }
                 let concurrency = change.limits.concurrency.unwrap_or(1);
                 // Check only without peers: a peer may support a runtime that this host lacks.
-                if node.peers().live().is_empty() {
-                    node.engine().supports(kind.into(), concurrency)?;
+                if actions.membership.peers().live().is_empty() {
+                    actions.engine.supports(kind.into(), concurrency)?;
                 }
-                let now = node.wall_ms();
+                let now = actions.context.wall_ms();
                 Ok(match overwrite {
                     true => catalog.registry().update(&namespace, &name, change, true, now)?,
                     false => catalog.registry().create(&namespace, &name, change, now)?,
@@ -102,7 +126,7 @@ impl Node {
         self.report_revision(&entry);
         let spread = async {
             if let Some(hash) = entry.code_hash.as_deref().filter(|_| has_new_code) {
-                self.code_transfer().spread_new_code(hash).await;
+                self.spread_new_code(hash).await;
             }
         };
         tokio::join!(self.push_to_peers(std::slice::from_ref(&entry)), spread);
@@ -110,13 +134,17 @@ impl Node {
     }
 
     /// Deletes an action; its entry stays as a tombstone.
-    pub async fn delete_action(&self, namespace: &str, name: &str) -> Result<Arc<ActionEntry>, ActionError> {
+    pub(crate) async fn delete_action(
+        self: &Arc<Self>,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Arc<ActionEntry>, ActionError> {
         self.delete_with(namespace, name, Registry::delete).await
     }
 
     /// Deletes a package or a binding; with `force` the package's actions as well.
-    pub async fn delete_package(
-        &self,
+    pub(crate) async fn delete_package(
+        self: &Arc<Self>,
         namespace: &str,
         name: &str,
         force: bool,
@@ -128,16 +156,16 @@ impl Node {
     }
 
     async fn delete_with(
-        &self,
+        self: &Arc<Self>,
         namespace: &str,
         name: &str,
         delete: impl FnOnce(&Registry, &str, &str, u64) -> Result<Deleted, RegistryError> + Send + 'static,
     ) -> Result<Arc<ActionEntry>, ActionError> {
         self.find_action(namespace, name).await;
-        let (node, namespace, name) = (self.clone(), namespace.to_owned(), name.to_owned());
+        let (actions, namespace, name) = (self.clone(), namespace.to_owned(), name.to_owned());
         let deleted = self
             .catalog()
-            .on_disk(move |catalog| Ok(delete(catalog.registry(), &namespace, &name, node.wall_ms())?))
+            .on_disk(move |catalog| Ok(delete(catalog.registry(), &namespace, &name, actions.context.wall_ms())?))
             .await?;
         deleted.tombstones.iter().for_each(|tombstone| self.report_revision(tombstone));
         self.push_to_peers(&deleted.tombstones).await;
@@ -145,13 +173,13 @@ impl Node {
     }
 
     /// Resolves a name to an action, possibly through a package or a binding.
-    pub async fn find_action(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
+    pub(crate) async fn find_action(self: &Arc<Self>, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
         self.resolve(namespace, name).await.ok().map(|target| target.action)
     }
 
     /// Looks an entry up locally, and asks the peers if the name is unknown here.
     pub(crate) async fn find_entry(
-        &self,
+        self: &Arc<Self>,
         collection: Collection,
         namespace: &str,
         name: &str,
@@ -165,21 +193,23 @@ impl Node {
         self.registry().get_in(collection, namespace, name)
     }
 
-    async fn look_up_at_peers(&self, namespace: &str, name: &str) {
-        if self.lifecycle().uptime() < FIRST_PEER && !self.mesh_wait().is_over() {
-            timeout(FIRST_PEER.saturating_sub(self.lifecycle().uptime()), self.mesh_wait().over()).await.ok();
+    async fn look_up_at_peers(self: &Arc<Self>, namespace: &str, name: &str) {
+        if self.context.lifecycle().uptime() < FIRST_PEER && !self.membership.mesh_wait_is_over() {
+            timeout(FIRST_PEER.saturating_sub(self.context.lifecycle().uptime()), self.membership.wait_for_mesh())
+                .await
+                .ok();
         }
         let ask = |(_, mut client): (NodeId, Client)| {
             let message = v1::LookupActionRequest { namespace: namespace.to_owned(), name: name.to_owned() };
             async move { timeout(LOOK_UP, client.lookup_action(message)).await.ok()?.ok().map(|r| r.into_inner().entry) }
         };
-        let answers = join_all(self.peers().live().into_iter().map(ask)).await;
+        let answers = join_all(self.membership.peers().live().into_iter().map(ask)).await;
         self.merge_entries(answers.into_iter().flatten().collect()).await;
     }
 
     /// Returns the action, after trying to fetch it from `from` if the local entry is missing or older than `revision`.
     pub(crate) async fn known_at_least(
-        &self,
+        self: &Arc<Self>,
         action: &ActionId,
         revision: &Revision,
         from: &NodeId,
@@ -187,7 +217,7 @@ impl Node {
         let wanted = EntryRevision::from(revision);
         let known = || self.registry().get_any(action.namespace(), action.name());
         if known().is_none_or(|k| k.revision < wanted)
-            && let Some(mut client) = self.peers().client(from)
+            && let Some(mut client) = self.membership.peers().client(from)
         {
             let message =
                 v1::LookupActionRequest { namespace: action.namespace().to_owned(), name: action.name().to_owned() };
@@ -198,22 +228,14 @@ impl Node {
         known().filter(|k| !k.deleted && k.kind.has_containers())
     }
 
-    pub fn actions(&self, namespace: &str, skip: usize, limit: usize) -> Vec<Arc<ActionEntry>> {
-        self.registry().list(namespace, skip, limit)
-    }
-
-    pub fn action_count(&self, namespace: &str) -> usize {
-        self.registry().count(namespace)
-    }
-
     /// An action's code, from here or a peer.
-    pub async fn code(&self, entry: &ActionEntry) -> Option<Bytes> {
-        self.code_transfer().get(entry.code_hash.as_deref()?).await
+    pub(crate) async fn code(&self, entry: &ActionEntry) -> Option<Bytes> {
+        self.code_by_hash(entry.code_hash.as_deref()?).await
     }
 
     /// Sends as many entries as one message takes; the next exchange brings the rest.
     async fn push_to_peers(&self, entries: &[Arc<ActionEntry>]) {
-        self.publish_status();
+        self.publish_digest();
         let entries = exchange::fill_message(entries.iter().cloned());
         let push = |(peer, mut client): (NodeId, Client)| {
             let message = v1::SyncActionsRequest { known: Vec::new(), entries: entries.clone() };
@@ -223,20 +245,20 @@ impl Node {
                 }
             }
         };
-        join_all(self.peers().live().into_iter().map(push)).await;
+        join_all(self.membership.peers().live().into_iter().map(push)).await;
     }
 
     /// Merges a peer's entries and returns how many were newer. The core and gossip are updated even if the caller is
     /// cancelled.
-    async fn merge_entries(&self, entries: Vec<Vec<u8>>) -> usize {
+    async fn merge_entries(self: &Arc<Self>, entries: Vec<Vec<u8>>) -> usize {
         if entries.iter().all(Vec::is_empty) {
             return 0;
         }
-        let node = self.clone();
+        let actions = self.clone();
         let news = Detached::new(async move {
-            let newer = node.merge(entries).await;
-            newer.iter().for_each(|entry| node.report_revision(entry));
-            node.publish_status();
+            let newer = actions.merge(entries).await;
+            newer.iter().for_each(|entry| actions.report_revision(entry));
+            actions.publish_digest();
             newer.len()
         })
         .await;
@@ -245,12 +267,12 @@ impl Node {
         news
     }
 
-    async fn merge(&self, entries: Vec<Vec<u8>>) -> Vec<Arc<ActionEntry>> {
-        let node = self.clone();
+    async fn merge(self: &Arc<Self>, entries: Vec<Vec<u8>>) -> Vec<Arc<ActionEntry>> {
+        let actions = self.clone();
         let merged = self
             .catalog()
             .on_disk(move |catalog| {
-                let readable = entries.iter().filter_map(|json| node.readable(json)).collect();
+                let readable = entries.iter().filter_map(|json| actions.readable(json)).collect();
                 Ok(catalog.registry().merge(readable))
             })
             .await;
@@ -269,7 +291,7 @@ impl Node {
             Err(_) if json.is_empty() => None,
             Err(error) => {
                 if matches!(error, DecodeError::Malformed(_)) {
-                    self.metrics().malformed_calls.add();
+                    self.context.metrics().malformed_calls.add();
                 }
                 tracing::warn!(%error, "could not decode an action from a peer");
                 None
@@ -282,7 +304,7 @@ impl Node {
         let revision = Revision::from(&entry.revision);
         let action = ActionId::new(&entry.namespace, &entry.name);
         // The core treats an action that was replaced by a sequence or a package as deleted.
-        self.step(match entry.deleted || !entry.kind.has_containers() {
+        self.context.step(match entry.deleted || !entry.kind.has_containers() {
             true => Input::ActionDeleted { action, revision },
             false => Input::ActionChanged { spec: self.catalog().spec(entry) },
         });

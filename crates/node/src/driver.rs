@@ -5,17 +5,17 @@
 //! dispatched after the lock is released.
 
 use std::collections::HashMap;
+use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread;
 
 use embermesh_core::cause::ColdCause;
 use embermesh_core::output::{Output, Refusal, ReserveAnswer, SendReserve, SendRun, Served};
 use embermesh_core::{ActivationId, Input, RequestId, RunId, Time};
 use embermesh_host::clock::Clock;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio::time::sleep_until;
-
-use crate::node::Node;
 
 /// Owns the core. Its mutex is held for microseconds at a time.
 #[derive(Debug)]
@@ -28,6 +28,21 @@ pub(crate) struct Driver {
     armed: AtomicU64,
     earlier: Notify,
     waiting: Mutex<Waiting>,
+    /// Weak, because the executor owns the driver.
+    executor: Weak<dyn Executor>,
+    on_panic: fn(),
+}
+
+/// Executes the outputs that no task waits for.
+pub(crate) trait Executor: Send + Sync {
+    fn execute(&self, output: Output);
+}
+
+/// The locked core. If its holder panics, the core may be half changed, and `on_panic` runs before anybody else sees it.
+struct Locked<'a> {
+    core: MutexGuard<'a, embermesh_core::Node>,
+    /// `None` if the thread was unwinding already.
+    on_panic: Option<fn()>,
 }
 
 /// Tasks that wait for an output of another task's step.
@@ -50,7 +65,7 @@ pub(crate) enum Assignment {
     Leased(Arc<SendRun>),
     Reserve(Arc<SendReserve>),
     /// Run the components of a sequence. The core never assigns this.
-    Sequence(crate::sequence::Permit),
+    Sequence(OwnedSemaphorePermit),
     Refused(Refusal),
     Indeterminate,
 }
@@ -63,7 +78,7 @@ pub(crate) enum StepOutput<T, W> {
 }
 
 impl Driver {
-    pub(crate) fn new(core: embermesh_core::Node, clock: Clock) -> Self {
+    pub(crate) fn new(core: embermesh_core::Node, clock: Clock, executor: Weak<dyn Executor>, on_panic: fn()) -> Self {
         Self {
             core: Mutex::new(core),
             entered: AtomicU64::new(0),
@@ -71,6 +86,8 @@ impl Driver {
             armed: AtomicU64::new(u64::MAX),
             earlier: Notify::new(),
             waiting: Mutex::default(),
+            executor,
+            on_panic,
         }
     }
 
@@ -84,8 +101,129 @@ impl Driver {
         self.earlier.notify_one();
     }
 
+    /// How many times the core was stepped or read.
+    pub(crate) fn entered(&self) -> u64 {
+        self.entered.load(Ordering::Relaxed)
+    }
+
+    /// Feeds an input to the core and dispatches all outputs.
+    pub(crate) fn step(&self, input: Input) {
+        let outputs = {
+            let mut core = self.lock();
+            self.handle(&mut core, input)
+        };
+        self.carry_out(outputs);
+    }
+
+    /// Ticks the core before reading it, since the last step of an idle node may be long ago.
+    pub(crate) fn look_now<T>(&self, with: impl FnOnce(&embermesh_core::Node) -> T) -> T {
+        self.step(Input::Tick);
+        self.look(with)
+    }
+
+    /// Feeds an input from an activation's task to the core. Returns the next assignment or a channel for it.
+    pub(crate) fn step_for(
+        &self,
+        input: Input,
+        id: ActivationId,
+    ) -> StepOutput<Assignment, oneshot::Receiver<Assignment>> {
+        let (own, outputs) = self.step_activation(input, id);
+        self.carry_out(outputs);
+        own
+    }
+
+    /// Like `step_for`, for the end of a dispatch. The flag is `true` if that dispatch certainly did not run.
+    pub(crate) fn step_run_end(
+        &self,
+        input: Input,
+        id: ActivationId,
+    ) -> (StepOutput<Assignment, oneshot::Receiver<Assignment>>, bool) {
+        let (own, outputs) = self.step_activation(input, id);
+        let came_back = |output: &Output| matches!(output, Output::CameBack { activation } if *activation == id);
+        let came_back = outputs.iter().any(came_back);
+        self.carry_out(outputs);
+        (own, came_back)
+    }
+
+    /// Cancels an activation whose caller has disconnected. Returns `true` if it will not run and its task can be
+    /// dropped.
+    pub(crate) fn cancel(&self, id: ActivationId) -> bool {
+        let (gone, outputs) = {
+            let mut core = self.lock();
+            // If the core has already ended the activation, its task may still have to process that assignment.
+            let under_way = core.knows_activation(id);
+            let outputs = self.handle(&mut core, Input::InvokeCancelled { activation: id });
+            // An activation that may have run is reported as indeterminate, and its task must create the record.
+            let is_assigned = outputs.iter().any(|output| assigned_to(output) == Some(id));
+            (under_way && !is_assigned && !core.knows_activation(id), outputs)
+        };
+        if gone {
+            self.waiting().activations.remove(&id);
+        }
+        self.carry_out(outputs);
+        gone
+    }
+
+    /// Handles a peer's Reserve. Returns the response or a channel for it. Duplicate requests get the same response.
+    pub(crate) fn step_reserve(
+        &self,
+        input: Input,
+        request: &RequestId,
+    ) -> StepOutput<ReserveAnswer, oneshot::Receiver<ReserveAnswer>> {
+        let (own, outputs) = {
+            let mut core = self.lock();
+            let mut outputs = self.handle(&mut core, input);
+            let is_own = |o: &Output| matches!(o, Output::AnswerReserve { request: r, .. } if r == request);
+            let own = take_out(&mut outputs, is_own);
+            let own = match own {
+                Some(Output::AnswerReserve { answer, .. }) => StepOutput::Now(answer),
+                _ => {
+                    let (sender, receiver) = oneshot::channel();
+                    self.waiting().reserves.entry(request.clone()).or_default().push(sender);
+                    StepOutput::Later(receiver)
+                }
+            };
+            (own, outputs)
+        };
+        if let StepOutput::Now(answer) = &own {
+            self.answer_waiting(request, &repeated(answer));
+        }
+        self.carry_out(outputs);
+        own
+    }
+
+    /// Feeds an input to the core, returns the first output that `pick` accepts, and dispatches the others.
+    pub(crate) fn step_and_pick<T>(&self, input: Input, pick: impl Fn(&Output) -> Option<T>) -> Option<T> {
+        let mut outputs = {
+            let mut core = self.lock();
+            self.handle(&mut core, input)
+        };
+        let picked = take_out(&mut outputs, |output| pick(output).is_some()).and_then(|output| pick(&output));
+        self.carry_out(outputs);
+        picked
+    }
+
+    /// Ticks the core at each of its deadlines. Never returns.
+    pub(crate) async fn run_timer(&self) {
+        loop {
+            let deadline = self.look(|core| core.next_deadline());
+            let at = deadline.unwrap_or(Time::FAR);
+            self.armed.store(at.0, Ordering::Relaxed);
+            let moved = self.look(|core| core.next_deadline()).unwrap_or(Time::FAR) < at;
+            if !moved {
+                tokio::select! {
+                    () = sleep_until(self.clock.instant(at)) => {}
+                    () = self.earlier.notified() => continue,
+                }
+            }
+            if self.clock.now() >= at {
+                self.step(Input::Tick);
+            }
+        }
+    }
+
     /// Feeds one input to the core, and wakes the timer task if the next deadline has moved earlier.
-    fn step(&self, core: &mut embermesh_core::Node, input: Input) -> Vec<Output> {
+    fn handle(&self, core: &mut embermesh_core::Node, input: Input) -> Vec<Output> {
         let mut outputs = Vec::new();
         core.handle(self.clock.now(), input, &mut outputs);
         if let Some(at) = core.next_deadline()
@@ -103,7 +241,7 @@ impl Driver {
         id: ActivationId,
     ) -> (StepOutput<Assignment, oneshot::Receiver<Assignment>>, Vec<Output>) {
         let mut core = self.lock();
-        let mut outputs = self.step(&mut core, input);
+        let mut outputs = self.handle(&mut core, input);
         let own = take_out(&mut outputs, |output| assigned_to(output) == Some(id));
         let own = match own.and_then(assignment) {
             Some((_, assignment)) => StepOutput::Now(assignment),
@@ -117,173 +255,29 @@ impl Driver {
         (own, outputs)
     }
 
-    /// How many times the core was stepped or read.
-    pub(crate) fn entered(&self) -> u64 {
-        self.entered.load(Ordering::Relaxed)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, embermesh_core::Node> {
+    fn lock(&self) -> Locked<'_> {
         self.entered.fetch_add(1, Ordering::Relaxed);
-        // Ignore poisoning: a panic in the core is a bug that debug builds expose, and the node continues with the
-        // state it has.
-        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+        // The mutex is poisoned only where `on_panic` returns, as in a simulation that goes on to report the panic.
+        let core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
+        Locked { core, on_panic: (!thread::panicking()).then_some(self.on_panic) }
     }
 
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-impl Node {
-    /// Feeds an input to the core and dispatches all outputs.
-    pub(crate) fn step(&self, input: Input) {
-        let outputs = {
-            let mut core = self.driver().lock();
-            self.driver().step(&mut core, input)
-        };
-        self.carry_out(outputs);
-    }
-
-    /// Ticks the core before reading it, since the last step of an idle node may be long ago.
-    pub(crate) fn look_now<T>(&self, with: impl FnOnce(&embermesh_core::Node) -> T) -> T {
-        self.step(Input::Tick);
-        self.driver().look(with)
-    }
-
-    /// Feeds an input from an activation's task to the core. Returns the next assignment or a channel for it.
-    pub(crate) fn step_for(
-        &self,
-        input: Input,
-        id: ActivationId,
-    ) -> StepOutput<Assignment, oneshot::Receiver<Assignment>> {
-        let (own, outputs) = self.driver().step_activation(input, id);
-        self.carry_out(outputs);
-        own
-    }
-
-    /// Like `step_for`, for the end of a dispatch. The flag is `true` if that dispatch certainly did not run.
-    pub(crate) fn step_run_end(
-        &self,
-        input: Input,
-        id: ActivationId,
-    ) -> (StepOutput<Assignment, oneshot::Receiver<Assignment>>, bool) {
-        let (own, outputs) = self.driver().step_activation(input, id);
-        let came_back = |output: &Output| matches!(output, Output::CameBack { activation } if *activation == id);
-        let came_back = outputs.iter().any(came_back);
-        self.carry_out(outputs);
-        (own, came_back)
-    }
-
-    /// Cancels an activation whose caller has disconnected. Returns `true` if it will not run and its task can be
-    /// dropped.
-    pub(crate) fn cancel(&self, id: ActivationId) -> bool {
-        let (gone, outputs) = {
-            let mut core = self.driver().lock();
-            // If the core has already ended the activation, its task may still have to process that assignment.
-            let under_way = core.knows_activation(id);
-            let outputs = self.driver().step(&mut core, Input::InvokeCancelled { activation: id });
-            // An activation that may have run is reported as indeterminate, and its task must create the record.
-            let is_assigned = outputs.iter().any(|output| assigned_to(output) == Some(id));
-            (under_way && !is_assigned && !core.knows_activation(id), outputs)
-        };
-        if gone {
-            self.driver().waiting().activations.remove(&id);
-        }
-        self.carry_out(outputs);
-        gone
-    }
-
-    /// Handles a peer's Reserve. Returns the response or a channel for it. Duplicate requests get the same response.
-    pub(crate) fn step_reserve(
-        &self,
-        input: Input,
-        request: &RequestId,
-    ) -> StepOutput<ReserveAnswer, oneshot::Receiver<ReserveAnswer>> {
-        let (own, outputs) = {
-            let mut core = self.driver().lock();
-            let mut outputs = self.driver().step(&mut core, input);
-            let is_own = |o: &Output| matches!(o, Output::AnswerReserve { request: r, .. } if r == request);
-            let own = take_out(&mut outputs, is_own);
-            let own = match own {
-                Some(Output::AnswerReserve { answer, .. }) => StepOutput::Now(answer),
-                _ => {
-                    let (sender, receiver) = oneshot::channel();
-                    self.driver().waiting().reserves.entry(request.clone()).or_default().push(sender);
-                    StepOutput::Later(receiver)
-                }
-            };
-            (own, outputs)
-        };
-        if let StepOutput::Now(answer) = &own {
-            self.answer_waiting(request, &repeated(answer));
-        }
-        self.carry_out(outputs);
-        own
-    }
-
-    /// Feeds an input to the core, returns the first output that `pick` accepts, and dispatches the others.
-    pub(crate) fn step_and_pick<T>(&self, input: Input, pick: impl Fn(&Output) -> Option<T>) -> Option<T> {
-        let mut outputs = {
-            let mut core = self.driver().lock();
-            self.driver().step(&mut core, input)
-        };
-        let picked = take_out(&mut outputs, |output| pick(output).is_some()).and_then(|output| pick(&output));
-        self.carry_out(outputs);
-        picked
-    }
-
-    /// Ticks the core at each of its deadlines. Never returns.
-    pub(crate) async fn run_timer(self) {
-        loop {
-            let driver = self.driver();
-            let deadline = driver.look(|core| core.next_deadline());
-            let at = deadline.unwrap_or(Time::FAR);
-            driver.armed.store(at.0, Ordering::Relaxed);
-            let moved = driver.look(|core| core.next_deadline()).unwrap_or(Time::FAR) < at;
-            if !moved {
-                tokio::select! {
-                    () = sleep_until(driver.clock.instant(at)) => {}
-                    () = driver.earlier.notified() => continue,
-                }
-            }
-            if driver.clock.now() >= at {
-                self.step(Input::Tick);
-            }
-        }
-    }
 
     fn carry_out(&self, outputs: Vec<Output>) {
+        let mut executor = None;
         for output in outputs {
             match output {
-                Output::SendReserve(reserve) if reserve.run.is_none() => self.spawn_reserve(reserve),
-                output @ (Output::RunLocal { .. }
-                | Output::SendRun(_)
-                | Output::SendReserve(_)
-                | Output::Refuse { .. }
-                | Output::Indeterminate { .. }) => self.assign(output),
-                Output::SendRelease { to, release } => self.spawn_release(to, &release),
-                Output::SendRecall { to, recall } => self.spawn_recall(to, &recall),
-                Output::SendIntent { to, gossip, notice } => self.spread_intent(to, gossip, notice),
-                Output::SendVeto { to, container, round, hold_us } => self.spawn_veto(to, container, round, hold_us),
-                Output::SendNotice { to, notice } => self.spawn_notice(to, &notice),
                 Output::AnswerReserve { request, answer } => self.answer_waiting(&request, &answer),
-                // The caller of the step consumes these.
-                Output::AnswerRun { .. } | Output::AnswerNotice { .. } | Output::IntentAnswer { .. } => {}
-                // The activation's task reads this in `step_run_end`.
-                Output::CameBack { .. } => {}
-                Output::StartContainer { container, action, revision } => {
-                    self.spawn_start(container, action, revision);
+                output if assigned_to(&output).is_some() => self.assign(output),
+                // The executor outlives the node's shutdown. Later outputs have nobody to act on.
+                output => {
+                    if let Some(executor) = executor.get_or_insert_with(|| self.executor.upgrade()) {
+                        executor.execute(output);
+                    }
                 }
-                // `adoption` handles these.
-                Output::AdoptContainer { .. } | Output::DiscardFound { .. } => {}
-                Output::PauseContainer { container } => self.spawn_pause(container),
-                Output::ResumeContainer { container } => self.spawn_resume(container),
-                Output::RemoveContainer { container } => self.spawn_remove(container),
-                Output::PublishAdvert { slot, .. } => self.membership().publish_advert(self.driver(), slot),
-                Output::PublishList { page } => self.membership().publish_page(self.driver(), page),
-                Output::Event(event) => self.telemetry().publish_event(self.identity(), event),
-                Output::Drained(end) => self.lifecycle().drain_ended(end),
-                Output::History(record) => self.telemetry().write_history(&record),
             }
         }
     }
@@ -291,18 +285,40 @@ impl Node {
     /// Sends an assignment to the activation's waiting task.
     fn assign(&self, output: Output) {
         let Some((id, assignment)) = assignment(output) else { return };
-        let waiting = self.driver().waiting().activations.remove(&id);
+        let waiting = self.waiting().activations.remove(&id);
         if waiting.is_none_or(|sender| sender.send(assignment).is_err()) {
             tracing::error!(activation = %id, "no task is waiting for this activation's assignment");
         }
     }
 
     fn answer_waiting(&self, request: &RequestId, answer: &ReserveAnswer) {
-        let waiting = self.driver().waiting().reserves.remove(request);
+        let waiting = self.waiting().reserves.remove(request);
         let again = repeated(answer);
         // The first request executes the run. Its duplicates wait for that run's result.
         for (n, sender) in waiting.into_iter().flatten().enumerate() {
             sender.send(if n == 0 { answer.clone() } else { again.clone() }).ok();
+        }
+    }
+}
+
+impl Deref for Locked<'_> {
+    type Target = embermesh_core::Node;
+
+    fn deref(&self) -> &Self::Target {
+        &self.core
+    }
+}
+
+impl DerefMut for Locked<'_> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.core
+    }
+}
+
+impl Drop for Locked<'_> {
+    fn drop(&mut self) {
+        if let Some(on_panic) = self.on_panic.filter(|_| thread::panicking()) {
+            on_panic();
         }
     }
 }
@@ -349,7 +365,40 @@ fn assignment(output: Output) -> Option<(ActivationId, Assignment)> {
 
 #[cfg(test)]
 mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use embermesh_core::{Epoch, NodeId};
+
     use super::*;
+
+    struct Nobody;
+
+    impl Executor for Nobody {
+        fn execute(&self, _: Output) {}
+    }
+
+    #[tokio::test]
+    async fn only_a_panic_under_the_cores_lock_is_reported() {
+        static PANICS: AtomicU64 = AtomicU64::new(0);
+        struct StepsOnDrop<'a>(&'a Driver);
+        impl Drop for StepsOnDrop<'_> {
+            fn drop(&mut self) {
+                self.0.step(Input::Tick);
+            }
+        }
+        let core = embermesh_core::Node::new(NodeId::new("n1"), Epoch(1), Arc::default(), 1);
+        let driver =
+            Driver::new(core, Clock::with_drift(0), Weak::<Nobody>::new(), || _ = PANICS.fetch_add(1, Ordering::Relaxed));
+        let panics_after = |work: &dyn Fn()| {
+            assert!(catch_unwind(AssertUnwindSafe(work)).is_err());
+            PANICS.load(Ordering::Relaxed)
+        };
+        let elsewhere = || {
+            let _steps = StepsOnDrop(&driver);
+            panic!("elsewhere");
+        };
+        assert_eq!([panics_after(&elsewhere), panics_after(&|| driver.look(|_| panic!("in the core")))], [0, 1]);
+    }
 
     #[test]
     fn what_a_step_wants_of_others_keeps_its_order_once_the_callers_part_is_taken_out() {

@@ -6,6 +6,12 @@
 //!
 //! `async_invoke` journals asynchronous activations. A blocking activation tracks its dispatch in memory only.
 
+mod async_invoke;
+pub mod invocation;
+mod record;
+mod recovery;
+mod sequence;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +23,7 @@ use embermesh_core::{ActivationId, Input};
 use embermesh_host::boxed::boxed;
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
-use embermesh_store::{ActivationRecord, ActivationStatus};
+use embermesh_store::{ActivationRecord, ActivationStatus, Journal};
 use embermesh_types::action::{ActionEntry, Kind};
 use embermesh_types::name;
 use futures::future::BoxFuture;
@@ -25,18 +31,37 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
-use crate::activation_id::hex;
-use crate::async_invoke::{After, Dispatch, Durability};
-use crate::driver::{Assignment, StepOutput};
-use crate::invocation::{Call, InvokeError, Invoked, Wait};
-use crate::local_containers::Job;
-use crate::node::Node;
-use crate::outcome::Outcome;
-use crate::record::Ended;
-use crate::target::Target;
+use crate::actions::Actions;
+use crate::actions::target::Target;
+use crate::activations::records::Records;
+use crate::activations::replication::Replication;
+use crate::containers::outcome::Outcome;
+use crate::containers::{Containers, Job};
+use crate::context::Context;
+use crate::context::activation_id::hex;
+use crate::driver::{Assignment, Driver, StepOutput};
+use crate::invoke::async_invoke::{After, Dispatch, Durability};
+use crate::invoke::invocation::{Call, InvokeError, Invoked, Wait};
+use crate::invoke::record::Ended;
+use crate::invoke::sequence::Sequences;
+use crate::leases::Leases;
+use crate::peers::membership::Membership;
 
 pub(crate) const LOST: &str = "The node that ran this activation was lost: whether it ran is not known.";
 const GIVEN_UP: &str = "The node that had accepted this activation was drained by force: it did not run.";
+
+/// Runs the calls that this node accepts.
+pub(crate) struct Invoker {
+    sequences: Sequences,
+    actions: Arc<Actions>,
+    containers: Arc<Containers>,
+    leases: Arc<Leases>,
+    records: Arc<Records>,
+    journal: Arc<Journal>,
+    replication: Arc<Replication>,
+    membership: Arc<Membership>,
+    context: Arc<Context>,
+}
 
 /// An activation in progress.
 pub(crate) struct Activation {
@@ -59,7 +84,7 @@ pub(crate) type Rest = Detached<Result<Arc<ActivationRecord>, InvokeError>>;
 
 /// Notifies the core if the caller disconnects before the activation ends.
 pub(crate) struct HangUp<'a> {
-    pub(crate) node: Node,
+    pub(crate) driver: &'a Driver,
     pub(crate) activation: &'a Activation,
     pub(crate) rest: Option<Rest>,
 }
@@ -93,12 +118,36 @@ impl Activation {
     }
 }
 
-impl Node {
+impl Invoker {
+    #[expect(clippy::too_many_arguments, reason = "a call passes through all these parts")]
+    pub(crate) fn new(
+        actions: Arc<Actions>,
+        containers: Arc<Containers>,
+        leases: Arc<Leases>,
+        records: Arc<Records>,
+        journal: Arc<Journal>,
+        replication: Arc<Replication>,
+        membership: Arc<Membership>,
+        context: Arc<Context>,
+    ) -> Self {
+        Self {
+            sequences: Sequences::new(context.config()),
+            actions,
+            containers,
+            leases,
+            records,
+            journal,
+            replication,
+            membership,
+            context,
+        }
+    }
+
     /// Runs an action. Dropping the future of a blocking call counts as a disconnect: a queued activation is cancelled,
     /// and a running one continues.
-    pub fn invoke(&self, call: Call, wait: Wait) -> BoxFuture<'_, Result<Invoked, InvokeError>> {
+    pub(crate) fn invoke(self: &Arc<Self>, call: Call, wait: Wait) -> BoxFuture<'_, Result<Invoked, InvokeError>> {
         Box::pin(async move {
-            match self.resolve(&call.namespace, &call.name).await {
+            match self.actions.resolve(&call.namespace, &call.name).await {
                 Ok(target) => self.run_call(target, call, wait).await,
                 Err(_) => Err(InvokeError::NotFound { namespace: call.namespace, name: call.name }),
             }
@@ -106,22 +155,29 @@ impl Node {
     }
 
     /// Like `invoke`, for a call whose name is already resolved.
-    pub(crate) async fn run_call(&self, target: Target, mut call: Call, wait: Wait) -> Result<Invoked, InvokeError> {
-        target.check_overrides(&call.params)?;
+    pub(crate) async fn run_call(
+        self: &Arc<Self>,
+        target: Target,
+        mut call: Call,
+        wait: Wait,
+    ) -> Result<Invoked, InvokeError> {
+        if let Some(key) = target.protected_in(&call.params) {
+            return Err(InvokeError::ProtectedParameter { key });
+        }
         call.params = target.with_inherited(call.params);
-        let id = self.identity().new_activation_id();
-        let activation = Activation::new(id, target.action, call, self.wall_ms(), Durability::default());
+        let id = self.context.identity().new_activation_id();
+        let activation = Activation::new(id, target.action, call, self.context.wall_ms(), Durability::default());
         let accepted = || Invoked::Accepted { activation_id: activation.hex.clone() };
         let Wait::For(longest) = wait else {
             self.accept(activation.clone()).await?;
             return Ok(accepted());
         };
-        let (node, own) = (self.clone(), activation.clone());
+        let (invoker, own) = (self.clone(), activation.clone());
         let run = Detached::of(boxed(|| async move {
-            let first = node.ask(&own, false);
-            node.run_to_end(&own, first).await
+            let first = invoker.ask(&own, false);
+            invoker.run_to_end(&own, first).await
         }));
-        let mut caller = HangUp { node: self.clone(), activation: &activation, rest: Some(run) };
+        let mut caller = HangUp { driver: self.context.driver(), activation: &activation, rest: Some(run) };
         let ended = match caller.rest.as_mut() {
             Some(run) => timeout_at(activation.arrived + longest, run).await,
             None => return Ok(accepted()),
@@ -143,17 +199,17 @@ impl Node {
         }
         let input = Input::InvokeRequested {
             activation: activation.id,
-            spec: self.catalog().spec(&activation.entry),
+            spec: self.actions.catalog().spec(&activation.entry),
             body_bytes: activation.call.params.len() as u64,
             attempt: activation.durability.attempt(),
             journaled,
         };
-        self.step_for(input, activation.id)
+        self.context.driver().step_for(input, activation.id)
     }
 
     /// Executes the core's assignments until the activation has ended, and creates its record.
     pub(crate) async fn run_to_end(
-        &self,
+        self: &Arc<Self>,
         activation: &Arc<Activation>,
         first: Next,
     ) -> Result<Arc<ActivationRecord>, InvokeError> {
@@ -172,15 +228,15 @@ impl Node {
             }
         };
         tracing::debug!(parent: &span, status = ?ended.outcome.status, served = ?ended.served, "activation ended");
-        self.metrics().invoke_seconds.record(activation.arrived.elapsed());
+        self.context.metrics().invoke_seconds.record(activation.arrived.elapsed());
         if let Some(served) = ended.served {
-            self.metrics().served(served);
-            self.metrics().wait_seconds.record(ended.waited);
+            self.context.metrics().served(served);
+            self.context.metrics().wait_seconds.record(ended.waited);
         }
         Ok(self.record(activation, ended))
     }
 
-    async fn carry_out_all(&self, activation: &Arc<Activation>, first: Next) -> Result<Ended, InvokeError> {
+    async fn carry_out_all(self: &Arc<Self>, activation: &Arc<Activation>, first: Next) -> Result<Ended, InvokeError> {
         let mut next = first;
         loop {
             let assignment = match next {
@@ -213,7 +269,7 @@ impl Node {
                     }
                 },
                 Assignment::Indeterminate => {
-                    self.metrics().indeterminate();
+                    self.context.metrics().indeterminate();
                     Step::Ended(Ended::indeterminate(activation, LOST))
                 }
             };
@@ -241,15 +297,15 @@ impl Node {
         served: Served,
         cold: Option<Arc<ColdCause>>,
     ) -> Step {
-        let (local, Call { params, transaction_id, .. }) = (self.local_containers().get(container), &activation.call);
-        let (began, started_ms) = (Instant::now(), self.wall_ms());
+        let (local, Call { params, transaction_id, .. }) = (self.containers.get(container), &activation.call);
+        let (began, started_ms) = (Instant::now(), self.context.wall_ms());
         let waited = began - activation.arrived;
         let job = Job { container, run, activation: &activation.hex, params, transaction_id, began, started_ms };
-        let (outcome, end) = self.run_in(local.as_deref(), &job).await;
+        let (outcome, end) = self.containers.run_in(local.as_deref(), &job).await;
         let input = Input::RunFinished { container, run, end };
         // No outcome means that the run never started, so the activation returns to the queue.
         let Some(outcome) = outcome else { return self.not_run(activation, input) };
-        self.step(input);
+        self.context.step(input);
         let init_ms = local.as_ref().and_then(|local| local.init_ms.get().copied()).filter(|_| served == Served::Cold);
         Step::Ended(Ended {
             outcome,
@@ -266,14 +322,15 @@ impl Node {
     }
 
     async fn run_leased(&self, activation: &Activation, send: &SendRun) -> Step {
-        let started_ms = self.wall_ms();
+        let started_ms = self.context.wall_ms();
         let waited = activation.arrived.elapsed();
         let message = || self.activation_message(activation, send.attempt.attempt);
-        let answer = self.call_run(send, message).await;
+        let answer = self.leases.call_run(send, message).await;
         let request = send.request.clone();
         match answer {
             Ok(outcome) => {
-                self.step(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
+                self.context
+                    .step(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
                 let ended = Ended::remote(outcome.outcome, send.served, started_ms, waited, send.to.clone());
                 Step::Ended(Ended { cold: send.cold.clone(), ..ended })
             }
@@ -282,14 +339,15 @@ impl Node {
     }
 
     async fn reserve_and_run(&self, activation: &Activation, send: &SendReserve) -> Step {
-        let started_ms = self.wall_ms();
+        let started_ms = self.context.wall_ms();
         let waited = activation.arrived.elapsed();
         let attempt = send.run.map_or(0, |r| r.attempt);
         let message = self.activation_message(activation, attempt);
         let request = send.request.clone();
-        match self.call_reserve_and_run(send, message).await {
+        match self.leases.call_reserve_and_run(send, message).await {
             Ok(outcome) => {
-                self.step(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
+                self.context
+                    .step(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
                 Step::Ended(Ended::remote(outcome.outcome, Served::NewLease, started_ms, waited, send.to.clone()))
             }
             Err(input) => self.not_run(activation, input),
@@ -298,7 +356,7 @@ impl Node {
 
     /// Reports a dispatch that produced no result. The core decides whether to retry the activation or end it.
     fn not_run(&self, activation: &Activation, input: Input) -> Step {
-        let (next, came_back) = self.step_run_end(input, activation.id);
+        let (next, came_back) = self.context.driver().step_run_end(input, activation.id);
         if came_back {
             self.clear_dispatch(activation);
         }
@@ -315,7 +373,7 @@ impl Node {
     }
 
     pub(crate) fn note_refusal(&self, activation: &Activation, error: &InvokeError) {
-        self.telemetry().refused(&activation.call, error);
+        self.context.telemetry().refused(&activation.call.namespace, &activation.call.name, error.reason(), error);
     }
 
     /// Maps a refusal to a failed activation if its container can't start or a forced drain aborted it. Any other
@@ -333,14 +391,10 @@ impl Node {
             Refusal::Cancelled => return Err(InvokeError::Cancelled),
             Refusal::Deleted => return Err(InvokeError::Deleted { namespace, name }),
             Refusal::GivenUp => Outcome::failed(ActivationStatus::InternalError, GIVEN_UP),
-            Refusal::InitFailed => {
-                self.local_containers().start_failure(&activation.entry, ActivationStatus::DeveloperError)
-            }
-            Refusal::StartFailed => {
-                self.local_containers().start_failure(&activation.entry, ActivationStatus::InternalError)
-            }
+            Refusal::InitFailed => self.containers.start_failure(&activation.entry, ActivationStatus::DeveloperError),
+            Refusal::StartFailed => self.containers.start_failure(&activation.entry, ActivationStatus::InternalError),
             Refusal::TooLarge { needs_mb } => {
-                let has_mb = self.identity().memory_mb();
+                let has_mb = self.context.identity().memory_mb();
                 let cause = format!(
                     "The action needs {needs_mb} MB; all containers of this node may take {has_mb} MB (its `--memory`), \
                      and there is no peer that could start it."
@@ -360,7 +414,7 @@ impl Drop for HangUp<'_> {
             if !self.activation.entry.kind.has_containers() {
                 self.activation.durability.give_up();
             }
-            if self.node.cancel(self.activation.id) {
+            if self.driver.cancel(self.activation.id) {
                 rest.abandon();
             } else {
                 drop(rest);

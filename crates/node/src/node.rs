@@ -1,159 +1,94 @@
-//! A running node, and the parts that it consists of.
+//! A running node: builds its parts, connects them, and stops them.
 //!
-//! Each part has private state and its own methods. Work that needs several parts takes them as arguments, or borrows
-//! them by name in a handler such as `RecordQueries`. An `impl Node` is for work that steps the core, whose outputs may
-//! reach any part, or that spawns tasks.
+//! A part holds the parts that it calls. Three calls go the other way, each through a seam: the core's outputs
+//! (`outputs`), an action's calls of the API, and entries that replication has taken over.
 
-mod identity;
-mod lifecycle;
+mod mesh_port;
+mod mesh_service;
+mod outputs;
 mod shutdown;
 mod start;
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use embermesh_core::history::Fact;
+use async_trait::async_trait;
+use bytes::Bytes;
 use embermesh_core::{Epoch, NodeId, Time};
-use embermesh_engine::Engine;
-use embermesh_store::Journal;
+use embermesh_engine::CallbackApi;
+use embermesh_store::{ActivationFilter, ActivationRecord, ActivationSummary, Journal, StoreError};
+use embermesh_types::action::ActionEntry;
 use embermesh_types::mesh_api;
-use tokio::sync::broadcast;
+use futures::future::BoxFuture;
+use tokio::net::UnixListener;
 
-use crate::catalog::Catalog;
-use crate::config::{LimitsSection, NodeConfig};
-use crate::driver::Driver;
-use crate::faults::Faults;
-use crate::local_containers::LocalContainers;
-use crate::membership::Membership;
-use crate::metrics::Metrics;
-use crate::peers::Peers;
-use crate::records::Records;
-use crate::registry::Registry;
-use crate::replication::Replication;
-use crate::rpc::runs_for_peers::RunsForPeers;
+use crate::actions::registry::ActionChange;
+use crate::actions::{ActionError, Actions};
+use crate::activations::records::Records;
+use crate::activations::replication::Replication;
+use crate::api::{self, Backend};
+use crate::config::NodeConfig;
+use crate::containers::Containers;
+use crate::context::Context;
+use crate::invoke::Invoker;
+use crate::invoke::invocation::{Call, InvokeError, Invoked, Wait};
+use crate::leases::Leases;
+use crate::operate::{Operations, OperatorError};
+use crate::peers::links;
+use crate::peers::membership::Membership;
 use crate::security::Security;
-use crate::sequence::Sequences;
-use crate::telemetry::Telemetry;
-use crate::trust::{Keyring, Trust};
+use crate::security::trust::{Keyring, Trust};
 
-pub(crate) use identity::NodeIdentity;
-pub use lifecycle::Leaving;
-pub(crate) use lifecycle::Lifecycle;
 pub use start::{Dependencies, StartError};
 
 /// A running node; clones are handles to the same one.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Node(Arc<Parts>);
 
 struct Parts {
-    config: NodeConfig,
-    lifecycle: Lifecycle,
-    driver: Driver,
-    telemetry: Telemetry,
-    local_containers: LocalContainers,
-    catalog: Arc<Catalog>,
-    records: Records,
-    journal: Journal,
-    replication: Replication,
-    membership: Membership,
-    security: Security,
-    runs_for_peers: RunsForPeers,
-    sequences: Sequences,
-    faults: Option<Arc<Faults>>,
-    /// Dropped last, because it holds the lock on the data folder.
-    identity: NodeIdentity,
+    operations: Arc<Operations>,
+    invoker: Arc<Invoker>,
+    replication: Arc<Replication>,
+    records: Arc<Records>,
+    journal: Arc<Journal>,
+    leases: Arc<Leases>,
+    containers: Arc<Containers>,
+    actions: Arc<Actions>,
+    security: Arc<Security>,
+    keyring: Option<Arc<Keyring>>,
+    membership: Arc<Membership>,
+    context: Arc<Context>,
 }
 
-impl std::fmt::Debug for Node {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Node").field("id", self.id()).field("epoch", &self.epoch()).finish_non_exhaustive()
-    }
-}
-
-// The parts.
+// What the agent, the simulator and tests ask of a node. Users go through the API.
+//
+// Large futures are boxed, so that each crate that awaits them does not compile them again.
 impl Node {
     pub fn config(&self) -> &NodeConfig {
-        &self.0.config
+        self.0.context.config()
     }
 
-    pub(crate) fn identity(&self) -> &NodeIdentity {
-        &self.0.identity
-    }
-
-    pub(crate) fn lifecycle(&self) -> &Lifecycle {
-        &self.0.lifecycle
-    }
-
-    pub(crate) fn driver(&self) -> &Driver {
-        &self.0.driver
-    }
-
-    pub(crate) fn telemetry(&self) -> &Telemetry {
-        &self.0.telemetry
-    }
-
-    pub(crate) fn local_containers(&self) -> &LocalContainers {
-        &self.0.local_containers
-    }
-
-    pub(crate) fn catalog(&self) -> &Arc<Catalog> {
-        &self.0.catalog
-    }
-
-    pub(crate) fn records(&self) -> &Records {
-        &self.0.records
-    }
-
-    pub(crate) fn journal(&self) -> &Journal {
-        &self.0.journal
-    }
-
-    pub(crate) fn replication(&self) -> &Replication {
-        &self.0.replication
-    }
-
-    pub(crate) fn membership(&self) -> &Membership {
-        &self.0.membership
-    }
-
-    pub(crate) fn security(&self) -> &Security {
-        &self.0.security
-    }
-
-    pub(crate) fn runs_for_peers(&self) -> &RunsForPeers {
-        &self.0.runs_for_peers
-    }
-
-    pub(crate) fn sequences(&self) -> &Sequences {
-        &self.0.sequences
-    }
-
-    pub(crate) fn faults(&self) -> Option<&Arc<Faults>> {
-        self.0.faults.as_ref()
-    }
-}
-
-// Shortcuts into the parts, for other crates and for what most modules need.
-impl Node {
     pub fn id(&self) -> &NodeId {
-        self.0.identity.id()
+        self.0.context.id()
     }
 
     pub fn epoch(&self) -> Epoch {
-        self.0.identity.epoch()
+        self.0.context.epoch()
     }
 
     pub fn api_addr(&self) -> SocketAddr {
-        self.0.identity.api_addr()
+        self.0.context.identity().api_addr()
     }
 
     pub fn mesh_addr(&self) -> SocketAddr {
-        self.0.identity.mesh_addr()
+        self.0.context.identity().mesh_addr()
     }
 
     pub fn data_dir(&self) -> &Path {
-        self.0.identity.data_dir()
+        self.0.context.identity().data_dir()
     }
 
     /// `None` in an open mesh.
@@ -161,57 +96,140 @@ impl Node {
         self.0.security.trust()
     }
 
-    /// Subscribes to this node's events.
-    pub fn events(&self) -> broadcast::Receiver<Arc<mesh_api::EventView>> {
-        self.0.telemetry.events()
-    }
-
-    pub(crate) fn keyring(&self) -> Option<&Keyring> {
-        self.0.security.keyring()
-    }
-
-    pub(crate) fn peers(&self) -> &Peers {
-        self.0.membership.peers()
-    }
-
-    pub(crate) fn registry(&self) -> &Registry {
-        self.0.catalog.registry()
-    }
-
-    pub(crate) fn engine(&self) -> &dyn Engine {
-        self.0.local_containers.engine()
-    }
-
-    pub(crate) fn metrics(&self) -> &Metrics {
-        self.0.telemetry.metrics()
-    }
-
-    pub fn limits(&self) -> &LimitsSection {
-        &self.0.config.limits
-    }
-
-    /// The size limit for an activation's parameters, and for its result.
-    pub(crate) fn payload_bytes(&self) -> usize {
-        usize::try_from(self.0.config.limits.payload_max.bytes()).unwrap_or(usize::MAX)
-    }
-
     /// Gives tests and checkers read access to the core and its clock. Protocol decisions must not depend on it.
     pub fn look<T>(&self, with: impl FnOnce(&embermesh_core::Node, Time) -> T) -> T {
-        let now = self.0.driver.clock.now();
-        self.0.driver.look(|core| with(core, now))
+        let driver = self.0.context.driver();
+        let now = driver.clock.now();
+        driver.look(|core| with(core, now))
     }
 
     /// Makes the timer recompute its deadline. Call this after adjusting the node's clock.
     pub fn clock_changed(&self) {
-        self.0.driver.clock_changed();
+        self.0.context.driver().clock_changed();
     }
 
-    /// Unix time in milliseconds, by this node's clock.
-    pub(crate) fn wall_ms(&self) -> u64 {
-        self.0.driver.clock.wall_ms()
+    /// Probes the node's links in the background until it stops, and logs each new problem.
+    pub fn monitor_links(&self) {
+        links::monitor(&self.0.membership);
     }
 
-    pub(crate) fn record_history(&self, what: Fact) {
-        self.0.telemetry.record_history(&self.0.identity, &self.0.driver.clock, what);
+    pub fn put_action<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &'a str,
+        change: ActionChange,
+        code: Option<Bytes>,
+        overwrite: bool,
+    ) -> BoxFuture<'a, Result<Arc<ActionEntry>, ActionError>> {
+        Box::pin(self.0.actions.put_action(namespace, name, change, code, overwrite))
+    }
+
+    pub async fn delete_action(&self, namespace: &str, name: &str) -> Result<Arc<ActionEntry>, ActionError> {
+        self.0.actions.delete_action(namespace, name).await
+    }
+
+    pub async fn find_action(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
+        self.0.actions.find_action(namespace, name).await
+    }
+
+    pub fn actions(&self, namespace: &str, skip: usize, limit: usize) -> Vec<Arc<ActionEntry>> {
+        self.0.actions.registry().list(namespace, skip, limit)
+    }
+
+    pub fn action_count(&self, namespace: &str) -> usize {
+        self.0.actions.registry().count(namespace)
+    }
+
+    pub async fn code(&self, entry: &ActionEntry) -> Option<Bytes> {
+        self.0.actions.code(entry).await
+    }
+
+    /// Runs an action. Dropping the future of a blocking call counts as a disconnect.
+    pub fn invoke(&self, call: Call, wait: Wait) -> BoxFuture<'_, Result<Invoked, InvokeError>> {
+        self.0.invoker.invoke(call, wait)
+    }
+
+    /// This node's record of an activation.
+    pub async fn activation(&self, namespace: &str, id: &str) -> Result<Option<Arc<ActivationRecord>>, StoreError> {
+        self.0.records.get(namespace, id).await
+    }
+
+    pub async fn activation_summaries(
+        &self,
+        namespace: &str,
+        filter: ActivationFilter,
+    ) -> Result<Vec<ActivationSummary>, StoreError> {
+        self.0.records.summaries(namespace, filter).await
+    }
+
+    pub async fn activation_count(&self, namespace: &str, filter: ActivationFilter) -> Result<u64, StoreError> {
+        self.0.records.count(namespace, filter).await
+    }
+
+    pub fn status(&self) -> mesh_api::Status {
+        self.0.operations.status()
+    }
+
+    pub fn members(&self) -> mesh_api::Members {
+        self.0.operations.members()
+    }
+
+    pub fn leases(&self) -> mesh_api::Leases {
+        self.0.operations.leases()
+    }
+
+    pub async fn containers(&self, all_nodes: bool) -> mesh_api::Containers {
+        self.0.operations.containers(all_nodes).await
+    }
+
+    pub fn not_ready(&self) -> Vec<String> {
+        self.0.operations.not_ready()
+    }
+
+    pub fn render_metrics(&self) -> String {
+        self.0.operations.render_metrics()
+    }
+
+    pub fn drain(
+        &self,
+        deadline: Option<Duration>,
+        force: bool,
+    ) -> BoxFuture<'_, Result<mesh_api::DrainOutcome, OperatorError>> {
+        Box::pin(self.0.operations.drain(deadline, force))
+    }
+
+    pub fn leave(&self, force: bool) {
+        self.0.operations.leave(force);
+    }
+}
+
+impl Parts {
+    fn backend(&self) -> Backend {
+        Backend {
+            actions: self.actions.clone(),
+            containers: self.containers.clone(),
+            invoker: self.invoker.clone(),
+            records: self.records.clone(),
+            operations: self.operations.clone(),
+            membership: self.membership.clone(),
+            security: self.security.clone(),
+            context: self.context.clone(),
+        }
+    }
+}
+
+#[async_trait]
+impl CallbackApi for Parts {
+    async fn serve(&self, listener: UnixListener) {
+        api::callback::serve(self.backend(), listener).await;
+    }
+}
+
+impl fmt::Debug for Parts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Parts")
+            .field("id", self.context.id())
+            .field("epoch", &self.context.epoch())
+            .finish_non_exhaustive()
     }
 }

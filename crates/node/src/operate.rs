@@ -1,32 +1,53 @@
 //! Operator commands: intents, vetoes, releases, drain and leave. The core receives them as ordinary inputs.
 
-pub(crate) mod departure;
+mod departure;
 mod events;
+pub mod faults;
+mod inject;
 pub(crate) mod remote;
 pub(crate) mod service;
+mod status;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::ids::{IntentId, LeaseId};
 use embermesh_core::output::{DrainEnd, Event, IntentEnd, IntentKind, IntentProblem, Output};
 use embermesh_core::{ContainerId, Input};
+use embermesh_store::Journal;
 use embermesh_types::mesh_api;
-use futures::future::BoxFuture;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
-use crate::faults::{Faults, LinkFault};
-use crate::node::Node;
-use crate::status::{end_words, kind_name, veto_views};
+use self::departure::Departure;
+use crate::actions::Actions;
+use crate::activations::records::Records;
+use crate::activations::replication::Replication;
+use crate::containers::Containers;
+use crate::context::Context;
+use crate::operate::faults::Faults;
+use crate::operate::status::veto_views;
+use crate::peers::membership::Membership;
+use crate::security::trust::Keyring;
+use crate::telemetry::event_view::{end_words, kind_name};
 
 /// How long to wait for an intent's outcome beyond its window, since the engine may be busy.
 const INTENT_PATIENCE: Duration = Duration::from_secs(30);
 
-/// The limit of injected drift: the clock still runs at half speed or more.
-const MAX_DRIFT_PPM: u64 = 500_000;
+/// What operators ask of this node, and what it shows them.
+pub(crate) struct Operations {
+    departure: Departure,
+    faults: Option<Arc<Faults>>,
+    actions: Arc<Actions>,
+    containers: Arc<Containers>,
+    records: Arc<Records>,
+    journal: Arc<Journal>,
+    replication: Arc<Replication>,
+    membership: Arc<Membership>,
+    keyring: Option<Arc<Keyring>>,
+    context: Arc<Context>,
+}
 
 /// Why an operator command failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,17 +64,43 @@ pub enum OperatorError {
     Forbidden(String),
 }
 
-impl Node {
+impl Operations {
+    #[expect(clippy::too_many_arguments, reason = "the status shows all these parts")]
+    pub(crate) fn new(
+        faults: Option<Arc<Faults>>,
+        actions: Arc<Actions>,
+        containers: Arc<Containers>,
+        records: Arc<Records>,
+        journal: Arc<Journal>,
+        replication: Arc<Replication>,
+        membership: Arc<Membership>,
+        keyring: Option<Arc<Keyring>>,
+        context: Arc<Context>,
+    ) -> Self {
+        Self {
+            departure: Departure::default(),
+            faults,
+            actions,
+            containers,
+            records,
+            journal,
+            replication,
+            membership,
+            keyring,
+            context,
+        }
+    }
+
     /// Opens an intent on a local container and waits for its outcome. With `force`, a removal skips the round and a
     /// pause ignores vetoes.
-    pub async fn open_intent(
+    pub(crate) async fn open_intent(
         &self,
         container: &str,
         kind: IntentKind,
         force: bool,
     ) -> Result<mesh_api::IntentOutcome, OperatorError> {
         let id: ContainerId = parse(container)?;
-        if id.owner != *self.id() {
+        if id.owner != *self.context.id() {
             return Err(OperatorError::Conflict(format!(
                 "container {id} belongs to node {}: only its owner may {} it; ask there",
                 id.owner,
@@ -62,13 +109,13 @@ impl Node {
         }
         let not_found =
             || OperatorError::NotFound(format!("no container {container} on this node: see `embermesh containers`"));
-        if !self.driver().look(|core| core.owns(&id)) {
+        if !self.context.driver().look(|core| core.owns(&id)) {
             return Err(not_found());
         }
         let retires = force && kind == IntentKind::Remove;
-        let mut events = self.telemetry().core_events();
+        let mut events = self.context.telemetry().core_events();
         let input = Input::IntentRequested { container: id.number, kind, force };
-        let answer = self.step_and_pick(input, |output| match output {
+        let answer = self.context.driver().step_and_pick(input, |output| match output {
             Output::IntentAnswer { answer, .. } => Some(answer.clone()),
             _ => None,
         });
@@ -80,7 +127,7 @@ impl Node {
         let ended = async {
             if retires { removed(&mut events, id.number).await } else { closed(&mut events, &mut intent).await }
         };
-        let Ok(Some(end)) = timeout(self.config().protocol.window + INTENT_PATIENCE, ended).await else {
+        let Ok(Some(end)) = timeout(self.context.config().protocol.window + INTENT_PATIENCE, ended).await else {
             return Err(OperatorError::Unavailable(match retires {
                 true => {
                     format!("container {id} takes no new runs, and will be removed when its current runs have ended")
@@ -106,81 +153,10 @@ impl Node {
         })
     }
 
-    /// The faults currently injected at this node.
-    pub fn injected_faults(&self) -> Result<mesh_api::FaultsView, OperatorError> {
-        let faults = self.fault_injection()?;
-        let links = faults.link_faults().into_iter().map(|(peer, fault)| mesh_api::LinkFaultView {
-            peer: peer.to_string(),
-            send: fault.send,
-            receive: fault.receive,
-        });
-        Ok(mesh_api::FaultsView {
-            links: links.collect(),
-            engine_stalled: faults.engine_stalled(),
-            clock_drift_ppm: faults.drift_ppm(),
-        })
-    }
-
-    /// Injects all requested faults, or none if any of them is invalid.
-    pub fn change_faults(&self, request: mesh_api::FaultsRequest) -> Result<(), OperatorError> {
-        let faults = self.fault_injection()?;
-        let mut links = Vec::new();
-        for link in request.links {
-            for direction in [link.send, link.receive] {
-                direction.check().map_err(OperatorError::BadRequest)?;
-            }
-            if link.receive.delay_ms > 0 || link.receive.duplicate > 0.0 {
-                let said = "`receive` takes `cut` and `loss`: set delay and duplication in the sender's `send`";
-                return Err(OperatorError::BadRequest(said.to_owned()));
-            }
-            links.push((self.link_to(&link.peer)?, LinkFault { send: link.send, receive: link.receive }));
-        }
-        if let Some(ppm) = request.clock_drift_ppm.filter(|ppm| ppm.unsigned_abs() > MAX_DRIFT_PPM) {
-            return Err(OperatorError::BadRequest(format!("`clock_drift_ppm` {ppm} is beyond \u{b1}{MAX_DRIFT_PPM}")));
-        }
-        for (peer, fault) in links {
-            faults.set_link(peer, fault);
-        }
-        if let Some(stalled) = request.engine_stalled {
-            faults.stall_engine(stalled);
-        }
-        if let Some(ppm) = request.clock_drift_ppm {
-            faults.set_drift(ppm);
-            self.driver().clock_changed();
-        }
-        tracing::warn!(faults = ?self.injected_faults()?, "the injected faults were changed");
-        Ok(())
-    }
-
-    pub fn heal_faults(&self) -> Result<(), OperatorError> {
-        self.fault_injection()?.heal();
-        self.driver().clock_changed();
-        tracing::warn!("all injected faults are healed");
-        Ok(())
-    }
-
-    fn fault_injection(&self) -> Result<&Arc<Faults>, OperatorError> {
-        let refused =
-            "fault injection is disabled: start the agent with --enable-fault-injection, but never in production";
-        self.faults().ok_or_else(|| OperatorError::Forbidden(refused.to_owned()))
-    }
-
-    /// Resolves a node id or an address to the peer's mesh address.
-    fn link_to(&self, peer: &str) -> Result<SocketAddr, OperatorError> {
-        if let Ok(address) = peer.parse() {
-            return Ok(address);
-        }
-        self.peers().mesh_addr(peer).ok_or_else(|| {
-            OperatorError::NotFound(format!(
-                "no peer `{peer}` is known here: give a node id of `embermesh members`, or its mesh address"
-            ))
-        })
-    }
-
     /// Vetoes an intent on behalf of this node.
-    pub async fn veto(&self, intent: &str, hold: Option<Duration>) -> Result<(), OperatorError> {
+    pub(crate) async fn veto(&self, intent: &str, hold: Option<Duration>) -> Result<(), OperatorError> {
         let id: IntentId = parse(intent)?;
-        let known = self.look_now(|core| {
+        let known = self.context.driver().look_now(|core| {
             core.intents().iter().any(|i| i.notice.container == id.container && i.notice.round == id.round)
         });
         if !known {
@@ -189,8 +165,8 @@ impl Node {
             )));
         }
         let hold_us = hold.map(|h| u64::try_from(h.as_micros()).unwrap_or(u64::MAX));
-        let mut events = self.telemetry().core_events();
-        self.step(Input::VetoRequested { container: id.container.clone(), round: id.round, hold_us });
+        let mut events = self.context.telemetry().core_events();
+        self.context.step(Input::VetoRequested { container: id.container.clone(), round: id.round, hold_us });
         // For a local container, the step above has already counted or ignored the veto.
         while let Ok(event) = events.try_recv() {
             if matches!(&event, Event::VetoIgnored { container, round, .. } if (container, *round) == (&id.container, id.round))
@@ -204,9 +180,9 @@ impl Node {
     }
 
     /// Releases a held lease. Runs in progress on it continue.
-    pub async fn release(&self, lease: &str) -> Result<(), OperatorError> {
+    pub(crate) async fn release(&self, lease: &str) -> Result<(), OperatorError> {
         let id: LeaseId = parse(lease)?;
-        let (held, holder) = self.look_now(|core| {
+        let (held, holder) = self.context.driver().look_now(|core| {
             let held = core.held_leases().any(|l| l.owner == id.owner && l.fence == id.fence);
             let mut granted = core.granted_leases().filter(|l| l.owner == id.owner && l.fence == id.fence);
             (held, granted.next().map(|l| l.holder))
@@ -224,33 +200,26 @@ impl Node {
                 )));
             }
         }
-        self.step(Input::ReleaseRequested { owner: id.owner, fence: id.fence });
+        self.context.step(Input::ReleaseRequested { owner: id.owner, fence: id.fence });
         Ok(())
     }
 
     /// Stops accepting work, finishes running and pending activations, and removes all containers.
-    pub fn drain(
-        &self,
-        deadline: Option<Duration>,
-        force: bool,
-    ) -> BoxFuture<'_, Result<mesh_api::DrainOutcome, OperatorError>> {
-        Box::pin(self.drain_all(deadline, force))
-    }
-
-    async fn drain_all(
+    pub(crate) async fn drain(
         &self,
         deadline: Option<Duration>,
         force: bool,
     ) -> Result<mesh_api::DrainOutcome, OperatorError> {
-        let deadline = deadline.unwrap_or(self.config().protocol.drain_deadline);
+        let deadline = deadline.unwrap_or(self.context.config().protocol.drain_deadline);
         let deadline_us = u64::try_from(deadline.as_micros()).unwrap_or(u64::MAX);
         match self.drain_with(Input::DrainRequested { deadline_us, force }, deadline).await {
-            Some(_) if !self.driver().look(|core| core.draining()) => {
-                Err(OperatorError::Conflict(format!("`undrain` ended the drain: node {} serves again", self.id())))
-            }
+            Some(_) if !self.context.driver().look(|core| core.draining()) => Err(OperatorError::Conflict(format!(
+                "`undrain` ended the drain: node {} serves again",
+                self.context.id()
+            ))),
             Some(end) => Ok(mesh_api::DrainOutcome {
                 drained: end.is_empty(),
-                left: end.containers.iter().map(|n| self.identity().container_id(*n).to_string()).collect(),
+                left: end.containers.iter().map(|n| self.context.identity().container_id(*n).to_string()).collect(),
                 at_peers: end.at_peers,
                 owed: end.owed,
                 killed: end.killed,
@@ -263,10 +232,10 @@ impl Node {
     /// Starts a drain with `input`. Returns the work that remains when it ends, or `None` if the core does not report
     /// in time.
     pub(crate) async fn drain_with(&self, input: Input, deadline: Duration) -> Option<DrainEnd> {
-        let mut drained = self.lifecycle().drained();
+        let mut drained = self.context.lifecycle().drained();
         drained.mark_unchanged();
-        self.step(input);
-        self.publish_status();
+        self.context.step(input);
+        self.membership.publish_facts();
         // The core reports at the deadline. A forced drain also needs time for the engine to remove containers.
         let ended = timeout(deadline + INTENT_PATIENCE, async {
             loop {
@@ -282,8 +251,8 @@ impl Node {
 
     /// Asks the process to drain, leave the mesh and exit. Without `force`, the node first finishes its pending
     /// activations and transfers its code and records to peers. Returns immediately.
-    pub fn leave(&self, force: bool) {
-        self.lifecycle().departure().begin(self, force);
+    pub(crate) fn leave(self: &Arc<Self>, force: bool) {
+        self.departure.begin(self, force);
     }
 }
 

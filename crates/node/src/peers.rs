@@ -1,4 +1,19 @@
-//! The driver's peer table: each peer's address, gossiped metadata and connection.
+//! The other nodes: who they are (`membership`, `gossip_state`, `known_peers`), and how to reach them ([`net`],
+//! `channel`, `run_client`). This file has the table of each peer's address, gossiped metadata and connection.
+
+pub(crate) mod channel;
+pub(crate) mod cluster;
+pub(crate) mod container_filter;
+pub(crate) mod convert;
+pub(crate) mod duplicate_id;
+mod exchange;
+mod gossip_state;
+pub(crate) mod known_peers;
+pub(crate) mod links;
+pub(crate) mod membership;
+pub mod net;
+pub(crate) mod run_client;
+pub(crate) mod run_frame;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,16 +24,15 @@ use embermesh_core::config::MOST_PEERS;
 use embermesh_core::copies::FolderId;
 use embermesh_core::{Epoch, NodeId};
 use embermesh_proto::v1::mesh_client::MeshClient;
+use embermesh_proto::v1::operator_client::OperatorClient;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::codegen::http::{HeaderValue, Uri};
 
-use crate::actions::exchange::Exchange;
-use crate::net::Net;
-use crate::rpc::channel::{CallError, Channel};
-use crate::rpc::cluster;
-use crate::rpc::run_client::RunClient;
-use crate::trust::Dialer;
+use crate::peers::channel::{CallError, Channel};
+use crate::peers::exchange::Exchange;
+use crate::peers::net::{Dial, Net};
+use crate::peers::run_client::RunClient;
 
 pub(crate) type Client = MeshClient<Channel>;
 
@@ -85,14 +99,14 @@ pub(crate) struct RecordKeepers {
 
 #[derive(Debug)]
 pub(crate) struct Peers {
-    dialer: Dialer,
+    dialer: Arc<dyn Dial>,
     cluster: HeaderValue,
     table: Mutex<BTreeMap<NodeId, Peer>>,
     own: OnceLock<Client>,
 }
 
 impl Peers {
-    pub(crate) fn new(dialer: Dialer, cluster: &str) -> Self {
+    pub(crate) fn new(dialer: Arc<dyn Dial>, cluster: &str) -> Self {
         Self { dialer, cluster: cluster::header_value(cluster), table: Mutex::default(), own: OnceLock::new() }
     }
 
@@ -160,9 +174,10 @@ impl Peers {
         self.lock().get(id).map(|p| p.run_client.clone())
     }
 
-    /// A new connection, apart from the one that carries runs.
-    pub(crate) fn dial(&self, to: SocketAddr, expected: Option<&NodeId>) -> Channel {
-        Channel::new(self.dialer.to(expected), to, self.cluster.clone())
+    /// A client of the `Operator` service on a new connection, which closes when the client is dropped.
+    pub(crate) fn operator_client(&self, to: SocketAddr, expected: Option<&NodeId>) -> OperatorClient<Channel> {
+        let channel = Channel::new(self.dialer.to(expected), to, self.cluster.clone());
+        OperatorClient::with_origin(channel, Uri::from_static("http://peer"))
     }
 
     /// Removes a peer unless it is live. Returns whether it was removed.
@@ -234,8 +249,8 @@ impl Peers {
         self.lock().values().filter(|p| choose(p)).map(|p| p.mesh).collect()
     }
 
-    pub(crate) fn dialer(&self) -> &Dialer {
-        &self.dialer
+    pub(crate) fn dialer(&self) -> &dyn Dial {
+        self.dialer.as_ref()
     }
 
     /// Tries to begin a registry exchange with the peer. Returns the peer's epoch on success.
@@ -286,11 +301,21 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::net::HostNet;
+    use crate::peers::net::HostNet;
+
+    impl Dial for HostNet {
+        fn to(&self, _: Option<&NodeId>) -> Arc<dyn Net> {
+            Arc::new(Self)
+        }
+
+        fn checks_certificates(&self) -> bool {
+            false
+        }
+    }
 
     #[tokio::test]
     async fn a_dead_peer_is_forgotten_for_a_new_one_and_a_live_one_never() {
-        let peers = Peers::new(Dialer::new(Arc::new(HostNet), None), "c");
+        let peers = Peers::new(Arc::new(HostNet), "c");
         let (epoch, mesh) = (Epoch(1), SocketAddr::from(([127, 0, 0, 1], 1)));
         let id = |n: usize| NodeId::new(&format!("n{n}"));
         for n in 0..MOST_PEERS {
@@ -307,7 +332,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn records_of_nodes_that_are_gone_are_missed_for_as_long_as_they_may_come_back() {
-        let peers = Peers::new(Dialer::new(Arc::new(HostNet), None), "c");
+        let peers = Peers::new(Arc::new(HostNet), "c");
         let (epoch, mesh) = (Epoch(1), SocketAddr::from(([127, 0, 0, 1], 1)));
         let [live, old, dead, left] = ["live", "old", "dead", "left"].map(NodeId::new);
         for id in [&live, &old, &dead, &left] {

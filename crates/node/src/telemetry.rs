@@ -1,27 +1,31 @@
 //! What a node reports about itself: metrics, causes in the log, events for subscribers, and the history for checkers.
 
-mod event_view;
+pub(crate) mod event_view;
+pub mod history;
 mod log_pace;
+pub(crate) mod metrics;
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use embermesh_core::history::{Fact, Record};
 use embermesh_core::output::Event;
+use embermesh_core::{Epoch, NodeId};
 use embermesh_host::clock::Clock;
 use embermesh_types::mesh_api;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
-use crate::history::HistorySink;
-use crate::invocation::{Call, InvokeError};
-use crate::metrics::Metrics;
-use crate::node::NodeIdentity;
+use crate::telemetry::history::HistorySink;
+use crate::telemetry::metrics::Metrics;
+use event_view::Source;
 use log_pace::LogPace;
 
 /// How many events a slow subscriber may lag behind.
 const EVENT_BACKLOG: usize = 1024;
 
 pub(crate) struct Telemetry {
+    source: Source,
     metrics: Metrics,
     events: broadcast::Sender<Arc<mesh_api::EventView>>,
     core_events: broadcast::Sender<Event>,
@@ -30,8 +34,9 @@ pub(crate) struct Telemetry {
 }
 
 impl Telemetry {
-    pub(crate) fn new(metrics: Metrics, history: Option<Arc<dyn HistorySink>>) -> Self {
+    pub(crate) fn new(node: NodeId, epoch: Epoch, metrics: Metrics, history: Option<Arc<dyn HistorySink>>) -> Self {
         Self {
+            source: Source { node, epoch },
             metrics,
             events: broadcast::channel(EVENT_BACKLOG).0,
             core_events: broadcast::channel(EVENT_BACKLOG).0,
@@ -53,19 +58,18 @@ impl Telemetry {
         self.core_events.subscribe()
     }
 
-    pub(crate) fn publish_event(&self, identity: &NodeIdentity, event: Event) {
+    pub(crate) fn publish_event(&self, event: Event) {
         self.metrics.event(&event);
         self.log(&event);
         if self.core_events.receiver_count() > 0 {
             self.core_events.send(event.clone()).ok();
         }
         if self.events.receiver_count() > 0 {
-            self.events.send(Arc::new(event_view::of(identity, event))).ok();
+            self.events.send(Arc::new(event_view::of(&self.source, event))).ok();
         }
     }
 
-    pub(crate) fn refused(&self, Call { namespace, name, .. }: &Call, error: &InvokeError) {
-        let reason = error.reason();
+    pub(crate) fn refused(&self, namespace: &str, name: &str, reason: &'static str, error: &dyn Display) {
         self.metrics.refused(reason);
         if let Some(left_out) = self.log_pace.admit("refusal", reason, Instant::now()) {
             tracing::warn!(action = %format_args!("{namespace}/{name}"), reason, left_out, "a call was refused: {error}");
@@ -96,9 +100,9 @@ impl Telemetry {
     }
 
     /// Adds an event that happened outside the core's steps to the history.
-    pub(crate) fn record_history(&self, identity: &NodeIdentity, clock: &Clock, what: Fact) {
+    pub(crate) fn record_history(&self, clock: &Clock, what: Fact) {
         if let Some(history) = &self.history {
-            let (at, node, epoch) = (clock.now(), identity.id().clone(), identity.epoch());
+            let (at, node, epoch) = (clock.now(), self.source.node.clone(), self.source.epoch);
             history.write(&Record { at, node, epoch, step: 0, what });
         }
     }

@@ -3,7 +3,7 @@
 //! The mutation gate's cases and the published figures depend on the exact sequences, so each simulation keeps its
 //! source. New code uses [`Rng::new`].
 
-use embermesh_node::faults;
+use embermesh_node::operate::faults;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Rng {

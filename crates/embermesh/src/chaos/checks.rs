@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use embermesh_core::history::{FromRecords, INVARIANTS};
 use embermesh_node::config::EngineKind;
-use embermesh_node::history::{self, HistoryError, Judgement};
+use embermesh_node::telemetry::history::{self, HistoryError, Judgement};
 use serde::Serialize;
 
 use super::evidence::{Evidence, InjectedFault, Note, Outcome, Record, ReportError, Request};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use bollard::query_parameters::{KillContainerOptions, ListContainersOptionsBuilder};
 use bollard::{API_DEFAULT_VERSION, Docker};
-use embermesh_node::faults::Rng;
+use embermesh_node::operate::faults::Rng;
 use tokio::time::{Instant, sleep};
 
 use super::scenario::How;

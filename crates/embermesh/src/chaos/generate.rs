@@ -5,7 +5,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use embermesh_node::config::EngineKind;
-use embermesh_node::faults::Rng;
+use embermesh_node::operate::faults::Rng;
 
 use super::scenario::{Expect, Fault, How, Kind, MeshPlan, Scenario, Span, Way, Workload};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use embermesh_node::config::DockerSection;
-use embermesh_node::faults::Rng;
+use embermesh_node::operate::faults::Rng;
 use embermesh_types::mesh_api::{Direction, FaultsRequest, LinkFaultView};
 use hyper::Method;
 use tokio::time::Instant;

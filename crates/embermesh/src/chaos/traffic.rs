@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use embermesh_node::config::EngineKind;
-use embermesh_node::faults::Rng;
+use embermesh_node::operate::faults::Rng;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use embermesh_node::trust::TokenTerms;
+use embermesh_node::security::trust::TokenTerms;
 
 use super::{LaunchArgs, values};
 

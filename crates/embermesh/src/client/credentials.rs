@@ -5,7 +5,7 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use embermesh_node::config::path;
-use embermesh_node::trust::{CaPin, PROVIDER};
+use embermesh_node::security::trust::{CaPin, PROVIDER};
 use embermesh_types::text;
 use hyper::header::HeaderValue;
 use rustls::pki_types::CertificateDer;

@@ -1,6 +1,6 @@
 //! `chaos check`: checks a run's report or the agents' history files offline.
 
-use embermesh_node::history;
+use embermesh_node::telemetry::history;
 
 use super::{CommandError, Exit};
 use crate::chaos;

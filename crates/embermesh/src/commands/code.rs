@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn registry_and_runtime_know_the_same_built_in_actions() {
-        assert_eq!(embermesh_node::registry::BUILTINS, embermesh_action::examples::names());
+        assert_eq!(embermesh_node::actions::registry::BUILTINS, embermesh_action::examples::names());
     }
 
     #[test]

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
+use embermesh_host::data_dir::is_secured;
 use embermesh_host::local_nodes::{self, LocalNode};
-use embermesh_node::api_keys::host_key;
-use embermesh_node::trust::is_secured;
+use embermesh_node::security::api_keys::host_key;
 use embermesh_types::text;
 
 use super::CommandError;

@@ -6,9 +6,9 @@ mod network;
 mod trust;
 
 use embermesh_host::clock::wall_ms;
+use embermesh_host::data_dir::is_secured;
 use embermesh_host::local_nodes::{self, LocalNode};
 use embermesh_node::config::{ListenSection, NodeConfig};
-use embermesh_node::trust::is_secured;
 use embermesh_types::mesh_api::{LinkChecks, Members, Status};
 use hyper::StatusCode;
 use serde::Serialize;

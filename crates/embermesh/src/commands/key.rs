@@ -1,6 +1,6 @@
 //! `embermesh key`: the API keys of a secured mesh.
 
-use embermesh_node::api_keys::views::{CreatedKey, KeyList, KeyRequest, KeyView, RevokedKey};
+use embermesh_node::security::api_keys::views::{CreatedKey, KeyList, KeyRequest, KeyView, RevokedKey};
 use hyper::Method;
 use serde_json::json;
 

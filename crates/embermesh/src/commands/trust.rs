@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use embermesh_node::trust::views::{Changed, NewToken, NodeRequest, RotateRequest, TrustView};
-use embermesh_node::trust::{Token, TokenTerms};
+use embermesh_node::security::trust::views::{Changed, NewToken, NodeRequest, RotateRequest, TrustView};
+use embermesh_node::security::trust::{Token, TokenTerms};
 use hyper::Method;
 use serde_json::json;
 

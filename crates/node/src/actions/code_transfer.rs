@@ -1,6 +1,5 @@
 //! Fetches action code from peers by its hash.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -13,48 +12,24 @@ use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 
 use super::SILENT;
-use crate::catalog::Catalog;
-use crate::config::LimitsSection;
-use crate::membership::MeshWait;
-use crate::node::Node;
-use crate::peers::{Client, Peers};
+use crate::actions::Actions;
+use crate::peers::Client;
 
 const FETCH_CODE: Duration = Duration::from_secs(30);
 /// How many peers are asked in parallel.
 const MOST_ASKED: usize = 3;
 
-/// The parts that move code between this node and its peers.
-pub(crate) struct CodeTransfer<'a> {
-    pub(super) id: &'a NodeId,
-    pub(super) catalog: &'a Arc<Catalog>,
-    pub(super) peers: &'a Peers,
-    limits: &'a LimitsSection,
-    mesh_wait: MeshWait<'a>,
-}
-
-impl Node {
-    pub(crate) fn code_transfer(&self) -> CodeTransfer<'_> {
-        CodeTransfer {
-            id: self.id(),
-            catalog: self.catalog(),
-            peers: self.peers(),
-            limits: self.limits(),
-            mesh_wait: self.mesh_wait(),
-        }
-    }
-}
-
-impl CodeTransfer<'_> {
+impl Actions {
     /// The code from the local store, or else from a peer.
-    pub(crate) async fn get(&self, hash: &str) -> Option<Bytes> {
+    pub(crate) async fn code_by_hash(&self, hash: &str) -> Option<Bytes> {
         if let Some(code) = self.catalog.code(hash).await {
             return Some(code);
         }
         // A node that has just started may not know any peers yet.
-        self.mesh_wait.over().await;
+        self.membership.wait_for_mesh().await;
         // Each node starts with its successor, to spread the load.
-        let mut peers = self.peers.live();
-        let next = peers.partition_point(|(peer, _)| peer < self.id);
+        let mut peers = self.membership.peers().live();
+        let next = peers.partition_point(|(peer, _)| peer < self.context.id());
         peers.rotate_left(next);
         let mut peers = peers.into_iter();
         let chunks = AtomicUsize::new(0);
@@ -89,7 +64,7 @@ impl CodeTransfer<'_> {
     ) -> Option<Bytes> {
         let fetch = async {
             let mut chunks = client.fetch_code(v1::FetchCodeRequest { hash: hash.to_owned() }).await.ok()?.into_inner();
-            let most = self.limits.code_max.bytes() as usize;
+            let most = self.context.limits().code_max.bytes() as usize;
             let mut code = BytesMut::new();
             while let Some(chunk) = chunks.message().await.ok()? {
                 if code.len() + chunk.data.len() > most {

@@ -6,15 +6,15 @@ use serde_json::{Map, Value, json};
 
 use super::Shared;
 use super::request::{Answer, Request, json};
+use crate::actions::registry::MAX_SEQUENCE_ACTIONS;
 use crate::config::LimitsSection;
-use crate::registry::MAX_SEQUENCE_ACTIONS;
 
 const MEGABYTE: u64 = 1 << 20;
 /// Users are not throttled. OpenWhisk's clients expect a number all the same.
 const NO_THROTTLE: i32 = i32::MAX;
 
 pub(super) async fn root(front: Shared, _request: Request) -> Answer {
-    json(StatusCode::OK, &description(front.node.limits()))
+    json(StatusCode::OK, &description(front.node.context.limits()))
 }
 
 /// `wsk property get` shows the build.
@@ -34,7 +34,7 @@ pub(super) async fn namespaces(_front: Shared, request: Request) -> Answer {
 }
 
 pub(super) async fn limits(front: Shared, _request: Request) -> Answer {
-    json(StatusCode::OK, &user_limits(front.node.limits()))
+    json(StatusCode::OK, &user_limits(front.node.context.limits()))
 }
 
 /// Durations are in milliseconds and sizes in bytes, as on this route in OpenWhisk.

@@ -11,11 +11,11 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use super::access::Refusals;
 use super::certificate::ApiCertificate;
 use super::invoke::ACTIVATION_ID;
 use super::strangers::{Stranger, Strangers};
-use crate::api_keys::KeyKind;
+use crate::security::api_keys::KeyKind;
+use crate::telemetry::metrics::security::ApiRefusals;
 
 /// Includes the wait for a turn.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ const TLS_HANDSHAKE: u8 = 22;
 pub(super) struct Acceptor {
     pub(super) certificate: ApiCertificate,
     pub(super) strangers: Arc<Strangers>,
-    pub(super) refusals: Refusals,
+    pub(super) refusals: ApiRefusals,
 }
 
 /// What is known of a connection's other end. The default is a client on this host, or any client of an open node.

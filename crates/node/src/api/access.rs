@@ -9,11 +9,11 @@ use embermesh_core::api_keys::{Denied, Right};
 use embermesh_http::{Content, Headers, Response};
 use futures::StreamExt as _;
 use http::StatusCode;
-use metrics::Counter;
 
 use super::error::ApiError;
 use super::request::Request;
-use crate::api_keys::{Authenticator, Caller, KeyKind};
+use crate::security::api_keys::{Authenticator, Caller, KeyKind};
+use crate::telemetry::metrics::security::ApiRefusals;
 
 /// Room for a decoded key, which has 101 bytes.
 pub(super) const KEY_BYTES: usize = 128;
@@ -45,22 +45,11 @@ pub(super) enum AccessError {
     NotHost,
 }
 
-/// The series of `embermesh_api_refusals_total`.
-#[derive(Debug, Clone)]
-pub(crate) struct Refusals {
-    plaintext: Counter,
-    no_key: Counter,
-    wrong_key: Counter,
-    forbidden: Counter,
-    pub(super) handshake: Counter,
-    pub(super) evicted: Counter,
-}
-
 /// What the router of a secured node has beyond that of an open one.
 #[derive(Debug)]
 pub(super) struct Guard {
     pub(super) authenticator: Arc<Authenticator>,
-    pub(super) refusals: Refusals,
+    pub(super) refusals: ApiRefusals,
 }
 
 impl Access {
@@ -155,19 +144,13 @@ impl From<Denied> for ApiError {
     }
 }
 
-impl Refusals {
-    pub(crate) fn new(counter: impl Fn(&'static str) -> Counter) -> Self {
-        let [plaintext, no_key, wrong_key, forbidden, handshake, evicted] =
-            ["plaintext", "no_key", "wrong_key", "forbidden", "handshake", "evicted"].map(counter);
-        Self { plaintext, no_key, wrong_key, forbidden, handshake, evicted }
-    }
-
-    pub(super) fn count(&self, error: &AccessError) {
-        let counter = match error {
-            AccessError::Plaintext => &self.plaintext,
-            AccessError::NoKey { .. } => &self.no_key,
-            AccessError::WrongKey => &self.wrong_key,
-            AccessError::Denied(_) | AccessError::NotHost => &self.forbidden,
+impl AccessError {
+    pub(super) fn count(&self, refusals: &ApiRefusals) {
+        let counter = match self {
+            Self::Plaintext => &refusals.plaintext,
+            Self::NoKey { .. } => &refusals.no_key,
+            Self::WrongKey => &refusals.wrong_key,
+            Self::Denied(_) | Self::NotHost => &refusals.forbidden,
         };
         counter.increment(1);
     }

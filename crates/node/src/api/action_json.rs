@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::error::ApiError;
 use super::request::real_namespace;
 use super::{body, entities};
-use crate::registry::{ActionChange, LimitsChange};
-use crate::runtime_request::Code;
+use crate::actions::registry::{ActionChange, LimitsChange};
+use crate::containers::runtime_request::Code;
 
 /// The annotation that names the kind. The server derives it and ignores a client's value.
 const EXEC: &str = "exec";

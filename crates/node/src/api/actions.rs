@@ -16,7 +16,7 @@ use super::entities::{self, METADATA_BODY_BYTES};
 use super::error::ApiError;
 use super::request::{Answer, LARGE_BYTES, Request, apart_if, json_sized};
 use super::{Shared, action_json, unsupported};
-use crate::target::Target;
+use crate::actions::target::Target;
 
 /// Uploads of at least this size share a concurrency limit.
 const LARGE_UPLOAD_BYTES: u64 = 4 << 20;
@@ -26,7 +26,7 @@ const UPLOAD_WAIT: Duration = Duration::from_secs(30);
 const CODE_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) async fn list(front: Shared, request: Request) -> Answer {
-    let mut actions = front.node.registry().collection(Collection::Actions, request.namespace()?);
+    let mut actions = front.node.actions.registry().collection(Collection::Actions, request.namespace()?);
     if request.grant()?.check_right(Right::Write).is_err() {
         // The annotation may hold the secret of a web action.
         for action in actions.iter_mut().filter(|action| action.annotation(REQUIRE_AUTH).is_some()) {
@@ -42,11 +42,11 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
     let (namespace, name) = (request.namespace()?, request.entity_name()?);
     if request.sent_path().ends_with('/')
         && !name.contains('/')
-        && front.node.find_action(namespace, &name).await.is_none()
+        && front.node.actions.find_action(namespace, &name).await.is_none()
     {
-        let package = front.node.resolve_package(namespace, &name).await?;
+        let package = front.node.actions.resolve_package(namespace, &name).await?;
         request.grant()?.check_namespace(&package.provider.namespace)?;
-        let actions = front.node.registry().contents(&package.provider.namespace, &package.provider.name);
+        let actions = front.node.actions.registry().contents(&package.provider.namespace, &package.provider.name);
         return entities::list(&request, "actions", &actions, action_json::summary);
     }
     let target = resolve(&front, namespace, &name).await?;
@@ -59,7 +59,7 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
     if !with_code || entry.code_hash.is_none() {
         return show(entry, None).await;
     }
-    match front.node.code(&entry).await {
+    match front.node.actions.code(&entry).await {
         Some(code) => show(entry, Some(code)).await,
         None => Err(ApiError::CodeUnavailable { namespace: entry.namespace.clone(), name: entry.name.clone() }),
     }
@@ -92,18 +92,18 @@ pub(super) async fn delete(front: Shared, request: Request) -> Answer {
     let with_code = request.query().flag("code", true)?;
     let (namespace, name) = (request.namespace()?.to_owned(), request.entity_name()?);
     let node = front.node.clone();
-    let entry = Detached::new(async move { node.delete_action(&namespace, &name).await }).await?;
+    let entry = Detached::new(async move { node.actions.delete_action(&namespace, &name).await }).await?;
     show_changed(&front, entry, with_code).await
 }
 
 pub(super) async fn resolve(front: &Shared, namespace: &str, name: &str) -> Result<Target, ApiError> {
-    let target = front.node.resolve(namespace, name).await;
+    let target = front.node.actions.resolve(namespace, name).await;
     target.map_err(|error| unsupported::system_action(namespace, name).unwrap_or_else(|| error.into()))
 }
 
 /// The change has already succeeded, so unavailable code is omitted from the response and causes no error.
 async fn show_changed(front: &Shared, entry: Arc<ActionEntry>, with_code: bool) -> Answer {
-    let code = if with_code { timeout(CODE_WAIT, front.node.code(&entry)).await.ok().flatten() } else { None };
+    let code = if with_code { timeout(CODE_WAIT, front.node.actions.code(&entry)).await.ok().flatten() } else { None };
     show(entry, code).await
 }
 
@@ -114,7 +114,7 @@ async fn show(entry: Arc<ActionEntry>, code: Option<Bytes>) -> Answer {
 }
 
 fn intake(front: &Shared) -> Intake {
-    let code_max_bytes = front.node.limits().code_max.bytes();
+    let code_max_bytes = front.node.context.limits().code_max.bytes();
     let max_bytes = code_max_bytes.saturating_mul(4) / 3 + METADATA_BODY_BYTES;
     Intake::new("the action", max_bytes, "leave out of its code what it doesn't need at run time")
 }

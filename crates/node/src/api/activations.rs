@@ -11,7 +11,7 @@ use super::error::ApiError;
 use super::query::Query;
 use super::request::{Answer, Request, json, json_large};
 use super::{Shared, unanswered};
-use crate::records::{Gathered, Scope, Sought};
+use crate::activations::records::{Gathered, Scope, Sought};
 
 const ID_DIGITS: usize = 32;
 
@@ -20,17 +20,17 @@ pub(super) async fn list(front: Shared, request: Request) -> Answer {
     let filter = filter(query)?;
     let (answer, silent) = match what(query)? {
         Listing::Count => {
-            let count = front.node.record_queries().count_records(scope, &filter).await?;
+            let count = front.node.records.count_records(scope, &filter).await?;
             (json(StatusCode::OK, &json!({ "activations": count.found })), count.unanswered)
         }
         Listing::Records => {
-            let mut records = front.node.record_queries().list_whole_records(scope, &filter).await?;
+            let mut records = front.node.records.list_whole_records(scope, &filter).await?;
             records.found = records.found.into_iter().map(shown).collect();
             let about_bytes = records.found.iter().map(|record| record.approximate_bytes()).sum();
             (json_large(StatusCode::OK, records.found, about_bytes).await, records.unanswered)
         }
         Listing::Summaries { unfinished } => {
-            let mut summaries = front.node.record_queries().list_records(scope, &filter, unfinished).await?;
+            let mut summaries = front.node.records.list_records(scope, &filter, unfinished).await?;
             summaries.found.iter_mut().for_each(|summary| strip_package(&mut summary.name));
             let about_bytes = 512 * summaries.found.len();
             (json_large(StatusCode::OK, summaries.found, about_bytes).await, summaries.unanswered)
@@ -73,7 +73,7 @@ fn shown(mut record: Arc<ActivationRecord>) -> Arc<ActivationRecord> {
 
 async fn find(front: &Shared, request: Request) -> Result<Arc<ActivationRecord>, ApiError> {
     let (scope, id) = (scope(&request)?, activation_id(request.path("id")?)?);
-    let Gathered { found, unanswered } = front.node.record_queries().find_record(scope, id).await?;
+    let Gathered { found, unanswered } = front.node.records.find_record(scope, id).await?;
     match found {
         Sought::Record(record) => Ok(record),
         // An unfinished activation may be another namespace's.

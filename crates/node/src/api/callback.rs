@@ -1,7 +1,5 @@
 //! The API for actions in containers without a network: OpenWhisk's paths on a Unix socket, and none of the mesh's.
 
-use async_trait::async_trait;
-use embermesh_engine::CallbackApi;
 use embermesh_http::server::Connection;
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
@@ -9,26 +7,23 @@ use tokio::task::JoinSet;
 use super::acceptor::Client;
 use super::router::Router;
 use super::server::{ACCEPT_PAUSE, connection};
-use super::{Front, openwhisk_routes};
-use crate::Node;
+use super::{Backend, Front, openwhisk_routes};
 
 /// Connections of one container at a time; more wait in the listener's backlog.
 const MAX_CONNECTIONS: usize = 128;
 
-#[async_trait]
-impl CallbackApi for Node {
-    async fn serve(&self, listener: UnixListener) {
-        let router = Router::new(openwhisk_routes(), Front::new(self.clone(), false));
-        let mut connections = JoinSet::new();
-        loop {
-            tokio::select! {
-                accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                    Ok((stream, _)) => drop(connections.spawn(connection(Connection::new(stream), Client::default(), router.clone()))),
-                    Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
-                },
-                Some(_) = connections.join_next() => {}
-                () = self.lifecycle().stopped() => return,
-            }
+/// Answers the calls that come to `listener`, until the node stops.
+pub(crate) async fn serve(node: Backend, listener: UnixListener) {
+    let router = Router::new(openwhisk_routes(), Front::new(node.clone(), false));
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                Ok((stream, _)) => drop(connections.spawn(connection(Connection::new(stream), Client::default(), router.clone()))),
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            },
+            Some(_) = connections.join_next() => {}
+            () = node.context.lifecycle().stopped() => return,
         }
     }
 }

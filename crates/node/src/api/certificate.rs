@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::config::ListenSection;
-use crate::trust::{PROVIDER, Trust};
+use crate::security::trust::{PROVIDER, Trust};
 
 /// How soon a renewed certificate is served.
 const RELOAD_EVERY: Duration = Duration::from_secs(2);

@@ -16,10 +16,10 @@ use super::access::AccessError;
 use super::request::{empty, json};
 use super::unanswered;
 use super::web::WebError;
-use crate::invocation::InvokeError;
-use crate::records::RecordsError;
-use crate::registry::{ReferenceError, RegistryError};
-use crate::trust::TrustError;
+use crate::actions::registry::{ReferenceError, RegistryError};
+use crate::activations::records::RecordsError;
+use crate::invoke::invocation::InvokeError;
+use crate::security::trust::TrustError;
 use crate::{ActionError, OperatorError};
 
 /// The `Retry-After` values for errors that carry no estimate of their own.

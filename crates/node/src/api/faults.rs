@@ -10,7 +10,7 @@ use super::request::{Answer, Request, empty, json};
 const MAX_BODY_BYTES: u64 = 64 << 10;
 
 pub(super) async fn shown(front: Shared, _request: Request) -> Answer {
-    json(StatusCode::OK, &front.node.injected_faults()?)
+    json(StatusCode::OK, &front.node.operations.injected_faults()?)
 }
 
 /// Changes what the request names and leaves the rest as it is.
@@ -18,11 +18,11 @@ pub(super) async fn change(front: Shared, mut request: Request) -> Answer {
     let intake = Intake::new("the request", MAX_BODY_BYTES, "send only the documented fields");
     let bytes = request.read(&intake).await?;
     let request: FaultsRequest = body::parse("the request", &bytes)?;
-    front.node.change_faults(request)?;
-    json(StatusCode::OK, &front.node.injected_faults()?)
+    front.node.operations.change_faults(request)?;
+    json(StatusCode::OK, &front.node.operations.injected_faults()?)
 }
 
 pub(super) async fn heal(front: Shared, _request: Request) -> Answer {
-    front.node.heal_faults()?;
+    front.node.operations.heal_faults()?;
     Ok(empty(StatusCode::NO_CONTENT))
 }

@@ -17,7 +17,7 @@ pub(super) async fn livez(_front: Shared, _request: Request) -> Answer {
 
 /// Reports whether this node is ready for requests.
 pub(super) async fn readyz(front: Shared, request: Request) -> Answer {
-    let not_ready = front.node.not_ready();
+    let not_ready = front.node.operations.not_ready();
     // The reasons may name files and addresses.
     let administers = request.grant().is_ok_and(Grant::administers);
     if !not_ready.is_empty() {
@@ -25,12 +25,12 @@ pub(super) async fn readyz(front: Shared, request: Request) -> Answer {
         return Err(ApiError::NotReady(if administers { not_ready } else { hidden() }));
     }
     let mut body = json!({ "ready": true, "not_ready": not_ready });
-    if let Some(slow) = front.node.engine().slow().filter(|_| administers) {
+    if let Some(slow) = front.node.containers.engine().slow().filter(|_| administers) {
         body["slow"] = slow.into();
     }
     json(StatusCode::OK, &body)
 }
 
 pub(super) async fn metrics(front: Shared, _request: Request) -> Answer {
-    Ok(with_body(StatusCode::OK, PROMETHEUS, front.node.render_metrics()))
+    Ok(with_body(StatusCode::OK, PROMETHEUS, front.node.operations.render_metrics()))
 }

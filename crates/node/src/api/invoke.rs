@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use super::body::{self, Intake};
 use super::request::{Answer, JSON, Request, json, with_body};
 use super::{Shared, actions, activations};
-use crate::invocation::{Call, Invoked, Wait};
+use crate::invoke::invocation::{Call, Invoked, Wait};
 
 pub(super) const ACTIVATION_ID: &str = "x-openwhisk-activation-id";
 /// The maximum and default wait of a blocking invocation.
@@ -26,7 +26,7 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
     let only_result = query.flag("result", false)?;
     let wait_ms = query.milliseconds("timeout", 1..=MAX_WAIT_MS)?.unwrap_or(MAX_WAIT_MS);
 
-    let max_bytes = front.node.limits().payload_max.bytes();
+    let max_bytes = front.node.context.limits().payload_max.bytes();
     let params = request.read(&Intake::new(PARAMETERS, max_bytes, "pass large data by reference")).await?;
     let call = Call {
         namespace: request.namespace()?.to_owned(),
@@ -37,7 +37,7 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
     };
     let wait = if blocking { Wait::For(Duration::from_millis(wait_ms)) } else { Wait::No };
     let target = actions::resolve(&front, &call.namespace, &call.name).await?;
-    match front.node.run_call(target, call, wait).await? {
+    match front.node.invoker.run_call(target, call, wait).await? {
         Invoked::Ended(mut record) => {
             if !only_result && record.name.contains('/') {
                 activations::strip_package(&mut Arc::make_mut(&mut record).name);
@@ -92,8 +92,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+    use crate::activations::records::tests::record;
     use crate::api::router::tests::text_of;
-    use crate::records::tests::record;
     use embermesh_store::ActivationResponse;
 
     fn shown(response: Response) -> (u16, String, String) {

@@ -11,10 +11,10 @@ use super::error::ApiError;
 use super::request::{Answer, Request, json, real_namespace, with_body};
 use super::trust::{read, secured};
 use crate::OperatorError;
-use crate::api_keys::views::{CreatedKey, KeyList, KeyRequest, KeyView, RevokedKey};
-use crate::api_keys::{KeyKind, PlainKey};
-use crate::registry::check_name;
-use crate::trust::{Trust, Unconfirmed};
+use crate::actions::registry::check_name;
+use crate::security::api_keys::views::{CreatedKey, KeyList, KeyRequest, KeyView, RevokedKey};
+use crate::security::api_keys::{KeyKind, PlainKey};
+use crate::security::trust::{Trust, Unconfirmed};
 
 const MAX_COMMENT_BYTES: usize = 100;
 
@@ -34,9 +34,12 @@ pub(super) async fn create(front: Shared, request: Request) -> Answer {
     }
     let grant = Grant::new(real_namespace(&namespace, &creator.grant.namespace), rights);
     let plain = PlainKey::random().map_err(|error| OperatorError::Unavailable(error.to_string()))?;
-    let (id, key) = (plain.id.clone(), plain.hashed(grant, comment, front.node.id().as_str(), front.node.wall_ms()));
+    let (id, key) = (
+        plain.id.clone(),
+        plain.hashed(grant, comment, front.node.context.id().as_str(), front.node.context.wall_ms()),
+    );
     let view = KeyView::of(&id, &key);
-    let ca_pin = front.node.config().listen.tls_cert.is_none().then(|| trust.ca_pin().to_string());
+    let ca_pin = front.node.context.config().listen.tls_cert.is_none().then(|| trust.ca_pin().to_string());
     // The body may have come slowly. A key that was revoked meanwhile must not leave a successor.
     let add = move |keys: &mut ApiKeys| match creator.kind {
         KeyKind::User(own) if keys.get(&own.to_string()).is_none() => Err(KeyError::Unknown(own.to_string())),

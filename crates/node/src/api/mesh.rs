@@ -12,37 +12,37 @@ use super::Shared;
 use super::body::{self, Intake};
 use super::error::ApiError;
 use super::request::{Answer, Request, apart_if, empty, json};
-use crate::known_peers::is_alone;
+use crate::peers::known_peers::is_alone;
 
 const MAX_BODY_BYTES: u64 = 64 << 10;
 
 pub(super) async fn members(front: Shared, _request: Request) -> Answer {
-    json(StatusCode::OK, &front.node.members())
+    json(StatusCode::OK, &front.node.operations.members())
 }
 
 pub(super) async fn containers(front: Shared, request: Request) -> Answer {
     let all_nodes = request.query().flag("all_nodes", false)?;
-    json(StatusCode::OK, &front.node.containers(all_nodes).await)
+    json(StatusCode::OK, &front.node.operations.containers(all_nodes).await)
 }
 
 pub(super) async fn leases(front: Shared, _request: Request) -> Answer {
-    json(StatusCode::OK, &front.node.leases())
+    json(StatusCode::OK, &front.node.operations.leases())
 }
 
 pub(super) async fn intents(front: Shared, _request: Request) -> Answer {
-    json(StatusCode::OK, &front.node.intents())
+    json(StatusCode::OK, &front.node.operations.intents())
 }
 
 pub(super) async fn entities(front: Shared, _request: Request) -> Answer {
     let list = move || {
-        let digest = front.node.registry().digest();
-        let is_confirmed = front.node.peers().all().iter().any(|(_, peer)| peer.exchange.agrees(digest));
-        let entities = front.node.registry().in_creation_order().into_iter().map(|entry| EntityRef {
+        let digest = front.node.actions.registry().digest();
+        let is_confirmed = front.node.membership.peers().all().iter().any(|(_, peer)| peer.exchange.agrees(digest));
+        let entities = front.node.actions.registry().in_creation_order().into_iter().map(|entry| EntityRef {
             collection: entry.kind.collection(),
             namespace: entry.namespace.clone(),
             name: entry.name.clone(),
         });
-        let unconfirmed = entities.len() == 0 && !is_confirmed && !is_alone(front.node.config());
+        let unconfirmed = entities.len() == 0 && !is_confirmed && !is_alone(front.node.context.config());
         json(StatusCode::OK, &Entities { entities: entities.collect(), unconfirmed })
     };
     apart_if(true, list).await
@@ -58,20 +58,20 @@ pub(super) async fn remove(front: Shared, request: Request) -> Answer {
 
 pub(super) async fn veto(front: Shared, mut request: Request) -> Answer {
     let options: VetoRequest = body(&mut request).await?;
-    front.node.veto(request.path("id")?, options.hold_ms.map(Duration::from_millis)).await?;
+    front.node.operations.veto(request.path("id")?, options.hold_ms.map(Duration::from_millis)).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
 pub(super) async fn release(front: Shared, mut request: Request) -> Answer {
     nothing(&mut request).await?;
-    front.node.release(request.path("id")?).await?;
+    front.node.operations.release(request.path("id")?).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
 async fn open_intent(front: Shared, mut request: Request, kind: IntentKind) -> Answer {
     let options: IntentRequest = body(&mut request).await?;
     let (node, id) = (front.node.clone(), request.path("id")?.to_owned());
-    let outcome = Detached::new(async move { node.open_intent(&id, kind, options.force).await }).await?;
+    let outcome = Detached::new(async move { node.operations.open_intent(&id, kind, options.force).await }).await?;
     json(intent_status(&outcome), &outcome)
 }
 

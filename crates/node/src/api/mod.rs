@@ -33,7 +33,14 @@ use http::Method;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use crate::Node;
+use crate::actions::Actions;
+use crate::activations::records::Records;
+use crate::containers::Containers;
+use crate::context::Context;
+use crate::invoke::Invoker;
+use crate::operate::Operations;
+use crate::peers::membership::Membership;
+use crate::security::Security;
 
 mod about;
 mod acceptor;
@@ -42,7 +49,7 @@ pub mod action_json;
 mod actions;
 mod activations;
 mod body;
-mod callback;
+pub(crate) mod callback;
 mod certificate;
 mod entities;
 mod error;
@@ -67,7 +74,6 @@ mod web;
 use acceptor::Acceptor;
 use access::Access::{Administer, AnyKey, Host, Invoke, Public, Write};
 use access::Guard;
-pub(crate) use access::Refusals;
 pub(crate) use certificate::ApiCertificate;
 pub use certificate::CertificateError;
 use request::ApiState;
@@ -85,29 +91,43 @@ const WEB: &[Method] =
 /// The limit on concurrent large uploads. Each holds several copies of its code in memory.
 const LARGE_UPLOADS: usize = 2;
 
+/// The parts of a node that its API calls.
+#[derive(Clone)]
+pub(crate) struct Backend {
+    pub(crate) actions: Arc<Actions>,
+    pub(crate) containers: Arc<Containers>,
+    pub(crate) invoker: Arc<Invoker>,
+    pub(crate) records: Arc<Records>,
+    pub(crate) operations: Arc<Operations>,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) security: Arc<Security>,
+    pub(crate) context: Arc<Context>,
+}
+
 /// Serves the API until `shutdown`, then gives in-flight requests a few seconds to finish.
 pub(crate) async fn serve(
     listener: TcpListener,
     certificate: Option<ApiCertificate>,
-    node: Node,
+    node: Backend,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let front = Front::new(node.clone(), listener.local_addr()?.ip().is_loopback());
     let router = Router::new(openwhisk_routes().into_iter().chain(mesh_routes()), front);
     let acceptor = certificate.map(|certificate| {
         let strangers = Strangers::new(server::MAX_CONNECTIONS / 2);
-        Arc::new(Acceptor { certificate, strangers, refusals: node.metrics().api_refusals.clone() })
+        Arc::new(Acceptor { certificate, strangers, refusals: node.context.metrics().api_refusals.clone() })
     });
     if let Some(acceptor) = acceptor.clone() {
-        node.lifecycle().until_stopped(async move { acceptor.certificate.follow_files().await });
+        node.context.lifecycle().until_stopped(async move { acceptor.certificate.follow_files().await });
     }
-    server::run(listener, acceptor, router, move |from| node.engine().is_own_container(from), shutdown).await;
+    server::run(listener, acceptor, router, move |from| node.containers.engine().is_own_container(from), shutdown)
+        .await;
     Ok(())
 }
 
 /// What every handler has.
 struct Front {
-    node: Node,
+    node: Backend,
     state: ApiState,
     uploads: Arc<Semaphore>,
 }
@@ -115,10 +135,10 @@ struct Front {
 type Shared = Arc<Front>;
 
 impl Front {
-    fn new(node: Node, local_pages_only: bool) -> Self {
-        let state = match node.security().authenticator().cloned() {
+    fn new(node: Backend, local_pages_only: bool) -> Self {
+        let state = match node.security.authenticator().cloned() {
             Some(authenticator) => {
-                ApiState::secured(Guard { authenticator, refusals: node.metrics().api_refusals.clone() })
+                ApiState::secured(Guard { authenticator, refusals: node.context.metrics().api_refusals.clone() })
             }
             None => ApiState::new(local_pages_only),
         };

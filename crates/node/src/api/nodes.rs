@@ -7,13 +7,13 @@ use super::Shared;
 use super::error::ApiError;
 use super::mesh::{body, nothing};
 use super::request::{Answer, Request, empty, json};
-use crate::links;
 use crate::operate::remote::{Member, forget_everywhere};
+use crate::peers::links;
 
 /// The member that the path names, else this node.
 pub(super) fn member<'a>(front: &'a Shared, request: &Request) -> Result<Member<'a>, ApiError> {
-    let name = request.optional_path("node")?.unwrap_or(front.node.id().as_str());
-    Ok(Member::find(&front.node, name)?)
+    let name = request.optional_path("node")?.unwrap_or(front.node.context.id().as_str());
+    Ok(Member::find(&front.node.operations, name)?)
 }
 
 pub(super) async fn status(front: Shared, request: Request) -> Answer {
@@ -40,9 +40,9 @@ pub(super) async fn leave(front: Shared, mut request: Request) -> Answer {
 
 pub(super) async fn forget(front: Shared, mut request: Request) -> Answer {
     nothing(&mut request).await?;
-    json(StatusCode::OK, &forget_everywhere(&front.node, request.path("node")?).await?)
+    json(StatusCode::OK, &forget_everywhere(&front.node.operations, request.path("node")?).await?)
 }
 
 pub(super) async fn links(front: Shared, _request: Request) -> Answer {
-    json(StatusCode::OK, &links::check(&front.node).await)
+    json(StatusCode::OK, &links::check(&front.node.membership).await)
 }

@@ -14,14 +14,14 @@ use super::body::{self, Intake};
 use super::entities::{self, METADATA_BODY_BYTES};
 use super::error::ApiError;
 use super::request::{Answer, Request, json, real_namespace};
-use crate::registry::{ActionChange, RegistryError};
+use crate::actions::registry::{ActionChange, RegistryError};
 
 const WHAT: &str = "the package";
 /// The annotation that names a binding's package.
 const BINDING: &str = "binding";
 
 pub(super) async fn list(front: Shared, request: Request) -> Answer {
-    let packages = front.node.registry().collection(Collection::Packages, request.namespace()?);
+    let packages = front.node.actions.registry().collection(Collection::Packages, request.namespace()?);
     entities::list(&request, "packages", &packages, summary)
 }
 
@@ -33,12 +33,12 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
         other => other.into(),
     };
     if !request.query().flag("inherit", true)? {
-        let entry = front.node.find_entry(Collection::Packages, namespace, name).await.map_err(missing)?;
+        let entry = front.node.actions.find_entry(Collection::Packages, namespace, name).await.map_err(missing)?;
         return json(StatusCode::OK, &whole(&entry));
     }
-    let package = front.node.resolve_package(namespace, name).await.map_err(missing)?;
+    let package = front.node.actions.resolve_package(namespace, name).await.map_err(missing)?;
     request.grant()?.check_namespace(&package.provider.namespace)?;
-    let contents = front.node.registry().contents(&package.provider.namespace, &package.provider.name);
+    let contents = front.node.actions.registry().contents(&package.provider.namespace, &package.provider.name);
     let shown = Package {
         parameters: Some(package.parameters()),
         actions: Some(contents.iter().map(|action| action_json::summary(action)).collect()),
@@ -58,7 +58,7 @@ pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
 pub(super) async fn delete(front: Shared, request: Request) -> Answer {
     let force = request.query().flag("force", false)?;
     let (namespace, name) = (request.namespace()?.to_owned(), request.entity_name()?);
-    let entry = Detached::new(async move { front.node.delete_package(&namespace, &name, force).await }).await?;
+    let entry = Detached::new(async move { front.node.actions.delete_package(&namespace, &name, force).await }).await?;
     json(StatusCode::OK, &whole(&entry))
 }
 

@@ -19,7 +19,7 @@ use super::access::{AccessError, Guard};
 use super::body::{self, Intake};
 use super::error::ApiError;
 use super::query::Query;
-use crate::api_keys::Caller;
+use crate::security::api_keys::Caller;
 
 /// A handler's result.
 pub(super) type Answer = Result<Response, ApiError>;

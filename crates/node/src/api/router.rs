@@ -13,7 +13,7 @@ use super::acceptor::Client;
 use super::access::{Access, AccessError};
 use super::error::ApiError;
 use super::request::{Answer, ApiState, PathParameters, Request, empty};
-use crate::api_keys::{Caller, KeyKind};
+use crate::security::api_keys::{Caller, KeyKind};
 
 const METHODS: &str = "GET, DELETE, POST, PUT, HEAD";
 const HEADERS: &str = "Authorization, Origin, X-Requested-With, Content-Type, Accept, User-Agent, X-Request-ID";
@@ -96,7 +96,7 @@ impl<S: AsRef<ApiState>> Router<S> {
             Err(refused) => (Err(refused), None, false),
         };
         if let (Some(guard), Err(ApiError::Access(error))) = (&self.state().guard, &answer) {
-            guard.refusals.count(error);
+            error.count(&guard.refusals);
         }
         let mut response = answer.unwrap_or_else(|error| refusal(&error, &transaction));
         match (&self.state().guard, key, client.key) {

@@ -9,8 +9,8 @@ use super::Shared;
 use super::body::{self, Intake};
 use super::error::ApiError;
 use super::request::{Answer, Request, json};
-use crate::trust::views::{Changed, NodeRequest, RotateRequest};
-use crate::trust::{Trust, TrustError, Unconfirmed};
+use crate::security::trust::views::{Changed, NodeRequest, RotateRequest};
+use crate::security::trust::{Trust, TrustError, Unconfirmed};
 
 const MAX_BODY_BYTES: u64 = 4 << 10;
 
@@ -65,7 +65,7 @@ pub(super) fn status_of(error: &TrustError) -> StatusCode {
 }
 
 pub(super) fn secured(front: &Shared) -> Result<Arc<Trust>, ApiError> {
-    front.node.trust().cloned().ok_or(TrustError::NotSecured.into())
+    front.node.security.trust().cloned().ok_or(TrustError::NotSecured.into())
 }
 
 fn changed(unconfirmed: Unconfirmed) -> Answer {

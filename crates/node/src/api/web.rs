@@ -17,9 +17,9 @@ use super::invoke::{MAX_WAIT_MS, of_activation};
 use super::request::{Answer, Request, empty};
 use super::router::refusal;
 use super::{Shared, unsupported};
-use crate::guest::GUEST;
-use crate::invocation::{Call, Invoked, Wait};
-use crate::target::Target;
+use crate::actions::target::Target;
+use crate::invoke::invocation::{Call, Invoked, Wait};
+use crate::security::guest::GUEST;
 
 mod argument;
 mod auth;
@@ -75,7 +75,7 @@ fn sandbox(headers: &mut Headers) {
 /// The web action of a path. The error does not tell whether a private action of that name exists.
 async fn exported(front: &Shared, path: &str) -> Result<(WebUrl, Target), ApiError> {
     let url = WebUrl::parse(path).ok_or(WebError::NotFound)?;
-    match front.node.resolve(&url.namespace, &url.name).await {
+    match front.node.actions.resolve(&url.namespace, &url.name).await {
         Ok(target) if target.action.has_flag(WEB_EXPORT) => Ok((url, target)),
         _ => Err(unsupported::system_action(&url.namespace, &url.name).unwrap_or(WebError::NotFound.into())),
     }
@@ -89,7 +89,7 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
     if request.method() != Method::OPTIONS {
         admitted.inspect_err(|_| {
             if let Some(guard) = guard {
-                guard.refusals.count(&AccessError::unauthenticated(request.headers()));
+                AccessError::unauthenticated(request.headers()).count(&guard.refusals);
             }
         })?;
     }
@@ -115,7 +115,7 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
         subject: user.unwrap_or_else(|| GUEST.to_owned()),
     };
     let wait = Wait::For(Duration::from_millis(MAX_WAIT_MS));
-    let (response, activation_id) = match front.node.run_call(target, call, wait).await? {
+    let (response, activation_id) = match front.node.invoker.run_call(target, call, wait).await? {
         Invoked::Ended(record) => {
             (response::of(&record.response, url.extension, request.headers()), record.activation_id.clone())
         }
@@ -129,7 +129,8 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
 }
 
 async fn read_body(front: &Shared, request: &mut Request) -> Result<Bytes, ApiError> {
-    let intake = Intake::new(argument::BODY, front.node.limits().payload_max.bytes(), "Pass large data by reference.");
+    let intake =
+        Intake::new(argument::BODY, front.node.context.limits().payload_max.bytes(), "Pass large data by reference.");
     request.read_bytes(&intake).await.map_err(|error| match error {
         ApiError::TooLarge { bytes, limit, advice, .. } => WebError::TooLarge { bytes, limit, advice }.into(),
         other => other,

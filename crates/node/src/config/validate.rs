@@ -27,7 +27,7 @@ impl NodeConfig {
     pub fn validate(&self) -> Result<(), ConfigError> {
         let mut problems = Problems(Vec::new());
         problems.of_node(&self.node);
-        problems.of_listen(&self.listen, crate::trust::is_secured(&self.node.data_dir));
+        problems.of_listen(&self.listen, embermesh_host::data_dir::is_secured(&self.node.data_dir));
         for address in &self.join {
             problems.unless(address::host_and_port(address, MESH_PORT).as_ref() == Ok(address), || {
                 format!("join: `{address}` is not HOST:PORT: give the mesh address of a node, such as 127.0.0.1:7411")

@@ -5,8 +5,10 @@ use std::time::Duration;
 use embermesh_core::Input;
 use futures::future::BoxFuture;
 
-use crate::known_peers;
-use crate::node::{Leaving, Node};
+use super::Parts;
+use crate::context::Leaving;
+use crate::node::Node;
+use crate::peers::known_peers;
 
 /// How long the journal and the records may each take to finish writing.
 const LAST_WRITES: Duration = Duration::from_secs(10);
@@ -14,50 +16,50 @@ const LAST_WRITES: Duration = Duration::from_secs(10);
 impl Node {
     /// Waits until the node has to shut down, because of `leave` or a newer agent with the same id.
     pub async fn left(&self) -> Leaving {
-        self.lifecycle().left().await
+        self.0.context.lifecycle().left().await
     }
 
     /// Shuts the node down: drains until the configured deadline, notifies the mesh, removes all containers and flushes
     /// pending writes. Unless the node is leaving, it keeps its containers for its next incarnation if the engine
     /// supports that.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.stop_parts())
+        Box::pin(self.0.stop())
     }
+}
 
-    async fn stop_parts(&self) {
+impl Parts {
+    async fn stop(&self) {
         // In this order, so that a concurrent `undrain` can't reopen the journal.
-        self.lifecycle().begin_shutdown();
-        self.journal().promise_no_more();
-        if let Some(faults) = self.faults() {
-            // Injected faults must not delay the shutdown.
-            faults.heal();
-        }
-        let deadline = self.config().protocol.drain_deadline;
-        let hands_over = self.engine().hands_over() && self.lifecycle().leaving().is_none();
+        self.context.lifecycle().begin_shutdown();
+        self.journal.promise_no_more();
+        // Injected faults must not delay the shutdown.
+        self.operations.end_faults();
+        let deadline = self.context.config().protocol.drain_deadline;
+        let hands_over = self.containers.engine().hands_over() && self.context.lifecycle().leaving().is_none();
         if hands_over {
             self.hand_over(deadline).await;
         } else {
             self.stop_work(deadline).await;
         }
-        self.replication().flush(&self.config().journal).await;
-        if self.lifecycle().leaving() == Some(Leaving::Asked) {
-            self.record_transfer().hand_last_records_over().await;
+        self.replication.flush(&self.context.config().journal).await;
+        if self.context.lifecycle().leaving() == Some(Leaving::Asked) {
+            self.records.hand_last_records_over().await;
         }
-        self.membership().leave().await;
-        self.lifecycle().stop_tasks().await;
-        if self.lifecycle().leaving() == Some(Leaving::Asked) {
-            known_peers::forget(self.identity().data_dir());
+        self.membership.leave().await;
+        self.context.lifecycle().stop_tasks().await;
+        if self.context.lifecycle().leaving() == Some(Leaving::Asked) {
+            known_peers::forget(self.context.identity().data_dir());
         }
         if hands_over {
-            self.engine().hand_over(&self.idle_containers()).await;
+            self.containers.engine().hand_over(&self.idle_containers()).await;
         } else {
-            self.engine().shutdown().await;
+            self.containers.engine().shutdown().await;
         }
-        let settled = self.journal().close(LAST_WRITES).await;
-        if !self.records().close(LAST_WRITES).await || !settled {
+        let settled = self.journal.close(LAST_WRITES).await;
+        if !self.records.close(LAST_WRITES).await || !settled {
             tracing::warn!("not all activation records could be written");
         }
-        match self.journal().pending() {
+        match self.journal.pending() {
             0 => {}
             owed => {
                 tracing::warn!(
@@ -66,13 +68,13 @@ impl Node {
                 )
             }
         }
-        self.telemetry().end_history();
+        self.context.telemetry().end_history();
     }
 
     /// Stops the node's work and removes its containers during shutdown.
     async fn stop_work(&self, within: Duration) {
         let deadline_us = u64::try_from(within.as_micros()).unwrap_or(u64::MAX);
-        let end = self.drain_with(Input::StopRequested { deadline_us }, within).await;
+        let end = self.operations.drain_with(Input::StopRequested { deadline_us }, within).await;
         if let Some(end) = end.filter(|end| end.at_peers > 0) {
             tracing::warn!(runs = end.at_peers, "calls that run at peers had not ended in time");
         }
@@ -82,7 +84,7 @@ impl Node {
     /// at the deadline, whose runs the next incarnation checks.
     async fn hand_over(&self, within: Duration) {
         let deadline_us = u64::try_from(within.as_micros()).unwrap_or(u64::MAX);
-        let in_use = self.drain_with(Input::HandOverRequested { deadline_us }, within).await;
+        let in_use = self.operations.drain_with(Input::HandOverRequested { deadline_us }, within).await;
         if in_use.is_none_or(|end| !end.containers.is_empty()) {
             tracing::warn!("runs that have not ended are left to the next start of this node");
         }
@@ -90,7 +92,7 @@ impl Node {
 
     /// The ids of containers that are idle and will get no more runs.
     fn idle_containers(&self) -> Vec<String> {
-        let idle = self.driver().look(|core| core.handed_over());
-        idle.into_iter().map(|number| self.identity().container_id(number).to_string()).collect()
+        let idle = self.context.driver().look(|core| core.handed_over());
+        idle.into_iter().map(|number| self.context.identity().container_id(number).to_string()).collect()
     }
 }

@@ -1,7 +1,7 @@
 //! Starts a node: builds its parts, listens, joins the mesh and resumes pending work.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use embermesh_core::{Epoch, NodeId};
@@ -14,33 +14,38 @@ use embermesh_store::journal::JournalOptions;
 use embermesh_store::{CodeError, CodeStore, Journal, Store, StoreError};
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
+use tokio::sync::mpsc;
 
+use super::mesh_port;
+use crate::actions::Actions;
+use crate::actions::catalog::Catalog;
+use crate::actions::registry::{Registry, RegistryLimits};
+use crate::activations::records::Records;
+use crate::activations::replication::{self, Replication};
 use crate::api::{ApiCertificate, CertificateError};
-use crate::api_keys::host_key::HostKeyError;
-use crate::catalog::Catalog;
 use crate::config::NodeConfig;
-use crate::container_filter::ContainerFilter;
+use crate::containers::Containers;
+use crate::context::{Context, Lifecycle, NodeIdentity};
 use crate::driver::Driver;
-use crate::duplicate_id::{self, Taken};
-use crate::faults::Faults;
-use crate::history::{HistoryError, HistoryFile, HistorySink};
-use crate::known_peers::{is_alone, save_periodically};
-use crate::local_containers::LocalContainers;
-use crate::membership::Membership;
-use crate::metrics::Metrics;
-use crate::net::Net;
-use crate::node::{Lifecycle, Node, NodeIdentity, Parts};
+use crate::invoke::Invoker;
+use crate::leases::Leases;
+use crate::node::{Node, Parts};
+use crate::operate::Operations;
+use crate::operate::faults::Faults;
+use crate::peers::container_filter::ContainerFilter;
+use crate::peers::duplicate_id::{self, Taken};
+use crate::peers::known_peers::{is_alone, save_periodically};
+use crate::peers::membership::Membership;
+use crate::peers::net::Net;
 use crate::peers::{About, Peers};
-use crate::records::Records;
-use crate::registry::{Registry, RegistryLimits};
-use crate::replication::{self, Replication};
-use crate::rpc::runs_for_peers::RunsForPeers;
 use crate::security::Security;
-use crate::sequence::Sequences;
+use crate::security::api_keys::host_key::HostKeyError;
+use crate::security::trust::sealed::SealedDatagrams;
+use crate::security::trust::upkeep::{self, Upkeep};
+use crate::security::trust::{Dialer, Keyring, TrustError};
 use crate::telemetry::Telemetry;
-use crate::trust::sealed::SealedDatagrams;
-use crate::trust::upkeep::{self, Upkeep};
-use crate::trust::{Dialer, Keyring, TrustError};
+use crate::telemetry::history::{HistoryError, HistoryFile, HistorySink};
+use crate::telemetry::metrics::Metrics;
 
 /// How often the node gossips its status and starts due registry exchanges.
 const STATUS_EVERY: Duration = Duration::from_millis(500);
@@ -60,6 +65,8 @@ pub struct Dependencies {
     pub blocking: Blocking,
     /// Receives the node's history. Defaults to the configured history file, if any.
     pub history: Option<Arc<dyn HistorySink>>,
+    /// Runs if the core panics, before any other task sees its half-changed state. An agent ends its process here.
+    pub on_core_panic: fn(),
 }
 
 impl std::fmt::Debug for Dependencies {
@@ -108,8 +115,18 @@ impl Node {
     async fn set_up(config: NodeConfig, dependencies: Dependencies) -> Result<Self, StartError> {
         let protocol = Arc::new(core_config(&config));
         protocol.validate()?;
-        let Dependencies { mut engine, store, mut net, mut datagrams, clock, data_dir, faults, blocking, history } =
-            dependencies;
+        let Dependencies {
+            mut engine,
+            store,
+            mut net,
+            mut datagrams,
+            clock,
+            data_dir,
+            faults,
+            blocking,
+            history,
+            on_core_panic,
+        } = dependencies;
         if let Some(faults) = &faults {
             (engine, net, datagrams) = (faults.engine(engine), faults.net(net), faults.datagrams(datagrams));
         }
@@ -120,8 +137,9 @@ impl Node {
         let api = api_listener.as_ref().map_or(Ok(config.listen.api), TcpListener::local_addr)?;
         let metrics = Metrics::new();
         let keyring = Keyring::load(&config, &data_dir, clock.clone(), blocking, metrics.trust.clone())?;
-        let peers = Arc::new(Peers::new(Dialer::new(net.clone(), keyring.clone()), &config.node.cluster));
-        let security = Security::new(keyring.clone(), &peers, data_dir.path())?;
+        let dialer = Dialer::new(net.clone(), keyring.clone());
+        let peers = Arc::new(Peers::new(Arc::new(dialer.clone()), &config.node.cluster));
+        let security = Security::new(keyring.clone(), dialer, &peers, data_dir.path())?;
         let certificate = ApiCertificate::load(&config.listen, security.trust()).await?;
         if let Some(trust) = security.trust() {
             datagrams = Arc::new(SealedDatagrams { inner: datagrams, keyring: trust.keyring().clone() });
@@ -135,10 +153,10 @@ impl Node {
         let epoch = Epoch(data_dir.next_epoch(clock.wall_us(), known)?);
         let registry =
             Registry::load(store.clone(), config.node.id.clone(), epoch.0, RegistryLimits::from(&config.limits))?
-                .with_keyring(keyring);
+                .with_keyring(keyring.clone());
         let codes = CodeStore::with_limit(data_dir.code_dir(), config.limits.code_max.bytes())?;
         let catalog = Catalog::open(registry, codes, store.as_ref(), blocking)?;
-        let records = Records::start(&config, store.clone(), blocking)?;
+        let writer = Records::start_writer(&config, store.clone(), blocking)?;
         let (votes, replicated) = replication::load(store.copies())?;
         let (journal, mut pending) = Journal::start(store, JournalOptions { blocking, ..JournalOptions::default() })?;
         let id = NodeId::new(&config.node.id);
@@ -151,107 +169,170 @@ impl Node {
         if history.is_some() {
             core = core.with_history();
         }
-        let node = Self(Arc::new(Parts {
-            lifecycle: Lifecycle::new(blocking),
-            driver: Driver::new(core, clock),
-            telemetry: Telemetry::new(metrics, history),
-            local_containers: LocalContainers::new(engine, config.limits.timeout_max),
-            catalog,
-            records,
-            journal,
-            replication: Replication::new(votes),
-            membership: Membership::new(&config, peers),
-            security,
-            runs_for_peers: RunsForPeers::default(),
-            sequences: Sequences::new(&config),
-            faults,
-            identity: NodeIdentity::new(&config, epoch, api, protocol.memory_mb, data_dir),
-            config,
-        }));
+        let (taken_over, to_recover) = mpsc::channel(1);
+        let parts = Arc::new_cyclic(|parts: &Weak<Parts>| {
+            let identity = NodeIdentity::new(&config, epoch, api, protocol.memory_mb, data_dir);
+            let driver = Driver::new(core, clock, parts.clone(), on_core_panic);
+            let telemetry = Telemetry::new(id, epoch, metrics, history);
+            let context = Arc::new(Context::new(config, identity, Lifecycle::new(blocking), driver, telemetry));
+            let (journal, security) = (Arc::new(journal), Arc::new(security));
+            let membership = Arc::new(Membership::new(context.clone(), peers));
+            let actions = Arc::new(Actions::new(catalog.clone(), engine.clone(), membership.clone(), context.clone()));
+            let authenticator = security.authenticator().cloned();
+            let containers =
+                Arc::new(Containers::new(engine, actions.clone(), authenticator, parts.clone(), context.clone()));
+            let leases = Arc::new(Leases::new(
+                membership.clone(),
+                actions.clone(),
+                containers.clone(),
+                keyring.clone(),
+                context.clone(),
+            ));
+            let records = Arc::new(Records::new(writer, journal.clone(), catalog, membership.clone(), context.clone()));
+            let replication = Arc::new(Replication::new(
+                votes,
+                taken_over,
+                journal.clone(),
+                records.clone(),
+                membership.clone(),
+                keyring.clone(),
+                context.clone(),
+            ));
+            let invoker = Arc::new(Invoker::new(
+                actions.clone(),
+                containers.clone(),
+                leases.clone(),
+                records.clone(),
+                journal.clone(),
+                replication.clone(),
+                membership.clone(),
+                context.clone(),
+            ));
+            let operations = Arc::new(Operations::new(
+                faults,
+                actions.clone(),
+                containers.clone(),
+                records.clone(),
+                journal.clone(),
+                replication.clone(),
+                membership.clone(),
+                keyring.clone(),
+                context.clone(),
+            ));
+            Parts {
+                operations,
+                invoker,
+                replication,
+                records,
+                journal,
+                leases,
+                containers,
+                actions,
+                security,
+                keyring,
+                membership,
+                context,
+            }
+        });
+        let lifecycle = parts.context.lifecycle();
         // Count pending activations against the queue limits before any request can arrive.
-        node.load_pending(&mut pending, replicated);
-        node.lifecycle().until_stopped(node.clone().run_timer());
-        node.lifecycle().until_stopped(node.clone().watch_engine());
-        node.adopt_found().await;
-        node.serve(mesh_listener, api_listener, certificate);
-        node.spawn_maintenance();
-        node.join_mesh(datagrams.clone()).await?;
-        if let Some(trust) = node.trust().cloned() {
-            node.lifecycle().until_stopped(Box::pin(Upkeep { node: node.clone(), trust, datagrams }.run()));
+        parts.invoker.load_pending(&mut pending, replicated);
+        // This task keeps the parts alive until the node stops.
+        parts.spawn(|parts| async move { parts.context.driver().run_timer().await });
+        lifecycle.until_stopped(parts.containers.clone().watch_engine());
+        lifecycle.until_stopped(parts.invoker.clone().recover_taken_over(to_recover));
+        parts.containers.adopt_found().await;
+        parts.listen(mesh_listener, api_listener, certificate);
+        parts.spawn_maintenance();
+        parts.join_mesh(datagrams.clone()).await?;
+        if let Some(trust) = parts.security.trust().cloned() {
+            let (members, entries, context) =
+                (parts.membership.clone(), parts.actions.catalog().clone(), parts.context.clone());
+            lifecycle.until_stopped(Box::pin(Upkeep { members, entries, trust, datagrams, context }.run()));
         }
-        node.recover(pending);
-        Ok(node)
+        parts.invoker.recover(pending);
+        Ok(Self(parts))
     }
+}
 
-    fn serve(
-        &self,
-        mesh: Box<dyn crate::net::Listener>,
+impl Parts {
+    fn listen(
+        self: &Arc<Self>,
+        mesh: Box<dyn crate::peers::net::Listener>,
         api: Option<TcpListener>,
         certificate: Option<ApiCertificate>,
     ) {
-        let node = self.clone();
-        let ended = self.lifecycle().stop_signal();
-        self.lifecycle().track(async move {
-            if let Err(error) = crate::rpc::server::serve(node, mesh, ended).await {
+        let lifecycle = self.context.lifecycle();
+        let serving = mesh_port::serve(self.clone(), mesh, lifecycle.stop_signal());
+        lifecycle.track(async move {
+            if let Err(error) = serving.await {
                 tracing::error!(%error, "the mesh port is no longer served");
             }
         });
         if let Some(api) = api {
-            let node = self.clone();
-            let ended = self.lifecycle().stop_signal();
-            self.lifecycle().track(async move {
-                if let Err(error) = crate::api::serve(api, certificate, node, ended).await {
+            let serving = crate::api::serve(api, certificate, self.backend(), lifecycle.stop_signal());
+            lifecycle.track(async move {
+                if let Err(error) = serving.await {
                     tracing::error!(%error, "the API is no longer served");
                 }
             });
         }
     }
 
-    fn spawn_maintenance(&self) {
-        let node = self.clone();
-        self.lifecycle().until_stopped(async move {
+    fn spawn_maintenance(self: &Arc<Self>) {
+        self.spawn(|parts| async move {
             loop {
                 tokio::time::sleep(STATUS_EVERY).await;
-                node.publish_status();
-                node.exchange_where_due();
+                parts.publish_status();
+                parts.actions.exchange_where_due();
             }
         });
-        let node = self.clone();
-        self.lifecycle().until_stopped(async move {
+        self.spawn(|parts| async move {
             loop {
                 tokio::time::sleep(STORE_AGAIN).await;
-                node.catalog().store_merged().await;
+                parts.actions.catalog().store_merged().await;
             }
         });
-        let node = self.clone();
-        self.lifecycle().track(async move { save_periodically(node.identity(), node.peers(), node.lifecycle()).await });
-        let node = self.clone();
-        self.lifecycle().until_stopped(async move { node.code_transfer().restore_copies(node.driver()).await });
-        if self.config().journal.copies > 1 {
-            let node = self.clone();
-            self.lifecycle().until_stopped(async move { node.record_transfer().restore_copies().await });
+        let (context, membership) = (self.context.clone(), self.membership.clone());
+        self.context.lifecycle().track(async move {
+            save_periodically(context.identity(), membership.peers(), context.lifecycle()).await;
+        });
+        self.spawn(|parts| async move { parts.actions.restore_copies().await });
+        if self.context.config().journal.copies > 1 {
+            self.spawn(|parts| async move { parts.records.restore_copies().await });
         }
     }
 
-    async fn join_mesh(&self, datagrams: Arc<dyn Datagrams>) -> Result<(), StartError> {
-        let config = self.config();
-        let mut events = self.membership().join(config, self.identity(), datagrams).await?;
-        self.membership().publish_about(&About {
-            instance: self.identity().instance().to_owned(),
-            api: self.api_addr().to_string(),
+    async fn join_mesh(self: &Arc<Self>, datagrams: Arc<dyn Datagrams>) -> Result<(), StartError> {
+        let identity = self.context.identity();
+        let mut events = self.membership.join(datagrams).await?;
+        self.membership.publish_about(&About {
+            instance: identity.instance().to_owned(),
+            api: identity.api_addr().to_string(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            memory_mb: self.identity().memory_mb(),
-            zone: config.node.zone.clone(),
+            memory_mb: identity.memory_mb(),
+            zone: self.context.config().node.zone.clone(),
         });
         self.publish_status();
-        self.membership().publish_adverts(self.driver());
-        let node = self.clone();
-        self.lifecycle().until_stopped(async move {
+        self.membership.publish_adverts();
+        self.spawn(|parts| async move {
             while let Some(event) = events.recv().await {
-                node.on_gossip(event);
+                parts
+                    .membership
+                    .on_gossip(event, |peer, epoch, digest| parts.actions.on_registry_digest(peer, epoch, digest));
             }
         });
         Ok(())
+    }
+
+    fn publish_status(&self) {
+        self.membership.publish_facts();
+        self.actions.publish_digest();
+    }
+
+    /// Spawns a task that is dropped when the node stops.
+    fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {
+        self.context.lifecycle().until_stopped(task(self.clone()));
     }
 }
 

@@ -1,13 +1,14 @@
 //! `leave` and `undrain`: a node's way out of the mesh, and back into service.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use embermesh_core::Input;
 use tokio_util::sync::CancellationToken;
 
 use super::OperatorError;
-use crate::node::{Leaving, Node};
+use crate::context::Leaving;
+use crate::operate::Operations;
 
 const HAND_OVER_TRIES: u32 = 5;
 /// Doubles after each try.
@@ -28,24 +29,24 @@ enum State {
 }
 
 impl Departure {
-    pub(super) fn begin(&self, node: &Node, force: bool) {
+    pub(super) fn begin(&self, operations: &Arc<Operations>, force: bool) {
         let mut state = self.lock();
-        node.journal().promise_no_more();
+        operations.journal.promise_no_more();
         if force {
             *state = State::Going;
-            node.lifecycle().request_shutdown(Leaving::Asked);
+            operations.context.lifecycle().request_shutdown(Leaving::Asked);
         } else if matches!(*state, State::Staying | State::Failed(_)) {
-            let (attempt, leaver) = (CancellationToken::new(), node.clone());
+            let (attempt, leaver) = (CancellationToken::new(), operations.clone());
             *state = State::Preparing(attempt.clone());
-            node.lifecycle().until_stopped(async move {
+            operations.context.lifecycle().until_stopped(async move {
                 if let Some(prepared) = attempt.run_until_cancelled(prepare(&leaver)).await {
-                    leaver.lifecycle().departure().finish(&leaver, &attempt, prepared);
+                    leaver.departure.finish(&leaver, &attempt, prepared);
                 }
             });
         }
     }
 
-    fn finish(&self, node: &Node, attempt: &CancellationToken, prepared: Result<(), String>) {
+    fn finish(&self, operations: &Operations, attempt: &CancellationToken, prepared: Result<(), String>) {
         let mut state = self.lock();
         if attempt.is_cancelled() || matches!(*state, State::Going) {
             return;
@@ -53,21 +54,21 @@ impl Departure {
         match prepared {
             Ok(()) => {
                 *state = State::Going;
-                node.lifecycle().request_shutdown(Leaving::Asked);
+                operations.context.lifecycle().request_shutdown(Leaving::Asked);
             }
             Err(reason) => {
                 tracing::error!("{reason}");
                 *state = State::Failed(reason);
-                accept_again(node);
+                accept_again(operations);
             }
         }
     }
 
     /// Ends a drain, and a leave that is still being prepared.
-    pub(super) fn cancel(&self, node: &Node) -> Result<(), OperatorError> {
+    pub(super) fn cancel(&self, operations: &Operations) -> Result<(), OperatorError> {
         let mut state = self.lock();
-        if matches!(*state, State::Going) || node.lifecycle().is_stopping() {
-            let id = node.id();
+        if matches!(*state, State::Going) || operations.context.lifecycle().is_stopping() {
+            let id = operations.context.id();
             return Err(OperatorError::Conflict(format!(
                 "node {id} is shutting down: start it again once it has ended"
             )));
@@ -75,10 +76,10 @@ impl Departure {
         if let State::Preparing(attempt) = std::mem::take(&mut *state) {
             attempt.cancel();
         }
-        accept_again(node);
+        accept_again(operations);
         drop(state);
-        node.step(Input::UndrainRequested);
-        node.publish_status();
+        operations.context.step(Input::UndrainRequested);
+        operations.membership.publish_facts();
         Ok(())
     }
 
@@ -95,20 +96,20 @@ impl Departure {
     }
 }
 
-fn accept_again(node: &Node) {
-    node.journal().promise_again();
+fn accept_again(operations: &Operations) {
+    operations.journal.promise_again();
     // A signal may have begun the shutdown meanwhile.
-    if node.lifecycle().is_stopping() {
-        node.journal().promise_no_more();
+    if operations.context.lifecycle().is_stopping() {
+        operations.journal.promise_no_more();
     }
 }
 
-async fn prepare(node: &Node) -> Result<(), String> {
-    node.replication().leave_pairs(&node.config().journal).await;
-    node.journal().emptied().await;
-    let (code, records) = (node.code_transfer(), node.record_transfer());
+async fn prepare(operations: &Operations) -> Result<(), String> {
+    operations.replication.leave_pairs(&operations.context.config().journal).await;
+    operations.journal.emptied().await;
+    let (code, records) = (&operations.actions, &operations.records);
     retry("code", || code.hand_code_over()).await?;
-    retry("activation records", || records.hand_records_over(node.config().journal.copies)).await
+    retry("activation records", || records.hand_records_over(operations.context.config().journal.copies)).await
 }
 
 async fn retry<F: Future<Output = Result<(), String>>>(what: &str, hand_over: impl Fn() -> F) -> Result<(), String> {

@@ -8,10 +8,10 @@ use futures::{Stream, stream};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
-use crate::node::Node;
+use crate::context::Context;
 
-pub(super) fn of(node: &Node) -> impl Stream<Item = Arc<EventView>> + use<> {
-    follow(node.events(), node.id().to_string())
+pub(super) fn of(context: &Context) -> impl Stream<Item = Arc<EventView>> + use<> {
+    follow(context.telemetry().events(), context.id().to_string())
 }
 
 /// Streams the events. Events that a slow reader missed are replaced by one `lagged` event with their count.

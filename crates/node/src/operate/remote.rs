@@ -14,8 +14,8 @@ use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 
 use super::{INTENT_PATIENCE, OperatorError, events, service};
-use crate::node::Node;
-use crate::rpc::channel::Channel;
+use crate::operate::Operations;
+use crate::peers::channel::Channel;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The wait for a peer that drains by its own deadline.
@@ -24,28 +24,29 @@ const CALLS_AT_ONCE: usize = 64;
 
 /// The member that a command is for.
 pub(crate) struct Member<'a> {
-    node: &'a Node,
+    operations: &'a Arc<Operations>,
     id: NodeId,
     /// `None` for this node.
     client: Option<OperatorClient<Channel>>,
 }
 
 impl<'a> Member<'a> {
-    pub(crate) fn find(node: &'a Node, name: &str) -> Result<Self, OperatorError> {
+    pub(crate) fn find(operations: &'a Arc<Operations>, name: &str) -> Result<Self, OperatorError> {
         let id = NodeId::new(name);
-        if id == *node.id() {
-            return Ok(Self { node, id, client: None });
+        if id == *operations.context.id() {
+            return Ok(Self { operations, id, client: None });
         }
-        let address = node.peers().mesh_addr(name).ok_or_else(|| unknown(name))?;
-        Ok(Self { node, client: Some(service::client(node, address, Some(&id))), id })
+        let address = operations.membership.peers().mesh_addr(name).ok_or_else(|| unknown(name))?;
+        Ok(Self { operations, client: Some(operations.membership.peers().operator_client(address, Some(&id))), id })
     }
 
     pub(crate) async fn status(&self) -> Result<mesh_api::Status, OperatorError> {
         if self.client.is_none() {
-            return Ok(self.node.status());
+            return Ok(self.operations.status());
         }
         // Older versions answer `Inspect`, too.
-        let mut client = self.node.peers().client(&self.id).ok_or_else(|| unknown(self.id.as_str()))?;
+        let mut client =
+            self.operations.membership.peers().client(&self.id).ok_or_else(|| unknown(self.id.as_str()))?;
         let request = v1::InspectRequest { what: "status".to_owned() };
         self.parse(&self.reply(CALL_TIMEOUT, client.inspect(request)).await?.json)
     }
@@ -66,7 +67,7 @@ impl<'a> Member<'a> {
 
     /// The member's events from now on. The stream ends when the connection does.
     pub(crate) async fn events(&self) -> Result<BoxStream<'static, Arc<EventView>>, OperatorError> {
-        let Some(mut client) = self.client.clone() else { return Ok(events::of(self.node).boxed()) };
+        let Some(mut client) = self.client.clone() else { return Ok(events::of(&self.operations.context).boxed()) };
         let messages = self.reply(CALL_TIMEOUT, client.watch(v1::WatchRequest {})).await?;
         // The client keeps the connection open.
         let events = stream::unfold((messages, client), |(mut messages, client)| async move {
@@ -77,7 +78,9 @@ impl<'a> Member<'a> {
     }
 
     async fn run<T: DeserializeOwned>(&self, command: Command, wait: Duration) -> Result<T, OperatorError> {
-        let Some(mut client) = self.client.clone() else { return self.parse(&service::run(self.node, command).await?) };
+        let Some(mut client) = self.client.clone() else {
+            return self.parse(&service::run(self.operations, command).await?);
+        };
         let request = v1::OperateRequest { node_id: self.id.to_string(), command: Some(command) };
         self.parse(&self.reply(wait, client.operate(request)).await?.json)
     }
@@ -114,14 +117,15 @@ impl<'a> Member<'a> {
 }
 
 /// Removes a dead node from the members of this node and of all live peers.
-pub(crate) async fn forget_everywhere(node: &Node, dead: &str) -> Result<Forgotten, OperatorError> {
-    let mut was_known = service::forget(node, dead)?;
+pub(crate) async fn forget_everywhere(operations: &Arc<Operations>, dead: &str) -> Result<Forgotten, OperatorError> {
+    let mut was_known = service::forget(operations, dead)?;
     let ask = |peer: NodeId| async move {
-        let asked =
-            async { Member::find(node, peer.as_str())?.run(Command::Forget(dead.to_owned()), CALL_TIMEOUT).await };
+        let asked = async {
+            Member::find(operations, peer.as_str())?.run(Command::Forget(dead.to_owned()), CALL_TIMEOUT).await
+        };
         asked.await
     };
-    let peers: Vec<NodeId> = node.peers().live().into_iter().map(|(id, _)| id).collect();
+    let peers: Vec<NodeId> = operations.membership.peers().live().into_iter().map(|(id, _)| id).collect();
     let answers: Vec<Result<bool, OperatorError>> =
         stream::iter(peers).map(ask).buffered(CALLS_AT_ONCE).collect().await;
     was_known |= answers.contains(&Ok(true));

@@ -1,6 +1,6 @@
 //! The gRPC service `Operator`: runs operators' commands at this node, and answers probes.
 
-use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::NodeId;
@@ -8,31 +8,23 @@ use embermesh_core::trust::Identity;
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_proto::v1::operate_request::Command;
-use embermesh_proto::v1::operator_client::OperatorClient;
 use embermesh_proto::v1::operator_server::{Operator, OperatorServer};
 use futures::stream::{BoxStream, StreamExt as _};
 use serde_json::json;
-use tonic::codegen::http::Uri;
 use tonic::{Request, Response, Status};
 
 use super::{OperatorError, events};
-use crate::node::Node;
-use crate::rpc::channel::Channel;
-use crate::rpc::peer_authorization::{Sender, authorized};
+use crate::operate::Operations;
+use crate::security::peer_authorization::{Sender, authorized};
 
 const MAX_REQUEST_BYTES: usize = 33 << 10;
 
 pub(crate) struct Service {
-    node: Node,
+    operations: Arc<Operations>,
 }
 
-pub(crate) fn server(node: Node) -> OperatorServer<Service> {
-    OperatorServer::new(Service { node }).max_decoding_message_size(MAX_REQUEST_BYTES)
-}
-
-/// A client on a new connection, which closes when the client is dropped.
-pub(crate) fn client(node: &Node, to: SocketAddr, peer: Option<&NodeId>) -> OperatorClient<Channel> {
-    OperatorClient::with_origin(node.peers().dial(to, peer), Uri::from_static("http://peer"))
+pub(crate) fn server(operations: Arc<Operations>) -> OperatorServer<Service> {
+    OperatorServer::new(Service { operations }).max_decoding_message_size(MAX_REQUEST_BYTES)
 }
 
 #[tonic::async_trait]
@@ -40,13 +32,13 @@ impl Operator for Service {
     type WatchStream = BoxStream<'static, Result<v1::WatchEvent, Status>>;
 
     async fn operate(&self, request: Request<v1::OperateRequest>) -> Result<Response<v1::OperateReply>, Status> {
-        let (v1::OperateRequest { node_id, command }, own) = (request.into_inner(), self.node.id());
+        let (v1::OperateRequest { node_id, command }, own) = (request.into_inner(), self.operations.context.id());
         if node_id != own.as_str() {
             return Err(Status::not_found(format!("node {node_id} is gone, and node {own} now has its address")));
         }
         let command = command.ok_or_else(|| Status::unimplemented("this version does not know the command"))?;
         tracing::info!(?command, "a peer passed on an operator's command");
-        match run(&self.node, command).await {
+        match run(&self.operations, command).await {
             Ok(json) => Ok(Response::new(v1::OperateReply { json })),
             Err(OperatorError::Conflict(why)) => Err(Status::failed_precondition(why)),
             Err(error) => Err(Status::unavailable(error.to_string())),
@@ -54,13 +46,18 @@ impl Operator for Service {
     }
 
     async fn watch(&self, _: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let node = self.node.clone();
-        let events = events::of(&node).map(|event| Ok(v1::WatchEvent { json: json!(event).to_string().into() }));
-        Ok(Response::new(events.take_until(async move { node.lifecycle().stopped().await }).boxed()))
+        let operations = self.operations.clone();
+        let events =
+            events::of(&operations.context).map(|event| Ok(v1::WatchEvent { json: json!(event).to_string().into() }));
+        Ok(Response::new(events.take_until(async move { operations.context.lifecycle().stopped().await }).boxed()))
     }
 
     async fn probe(&self, request: Request<v1::ProbeRequest>) -> Result<Response<v1::ProbeReply>, Status> {
-        self.node.membership().links().answer(&self.node, authorized(self.node.keyring(), request)?).map(Response::new)
+        self.operations
+            .membership
+            .links()
+            .answer(&self.operations.membership, authorized(self.operations.keyring.as_deref(), request)?)
+            .map(Response::new)
     }
 }
 
@@ -71,33 +68,33 @@ impl Sender for v1::ProbeRequest {
 }
 
 /// Runs a command at this node. Returns its outcome as JSON.
-pub(super) async fn run(node: &Node, command: Command) -> Result<Vec<u8>, OperatorError> {
+pub(super) async fn run(operations: &Arc<Operations>, command: Command) -> Result<Vec<u8>, OperatorError> {
     let outcome = match command {
         Command::Drain(v1::DrainCommand { deadline_ms, force }) => {
-            let (node, deadline) = (node.clone(), deadline_ms.map(Duration::from_millis));
+            let (operations, deadline) = (operations.clone(), deadline_ms.map(Duration::from_millis));
             // The drain continues if its caller goes away.
-            json!(Detached::new(async move { node.drain(deadline, force).await }).await?)
+            json!(Detached::new(async move { operations.drain(deadline, force).await }).await?)
         }
         Command::Undrain(_) => {
-            node.lifecycle().departure().cancel(node)?;
+            operations.departure.cancel(operations)?;
             json!(null)
         }
         Command::Leave(v1::LeaveCommand { force }) => {
-            node.leave(force);
+            operations.leave(force);
             json!(null)
         }
-        Command::Forget(dead) => json!(forget(node, &dead)?),
+        Command::Forget(dead) => json!(forget(operations, &dead)?),
     };
     Ok(outcome.to_string().into())
 }
 
 /// Removes a dead node from this node's members. Returns whether it was one.
-pub(super) fn forget(node: &Node, dead: &str) -> Result<bool, OperatorError> {
-    let forgotten = node.peers().forget(&NodeId::new(dead));
-    if dead == node.id().as_str() || node.peers().known(dead).is_some() {
+pub(super) fn forget(operations: &Operations, dead: &str) -> Result<bool, OperatorError> {
+    let forgotten = operations.membership.peers().forget(&NodeId::new(dead));
+    if dead == operations.context.id().as_str() || operations.membership.peers().known(dead).is_some() {
         return Err(OperatorError::Conflict(format!(
             "node {dead} is live at {}, and only dead nodes can be forgotten: use `embermesh leave --node {dead}` first",
-            node.id()
+            operations.context.id()
         )));
     }
     Ok(forgotten)

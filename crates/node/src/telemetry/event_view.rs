@@ -1,25 +1,34 @@
 //! Converts the core's events to their API form.
 
 use embermesh_core::ids::{IntentId, LeaseId};
-use embermesh_core::output::Event;
-use embermesh_core::{ActionId, ContainerId, Fence, NodeId};
+use embermesh_core::output::{Event, IntentEnd, IntentKind};
+use embermesh_core::{ActionId, ContainerId, Epoch, Fence, NodeId};
 use embermesh_host::clock::wall_ms;
 use embermesh_types::mesh_api;
 
-use crate::node::NodeIdentity;
-use crate::status::{end_words, kind_name};
+/// The incarnation whose events these are.
+pub(super) struct Source {
+    pub(super) node: NodeId,
+    pub(super) epoch: Epoch,
+}
 
-pub(super) fn of(identity: &NodeIdentity, event: Event) -> mesh_api::EventView {
+impl Source {
+    fn container_id(&self, number: u64) -> ContainerId {
+        ContainerId { owner: self.node.clone(), epoch: self.epoch, number }
+    }
+}
+
+pub(super) fn of(source: &Source, event: Event) -> mesh_api::EventView {
     let mut view = mesh_api::EventView {
         at_ms: wall_ms(),
-        node_id: identity.id().to_string(),
+        node_id: source.node.to_string(),
         kind: String::new(),
         container_id: None,
         action: None,
         peer: None,
         detail: None,
     };
-    let own = |number: u64| Some(identity.container_id(number).to_string());
+    let own = |number: u64| Some(source.container_id(number).to_string());
     let mut container = |kind: &str, number: u64, action: &ActionId| {
         view.kind = kind.to_owned();
         view.container_id = own(number);
@@ -42,13 +51,13 @@ pub(super) fn of(identity: &NodeIdentity, event: Event) -> mesh_api::EventView {
             container("container_evicted", *n, action);
             view.detail = for_action.as_ref().map(|action| format!("for {action}"));
         }
-        _ => other_event(identity, &event, &mut view),
+        _ => other_event(source, &event, &mut view),
     }
     view
 }
 
-fn other_event(identity: &NodeIdentity, event: &Event, view: &mut mesh_api::EventView) {
-    let own = |number: &u64| Some(identity.container_id(*number).to_string());
+fn other_event(source: &Source, event: &Event, view: &mut mesh_api::EventView) {
+    let own = |number: &u64| Some(source.container_id(*number).to_string());
     let intent = |id: &IntentId, view: &mut mesh_api::EventView, kind: &str| {
         view.kind = kind.to_owned();
         view.container_id = Some(ContainerId::to_string(&id.container));
@@ -57,7 +66,7 @@ fn other_event(identity: &NodeIdentity, event: &Event, view: &mut mesh_api::Even
         view.kind = kind.to_owned();
         view.peer = Some(holder.to_string());
         view.container_id = own(number);
-        view.detail = Some(LeaseId { owner: identity.id().clone(), fence: *fence }.to_string());
+        view.detail = Some(LeaseId { owner: source.node.clone(), fence: *fence }.to_string());
     };
     let peer = |view: &mut mesh_api::EventView, kind: &str, peer: &NodeId, detail: String| {
         view.kind = kind.to_owned();
@@ -124,7 +133,7 @@ fn other_event(identity: &NodeIdentity, event: &Event, view: &mut mesh_api::Even
         }
         Event::ColdStart { action, at, cause } => {
             peer(view, "cold_start", at, cause.to_string());
-            view.peer.take_if(|_| at == identity.id());
+            view.peer.take_if(|_| *at == source.node);
             view.action = Some(action.to_string());
         }
         Event::HomeAsked { home, action } => {
@@ -153,6 +162,27 @@ fn snake_case(variant: &impl std::fmt::Debug) -> String {
         name.extend(letter.to_lowercase());
     }
     name
+}
+
+pub(crate) fn kind_name(kind: IntentKind) -> &'static str {
+    match kind {
+        IntentKind::Pause => "pause",
+        IntentKind::Remove => "remove",
+    }
+}
+
+/// The outcome of a round, as a keyword and an explanation.
+pub(crate) fn end_words(end: &IntentEnd) -> (&'static str, String) {
+    match end {
+        IntentEnd::Committed => ("committed", "nobody objected".to_owned()),
+        IntentEnd::Vetoed { by } => {
+            let each: Vec<String> = by.iter().map(|(n, h)| format!("{n} vetoed for {} ms", h / 1000)).collect();
+            ("vetoed", each.join(", "))
+        }
+        IntentEnd::Used => ("cancelled", "a lease or a run came first".to_owned()),
+        IntentEnd::Late => ("cancelled", "this node was stalled past the window; a new round follows".to_owned()),
+        IntentEnd::Overtaken => ("cancelled", "the container left the state that the intent was for".to_owned()),
+    }
 }
 
 #[cfg(test)]

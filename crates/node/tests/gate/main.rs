@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use embermesh_core::mutations::{Mutation, set};
 use embermesh_node::Node;
-use embermesh_node::invocation::{Invoked, Wait};
+use embermesh_node::invoke::invocation::{Invoked, Wait};
 use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_client::MeshClient;
 use embermesh_store::Store;

@@ -1,9 +1,9 @@
 //! Images that actions name: what their runtimes answer says whether they can be used again.
 
 use embermesh_node::Node;
+use embermesh_node::actions::registry::ActionChange;
 use embermesh_node::config::ByteSize;
-use embermesh_node::invocation::{Call, Invoked, Wait};
-use embermesh_node::registry::ActionChange;
+use embermesh_node::invoke::invocation::{Call, Invoked, Wait};
 use embermesh_store::{ActivationRecord, ActivationStatus};
 use embermesh_types::action::Kind;
 use serde_json::{Value, json};

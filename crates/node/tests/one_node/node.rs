@@ -10,10 +10,10 @@ use embermesh_gossip::UdpDatagrams;
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::Clock;
 use embermesh_host::data_dir::DataDir;
+use embermesh_node::actions::registry::{ActionChange, LimitsChange};
 use embermesh_node::config::{ByteSize, EngineSection, ListenSection, NodeConfig, NodeSection, ProtocolSection};
-use embermesh_node::invocation::{Call, InvokeError, Invoked, Wait};
-use embermesh_node::net::HostNet;
-use embermesh_node::registry::{ActionChange, LimitsChange};
+use embermesh_node::invoke::invocation::{Call, InvokeError, Invoked, Wait};
+use embermesh_node::peers::net::HostNet;
 use embermesh_node::{Dependencies, Node, StartError};
 use embermesh_types::action::{ActionEntry, Kind};
 use serde_json::json;
@@ -123,6 +123,7 @@ pub(crate) async fn start_as(
             faults: None,
             blocking: Blocking::Threads,
             history: None,
+            on_core_panic: || {},
         };
         match Node::start(config, dependencies).await {
             Ok(node) => return node,

@@ -1,6 +1,6 @@
 //! When records can be read.
 
-use embermesh_node::invocation::{Invoked, Wait};
+use embermesh_node::invoke::invocation::{Invoked, Wait};
 use embermesh_store::ActivationFilter;
 
 use crate::node::SOON;

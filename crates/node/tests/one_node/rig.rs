@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use embermesh_node::Node;
 use embermesh_node::config::ByteSize;
-use embermesh_node::invocation::{InvokeError, Invoked, Wait};
+use embermesh_node::invoke::invocation::{InvokeError, Invoked, Wait};
 use embermesh_store::{ActivationRecord, ActivationStatus};
 use serde_json::json;
 use tempfile::TempDir;

@@ -5,7 +5,7 @@ use std::task::Poll;
 use std::thread;
 
 use embermesh_node::Node;
-use embermesh_node::invocation::{Invoked, Wait};
+use embermesh_node::invoke::invocation::{Invoked, Wait};
 use futures::poll;
 use serde_json::json;
 

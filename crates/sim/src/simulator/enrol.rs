@@ -4,10 +4,11 @@ use std::error::Error;
 use std::sync::OnceLock;
 
 use embermesh_core::api_keys::ApiKeys;
+use embermesh_host::data_dir::is_secured;
 use embermesh_node::Node;
-use embermesh_node::trust::enrol::Enrolment;
-use embermesh_node::trust::views::{Backup, NewToken};
-use embermesh_node::trust::{TokenTerms, is_secured};
+use embermesh_node::security::trust::TokenTerms;
+use embermesh_node::security::trust::enrol::Enrolment;
+use embermesh_node::security::trust::views::{Backup, NewToken};
 
 use super::net::SimulatedNet;
 

@@ -12,7 +12,7 @@ use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::Clock;
 use embermesh_host::data_dir::DataDir;
 use embermesh_node::config::{ByteSize, EngineSection, GossipSection, ListenSection, NodeConfig, NodeSection};
-use embermesh_node::trust::enrol::Enrolment;
+use embermesh_node::security::trust::enrol::Enrolment;
 use embermesh_node::{Dependencies, Node};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
@@ -154,6 +154,8 @@ impl Host {
             faults: None,
             blocking: Blocking::Inline,
             history: Some(self.observer.clone()),
+            // The run goes on, and reports the panic as a violation.
+            on_core_panic: || {},
         };
         let node = Node::start(config, dependencies).await?;
         if let Some(operator) = &self.operator {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use embermesh_gossip::{DatagramSocket, Datagrams};
-use embermesh_node::net::{Listener, Net, Stream};
+use embermesh_node::peers::net::{Listener, Net, Stream};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use turmoil::net::{TcpListener, TcpStream, UdpSocket, lookup_host};

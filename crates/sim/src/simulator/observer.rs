@@ -10,8 +10,8 @@ use embermesh_core::history::{Fact, Glance, Judge, Record, Violation};
 use embermesh_core::output::IntentEnd;
 use embermesh_core::time::SECOND;
 use embermesh_core::{ActivationId, Micros, Node as Core, Time};
-use embermesh_node::history::HistorySink;
-use embermesh_node::invocation::{InvokeError, Invoked};
+use embermesh_node::invoke::invocation::{InvokeError, Invoked};
+use embermesh_node::telemetry::history::HistorySink;
 use embermesh_store::{ActivationRecord, ActivationStatus};
 
 use super::engine::Answered;

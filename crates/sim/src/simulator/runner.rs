@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use embermesh_node::invocation::{Call, Wait};
-use embermesh_node::registry::{ActionChange, LimitsChange};
+use embermesh_node::actions::registry::{ActionChange, LimitsChange};
+use embermesh_node::invoke::invocation::{Call, Wait};
 use embermesh_store::ActivationRecord;
 use embermesh_types::action::{KeyValue, Kind};
 use serde_json::json;

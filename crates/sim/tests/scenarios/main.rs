@@ -10,9 +10,9 @@ mod trust_rules;
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_node::actions::registry::{ActionChange, LimitsChange};
 use embermesh_node::config::{JournalSection, ProtocolSection};
-use embermesh_node::invocation::{Call, InvokeError, Invoked, Wait};
-use embermesh_node::registry::{ActionChange, LimitsChange};
+use embermesh_node::invoke::invocation::{Call, InvokeError, Invoked, Wait};
 use embermesh_sim::simulator::{
     Answered, Loses, NodeSetting, Parameters, Pending, Setting, World, on_a_thread_of_the_seed,
 };

@@ -1,7 +1,7 @@
 //! Secured meshes, with real TLS and sealed gossip.
 
-use embermesh_node::trust::TrustError;
-use embermesh_node::trust::views::{NewToken, TrustView};
+use embermesh_node::security::trust::TrustError;
+use embermesh_node::security::trust::views::{NewToken, TrustView};
 use embermesh_proto::v1;
 use prost::Message as _;
 

@@ -1,9 +1,9 @@
 //! Checks that the `process` engine keeps actions from the node's keys.
 
 use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
+use embermesh_host::data_dir::is_secured;
 use embermesh_host::local_nodes::running_on;
 use embermesh_node::config::{ConfinementPolicy, EngineKind, NodeConfig};
-use embermesh_node::trust::is_secured;
 
 use super::Finding;
 use crate::agent::OWN_PROGRAM;

@@ -1,6 +1,6 @@
 //! The check of a secured node's certificate, and of its mesh's seal.
 
-use embermesh_node::trust::views::TrustView;
+use embermesh_node::security::trust::views::TrustView;
 
 use super::Finding;
 use crate::output::utc;

@@ -11,7 +11,7 @@ use super::*;
 use crate::api::body::{self, Intake};
 use crate::api::request::{JSON, json, with_body};
 use crate::api::{GET, POST};
-use crate::invocation::InvokeError;
+use crate::invoke::invocation::InvokeError;
 
 impl AsRef<Self> for ApiState {
     fn as_ref(&self) -> &Self {

@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 use super::media::{self, Class};
 use crate::api::body::bad_json;
 use crate::api::error::ApiError;
-use crate::invocation::InvokeError;
+use crate::invoke::invocation::InvokeError;
 
 /// The body's name in error messages.
 pub(super) const BODY: &str = "the request's body";

@@ -8,7 +8,7 @@ use embermesh_types::annotations::REQUIRE_AUTH;
 use super::WebError;
 use crate::api::access::{KEY_BYTES, sent_key};
 use crate::api::request::{ApiState, Request};
-use crate::guest::API_KEY;
+use crate::security::guest::API_KEY;
 
 const SECRET_HEADER: &str = "x-require-whisk-auth";
 

@@ -3,7 +3,7 @@
 use embermesh_types::name::DEFAULT_PACKAGE;
 use percent_encoding::percent_decode_str;
 
-use crate::registry::check_name;
+use crate::actions::registry::check_name;
 
 #[derive(Debug)]
 pub(super) struct WebUrl {

@@ -1,0 +1,477 @@
+//! All actions, sequences and packages that this node knows, whether created here or at a peer.
+//!
+//! Every node knows every action. A change becomes durable at one node and then spreads by gossip and anti-entropy. The
+//! higher revision wins on every node, so the order of arrival doesn't matter. Deleted actions stay as tombstones.
+//! Reads never wait for the disk. Changes block and belong on a blocking thread.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use embermesh_store::{Store, StoreError};
+use embermesh_types::name;
+
+use crate::config::LimitsSection;
+use crate::security::trust::Keyring;
+
+mod annotation_checks;
+mod authorship;
+mod change;
+mod error;
+mod inventory;
+mod name_checks;
+mod references;
+pub(crate) mod wire;
+
+use embermesh_types::action::{ActionEntry, Collection, EntryRevision};
+use embermesh_types::name::EntityName;
+
+pub use change::{ActionChange, BUILTINS, CodeRef, LimitsChange, MAX_METADATA_BYTES};
+pub use error::RegistryError;
+pub use name_checks::check_name;
+pub use references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
+
+/// The registry. One for the node, shared.
+#[derive(Debug)]
+pub struct Registry {
+    store: Arc<dyn Store>,
+    node_id: String,
+    epoch: u64,
+    limits: RegistryLimits,
+    /// Serialises changes. Held from reading the current entry until the new one is visible.
+    change: Mutex<()>,
+    known: RwLock<Known>,
+    keyring: Option<Arc<Keyring>>,
+}
+
+/// This node's limits on the actions that users register.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RegistryLimits {
+    pub memory_min_mb: u64,
+    pub memory_max_mb: u64,
+    pub timeout_max_ms: u64,
+    pub concurrency_max: u32,
+    pub code_max_bytes: u64,
+    /// The most entries, including tombstones.
+    pub actions_max: usize,
+}
+
+impl From<&LimitsSection> for RegistryLimits {
+    fn from(limits: &LimitsSection) -> Self {
+        Self {
+            memory_min_mb: limits.memory_min_mb,
+            memory_max_mb: limits.memory_max_mb,
+            timeout_max_ms: u64::try_from(limits.timeout_max.as_millis()).unwrap_or(u64::MAX),
+            concurrency_max: limits.concurrency_max,
+            code_max_bytes: limits.code_max.bytes(),
+            actions_max: limits.actions_max as usize,
+        }
+    }
+}
+
+/// The result of a deletion.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Deleted {
+    /// The entry before the deletion.
+    pub last: Arc<ActionEntry>,
+    /// The entry's tombstone, followed by those of its actions if it is a package.
+    pub tombstones: Vec<Arc<ActionEntry>>,
+}
+
+/// (namespace, name, revision) of an action, tombstones included.
+pub type SummaryItem = (String, String, EntryRevision);
+
+impl Registry {
+    /// Loads the entries from the store. Revisions made here carry `node_id` and a counter of at least the node's
+    /// `epoch`, so that a node that lost its store does not reuse a revision.
+    pub fn load(
+        store: Arc<dyn Store>,
+        node_id: impl Into<String>,
+        epoch: u64,
+        limits: RegistryLimits,
+    ) -> Result<Self, StoreError> {
+        let mut known = Known::default();
+        for entry in store.load_actions()? {
+            known.put(Arc::new(entry));
+        }
+        Ok(Self {
+            store,
+            node_id: node_id.into(),
+            epoch,
+            limits,
+            change: Mutex::new(()),
+            known: RwLock::new(known),
+            keyring: None,
+        })
+    }
+
+    /// With a keyring, own revisions are signed and those of peers are verified.
+    pub(crate) fn with_keyring(self, keyring: Option<Arc<Keyring>>) -> Self {
+        Self { keyring, ..self }
+    }
+
+    /// The entry of any collection, unless it is deleted.
+    pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
+        self.read().get(namespace, name).filter(|entry| !entry.deleted).cloned()
+    }
+
+    /// The action or its tombstone.
+    pub fn get_any(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
+        self.read().get(namespace, name).cloned()
+    }
+
+    /// The live entry, which has to be of that collection.
+    pub fn get_in(
+        &self,
+        collection: Collection,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Arc<ActionEntry>, RegistryError> {
+        let entry = self.get(namespace, name).ok_or_else(|| RegistryError::not_found(collection, namespace, name))?;
+        check_collection(&entry, collection)?;
+        Ok(entry)
+    }
+
+    /// A namespace's live entries of one collection, most recently changed first.
+    pub fn collection(&self, collection: Collection, namespace: &str) -> Vec<Arc<ActionEntry>> {
+        self.select(namespace, |entry| entry.kind.collection() == collection)
+    }
+
+    /// The actions in a package, most recently changed first.
+    pub fn contents(&self, namespace: &str, package: &str) -> Vec<Arc<ActionEntry>> {
+        self.select(namespace, |entry| name::split(&entry.name).0 == Some(package))
+    }
+
+    /// One page of a namespace's actions.
+    pub fn list(&self, namespace: &str, skip: usize, limit: usize) -> Vec<Arc<ActionEntry>> {
+        self.collection(Collection::Actions, namespace).into_iter().skip(skip).take(limit).collect()
+    }
+
+    pub fn count(&self, namespace: &str) -> usize {
+        self.read().live(namespace).filter(|entry| is_live_action(entry)).count()
+    }
+
+    /// Actions in all namespaces, deleted ones not counted.
+    pub fn total(&self) -> usize {
+        self.read().live
+    }
+
+    /// Makes a new action. Blocks.
+    pub fn create(
+        &self,
+        namespace: &str,
+        name: &str,
+        change: ActionChange,
+        now_ms: u64,
+    ) -> Result<Arc<ActionEntry>, RegistryError> {
+        let serial = self.serialise();
+        let before = self.get_any(namespace, name);
+        if let Some(live) = before.as_deref().filter(|before| !before.deleted) {
+            check_collection(live, change.collection())?;
+            return Err(RegistryError::Conflict { namespace: namespace.to_owned(), name: name.to_owned() });
+        }
+        self.write_change(&serial, (namespace, name), before, change, now_ms)
+    }
+
+    /// Changes an action; with `upsert`, makes it if there is none. Blocks.
+    pub fn update(
+        &self,
+        namespace: &str,
+        name: &str,
+        change: ActionChange,
+        upsert: bool,
+        now_ms: u64,
+    ) -> Result<Arc<ActionEntry>, RegistryError> {
+        let serial = self.serialise();
+        let before = self.get_any(namespace, name);
+        if !upsert && before.as_ref().is_none_or(|before| before.deleted) {
+            return Err(RegistryError::not_found(change.collection(), namespace, name));
+        }
+        self.write_change(&serial, (namespace, name), before, change, now_ms)
+    }
+
+    /// Deletes an action, which leaves a tombstone. Blocks.
+    pub fn delete(&self, namespace: &str, name: &str, now_ms: u64) -> Result<Deleted, RegistryError> {
+        let serial = self.serialise();
+        // An action whose package was deleted at another node can still be deleted.
+        if self.get(namespace, name).is_none() {
+            self.check_package_of(namespace, name)?;
+        }
+        let last = self.get_in(Collection::Actions, namespace, name)?;
+        let tombstones = vec![self.tombstone(&last, now_ms)?];
+        self.write(&serial, &tombstones)?;
+        Ok(Deleted { last, tombstones })
+    }
+
+    /// Deletes a package or a binding; with `force` also the package's actions, in the same transaction. Blocks.
+    pub fn delete_package(
+        &self,
+        namespace: &str,
+        name: &str,
+        force: bool,
+        now_ms: u64,
+    ) -> Result<Deleted, RegistryError> {
+        let serial = self.serialise();
+        let last = self.get_in(Collection::Packages, namespace, name)?;
+        let contents = self.contents(namespace, name);
+        if !contents.is_empty() && !force {
+            return Err(ReferenceError::PackageNotEmpty(contents.len()).into());
+        }
+        let tombstones = [&last].into_iter().chain(&contents).map(|entry| self.tombstone(entry, now_ms));
+        let tombstones = tombstones.collect::<Result<Vec<_>, _>>()?;
+        self.write(&serial, &tombstones)?;
+        Ok(Deleted { last, tombstones })
+    }
+
+    /// Merges a peer's entries. Returns the newer ones, which are visible at once, and an error for each refused entry.
+    /// Does no disk I/O: [`Registry::store_merged`] persists the entries.
+    pub fn merge(&self, entries: Vec<ActionEntry>) -> Merged {
+        let mut merged = Merged::default();
+        let check = |entry: ActionEntry| change::check_shape(&entry).and_then(|()| self.verified(entry));
+        // Validate before taking the lock, which every invocation needs briefly.
+        let checked: Vec<_> = entries.into_iter().map(check).collect();
+        let mut known = self.write_known();
+        for entry in checked {
+            let entry = match entry {
+                Ok(entry) => entry,
+                Err(error) => {
+                    merged.refused.push(error);
+                    continue;
+                }
+            };
+            let before = known.get(&entry.namespace, &entry.name);
+            if before.is_some_and(|before| before.revision >= entry.revision) {
+                continue;
+            }
+            if before.is_none() && known.size >= self.limits.actions_max {
+                merged.refused.push(RegistryError::Full { entries: known.size });
+                continue;
+            }
+            let entry = Arc::new(entry);
+            known.put(Arc::clone(&entry));
+            known.unstored.insert((entry.namespace.clone(), entry.name.clone()));
+            merged.newer.push(entry);
+        }
+        merged
+    }
+
+    /// Whether any entries from peers are not on disk yet.
+    pub fn has_unstored(&self) -> bool {
+        !self.read().unstored.is_empty()
+    }
+
+    /// Persists the entries merged from peers. After an error they stay pending for the next call. Blocks.
+    pub fn store_merged(&self) -> Result<(), StoreError> {
+        let _serial = self.serialise();
+        let taken: Vec<_> = {
+            let known = self.read();
+            known.unstored.iter().filter_map(|(namespace, name)| known.get(namespace, name).cloned()).collect()
+        };
+        if !taken.is_empty() {
+            self.store.put_actions(&taken)?;
+        }
+        let mut known = self.write_known();
+        taken.iter().for_each(|entry| known.is_stored(entry));
+        Ok(())
+    }
+
+    /// A hash that is equal on nodes with the same revisions of the same actions, in any order of arrival.
+    pub fn digest(&self) -> u64 {
+        self.read().digest
+    }
+
+    /// The name and revision of every entry, tombstones included, in no order.
+    pub fn summary(&self) -> Vec<SummaryItem> {
+        let known = self.read();
+        let all = known.entries.values().flat_map(HashMap::values);
+        all.map(|entry| (entry.namespace.clone(), entry.name.clone(), entry.revision.clone())).collect()
+    }
+
+    /// The entries that a peer with this summary lacks. Updates come before entries that are new to the peer, so that
+    /// entries it can't accept never block an update.
+    pub fn newer_than(&self, theirs: &[SummaryItem]) -> Vec<Arc<ActionEntry>> {
+        let mut highest: HashMap<(&str, &str), &EntryRevision> = HashMap::with_capacity(theirs.len());
+        for (namespace, name, revision) in theirs {
+            let known = highest.entry((namespace, name)).or_insert(revision);
+            *known = revision.max(known);
+        }
+        let known = self.read();
+        let all = known.entries.values().flat_map(HashMap::values);
+        let lacks = |entry: &&Arc<ActionEntry>| {
+            highest.get(&(entry.namespace.as_str(), entry.name.as_str())).is_none_or(|theirs| **theirs < entry.revision)
+        };
+        let mut newer: Vec<_> = all.filter(lacks).cloned().collect();
+        newer.sort_by_key(|entry| !highest.contains_key(&(entry.namespace.as_str(), entry.name.as_str())));
+        newer
+    }
+
+    /// The hashes of all code that actions use, tombstones aside.
+    pub fn code_in_use(&self) -> HashSet<String> {
+        let known = self.read();
+        known.entries.values().flat_map(HashMap::values).filter_map(|entry| entry.code_hash.clone()).collect()
+    }
+
+    /// `before` is the entry on which the change was based. A peer's newer revision may arrive at any time, and this
+    /// change must not be numbered as its successor.
+    fn write_change(
+        &self,
+        serial: &Serial<'_>,
+        (namespace, name): (&str, &str),
+        before: Option<Arc<ActionEntry>>,
+        change: ActionChange,
+        now_ms: u64,
+    ) -> Result<Arc<ActionEntry>, RegistryError> {
+        let revision = self.revision_after(before.as_deref())?;
+        let live = before.as_deref().filter(|before| !before.deleted);
+        if let Some(live) = live {
+            check_collection(live, change.collection())?;
+        }
+        let entry = self.signed(change.apply((namespace, name), live, revision, now_ms)?)?;
+        change::check_entry(&entry, &self.limits)?;
+        self.check_references(&entry, live)?;
+        let entries = self.read().size;
+        if before.is_none() && entries >= self.limits.actions_max {
+            return Err(RegistryError::Full { entries });
+        }
+        self.write(serial, std::slice::from_ref(&entry))?;
+        Ok(entry)
+    }
+
+    fn tombstone(&self, last: &ActionEntry, now_ms: u64) -> Result<Arc<ActionEntry>, RegistryError> {
+        self.signed(ActionEntry {
+            revision: self.revision_after(Some(last))?,
+            deleted: true,
+            main: String::new(),
+            code_hash: None,
+            image: None,
+            code_bytes: 0,
+            archive: false,
+            components: Vec::new(),
+            binding: None,
+            parameters: Vec::new(),
+            annotations: Vec::new(),
+            updated_ms: now_ms,
+            ..last.clone()
+        })
+    }
+
+    fn select(&self, namespace: &str, wanted: impl Fn(&ActionEntry) -> bool) -> Vec<Arc<ActionEntry>> {
+        let mut entries: Vec<_> = self.read().live(namespace).filter(|entry| wanted(entry)).cloned().collect();
+        entries.sort_unstable_by(|a, b| b.updated_ms.cmp(&a.updated_ms).then_with(|| a.name.cmp(&b.name)));
+        entries
+    }
+
+    fn revision_after(&self, before: Option<&ActionEntry>) -> Result<EntryRevision, RegistryError> {
+        let next = before.map_or(Ok(1), |entry| {
+            entry.revision.counter.checked_add(1).ok_or_else(|| RegistryError::RevisionsExhausted {
+                namespace: entry.namespace.clone(),
+                name: entry.name.clone(),
+            })
+        })?;
+        Ok(EntryRevision { counter: next.max(self.epoch), node_id: self.node_id.clone() })
+    }
+
+    /// Makes a local change durable, then visible.
+    fn write(&self, _serial: &Serial<'_>, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
+        self.store.put_actions(entries)?;
+        let mut known = self.write_known();
+        for entry in entries {
+            // A newer revision may have arrived from a peer meanwhile.
+            if known.get(&entry.namespace, &entry.name).is_none_or(|now| now.revision < entry.revision) {
+                known.put(Arc::clone(entry));
+                known.is_stored(entry);
+            }
+        }
+        Ok(())
+    }
+
+    fn serialise(&self) -> Serial<'_> {
+        Serial(self.change.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Known> {
+        self.known.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write_known(&self) -> RwLockWriteGuard<'_, Known> {
+        self.known.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What `merge` did.
+#[derive(Debug, Default)]
+pub struct Merged {
+    pub newer: Vec<Arc<ActionEntry>>,
+    pub refused: Vec<RegistryError>,
+}
+
+/// Proof that the `change` lock is held.
+struct Serial<'a>(#[expect(dead_code, reason = "held, not read")] MutexGuard<'a, ()>);
+
+/// Entries by namespace, then by name, so that a look-up can borrow both keys.
+#[derive(Debug, Default)]
+struct Known {
+    entries: HashMap<String, HashMap<String, Arc<ActionEntry>>>,
+    /// The number of entries, including tombstones.
+    size: usize,
+    /// The number of actions that are not deleted.
+    live: usize,
+    digest: u64,
+    /// Namespace and name of the entries from peers that are not on disk yet.
+    unstored: BTreeSet<(String, String)>,
+}
+
+impl Known {
+    fn get(&self, namespace: &str, name: &str) -> Option<&Arc<ActionEntry>> {
+        self.entries.get(namespace)?.get(name)
+    }
+
+    fn live(&self, namespace: &str) -> impl Iterator<Item = &Arc<ActionEntry>> {
+        self.entries.get(namespace).into_iter().flat_map(HashMap::values).filter(|entry| !entry.deleted)
+    }
+
+    fn put(&mut self, entry: Arc<ActionEntry>) {
+        self.digest ^= fingerprint(&entry);
+        self.live += usize::from(is_live_action(&entry));
+        let namespace = self.entries.entry(entry.namespace.clone()).or_default();
+        match namespace.insert(entry.name.clone(), entry) {
+            Some(old) => {
+                self.digest ^= fingerprint(&old);
+                self.live -= usize::from(is_live_action(&old));
+            }
+            None => self.size += 1,
+        }
+    }
+
+    /// Marks the entry as persisted, unless a newer revision has replaced it.
+    fn is_stored(&mut self, entry: &Arc<ActionEntry>) {
+        if self.get(&entry.namespace, &entry.name).is_some_and(|now| Arc::ptr_eq(now, entry)) {
+            self.unstored.remove(&(entry.namespace.clone(), entry.name.clone()));
+        }
+    }
+}
+
+/// Hashes (namespace, name, revision). The digest is the XOR of all fingerprints.
+fn fingerprint(entry: &ActionEntry) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    for part in [&entry.namespace, &entry.name, &entry.revision.node_id] {
+        hasher.update(&(part.len() as u64).to_le_bytes()).update(part.as_bytes());
+    }
+    hasher.update(&entry.revision.counter.to_le_bytes());
+    let mut first = [0; 8];
+    hasher.finalize_xof().fill(&mut first);
+    u64::from_le_bytes(first)
+}
+
+fn is_live_action(entry: &ActionEntry) -> bool {
+    !entry.deleted && entry.kind.collection() == Collection::Actions
+}
+
+fn check_collection(entry: &ActionEntry, collection: Collection) -> Result<(), ReferenceError> {
+    match entry.kind.collection() == collection {
+        true => Ok(()),
+        false => Err(ReferenceError::OtherCollection(EntityName::new(&entry.namespace, &entry.name))),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,91 @@
+//! Resolves the name in a call to an action, with the package and the binding that the name leads through.
+//!
+//! All bindings of a package share the containers of its actions. So the origin of a call adds the parameters of package
+//! and binding to the call's, and the container's owner adds the action's own, as it does for any action.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use embermesh_types::action::{ActionEntry, Collection, KeyValue, Kind};
+use embermesh_types::annotations::FINAL;
+use embermesh_types::{json, name};
+
+use super::registry::RegistryError;
+use super::{Actions, parameters};
+
+/// The action that a name resolves to.
+#[derive(Debug)]
+pub(crate) struct Target {
+    pub(crate) action: Arc<ActionEntry>,
+    package: Option<Package>,
+}
+
+/// The package that a name resolves to.
+#[derive(Debug)]
+pub(crate) struct Package {
+    /// The package that has the actions.
+    pub(crate) provider: Arc<ActionEntry>,
+    pub(crate) binding: Option<Arc<ActionEntry>>,
+}
+
+impl Actions {
+    pub(crate) async fn resolve(self: &Arc<Self>, namespace: &str, name: &str) -> Result<Target, RegistryError> {
+        let (Some(package), action) = name::split(name) else {
+            return Ok(Target { action: self.find_entry(Collection::Actions, namespace, name).await?, package: None });
+        };
+        let package = self.resolve_package(namespace, package).await?;
+        let name = [&package.provider.name, action].join("/");
+        let action = self.find_entry(Collection::Actions, &package.provider.namespace, &name).await?;
+        Ok(Target { action, package: Some(package) })
+    }
+
+    pub(crate) async fn resolve_package(
+        self: &Arc<Self>,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Package, RegistryError> {
+        let named = self.find_entry(Collection::Packages, namespace, name).await?;
+        let Some(bound) = &named.binding else { return Ok(Package { provider: named, binding: None }) };
+        let provider = self.find_entry(Collection::Packages, &bound.namespace, &bound.name).await?;
+        Ok(Package { provider, binding: Some(named) })
+    }
+}
+
+impl Package {
+    /// The package's parameters, overridden by the binding's.
+    pub(crate) fn parameters(&self) -> Vec<&KeyValue> {
+        parameters::overlay(self.layers())
+    }
+
+    fn layers(&self) -> impl Iterator<Item = &KeyValue> {
+        self.provider.parameters.iter().chain(self.binding.iter().flat_map(|binding| &binding.parameters))
+    }
+}
+
+impl Target {
+    /// All parameters that the action has by this name: the package's, then the binding's, then its own.
+    pub(crate) fn parameters(&self) -> Vec<&KeyValue> {
+        parameters::overlay(self.package.iter().flat_map(Package::layers).chain(&self.action.parameters))
+    }
+
+    /// A parameter of a `final` action that the call overrides. A parameter that is `null` stays open.
+    pub(crate) fn protected_in(&self, params: &[u8]) -> Option<String> {
+        if !self.action.has_flag(FINAL) {
+            return None;
+        }
+        let defined = parameters::by_key(self.parameters().into_iter().filter(|own| own.value.get() != "null"));
+        let mut overridden = None;
+        if !defined.is_empty() {
+            json::each_name(params, |name| overridden = overridden.or(defined.get(name))).ok();
+        }
+        overridden.map(|own| own.key.clone())
+    }
+
+    /// The call's parameters with those that the action inherits. The components of a sequence inherit nothing from it.
+    pub(crate) fn with_inherited(&self, params: Bytes) -> Bytes {
+        let Some(package) = self.package.as_ref().filter(|_| self.action.kind != Kind::Sequence) else { return params };
+        let own = parameters::by_key(&self.action.parameters);
+        let inherited = package.layers().filter(|inherited| !own.contains_key(inherited.key.as_bytes()));
+        parameters::with_defaults(inherited, &params).unwrap_or(params)
+    }
+}

@@ -1,0 +1,87 @@
+//! Claims the entries of a pair that has ended, and votes on the claims of other nodes.
+
+use embermesh_core::copies::FolderId;
+use embermesh_core::replication::{PairId, PairState, Role, Vote, Votes};
+use embermesh_proto::v1;
+use embermesh_store::replica_rows::Writes;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use super::rows::WriteRows as _;
+use super::{Copies, Member, Pair, Replication, State, wire};
+use crate::activations::check_journal;
+
+impl Replication {
+    /// Claims the pair's entries until there is a verdict, or `journal.abandon_after` has passed.
+    pub(super) async fn claim(&self, pair: &Pair, side: Role) -> PairState {
+        let (began, settings) = (Instant::now(), &self.context.config().journal);
+        let mut pause = settings.heartbeat() / 16;
+        loop {
+            // A win makes the other side drop its copies, so a node whose disk fails must not claim.
+            if check_journal(&self.journal).is_ok()
+                && let Some(verdict) = self.claim_once(pair, side).await
+            {
+                return PairState::Decided(verdict);
+            }
+            if began.elapsed() >= settings.abandon_after {
+                tracing::error!(
+                    primary = %pair.primary.node, backup = %pair.backup.node,
+                    "no vote came within journal.abandon_after: the pair's unfinished activations end as indeterminate"
+                );
+                return PairState::Abandoned;
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(settings.heartbeat());
+        }
+    }
+
+    async fn claim_once(&self, pair: &Pair, side: Role) -> Option<Vote> {
+        let count = |answer: Option<(Role, Vote)>| {
+            self.vote(pair.id, move |State { votes, copies, .. }| match answer {
+                Some(answer) => {
+                    let copies = copies.get(&pair.id).into_iter().flat_map(Copies::ids);
+                    votes.on_vote(pair.id, side, answer, copies).cloned()
+                }
+                None => votes.get(pair.id).cloned(),
+            })
+        };
+        let others = pair.members().filter(|(role, _)| *role != side);
+        let mut answers: FuturesUnordered<_> = others.map(|(role, voter)| self.ask_vote(pair, role, voter)).collect();
+        let mut verdict = count(pair.witness.is_none().then(Votes::without_witness)).await;
+        while verdict.is_none() {
+            verdict = count(answers.next().await?).await;
+        }
+        verdict
+    }
+
+    async fn ask_vote(&self, pair: &Pair, role: Role, voter: &Member) -> Option<(Role, Vote)> {
+        let claim =
+            v1::ClaimRequest { pair: Some(wire::pair_message(pair)), claimant: self.context.identity().folder().0 };
+        let reply = self.call_member(&voter.node, |mut client| async move { client.claim(claim).await }).await.ok()?;
+        Some((role, wire::vote(&reply).ok()?))
+    }
+
+    pub(crate) async fn on_claim(&self, claim: v1::ClaimRequest) -> Result<v1::Vote, Status> {
+        let pair = wire::pair(claim.pair)?;
+        let (own, claimant) =
+            (pair.role_of(self.context.identity().folder())?, pair.role_of(FolderId(claim.claimant))?);
+        check_journal(&self.journal)?;
+        let vote = self.vote(pair.id, |state| state.votes.on_claim(pair.id, own, claimant).cloned()).await;
+        Ok(vote.as_ref().map(wire::vote_message).unwrap_or_default())
+    }
+
+    /// Returns this node's vote once it is durable. An earlier vote is written again: its write may still be under way.
+    async fn vote(&self, pair: PairId, cast: impl FnOnce(&mut State) -> Option<Vote>) -> Option<Vote> {
+        let (vote, durable) = {
+            let mut state = self.lock();
+            let vote = cast(&mut state)?;
+            let mut writes = Writes::default();
+            writes.put_vote(pair, &vote);
+            writes.forget_votes(&state.votes.trim());
+            (vote, self.journal.write(writes))
+        };
+        durable.await.ok().map(|()| vote)
+    }
+}

@@ -1,0 +1,147 @@
+//! The bodies of `/init` and `/run`, which a node sends to the runtime in a container.
+
+use std::collections::BTreeMap;
+
+use base64::display::Base64Display;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use embermesh_types::action::{ActionEntry, Kind};
+use embermesh_types::json::{ObjectWriter, Template};
+use embermesh_types::name;
+use serde::{Serialize, Serializer};
+
+use crate::actions::parameters;
+
+#[derive(Serialize)]
+struct Init<'a> {
+    name: &'a str,
+    main: &'a str,
+    binary: bool,
+    code: Code<'a>,
+    env: BTreeMap<&'a str, String>,
+}
+
+/// An action's code as a JSON string. Base64 is encoded while it is written, so that large code is not copied first.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Code<'a> {
+    Text(&'a str),
+    Base64(&'a [u8]),
+}
+
+impl Serialize for Code<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Text(text) => serializer.serialize_str(text),
+            Self::Base64(bytes) => serializer.collect_str(&Base64Display::new(bytes, &BASE64_STANDARD)),
+        }
+    }
+}
+
+/// The body of `/init`. Source text is sent as it is, anything else as base64.
+pub(crate) fn init_body(
+    action: &ActionEntry,
+    package: Option<&ActionEntry>,
+    code: Option<&[u8]>,
+    api_key: Option<&str>,
+    deadline_ms: u64,
+) -> Bytes {
+    let mut body = ObjectWriter::with_capacity(code.map_or(0, <[u8]>::len) / 3 * 4 + 4096);
+    let is_source = matches!(action.kind, Kind::Python | Kind::NodeJs | Kind::Blackbox) && !action.archive;
+    let code = code.map_or(Code::Text(""), |code| match std::str::from_utf8(code) {
+        Ok(text) if is_source => Code::Text(text),
+        _ => Code::Base64(code),
+    });
+    let init = Init {
+        name: name::split(&action.name).1,
+        // OpenWhisk's images insist on a name.
+        main: if action.main.is_empty() && action.kind == Kind::Blackbox { "main" } else { &action.main },
+        binary: matches!(code, Code::Base64(_)),
+        code,
+        env: environment(action, package, api_key, deadline_ms),
+    };
+    body.member("value", &init);
+    body.finish()
+}
+
+fn environment<'a>(
+    action: &'a ActionEntry,
+    package: Option<&'a ActionEntry>,
+    api_key: Option<&str>,
+    deadline_ms: u64,
+) -> BTreeMap<&'a str, String> {
+    let bound = parameters::overlay(package.into_iter().chain([action]).flat_map(|entry| &entry.parameters));
+    let init = bound.into_iter().filter(|parameter| parameter.init);
+    let mut env: BTreeMap<_, _> = init.map(|parameter| (parameter.key.as_str(), parameter.value.to_text())).collect();
+    env.extend([
+        ("__OW_NAMESPACE", action.namespace.clone()),
+        ("__OW_ACTION_NAME", format!("/{}/{}", action.namespace, action.name)),
+        ("__OW_ACTION_VERSION", action.version.clone()),
+        ("__OW_DEADLINE", deadline_ms.to_string()),
+    ]);
+    if let Some(key) = api_key {
+        env.insert("__OW_API_KEY", key.to_owned());
+    }
+    env
+}
+
+/// Makes the bodies of `/run` for one action. The members that never change are written once.
+#[derive(Debug)]
+pub(crate) struct RunTemplate(Vec<u8>);
+
+impl RunTemplate {
+    pub(crate) fn new(action: &ActionEntry) -> Self {
+        let mut start = Vec::new();
+        Template(&mut start)
+            .text(r#"{"namespace":"#, &action.namespace)
+            .text(r#","action_name":"#, &format!("/{}/{}", action.namespace, action.name))
+            .text(r#","action_version":"#, &action.version);
+        Self(start)
+    }
+
+    /// The parameters go in as the bytes they are. `activation` is the id in hex digits.
+    pub(crate) fn body(
+        &self,
+        params: &[u8],
+        activation: &str,
+        transaction_id: &str,
+        api_key: Option<&str>,
+        deadline_ms: u64,
+    ) -> Bytes {
+        let mut body = Vec::with_capacity(self.0.len() + params.len() + 192);
+        body.extend_from_slice(&self.0);
+        let mut json = Template(&mut body);
+        json.plain(r#","activation_id":"#, activation)
+            .text(r#","transaction_id":"#, transaction_id)
+            .plain(r#","deadline":"#, itoa::Buffer::new().format(deadline_ms));
+        if let Some(key) = api_key {
+            json.text(r#","api_key":"#, key);
+        }
+        json.literal(r#","value":"#);
+        body.extend_from_slice(params);
+        body.push(b'}');
+        Bytes::from(body)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn an_image_is_told_the_name_of_the_usual_function() {
+        for (kind, told) in [("blackbox", "main"), ("python:3", "")] {
+            let entry = json!({
+                "namespace": "guest", "name": "a", "revision": {"counter": 1, "node_id": "n1"}, "version": "0.0.1",
+                "kind": kind, "limits": {"memory": 256, "timeout": 1, "concurrency": 1, "logs": 1}, "updated_ms": 1,
+            });
+            let body: Value =
+                serde_json::from_slice(&init_body(&serde_json::from_value(entry).unwrap(), None, None, None, 1))
+                    .unwrap();
+            assert_eq!(body["value"]["main"], told, "{kind}");
+        }
+    }
+}

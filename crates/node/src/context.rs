@@ -1,0 +1,93 @@
+//! What every part of a node has: its settings and identity, its tasks, the core's driver, and telemetry.
+
+pub(crate) mod activation_id;
+mod identity;
+mod lifecycle;
+
+use embermesh_core::history::Fact;
+use embermesh_core::{Epoch, Input, NodeId};
+
+use crate::config::{LimitsSection, NodeConfig};
+use crate::driver::Driver;
+use crate::telemetry::Telemetry;
+use crate::telemetry::metrics::Metrics;
+
+pub(crate) use identity::NodeIdentity;
+pub use lifecycle::Leaving;
+pub(crate) use lifecycle::Lifecycle;
+
+/// Holds the lock on the data folder, so a part declares it as its last field: the store must close first.
+pub(crate) struct Context {
+    config: NodeConfig,
+    lifecycle: Lifecycle,
+    driver: Driver,
+    telemetry: Telemetry,
+    identity: NodeIdentity,
+}
+
+impl Context {
+    pub(crate) fn new(
+        config: NodeConfig,
+        identity: NodeIdentity,
+        lifecycle: Lifecycle,
+        driver: Driver,
+        telemetry: Telemetry,
+    ) -> Self {
+        Self { config, lifecycle, driver, telemetry, identity }
+    }
+
+    pub(crate) fn config(&self) -> &NodeConfig {
+        &self.config
+    }
+
+    pub(crate) fn identity(&self) -> &NodeIdentity {
+        &self.identity
+    }
+
+    pub(crate) fn lifecycle(&self) -> &Lifecycle {
+        &self.lifecycle
+    }
+
+    pub(crate) fn driver(&self) -> &Driver {
+        &self.driver
+    }
+
+    pub(crate) fn telemetry(&self) -> &Telemetry {
+        &self.telemetry
+    }
+
+    pub(crate) fn id(&self) -> &NodeId {
+        self.identity.id()
+    }
+
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.identity.epoch()
+    }
+
+    pub(crate) fn metrics(&self) -> &Metrics {
+        self.telemetry.metrics()
+    }
+
+    pub(crate) fn limits(&self) -> &LimitsSection {
+        &self.config.limits
+    }
+
+    /// The size limit for an activation's parameters, and for its result.
+    pub(crate) fn payload_bytes(&self) -> usize {
+        usize::try_from(self.config.limits.payload_max.bytes()).unwrap_or(usize::MAX)
+    }
+
+    /// Unix time in milliseconds, by this node's clock.
+    pub(crate) fn wall_ms(&self) -> u64 {
+        self.driver.clock.wall_ms()
+    }
+
+    /// Feeds an input to the core and dispatches all outputs.
+    pub(crate) fn step(&self, input: Input) {
+        self.driver.step(input);
+    }
+
+    pub(crate) fn record_history(&self, what: Fact) {
+        self.telemetry.record_history(&self.driver.clock, what);
+    }
+}

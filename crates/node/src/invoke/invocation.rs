@@ -1,0 +1,109 @@
+//! The request, result and error types of an invocation, shared by the HTTP API and the node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use embermesh_core::cause::{Lack, QueueLimit};
+use embermesh_store::ActivationRecord;
+
+/// A user's call of an action.
+#[derive(Debug, Clone)]
+pub struct Call {
+    pub namespace: String,
+    /// `action`, `package/action` or `binding/action`.
+    pub name: String,
+    /// The caller's parameters: one JSON object, validated by the API. The node adds the action's own parameters.
+    pub params: Bytes,
+    pub transaction_id: String,
+    /// The caller's identity.
+    pub subject: String,
+}
+
+/// Whether the caller waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wait {
+    /// Blocking: the caller waits for the result, up to this timeout.
+    For(Duration),
+    /// Asynchronous: the caller waits only for acceptance.
+    No,
+}
+
+/// The result of a call.
+#[derive(Debug)]
+pub enum Invoked {
+    /// The activation ended while the caller waited. Log lines are added to the stored record later.
+    Ended(Arc<ActivationRecord>),
+    /// The activation continues asynchronously. Its record can be fetched later by this id of 32 hex digits.
+    Accepted { activation_id: String },
+}
+
+/// Why a call was rejected or did not run.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum InvokeError {
+    #[error("action `{namespace}/{name}` does not exist: check the name; one just made at another node takes a moment")]
+    NotFound { namespace: String, name: String },
+    #[error("Request defines parameters that are not allowed (e.g., reserved properties).")]
+    ProtectedParameter { key: String },
+    #[error("too many activations of `{name}` are waiting: {}; try again in {} ms", limit_text(*limit), retry_after.as_millis())]
+    QueueFull { name: String, limit: QueueLimit, retry_after: Duration },
+    #[error("no capacity for `{name}` on this node or its peers: {}; try again in {} ms", lack_text(*lack), retry_after.as_millis())]
+    NoCapacity { name: String, lack: Lack, retry_after: Duration },
+    #[error("this node is draining; use another one")]
+    Draining,
+    #[error("action `{namespace}/{name}` was deleted while the activation waited")]
+    Deleted { namespace: String, name: String },
+    #[error("the caller disconnected before the activation could run")]
+    Cancelled,
+    #[error(
+        "this node can't promise to run asynchronous invocations ({reason}): call with blocking=true, or use another node; the node recovers automatically once the cause is gone"
+    )]
+    NotDurable { reason: String },
+    #[error(
+        "activation `{activation_id}` has not ended, and this node can't promise that it will ({reason}): the activation continues if it has started, and is cancelled otherwise"
+    )]
+    NotPromised { activation_id: String, reason: String },
+    #[error(
+        "activation `{activation_id}` was not accepted, since no second node confirmed its copy; a node that got the copy may still run it: look the activation up before you call again"
+    )]
+    Unconfirmed { activation_id: String },
+}
+
+impl InvokeError {
+    /// As the metric of refusals shows it.
+    pub(crate) fn reason(&self) -> &'static str {
+        match self {
+            Self::NoCapacity { lack: Lack::Memory, .. } => "memory",
+            Self::NoCapacity { lack: Lack::LargeNode, .. } => "too_large",
+            Self::NoCapacity { lack: Lack::Slot, .. } => "all_busy",
+            Self::NoCapacity { lack: Lack::Engine, .. } => "engine",
+            Self::QueueFull { limit: QueueLimit::Calls, .. } => "queue_per_action",
+            Self::QueueFull { limit: QueueLimit::Bytes, .. } => "queue_bytes",
+            Self::Draining => "draining",
+            _ => "other",
+        }
+    }
+}
+
+fn limit_text(limit: QueueLimit) -> &'static str {
+    match limit {
+        QueueLimit::Calls => "their number has reached `protocol.queue_per_action`",
+        QueueLimit::Bytes => "waiting parameters fill this action's share of `protocol.queue_bytes`",
+    }
+}
+
+fn lack_text(lack: Lack) -> &'static str {
+    match lack {
+        Lack::Memory => {
+            "running calls held the memory for all of `protocol.max_memory_wait`, as do actions that wait for each other \
+             (add memory, or lower the actions' --memory)"
+        }
+        Lack::LargeNode => {
+            "no live node reports as much memory as the action needs (lower its --memory, or raise a node's)"
+        }
+        Lack::Slot => {
+            "all its containers stayed busy, as they do if the action calls itself (add memory, or raise the action's --concurrency)"
+        }
+        Lack::Engine => "the engine brought no container up in time (see `embermesh doctor`)",
+    }
+}

@@ -1,0 +1,279 @@
+//! Runs a sequence at the node that accepted the call.
+//!
+//! Each component is an ordinary activation of this node, so the core finds it a slot wherever the action is warm. The
+//! core tracks the sequence itself only as a retained body, which makes a drain wait for it. The journal has one entry
+//! for the whole sequence.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use embermesh_core::cause::QueueLimit;
+use embermesh_core::output::Refusal;
+use embermesh_core::{ActionId, Input};
+use embermesh_store::{ActivationRecord, ActivationStatus};
+use embermesh_types::action::{Kind, Limits};
+use embermesh_types::json::Json;
+use embermesh_types::name::EntityName;
+use futures::future::BoxFuture;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep};
+
+use super::async_invoke::Durability;
+use super::invocation::{Call, InvokeError};
+use super::record::Ended;
+use super::{Activation, Invoker};
+use crate::actions::registry::{MAX_SEQUENCE_ACTIONS, ReferenceError};
+use crate::config::NodeConfig;
+use crate::containers::outcome::Outcome;
+use crate::driver::Assignment;
+
+/// The retry delay suggested to a caller when too many sequences are in progress.
+const RETRY_AFTER_US: u64 = 1_000_000;
+/// How long and how often a sequence that has begun tries to get a component into a full queue.
+const FULL_QUEUE_PATIENCE: Duration = Duration::from_secs(60);
+const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(200);
+
+/// Bounds the sequences under way at a node: as many as one action's queue holds, with a quarter of the bytes that all
+/// queues share. Their components take as much again.
+#[derive(Debug)]
+pub(crate) struct Sequences {
+    places: Arc<Semaphore>,
+    most_places: u32,
+    bytes_per_place: u64,
+}
+
+/// A sequence's share of [`Sequences`].
+pub(crate) type Permit = OwnedSemaphorePermit;
+
+/// What the record of a sequence says about the components that ran.
+#[derive(Debug, Default)]
+pub(crate) struct Components {
+    activation_ids: Vec<String>,
+    duration_ms: u64,
+    pub(crate) largest_memory_mb: Option<u64>,
+    /// Why the next component did not run. The result has only OpenWhisk's message.
+    failure: Option<String>,
+}
+
+/// One run of a topmost sequence.
+struct Run<'a> {
+    invoker: &'a Arc<Invoker>,
+    /// Actions that have run, those of nested sequences included.
+    actions: usize,
+}
+
+/// Why a component did not run.
+enum Failure {
+    Reference(ReferenceError),
+    Refused(InvokeError),
+}
+
+impl Sequences {
+    pub(crate) fn new(config: &NodeConfig) -> Self {
+        let most_places = config.protocol.queue_per_action.max(1);
+        let bytes_per_place = (config.protocol.queue_bytes.bytes() / 4 / u64::from(most_places)).max(1);
+        Self { places: Arc::new(Semaphore::new(most_places as usize)), most_places, bytes_per_place }
+    }
+
+    fn admit(&self, body_bytes: usize) -> Option<Permit> {
+        let places = u32::try_from((body_bytes as u64).div_ceil(self.bytes_per_place)).unwrap_or(u32::MAX);
+        self.places.clone().try_acquire_many_owned(places.clamp(1, self.most_places)).ok()
+    }
+}
+
+impl Invoker {
+    /// Admits or refuses a sequence, as the core does for other activations.
+    pub(crate) fn admit_sequence(&self, sequence: &Activation) -> Assignment {
+        if !sequence.durability.is_promised() && self.context.driver().look(|core| core.draining()) {
+            return Assignment::Refused(Refusal::Draining);
+        }
+        let Some(permit) = self.sequences.admit(sequence.call.params.len()) else {
+            return Assignment::Refused(Refusal::QueueFull {
+                retry_after_us: RETRY_AFTER_US,
+                limit: QueueLimit::Calls,
+            });
+        };
+        self.keep_body(sequence);
+        Assignment::Sequence(permit)
+    }
+
+    /// Runs an admitted sequence. An error means that none of its components ran.
+    pub(crate) fn run_sequence<'a>(
+        self: &'a Arc<Self>,
+        sequence: &'a Arc<Activation>,
+        permit: Permit,
+    ) -> BoxFuture<'a, Result<Ended, InvokeError>> {
+        Box::pin(async move {
+            let ended = Run { invoker: self, actions: 0 }.sequence(sequence, 1).await;
+            drop(permit);
+            if ended.is_err() {
+                self.clear_dispatch(sequence);
+            }
+            // The body of an asynchronous sequence is retained until its record is on disk.
+            if !sequence.durability.is_promised() {
+                self.context.step(Input::BodyDropped { activation: sequence.id });
+            }
+            ended
+        })
+    }
+
+    fn keep_body(&self, activation: &Activation) {
+        let action = ActionId::new(&activation.entry.namespace, &activation.entry.name);
+        self.context.step(Input::BodyKept {
+            activation: activation.id,
+            action,
+            bytes: activation.call.params.len() as u64,
+        });
+    }
+}
+
+impl Run<'_> {
+    /// Passes each component's result to the next, until one fails.
+    fn sequence<'a>(
+        &'a mut self,
+        sequence: &'a Arc<Activation>,
+        depth: usize,
+    ) -> BoxFuture<'a, Result<Ended, InvokeError>> {
+        Box::pin(async move {
+            let (began, started_ms, waited) =
+                (Instant::now(), self.invoker.context.wall_ms(), sequence.arrived.elapsed());
+            let mut components = Box::<Components>::default();
+            let mut outcome = Failure::Reference(ReferenceError::SequenceEmpty).outcome();
+            let mut indeterminate = false;
+            for (position, name) in sequence.entry.components.iter().enumerate() {
+                let input = if position == 0 { sequence.call.params.clone() } else { outcome.body() };
+                match self.component(sequence, name, input, depth).await {
+                    Ok(record) => {
+                        components.add(&record);
+                        indeterminate = annotation(&record, "indeterminate").is_some();
+                        (outcome.status, outcome.result) = (record.response.status, record.response.result.clone());
+                    }
+                    Err(Failure::Refused(error)) if self.actions == 0 => return Err(error),
+                    Err(failure) => (outcome, components.failure) = (failure.outcome(), failure.detail()),
+                }
+                if outcome.status != ActivationStatus::Success {
+                    break;
+                }
+            }
+            outcome.took = began.elapsed();
+            Ok(Ended {
+                started_ms,
+                waited,
+                indeterminate,
+                components: Some(components),
+                ..Ended::without_run(sequence, outcome)
+            })
+        })
+    }
+
+    async fn component(
+        &mut self,
+        sequence: &Arc<Activation>,
+        name: &EntityName,
+        input: Bytes,
+        depth: usize,
+    ) -> Result<Arc<ActivationRecord>, Failure> {
+        // Nested sequences may have grown since this one was made, and changes at two nodes may have formed a cycle.
+        if self.actions >= MAX_SEQUENCE_ACTIONS || depth > MAX_SEQUENCE_ACTIONS {
+            return Err(Failure::Reference(ReferenceError::SequenceTooLong));
+        }
+        let missing = || Failure::Reference(ReferenceError::ComponentMissing(name.clone()));
+        let target = self.invoker.actions.resolve(&name.namespace, &name.name).await.map_err(|_| missing())?;
+        let id = self.invoker.context.identity().new_activation_id();
+        let EntityName { namespace, name } = name.clone();
+        let component = Arc::new(Activation {
+            id,
+            hex: id.to_string(),
+            call: Call { namespace, name, params: target.with_inherited(input), ..sequence.call.clone() },
+            entry: target.action,
+            arrived: Instant::now(),
+            arrived_ms: self.invoker.context.wall_ms(),
+            durability: Durability::default(),
+            cause: Some(sequence.clone()),
+        });
+        let record = match component.entry.kind {
+            Kind::Sequence => {
+                self.sequence(&component, depth + 1).await.map(|ended| self.invoker.record(&component, ended))
+            }
+            _ => self.action(&component).await,
+        };
+        record.map_err(|error| match error {
+            InvokeError::Deleted { .. } => missing(),
+            other => Failure::Refused(other),
+        })
+    }
+
+    async fn action(&mut self, component: &Arc<Activation>) -> Result<Arc<ActivationRecord>, InvokeError> {
+        let (invoker, has_begun) = (self.invoker, self.actions > 0);
+        let sequence = component.topmost();
+        if sequence.durability.is_promised() && !invoker.may_continue(sequence.id).await {
+            return Err(InvokeError::Draining);
+        }
+        // With a retained body, the component may queue as long as an asynchronous activation, and a drain lets it run.
+        let must_finish = has_begun || sequence.durability.is_promised();
+        if must_finish {
+            invoker.keep_body(component);
+        }
+        let record = loop {
+            match invoker.run_to_end(component, invoker.ask(component, false)).await {
+                Err(InvokeError::QueueFull { .. })
+                    if has_begun && component.arrived.elapsed() < FULL_QUEUE_PATIENCE =>
+                {
+                    sleep(FULL_QUEUE_PAUSE).await;
+                }
+                ended => break ended,
+            }
+        };
+        if must_finish {
+            invoker.context.step(Input::BodyDropped { activation: component.id });
+        }
+        self.actions += usize::from(record.is_ok());
+        record
+    }
+}
+
+impl Failure {
+    fn outcome(&self) -> Outcome {
+        match self {
+            Self::Reference(error) => Outcome::failed(ActivationStatus::ApplicationError, &error.to_string()),
+            Self::Refused(_) => Outcome::failed(ActivationStatus::InternalError, "Sequence failed."),
+        }
+    }
+
+    fn detail(&self) -> Option<String> {
+        match self {
+            Self::Reference(error) => error.detail(),
+            Self::Refused(error) => Some(error.to_string()),
+        }
+    }
+}
+
+impl Components {
+    fn add(&mut self, record: &ActivationRecord) {
+        self.activation_ids.push(record.activation_id.clone());
+        self.duration_ms += record.duration_ms;
+        let limits = annotation(record, "limits").and_then(Json::read::<Limits>);
+        self.largest_memory_mb = self.largest_memory_mb.max(limits.map(|limits| limits.memory));
+    }
+}
+
+/// Adds the record fields that are specific to sequences and their components.
+pub(crate) fn complete_record(record: &mut ActivationRecord, activation: &Activation, components: Option<&Components>) {
+    if activation.cause.is_some() {
+        record.annotations.add("causedBy", "sequence");
+    }
+    if activation.entry.kind == Kind::Sequence {
+        record.annotations.add("topmost", activation.cause.is_none());
+    }
+    let Some(components) = components else { return };
+    if let Some(detail) = &components.failure {
+        record.annotations.add("detail", detail);
+    }
+    record.logs.clone_from(&components.activation_ids);
+    record.duration_ms = components.duration_ms;
+}
+
+fn annotation<'a>(record: &'a ActivationRecord, key: &str) -> Option<&'a Json> {
+    record.annotations.iter().find(|annotation| annotation.key == key).map(|annotation| &annotation.value)
+}

@@ -1,0 +1,41 @@
+//! Leases, intents and vetoes on their way between nodes. The core decides, and this module sends and answers.
+//!
+//! Messages travel by gRPC. Runs on held leases have a faster way, as frames (`run_server`).
+
+mod holder;
+mod notices;
+pub(crate) mod owner;
+pub(crate) mod recover_run;
+mod run_server;
+mod runs_for_peers;
+
+use std::sync::Arc;
+
+use self::runs_for_peers::RunsForPeers;
+use crate::actions::Actions;
+use crate::containers::Containers;
+use crate::context::Context;
+use crate::peers::membership::Membership;
+use crate::security::trust::Keyring;
+
+/// This node's part in leases, as a holder and as an owner.
+pub(crate) struct Leases {
+    runs_for_peers: RunsForPeers,
+    membership: Arc<Membership>,
+    actions: Arc<Actions>,
+    containers: Arc<Containers>,
+    keyring: Option<Arc<Keyring>>,
+    context: Arc<Context>,
+}
+
+impl Leases {
+    pub(crate) fn new(
+        membership: Arc<Membership>,
+        actions: Arc<Actions>,
+        containers: Arc<Containers>,
+        keyring: Option<Arc<Keyring>>,
+        context: Arc<Context>,
+    ) -> Self {
+        Self { runs_for_peers: RunsForPeers::default(), membership, actions, containers, keyring, context }
+    }
+}

@@ -1,0 +1,200 @@
+//! The holder's side of a lease: asks owners for slots, and sends them runs. Every request has a deadline. The core
+//! decides how to handle a lost response.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_core::input::RemoteEnd;
+use embermesh_core::output::{Denial, RunRefusal, SendReserve, SendRun};
+use embermesh_core::{Input, RequestId};
+use embermesh_proto::v1;
+use tokio::time::timeout;
+use tonic::Request;
+
+use super::Leases;
+use crate::containers::outcome::Outcome;
+use crate::peers::{convert, never_sent};
+
+/// How long the origin keeps waiting after the action's timeout has passed on the owner's clock.
+const RUN_GRACE: Duration = Duration::from_secs(2);
+
+/// A run's result from a peer.
+#[derive(Debug)]
+pub(crate) struct Answered {
+    pub(crate) outcome: Outcome,
+    /// The lease's ttl counted from the send, 0 if it was not renewed.
+    pub(crate) renewed_us: u64,
+}
+
+impl Leases {
+    /// How long to wait for a remote run with this timeout. Allows for the worst drift between the two clocks.
+    pub(super) fn run_patience(&self, longest: Duration) -> Duration {
+        longest.mul_f64(1.0 + 2.1 * self.context.config().protocol.clock_rate_bound) + RUN_GRACE
+    }
+
+    /// Runs on a held lease.
+    pub(crate) async fn call_run(
+        &self,
+        send: &SendRun,
+        run: impl Fn() -> v1::Activation,
+    ) -> Result<Answered, RemoteEnd> {
+        let owner = self.membership.peers().run_client(&send.to).ok_or(RemoteEnd::NeverSent)?;
+        let longest = self.run_patience(Duration::from_micros(send.timeout_us));
+        let end = run_end(owner.run(send, run, longest).await?);
+        if matches!(end, Err(RemoteEnd::Refused(RunRefusal::StaleRevision))) {
+            self.actions.spawn_exchange(send.to.clone());
+        }
+        end
+    }
+
+    /// Sends a Reserve that carries an activation, and passes the grant to the core as soon as it arrives. Returns the
+    /// run's result, or the core input that describes the failure.
+    pub(crate) async fn call_reserve_and_run(
+        &self,
+        send: &SendReserve,
+        run: v1::Activation,
+    ) -> Result<Answered, Input> {
+        let request = send.request.clone();
+        let Some(mut client) = self.membership.peers().client(&send.to) else {
+            return Err(Input::ReserveFailed { request, never_sent: true });
+        };
+        let longest = self.run_patience(Duration::from_micros(send.timeout_us));
+        let message = convert::reserve_message(send, Some(run));
+        let mut granted = false;
+        let stale = |input: &Input| matches!(input, Input::ReserveDenied { denial: Denial::StaleRevision, .. });
+        let conversation = async {
+            let mut replies = match client.reserve(Request::new(message)).await {
+                Ok(replies) => replies.into_inner(),
+                Err(status) => {
+                    return Err(Input::ReserveFailed { request: request.clone(), never_sent: never_sent(&status) });
+                }
+            };
+            loop {
+                match replies.message().await {
+                    Ok(Some(v1::ReserveReply { reply: Some(v1::reserve_reply::Reply::Run(reply)) })) if granted => {
+                        return run_end(reply).map_err(|end| Input::RunAnswered { request: request.clone(), end });
+                    }
+                    Ok(Some(reply)) => match reserve_input(&request, reply) {
+                        Some(grant @ Input::ReserveGranted { .. }) => {
+                            granted = true;
+                            self.context.step(grant);
+                        }
+                        Some(denied) => {
+                            if stale(&denied) {
+                                self.actions.spawn_exchange(send.to.clone());
+                            }
+                            return Err(denied);
+                        }
+                        None => return Err(Input::ReserveFailed { request: request.clone(), never_sent: false }),
+                    },
+                    Ok(None) | Err(_) => {
+                        return Err(Input::ReserveFailed { request: request.clone(), never_sent: false });
+                    }
+                }
+            }
+        };
+        match timeout(longest, conversation).await {
+            Ok(end) => end,
+            Err(_) => Err(Input::ReserveFailed { request, never_sent: false }),
+        }
+    }
+
+    /// Sends a Reserve without an activation in the background, and passes the response to the core.
+    pub(crate) fn spawn_reserve(self: &Arc<Self>, send: SendReserve) {
+        let leases = self.clone();
+        tokio::spawn(async move {
+            let request = send.request.clone();
+            let input = leases.call_reserve(&send).await;
+            if matches!(input, Ok(Input::ReserveDenied { denial: Denial::StaleRevision, .. })) {
+                // The peer has a newer revision. Fetch it, so that the action can be resolved again.
+                leases.actions.spawn_exchange(send.to.clone());
+            }
+            leases.context.step(input.unwrap_or_else(|never_sent| Input::ReserveFailed { request, never_sent }));
+        });
+    }
+
+    async fn call_reserve(&self, send: &SendReserve) -> Result<Input, bool> {
+        let mut client = self.membership.peers().client(&send.to).ok_or(true)?;
+        let message = convert::reserve_message(send, None);
+        let answer = async {
+            let mut replies = client.reserve(Request::new(message)).await.map_err(|s| never_sent(&s))?.into_inner();
+            let first = replies.message().await.map_err(|_| false)?.ok_or(false)?;
+            reserve_input(&send.request, first).ok_or(false)
+        };
+        timeout(Duration::from_micros(send.timeout_us), answer).await.unwrap_or(Err(false))
+    }
+}
+
+pub(super) fn run_end(reply: v1::RunReply) -> Result<Answered, RemoteEnd> {
+    match reply.end {
+        Some(v1::run_reply::End::Result(result)) => {
+            let log_lines = (result.log_lines != u32::MAX).then_some(result.log_lines);
+            let took = Duration::from_micros(result.took_us);
+            Ok(Answered {
+                outcome: Outcome {
+                    timed_out: result.timed_out,
+                    memory_used_mb: Some(result.memory_used_mb).filter(|mb| *mb > 0),
+                    ..Outcome::of_parts(result.status, &result.body, took, log_lines)
+                },
+                renewed_us: result.renewed_us,
+            })
+        }
+        Some(v1::run_reply::End::Refusal(reason)) => {
+            Err(convert::refusal(v1::RunRefusal::try_from(reason).unwrap_or_default()))
+        }
+        // A newer version sent a kind of outcome that this version does not know.
+        None => Err(RemoteEnd::Unknown),
+    }
+}
+
+pub(super) fn reserve_input(request: &RequestId, reply: v1::ReserveReply) -> Option<Input> {
+    match reply.reply? {
+        v1::reserve_reply::Reply::Granted(granted) => {
+            Some(Input::ReserveGranted { request: request.clone(), granted: convert::granted(granted).ok()? })
+        }
+        v1::reserve_reply::Reply::Denied(denied) => {
+            Some(Input::ReserveDenied { request: request.clone(), denial: convert::denial(denied.denial()) })
+        }
+        v1::reserve_reply::Reply::Run(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use embermesh_store::ActivationStatus;
+    use v1::reserve_reply::Reply;
+    use v1::run_reply::End;
+
+    fn request() -> RequestId {
+        RequestId { holder: embermesh_core::NodeId::new("n1"), epoch: embermesh_core::Epoch(7), number: 1 }
+    }
+
+    fn ended(end: Option<End>) -> Result<Answered, RemoteEnd> {
+        run_end(v1::RunReply { end })
+    }
+
+    #[test]
+    fn an_end_that_this_version_has_no_name_for_is_unknown_and_a_refusal_is_one() {
+        assert_eq!(ended(None).unwrap_err(), RemoteEnd::Unknown);
+        assert_eq!(ended(Some(End::Refusal(99))).unwrap_err(), RemoteEnd::Refused(RunRefusal::UnknownLease));
+        let status = ended(Some(End::Result(v1::RunResult { status: 99, ..Default::default() }))).unwrap();
+        assert_eq!(status.outcome.status, ActivationStatus::InternalError, "never told as a success");
+    }
+
+    #[test]
+    fn a_run_reply_with_nothing_but_its_result_renews_no_lease() {
+        let answered = ended(Some(End::Result(v1::RunResult { body: "{}".into(), ..Default::default() }))).unwrap();
+        assert_eq!((answered.outcome.status, answered.renewed_us), (ActivationStatus::Success, 0));
+    }
+
+    #[test]
+    fn an_answer_to_a_reserve_that_can_not_be_read_is_no_answer() {
+        let read = |reply| reserve_input(&request(), v1::ReserveReply { reply });
+        assert_eq!(read(None), None, "a newer version's way of answering");
+        assert_eq!(read(Some(Reply::Granted(v1::Granted { slots: 1, ..Default::default() }))), None, "of what?");
+        let denied = Input::ReserveDenied { request: request(), denial: Denial::NoCapacity };
+        assert_eq!(read(Some(Reply::Denied(v1::Denied { denial: 99 }))), Some(denied));
+    }
+}

@@ -1,0 +1,181 @@
+//! The gRPC service `Mesh`. It checks a peer's request, and passes it to the core or to the part that answers it.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use embermesh_core::output::Output;
+use embermesh_core::{Epoch, Input};
+use embermesh_host::boxed::boxed;
+use embermesh_host::detached::Detached;
+use embermesh_proto::v1;
+use embermesh_proto::v1::mesh_server::Mesh;
+use embermesh_store::code;
+use futures::stream::{self, Stream};
+use tonic::{Request, Response, Status};
+
+use super::Parts;
+use crate::actions::registry::wire;
+use crate::activations::records::Pieces;
+use crate::leases::owner::{ReserveReplies, not_answered};
+use crate::peers::convert;
+use crate::security::peer_authorization::{Sender, authorized};
+
+const CODE_CHUNK_BYTES: u64 = 256 << 10;
+
+pub(super) struct Service {
+    pub(super) node: Arc<Parts>,
+}
+
+impl Service {
+    fn authorized<M: Sender>(&self, request: Request<M>) -> Result<M, Status> {
+        authorized(self.node.keyring.as_deref(), request)
+    }
+}
+
+type Reply<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl Mesh for Service {
+    type ReserveStream = ReserveReplies;
+    type FetchCodeStream = Pin<Box<dyn Stream<Item = Result<v1::CodeChunk, Status>> + Send>>;
+    type RecordsStream = Pieces;
+
+    async fn reserve(&self, request: Request<v1::ReserveRequest>) -> Reply<Self::ReserveStream> {
+        let (reserve, body) = convert::reserve(self.authorized(request)?)?;
+        self.node.leases.clone().answer_reserve(reserve, body).await.map(Response::new)
+    }
+
+    async fn run(&self, request: Request<v1::RunRequest>) -> Reply<v1::RunReply> {
+        let (run, activation) = convert::run(self.authorized(request)?)?;
+        Ok(Response::new(Detached::of(boxed(|| self.node.leases.clone().answer_run(run, activation))).await?))
+    }
+
+    async fn release(&self, request: Request<v1::ReleaseRequest>) -> Reply<v1::Ack> {
+        self.node.context.step(Input::ReleaseReceived(convert::release(self.authorized(request)?)?));
+        Ok(Response::new(v1::Ack {}))
+    }
+
+    async fn recall(&self, request: Request<v1::RecallRequest>) -> Reply<v1::Ack> {
+        self.node.context.step(Input::RecallReceived(convert::recall(&self.authorized(request)?)?));
+        Ok(Response::new(v1::Ack {}))
+    }
+
+    async fn intent(&self, request: Request<v1::IntentRequest>) -> Reply<v1::Ack> {
+        if let Some(notice) = convert::intent(self.authorized(request)?)? {
+            self.node.context.step(Input::IntentReceived { notice });
+        }
+        Ok(Response::new(v1::Ack {}))
+    }
+
+    async fn veto(&self, request: Request<v1::VetoRequest>) -> Reply<v1::Ack> {
+        let message = self.authorized(request)?;
+        self.node.context.step(Input::VetoReceived {
+            from: convert::node_id(&message.from, "from")?,
+            container: convert::container(message.container)?,
+            round: message.round,
+            hold_us: message.hold_us,
+        });
+        Ok(Response::new(v1::Ack {}))
+    }
+
+    async fn notice(&self, request: Request<v1::NoticeRequest>) -> Reply<v1::NoticeReply> {
+        let input = Input::NoticeReceived(convert::notice(&self.authorized(request)?)?);
+        let advice = self.node.context.driver().step_and_pick(input, |output| match output {
+            Output::AnswerNotice { advice, .. } => Some(advice.clone()),
+            _ => None,
+        });
+        let advice = advice.ok_or_else(|| not_answered("notice"))?;
+        Ok(Response::new(convert::advice_message(advice)))
+    }
+
+    async fn lookup_action(&self, request: Request<v1::LookupActionRequest>) -> Reply<v1::LookupActionReply> {
+        let message = request.into_inner();
+        let entry = self.node.actions.registry().get_any(&message.namespace, &message.name);
+        Ok(Response::new(v1::LookupActionReply { entry: entry.map_or_else(Vec::new, |e| wire::encode(&e)) }))
+    }
+
+    async fn sync_actions(&self, request: Request<v1::SyncActionsRequest>) -> Reply<v1::SyncActionsReply> {
+        let (entries, wanted) = self.node.actions.on_sync_actions(request.into_inner()).await;
+        Ok(Response::new(v1::SyncActionsReply { entries, wanted }))
+    }
+
+    async fn fetch_code(&self, request: Request<v1::FetchCodeRequest>) -> Reply<Self::FetchCodeStream> {
+        let (node, hash) = (self.node.clone(), request.into_inner().hash);
+        // Read each chunk on demand, because many peers may fetch large code at once.
+        let chunks = stream::try_unfold(Some(0), move |from: Option<u64>| {
+            let (node, hash) = (node.clone(), hash.clone());
+            async move {
+                let Some(from) = from else { return Ok(None) };
+                let data = node.actions.catalog().code_chunk(&hash, from, CODE_CHUNK_BYTES).await;
+                let data = data.ok_or_else(|| Status::not_found(format!("no code `{hash}` here")))?;
+                let next = (data.len() as u64 == CODE_CHUNK_BYTES).then_some(from + CODE_CHUNK_BYTES);
+                Ok(Some((v1::CodeChunk { data }, next)))
+            }
+        });
+        Ok(Response::new(Box::pin(chunks)))
+    }
+
+    async fn keep_code(&self, request: Request<v1::KeepCodeRequest>) -> Reply<v1::Ack> {
+        let v1::KeepCodeRequest { hash, from } = self.authorized(request)?;
+        if !code::is_hash(&hash) {
+            return Err(Status::invalid_argument("`hash` is no code hash"));
+        }
+        self.node.actions.on_keep_code(&hash, &convert::node_id(&from, "from")?).await?;
+        Ok(Response::new(v1::Ack {}))
+    }
+
+    async fn logs(&self, request: Request<v1::LogsRequest>) -> Reply<v1::LogsReply> {
+        let id = convert::activation_id(&request.into_inner().activation_id)?;
+        let lines = self.node.containers.logbook().fetch(&id.to_string()).await;
+        Ok(Response::new(v1::LogsReply { lines }))
+    }
+
+    async fn records(&self, request: Request<v1::RecordsRequest>) -> Reply<Self::RecordsStream> {
+        Ok(Response::new(self.node.records.records_for_peer(request.into_inner()).await?))
+    }
+
+    async fn keep_records(&self, request: Request<v1::KeepRecordsRequest>) -> Reply<v1::KeepRecordsReply> {
+        self.node.records.on_keep_records(self.authorized(request)?).await.map(Response::new)
+    }
+
+    async fn standby(&self, request: Request<v1::StandbyRequest>) -> Reply<v1::StandbyReply> {
+        self.node.replication.on_standby(self.authorized(request)?).map(Response::new)
+    }
+
+    async fn copy_journal(&self, request: Request<v1::CopyJournalRequest>) -> Reply<v1::Ack> {
+        self.node.replication.on_copy_journal(self.authorized(request)?).await.map(|()| Response::new(v1::Ack {}))
+    }
+
+    async fn claim(&self, request: Request<v1::ClaimRequest>) -> Reply<v1::Vote> {
+        self.node.replication.on_claim(self.authorized(request)?).await.map(Response::new)
+    }
+
+    async fn inspect(&self, request: Request<v1::InspectRequest>) -> Reply<v1::InspectReply> {
+        let what = request.into_inner().what;
+        let json = match what.as_str() {
+            "containers" => serde_json::to_vec(&self.node.operations.own_containers()),
+            "status" => serde_json::to_vec(&self.node.operations.status()),
+            _ => {
+                return Err(Status::invalid_argument(format!("`{what}` can't be inspected: use containers or status")));
+            }
+        };
+        let json = json.map_err(|e| Status::unknown(e.to_string()))?;
+        Ok(Response::new(v1::InspectReply { json }))
+    }
+
+    async fn identify(&self, request: Request<v1::IdentifyRequest>) -> Reply<v1::IdentifyReply> {
+        let node_id = request.into_inner().node_id;
+        let own = node_id == self.node.context.id().as_str();
+        let known =
+            if own { Some((self.node.context.epoch(), None)) } else { self.node.membership.peers().known(&node_id) };
+        let (epoch, at) = known.unwrap_or((Epoch(0), None));
+        Ok(Response::new(v1::IdentifyReply {
+            node_id: self.node.context.id().to_string(),
+            cluster: self.node.context.config().node.cluster.clone(),
+            instance: self.node.context.identity().instance().to_owned(),
+            known_epoch: epoch.0,
+            known_live: at.is_some(),
+            known_at: at.map(|at| at.to_string()).unwrap_or_default(),
+        }))
+    }
+}

@@ -1,0 +1,44 @@
+//! Passes each output of the core to the part that executes it.
+
+use embermesh_core::output::Output;
+
+use super::Parts;
+use crate::driver::Executor;
+
+impl Executor for Parts {
+    fn execute(&self, output: Output) {
+        let Self { context, membership, containers, leases, .. } = self;
+        match output {
+            Output::SendReserve(reserve) => leases.spawn_reserve(reserve),
+            Output::SendRelease { to, release } => leases.spawn_release(to, &release),
+            Output::SendRecall { to, recall } => leases.spawn_recall(to, &recall),
+            Output::SendIntent { to, gossip, notice } => leases.spread_intent(to, gossip, &notice),
+            Output::SendVeto { to, container, round, hold_us } => leases.spawn_veto(to, container, round, hold_us),
+            Output::SendNotice { to, notice } => leases.spawn_notice(to, &notice),
+            Output::StartContainer { container, action, revision } => {
+                containers.spawn_start(container, action, revision)
+            }
+            Output::PauseContainer { container } => containers.spawn_pause(container),
+            Output::ResumeContainer { container } => containers.spawn_resume(container),
+            Output::RemoveContainer { container } => containers.spawn_remove(container),
+            Output::PublishAdvert { slot, .. } => membership.publish_advert(slot),
+            Output::PublishList { page } => membership.publish_page(page),
+            Output::Event(event) => context.telemetry().publish_event(event),
+            Output::History(record) => context.telemetry().write_history(&record),
+            Output::Drained(end) => context.lifecycle().drain_ended(end),
+            // The driver hands these to the tasks that wait for them.
+            Output::RunLocal { .. }
+            | Output::SendRun(_)
+            | Output::Refuse { .. }
+            | Output::Indeterminate { .. }
+            | Output::AnswerReserve { .. } => {}
+            // The caller of the step consumes these.
+            Output::AnswerRun { .. }
+            | Output::AnswerNotice { .. }
+            | Output::IntentAnswer { .. }
+            | Output::CameBack { .. }
+            | Output::AdoptContainer { .. }
+            | Output::DiscardFound { .. } => {}
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Fault injection for chaos tests. It exists only in agents started with `--enable-fault-injection`.
+//!
+//! [`Faults`] is this node's fault table. Wrappers around the node's seams read it: `net` (TCP), `datagrams` (gossip),
+//! `engine`, and the adjustable [`Clock`].
+//!
+//! A link fault affects datagrams and the connections that this node opened. The peer's connections need a fault at the
+//! peer. To cut a link one way, cut `send` at one end and `receive` at the other. To cut it completely, cut both at
+//! both ends.
+
+mod datagrams;
+mod engine;
+mod net;
+mod rng;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use embermesh_engine::Engine;
+use embermesh_gossip::Datagrams;
+use embermesh_host::clock::Clock;
+use embermesh_types::mesh_api::Direction;
+use serde::{Deserialize, Serialize};
+
+use crate::peers::net::Net;
+
+pub use rng::Rng;
+
+/// How often a blocked operation checks whether its fault has ended.
+const LOOK_AGAIN: Duration = Duration::from_millis(5);
+
+/// The active faults of this node.
+#[derive(Debug)]
+pub struct Faults {
+    links: Mutex<BTreeMap<SocketAddr, LinkFault>>,
+    engine_stalled: AtomicBool,
+    clock: Clock,
+    rng: Mutex<Rng>,
+}
+
+/// The faults between this node and one peer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LinkFault {
+    pub send: Direction,
+    pub receive: Direction,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Way {
+    Send,
+    Receive,
+}
+
+/// What becomes of one datagram.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Fate {
+    /// 0 if the datagram is lost.
+    copies: usize,
+    delay: Duration,
+}
+
+impl Faults {
+    /// A table without faults. `clock` is the node's, made by [`Clock::adjustable`]; `seed` decides what is lost.
+    pub fn new(clock: Clock, seed: u64) -> Arc<Self> {
+        Arc::new(Self {
+            links: Mutex::default(),
+            engine_stalled: AtomicBool::new(false),
+            clock,
+            rng: Mutex::new(Rng::new(seed)),
+        })
+    }
+
+    pub fn net(self: &Arc<Self>, inner: Arc<dyn Net>) -> Arc<dyn Net> {
+        Arc::new(net::FaultyNet::new(inner, self.clone()))
+    }
+
+    pub fn datagrams(self: &Arc<Self>, inner: Arc<dyn Datagrams>) -> Arc<dyn Datagrams> {
+        Arc::new(datagrams::FaultyDatagrams::new(inner, self.clone()))
+    }
+
+    pub fn engine(self: &Arc<Self>, inner: Arc<dyn Engine>) -> Arc<dyn Engine> {
+        Arc::new(engine::FaultyEngine::new(inner, self.clone()))
+    }
+
+    /// Replaces the link's faults. The default value restores the link.
+    pub(crate) fn set_link(&self, peer: SocketAddr, fault: LinkFault) {
+        if fault == LinkFault::default() {
+            self.links().remove(&peer);
+        } else {
+            self.links().insert(peer, fault);
+        }
+    }
+
+    pub(crate) fn set_drift(&self, ppm: i64) {
+        self.clock.set_drift(ppm);
+    }
+
+    pub(crate) fn stall_engine(&self, stalled: bool) {
+        self.engine_stalled.store(stalled, Ordering::Relaxed);
+    }
+
+    /// Clears all faults, including the clock's drift.
+    pub(crate) fn heal(&self) {
+        self.links().clear();
+        self.stall_engine(false);
+        self.set_drift(0);
+    }
+
+    pub(crate) fn link_faults(&self) -> BTreeMap<SocketAddr, LinkFault> {
+        self.links().clone()
+    }
+
+    pub(crate) fn drift_ppm(&self) -> i64 {
+        self.clock.drift_ppm()
+    }
+
+    pub(crate) fn engine_stalled(&self) -> bool {
+        self.engine_stalled.load(Ordering::Relaxed)
+    }
+
+    fn direction(&self, peer: SocketAddr, way: Way) -> Direction {
+        let link = self.links().get(&peer).copied().unwrap_or_default();
+        match way {
+            Way::Send => link.send,
+            Way::Receive => link.receive,
+        }
+    }
+
+    fn fate(&self, peer: SocketAddr, way: Way) -> Fate {
+        let direction = self.direction(peer, way);
+        let lost = direction.cut || self.happens(direction.loss);
+        let copies = if lost { 0 } else { 1 + usize::from(self.happens(direction.duplicate)) };
+        Fate { copies, delay: direction.delay() }
+    }
+
+    fn happens(&self, share: f64) -> bool {
+        share > 0.0 && self.rng.lock().unwrap_or_else(PoisonError::into_inner).fraction() < share
+    }
+
+    fn links(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, LinkFault>> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn peer() -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], 7412))
+    }
+
+    fn faults(fault: LinkFault) -> Arc<Faults> {
+        let faults = Faults::new(Clock::adjustable(), 7);
+        faults.set_link(peer(), fault);
+        faults
+    }
+
+    #[tokio::test]
+    async fn a_link_cut_one_way_loses_what_is_sent_and_takes_what_comes() {
+        let cut = Direction { cut: true, ..Direction::default() };
+        let faults = faults(LinkFault { send: cut, ..LinkFault::default() });
+        assert_eq!(faults.fate(peer(), Way::Send).copies, 0);
+        assert_eq!(faults.fate(peer(), Way::Receive).copies, 1);
+        faults.heal();
+        assert_eq!(faults.fate(peer(), Way::Send).copies, 1);
+        assert!(faults.link_faults().is_empty());
+    }
+
+    #[tokio::test]
+    async fn loss_and_duplication_come_at_their_shares() {
+        let worse = Direction { loss: 0.3, duplicate: 0.5, ..Direction::default() };
+        let faults = faults(LinkFault { send: worse, ..LinkFault::default() });
+        let fates: Vec<usize> = (0..10_000).map(|_| faults.fate(peer(), Way::Send).copies).collect();
+        let share = |copies: usize| fates.iter().filter(|c| **c == copies).count() as f64 / 10_000.0;
+        assert!((share(0) - 0.3).abs() < 0.03, "{}", share(0));
+        assert!((share(2) - 0.35).abs() < 0.03, "{}", share(2));
+    }
+
+    #[tokio::test]
+    async fn the_same_seed_loses_the_same_datagrams_and_another_one_others() {
+        let fates = |seed: u64| {
+            let faults = Faults::new(Clock::adjustable(), seed);
+            let worse = Direction { loss: 0.5, ..Direction::default() };
+            faults.set_link(peer(), LinkFault { send: worse, ..LinkFault::default() });
+            (0..64).map(|_| faults.fate(peer(), Way::Send).copies).collect::<Vec<_>>()
+        };
+        assert_eq!(fates(8), fates(8));
+        assert_ne!(fates(8), fates(11));
+    }
+
+    #[test]
+    fn what_is_no_share_or_too_long_is_named() {
+        let odd = Direction { loss: 1.5, ..Direction::default() };
+        assert!(odd.check().is_err_and(|said| said.contains("`loss` 1.5")));
+        let long = Direction { delay_ms: 60_001, ..Direction::default() };
+        assert!(long.check().is_err_and(|said| said.contains("60001")));
+    }
+}

@@ -1,0 +1,91 @@
+//! The commands that show, change and heal injected faults.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use embermesh_types::mesh_api;
+
+use super::OperatorError;
+use super::faults::{Faults, LinkFault};
+use crate::operate::Operations;
+
+/// The limit of injected drift: the clock still runs at half speed or more.
+const MAX_DRIFT_PPM: u64 = 500_000;
+
+impl Operations {
+    /// The faults currently injected at this node.
+    pub(crate) fn injected_faults(&self) -> Result<mesh_api::FaultsView, OperatorError> {
+        let faults = self.fault_injection()?;
+        let links = faults.link_faults().into_iter().map(|(peer, fault)| mesh_api::LinkFaultView {
+            peer: peer.to_string(),
+            send: fault.send,
+            receive: fault.receive,
+        });
+        Ok(mesh_api::FaultsView {
+            links: links.collect(),
+            engine_stalled: faults.engine_stalled(),
+            clock_drift_ppm: faults.drift_ppm(),
+        })
+    }
+
+    /// Injects all requested faults, or none if any of them is invalid.
+    pub(crate) fn change_faults(&self, request: mesh_api::FaultsRequest) -> Result<(), OperatorError> {
+        let faults = self.fault_injection()?;
+        let mut links = Vec::new();
+        for link in request.links {
+            for direction in [link.send, link.receive] {
+                direction.check().map_err(OperatorError::BadRequest)?;
+            }
+            if link.receive.delay_ms > 0 || link.receive.duplicate > 0.0 {
+                let said = "`receive` takes `cut` and `loss`: set delay and duplication in the sender's `send`";
+                return Err(OperatorError::BadRequest(said.to_owned()));
+            }
+            links.push((self.link_to(&link.peer)?, LinkFault { send: link.send, receive: link.receive }));
+        }
+        if let Some(ppm) = request.clock_drift_ppm.filter(|ppm| ppm.unsigned_abs() > MAX_DRIFT_PPM) {
+            return Err(OperatorError::BadRequest(format!("`clock_drift_ppm` {ppm} is beyond \u{b1}{MAX_DRIFT_PPM}")));
+        }
+        for (peer, fault) in links {
+            faults.set_link(peer, fault);
+        }
+        if let Some(stalled) = request.engine_stalled {
+            faults.stall_engine(stalled);
+        }
+        if let Some(ppm) = request.clock_drift_ppm {
+            faults.set_drift(ppm);
+            self.context.driver().clock_changed();
+        }
+        tracing::warn!(faults = ?self.injected_faults()?, "the injected faults were changed");
+        Ok(())
+    }
+
+    pub(crate) fn heal_faults(&self) -> Result<(), OperatorError> {
+        self.fault_injection()?.heal();
+        self.context.driver().clock_changed();
+        tracing::warn!("all injected faults are healed");
+        Ok(())
+    }
+
+    /// Heals all faults, if this node has any.
+    pub(crate) fn end_faults(&self) {
+        self.faults.iter().for_each(|faults| faults.heal());
+    }
+
+    fn fault_injection(&self) -> Result<&Arc<Faults>, OperatorError> {
+        let refused =
+            "fault injection is disabled: start the agent with --enable-fault-injection, but never in production";
+        self.faults.as_ref().ok_or_else(|| OperatorError::Forbidden(refused.to_owned()))
+    }
+
+    /// Resolves a node id or an address to the peer's mesh address.
+    fn link_to(&self, peer: &str) -> Result<SocketAddr, OperatorError> {
+        if let Ok(address) = peer.parse() {
+            return Ok(address);
+        }
+        self.membership.peers().mesh_addr(peer).ok_or_else(|| {
+            OperatorError::NotFound(format!(
+                "no peer `{peer}` is known here: give a node id of `embermesh members`, or its mesh address"
+            ))
+        })
+    }
+}

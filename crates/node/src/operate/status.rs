@@ -1,0 +1,249 @@
+//! Builds the node's status views for `/mesh/v1`.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use embermesh_core::NodeId;
+use embermesh_core::ids::{IntentId, LeaseId};
+use embermesh_proto::v1;
+use embermesh_types::mesh_api;
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use super::Operations;
+use crate::peers::Client;
+use crate::security::trust::{Keyring, TrustError};
+use crate::telemetry::event_view::kind_name;
+
+const INSPECT: Duration = Duration::from_secs(2);
+
+impl Operations {
+    pub(crate) fn members(&self) -> mesh_api::Members {
+        let mut members = vec![mesh_api::Member {
+            node_id: self.context.id().to_string(),
+            instance: self.context.identity().instance().to_owned(),
+            epoch: self.context.epoch().0,
+            mesh_addr: self.context.identity().mesh_addr().to_string(),
+            api_addr: self.context.identity().api_addr().to_string(),
+            state: if self.context.driver().look(|c| c.draining()) { "draining" } else { "live" }.to_owned(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            memory_mb: self.context.identity().memory_mb(),
+            zone: self.context.config().node.zone.clone(),
+            rtt_us: 0,
+            is_self: true,
+        }];
+        for (id, peer) in self.membership.peers().all() {
+            let state = match (peer.left, peer.live, peer.draining) {
+                (true, ..) => "left",
+                (_, false, _) => "dead",
+                (_, _, true) => "draining",
+                _ => "live",
+            };
+            members.push(mesh_api::Member {
+                instance: peer.about.instance,
+                epoch: peer.epoch.0,
+                mesh_addr: peer.mesh.to_string(),
+                api_addr: peer.about.api,
+                state: state.to_owned(),
+                version: peer.about.version,
+                memory_mb: peer.about.memory_mb,
+                zone: peer.about.zone,
+                rtt_us: self.context.driver().look(|c| c.estimates().measured_rtt(&id)).unwrap_or(0),
+                is_self: false,
+                node_id: id.to_string(),
+            });
+        }
+        members.sort_by(|a, b| a.node_id.cmp(&b.node_id));
+        mesh_api::Members { members }
+    }
+
+    /// Own containers, and with `all_nodes` those of all live peers.
+    pub(crate) async fn containers(&self, all_nodes: bool) -> mesh_api::Containers {
+        let mut shown = mesh_api::Containers { containers: self.own_containers(), unreachable: Vec::new() };
+        if all_nodes {
+            let ask = |(id, client)| async move { (id, containers_of(client).await) };
+            for (id, json) in join_all(self.membership.peers().live().into_iter().map(ask)).await {
+                match json.and_then(|j| serde_json::from_slice::<Vec<mesh_api::Container>>(&j).ok()) {
+                    Some(theirs) => shown.containers.extend(theirs),
+                    None => shown.unreachable.push(NodeId::to_string(&id)),
+                }
+            }
+        }
+        shown
+    }
+
+    pub(crate) fn own_containers(&self) -> Vec<mesh_api::Container> {
+        self.context.driver().look_now(|core| {
+            let view = |c: embermesh_core::node::ContainerView<'_>| mesh_api::Container {
+                intent: c
+                    .container
+                    .intent
+                    .as_ref()
+                    .map(|i| IntentId { container: c.id.clone(), round: i.round }.to_string()),
+                container_id: c.id.to_string(),
+                node_id: c.id.owner.to_string(),
+                namespace: c.container.action.namespace().to_owned(),
+                action: c.container.action.name().to_owned(),
+                revision: c.container.revision.to_string(),
+                state: c.container.state().to_string(),
+                slots: c.container.slots,
+                busy: u32::try_from(c.container.runs().len()).unwrap_or(u32::MAX),
+                leased: c.container.leased_slots(),
+                idle_ms: c.idle_us / 1000,
+                memory_mb: c.container.memory_mb,
+                memory_used_mb: self.containers.get(c.id.number).and_then(|local| local.memory_use.mb()),
+                runs: c.container.runs_started,
+            };
+            core.containers().map(view).collect()
+        })
+    }
+
+    pub(crate) fn leases(&self) -> mesh_api::Leases {
+        let view = |lease: embermesh_core::node::LeaseView| mesh_api::Lease {
+            lease_id: LeaseId { owner: lease.owner.clone(), fence: lease.fence }.to_string(),
+            owner: lease.owner.to_string(),
+            holder: lease.holder.to_string(),
+            container_id: lease.container.to_string(),
+            namespace: lease.action.namespace().to_owned(),
+            action: lease.action.name().to_owned(),
+            slots: lease.slots,
+            busy: lease.running,
+            expires_in_ms: lease.expires_in_us / 1000,
+        };
+        self.context.driver().look_now(|core| mesh_api::Leases {
+            held: core.held_leases().map(view).collect(),
+            granted: core.granted_leases().map(view).collect(),
+        })
+    }
+
+    pub(crate) fn intents(&self) -> mesh_api::Intents {
+        let view = |i: embermesh_core::node::IntentView| mesh_api::Intent {
+            intent_id: IntentId { container: i.notice.container.clone(), round: i.notice.round }.to_string(),
+            owner: i.notice.container.owner.to_string(),
+            container_id: i.notice.container.to_string(),
+            namespace: i.action.as_ref().map_or_else(String::new, |a| a.namespace().to_owned()),
+            action: i.action.as_ref().map_or_else(String::new, |a| a.name().to_owned()),
+            kind: kind_name(i.notice.kind).to_owned(),
+            urgent: i.notice.urgent,
+            round: i.notice.round,
+            closes_in_ms: i.closes_in_us / 1000,
+            vetoes: veto_views(&i.vetoes),
+        };
+        mesh_api::Intents {
+            intents: self.context.driver().look_now(|core| core.intents()).into_iter().map(view).collect(),
+        }
+    }
+
+    pub(crate) fn status(&self) -> mesh_api::Status {
+        let (draining, peers_live, containers, memory_used_mb, queued, running) = self.context.driver().look(|core| {
+            (
+                core.draining(),
+                core.live_peers(),
+                core.containers().count(),
+                core.memory_used_mb(),
+                core.queued(),
+                core.running(),
+            )
+        });
+        let gossip = self.membership.gossip().map(|g| (g.counters().snapshot(), g.joining(), g.restarts()));
+        let (stats, joining, gossip_restarts) = gossip.unwrap_or_default();
+        let not_ready = self.not_ready();
+        mesh_api::Status {
+            node_id: self.context.id().to_string(),
+            instance: self.context.identity().instance().to_owned(),
+            epoch: self.context.epoch().0,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster: self.context.config().node.cluster.clone(),
+            engine: self.containers.engine().name().to_owned(),
+            mesh_addr: self.context.identity().mesh_addr().to_string(),
+            api_addr: self.context.identity().api_addr().to_string(),
+            uptime_ms: u64::try_from(self.context.lifecycle().uptime().as_millis()).unwrap_or(u64::MAX),
+            ready: not_ready.is_empty(),
+            not_ready,
+            slow: self.containers.engine().slow(),
+            draining,
+            fault_injection: self.faults.as_ref().is_some(),
+            peers_live: u32::try_from(peers_live).unwrap_or(u32::MAX),
+            joining,
+            problems: self.membership.links().problems(&self.membership),
+            leave_failed: self.departure.failure(),
+            containers: u32::try_from(containers).unwrap_or(u32::MAX),
+            memory_mb: self.context.identity().memory_mb(),
+            memory_used_mb,
+            queued: queued as u64,
+            running: running as u64,
+            owed: self.journal.pending() as u64,
+            actions: self.actions.registry().total() as u64,
+            gossip_bytes_sent: stats.sent_bytes,
+            gossip_bytes_received: stats.received_bytes,
+            gossip_dropped: stats.dropped_total() + self.context.metrics().malformed_gossip.load(Ordering::Relaxed),
+            gossip_restarts,
+            gossip_overflowed: stats.overflowed,
+            gossip_buffer: stats.small_buffer(),
+            served: self.context.metrics().served_view(),
+        }
+    }
+
+    /// Why this node should get no new work; empty when it should.
+    pub(crate) fn not_ready(&self) -> Vec<String> {
+        let mut reasons = Vec::new();
+        if self.context.driver().look(|c| c.draining()) {
+            reasons.push("draining".to_owned());
+        } else if self.journal.promises_no_more() {
+            reasons.push(match self.journal.pending() {
+                0 => "leaving, once other nodes have the code of its actions, its records and its copies of their journals".to_owned(),
+                owed => format!("leaving, once {owed} accepted activations have ended"),
+            });
+        }
+        if self.actions.catalog().lacked_code() && !self.membership.mesh_wait_is_over() {
+            reasons.push("looking for its mesh, which has the code of some actions".to_owned());
+        }
+        if let Some(trouble) = self.journal.trouble() {
+            reasons.push(format!("only blocking invocations are accepted: {trouble}"));
+        }
+        if !self.membership.gossip().is_some_and(|g| g.healthy()) {
+            reasons.push("gossip is not running".to_owned());
+        }
+        if self.keyring.as_deref().is_some_and(Keyring::is_ejected) {
+            reasons.push(TrustError::Ejected.to_string());
+        }
+        reasons.extend(self.containers.engine().trouble());
+        reasons
+    }
+
+    /// Prometheus text.
+    pub(crate) fn render_metrics(&self) -> String {
+        let status = self.status();
+        let gauges = &self.context.metrics().gauges;
+        gauges.queued.set(status.queued as f64);
+        gauges.running.set(status.running as f64);
+        gauges.owed.set(status.owed as f64);
+        let replication = self.replication.figures();
+        gauges.journal_copies.set(replication.copies as f64);
+        gauges.disputed.set(replication.disputed as f64);
+        gauges.taken_over.absolute(replication.taken_over);
+        let (commits, steps) = self.journal.written();
+        gauges.journal_commits.absolute(commits);
+        gauges.journal_steps.absolute(steps);
+        gauges.containers.set(f64::from(status.containers));
+        gauges.memory_bytes.set((status.memory_used_mb << 20) as f64);
+        gauges.peers.set(f64::from(status.peers_live));
+        gauges.gossip_sent.absolute(status.gossip_bytes_sent);
+        gauges.gossip_received.absolute(status.gossip_bytes_received);
+        gauges.gossip_dropped.absolute(status.gossip_dropped);
+        gauges.gossip_overflowed.absolute(status.gossip_overflowed);
+        gauges.records_dropped.absolute(self.records.writer().stats().dropped);
+        gauges.core_entered.absolute(self.context.driver().entered());
+        self.context.metrics().render()
+    }
+}
+
+pub(crate) fn veto_views(vetoes: &[(NodeId, u64)]) -> Vec<mesh_api::VetoView> {
+    vetoes.iter().map(|(peer, hold)| mesh_api::VetoView { peer: peer.to_string(), hold_ms: hold / 1000 }).collect()
+}
+
+/// Fetches a peer's containers as JSON. Returns `None` on an error or a timeout.
+async fn containers_of(mut client: Client) -> Option<Vec<u8>> {
+    let message = v1::InspectRequest { what: "containers".to_owned() };
+    Some(timeout(INSPECT, client.inspect(message)).await.ok()?.ok()?.into_inner().json)
+}

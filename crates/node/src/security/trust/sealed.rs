@@ -1,0 +1,263 @@
+//! Seals gossip with XChaCha20-Poly1305, below the transport: nothing unauthenticated reaches chitchat.
+//!
+//! ```text
+//! authenticated  "EMBR" 2 | key id (4) | nonce: sender's boot id (16), counter (8)
+//! encrypted      kind (1) | receiver's boot id (16) | route (8) | payload
+//!                tag (16)
+//! ```
+//!
+//! A receiver accepts only datagrams that name its boot id (see `ReplayWindows`), and answers others with a `WELCOME`. At
+//! the first contact, the sender holds its datagram back and sends a `HELLO`. The route is a hash of the address that the
+//! sender used. A `WELCOME` repeats it, because behind NAT the answer may come from another address.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::{fmt, io};
+
+use async_trait::async_trait;
+use chacha20poly1305::{AeadInPlace as _, KeyInit as _, XChaCha20Poly1305};
+use embermesh_core::trust::{BootId, Freshness, ReplayWindows};
+use embermesh_gossip::{DatagramSocket, Datagrams, KernelBuffer};
+
+use super::keyring::{Keyring, lock};
+use super::random;
+use crate::telemetry::metrics::security::Refusal;
+
+const MAGIC: &[u8] = b"EMBR\x02";
+const NONCE_AT: usize = MAGIC.len() + 4;
+const CLEAR_BYTES: usize = NONCE_AT + 24;
+const PAYLOAD_AT: usize = CLEAR_BYTES + 25;
+const TAG_BYTES: usize = 16;
+
+const DATA: u8 = 0;
+const HELLO: u8 = 1;
+const WELCOME: u8 = 2;
+
+const MOST_ADDRESSES: usize = 4096;
+const MOST_HELD: usize = 64;
+
+type Route = [u8; 8];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Header {
+    sender: BootId,
+    counter: u64,
+    kind: u8,
+    receiver: BootId,
+    route: Route,
+}
+
+pub(super) struct Cipher {
+    pub(super) id: [u8; 4],
+    aead: XChaCha20Poly1305,
+}
+
+impl fmt::Debug for Cipher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cipher").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+impl Cipher {
+    pub(super) fn new(key: &[u8; 32]) -> Self {
+        Self {
+            id: field(&blake3::derive_key("embermesh gossip key id", key), 0),
+            aead: XChaCha20Poly1305::new(key.into()),
+        }
+    }
+
+    fn seal(&self, Header { sender, counter, kind, receiver, route }: Header, payload: &[u8]) -> io::Result<Vec<u8>> {
+        let mut datagram =
+            [MAGIC, &self.id, &sender, &counter.to_be_bytes(), &[kind], &receiver, &route, payload].concat();
+        let (clear, secret) = datagram.split_at_mut(CLEAR_BYTES);
+        let tag = self.aead.encrypt_in_place_detached(clear[NONCE_AT..].into(), clear, secret);
+        datagram.extend(tag.map_err(|_| io::ErrorKind::InvalidInput)?);
+        Ok(datagram)
+    }
+
+    /// Decrypts in place.
+    fn open(&self, datagram: &mut [u8]) -> Result<Header, Refusal> {
+        if !datagram.starts_with(MAGIC) || datagram.len() < PAYLOAD_AT + TAG_BYTES {
+            return Err(Refusal::DatagramUnsealed);
+        }
+        if datagram[MAGIC.len()..NONCE_AT] != self.id {
+            return Err(Refusal::DatagramKey);
+        }
+        let (clear, rest) = datagram.split_at_mut(CLEAR_BYTES);
+        let (secret, tag) = rest.split_at_mut(rest.len() - TAG_BYTES);
+        let nonce = &clear[NONCE_AT..];
+        self.aead
+            .decrypt_in_place_detached(nonce.into(), clear, secret, (&*tag).into())
+            .map_err(|_| Refusal::DatagramForged)?;
+        let (sender, counter) = (field(nonce, 0), u64::from_be_bytes(field(nonce, 16)));
+        Ok(Header { sender, counter, kind: secret[0], receiver: field(secret, 1), route: field(secret, 17) })
+    }
+}
+
+fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
+    std::array::from_fn(|index| bytes[at + index])
+}
+
+fn route_to(address: SocketAddr) -> Route {
+    field(blake3::hash(address.to_string().as_bytes()).as_bytes(), 0)
+}
+
+pub(crate) struct SealedDatagrams {
+    pub(crate) inner: Arc<dyn Datagrams>,
+    pub(crate) keyring: Arc<Keyring>,
+}
+
+#[async_trait]
+impl Datagrams for SealedDatagrams {
+    async fn open(&self, listen: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
+        let (inner, keyring) = (self.inner.open(listen).await?, self.keyring.clone());
+        Ok(Box::new(SealedSocket { inner, keyring, links: Mutex::new(Links::new()?) }))
+    }
+
+    async fn resolve(&self, host_port: &str) -> io::Result<Vec<SocketAddr>> {
+        self.inner.resolve(host_port).await
+    }
+}
+
+struct SealedSocket {
+    inner: Box<dyn DatagramSocket>,
+    keyring: Arc<Keyring>,
+    links: Mutex<Links>,
+}
+
+/// All that belongs to one boot id.
+struct Links {
+    windows: ReplayWindows,
+    counter: u64,
+    receivers: BTreeMap<Route, BootId>,
+    /// The latest payload for each address that has not answered its `HELLO`.
+    held: BTreeMap<Route, (SocketAddr, Vec<u8>)>,
+}
+
+impl Links {
+    fn new() -> io::Result<Self> {
+        let windows = ReplayWindows::new(random().map_err(io::Error::other)?);
+        Ok(Self { windows, counter: 0, receivers: BTreeMap::new(), held: BTreeMap::new() })
+    }
+
+    fn hold(&mut self, to: SocketAddr, payload: &[u8]) {
+        if self.held.len() >= MOST_HELD {
+            self.held.clear();
+        }
+        self.held.insert(route_to(to), (to, payload.to_vec()));
+    }
+
+    fn receive(&mut self, header: Header, from: SocketAddr) -> io::Result<Freshness> {
+        if self.windows.is_full() || self.receivers.len() >= MOST_ADDRESSES {
+            *self = Self::new()?;
+        }
+        let freshness = self.windows.check(header.sender, header.counter, header.receiver);
+        if freshness == Freshness::Fresh {
+            self.receivers.insert(if header.kind == WELCOME { header.route } else { route_to(from) }, header.sender);
+        }
+        Ok(freshness)
+    }
+}
+
+impl SealedSocket {
+    async fn send(&self, to: SocketAddr, kind: u8, receiver: BootId, route: Route, payload: &[u8]) -> io::Result<()> {
+        let header = {
+            let mut links = lock(&self.links);
+            links.counter += 1;
+            Header { sender: links.windows.boot_id(), counter: links.counter, kind, receiver, route }
+        };
+        self.inner.send_to(to, &self.keyring.current().cipher.seal(header, payload)?).await
+    }
+
+    /// Whether an authentic datagram has a payload for gossip. An answer that is lost here is asked for again.
+    async fn handle(&self, header: Header, from: SocketAddr) -> io::Result<bool> {
+        let freshness = lock(&self.links).receive(header, from)?;
+        if freshness == Freshness::Replayed || freshness == Freshness::Misaddressed && header.kind != HELLO {
+            self.keyring.metrics.refused(Refusal::DatagramReplayed);
+        }
+        match (freshness, header.kind) {
+            (Freshness::Fresh, DATA) => return Ok(true),
+            (Freshness::Fresh, WELCOME) => {
+                let held = lock(&self.links).held.remove(&header.route);
+                if let Some((to, payload)) = held {
+                    self.send_to(to, &payload).await.ok();
+                }
+            }
+            (Freshness::Misaddressed, DATA | HELLO) => {
+                self.send(from, WELCOME, header.sender, header.route, &[]).await.ok();
+            }
+            _ => {}
+        }
+        Ok(false)
+    }
+
+    fn refuse(&self, why: Refusal, from: SocketAddr) {
+        self.keyring.metrics.refused(why);
+        let mut senders = lock(&self.keyring.other_keys);
+        if why != Refusal::DatagramForged && senders.len() < MOST_ADDRESSES {
+            senders.insert(SocketAddr::new(from.ip().to_canonical(), from.port()));
+        }
+    }
+}
+
+#[async_trait]
+impl DatagramSocket for SealedSocket {
+    async fn send_to(&self, to: SocketAddr, payload: &[u8]) -> io::Result<()> {
+        if self.keyring.current().membership().allows_plaintext(to.ip()) {
+            return self.inner.send_to(to, payload).await;
+        }
+        let route = route_to(to);
+        let receiver = lock(&self.links).receivers.get(&route).copied();
+        match receiver {
+            Some(receiver) => self.send(to, DATA, receiver, route, payload).await,
+            None => {
+                lock(&self.links).hold(to, payload);
+                self.send(to, HELLO, BootId::default(), route, &[]).await
+            }
+        }
+    }
+
+    async fn recv_from(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
+        loop {
+            let (length, from) = self.inner.recv_from(buffer).await?;
+            let (current, length) = (self.keyring.current(), length.min(buffer.len()));
+            match current.cipher.open(&mut buffer[..length]) {
+                Ok(header) => {
+                    if self.handle(header, from).await? {
+                        buffer.copy_within(PAYLOAD_AT..length - TAG_BYTES, 0);
+                        return Ok((length - PAYLOAD_AT - TAG_BYTES, from));
+                    }
+                }
+                Err(Refusal::DatagramUnsealed) if current.membership().allows_plaintext(from.ip()) => {
+                    return Ok((length, from));
+                }
+                Err(why) => self.refuse(why, from),
+            }
+        }
+    }
+
+    fn kernel_buffer(&self) -> Option<KernelBuffer> {
+        self.inner.kernel_buffer()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_datagram_opens_only_whole_unchanged_and_under_its_key() {
+        let cipher = Cipher::new(&[1; 32]);
+        let header = Header { sender: [2; 16], counter: 3, kind: DATA, receiver: [4; 16], route: [5; 8] };
+        let sealed = cipher.seal(header, b"payload").unwrap();
+        assert_eq!(cipher.open(&mut sealed.clone()), Ok(header));
+        assert_eq!(Cipher::new(&[9; 32]).open(&mut sealed.clone()), Err(Refusal::DatagramKey));
+        for at in 0..sealed.len() {
+            let mut changed = sealed.clone();
+            changed[at] ^= 1;
+            assert!(cipher.open(&mut changed).is_err() && cipher.open(&mut sealed.clone()[..at]).is_err(), "byte {at}");
+        }
+    }
+}
