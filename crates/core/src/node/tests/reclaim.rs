@@ -223,9 +223,9 @@ fn a_call_that_waits_for_memory_saves_its_paused_container_from_an_open_removal(
     let (mut pool, [wanted, idle]) = (Pool::of(300), functions());
     pool.run(&wanted);
     pool.run(&idle);
-    pool.lend(&idle);
     pool.step(Input::IntentRequested { container: 1, kind: crate::output::IntentKind::Remove, force: false });
     pool.pass(Config::default().window_us - MS);
+    pool.lend(&idle);
     let out = [pool.call(&wanted), pool.pass(100 * MS)].concat();
     assert_eq!((pool.runs_of(&wanted), starts(&out), removed(&out)), (1, 0, 0));
 }

@@ -141,7 +141,9 @@ fn a_container_that_gives_way_behind_a_long_run_does_not_excuse_one_that_is_done
     pool.pass(2 * SECOND);
     [&mixed, &short, &short, &light].into_iter().for_each(|spec| drop(pool.call(spec)));
     pool.end_newest(&mixed);
-    (0..2).for_each(|_| drop(pool.end(&short)));
+    pool.end(&short);
+    pool.call(&short);
+    pool.end(&short);
     assert_eq!((pool.runs_of(&mixed), pool.runs_of(&light)), (1, 1));
 }
 
