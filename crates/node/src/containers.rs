@@ -25,7 +25,7 @@ use crate::actions::Actions;
 use crate::actions::parameters::with_defaults;
 use crate::containers::logbook::{ContainerLog, LogBook, Unmarked};
 use crate::containers::outcome::{Outcome, init_error, with_memory_advice};
-use crate::containers::runtime_request::{RunTemplate, init_body};
+use crate::containers::runtime_request::{init_body, run_body};
 use crate::context::Context;
 use crate::security::api_keys::{ActionKey, Authenticator};
 
@@ -41,7 +41,7 @@ const MOST_START_LOG_BYTES: usize = 64 << 10;
 const SHUTTING_DOWN: &str =
     "The action's runtime answered 503: it is shutting down, and so was each that was tried after it.";
 
-/// The driver's state for a local container.
+/// What this node keeps about one of its containers.
 #[derive(Debug)]
 pub(crate) struct LocalContainer {
     id: Arc<str>,
@@ -49,7 +49,6 @@ pub(crate) struct LocalContainer {
     pub(crate) log: Arc<ContainerLog>,
     pub(crate) init_ms: OnceLock<u64>,
     pub(crate) memory_use: Arc<MemoryUse>,
-    run_template: RunTemplate,
 }
 
 /// A run that the core has bound to a local container.
@@ -91,7 +90,7 @@ pub(crate) struct Containers {
     actions: Arc<Actions>,
     /// Makes the API keys of runs, in a secured mesh.
     authenticator: Option<Arc<Authenticator>>,
-    /// Weak, because the API owns these containers.
+    /// Weak, because the node that serves it owns this part.
     api: Weak<dyn CallbackApi>,
     context: Arc<Context>,
 }
@@ -324,7 +323,6 @@ impl Containers {
             log: log.clone(),
             init_ms: OnceLock::new(),
             memory_use: memory_use.clone(),
-            run_template: RunTemplate::new(entry),
         };
         self.write().insert(container, Arc::new(local));
         ContainerSpec {
@@ -382,7 +380,8 @@ impl Containers {
         let timeout_ms = local.entry.limits.timeout;
         // The key is valid until this guard is dropped.
         let key = ActionKey::of(&local.entry, self.authenticator.as_ref());
-        let body = local.run_template.body(
+        let body = run_body(
+            &local.entry,
             with_defaults(&local.entry.parameters, job.params).as_ref().unwrap_or(job.params),
             job.activation,
             job.transaction_id,

@@ -5,10 +5,9 @@ use std::sync::OnceLock;
 
 use embermesh_core::NodeId;
 use embermesh_types::action::KeyValue;
-use embermesh_types::json::{Json, Template};
-use serde::ser::Error as _;
+use embermesh_types::json::Json;
+use serde::ser::SerializeSeq;
 use serde::{Deserialize, Serialize, Serializer};
-use serde_json::value::RawValue;
 
 /// Reads as a list of keys and values, which is also its JSON.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -33,7 +32,7 @@ pub struct UsualAnnotations {
     pub node: Option<NodeId>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize)]
 pub struct RecordedLimits {
     pub concurrency: u32,
     pub logs: u64,
@@ -49,38 +48,6 @@ impl Annotations {
     pub fn add(&mut self, key: &str, value: impl Serialize) {
         self.others.push(KeyValue::new(key, Json::of(&value)));
         self.all.take();
-    }
-
-    pub(super) fn write(&self, json: &mut Template<'_>) {
-        let Some(usual) = &self.usual else {
-            json.value("", &self.others);
-            return;
-        };
-        json.text(r#"[{"key":"path","value":"#, &usual.path)
-            .plain(r#"},{"key":"kind","value":"#, usual.kind)
-            .flag(r#"},{"key":"timeout","value":"#, usual.timed_out)
-            .number(r#"},{"key":"waitTime","value":"#, usual.wait_ms)
-            .number(r#"},{"key":"limits","value":{"concurrency":"#, usual.limits.concurrency.into())
-            .number(r#","logs":"#, usual.limits.logs)
-            .number(r#","memory":"#, usual.limits.memory)
-            .number(r#","timeout":"#, usual.limits.timeout)
-            .literal("}}");
-        if let Some(used_mb) = usual.memory_used_mb {
-            json.number(r#",{"key":"memoryUsed","value":"#, used_mb.into()).literal("}");
-        }
-        if let Some(init_ms) = usual.init_ms {
-            json.number(r#",{"key":"initTime","value":"#, init_ms).literal("}");
-        }
-        if let Some(served) = usual.served {
-            json.plain(r#",{"key":"served","value":"#, served).literal("}");
-        }
-        if let Some(node) = &usual.node {
-            json.text(r#",{"key":"node","value":"#, node.as_str()).literal("}");
-        }
-        for other in &self.others {
-            json.value(",", other);
-        }
-        json.literal("]");
     }
 }
 
@@ -103,11 +70,28 @@ impl Deref for Annotations {
 
 impl Serialize for Annotations {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if self.usual.is_none() {
-            return self.others.serialize(serializer);
+        let mut list = serializer.serialize_seq(None)?;
+        if let Some(usual) = &self.usual {
+            add(&mut list, "path", Some(&usual.path))?;
+            add(&mut list, "kind", Some(usual.kind))?;
+            add(&mut list, "timeout", Some(usual.timed_out))?;
+            add(&mut list, "waitTime", Some(usual.wait_ms))?;
+            add(&mut list, "limits", Some(usual.limits))?;
+            add(&mut list, "memoryUsed", usual.memory_used_mb)?;
+            add(&mut list, "initTime", usual.init_ms)?;
+            add(&mut list, "served", usual.served)?;
+            add(&mut list, "node", usual.node.as_ref().map(NodeId::as_str))?;
         }
-        let mut json = Vec::with_capacity(512);
-        self.write(&mut Template(&mut json));
-        serde_json::from_slice::<&RawValue>(&json).map_err(S::Error::custom)?.serialize(serializer)
+        self.others.iter().try_for_each(|other| list.serialize_element(other))?;
+        list.end()
     }
+}
+
+fn add<L: SerializeSeq>(list: &mut L, key: &'static str, value: Option<impl Serialize>) -> Result<(), L::Error> {
+    #[derive(Serialize)]
+    struct Annotation<T> {
+        key: &'static str,
+        value: T,
+    }
+    value.map_or(Ok(()), |value| list.serialize_element(&Annotation { key, value }))
 }

@@ -7,9 +7,8 @@
 use std::cell::RefCell;
 
 use bytes::{Bytes, BytesMut};
-use embermesh_types::json::Template;
 
-use crate::{ActivationRecord, ActivationResponse, StoreError};
+use crate::{ActivationRecord, StoreError};
 
 /// How much of its buffer a thread keeps after a large record.
 const KEPT_BUFFER_BYTES: usize = 16 << 10;
@@ -68,32 +67,9 @@ impl ActivationRecord {
         })
     }
 
-    /// Appends the same bytes as serde would.
     pub fn write_json(&self, out: &mut Vec<u8>) {
-        let mut json = Template(out);
-        json.text(r#"{"activationId":"#, &self.activation_id)
-            .text(r#","namespace":"#, &self.namespace)
-            .text(r#","name":"#, &self.name);
-        if let Some(cause) = &self.cause {
-            json.text(r#","cause":"#, cause);
-        }
-        json.text(r#","version":"#, &self.version)
-            .text(r#","subject":"#, &self.subject)
-            .number(r#","start":"#, self.start_ms)
-            .number(r#","end":"#, self.end_ms)
-            .number(r#","duration":"#, self.duration_ms)
-            .flag(r#","publish":"#, self.publish)
-            .value(r#","logs":"#, &self.logs);
-        self.annotations.write(json.literal(r#","annotations":"#));
-        let ActivationResponse { status, success, result, size } = &self.response;
-        json.value(r#","response":{"status":"#, status).flag(r#","success":"#, *success);
-        if let Some(result) = result {
-            json.literal(r#","result":"#).literal(result.get());
-        }
-        if let Some(size) = size {
-            json.number(r#","size":"#, *size);
-        }
-        json.literal("}}");
+        // A record has no map, so it can't fail to serialize.
+        serde_json::to_writer(out, self).ok();
     }
 }
 
@@ -119,30 +95,18 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use embermesh_core::NodeId;
-    use proptest::prelude::*;
     use serde_json::json;
 
-    use super::*;
-    use crate::ActivationStatus;
     use crate::activation::tests::record;
     use crate::annotations::{Annotations, RecordedLimits, UsualAnnotations};
 
-    proptest! {
-        #[test]
-        fn a_record_is_encoded_as_serde_writes_it(text in "[a-z]{0,20}[\0-\x7fé😀]{0,6}[a-z]{0,20}", number: u64, is_bare: bool) {
-            let mut record = record("guest", &text, 1, 1_000);
-            (record.subject, record.end_ms, record.publish) = (text.clone(), number, is_bare);
-            if is_bare {
-                record.response = ActivationResponse::new(ActivationStatus::InternalError, None);
-            } else {
-                (record.cause, record.logs) = (Some(text.clone()), vec![text.clone(); 2]);
-                record.annotations.add("binding", &text);
-            }
-            let encoded = record.encode();
-            prop_assert_eq!(encoded.json(), serde_json::to_vec(&record).unwrap());
-            let keys = [&*record.activation_id, "guest", &text].map(str::as_bytes);
-            prop_assert_eq!([encoded.id(), encoded.namespace(), encoded.name()], keys);
-        }
+    #[test]
+    fn an_encoded_record_has_its_keys_and_its_json() {
+        let record = record("guest", "é\"", 1, 1_000);
+        let encoded = record.encode();
+        assert_eq!(encoded.json(), serde_json::to_vec(&record).unwrap());
+        let keys = [&*record.activation_id, "guest", "é\""].map(str::as_bytes);
+        assert_eq!([encoded.id(), encoded.namespace(), encoded.name()], keys);
     }
 
     #[test]

@@ -10,10 +10,6 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use crate::text;
 
-mod template;
-
-pub use template::Template;
-
 /// One JSON value, as it was written.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -1,12 +1,13 @@
 //! The bodies of `/init` and `/run`, which a node sends to the runtime in a container.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use embermesh_types::action::{ActionEntry, Kind};
-use embermesh_types::json::{ObjectWriter, Template};
+use embermesh_types::json::ObjectWriter;
 use embermesh_types::name;
 use serde::{Serialize, Serializer};
 
@@ -84,43 +85,35 @@ fn environment<'a>(
     env
 }
 
-/// Makes the bodies of `/run` for one action. The members that never change are written once.
-#[derive(Debug)]
-pub(crate) struct RunTemplate(Vec<u8>);
-
-impl RunTemplate {
-    pub(crate) fn new(action: &ActionEntry) -> Self {
-        let mut start = Vec::new();
-        Template(&mut start)
-            .text(r#"{"namespace":"#, &action.namespace)
-            .text(r#","action_name":"#, &format!("/{}/{}", action.namespace, action.name))
-            .text(r#","action_version":"#, &action.version);
-        Self(start)
+/// The body of `/run`. The parameters go in as the bytes they are. `activation_id` is in hex digits.
+pub(crate) fn run_body(
+    action: &ActionEntry,
+    params: &[u8],
+    activation_id: &str,
+    transaction_id: &str,
+    api_key: Option<&str>,
+    deadline_ms: u64,
+) -> Bytes {
+    #[derive(Serialize)]
+    struct Run<'a> {
+        namespace: &'a str,
+        action_name: fmt::Arguments<'a>,
+        action_version: &'a str,
+        activation_id: &'a str,
+        transaction_id: &'a str,
+        deadline: fmt::Arguments<'a>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        api_key: Option<&'a str>,
     }
-
-    /// The parameters go in as the bytes they are. `activation` is the id in hex digits.
-    pub(crate) fn body(
-        &self,
-        params: &[u8],
-        activation: &str,
-        transaction_id: &str,
-        api_key: Option<&str>,
-        deadline_ms: u64,
-    ) -> Bytes {
-        let mut body = Vec::with_capacity(self.0.len() + params.len() + 192);
-        body.extend_from_slice(&self.0);
-        let mut json = Template(&mut body);
-        json.plain(r#","activation_id":"#, activation)
-            .text(r#","transaction_id":"#, transaction_id)
-            .plain(r#","deadline":"#, itoa::Buffer::new().format(deadline_ms));
-        if let Some(key) = api_key {
-            json.text(r#","api_key":"#, key);
-        }
-        json.literal(r#","value":"#);
-        body.extend_from_slice(params);
-        body.push(b'}');
-        Bytes::from(body)
-    }
+    let ActionEntry { namespace, name, version: action_version, .. } = action;
+    let (action_name, deadline) = (format_args!("/{namespace}/{name}"), format_args!("{deadline_ms}"));
+    let run = Run { namespace, action_name, action_version, activation_id, transaction_id, deadline, api_key };
+    let mut body = Vec::with_capacity(params.len() + 320);
+    // Texts can't fail to serialize. The parameters take the place of the closing brace.
+    serde_json::to_writer(&mut body, &run).ok();
+    body.pop();
+    [br#","value":"#, params, b"}"].iter().for_each(|part| body.extend_from_slice(part));
+    body.into()
 }
 
 #[cfg(test)]

@@ -1,0 +1,77 @@
+#!/usr/bin/env python3
+"""Checks that two builds of embermesh serve in one mesh, each in turn as the owner of the containers."""
+
+import argparse
+import json
+import tempfile
+import time
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any
+
+from agent import ACTION, ACTIONS, BLOCKING, PATIENCE_S, WAIT, builtin, call, free_port, holder, warm_agent
+
+PYTHON = {"kind": "python:3", "code": "def main(args):\n    print('said')\n    return {'twice': 2 * args['n']}\n"}
+
+
+def ask(api: HTTPConnection, method: str, path: str, body: object = None) -> tuple[int, Any]:
+    api.request(method, path, None if body is None else json.dumps(body))
+    response = api.getresponse()
+    return response.status, json.loads(response.read() or "null")
+
+
+def expect(what: str, seen: object, wanted: object) -> None:
+    if seen != wanted:
+        raise SystemExit(f"error: {what}: {seen!r} instead of {wanted!r}")
+    print(f"  {what}")
+
+
+def record(api: HTTPConnection, activation: str) -> Any:
+    deadline = time.monotonic() + PATIENCE_S
+    while (found := ask(api, "GET", f"/api/v1/namespaces/_/activations/{activation}"))[0] != 200:
+        if time.monotonic() > deadline:
+            raise SystemExit(f"error: activation {activation} has no record: {found}")
+        time.sleep(0.05)
+    return found[1]
+
+
+def check(owners_program: str, holders_program: str, folder: Path) -> None:
+    mesh = free_port()
+    with (
+        warm_agent([owners_program], folder / "owner", 3, mesh) as owner,
+        holder([holders_program], folder / "holder", mesh) as peer,
+    ):
+        containers = {json.loads(call(api, "POST", BLOCKING, {}))["container"] for api in [owner] + [peer] * 200}
+        expect("calls at both nodes share one container", len(containers), 1)
+
+        call(peer, "PUT", ACTIONS + "twice", {"exec": PYTHON})
+        result = json.loads(call(peer, "POST", ACTIONS + "twice" + WAIT, {"n": 2}))
+        expect("the owner starts the holder's code", result, {"twice": 4})
+        accepted = ask(peer, "POST", ACTIONS + "twice", {"n": 3})[1]["activationId"]
+        found = record(owner, accepted)
+        expect("the owner finds the holder's record", found["response"]["result"], {"twice": 6})
+        expect("it has the lines of the owner's container", [line[-4:] for line in found["logs"]], ["said"])
+
+        call(peer, "POST", BLOCKING, {})
+        outcome = ask(owner, "POST", f"/mesh/v1/containers/{containers.pop()}/remove", {})[1]
+        expect("the holder vetoes a removal", outcome["outcome"], "vetoed")
+
+        call(owner, "PUT", ACTION + "?overwrite=true", {"exec": builtin("sleep")})
+        expect("an update reaches the holder", ask(peer, "GET", ACTION)[1]["exec"]["main"], "sleep")
+        call(peer, "POST", BLOCKING, {"ms": 0})
+        dropped = [ask(api, "GET", "/mesh/v1/status")[1]["gossip_dropped"] for api in (owner, peer)]
+        expect("neither drops the other's gossip", dropped, [0, 0])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("programs", nargs=2, type=Path, help="a build of the last release, and one of this checkout")
+    programs = [str(path.resolve(strict=True)) for path in parser.parse_args().programs]
+    for owners, holders in (programs, programs[::-1]):
+        print(f"owner {owners}, holder {holders}")
+        with tempfile.TemporaryDirectory() as folder:
+            check(owners, holders, Path(folder))
+
+
+if __name__ == "__main__":
+    main()
