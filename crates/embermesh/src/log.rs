@@ -13,6 +13,13 @@ const VARIABLE: &str = "EMBERMESH_LOG";
 const DEFAULT: &str = "info,chitchat=warn,h2=warn,hyper=warn,tonic=warn";
 /// Prefixes of the known log targets. A filter that names such a target without a level enables all its levels.
 const SOURCES: [&str; 7] = ["embermesh", "bollard", "chitchat", "h2", "hyper", "tonic", "tower"];
+/// Crates whose lines count as the node's, each with the module of `embermesh_node` that names it too.
+const NODE_CRATES: [(&str, &str); 4] = [
+    ("embermesh_engine", "::containers"),
+    ("embermesh_gossip", "::gossip"),
+    ("embermesh_host", "::data_dir"),
+    ("embermesh_store", "::store"),
+];
 
 pub(crate) fn to_stderr(format: LogFormat) -> Result<(), String> {
     let wanted = match env::var(VARIABLE) {
@@ -35,8 +42,19 @@ pub(crate) fn to_stderr(format: LogFormat) -> Result<(), String> {
 fn filter(wanted: &str) -> Result<EnvFilter, String> {
     let parts = wanted.split(',').map(str::trim).filter(|part| !part.is_empty());
     let parts = parts.map(part).collect::<Result<Vec<_>, _>>()?;
-    let all = if parts.is_empty() { DEFAULT.to_owned() } else { parts.join(",") };
+    // Of two parts with one target, the later counts.
+    let implied = parts.iter().flat_map(|part| for_node_crates(part));
+    let all = implied.chain(parts.iter().cloned()).collect::<Vec<_>>().join(",");
+    let all = if all.is_empty() { DEFAULT.to_owned() } else { all };
     EnvFilter::try_new(all).map_err(|_| wrong(wanted))
+}
+
+fn for_node_crates(part: &str) -> impl Iterator<Item = String> {
+    let rest = part.strip_prefix("embermesh_node");
+    NODE_CRATES.iter().filter_map(move |(name, module)| {
+        let rest = rest?;
+        Some(format!("{name}{}", if rest.starts_with("::") { rest.strip_prefix(module)? } else { rest }))
+    })
 }
 
 fn part(text: &str) -> Result<String, String> {
@@ -84,10 +102,10 @@ mod tests {
             ("Debug", "debug"),
             ("WARNING", "warn"),
             ("off", "off"),
-            ("embermesh_node:debug", "embermesh_node=debug"),
-            ("embermesh-node = DEBUG", "embermesh_node=debug"),
+            ("embermesh_store:debug", "embermesh_store=debug"),
+            ("embermesh-store = DEBUG", "embermesh_store=debug"),
             ("embermesh_gossip=trace", "embermesh_gossip=trace"),
-            ("embermesh_node", "embermesh_node=trace"),
+            ("embermesh_store", "embermesh_store=trace"),
         ] {
             assert_eq!(filter(wanted).unwrap().to_string(), read, "{wanted}");
         }
@@ -96,6 +114,17 @@ mod tests {
         assert_eq!(filter(" , ").unwrap().to_string(), default);
         let both = filter("info, embermesh_node=debug,").unwrap().to_string();
         assert!(both.contains("info") && both.contains("embermesh_node=debug"), "{both}");
+    }
+
+    #[test]
+    fn a_level_for_the_node_holds_for_its_crates_unless_they_have_their_own() {
+        let parts = |wanted| filter(wanted).unwrap().to_string().split(',').map(str::to_owned).collect::<Vec<_>>();
+        let all = parts("embermesh_store=off,embermesh_node=debug");
+        for part in ["embermesh_node=debug", "embermesh_engine=debug", "embermesh_store=off"] {
+            assert!(all.iter().any(|own| own == part) && all.len() == 5, "{all:?}");
+        }
+        let docker = parts("embermesh_node::containers::docker=trace");
+        assert_eq!(docker[1..], ["embermesh_engine::docker=trace"]);
     }
 
     #[test]
