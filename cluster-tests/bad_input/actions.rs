@@ -1,15 +1,14 @@
 //! Actions that misbehave: their callers are told, their containers go, and the next call is served.
 
-use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use serde_json::{Value, json};
 
+use super::{expect_it_serves, expect_words};
 use crate::support::api::{action_path, annotation};
 use crate::support::{Mesh, Place, Plan, Ran, Settings, Start as _, until};
-use crate::{expect_it_serves, expect_words};
 
 #[test]
 fn an_action_that_never_answers_init_fails_its_calls_and_its_container_goes() {

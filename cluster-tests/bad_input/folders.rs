@@ -9,9 +9,9 @@ use std::process::{Command, Stdio};
 use nix::unistd::Uid;
 use serde_json::json;
 
-use crate::expect_words;
-use crate::support::agent::{can_be_elsewhere, elsewhere};
-use crate::support::{Place, SOON, Settings, Start as _, skipped, until};
+use super::expect_words;
+use crate::support::agent::elsewhere;
+use crate::support::{Place, SOON, Settings, Start as _, program, until};
 
 const FAILURE: i32 = 1;
 /// The id is another agent's.
@@ -69,18 +69,15 @@ fn a_data_folder_that_is_not_writable_is_refused_and_named() {
     let folder = place.file("n1");
     fs::create_dir(&folder).unwrap();
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o555)).unwrap();
-    let mut command = Settings::new(&place, "n1").command();
+    // Other users may not be able to read the build folder.
+    let program = place.file("embermesh");
+    program::copy_to(&program);
+    let mut command = Settings { program, ..Settings::new(&place, "n1") }.command();
     if Uid::effective().is_root() {
         // To root everything is writable.
         command.uid(NOBODY).gid(NOBODY);
     }
-    let output = match command.stderr(Stdio::piped()).output() {
-        Ok(output) => output,
-        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
-            return skipped(&format!("other users can't run this build's binary: {error}"));
-        }
-        Err(error) => panic!("{error}"),
-    };
+    let output = command.stderr(Stdio::piped()).output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(FAILURE), "{said}");
     expect_words(&said, &[&folder.display().to_string(), "can't be written", "--data-dir"]);
@@ -114,10 +111,8 @@ fn a_damaged_data_folder_is_refused_with_the_file_and_what_to_do() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_data_folder_that_was_copied_to_another_host_is_refused_while_its_node_is_up() {
-    if !can_be_elsewhere() {
-        return;
-    }
     let place = Place::new();
     let mut first = Settings::new(&place, "n1").start();
     first.create_builtin("kept", "echo", 1);

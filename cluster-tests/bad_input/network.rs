@@ -7,7 +7,7 @@ use std::time::Duration;
 use embermesh_node::operate::faults::Rng;
 use serde_json::json;
 
-use crate::expect_it_serves;
+use super::expect_it_serves;
 use crate::support::agent::free_address;
 use crate::support::{Mesh, Place, Settings, Start as _, until};
 

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::expect_it_serves;
+use super::expect_it_serves;
 use crate::support::agent::free_address;
 use crate::support::api::{action_path, revision_counter};
 use crate::support::{Mesh, until};

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
+use super::{expect_it_serves, expect_words};
 use crate::support::api::{action_path, blocking};
 use crate::support::{Mesh, Plan};
-use crate::{expect_it_serves, expect_words};
 
 #[test]
 fn an_unknown_action_is_named_and_the_command_exits_3() {

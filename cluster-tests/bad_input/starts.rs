@@ -3,8 +3,8 @@
 use std::fs;
 use std::net::{TcpListener, UdpSocket};
 
-use crate::expect_words;
-use crate::support::agent::{can_be_elsewhere, elsewhere, free_address};
+use super::expect_words;
+use crate::support::agent::{elsewhere, free_address};
 use crate::support::{Place, SOON, Settings, Start as _, until};
 
 /// A command line or configuration that can't be.
@@ -126,10 +126,8 @@ fn a_second_agent_with_the_same_id_is_refused_even_with_a_folder_of_its_own() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_agent_with_the_id_of_one_that_answers_on_another_host_is_refused() {
-    if !can_be_elsewhere() {
-        return;
-    }
     let place = Place::new();
     let mut first = Settings::new(&place, "n1").start();
     let mut peer = Settings { join: vec![first.mesh_addr()], ..Settings::new(&place, "n2") }.start();
@@ -161,10 +159,8 @@ fn an_agent_with_the_id_of_one_that_answers_on_another_host_is_refused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn of_two_agents_with_one_id_that_meet_the_older_one_stops() {
-    if !can_be_elsewhere() {
-        return;
-    }
     let place = Place::new();
     let mut older = Settings::new(&place, "n1").start();
     let mut newer =

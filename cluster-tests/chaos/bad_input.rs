@@ -1,6 +1,6 @@
 //! Invalid input is refused with a reason before anything starts.
 
-use crate::tool::Tool;
+use super::tool::Tool;
 
 #[test]
 fn an_unknown_kind_of_fault_is_named_with_the_near_one() {

@@ -7,7 +7,7 @@ use embermesh::harness::processes::{Process, processes_of};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::tool::{Tool, until, verdicts};
+use super::tool::{Tool, until, verdicts};
 
 const SCENARIO: &str = "
 duration = '60s'

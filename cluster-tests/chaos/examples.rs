@@ -1,6 +1,6 @@
 //! Runs the scenarios of docs/chaos.md verbatim.
 
-use crate::tool::{Tool, verdicts};
+use super::tool::{Tool, verdicts};
 
 const DOC: &str = include_str!("../../docs/chaos.md");
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::tool::Tool;
+use super::tool::Tool;
 
 const SCENARIO: &str = "
 duration = '8s'

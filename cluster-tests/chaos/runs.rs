@@ -1,6 +1,6 @@
 //! Runs generated from a seed.
 
-use crate::tool::{Tool, verdicts, without_occasion};
+use super::tool::{Tool, verdicts, without_occasion};
 
 /// Invariants that can't be checked from histories or from a run's observations.
 const NOT_TOLD: [&str; 3] =
@@ -46,10 +46,8 @@ fn five_agents_under_all_faults_keep_every_promise_and_heal() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn containers_killed_and_paused_behind_their_agents_backs_and_a_docker_that_hangs_break_no_promise() {
-    if !crate::skip::docker_is_here() {
-        return;
-    }
     let tool = Tool::new();
     tool.file("scenario.toml", DISTURBED);
     let output = tool.run(&["run", "--scenario", "scenario.toml", "--report", "report"]);

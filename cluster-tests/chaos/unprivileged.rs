@@ -4,14 +4,15 @@ use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 
-use crate::program;
-use crate::tool::{Tool, verdicts};
+use super::tool::{Tool, verdicts};
+use crate::support::program;
 
 const NOBODY: u32 = 65534;
 
 #[test]
+#[ignore = "needs root"]
 fn without_root_the_disk_is_left_out_and_not_judged_and_alone_nothing_is_left_to_be_made() {
-    let Some(tool) = of_nobody() else { return };
+    let tool = of_nobody();
     let (code, said) = refused(&tool, &["run", "--faults", "disk", "--report", "report"]);
     assert!(
         code == Some(2) && said.contains("none of the faults can be injected: disk: mounting a small disk needs root"),
@@ -40,17 +41,13 @@ fn without_root_the_disk_is_left_out_and_not_judged_and_alone_nothing_is_left_to
 }
 
 /// Prepares a copy of the tool for the user `nobody`, who can't read the build folder. Switching users needs root.
-fn of_nobody() -> Option<Tool> {
-    if !nix::unistd::geteuid().is_root() {
-        crate::skip::skipped("only root can start the tool as somebody else");
-        return None;
-    }
+fn of_nobody() -> Tool {
     let tool = Tool::new();
     program::copy_to(&tool.path("embermesh"));
     for own in ["", "tmp"] {
         chown(tool.path(own), Some(NOBODY), Some(NOBODY)).unwrap();
     }
-    Some(tool)
+    tool
 }
 
 /// Runs the tool as `nobody`. Returns the exit code and the standard error.

@@ -3,19 +3,18 @@
 
 use serde_json::json;
 
-use crate::engine::{DockerMesh, born, docker, is_here};
-use crate::stock::StockImage;
+use super::engine::{DockerMesh, born, docker};
+use super::stock::StockImage;
 use crate::support::api::{action_path, blocking, container_path};
-use crate::support::{Agent, Clients, Settings, at_once, soon, until};
+use crate::support::{Agent, Clients, Settings, at_once, silence, soon, until};
 
 /// What a run prints as it begins.
 const BEGUN: &str = "it has begun";
 
 #[test]
+#[ignore = "needs Docker"]
 fn a_clean_stop_leaves_idle_containers_and_the_next_start_serves_with_them() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mut mesh = DockerMesh::where_one_has_room(2);
     let limits = json!({"memory": 256, "concurrency": 4});
     mesh[1].create("kept", &json!({"exec": {"kind": "builtin:1", "main": "echo"}, "limits": limits}));
@@ -33,10 +32,9 @@ fn a_clean_stop_leaves_idle_containers_and_the_next_start_serves_with_them() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn a_run_that_outlives_its_agent_ends_before_its_container_serves_again_or_costs_it_after_its_time_out() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     // Only one of each fits.
     let mut mesh = DockerMesh::with(1, |node| {
         Settings { memory: "640MiB".to_owned(), ..node }.set("EMBERMESH_PROTOCOL_MAX_MEMORY_WAIT", "30s")
@@ -71,10 +69,9 @@ fn a_run_that_outlives_its_agent_ends_before_its_container_serves_again_or_costs
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn a_paused_container_of_a_killed_agent_is_resumed_by_the_next_call() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mut mesh = DockerMesh::of(1);
     mesh[1].create_builtin("frozen", "echo", 1);
     let first = mesh[1].run("frozen", &json!({}));
@@ -89,10 +86,9 @@ fn a_paused_container_of_a_killed_agent_is_resumed_by_the_next_call() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn peers_hear_of_a_container_that_was_adopted_before_anybody_uses_it() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mut mesh = DockerMesh::where_one_has_room(2);
     // Too large for the other node.
     mesh[1].create("frozen", &json!({"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"memory": 256}}));
@@ -107,10 +103,9 @@ fn peers_hear_of_a_container_that_was_adopted_before_anybody_uses_it() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn a_container_of_an_action_that_changed_meanwhile_is_not_kept() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mut mesh = DockerMesh::of(2);
     mesh[1].create_builtin("changes", "echo", 1);
     let first = mesh[1].run("changes", &json!({}));
@@ -123,10 +118,9 @@ fn a_container_of_an_action_that_changed_meanwhile_is_not_kept() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn what_an_image_runs_can_not_be_told_so_it_is_kept_only_if_it_was_paused_or_idle_at_a_clean_stop() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let image = StockImage::serving("adopted");
     let mut mesh = DockerMesh::of(1);
     mesh[1].create("stock", &json!({"exec": {"kind": "blackbox", "image": image.name(), "code": "x"}}));
@@ -154,10 +148,9 @@ fn what_an_image_runs_can_not_be_told_so_it_is_kept_only_if_it_was_paused_or_idl
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn calls_go_on_through_a_rolling_restart_of_all_nodes() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mut mesh = DockerMesh::of(3);
     mesh[1].create_builtin("steady", "sleep", 8);
     let first = mesh[1].run("steady", &json!({"ms": 0}));

@@ -8,18 +8,17 @@ use embermesh_proto::v1::mesh_client::MeshClient;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::engine::{DockerMesh, born, is_here};
+use super::engine::{DockerMesh, born};
 use crate::support::api::{blocking, container_path, revision_counter};
-use crate::support::{Agent, Settings, at_once, soon, until};
+use crate::support::{Agent, Settings, at_once, silence, soon, until};
 
 /// Extra time for a busy test machine, which can stall for seconds.
 const SLACK: Duration = Duration::from_secs(8);
 
 #[test]
+#[ignore = "needs Docker"]
 fn the_slots_of_a_killed_holder_come_back_within_ttl_and_grace_once_its_run_has_ended() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     const SLOTS: usize = 4;
     const LONG: Duration = Duration::from_secs(8);
     let mut mesh = scarce("3s");
@@ -45,10 +44,9 @@ fn the_slots_of_a_killed_holder_come_back_within_ttl_and_grace_once_its_run_has_
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn an_owner_killed_in_mid_run_leaves_its_caller_in_doubt_and_its_next_life_refuses_the_old_fences() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     // The lease's ttl is longer than the restart.
     let mut mesh = scarce("10s");
     let first = mesh[2].run("scarce", &json!({"ms": 0}));
@@ -118,10 +116,9 @@ fn send_run(owner: &Agent, request: v1::RunRequest) -> v1::RunReply {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn a_veto_stops_a_removal_and_silence_lets_it_commit() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mesh = scarce("10s");
     let first = mesh[2].run("scarce", &json!({"ms": 0}));
     let state = || mesh.docker.state(first.container());
@@ -145,10 +142,9 @@ fn a_veto_stops_a_removal_and_silence_lets_it_commit() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn of_copies_that_idle_out_together_one_is_kept_longest() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mesh = DockerMesh::with(3, |node| {
         node.set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "300ms")
             .set("EMBERMESH_PROTOCOL_IDLE_TIMEOUT", "12s")
@@ -167,10 +163,9 @@ fn of_copies_that_idle_out_together_one_is_kept_longest() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn a_drain_lets_runs_end_keeps_promises_and_leaves_no_container() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mesh = scarce("1s");
     mesh[1].create_builtin("promised", "sleep", 1);
     let first = mesh[1].run("promised", &json!({"ms": 0}));
@@ -191,10 +186,9 @@ fn a_drain_lets_runs_end_keeps_promises_and_leaves_no_container() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn agents_that_stand_still_for_longer_than_a_lease_lives_wake_and_do_no_harm() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mesh = scarce("1s");
     let first = mesh[1].run("scarce", &json!({"ms": 0}));
     assert_eq!(mesh[2].run("scarce", &json!({"ms": 0})).container(), first.container());

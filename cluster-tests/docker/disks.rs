@@ -4,18 +4,17 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::engine;
+use super::engine;
 use crate::support::api::action_path;
 use crate::support::disk::Disk;
-use crate::support::{Place, Settings, Start as _, healed, until, within};
+use crate::support::{Place, Settings, Start as _, healed, silence, until, within};
 
 #[test]
+#[ignore = "needs Docker and root"]
 fn on_a_full_disk_promises_are_refused_and_calls_that_need_a_new_container_are_served() {
-    if !engine::is_here() {
-        return;
-    }
+    silence::listen();
     let place = Place::new();
-    let Some(disk) = Disk::in_memory(&place, "24m") else { return };
+    let disk = Disk::in_memory(&place, "24m");
     let settings = Settings { data_dir: disk.path().join("n1"), ..Settings::new(&place, "n1") };
     let mut agent = engine::settings(settings).start();
     agent.create_builtin("echo", "echo", 4);

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use embermesh::harness::Relay;
 
-use crate::support::{Agent, Mesh, Place, Plan, Ran, Settings, silence, skip};
+use crate::support::{Agent, Mesh, Place, Plan, Ran, Settings, silence};
 
 /// A mesh whose containers are Docker's. When dropped, it fails if one of them is left.
 #[derive(Debug)]
@@ -19,16 +19,6 @@ pub(crate) struct DockerMesh {
 #[derive(Debug, Clone)]
 pub(crate) struct Docker {
     pub(crate) cluster: String,
-}
-
-/// Whether a Docker engine is available. Also starts recording when it is unresponsive.
-#[track_caller]
-pub(crate) fn is_here() -> bool {
-    let here = skip::docker_is_here();
-    if here {
-        silence::listen();
-    }
-    here
 }
 
 /// Starts a relay to the host's engine.

@@ -7,9 +7,9 @@ use embermesh::harness::Relay;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::engine::{DockerMesh, Image, is_here, relay_at};
-use crate::stock::StockImage;
-use crate::support::{Ran, healed, until, within};
+use super::engine::{DockerMesh, Image, relay_at};
+use super::stock::StockImage;
+use crate::support::{Ran, healed, silence, until, within};
 
 /// The delay of each chunk sent to or from a slow engine. A ping times out after 2 s.
 const SLOW: Duration = Duration::from_millis(300);
@@ -37,10 +37,9 @@ fn behind_a_relay() -> (TempDir, PathBuf, Relay, DockerMesh, Ran) {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn images_that_can_not_serve_are_told_and_the_node_goes_on() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_START_TIMEOUT", "2s"));
     let (ends, deaf) = (StockImage::ending("ends"), StockImage::deaf("deaf"));
     let blackbox = |image: &str| json!({"exec": {"kind": "blackbox", "image": image}, "limits": {"memory": 128}});
@@ -62,10 +61,9 @@ fn images_that_can_not_serve_are_told_and_the_node_goes_on() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn a_container_that_answers_after_its_time_out_fails_that_call_and_serves_nobody_again() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mesh = DockerMesh::of(1);
     let limits = json!({"memory": 128, "timeout": 2000});
     mesh[1].create("late", &json!({"exec": {"kind": "builtin:1", "main": "sleep"}, "limits": limits}));
@@ -78,10 +76,9 @@ fn a_container_that_answers_after_its_time_out_fails_that_call_and_serves_nobody
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn an_image_without_a_runtime_in_it_is_told() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let name = format!("embermesh-test-empty:{}", std::process::id());
     // An empty tar archive.
     let image = Image::import(&name, &[0; 1024], &[]);
@@ -92,10 +89,9 @@ fn an_image_without_a_runtime_in_it_is_told() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn while_the_engine_is_gone_the_node_says_so_serves_what_runs_and_recovers_by_itself() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let (_folder, socket, relay, mesh, first) = behind_a_relay();
     mesh[1].get("/readyz").expect(200);
 
@@ -123,10 +119,9 @@ fn while_the_engine_is_gone_the_node_says_so_serves_what_runs_and_recovers_by_it
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn while_the_engine_hangs_the_node_says_so_serves_what_runs_and_goes_on_when_it_does() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let (_folder, _, relay, mesh, first) = behind_a_relay();
 
     relay.stall();
@@ -151,10 +146,9 @@ fn while_the_engine_hangs_the_node_says_so_serves_what_runs_and_goes_on_when_it_
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn while_the_engine_is_slow_the_node_says_so_and_is_ready_serves_what_runs_and_starts() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let (_folder, _, relay, mesh, first) = behind_a_relay();
 
     relay.slow_down(SLOW);

@@ -8,17 +8,13 @@ use embermesh_node::security::trust::TokenTerms;
 use embermesh_node::security::trust::enrol::Enrolment;
 use serde_json::{Value, json};
 
-use crate::engine::{DockerMesh, Image, is_here};
-use crate::support::{Agent, Start as _, skipped, soon, until};
+use super::engine::{DockerMesh, Image};
+use crate::support::{Agent, Start as _, silence, soon, until};
 
 #[test]
+#[ignore = "needs Docker, Python and Node.js"]
 fn python_and_nodejs_actions_run_in_images_made_of_this_hosts_interpreters() {
-    if !installed("/usr/bin/python3") || !installed("/usr/bin/node") {
-        return skipped("the images are made of /usr/bin/python3 and /usr/bin/node");
-    }
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let tag = std::process::id();
     let python = Image::build("python.sh", &format!("embermesh-test-python:{tag}"), &[]);
     let nodejs = Image::build("nodejs.sh", &format!("embermesh-test-nodejs:{tag}"), &[]);
@@ -41,13 +37,9 @@ fn python_and_nodejs_actions_run_in_images_made_of_this_hosts_interpreters() {
 }
 
 #[test]
+#[ignore = "needs Docker and Python"]
 fn an_action_with_an_api_key_calls_back_without_a_network_also_after_its_adoption_and_in_a_secured_mesh() {
-    if !installed("/usr/lib/python3/dist-packages/requests") {
-        return skipped("the image is made with the package python3-requests");
-    }
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let python = Image::build("python.sh", &format!("embermesh-test-python-api:{}", std::process::id()), &[]);
     let images = format!("{{python = \"{}\"}}", python.0);
     let mut mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_IMAGES", &images));
@@ -105,10 +97,9 @@ fn restart_secured(agent: &mut Agent) {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn a_script_runs_in_an_image_of_the_native_runtime_that_was_made_with_a_shell() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let name = format!("embermesh-test-with-shell:{}", std::process::id());
     let native = Image::build("native.sh", &name, &["/bin/sh", "/bin/sleep"]);
     let images = format!("{{native = \"{}\"}}", native.0);
@@ -121,13 +112,9 @@ fn a_script_runs_in_an_image_of_the_native_runtime_that_was_made_with_a_shell() 
 }
 
 #[test]
+#[ignore = "needs Docker and Python"]
 fn a_python_action_over_its_memory_is_ended_by_the_engine_and_the_next_one_is_served() {
-    if !installed("/usr/bin/python3") {
-        return skipped("the image is made of /usr/bin/python3");
-    }
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let python = Image::build("python.sh", &format!("embermesh-test-python-oom:{}", std::process::id()), &[]);
     let images = format!("{{python = \"{}\"}}", python.0);
     let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_IMAGES", &images));
@@ -143,8 +130,4 @@ fn a_python_action_over_its_memory_is_ended_by_the_engine_and_the_next_one_is_se
     assert!(names_use && ran.error().contains("128 MB: raise it with --memory"), "{}", ran.error());
     until("the agent tells why", || mesh[1].log().contains("out of memory: over the limit of 128 MB"));
     assert_eq!(mesh[1].run("eats", &json!({"mb": 10})).number("mb"), 10);
-}
-
-fn installed(path: &str) -> bool {
-    std::path::Path::new(path).exists()
 }

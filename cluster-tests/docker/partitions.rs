@@ -2,28 +2,26 @@
 
 use serde_json::json;
 
-use crate::engine::{DockerMesh, is_here};
-use crate::notes::{self, Notes};
+use super::engine::DockerMesh;
+use super::notes::{self, Notes};
 use crate::support::closed_loop::ClosedLoop;
 use crate::support::faults::{cut_one_way, heal, isolate_first};
-use crate::support::{Mesh, until};
+use crate::support::{Mesh, silence, until};
 
 const ACTION: &str = "noted";
 const SLOTS: u64 = 2;
 
 #[test]
+#[ignore = "needs Docker"]
 fn both_sides_of_a_partition_serve_and_the_action_says_that_nothing_ran_twice() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     under_traffic(isolate_first);
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn a_link_that_is_cut_one_way_does_no_harm_and_the_action_says_so() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     under_traffic(cut_one_way);
 }
 

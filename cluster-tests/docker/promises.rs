@@ -5,16 +5,15 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use crate::engine::{DockerMesh, is_here};
-use crate::notes::{self, Notes};
+use super::engine::DockerMesh;
+use super::notes::{self, Notes};
 use crate::support::api::{action_path, annotation, text};
-use crate::support::{Clients, at_once, soon, until};
+use crate::support::{Clients, at_once, silence, soon, until};
 
 #[test]
+#[ignore = "needs Docker"]
 fn after_a_sigkill_each_accepted_activation_ends_once_and_none_runs_twice() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     const COUNT: usize = 100;
     const SLOTS: u64 = 4;
     // One container, which survives its agent, and no room for a second.
@@ -59,10 +58,9 @@ fn after_a_sigkill_each_accepted_activation_ends_once_and_none_runs_twice() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn a_drain_under_load_fails_no_call_and_keeps_every_promise() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mesh = DockerMesh::of(3);
     notes::create(&mesh, "note", 4);
     Clients::drain_first(&mesh, "note", &json!({"ms": 50}), 20).all_succeeded(&mesh);

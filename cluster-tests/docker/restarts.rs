@@ -9,15 +9,16 @@ use std::thread;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::engine::{Docker, born, settings, try_docker};
+use super::engine::{Docker, born, settings, try_docker};
 use crate::support::place::processes_of;
-use crate::support::{Mesh, Plan, Ran, SOON, container_path, healed, poll, skipped, until};
+use crate::support::{Mesh, Plan, Ran, SOON, container_path, healed, poll, until};
 
 const GROUPS: &str = "/sys/fs/cgroup";
 
 #[test]
+#[ignore = "needs Docker and root"]
 fn a_docker_daemon_that_restarts_with_live_restore_costs_no_container() {
-    let Some(mut own) = OwnDocker::new() else { return };
+    let mut own = OwnDocker::new();
     let socket = own.file("docker.sock");
     let mut mesh = Plan::nodes(1).each(|node| settings(node).set("EMBERMESH_DOCKER_SOCKET", &socket)).start();
     for name in ["warm", "rested", "fresh"] {
@@ -75,30 +76,14 @@ struct OwnDocker {
 }
 
 impl OwnDocker {
-    /// `None` if this host can't run a private daemon.
-    #[track_caller]
-    fn new() -> Option<Self> {
-        if !nix::unistd::geteuid().is_root() {
-            skipped("only root can start a Docker daemon");
-            return None;
-        }
-        if Command::new("dockerd").arg("--version").stdout(Stdio::null()).status().is_err() {
-            skipped("there is no `dockerd`");
-            return None;
-        }
-        let Some(holder) = holder() else {
-            skipped("this kernel gives no namespaces for networks and mounts");
-            return None;
-        };
+    fn new() -> Self {
+        let holder = holder().expect("this kernel gives no namespaces for networks and mounts");
         let folder = tempfile::Builder::new().prefix("embermesh-dockerd-").tempdir().unwrap();
         let mut own = Self { folder, holder, daemon: None };
         // Without this file the daemon reads the host's configuration.
         fs::write(own.file("daemon.json"), "{}").unwrap();
-        if !own.start() {
-            skipped(&format!("a Docker daemon of its own does not start:\n{}", own.log()));
-            return None;
-        }
-        Some(own)
+        assert!(own.start(), "a Docker daemon of its own does not start:\n{}", own.log());
+        own
     }
 
     fn file(&self, name: &str) -> String {

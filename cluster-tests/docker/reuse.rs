@@ -2,14 +2,13 @@
 
 use serde_json::json;
 
-use crate::engine::{DockerMesh, born, is_here};
-use crate::support::{Ran, at_once, container_path, distinct, until};
+use super::engine::{DockerMesh, born};
+use crate::support::{Ran, at_once, container_path, distinct, silence, until};
 
 #[test]
+#[ignore = "needs Docker"]
 fn one_container_serves_three_nodes() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mesh = DockerMesh::of(3);
     // Retry, because a node that stalls long enough to declare its peers dead starts its own container.
     let first = (1..=3).find_map(|number| serves_three_nodes(&mesh, &format!("shared-{number}"))).unwrap();
@@ -42,10 +41,9 @@ fn serves_three_nodes(mesh: &DockerMesh, name: &str) -> Option<Ran> {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn one_slot_serves_three_and_five_nodes_that_are_called_in_turn() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mesh = DockerMesh::of(5);
     for nodes in [3, 5] {
         let action = format!("turns-{nodes}");
@@ -58,10 +56,9 @@ fn one_slot_serves_three_and_five_nodes_that_are_called_in_turn() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn a_paused_container_is_resumed_for_a_peer() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let mesh = DockerMesh::where_one_has_room(2);
     let exec = json!({"kind": "builtin:1", "main": "echo"});
     mesh[1].create("asleep", &json!({"exec": exec, "limits": {"memory": 256}}));

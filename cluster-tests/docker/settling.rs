@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::engine::{DockerMesh, docker, is_here};
-use crate::stock::StockImage;
-use crate::support::{Settings, at_once, until, within};
+use super::engine::{DockerMesh, docker};
+use super::stock::StockImage;
+use crate::support::{Settings, at_once, silence, until, within};
 
 /// Containers that are adopted.
 const KEPT: usize = 50;
@@ -20,10 +20,9 @@ const TRIES: usize = 6;
 const GONE: Duration = Duration::from_secs(30);
 
 #[test]
+#[ignore = "needs Docker"]
 fn fifty_containers_of_a_killed_agent_serve_again_within_three_seconds_of_its_start() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     // No container is paused during the test, and the start timeout outlasts a stalled engine.
     let mut mesh = DockerMesh::with(1, |node| {
         Settings { memory: "16GiB".to_owned(), ..node }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use embermesh_engine::docker::executable_archive;
 use serde_json::{Value, json};
 
-use crate::engine::{DockerMesh, Image, docker, is_here};
-use crate::support::{SOON, Settings, at_once, distinct, soon, until};
+use super::engine::{DockerMesh, Image, docker};
+use crate::support::{SOON, Settings, at_once, distinct, silence, soon, until};
 
 const MODE: &str = "STOCK_MODE";
 const END_MARK: &str = "XXX_THE_END_OF_A_WHISK_ACTIVATION_XXX";
@@ -39,7 +39,7 @@ impl StockImage {
     fn made(name: &str, mode: &str) -> Self {
         static ARCHIVE: OnceLock<Vec<u8>> = OnceLock::new();
         let archive = ARCHIVE.get_or_init(|| executable_archive(Path::new("/proc/self/exe")).unwrap());
-        let command = "CMD [\"/embermesh\", \"stock::inside_of_a_stock_image\", \"--exact\", \"--nocapture\"]";
+        let command = "CMD [\"/embermesh\", \"docker::stock::inside_of_a_stock_image\", \"--exact\", \"--nocapture\"]";
         let mode = format!("ENV {MODE}=\"{mode}\"");
         Self(Image::import(&format!("embermesh-test-{name}:{}", std::process::id()), archive, &[command, &mode]))
     }
@@ -122,10 +122,9 @@ fn asked_at(at: &str, others: &[Value]) -> Value {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn an_action_on_the_bridge_gets_no_answer_from_an_agent_of_its_host() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let image = StockImage::serving("asks");
     for everywhere in [false, true] {
         let mesh = DockerMesh::with(1, |node| if everywhere { on_all_addresses(node) } else { node });
@@ -167,10 +166,9 @@ fn on_all_addresses(node: Settings) -> Settings {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn an_image_that_the_action_names_serves_all_nodes_with_its_code_and_its_log_lines() {
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let image = StockImage::serving("serves");
     let mesh = DockerMesh::where_one_has_room(2);
     let exec = json!({"kind": "blackbox", "image": image.name(), "code": "the code", "binary": false});

@@ -6,9 +6,9 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::json;
 
-use crate::engine::{Docker, is_here, relay_at, settings};
+use super::engine::{Docker, relay_at, settings};
 use crate::support::api::Api;
-use crate::support::{Place, SOON, Settings, Start as _, program, skipped, soon, within};
+use crate::support::{Place, SOON, Settings, Start as _, program, silence, soon, within};
 
 const NOBODY: u32 = 65534;
 
@@ -24,13 +24,9 @@ fn spawn(place: &Place, agent: &Settings, env: &[(&str, &str)]) -> Child {
 }
 
 #[test]
+#[ignore = "needs Docker and root"]
 fn an_agent_without_the_right_to_use_the_engine_says_what_to_do() {
-    if !nix::unistd::geteuid().is_root() {
-        return skipped("only root can start an agent as somebody else");
-    }
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let place = Place::new();
     let output = spawn(&place, &settings(Settings::new(&place, "n1")), &[]).wait_with_output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -42,13 +38,9 @@ fn an_agent_without_the_right_to_use_the_engine_says_what_to_do() {
 }
 
 #[test]
+#[ignore = "needs Docker and root"]
 fn an_agent_that_may_use_the_engine_and_is_not_root_runs_containers_as_itself() {
-    if !nix::unistd::geteuid().is_root() {
-        return skipped("only root can start an agent as somebody else");
-    }
-    if !is_here() {
-        return;
-    }
+    silence::listen();
     let place = Place::new();
     let socket = place.file("docker.sock");
     let _relay = relay_at(&socket);
@@ -60,7 +52,7 @@ fn an_agent_that_may_use_the_engine_and_is_not_root_runs_containers_as_itself() 
     api.create_builtin("own", "echo", 1);
     let ran = api.run("own", &json!({}));
     let docker = Docker::of(&place);
-    let user = crate::engine::docker(&["inspect", "-f", "{{.Config.User}}", &docker.name(ran.container())]);
+    let user = super::engine::docker(&["inspect", "-f", "{{.Config.User}}", &docker.name(ran.container())]);
     assert_eq!(user, format!("{NOBODY}:{NOBODY}"));
     api.post("/mesh/v1/leave", &json!({})).expect(202);
     let status = within(SOON, "it ends", || child.try_wait().unwrap());

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
+use super::traffic::Traffic;
+use super::{breakable, faults, heal};
 use crate::support::until;
-use crate::traffic::Traffic;
-use crate::{breakable, faults, heal};
 
 #[test]
 fn clocks_that_drift_apart_within_the_promised_bound_fail_nothing() {

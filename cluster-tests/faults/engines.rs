@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
+use super::{breakable, faults, heal};
 use crate::support::{Api, until};
-use crate::{breakable, faults, heal};
 
 #[test]
 fn a_node_whose_engine_stands_still_serves_what_is_warm_and_starts_the_rest_when_it_goes_on() {

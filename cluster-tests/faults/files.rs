@@ -1,15 +1,13 @@
 //! Agents that run out of file descriptors.
 
-use std::fs;
 use std::net::TcpStream;
 use std::process::Command;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 
-use crate::support::{Agent, Mesh, until};
+use crate::support::{Agent, Mesh, Place, Settings, Start as _, until};
 
 /// Longer than the time after which earlier versions stopped retrying a failing `accept` on the API.
 const SHORTAGE: Duration = Duration::from_secs(32);
@@ -18,11 +16,9 @@ const USUAL: u64 = 1_024;
 
 #[test]
 fn an_agent_that_had_no_file_left_for_half_a_minute_serves_again() {
-    // Agents inherit the limits of this process.
-    let (own, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-    setrlimit(Resource::RLIMIT_NOFILE, USUAL.min(most), most).unwrap();
-    let mesh = Mesh::of(1);
-    setrlimit(Resource::RLIMIT_NOFILE, own, most).unwrap();
+    let place = Place::new();
+    let wrapper = ["prlimit".to_owned(), format!("--nofile={USUAL}:")].into();
+    let mesh = Mesh { agents: vec![Settings { wrapper, ..Settings::new(&place, "n1") }.start()], place };
     mesh[1].create_builtin("there", "echo", 1);
     mesh[1].run("there", &json!({}));
     let allowed = files(&mesh[1]);

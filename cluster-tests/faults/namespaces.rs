@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
+use super::traffic::Traffic;
 use crate::support::network::{Network, PEERS, host};
-use crate::support::{Mesh, Place, Start as _, skipped, until, within};
-use crate::traffic::Traffic;
+use crate::support::{Mesh, Place, Start as _, until, within};
 
 const NODES: usize = 5;
 /// Agents of tests have a ttl of 1 s.
@@ -17,12 +17,10 @@ const LONGER_THAN_A_LEASE: Duration = Duration::from_millis(1_500);
 const CUT: Duration = Duration::from_secs(3);
 
 #[test]
+#[ignore = "needs root"]
 fn agents_in_namespaces_of_their_own_bear_a_bad_network_and_heal() {
     // The network moves its thread into a new namespace permanently.
-    let told = thread::spawn(|| match Network::new(NODES) {
-        Ok(network) => bear(&network),
-        Err(lacking) => skipped(&lacking),
-    });
+    let told = thread::spawn(|| bear(&Network::new(NODES).unwrap()));
     if let Err(panic) = told.join() {
         std::panic::resume_unwind(panic);
     }

@@ -1,10 +1,10 @@
 //! Two-way and one-way partitions: both sides serve, nothing runs twice, and the mesh recovers.
 
-use crate::breakable;
+use super::breakable;
+use super::traffic::Traffic;
 use crate::support::closed_loop::ClosedLoop;
 use crate::support::faults::{cut_one_way, heal, isolate_first};
 use crate::support::{Mesh, until};
-use crate::traffic::Traffic;
 
 #[test]
 fn both_sides_of_a_partition_serve_and_nothing_runs_twice() {
@@ -40,7 +40,7 @@ fn slow_and_lossy_links_lose_nothing() {
             for peer in ["n1", "n2", "n3"].into_iter().filter(|peer| *peer != agent.id()) {
                 let worse = serde_json::json!({"delay_ms": 40, "loss": 0.2, "duplicate": 0.3});
                 let link = serde_json::json!({"peer": peer, "send": worse, "receive": {"loss": 0.2}});
-                crate::faults(agent, &serde_json::json!({"links": [link]}));
+                super::faults(agent, &serde_json::json!({"links": [link]}));
             }
         }
         traffic.goes_on(200);

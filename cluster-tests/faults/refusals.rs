@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
+use super::{breakable, cut};
 use crate::support::Mesh;
-use crate::{breakable, cut};
 
 #[test]
 fn an_agent_that_was_not_started_for_it_takes_no_faults() {

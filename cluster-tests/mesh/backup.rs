@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::copies::tells_its_node;
+use super::copies::tells_its_node;
 use crate::support::api::action_path;
 use crate::support::{Agent, Mesh, until};
 

@@ -4,8 +4,6 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::concurrency::found;
-
 fn bench(args: &str) -> std::process::Output {
     Command::new(env!("CARGO_BIN_EXE_embermesh")).arg("bench").args(args.split(' ')).output().unwrap()
 }
@@ -34,10 +32,8 @@ fn each_scenario_measures_its_calls_beside_a_limit() {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn pressure_counts_cold_starts_and_sets_a_resumed_call_beside_a_warm_one() {
-    if !found("python3", &["-c", "import sys; sys.exit(sys.version_info < (3, 8))"]) {
-        return;
-    }
     let output = bench("pressure --nodes 2 --memory 4GiB --functions 3 --rate 10 --duration 1s --json");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();

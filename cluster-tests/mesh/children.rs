@@ -4,15 +4,13 @@ use std::time::UNIX_EPOCH;
 
 use serde_json::json;
 
-use crate::concurrency::{found, found_nodejs, lines};
+use super::concurrency::lines;
 use crate::support::api::{annotation, blocking};
 use crate::support::{Agent, Mesh, Plan, at_once, until};
 
 #[test]
+#[ignore = "needs Python"]
 fn what_a_child_process_prints_is_in_a_record_at_the_node_that_called() {
-    if !found_python() {
-        return;
-    }
     a_childs_line_is_in_a_record("python:3", |own| {
         let own = if own { "print('own')" } else { "pass" };
         format!("import os\ndef main(args):\n  {own}\n  os.system('echo child')\n  return {{}}\n")
@@ -20,10 +18,8 @@ fn what_a_child_process_prints_is_in_a_record_at_the_node_that_called() {
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn what_a_child_process_of_nodejs_prints_is_in_a_record_at_the_node_that_called() {
-    if !found_nodejs() {
-        return;
-    }
     a_childs_line_is_in_a_record("nodejs:default", |own| {
         let own = if own { "console.log('own');" } else { "" };
         let child = "require('child_process').execSync('echo child', {stdio: 'inherit'});";
@@ -50,10 +46,8 @@ fn a_childs_line_is_in_a_record(kind: &str, code: impl Fn(bool) -> String) {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn each_call_has_its_own_lines_whatever_those_before_it_left_open_or_running() {
-    if !found_python() {
-        return;
-    }
     let mesh = Mesh::of(1);
     let code = "
 import ctypes, os, subprocess, sys, threading, time
@@ -91,10 +85,8 @@ def main(args):
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn what_a_container_prints_while_it_loads_is_in_a_record_though_only_peers_use_it() {
-    if !found_python() {
-        return;
-    }
     // For one container.
     let mesh = Plan::nodes(2).memory_of(1, "256MiB").memory_of(2, "128MiB").start();
     let code = "import os\nprint('loading')\nos.system('echo child')\ndef main(args):\n  return {}\n";
@@ -109,10 +101,8 @@ fn what_a_container_prints_while_it_loads_is_in_a_record_though_only_peers_use_i
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn what_a_child_process_prints_after_the_last_run_is_logged_when_its_container_is_removed() {
-    if !found_python() {
-        return;
-    }
     let mesh = Mesh::of(1);
     let (go, done) = (mesh.place.file("go"), mesh.place.file("done"));
     let script = format!("until [ -e {} ]; do sleep 0.01; done; echo late; : >{}", go.display(), done.display());
@@ -131,10 +121,8 @@ fn what_a_child_process_prints_after_the_last_run_is_logged_when_its_container_i
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn a_run_that_ends_its_process_fails_no_call_that_waits_for_its_slot() {
-    if !found_python() {
-        return;
-    }
     // For one container.
     let mesh = Plan::nodes(1).memory("256MiB").start();
     let code =
@@ -148,10 +136,8 @@ fn a_run_that_ends_its_process_fails_no_call_that_waits_for_its_slot() {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn code_may_load_for_as_long_as_its_action_may_run() {
-    if !found_python() {
-        return;
-    }
     let mesh = Mesh::of(1);
     let code = "import os, time\nleft = int(os.environ['__OW_DEADLINE']) / 1000 - time.time()\ndef main(args):\n  \
                 return {'left': int(left)}\n";
@@ -171,15 +157,9 @@ fn create(agent: &Agent, name: &str, kind: &str, code: &str, concurrency: u32) {
     agent.create(name, &json!({"exec": exec, "limits": {"memory": 256, "concurrency": concurrency}}));
 }
 
-pub(crate) fn found_python() -> bool {
-    found("python3", &["-c", "import sys; sys.exit(sys.version_info < (3, 8))"])
-}
-
 #[test]
+#[ignore = "needs Python"]
 fn a_cold_call_begins_in_its_record_with_the_initialisation_that_it_waited_for() {
-    if !found_python() {
-        return;
-    }
     let mesh = Mesh::of(1);
     let before = u64::try_from(UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
     create(&mesh[1], "loads", "python:3", "import time\ntime.sleep(0.3)\ndef main(args):\n  return {}\n", 1);

@@ -1,15 +1,14 @@
 //! The operator's commands against real agents: what they print is what the nodes say, field by field.
 
 use std::process::Command;
-use std::thread;
 
 use embermesh_types::json::compact;
 use serde_json::{Value, json};
 
-use crate::concurrency::lines;
-use crate::intents::{heard_by, in_time};
+use super::concurrency::lines;
 use crate::support::agent::{BINARY, free_address};
 use crate::support::api::annotation;
+use crate::support::window::await_veto;
 use crate::support::{Agent, Mesh, Plan, soon, until};
 
 #[test]
@@ -141,72 +140,61 @@ fn what_became_of_an_activation_is_shown_by_command() {
 
 #[test]
 fn containers_leases_and_intents_are_shown_and_ended_by_command() {
-    in_time(|| {
-        // A lease that does not run out while it is looked at.
-        let plan = Plan::nodes(2).set("EMBERMESH_PROTOCOL_TTL", "30s").set("EMBERMESH_PROTOCOL_GRACE", "1s");
-        let mesh = plan.set("EMBERMESH_PROTOCOL_WINDOW", "6s").start();
-        let (owner, holder) = (&mesh[1], &mesh[2]);
-        owner.create_builtin("shared", "echo", 8);
-        let first = owner.run("shared", &json!({}));
-        let container = first.container();
-        mesh.hears_of_container(2, 1);
-        assert_eq!(holder.run("shared", &json!({})).container(), container);
+    // A lease that does not run out while it is looked at.
+    let plan = Plan::nodes(2).set("EMBERMESH_PROTOCOL_TTL", "30s").set("EMBERMESH_PROTOCOL_GRACE", "1s");
+    let mesh = plan.holding_windows().start();
+    let (owner, holder) = (&mesh[1], &mesh[2]);
+    owner.create_builtin("shared", "echo", 8);
+    let first = owner.run("shared", &json!({}));
+    let container = first.container();
+    mesh.hears_of_container(2, 1);
+    assert_eq!(holder.run("shared", &json!({})).container(), container);
 
-        let listed = told(holder, &["containers", "--all-nodes"]);
-        let shown = row(&listed, container);
+    let listed = told(holder, &["containers", "--all-nodes"]);
+    let shown = row(&listed, container);
+    assert_eq!(
+        (&shown[..3], &shown[4..7]),
+        (&[container, "n1", "guest/shared"][..], &["warm", "0/8", "1"][..]),
+        "{listed}"
+    );
+    assert!(shown[3].ends_with("@n1"), "{listed}");
+    let shown = json_of(owner, &["containers"]);
+    assert_eq!((&shown["containers"][0]["runs"], &shown["containers"][0]["slots"]), (&json!(2), &json!(8)), "{shown}");
+    let lease = json_of(holder, &["leases"])["held"][0]["lease_id"].as_str().unwrap().to_owned();
+    for (agent, side) in [(holder, "held"), (owner, "granted")] {
+        let listed = told(agent, &["leases"]);
+        assert_eq!(row(&listed, &lease)[1..6], [side, "n1", "n2", container, "guest/shared"], "{listed}");
+    }
+
+    assert_eq!(told(holder, &["release", &lease]), format!("released lease {lease}\n"));
+    assert_eq!(exit_code(holder, &["release", &lease]), 3, "it is gone");
+    until("its owner has heard of it", || owner.granted_leases().is_empty());
+
+    let mut intent = String::new();
+    let veto = |open: &str| {
+        open.clone_into(&mut intent);
+        let (shown, listed) = (json_of(holder, &["intents"]), told(holder, &["intents"]));
+        assert_eq!(shown["intents"][0]["intent_id"], json!(open), "{shown}");
+        assert_eq!(row(&listed, open)[1..4], ["remove", "n1", container], "{listed}");
         assert_eq!(
-            (&shown[..3], &shown[4..7]),
-            (&[container, "n1", "guest/shared"][..], &["warm", "0/8", "1"][..]),
-            "{listed}"
+            told(holder, &["veto", open, "--hold", "1s"]),
+            format!("vetoed intent {open}, to hold for 1s at most\n")
         );
-        assert!(shown[3].ends_with("@n1"), "{listed}");
-        let shown = json_of(owner, &["containers"]);
-        assert_eq!(
-            (&shown["containers"][0]["runs"], &shown["containers"][0]["slots"]),
-            (&json!(2), &json!(8)),
-            "{shown}"
-        );
-        let lease = json_of(holder, &["leases"])["held"][0]["lease_id"].as_str().unwrap().to_owned();
-        for (agent, side) in [(holder, "held"), (owner, "granted")] {
-            let listed = told(agent, &["leases"]);
-            assert_eq!(row(&listed, &lease)[1..6], [side, "n1", "n2", container, "guest/shared"], "{listed}");
-        }
-
-        assert_eq!(told(holder, &["release", &lease]), format!("released lease {lease}\n"));
-        assert_eq!(exit_code(holder, &["release", &lease]), 3, "it is gone");
-        until("its owner has heard of it", || owner.granted_leases().is_empty());
-
-        thread::scope(|scope| {
-            let removal = scope.spawn(|| owner.cli(&["remove", container, "-o", "json"]));
-            let intent = heard_by(holder, &removal)?;
-            let (shown, listed) = (json_of(holder, &["intents"]), told(holder, &["intents"]));
-            let vetoed = holder.cli(&["veto", &intent, "--hold", "1s"]);
-            let removal = removal.join().unwrap();
-            let outcome: Value = serde_json::from_slice(&removal.stdout).unwrap();
-            if outcome["outcome"] != "vetoed" {
-                return None;
-            }
-            assert_eq!(removal.status.code(), Some(4), "{removal:?}");
-            assert_eq!(shown["intents"][0]["intent_id"], json!(intent), "{shown}");
-            assert_eq!(row(&listed, &intent)[1..4], ["remove", "n1", container], "{listed}");
-            assert_eq!(
-                String::from_utf8_lossy(&vetoed.stdout),
-                format!("vetoed intent {intent}, to hold for 1s at most\n")
-            );
-            assert_eq!(outcome["intent_id"], json!(intent), "{outcome}");
-            assert_eq!(outcome["vetoes"], json!([{"peer": "n2", "hold_ms": 1000}]));
-            until("it is closed", || exit_code(holder, &["veto", &intent]) == 3);
-            Some(())
-        })?;
-        let paused = soon("a pause commits once the veto is over", || ok(owner, &["pause", container]));
-        assert_eq!((detail(&paused, "kind"), detail(&paused, "outcome")), ("pause", "committed"), "{paused}");
-        until("it is paused", || row(&told(owner, &["containers"]), container)[4] == "paused");
-        let removed = soon("a removal commits", || ok(owner, &["remove", container]));
-        assert_eq!((detail(&removed, "container"), detail(&removed, "outcome")), (container, "committed"), "{removed}");
-        until("it is gone", || json_of(owner, &["containers"])["containers"] == json!([]));
-        assert_eq!(exit_code(owner, &["remove", container]), 3);
-        Some(())
-    });
+        await_veto(owner);
+    };
+    let removal = mesh.in_window(2, || owner.cli(&["remove", container, "-o", "json"]), veto);
+    let outcome: Value = serde_json::from_slice(&removal.stdout).unwrap();
+    assert_eq!(removal.status.code(), Some(4), "{removal:?}");
+    assert_eq!((&outcome["outcome"], &outcome["intent_id"]), (&json!("vetoed"), &json!(intent)), "{outcome}");
+    assert_eq!(outcome["vetoes"], json!([{"peer": "n2", "hold_ms": 1000}]));
+    until("it is closed", || exit_code(holder, &["veto", &intent]) == 3);
+    let paused = soon("a pause commits once the veto is over", || ok(owner, &["pause", container]));
+    assert_eq!((detail(&paused, "kind"), detail(&paused, "outcome")), ("pause", "committed"), "{paused}");
+    until("it is paused", || row(&told(owner, &["containers"]), container)[4] == "paused");
+    let removed = soon("a removal commits", || ok(owner, &["remove", container]));
+    assert_eq!((detail(&removed, "container"), detail(&removed, "outcome")), (container, "committed"), "{removed}");
+    until("it is gone", || json_of(owner, &["containers"])["containers"] == json!([]));
+    assert_eq!(exit_code(owner, &["remove", container]), 3);
 }
 
 #[test]

@@ -1,10 +1,8 @@
 //! How much runs at once in a container, as its action says.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
 
-use crate::support::{Mesh, Plan, Ran, at_once, distinct, skipped};
+use crate::support::{Mesh, Plan, Ran, at_once, distinct};
 
 #[test]
 fn two_hundred_activations_run_at_once_in_one_container_that_allows_it() {
@@ -30,10 +28,8 @@ fn containers_without_concurrency_never_run_two_activations_at_once() {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn python_calls_run_at_once_in_one_container_each_with_its_own_id_and_log_lines() {
-    if !found("python3", &["-c", "import sys; sys.exit(sys.version_info < (3, 8))"]) {
-        return;
-    }
     let code = r#"
 import os, sys, time, threading
 inside, peak, lock = 0, 0, threading.Lock()
@@ -55,10 +51,8 @@ def main(args):
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn nodejs_calls_run_at_once_in_one_container_each_with_its_own_id_and_log_lines() {
-    if !found_nodejs() {
-        return;
-    }
     let code = r#"
 let inside = 0, peak = 0;
 async function main({ n, meet }) {
@@ -128,17 +122,4 @@ pub(crate) fn lines(record: &Value) -> Vec<String> {
 
 fn peaks(ran: &[Ran]) -> Vec<(u64, u64)> {
     ran.iter().map(|ran| (ran.number("running"), ran.number("peak"))).filter(|seen| *seen != (1, 1)).collect()
-}
-
-pub(crate) fn found_nodejs() -> bool {
-    found("node", &["-e", "process.exit(process.versions.node.split('.')[0] >= 17 ? 0 : 1)"])
-}
-
-/// Whether that interpreter is here and new enough.
-pub(crate) fn found(program: &str, question: &[&str]) -> bool {
-    let found = Command::new(program).args(question).status().is_ok_and(|status| status.success());
-    if !found {
-        skipped(&format!("there is no {program} that is new enough"));
-    }
-    found
 }

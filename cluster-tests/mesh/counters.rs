@@ -4,66 +4,48 @@ use std::thread;
 
 use serde_json::json;
 
-use crate::intents::{heard_by, in_time};
 use crate::support::api::container_path;
+use crate::support::window::await_veto;
 use crate::support::{Agent, Gate, Plan, soon, until};
 
 #[test]
 fn vetoes_and_commits_are_counted_where_they_are_made_and_heard() {
-    in_time(|| {
-        let mesh = Plan::nodes(2).set("EMBERMESH_PROTOCOL_WINDOW", "6s").start();
-        let (owner, peer) = (&mesh[1], &mesh[2]);
-        owner.create_builtin("wanted", "echo", 8);
-        let first = owner.run("wanted", &json!({}));
-        let remove = || owner.post(&container_path(first.container(), "remove"), &json!({}));
-        let judged = thread::scope(|scope| {
-            let removal = scope.spawn(remove);
-            let intent = heard_by(peer, &removal)?;
-            let vetoed = peer.post(&format!("/mesh/v1/intents/{intent}/veto"), &json!({"hold_ms": 100}));
-            let removal = removal.join().unwrap();
-            (removal.status == 409).then(|| (removal.expect(409), vetoed.expect(204)))
-        });
-        let (removal, _) = judged?;
-        assert_eq!(removal["outcome"], json!("vetoed"));
-        expect(owner, &[("intents_total{outcome=\"vetoed\"}", 1), ("vetoes_total{outcome=\"counted\"}", 1)]);
-        expect(peer, &[("vetoes_total{outcome=\"sent\"}", 1)]);
-        soon("it commits once the veto is over", || (remove().status == 200).then_some(()));
-        expect(owner, &[("intents_total{outcome=\"committed\"}", 1), ("vetoes_total{outcome=\"sent\"}", 0)]);
-        expect(peer, &[("intents_total{outcome=\"committed\"}", 0), ("vetoes_total{outcome=\"counted\"}", 0)]);
-        for agent in &mesh.agents {
-            for direction in ["sent", "received"] {
-                assert!(metric(agent, &format!("gossip_bytes_total{{direction=\"{direction}\"}}")) > 0.0);
-            }
+    let mesh = Plan::nodes(2).holding_windows().start();
+    let (owner, peer) = (&mesh[1], &mesh[2]);
+    owner.create_builtin("wanted", "echo", 8);
+    let first = owner.run("wanted", &json!({}));
+    let remove = || owner.post(&container_path(first.container(), "remove"), &json!({}));
+    let veto = |intent: &str| {
+        peer.post(&format!("/mesh/v1/intents/{intent}/veto"), &json!({"hold_ms": 100})).expect(204);
+        await_veto(owner);
+    };
+    let removal = mesh.in_window(2, remove, veto).expect(409);
+    assert_eq!(removal["outcome"], json!("vetoed"));
+    expect(owner, &[("intents_total{outcome=\"vetoed\"}", 1), ("vetoes_total{outcome=\"counted\"}", 1)]);
+    expect(peer, &[("vetoes_total{outcome=\"sent\"}", 1)]);
+    soon("it commits once the veto is over", || (remove().status == 200).then_some(()));
+    expect(owner, &[("intents_total{outcome=\"committed\"}", 1), ("vetoes_total{outcome=\"sent\"}", 0)]);
+    expect(peer, &[("intents_total{outcome=\"committed\"}", 0), ("vetoes_total{outcome=\"counted\"}", 0)]);
+    for agent in &mesh.agents {
+        for direction in ["sent", "received"] {
+            assert!(metric(agent, &format!("gossip_bytes_total{{direction=\"{direction}\"}}")) > 0.0);
         }
-        Some(())
-    });
+    }
 }
 
 #[test]
 fn removals_that_a_run_cancels_and_vetoes_that_do_not_count_are_counted() {
-    in_time(|| {
-        let mesh = Plan::nodes(1).set("EMBERMESH_PROTOCOL_WINDOW", "3s").start();
-        let node = &mesh[1];
-        node.create_builtin("wanted", "echo", 8);
-        let first = node.run("wanted", &json!({}));
-        thread::scope(|scope| {
-            let removal = scope.spawn(|| node.post(&container_path(first.container(), "remove"), &json!({})));
-            heard_by(node, &removal)?;
-            node.run("wanted", &json!({}));
-            (removal.join().unwrap().status == 409).then_some(())
-        })?;
-        expect(node, &[("intents_total{outcome=\"cancelled\"}", 1), ("intents_total{outcome=\"committed\"}", 0)]);
-        thread::scope(|scope| {
-            let force = json!({"force": true});
-            let pause = scope.spawn(move || node.post(&container_path(first.container(), "pause"), &force));
-            let intent = heard_by(node, &pause)?;
-            let vetoed = node.post(&format!("/mesh/v1/intents/{intent}/veto"), &json!({}));
-            pause.join().unwrap().expect(200);
-            (vetoed.status == 409).then_some(())
-        })?;
-        expect(node, &[("vetoes_total{outcome=\"ignored\"}", 1), ("vetoes_total{outcome=\"counted\"}", 0)]);
-        Some(())
-    });
+    let mesh = Plan::nodes(1).holding_windows().start();
+    let node = &mesh[1];
+    node.create_builtin("wanted", "echo", 8);
+    let first = node.run("wanted", &json!({}));
+    let remove = || node.post(&container_path(first.container(), "remove"), &json!({}));
+    mesh.in_window(1, remove, |_| drop(node.run("wanted", &json!({})))).expect(409);
+    expect(node, &[("intents_total{outcome=\"cancelled\"}", 1), ("intents_total{outcome=\"committed\"}", 0)]);
+    let pause = || node.post(&container_path(first.container(), "pause"), &json!({"force": true}));
+    let veto = |intent: &str| drop(node.post(&format!("/mesh/v1/intents/{intent}/veto"), &json!({})).expect(409));
+    mesh.in_window(1, pause, veto).expect(200);
+    expect(node, &[("vetoes_total{outcome=\"ignored\"}", 1), ("vetoes_total{outcome=\"counted\"}", 0)]);
 }
 
 #[test]

@@ -8,15 +8,16 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::journal::accept;
+use super::journal::accept;
 use crate::support::api::{action_path, blocking};
 use crate::support::disk::Disk;
 use crate::support::{Answer, Place, SOON, Settings, Start as _, healed, soon, state, until, within};
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_refuses_new_promises_and_nothing_else_until_there_is_room_again() {
     let place = Place::new();
-    let Some(disk) = Disk::in_memory(&place, "24m") else { return };
+    let disk = Disk::in_memory(&place, "24m");
     let settings = Settings { data_dir: disk.path().join("n1"), ..Settings::new(&place, "n1") };
     let mut agent = settings.set("EMBERMESH_GOSSIP_INTERVAL", "100ms").start();
     agent.create_builtin("echo", "echo", 4);
@@ -66,9 +67,10 @@ fn a_full_disk_refuses_new_promises_and_nothing_else_until_there_is_room_again()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_data_folder_on_a_disk_that_can_only_be_read_is_refused_and_named() {
     let place = Place::new();
-    let Some(disk) = Disk::in_memory(&place, "24m") else { return };
+    let disk = Disk::in_memory(&place, "24m");
     let settings = Settings { data_dir: disk.path().join("n1"), ..Settings::new(&place, "n1") };
     let mut agent = settings.clone().start();
     agent.stop();
@@ -84,9 +86,10 @@ fn a_data_folder_on_a_disk_that_can_only_be_read_is_refused_and_named() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_action_made_elsewhere_is_called_although_the_disk_takes_nothing() {
     let place = Place::new();
-    let Some(disk) = Disk::in_a_file(&place, 48 << 20) else { return };
+    let disk = Disk::in_a_file(&place, 48 << 20);
     let agent = Settings { data_dir: disk.path().join("n1"), ..Settings::new(&place, "n1") }.start();
     let elsewhere = Settings { join: vec![agent.settings.mesh], ..Settings::new(&place, "n2") }.start();
     until("they know each other", || agent.member_state("n2").as_deref() == Some("live"));
@@ -96,10 +99,11 @@ fn an_action_made_elsewhere_is_called_although_the_disk_takes_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn large_actions_whose_clients_hung_up_make_no_room_for_others_while_the_disk_hangs() {
     const MB: usize = 1 << 20;
     let place = Place::new();
-    let Some(disk) = Disk::in_a_file(&place, 256 << 20) else { return };
+    let disk = Disk::in_a_file(&place, 256 << 20);
     let agent = Settings { data_dir: disk.path().join("n1"), ..Settings::new(&place, "n1") }.start();
     let large = |letters: &str, bytes: usize| {
         let code = letters.repeat(bytes / letters.len());
@@ -126,9 +130,10 @@ fn large_actions_whose_clients_hung_up_make_no_room_for_others_while_the_disk_ha
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_disk_that_stops_taking_writes_stops_new_promises_and_nothing_else_and_loses_none() {
     let place = Place::new();
-    let Some(disk) = Disk::in_a_file(&place, 48 << 20) else { return };
+    let disk = Disk::in_a_file(&place, 48 << 20);
     let settings = Settings { data_dir: disk.path().join("n1"), ..Settings::new(&place, "n1") };
     let mut agent = settings.start();
     agent.create_builtin("echo", "echo", 4);
@@ -157,9 +162,10 @@ fn a_disk_that_stops_taking_writes_stops_new_promises_and_nothing_else_and_loses
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_agent_whose_store_is_slow_to_open_reports_it_and_hears_sigterm() {
     let place = Place::new();
-    let Some(disk) = Disk::in_a_file(&place, 64 << 20) else { return };
+    let disk = Disk::in_a_file(&place, 64 << 20);
     let socket = place.file("notify");
     let settings = Settings::new(&place, "n1").set("NOTIFY_SOCKET", socket.to_str().unwrap());
     let mut agent = settings.start();

@@ -5,9 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::concurrency::found;
-use crate::copies::tells_its_node;
-use crate::intents::in_time;
+use super::copies::tells_its_node;
 use crate::support::api::action_path;
 use crate::support::{Mesh, Plan, at_once, distinct, until};
 
@@ -91,10 +89,8 @@ fn a_node_that_joins_later_learns_actions_that_are_too_large_for_one_message() {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn a_node_that_lacks_an_actions_interpreter_has_a_peer_start_it_and_names_what_is_missing_when_it_is_alone() {
-    if !found("python3", &["-c", "import sys; sys.exit(sys.version_info < (3, 8))"]) {
-        return;
-    }
     // The peer is asked for as long as a start of Python takes on a busy machine.
     let plan = Plan::nodes(2).set("EMBERMESH_PROTOCOL_TTL", "10s");
     let mut mesh = plan.each(|node| if node.id == "n2" { node.set("PATH", "/nowhere") } else { node }).start();
@@ -118,20 +114,17 @@ fn a_node_that_lacks_an_actions_interpreter_has_a_peer_start_it_and_names_what_i
 
 #[test]
 fn nodes_use_one_slot_in_turn_though_each_keeps_its_lease_for_some_seconds() {
-    in_time(|| {
-        let mesh = Plan::nodes(3).set("EMBERMESH_PROTOCOL_TTL", "10s").start();
-        mesh[1].create_builtin("narrow", "echo", 1);
-        let first = mesh[1].run("narrow", &json!({}));
-        mesh.hears_of_container(2, 1);
-        let all = [2, 3, 2, 1, 3].map(|n| {
-            let ran = mesh[n].run("narrow", &json!({}));
-            // Gossip tells the others that the slot is taken.
-            thread::sleep(Duration::from_secs(1));
-            ran.container() == first.container()
-        });
-        // A busy machine may take longer to call a lease back than it would to start another container.
-        all.into_iter().all(|same| same).then_some(())
-    });
+    // Only one container fits into the mesh, so a slow machine can't make a start the better choice.
+    let plan =
+        Plan::nodes(3).set("EMBERMESH_PROTOCOL_TTL", "30s").set("EMBERMESH_PROTOCOL_GRACE", "1s").memory("128MiB");
+    let mesh = plan.memory_of(1, "256MiB").start();
+    mesh[1].create("narrow", &json!({"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"memory": 256}}));
+    let first = mesh[1].run("narrow", &json!({}));
+    for n in [2, 3, 2, 1, 3] {
+        assert_eq!(mesh[n].run("narrow", &json!({})).container(), first.container());
+        assert_eq!(mesh[n].held_leases().len(), usize::from(n != 1));
+    }
+    assert_eq!(mesh[1].status()["served"]["leases_expired"], 0, "each was taken back");
 }
 
 #[test]

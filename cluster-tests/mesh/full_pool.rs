@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use embermesh_node::operate::faults::Rng;
 use serde_json::{Value, json};
 
-use crate::concurrency::found;
 use crate::support::api::action_path;
 use crate::support::{Api, Gate, Mesh, Plan, Ran, at_once, distinct, expect_words, until};
 
@@ -108,8 +107,9 @@ fn sequences_that_are_longer_than_the_pool_is_large_finish() {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn a_function_calls_another_in_a_pool_full_of_idle_containers() {
-    let Some(mesh) = node_with_caller("512MiB") else { return };
+    let mesh = node_with_caller("512MiB");
     for name in ["f1", "f2"] {
         mesh[1].run(name, &json!({}));
     }
@@ -118,8 +118,9 @@ fn a_function_calls_another_in_a_pool_full_of_idle_containers() {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn a_function_that_fills_the_pool_and_calls_another_is_soon_told_that_memory_is_short() {
-    let Some(mesh) = node_with_caller("256MiB") else { return };
+    let mesh = node_with_caller("256MiB");
     let began = Instant::now();
     let ran = mesh[1].run("caller", &json!({}));
     // The caller's timeout is a minute, and a call may be queued for longer.
@@ -174,14 +175,12 @@ fn peer_takes_work(plan: Plan, states: &[&str]) {
 }
 
 /// One node with `f0` to `f2`, and `caller`, which calls `f0`.
-fn node_with_caller(memory: &str) -> Option<Mesh> {
-    found("python3", &["-c", "import sys; sys.exit(sys.version_info < (3, 8))"]).then(|| {
-        let mesh = plan(1, memory).start();
-        functions(&mesh, 3, 1);
-        let exec = json!({"kind": "python:3", "code": CALLER, "binary": false});
-        mesh[1].create("caller", &json!({"exec": exec, "annotations": [{"key": "provide-api-key", "value": true}]}));
-        mesh
-    })
+fn node_with_caller(memory: &str) -> Mesh {
+    let mesh = plan(1, memory).start();
+    functions(&mesh, 3, 1);
+    let exec = json!({"kind": "python:3", "code": CALLER, "binary": false});
+    mesh[1].create("caller", &json!({"exec": exec, "annotations": [{"key": "provide-api-key", "value": true}]}));
+    mesh
 }
 
 fn await_no_work(api: &Api) {

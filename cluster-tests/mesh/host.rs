@@ -9,8 +9,9 @@ fn start_another(host: &Host, n: u32, flags: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_agent_needs_no_flag_and_another_joins_it_without_a_port() {
-    let Some(hosts) = Hosts::new(1) else { return };
+    let hosts = Hosts::new(1);
     let host = hosts.host(1);
     host.start();
     assert!(host.data_dir().join("node.toml").exists());
@@ -20,8 +21,9 @@ fn an_agent_needs_no_flag_and_another_joins_it_without_a_port() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn commands_find_the_hosts_node_wherever_it_listens_and_do_not_guess_among_several() {
-    let Some(hosts) = Hosts::new(1) else { return };
+    let hosts = Hosts::new(1);
     let host = hosts.host(1);
     start_another(host, 2, "");
     assert_eq!(host.json(&["status"])["node_id"], "n2");
@@ -35,8 +37,9 @@ fn commands_find_the_hosts_node_wherever_it_listens_and_do_not_guess_among_sever
 }
 
 #[test]
+#[ignore = "needs root"]
 fn sighup_ends_an_agent_cleanly_unless_it_runs_under_nohup() {
-    let Some(hosts) = Hosts::new(1) else { return };
+    let hosts = Hosts::new(1);
     let host = hosts.host(1);
     host.start_with("env --default-signal=HUP embermesh agent");
     start_another(host, 2, "--join 127.0.0.1");
@@ -54,8 +57,9 @@ fn sighup_ends_an_agent_cleanly_unless_it_runs_under_nohup() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn agents_of_one_host_share_its_memory_and_warn_when_they_are_given_too_much() {
-    let Some(hosts) = Hosts::new(1) else { return };
+    let hosts = Hosts::new(1);
     let host = hosts.host(1);
     host.sh("echo 'MemTotal: 16777216 kB' > meminfo; mount --bind meminfo /proc/meminfo");
     host.start();

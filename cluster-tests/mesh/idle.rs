@@ -1,8 +1,7 @@
 //! What agents take of their host while nobody calls, and what they show then.
 
-use std::fs;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use serde_json::json;
 

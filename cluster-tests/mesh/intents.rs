@@ -1,55 +1,53 @@
 //! Intents to pause and remove containers, and the vetoes of peers.
 
-use std::thread::{self, ScopedJoinHandle};
+use std::thread;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use serde_json::json;
 
-use crate::support::{Agent, Answer, Gate, Mesh, Plan, Ran, at_once, container_path, soon, until};
+use crate::support::faults::heal;
+use crate::support::window::await_veto;
+use crate::support::{Answer, Gate, Mesh, Plan, Ran, at_once, container_path, soon, until};
 
 #[test]
 fn a_peer_with_forecast_demand_vetoes_a_remove_intent() {
-    in_time(|| {
-        let mesh = Plan::nodes(2).set("EMBERMESH_PROTOCOL_WINDOW", "4s").start();
-        let first = forecast_at_second(&mesh);
-        veto_of_n2(&remove(&mesh, &first))?;
-        // It is there, and serves on.
-        assert_eq!(mesh[2].run("wanted", &json!({})).container(), first.container());
-        Some(())
-    });
+    let mesh = Plan::nodes(2).holding_windows().start();
+    let first = forecast_at_second(&mesh);
+    expect_veto_of_n2(&mesh, &first, |_| {});
+    // It is there, and serves on.
+    assert_eq!(mesh[2].run("wanted", &json!({})).container(), first.container());
 }
 
 #[test]
 fn a_remove_intent_commits_when_the_peer_that_would_object_is_silent() {
-    in_time(|| {
-        let mesh = Plan::nodes(2).set("EMBERMESH_PROTOCOL_WINDOW", "2s").start();
-        let first = forecast_at_second(&mesh);
-        mesh[2].signal(Signal::SIGSTOP);
-        let outcome = remove(&mesh, &first).json();
-        mesh[2].signal(Signal::SIGCONT);
-        (outcome["outcome"] == "committed").then_some(())
-    });
+    let mesh = Mesh::of(2);
+    let first = forecast_at_second(&mesh);
+    mesh[2].signal(Signal::SIGSTOP);
+    let outcome = remove(&mesh, &first).json();
+    mesh[2].signal(Signal::SIGCONT);
+    assert_eq!(outcome["outcome"], "committed", "{outcome}");
 }
 
 #[test]
 fn a_peer_that_holds_a_lease_vetoes_a_remove_intent() {
-    in_time(|| {
-        let mesh = Plan::nodes(2).set("EMBERMESH_PROTOCOL_TTL", "10s").set("EMBERMESH_PROTOCOL_WINDOW", "4s").start();
-        let first = warm_at_first(&mesh);
-        assert_eq!(mesh[2].run("wanted", &json!({})).container(), first.container());
-        assert_eq!(mesh[2].held_leases().len(), 1);
-        veto_of_n2(&remove(&mesh, &first))?;
-        assert_eq!(mesh[2].run("wanted", &json!({})).container(), first.container());
-        Some(())
-    });
+    let mesh = Plan::nodes(2)
+        .set("EMBERMESH_PROTOCOL_TTL", "30s")
+        .set("EMBERMESH_PROTOCOL_GRACE", "1s")
+        .holding_windows()
+        .start();
+    let first = warm_at_first(&mesh);
+    assert_eq!(mesh[2].run("wanted", &json!({})).container(), first.container());
+    assert_eq!(mesh[2].held_leases().len(), 1);
+    expect_veto_of_n2(&mesh, &first, |_| {});
+    assert_eq!(mesh[2].run("wanted", &json!({})).container(), first.container());
 }
 
 #[test]
 fn a_peer_with_a_queue_vetoes_a_remove_intent() {
     // The peer has no room for a container, and the only one has a single slot: what it can't run it queues.
-    let plan = Plan::nodes(2).set("EMBERMESH_PROTOCOL_TTL", "5s").set("EMBERMESH_PROTOCOL_WINDOW", "4s");
+    let plan = Plan::nodes(2).set("EMBERMESH_PROTOCOL_TTL", "5s").holding_windows();
     let mesh = plan.memory_of(1, "256MiB").memory_of(2, "128MiB").start();
     let gate = Gate::of(&mesh, "wanted", json!({"limits": {"memory": 256}}));
     let first = mesh[1].run("wanted", &json!({}));
@@ -60,8 +58,7 @@ fn a_peer_with_a_queue_vetoes_a_remove_intent() {
         until("one runs", || mesh[1].containers()[0]["busy"] == 1);
         let queued = scope.spawn(call);
         until("the other waits", || mesh[2].status()["queued"] == 1);
-        // The run keeps the container where the veto comes too late.
-        in_time(|| veto_of_n2(&remove(&mesh, &first)));
+        expect_veto_of_n2(&mesh, &first, |_| {});
         gate.open();
         for ran in [running.join().unwrap(), queued.join().unwrap()] {
             assert_eq!(ran.container(), first.container());
@@ -156,63 +153,48 @@ fn of_copies_that_idle_out_together_one_is_kept_longest() {
 
 #[test]
 fn a_veto_by_hand_keeps_a_container() {
-    in_time(|| {
-        let mesh = Plan::nodes(2).set("EMBERMESH_PROTOCOL_WINDOW", "6s").start();
-        let first = warm_at_first(&mesh);
-        thread::scope(|scope| {
-            let removal = scope.spawn(|| remove(&mesh, &first));
-            let intent = heard_by(&mesh[2], &removal)?;
-            let vetoed = mesh[2].cli(&["veto", &intent, "--hold", "20s"]);
-            veto_of_n2(&removal.join().unwrap())?;
-            assert!(vetoed.status.success(), "{vetoed:?}");
-            Some(())
-        })?;
-        let removed = mesh[1].cli(&["remove", first.container()]);
-        assert_eq!(removed.status.code(), Some(4), "while the veto holds nothing opens: {removed:?}");
-        Some(())
+    let mesh = Plan::nodes(2).holding_windows().start();
+    let first = warm_at_first(&mesh);
+    expect_veto_of_n2(&mesh, &first, |intent| {
+        let vetoed = mesh[2].cli(&["veto", intent, "--hold", "20s"]);
+        assert!(vetoed.status.success(), "{vetoed:?}");
     });
+    let removed = mesh[1].cli(&["remove", first.container()]);
+    assert_eq!(removed.status.code(), Some(4), "while the veto holds nothing opens: {removed:?}");
 }
 
 #[test]
 fn a_veto_that_does_not_count_is_told_as_a_conflict() {
-    in_time(|| {
-        let mesh = Plan::nodes(1).set("EMBERMESH_PROTOCOL_WINDOW", "3s").start();
-        mesh[1].create_builtin("wanted", "echo", 8);
-        let path = container_path(mesh[1].run("wanted", &json!({})).container(), "pause");
-        thread::scope(|scope| {
-            let pause = scope.spawn(|| mesh[1].post(&path, &json!({"force": true})));
-            let intent = heard_by(&mesh[1], &pause)?;
-            let vetoed = mesh[1].cli(&["veto", &intent]);
-            pause.join().unwrap().expect(200);
-            let said = String::from_utf8_lossy(&vetoed.stderr);
-            (!said.contains("no open intent")).then_some(())?;
-            assert!(vetoed.status.code() == Some(4) && said.contains("takes no veto"), "{vetoed:?}");
-            Some(())
-        })
-    });
+    let mesh = Plan::nodes(1).holding_windows().start();
+    mesh[1].create_builtin("wanted", "echo", 8);
+    let path = container_path(mesh[1].run("wanted", &json!({})).container(), "pause");
+    let pause = || mesh[1].post(&path, &json!({"force": true}));
+    let veto = |intent: &str| {
+        let vetoed = mesh[1].cli(&["veto", intent]);
+        let said = String::from_utf8_lossy(&vetoed.stderr);
+        assert!(vetoed.status.code() == Some(4) && said.contains("takes no veto"), "{vetoed:?}");
+    };
+    mesh.in_window(1, pause, veto).expect(200);
 }
 
 #[test]
 fn a_removal_whose_window_a_stalled_owner_missed_is_followed_into_its_next_round() {
-    in_time(|| {
-        let mesh = Plan::nodes(2).set("EMBERMESH_PROTOCOL_WINDOW", "2s").start();
-        let first = warm_at_first(&mesh);
-        mesh[2].create_builtin("waits", "sleep", 1);
-        assert_eq!(mesh[2].run("waits", &json!({"ms": 0})).node(), "n2");
-        thread::scope(|scope| {
-            let removal = scope.spawn(|| remove(&mesh, &first));
-            heard_by(&mesh[2], &removal)?;
-            mesh[1].signal(Signal::SIGSTOP);
-            mesh[2].run("waits", &json!({"ms": 2_500}));
-            mesh[1].signal(Signal::SIGCONT);
-            let outcome = removal.join().unwrap().expect(200);
-            assert_eq!(outcome["outcome"], json!("committed"), "{outcome}");
-            let (container, round) = outcome["intent_id"].as_str().unwrap().rsplit_once("-r").unwrap();
-            assert_eq!(container, first.container(), "{outcome}");
-            // It may be late once more.
-            (round.parse::<u32>().unwrap() >= 2).then_some(())
-        })
-    });
+    let mesh = Plan::nodes(2).set("EMBERMESH_PROTOCOL_WINDOW", "4s").holding_windows().start();
+    let first = warm_at_first(&mesh);
+    mesh[2].create_builtin("waits", "sleep", 1);
+    assert_eq!(mesh[2].run("waits", &json!({"ms": 0})).node(), "n2");
+    let stall = |_: &str| {
+        // The whole window is still ahead when the clocks run again.
+        heal(&mesh);
+        mesh[1].signal(Signal::SIGSTOP);
+        mesh[2].run("waits", &json!({"ms": 4_500}));
+        mesh[1].signal(Signal::SIGCONT);
+    };
+    let outcome = mesh.in_window(2, || remove(&mesh, &first), stall).expect(200);
+    assert_eq!(outcome["outcome"], json!("committed"), "{outcome}");
+    let (container, round) = outcome["intent_id"].as_str().unwrap().rsplit_once("-r").unwrap();
+    // It may be late once more.
+    assert!(container == first.container() && round.parse::<u32>().unwrap() >= 2, "{outcome}");
 }
 
 /// An action that `n2` is likely to call soon, and neither holds a lease on nor waits for; its container at `n1`.
@@ -241,31 +223,14 @@ fn remove(mesh: &Mesh, ran: &Ran) -> Answer {
     mesh[1].post(&container_path(ran.container(), "remove"), &json!({}))
 }
 
-/// `None` when none came in time.
+/// Asks for the container's removal, and calls `act` with the intent in its window.
 #[track_caller]
-fn veto_of_n2(removal: &Answer) -> Option<()> {
-    let outcome = removal.json();
-    if outcome["outcome"] != "vetoed" {
-        return None;
-    }
-    assert_eq!((removal.status, &outcome["vetoes"][0]["peer"]), (409, &json!("n2")), "{outcome}");
+fn expect_veto_of_n2(mesh: &Mesh, ran: &Ran, act: impl FnOnce(&str)) {
+    let vetoed = |intent: &str| {
+        act(intent);
+        await_veto(&mesh[1]);
+    };
+    let outcome = mesh.in_window(2, || remove(mesh, ran), vetoed).expect(409);
+    assert_eq!((&outcome["outcome"], &outcome["vetoes"][0]["peer"]), (&json!("vetoed"), &json!("n2")), "{outcome}");
     assert!(outcome["reason"].as_str().unwrap().contains("n2 vetoed for"), "{outcome}");
-    Some(())
-}
-
-/// Does it up to three times: a machine may stand still for as long as a window is open, and nobody does anything in
-/// it.
-#[track_caller]
-pub(crate) fn in_time(mut case: impl FnMut() -> Option<()>) {
-    assert!((0..3).any(|_| case().is_some()), "each window has passed before anything was done in it");
-}
-
-/// The intent that this removal has opened, once a peer hears of it; `None` when the removal ends before.
-#[track_caller]
-pub(crate) fn heard_by<T>(peer: &Agent, removal: &ScopedJoinHandle<'_, T>) -> Option<String> {
-    soon("the peer hears of the intent", || {
-        let intents = peer.get("/mesh/v1/intents").expect(200);
-        let heard = intents["intents"][0]["intent_id"].as_str().map(str::to_owned);
-        (heard.is_some() || removal.is_finished()).then_some(heard)
-    })
 }

@@ -2,15 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::children::found_python;
-use crate::concurrency::found_nodejs;
 use crate::support::{Agent, Mesh, Plan};
 
 #[test]
+#[ignore = "needs Python"]
 fn a_python_action_that_wants_too_much_is_told_its_use_its_limit_and_the_option() {
-    if !found_python() {
-        return;
-    }
     let mesh = Mesh::of(1);
     let hold = "import time\ndef hold(mb):\n  held = b'x' * (mb << 20)\n  time.sleep(30)\n";
     create(&mesh[1], "runs", "python:3", &format!("{hold}def main(args):\n  hold(args['mb'])\n"));
@@ -21,10 +17,8 @@ fn a_python_action_that_wants_too_much_is_told_its_use_its_limit_and_the_option(
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn nodejs_collects_its_garbage_within_the_limit_and_a_full_heap_is_told() {
-    if !found_nodejs() {
-        return;
-    }
     let mesh = Mesh::of(1);
     let code = "exports.main = ({keep}) => {
         const kept = [];

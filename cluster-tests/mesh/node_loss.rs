@@ -1,13 +1,12 @@
 //! Nodes go for good, with their data folders: accepted activations and records stay in the mesh.
 
-use std::fs;
 use std::sync::Mutex;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use serde_json::{Value, json};
 
-use crate::copies::copies;
+use super::copies::copies;
 use crate::support::api::{action_path, annotation};
 use crate::support::clients::under_load;
 use crate::support::{Api, Mesh, Plan, distinct, until, within};

@@ -1,13 +1,12 @@
 //! Options of `embermesh agent` that other tests leave alone.
 
-use std::fs;
-use std::thread;
+use std::{fs, thread};
 
 use serde_json::json;
 
 use crate::support::api::action_path;
 use crate::support::network::{Network, mesh_addr};
-use crate::support::{Mesh, Place, Settings, Start as _, skipped};
+use crate::support::{Mesh, Place, Settings, Start as _};
 
 #[test]
 fn an_agent_heeds_its_file_and_its_command_line_above_it() {
@@ -31,13 +30,11 @@ fn an_agent_heeds_its_file_and_its_command_line_above_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_agent_that_listens_everywhere_is_reached_at_the_address_that_it_advertises() {
     // A thread of its own: what is unshared is unshared for good.
     let told = thread::spawn(|| {
-        let network = match Network::new(2) {
-            Ok(network) => network,
-            Err(lacking) => return skipped(&lacking),
-        };
+        let network = Network::new(2).unwrap();
         let place = Place::new();
         let advertised = mesh_addr(1);
         let everywhere = ([0, 0, 0, 0], advertised.port()).into();

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::concurrency::lines;
+use super::concurrency::lines;
 use crate::support::api::{action_path, annotation, blocking};
 use crate::support::{Mesh, Plan, soon, until};
 

@@ -5,10 +5,10 @@ use std::fs::{self, File};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use serde_json::json;
 
-use crate::concurrency::found;
 use crate::support::{Place, Settings, Start as _};
 
 #[test]
+#[ignore = "needs Python"]
 fn however_deep_its_data_folder_an_action_makes_sockets_and_sees_no_file_that_its_agent_was_started_with() {
     let place = Place::new();
     let folder = place.file(&"d".repeat(150));
@@ -19,9 +19,6 @@ fn however_deep_its_data_folder_an_action_makes_sockets_and_sees_no_file_that_it
     drop(given);
     agent.create_builtin("echo", "echo", 1);
     assert_eq!(agent.run("echo", &json!({"n": 1})).result["echo"], json!({"n": 1}));
-    if !found("python3", &["-c", "import sys; sys.exit(sys.version_info < (3, 8))"]) {
-        return;
-    }
     let code = "
 import multiprocessing, os
 def main(args):
@@ -35,10 +32,8 @@ def main(args):
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn a_call_that_recurses_too_deeply_fails_by_itself_however_many_run_beside_it() {
-    if !found("python3", &["-c", "import sys; sys.exit(sys.version_info < (3, 8))"]) {
-        return;
-    }
     let place = Place::new();
     let agent = Settings::new(&place, "n1").start();
     // Each level takes a part of the stack that Python does not count.

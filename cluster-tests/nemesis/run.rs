@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use embermesh::chaos::scenario::{Expect, MeshPlan, Scenario, Span, Workload};
-use embermesh::chaos::{Check, Report, Verdict, random_seed, run_scenario};
+use embermesh::chaos::{Check, Report, Verdict, run_scenario};
 use embermesh_node::config::EngineKind;
 
 use crate::NODES;
@@ -32,21 +32,21 @@ const JUDGED: [&str; 9] = [
 /// These checks need the actions' notes, which Docker containers can't write.
 const NOTED: [&str; 3] = ["A1_started_at_most_once", "A2_A3_outcomes_are_true", "L0_runs_within_slots"];
 
-/// Panics unless every check holds. An error names what this host lacks.
-pub(crate) fn run(engine: EngineKind) -> Result<(), String> {
-    let (seed, seconds) = (setting("SEED").unwrap_or_else(random_seed), setting("SECONDS").unwrap_or(SECONDS));
+/// Panics unless every check holds.
+pub(crate) fn run(engine: EngineKind) {
+    let (seed, seconds) = (setting("SEED").unwrap_or(1), setting("SECONDS").unwrap_or(SECONDS));
     let docker = engine == EngineKind::Docker;
     let name = if docker { "docker" } else { "process" };
     let repeat = format!(
         "EMBERMESH_NEMESIS_SEED={seed} EMBERMESH_NEMESIS_SECONDS={seconds} \
-         cargo test -p embermesh --test nemesis {name} -- --nocapture"
+         cargo test -p embermesh --test nemesis {name} -- --ignored --nocapture"
     );
     // The test harness would capture `eprintln!`.
     writeln!(io::stderr(), "{repeat}").ok();
     let calm = calm_scenario(seed, seconds, engine);
     let plan = plan(&calm);
     let scenario = Scenario { faults: plan.iter().map(|planned| planned.fault.clone()).collect(), ..calm };
-    let mut testbed = Namespaces::new(plan, engine, seed, repeat)?;
+    let mut testbed = Namespaces::new(plan, engine, seed, repeat).unwrap();
     let folder = std::env::var_os("EMBERMESH_NEMESIS_REPORT").map(PathBuf::from);
     let report = Report::create(folder.as_deref()).expect("the report needs a new folder");
     let outcome = catch_unwind(AssertUnwindSafe(|| {
@@ -59,7 +59,7 @@ pub(crate) fn run(engine: EngineKind) -> Result<(), String> {
     if let Some(kept) = report.keep_if(outcome.is_err()) {
         eprintln!("report: {}", kept.display());
     }
-    outcome.map_err(|panic| resume_unwind(panic))
+    outcome.unwrap_or_else(|panic| resume_unwind(panic));
 }
 
 pub(crate) fn calm_scenario(seed: u64, seconds: u64, engine: EngineKind) -> Scenario {

@@ -7,7 +7,8 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use zip::write::{SimpleFileOptions, ZipWriter};
 
-use crate::fixtures::*;
+use super::fixtures::*;
+use crate::support::Mesh;
 
 /// An action of these files, as `wsk` sends it: without `binary`.
 fn zipped(family: &str, main: &str, files: &[(&str, &str)]) -> Value {
@@ -22,8 +23,9 @@ fn zipped(family: &str, main: &str, files: &[(&str, &str)]) -> Value {
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn a_nodejs_archive_starts_at_index_js_at_the_main_of_package_json_or_at_a_named_file() {
-    let Some(mesh) = node_with_interpreters() else { return };
+    let mesh = Mesh::of(1);
     let beside = [
         ("node_modules/word/index.js", "module.exports = require('fs').readFileSync('data', 'utf8');"),
         ("data", "hi"),
@@ -43,8 +45,9 @@ fn a_nodejs_archive_starts_at_index_js_at_the_main_of_package_json_or_at_a_named
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn a_python_archive_imports_the_modules_beside_it_and_those_of_its_virtualenv() {
-    let Some(mesh) = node_with_interpreters() else { return };
+    let mesh = Mesh::of(1);
     let files = [
         (
             "__main__.py",
@@ -60,8 +63,9 @@ fn a_python_archive_imports_the_modules_beside_it_and_those_of_its_virtualenv() 
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn an_archive_that_can_not_be_loaded_fails_its_calls_with_the_cause() {
-    let Some(mesh) = node_with_interpreters() else { return };
+    let mesh = Mesh::of(1);
     for (action, words) in [
         (zipped("nodejs", "", &[("app/index.js", "")]), "either package.json or index.js at the root"),
         (zipped("python", "", &[("app/__main__.py", "")]), "__main__.py at its root, which has: app"),
@@ -77,8 +81,9 @@ fn an_archive_that_can_not_be_loaded_fails_its_calls_with_the_cause() {
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn a_large_archive_runs_at_a_node_that_joins_later_and_comes_back_as_it_was_sent() {
-    let Some(mut mesh) = node_with_interpreters() else { return };
+    let mut mesh = Mesh::of(1);
     let main = "import os\ndef main(args): return [os.path.getsize('data')]";
     let action = zipped("python", "", &[("__main__.py", main), ("data", &"x".repeat(8 << 20))]);
     put(&mesh[1], "actions/a", &action);

@@ -5,9 +5,9 @@ use std::os::unix::fs::symlink;
 
 use serde_json::json;
 
-use crate::fixtures::*;
+use super::fixtures::*;
+use super::web_client::request;
 use crate::support::Mesh;
-use crate::web_client::request;
 
 /// Runs a command that succeeds; returns what it printed on both streams.
 #[track_caller]
@@ -50,8 +50,9 @@ fn the_url_of_a_web_action_answers_with_the_secret_that_was_made_for_it() {
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn a_folder_is_packed_and_what_is_left_out_is_named() {
-    let Some(mesh) = node_with_interpreters() else { return };
+    let mesh = Mesh::of(1);
     let folder = mesh.place.file("app");
     let main = "import os, lib.alias\ndef main(args): return [lib.alias.N, os.environ['A'], sorted(os.listdir())]";
     for (name, content) in [("__main__.py", main), ("real.py", "N = 7"), (".git/HEAD", ""), ("lib/__pycache__/x", "")] {

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::fixtures::*;
+use super::fixtures::*;
+use super::web_client::request;
 use crate::support::Mesh;
-use crate::web_client::request;
 
 #[test]
 fn put_and_delete_answer_the_whole_action_with_its_code() {
@@ -69,8 +69,9 @@ fn collections_tolerate_a_trailing_slash() {
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn the_root_lists_kinds_that_can_be_used_with_one_default_for_each_family() {
-    let Some(mesh) = node_with_interpreters() else { return };
+    let mesh = Mesh::of(1);
     let root = mesh[1].get("/").expect(200);
     assert_eq!(root["limits"]["sequence_length"], 50);
     for (family, alias) in [("nodejs", "nodejs:18"), ("python", "python:3.11")] {
@@ -113,8 +114,9 @@ fn final_refuses_an_override_of_own_and_inherited_parameters_unless_they_are_nul
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn init_parameters_go_to_the_environment_and_not_to_the_argument_at_any_node() {
-    let Some(mut mesh) = node_with_interpreters() else { return };
+    let mut mesh = Mesh::of(1);
     put(&mesh[1], "packages/p", &json!({"parameters": [{"key": "A", "value": "text", "init": true}]}));
     let mut action = source("nodejs", "const { A, B } = process.env; const main = (args) => ({ A, B, args });");
     action["parameters"] = json!([{"key": "B", "value": {"n": 1}, "init": true}, {"key": "c", "value": 3}]);

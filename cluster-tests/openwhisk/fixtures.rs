@@ -1,11 +1,9 @@
 //! Entities and paths that the tests share.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
 
+use crate::support::Api;
 pub(crate) use crate::support::expect_words;
-use crate::support::{Api, Mesh, skipped};
 
 /// A path in the caller's namespace.
 pub(crate) fn path(rest: &str) -> String {
@@ -60,17 +58,4 @@ pub(crate) fn binding(package: &str) -> Value {
 /// One field of each entry of a list.
 pub(crate) fn column(list: &Value, field: &str) -> Value {
     list.as_array().unwrap().iter().map(|entry| entry[field].clone()).collect()
-}
-
-/// Whether this host has Python and Node.js. If not, the test is reported as skipped.
-pub(crate) fn has_interpreters() -> bool {
-    let found = ["python3", "node"].iter().all(|program| Command::new(program).arg("--version").output().is_ok());
-    if !found {
-        skipped("python3 or node is not on the PATH");
-    }
-    found
-}
-
-pub(crate) fn node_with_interpreters() -> Option<Mesh> {
-    has_interpreters().then(|| Mesh::of(1))
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::fixtures::*;
+use super::fixtures::*;
 use crate::support::api::annotation;
 use crate::support::{Api, Mesh};
 

@@ -4,12 +4,13 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::fixtures::*;
-use crate::support::Plan;
+use super::fixtures::*;
+use crate::support::{Mesh, Plan};
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn exceptions_and_rejected_promises_end_as_they_do_in_openwhisk() {
-    let Some(mesh) = node_with_interpreters() else { return };
+    let mesh = Mesh::of(1);
     let (application, developer) = ("application error", "action developer error");
     let circular = "async function main() { const e = new TypeError('no'); e.own = e; throw e; }";
     for (family, code, status, error) in [
@@ -27,8 +28,9 @@ fn exceptions_and_rejected_promises_end_as_they_do_in_openwhisk() {
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn a_failed_init_keeps_what_it_printed_and_says_how_to_get_a_missing_module() {
-    let Some(mesh) = node_with_interpreters() else { return };
+    let mesh = Mesh::of(1);
     for (family, code, advice) in [
         ("python", "print('load' + 'ing')\nimport absent", "pip install"),
         ("nodejs", "console.log('load' + 'ing'); require('absent');", "npm install"),
@@ -42,10 +44,8 @@ fn a_failed_init_keeps_what_it_printed_and_says_how_to_get_a_missing_module() {
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn modules_that_are_installed_for_the_agent_are_found() {
-    if !has_interpreters() {
-        return;
-    }
     let modules = tempfile::tempdir().unwrap();
     fs::create_dir(modules.path().join("installed")).unwrap();
     fs::write(modules.path().join("installed/index.js"), "module.exports = 7;").unwrap();
@@ -63,8 +63,9 @@ fn modules_that_are_installed_for_the_agent_are_found() {
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn only_with_provide_api_key_an_action_has_a_key_to_call_back_with() {
-    let Some(mesh) = node_with_interpreters() else { return };
+    let mesh = Mesh::of(1);
     let code = "
 import base64, json, os, urllib.request as http
 def main(args):

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::fixtures::*;
+use super::fixtures::*;
 use crate::support::api::annotation;
 use crate::support::{Api, Mesh, Plan, until};
 
@@ -25,8 +25,9 @@ fn accepted(api: &Api, call: &str, ms: u64) -> String {
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn a_result_is_the_next_input_over_the_components_parameters_and_never_the_sequences() {
-    let Some(mesh) = node_with_interpreters() else { return };
+    let mesh = Mesh::of(1);
     let api = &mesh[1];
     put(api, "packages/p", &with(json!({}), "parameters", json!({"a": "package", "b": "package"})));
     put(api, "actions/p/values", &source("nodejs", "const main = (args) => Object.values(args).sort();"));

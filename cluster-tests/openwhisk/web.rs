@@ -4,9 +4,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-use crate::fixtures::*;
+use super::fixtures::*;
+use super::web_client::{Response, request};
 use crate::support::{Api, Mesh};
-use crate::web_client::{Response, request};
 
 const JSON: &str = "Content-Type: application/json";
 const FORM: &str = "Content-Type: application/x-www-form-urlencoded";
@@ -38,10 +38,10 @@ fn argument(api: &Api, query: &str, content_type: &str, body: &[u8]) -> Value {
 }
 
 /// A node whose web action returns what it is sent as `result`.
-fn mirror() -> Option<Mesh> {
-    let mesh = node_with_interpreters()?;
+fn mirror() -> Mesh {
+    let mesh = Mesh::of(1);
     export(&mesh[1], source("nodejs", "const main = ({ result }) => result;"), json!({}));
-    Some(mesh)
+    mesh
 }
 
 fn response_to(api: &Api, extension: &str, result: &Value) -> Response {
@@ -126,8 +126,9 @@ fn reserved_and_final_parameters_can_not_be_sent() {
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn a_body_of_1_mb_is_taken_whatever_it_holds_and_a_larger_one_is_refused() {
-    let Some(mesh) = mirror() else { return };
+    let mesh = mirror();
     for content_type in ["Content-Type: image/png", "Content-Type: text/plain"] {
         assert_eq!(call(&mesh[1], "POST", "", &[content_type], &vec![1; 1 << 20]).status, 204);
     }
@@ -139,8 +140,9 @@ fn a_body_of_1_mb_is_taken_whatever_it_holds_and_a_larger_one_is_refused() {
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn the_extension_says_how_a_result_or_an_application_error_becomes_the_response() {
-    let Some(mesh) = mirror() else { return };
+    let mesh = mirror();
     let text = "text/plain; charset=UTF-8";
     for (extension, result, status, content_type, body) in [
         ("", json!({}), 204, "", &b""[..]),
@@ -170,8 +172,9 @@ fn the_extension_says_how_a_result_or_an_application_error_becomes_the_response(
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn a_result_that_makes_no_response_is_an_error() {
-    let Some(mesh) = mirror() else { return };
+    let mesh = mirror();
     let (no_http, mismatch) =
         ("Response is not valid 'message/http'.", "Response type in header did not match generated content type.");
     for (extension, result, status, error) in [
@@ -195,8 +198,9 @@ fn a_result_that_makes_no_response_is_an_error() {
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn an_array_repeats_a_header_and_the_node_frames_and_sandboxes_a_page() {
-    let Some(mesh) = mirror() else { return };
+    let mesh = mirror();
     let headers = json!({"Set-Cookie": ["a=1", "b=2"], "X-Count": 3, "Content-Length": 1});
     let page = response_to(&mesh[1], "", &json!({"headers": headers, "body": "four"}));
     assert_eq!(["set-cookie", "x-count", "content-length"].map(|name| page.header(name)), ["a=1|b=2", "3", "4"]);

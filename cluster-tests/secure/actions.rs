@@ -86,7 +86,7 @@ fn run_action(host: &Host, wrapper: &str, confined: bool) -> Value {
 }
 
 fn expect_confinement(wrapper: &str, user: u32) {
-    let Some(hosts) = Hosts::new(2) else { return };
+    let hosts = Hosts::new(2);
     let (control, confined) = (run_action(hosts.host(1), wrapper, false), run_action(hosts.host(2), wrapper, true));
     assert_eq!(confined["rights"], json!([user, 0, 1]));
     assert_eq!(confined["devices"], "fd full null random shm stderr stdin stdout urandom zero");
@@ -97,18 +97,21 @@ fn expect_confinement(wrapper: &str, user: u32) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_action_of_roots_agent_reaches_keys_and_sockets_only_with_confinement_off() {
     expect_confinement("", 65532);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_action_of_a_plain_users_agent_reaches_keys_and_sockets_only_with_confinement_off() {
     expect_confinement(AS_NOBODY, 65534);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn confined_actions_start_from_a_private_program_that_was_removed_since() {
-    let Some(hosts) = Hosts::new(1) else { return };
+    let hosts = Hosts::new(1);
     let host = hosts.host(1);
     program::copy_to(&host.home.join("program"));
     host.sh("chmod 700 program; ./program init; rm program");
@@ -117,8 +120,9 @@ fn confined_actions_start_from_a_private_program_that_was_removed_since() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_that_refuses_confinement_serves_with_a_warning_unless_confinement_is_required() {
-    let Some(hosts) = Hosts::new(1) else { return };
+    let hosts = Hosts::new(1);
     let host = hosts.host(1);
     expect_words(&host.sh(&format!("{WITHOUT_NAMESPACES} embermesh init 2>&1")), &["NOT confined", "embermesh doctor"]);
     host.sh("embermesh action create hello builtin:echo; embermesh invoke hello");

@@ -7,8 +7,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use crate::support::skipped;
-use crate::{Hosts, until};
+use super::{Hosts, until};
 
 pub(crate) const TCP: u8 = 6;
 pub(crate) const UDP: u8 = 17;
@@ -22,15 +21,15 @@ pub(crate) struct Capture {
 pub(crate) struct Recording(Vec<u8>);
 
 impl Capture {
-    pub(crate) fn start(hosts: &Hosts) -> Option<Self> {
+    pub(crate) fn start(hosts: &Hosts) -> Self {
         let file = hosts.place.file("bridge.pcap");
         let mut command = Command::new("tcpdump");
         command.args(["-n", "-i", "hub", "-B", "32768", "-U", "-w", "-"]).stdout(fs::File::create(&file).unwrap());
-        let mut tcpdump = command.stderr(Stdio::piped()).spawn().map_err(|_| skipped("tcpdump is missing")).ok()?;
+        let mut tcpdump = command.stderr(Stdio::piped()).spawn().expect("tcpdump is missing");
         assert!(
             BufReader::new(tcpdump.stderr.as_mut().unwrap()).lines().any(|line| line.unwrap().contains("listening"))
         );
-        Some(Self { tcpdump, file })
+        Self { tcpdump, file }
     }
 
     /// Ends with a mark in plaintext, which shows that the file is complete.

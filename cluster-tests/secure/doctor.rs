@@ -4,7 +4,7 @@ use std::net::TcpListener;
 
 use serde_json::Value;
 
-use crate::members;
+use super::members;
 use crate::support::{Host, Hosts, expect_words, program, until};
 
 /// Runs a line that ends in `doctor …`. Returns the findings of one check at one level, with their mends.
@@ -23,8 +23,9 @@ fn findings(host: &Host, line: &str) -> impl Fn(&str, &str) -> String + use<> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_healthy_host_passes_every_check_with_and_without_a_node() {
-    let Some(hosts) = Hosts::new(3) else { return };
+    let hosts = Hosts::new(3);
     let ([member, _], bare) = (members(&hosts), hosts.host(3));
     let (running, absent) = (findings(member, "embermesh doctor"), findings(bare, "embermesh doctor --join 10.9.0.1"));
     for check in ["ports", "clocks", "engine", "rights", "mtu", "disk"] {
@@ -39,8 +40,9 @@ fn a_healthy_host_passes_every_check_with_and_without_a_node() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_fault_of_a_host_is_told_with_its_mend() {
-    let Some(hosts) = Hosts::new(1) else { return };
+    let hosts = Hosts::new(1);
     let host = hosts.host(1);
     host.start();
     host.sh("ip link set eth0 mtu 900; mkdir full; mount -t tmpfs -o size=64k,mode=755 none full
@@ -69,8 +71,9 @@ fn each_fault_of_a_host_is_told_with_its_mend() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_would_stop_init_is_told_before() {
-    let Some(hosts) = Hosts::new(1) else { return };
+    let hosts = Hosts::new(1);
     let host = hosts.host(1);
     let _taken = ["10.9.0.1:7411", "127.0.0.1:3233"].map(|at| host.inside(|| TcpListener::bind(at)).unwrap());
     let found = findings(host, "EMBERMESH_NODE_ID='N 1' embermesh doctor --request-timeout 100ms");
@@ -79,8 +82,9 @@ fn what_would_stop_init_is_told_before() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_path_that_loses_full_sized_packets_is_found() {
-    let Some(hosts) = Hosts::new(2) else { return };
+    let hosts = Hosts::new(2);
     let [first, second] = members(&hosts);
     // Like a tunnel that drops large packets silently.
     second.sh("iptables -A INPUT -i eth0 -m length --length 1401:65535 -j DROP");
@@ -91,8 +95,9 @@ fn a_path_that_loses_full_sized_packets_is_found() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_seed_that_is_gone_is_no_failure_of_a_node_with_peers() {
-    let Some(hosts) = Hosts::new(2) else { return };
+    let hosts = Hosts::new(2);
     let [_, second] = members(&hosts);
     second.stop();
     second.start_with("embermesh agent --join 10.9.0.1:9");

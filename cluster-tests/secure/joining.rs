@@ -3,13 +3,14 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::capture::Capture;
-use crate::load::{ACTION, CREATE, Caller, PAYLOAD, under_load};
-use crate::{Host, Hosts, all_live, join, trust_of, until};
+use super::capture::Capture;
+use super::load::{ACTION, CREATE, Caller, PAYLOAD, under_load};
+use super::{Host, Hosts, all_live, join, trust_of, until};
 
 #[test]
+#[ignore = "needs root"]
 fn two_lines_make_a_mesh_and_a_host_that_was_not_invited_can_do_nothing() {
-    let Some(hosts) = Hosts::new(3) else { return };
+    let hosts = Hosts::new(3);
     let [first, second, stranger] = hosts.all() else { unreachable!() };
     let printed = first.ok(&["init"]);
     fs::write(first.home.join("hello.py"), "import socket\ndef main(args): return {'at': socket.gethostname()}")
@@ -31,8 +32,9 @@ fn two_lines_make_a_mesh_and_a_host_that_was_not_invited_can_do_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_run_the_same_line_at_each_start_in_any_order() {
-    let Some(hosts) = Hosts::new(3) else { return };
+    let hosts = Hosts::new(3);
     let [first, second, third] = hosts.all() else { unreachable!() };
     let init = "embermesh init --foreground --uses 2 --token-file ../token";
     let by_file = "embermesh join 10.9.0.1 --foreground --token-file ../token --wait 1m";
@@ -60,10 +62,11 @@ fn containers_run_the_same_line_at_each_start_in_any_order() {
 }
 
 #[test]
+#[ignore = "needs root and tcpdump"]
 fn an_open_mesh_is_secured_node_by_node_while_it_serves() {
-    let Some(hosts) = Hosts::new(3) else { return };
+    let hosts = Hosts::new(3);
     let [first, second, third] = hosts.all() else { unreachable!() };
-    let Some(capture) = Capture::start(&hosts) else { return };
+    let capture = Capture::start(&hosts);
     start_open(hosts.all());
     first.ok(&CREATE);
     Caller::on(first).lease_from(third);
@@ -86,15 +89,16 @@ fn an_open_mesh_is_secured_node_by_node_while_it_serves() {
         });
     }
     until("the mesh seals itself", || hosts.all().iter().all(|host| trust_of(host)["open"] == false));
-    let capture = Capture::start(&hosts).unwrap();
+    let capture = Capture::start(&hosts);
     under_load(hosts.all(), || drop(second.ok(&["activation", "get", record["activationId"].as_str().unwrap()])));
     let sealed = capture.finish(&hosts);
     assert!(!sealed.shows(PAYLOAD) && !sealed.shows("host2"));
 }
 
 #[test]
+#[ignore = "needs root"]
 fn sealing_a_mesh_keeps_the_actions_of_a_straggler_and_shuts_out_its_later_ones_until_it_joins() {
-    let Some(hosts) = Hosts::new(3) else { return };
+    let hosts = Hosts::new(3);
     let [first, straggler, newcomer] = hosts.all() else { unreachable!() };
     start_open(&hosts.all()[..2]);
     first.stop();

@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use serde_json::{Value, json};
 
-use crate::{Host, Hosts, secured, until};
+use super::{Host, Hosts, secured, until};
 
 const OWN: &str = "/api/v1/namespaces/_";
 
@@ -20,8 +20,8 @@ struct Site {
 }
 
 impl Site {
-    fn new(members: usize) -> Option<Self> {
-        Hosts::new(members + 1).map(Self::secure)
+    fn new(members: usize) -> Self {
+        Self::secure(Hosts::new(members + 1))
     }
 
     fn secure(hosts: Hosts) -> Self {
@@ -85,8 +85,9 @@ fn curl(host: &Host, args: &[&str]) -> (u16, String) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_key_works_at_every_node_until_it_is_revoked_and_no_node_keeps_its_secret() {
-    let Some(site) = Site::new(3) else { return };
+    let site = Site::new(3);
     let (key, away) = (site.key("shop --comment 'for Ada'"), site.hosts.host(3));
     let (id, secret) = key.split_once(':').unwrap();
     let ask = |node, key: &str| site.call_at(node, key, "GET /api/v1/namespaces", &Value::Null);
@@ -109,8 +110,9 @@ fn a_key_works_at_every_node_until_it_is_revoked_and_no_node_keeps_its_secret() 
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_route_demands_its_right_and_refusals_are_counted() {
-    let Some(site) = Site::new(1) else { return };
+    let site = Site::new(1);
     site.node().ok(&["action", "create", "hello", "builtin:echo"]);
     let [reads, invokes, writes] = ["--read-only", "--rights invoke", "--rights write"].map(|rights| site.key(rights));
     let wrong = format!("{}0", site.admin);
@@ -139,8 +141,9 @@ fn each_route_demands_its_right_and_refusals_are_counted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn revoking_the_last_administrator_ends_its_stream_and_only_the_host_still_gets_in() {
-    let Some(site) = Site::new(1) else { return };
+    let site = Site::new(1);
     let (url, home) = (format!("https://{}/mesh/v1/events", site.node().api_addr()), &site.user().home);
     site.user().sh(&format!("(curl -sND head --cacert ca.pem -u {} {url}; touch ended) > events 2>&1 &", site.admin));
     until("the stream is open", || fs::read_to_string(home.join("head")).is_ok_and(|head| head.contains("200 OK")));
@@ -161,8 +164,9 @@ fn revoking_the_last_administrator_ends_its_stream_and_only_the_host_still_gets_
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_first_key_reaches_and_backs_up_what_the_open_mesh_had() {
-    let Some(hosts) = Hosts::new(2) else { return };
+    let hosts = Hosts::new(2);
     let node = hosts.host(1);
     node.start();
     node.sh("embermesh action create /shop/price builtin:echo; embermesh action create old --sequence /shop/price");

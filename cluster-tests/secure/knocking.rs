@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::Host;
+use super::Host;
 use crate::support::SOON;
 use crate::support::clients::StopWhenDropped;
 

@@ -1,13 +1,14 @@
 //! The Kubernetes manifest's command lines, on hosts that stand in for pods.
 
-use crate::all_live;
+use super::all_live;
 use crate::support::Hosts;
 
 const MANIFEST: &str = include_str!("../../deploy/kubernetes/embermesh.yaml");
 
 #[test]
+#[ignore = "needs root"]
 fn the_manifests_commands_form_a_mesh_on_ipv6_only_and_again_when_all_pods_have_new_addresses() {
-    let Some(hosts) = Hosts::ipv6(2) else { return };
+    let hosts = Hosts::ipv6(2);
     let args = MANIFEST.lines().filter_map(|line| line.trim().strip_prefix("- args: [")?.strip_suffix(']'));
     let args: Vec<_> = args.map(|args| args.replace(',', "").replace("/invite", "..")).collect();
     let join = MANIFEST.split_once("EMBERMESH_JOIN, value: ").unwrap().1.split(' ').next().unwrap();

@@ -8,10 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
-use crate::support::SOON;
+use super::{Host, until};
 use crate::support::api::blocking;
-use crate::support::clients;
-use crate::{Host, until};
+use crate::support::{SOON, clients};
 
 pub(crate) const ACTION: &str = "confidential-action";
 pub(crate) const PAYLOAD: &str = "confidential-payload";

@@ -1,7 +1,7 @@
 //! A member whose files are lost or damaged is never less strict than before.
 
+use super::{all_live, join, members, trust_of};
 use crate::support::{Host, Hosts, expect_words, until};
-use crate::{all_live, join, members, trust_of};
 
 /// Runs an agent that must end with this code, and returns what it said.
 #[track_caller]
@@ -30,8 +30,9 @@ fn own_system_folders(host: &Host) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_member_without_usable_credentials_does_not_start_and_says_how_to_join_again() {
-    let Some(hosts) = Hosts::new(1) else { return };
+    let hosts = Hosts::new(1);
     let host = hosts.host(1);
     stopped_member(host);
     let folder = host.data_dir().display().to_string();
@@ -64,8 +65,9 @@ fn a_member_without_usable_credentials_does_not_start_and_says_how_to_join_again
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_member_without_its_settings_starts_only_once_they_are_given_again() {
-    let Some(hosts) = Hosts::new(1) else { return };
+    let hosts = Hosts::new(1);
     let host = hosts.host(1);
     stopped_member(host);
     for script in ["rm agent.toml", "ln -sf nowhere agent.toml", "sed -i 1q agent.toml", ": > agent.toml"] {
@@ -79,8 +81,9 @@ fn a_member_without_its_settings_starts_only_once_they_are_given_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_damaged_host_key_stops_the_start_and_a_lost_key_or_store_revives_no_revoked_key() {
-    let Some(hosts) = Hosts::new(1) else { return };
+    let hosts = Hosts::new(1);
     let host = hosts.host(1);
     let key = host.json(&["init"])["api_key"].as_str().unwrap().to_owned();
     host.ok(&["key", "revoke", key.split_once(':').unwrap().0]);
@@ -96,8 +99,9 @@ fn a_damaged_host_key_stops_the_start_and_a_lost_key_or_store_revives_no_revoked
 }
 
 #[test]
+#[ignore = "needs root"]
 fn join_and_init_mend_a_member_without_credentials_and_open_no_mesh_port() {
-    let Some(hosts) = Hosts::new(2) else { return };
+    let hosts = Hosts::new(2);
     let [first, second] = members(&hosts);
     second.stop();
     second.sh("rm -r embermesh/trust");
@@ -115,8 +119,9 @@ fn join_and_init_mend_a_member_without_credentials_and_open_no_mesh_port() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_unit_the_boot_line_and_the_hosts_mark_each_outlast_the_data_folder() {
-    let Some(hosts) = Hosts::new(1) else { return };
+    let hosts = Hosts::new(1);
     let host = hosts.host(1);
     own_system_folders(host);
     let root = "env -u XDG_STATE_HOME PATH=$HOME/bin:$PATH embermesh";
@@ -139,8 +144,9 @@ fn the_unit_the_boot_line_and_the_hosts_mark_each_outlast_the_data_folder() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_open_node_still_starts_with_settings_of_its_own_and_after_a_refused_join() {
-    let Some(hosts) = Hosts::new(2) else { return };
+    let hosts = Hosts::new(2);
     let ([first], open) = (members(&hosts), hosts.host(2));
     open.fails(6, &["join", "10.9.0.1", &first.ok(&["token", "-q", "--ttl", "1ms"])]);
     open.sh("echo 'node.threads = 1' > embermesh/agent.toml");

@@ -1,11 +1,12 @@
 //! Rotation, renewal, issuers, backup and restore.
 
-use crate::load::{CREATE, Caller, under_load};
-use crate::{Hosts, all_live, join, secured, trust_of, until};
+use super::load::{CREATE, Caller, under_load};
+use super::{Hosts, all_live, join, secured, trust_of, until};
 
 #[test]
+#[ignore = "needs root"]
 fn no_call_fails_while_keys_rotate_and_all_certificates_renew() {
-    let Some(hosts) = Hosts::new(5) else { return };
+    let hosts = Hosts::new(5);
     secured(hosts.all());
     hosts.host(1).ok(&CREATE);
     hosts.all()[1..].iter().for_each(|host| Caller::on(host).lease_from(hosts.host(1)));
@@ -25,8 +26,9 @@ fn no_call_fails_while_keys_rotate_and_all_certificates_renew() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_lost_issuer_is_replaced_from_a_backup_and_then_by_a_second_issuer() {
-    let Some(hosts) = Hosts::new(4) else { return };
+    let hosts = Hosts::new(4);
     let [lost, restored, member, newcomer] = hosts.all() else { unreachable!() };
     lost.ok(&["init"]);
     join(lost, member);

@@ -4,8 +4,8 @@ use std::fs;
 
 use serde_json::Value;
 
+use super::{all_live, members};
 use crate::support::{Host, Hosts, expect_words, until};
-use crate::{all_live, members};
 
 /// One field of each node's result.
 fn of_all(host: &Host, command: &str, field: &str) -> Vec<Value> {
@@ -48,14 +48,16 @@ fn one_host_operates_all([first, second, third]: [&Host; 3]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn one_host_drains_watches_and_ends_the_nodes_of_a_secured_mesh() {
-    let Some(hosts) = Hosts::new(3) else { return };
+    let hosts = Hosts::new(3);
     one_host_operates_all(members(&hosts));
 }
 
 #[test]
+#[ignore = "needs root"]
 fn one_host_drains_watches_and_ends_the_nodes_of_an_open_mesh() {
-    let Some(hosts) = Hosts::new(3) else { return };
+    let hosts = Hosts::new(3);
     // Their APIs are on loopback, out of each other's reach.
     for host in hosts.all() {
         host.start_with(&format!("embermesh agent --insecure --mesh {} --join 10.9.0.1", host.ip));
@@ -65,8 +67,9 @@ fn one_host_drains_watches_and_ends_the_nodes_of_an_open_mesh() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_dead_node_is_forgotten_everywhere_and_may_come_back() {
-    let Some(hosts) = Hosts::new(3) else { return };
+    let hosts = Hosts::new(3);
     let [first, second, third] = members(&hosts);
     let keeps_address = || fs::read_to_string(second.data_dir().join("peers")).is_ok_and(|it| it.contains("10.9.0.3"));
     until("the address is saved", keeps_address);
@@ -86,8 +89,9 @@ fn a_dead_node_is_forgotten_everywhere_and_may_come_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_leave_whose_hand_over_keeps_failing_is_given_up_with_its_cause() {
-    let Some(hosts) = Hosts::new(2) else { return };
+    let hosts = Hosts::new(2);
     let [with_records, with_code] = members(&hosts);
     for host in hosts.all() {
         host.sh("iptables -A INPUT -p tcp --dport 7411 -j REJECT --reject-with tcp-reset");

@@ -6,14 +6,15 @@ use std::net::{TcpStream, UdpSocket};
 
 use serde_json::Value;
 
-use crate::capture::{Capture, TCP, UDP};
-use crate::load::{ACTION, CREATE, Caller, PAYLOAD};
-use crate::{Hosts, all_live, join, secured, trust_of, until};
+use super::capture::{Capture, TCP, UDP};
+use super::load::{ACTION, CREATE, Caller, PAYLOAD};
+use super::{Hosts, all_live, join, secured, trust_of, until};
 
 #[test]
+#[ignore = "needs root and tcpdump"]
 fn the_bridge_shows_no_payload_name_or_key_and_its_recording_is_refused() {
-    let Some(hosts) = Hosts::new(5) else { return };
-    let Some(capture) = Capture::start(&hosts) else { return };
+    let hosts = Hosts::new(5);
+    let capture = Capture::start(&hosts);
     let first = hosts.host(1);
     let made = first.json(&["init", "--cluster", "confidential-mesh", "--uses", "4"]);
     let (token, api_key) = (made["token"].as_str().unwrap(), made["api_key"].as_str().unwrap());
@@ -54,8 +55,9 @@ fn the_bridge_shows_no_payload_name_or_key_and_its_recording_is_refused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn no_token_an_old_token_and_an_ejected_certificate_are_refused_and_counted() {
-    let Some(hosts) = Hosts::new(5) else { return };
+    let hosts = Hosts::new(5);
     let [first, second, third, ejected, stranger] = hosts.all() else { unreachable!() };
     let used = secured(&hosts.all()[..3])["token"].as_str().unwrap().to_owned();
     ejected.ok(&["join", "10.9.0.1", &used]);
@@ -100,8 +102,9 @@ fn no_token_an_old_token_and_an_ejected_certificate_are_refused_and_counted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn gossip_alone_can_not_stop_a_node_by_claiming_its_id() {
-    let Some(hosts) = Hosts::new(3) else { return };
+    let hosts = Hosts::new(3);
     let [_, original, copy] = hosts.all() else { unreachable!() };
     secured(&hosts.all()[..2]);
     copy.sh("mkdir embermesh; cp -a ../host2/embermesh/trust ../host2/embermesh/node.toml embermesh");

@@ -1,8 +1,8 @@
 //! Ordinary troubles of real hosts. With each, a secured mesh works or says what is wrong.
 
+use super::{join, members};
 use crate::support::network::ip;
-use crate::support::{Host, Hosts, expect_words, skipped, until};
-use crate::{join, members};
+use crate::support::{Host, Hosts, expect_words, until};
 
 /// Each host runs an action that was made on the other.
 #[track_caller]
@@ -24,8 +24,9 @@ fn expect_problem(host: &Host, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_keeps_its_id_and_its_mesh_when_its_host_gets_another_name() {
-    let Some(hosts) = Hosts::new(2) else { return };
+    let hosts = Hosts::new(2);
     let [first, second] = members(&hosts);
     second.sh("echo renamed.example > /proc/sys/kernel/hostname");
     second.stop();
@@ -35,8 +36,9 @@ fn a_node_keeps_its_id_and_its_mesh_when_its_host_gets_another_name() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_with_a_new_address_is_told_so_and_comes_back_by_repeating_join() {
-    let Some(hosts) = Hosts::new(2) else { return };
+    let hosts = Hosts::new(2);
     let [first, second] = members(&hosts);
     second.stop();
     second.sh("ip addr del 10.9.0.2/24 dev eth0; ip addr add 10.9.0.22/24 dev eth0");
@@ -46,13 +48,12 @@ fn a_host_with_a_new_address_is_told_so_and_comes_back_by_repeating_join() {
 }
 
 #[test]
+#[ignore = "needs root and faketime"]
 fn hosts_whose_clocks_are_a_day_off_join_and_work_and_doctor_tells_the_offsets() {
-    let Some(hosts) = Hosts::new(3) else { return };
+    let hosts = Hosts::new(3);
     let [first, behind, ahead] = [1, 2, 3].map(|n| hosts.host(n));
     let library = first.sh("faketime -m -f +0 printenv LD_PRELOAD || true");
-    if library.is_empty() {
-        return skipped("a wrong clock needs the package faketime");
-    }
+    assert!(!library.is_empty(), "a wrong clock needs the package faketime");
     first.ok(&["init"]);
     for (host, offset) in [(behind, "-1450m"), (ahead, "+1450m")] {
         let clock = format!("LD_PRELOAD='{}' FAKETIME={offset} FAKETIME_DONT_FAKE_MONOTONIC=1", library.trim());
@@ -75,8 +76,9 @@ fn hosts_whose_clocks_are_a_day_off_join_and_work_and_doctor_tells_the_offsets()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn hosts_with_ipv6_only_form_a_mesh() {
-    let Some(hosts) = Hosts::ipv6(2) else { return };
+    let hosts = Hosts::ipv6(2);
     // The kernel prefers a temporary address, which would be gone after a reboot.
     hosts.host(2).sh("cd /proc/sys/net/ipv6/conf/eth0; echo 2 > use_tempaddr; echo 0 > accept_dad");
     hosts.host(2).sh("ip addr change fd09::2/64 dev eth0 nodad mngtmpaddr; ip addr | grep temporary");
@@ -88,7 +90,7 @@ fn hosts_with_ipv6_only_form_a_mesh() {
 
 /// Closes the mesh port of one of two hosts, from before the join.
 fn both_sides_name_the_closed_port(protocol: &str, walled: usize) {
-    let Some(hosts) = Hosts::new(2) else { return };
+    let hosts = Hosts::new(2);
     let (first, second, walled) = (hosts.host(1), hosts.host(2), hosts.host(walled));
     walled.sh(&format!("iptables -A INPUT -p {protocol} --dport 7411 -j DROP"));
     first.ok(&["init"]);
@@ -104,23 +106,27 @@ fn both_sides_name_the_closed_port(protocol: &str, walled: usize) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn both_sides_name_the_udp_port_that_the_first_host_has_closed() {
     both_sides_name_the_closed_port("UDP", 1);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn both_sides_name_the_udp_port_that_the_joining_host_has_closed() {
     both_sides_name_the_closed_port("UDP", 2);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn both_sides_name_the_tcp_port_that_the_joining_host_has_closed() {
     both_sides_name_the_closed_port("TCP", 2);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn join_names_the_tcp_port_that_the_first_host_has_closed() {
-    let Some(hosts) = Hosts::new(2) else { return };
+    let hosts = Hosts::new(2);
     let [first] = members(&hosts);
     first.sh("iptables -A INPUT -p tcp --dport 7411 -j REJECT");
     let said = hosts.host(2).sh(&format!("! embermesh join 10.9.0.1 {} 2>&1", first.ok(&["token", "--quiet"]).trim()));
@@ -128,8 +134,9 @@ fn join_names_the_tcp_port_that_the_first_host_has_closed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_kind_of_wrong_join_is_told_in_the_log_and_in_status() {
-    let Some(hosts) = Hosts::new(2) else { return };
+    let hosts = Hosts::new(2);
     let ([first], stranger) = (members(&hosts), hosts.host(2));
     stranger.start_with("embermesh agent --insecure --mesh 10.9.0.2 --join 10.9.0.1");
     first.stop();
@@ -143,8 +150,9 @@ fn each_kind_of_wrong_join_is_told_in_the_log_and_in_status() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn with_two_interfaces_init_names_the_other_and_join_takes_the_one_towards_its_peer() {
-    let Some(hosts) = Hosts::new(2) else { return };
+    let hosts = Hosts::new(2);
     let (first, second) = (hosts.host(1), hosts.host(2));
     // Each host's default route leads to a network that the other is not on.
     for (n, host) in [(1, first), (2, second)] {
@@ -162,8 +170,9 @@ fn with_two_interfaces_init_names_the_other_and_join_takes_the_one_towards_its_p
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_host_behind_nat_is_told_to_forward_its_port_and_then_works() {
-    let Some(hosts) = Hosts::new(3) else { return };
+    let hosts = Hosts::new(3);
     let ([first], inner, router) = (members(&hosts), hosts.host(2), hosts.host(3));
     ip("link add lan up type bridge");
     router.plug("lan", "eth1", "10.8.0.1/24");

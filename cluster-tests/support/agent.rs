@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 
 use super::api::Api;
 use super::place::runtime_folders;
-use super::{Place, SOON, Settings, poll, skipped, until};
+use super::{Place, SOON, Settings, poll, until};
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_embermesh");
 /// A start can fail because another process took the port, or because Docker was slow.
@@ -286,14 +286,4 @@ fn port_was_taken(said: &str) -> bool {
 pub(crate) fn elsewhere() -> Vec<String> {
     let script = r#"mount -t tmpfs none /run && exec "$0" "$@""#;
     ["unshare", "--mount", "--", "sh", "-c", script].map(String::from).into()
-}
-
-/// Whether agents can be started as if on another host.
-pub(crate) fn can_be_elsewhere() -> bool {
-    let tried = Command::new("unshare").args(["--mount", "--", "mount", "-t", "tmpfs", "none", "/run"]).status();
-    let can = tried.is_ok_and(|status| status.success());
-    if !can {
-        skipped("mount namespaces need root");
-    }
-    can
 }

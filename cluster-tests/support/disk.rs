@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use nix::unistd::Uid;
-
-use super::{Place, skipped, until, within};
+use super::{Place, until, within};
 
 /// A file system inside a test's `Place`. Drop it first, because the place checks for leftover mounts.
 pub(crate) struct Disk {
@@ -18,33 +16,22 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Prints SKIPPED and returns `None` if the disk can't be mounted.
-    pub(crate) fn in_memory(place: &Place, size: &str) -> Option<Self> {
+    pub(crate) fn in_memory(place: &Place, size: &str) -> Self {
         Self { at: place.file("disk"), image: None }.mounted(&["-t", "tmpfs", "-o", &format!("size={size}")])
     }
 
-    pub(crate) fn in_a_file(place: &Place, bytes: u64) -> Option<Self> {
+    pub(crate) fn in_a_file(place: &Place, bytes: u64) -> Self {
         let image = place.file("image");
         fs::File::create(&image).unwrap().set_len(bytes).unwrap();
         let made = Command::new("mkfs.ext4").arg("-q").arg(&image).status();
-        if !made.is_ok_and(|status| status.success()) {
-            skipped("mkfs.ext4 makes no file system");
-            return None;
-        }
+        assert!(made.is_ok_and(|status| status.success()), "mkfs.ext4 makes no file system");
         Self { at: place.file("disk"), image: Some(image) }.mounted(&["-o", "loop"])
     }
 
-    fn mounted(self, options: &[&str]) -> Option<Self> {
-        if !Uid::effective().is_root() {
-            skipped("only root can mount a small disk");
-            return None;
-        }
+    fn mounted(self, options: &[&str]) -> Self {
         fs::create_dir(&self.at).unwrap();
-        if self.mount(options) {
-            return Some(self);
-        }
-        skipped("a small disk can't be mounted");
-        None
+        assert!(self.mount(options), "a small disk can't be mounted");
+        self
     }
 
     fn mount(&self, options: &[&str]) -> bool {

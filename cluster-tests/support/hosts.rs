@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::agent::{BINARY, TIMES};
 use super::network::{API_PORT, MESH_PORT, enter_hub, ip};
-use super::{Place, skipped, until};
+use super::{Place, until};
 
 #[derive(Debug)]
 pub(crate) struct Hosts {
@@ -36,28 +36,28 @@ pub(crate) struct Host {
 
 impl Hosts {
     /// Hosts at 10.9.0.1, 10.9.0.2, … `None` if the test has to be skipped.
-    pub(crate) fn new(count: usize) -> Option<Self> {
+    pub(crate) fn new(count: usize) -> Self {
         Self::with_addresses(count, "10.9.0.", "/24")
     }
 
     /// Hosts at fd09::1, fd09::2, … without any IPv4 address.
-    pub(crate) fn ipv6(count: usize) -> Option<Self> {
-        let hosts = Self::with_addresses(count, "fd09::", "/64 nodad")?;
+    pub(crate) fn ipv6(count: usize) -> Self {
+        let hosts = Self::with_addresses(count, "fd09::", "/64 nodad");
         for host in hosts.all() {
             host.sh("ip addr del 127.0.0.1/8 dev lo");
         }
-        Some(hosts)
+        hosts
     }
 
-    fn with_addresses(count: usize, prefix: &str, suffix: &str) -> Option<Self> {
-        enter_hub(&format!("{prefix}254{suffix}")).map_err(|missing| skipped(&missing)).ok()?;
+    fn with_addresses(count: usize, prefix: &str, suffix: &str) -> Self {
+        enter_hub(&format!("{prefix}254{suffix}")).unwrap();
         let place = Place::new();
         let boot = |n| {
             let host = Host::boot(&place, format!("host{n}"), format!("{prefix}{n}").parse().unwrap());
             host.plug("hub", "eth0", &format!("{}{suffix}", host.ip));
             host
         };
-        Some(Self { hosts: (1..=count).map(boot).collect(), place })
+        Self { hosts: (1..=count).map(boot).collect(), place }
     }
 
     /// Counts from 1.

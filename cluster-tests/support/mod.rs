@@ -16,7 +16,7 @@ pub(crate) mod network;
 pub(crate) mod place;
 pub(crate) mod program;
 pub(crate) mod silence;
-pub(crate) mod skip;
+pub(crate) mod window;
 
 use std::sync::Barrier;
 use std::thread;
@@ -32,7 +32,6 @@ pub(crate) use hosts::{Host, Hosts};
 pub(crate) use mesh::{Mesh, Plan, healed};
 pub(crate) use network::Network;
 pub(crate) use place::Place;
-pub(crate) use skip::skipped;
 
 /// The default deadline. It allows for a machine and a Docker engine that are busy with other tests.
 pub(crate) const SOON: Duration = Duration::from_secs(60);

@@ -32,8 +32,9 @@ const GUEST_KEY: &str =
     "23bc46b1-71f6-4ed5-8c54-816aa4f8c502:123zO3xZCLrMN6v2BKK1dXYFpXlPkccOFqm12CdAsMgRU4VrNZ9lyGVCGuMDGIwP";
 
 #[test]
+#[ignore = "needs root"]
 fn an_action_calls_the_api_only_with_its_own_key_in_its_namespace_while_it_runs() {
-    let Some(site) = Site::new(1) else { return };
+    let site = Site::new(1);
     fs::write(site.user().home.join("caller.py"), CALLER).unwrap();
     let script = "embermesh action create hello builtin:echo; embermesh action create without caller.py
                   embermesh action create with caller.py --annotation provide-api-key=true";
@@ -50,8 +51,9 @@ fn an_action_calls_the_api_only_with_its_own_key_in_its_namespace_while_it_runs(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_web_action_is_public_unless_it_requires_a_key_and_never_sees_one() {
-    let Some(site) = Site::new(1) else { return };
+    let site = Site::new(1);
     let (shop, bank, reads) = (site.key("shop"), site.key("bank"), site.key("shop --read-only"));
     let script = "embermesh action create open builtin:echo --web true; embermesh action create private builtin:echo
                   embermesh action create locked builtin:echo --web true --annotation require-whisk-auth=true

@@ -7,8 +7,9 @@ use super::{OWN, Site};
 const BANK: &str = "embermesh package create vault -p pin=s3cret; embermesh action create vault/open builtin:echo";
 
 #[test]
+#[ignore = "needs root"]
 fn no_path_reference_or_activation_id_leads_into_another_namespace() {
-    let Some(site) = Site::new(1) else { return };
+    let site = Site::new(1);
     let (bank, shop) = (site.key("bank"), site.key("shop"));
     site.shell(&bank, BANK);
     site.shell(&bank, "embermesh package bind vault safe; embermesh action create all --sequence safe/open");
@@ -49,8 +50,9 @@ fn no_path_reference_or_activation_id_leads_into_another_namespace() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_administrators_binding_lets_a_namespace_invoke_a_package_but_not_read_or_change_it() {
-    let Some(site) = Site::new(1) else { return };
+    let site = Site::new(1);
     let shop = site.key("shop");
     site.shell(&site.key("bank"), BANK);
     site.node().ok(&["package", "bind", "/bank/vault", "/shop/lent"]);

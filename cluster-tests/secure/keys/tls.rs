@@ -8,11 +8,12 @@ use base64::prelude::BASE64_STANDARD;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::{Site, curl};
-use crate::{Hosts, until};
+use crate::secure::{Hosts, until};
 
 #[test]
+#[ignore = "needs root"]
 fn another_machine_needs_tls_and_trusts_the_mesh_by_pin_or_file() {
-    let Some(site) = Hosts::ipv6(2).map(Site::secure) else { return };
+    let site = Site::secure(Hosts::ipv6(2));
     let (user, api) = (site.user(), site.node().api_addr().to_string());
     let (status, text) = curl(user, &["-u", &site.admin, &format!("http://{api}/mesh/v1/status")]);
     assert!(status == 400 && text.contains("https://"), "{status} {text}");
@@ -35,8 +36,9 @@ fn another_machine_needs_tls_and_trusts_the_mesh_by_pin_or_file() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_command_sends_a_key_in_plain_text_only_to_its_users_own_node() {
-    let Some(site) = Site::new(1) else { return };
+    let site = Site::new(1);
     let (node, user) = (site.node(), site.user());
     for (listening, api) in [(user, "http://10.9.0.2:3233"), (node, "127.0.0.1:3233"), (node, "10.9.0.1:3234")] {
         let listener = listening.inside(|| TcpListener::bind(api.trim_start_matches("http://"))).unwrap();
@@ -50,8 +52,9 @@ fn a_command_sends_a_key_in_plain_text_only_to_its_users_own_node() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_operators_certificate_is_served_and_renewed_without_a_restart() {
-    let Some(site) = Site::new(1) else { return };
+    let site = Site::new(1);
     let node = site.node();
     node.sh("for name in old new; do openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=$name \
              -addext subjectAltName=IP:10.9.0.1 -keyout $name.key -out $name.pem; done; cp old.pem api.pem; cp new.key api.key");
@@ -70,9 +73,10 @@ fn the_operators_certificate_is_served_and_renewed_without_a_restart() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_user_gets_in_while_more_connections_stall_than_the_server_holds() {
     const STALLED: u64 = 4_200;
-    let Some(site) = Site::new(1) else { return };
+    let site = Site::new(1);
     let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files).unwrap();
     let beginnings: [&[u8]; 3] = [b"", b"GET / HT", &[22, 3, 1]];
@@ -87,8 +91,9 @@ fn a_user_gets_in_while_more_connections_stall_than_the_server_holds() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_revoked_key_does_not_keep_its_connection_by_calling_public_routes() {
-    let Some(site) = Site::new(1) else { return };
+    let site = Site::new(1);
     let mut stream = site.node().inside(|| TcpStream::connect("10.9.0.1:3233")).unwrap();
     stream.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
     let key = BASE64_STANDARD.encode(&site.admin);

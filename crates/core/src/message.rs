@@ -1,6 +1,6 @@
 //! The messages of the lease protocol, one struct each. The sender's [`Output`](crate::Output), the receiver's
 //! [`Input`](crate::Input) and the state that either keeps all carry these structs whole. A new field goes here, into
-//! `mesh.proto` and the node's `rpc/convert.rs`, and to the places that set and read it.
+//! `mesh.proto` and the node's `peers/convert.rs`, and to the places that set and read it.
 
 use crate::ids::{ActionHash, ActionId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision};
 use crate::output::Attempt;

@@ -154,7 +154,7 @@ async fn stdin_closes(watched: bool) {
     }
 }
 
-/// The core's state may be half changed. A restart is safe: the journal has all promises, and containers are adopted.
+/// The core's state may be half changed. A restart is safe: the journal has all promises.
 fn exit_after_core_panic() {
     tracing::error!(
         "the protocol core has panicked, so this agent stops: start it again, and report the message above"

@@ -122,11 +122,11 @@ impl Bend {
     fn comes_at(&self, shown_us: u64) -> Instant {
         // As good as never, and does not overflow an Instant.
         const YEAR_US: i128 = 365 * 86_400 * 1_000_000;
-        if self.still && shown_us > self.shown_us {
+        let rate_ppm = 1_000_000 + i128::from(self.drift_ppm);
+        if (self.still || rate_ppm <= 0) && shown_us > self.shown_us {
             return self.since + Duration::from_micros(YEAR_US as u64);
         }
         let drifted = i128::from(shown_us.saturating_sub(self.shown_us));
-        let rate_ppm = 1_000_000 + i128::from(self.drift_ppm);
         let real = (drifted * 1_000_000 + rate_ppm - 1) / rate_ppm.max(1);
         let micros = u64::try_from(real.clamp(0, YEAR_US)).unwrap_or(0);
         self.since + Duration::from_micros(micros)

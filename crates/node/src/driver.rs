@@ -272,7 +272,7 @@ impl Driver {
             match output {
                 Output::AnswerReserve { request, answer } => self.answer_waiting(&request, &answer),
                 output if assigned_to(&output).is_some() => self.assign(output),
-                // The executor outlives the node's shutdown. Later outputs have nobody to act on.
+                // The executor is gone only after the node has stopped and been dropped.
                 output => {
                     if let Some(executor) = executor.get_or_insert_with(|| self.executor.upgrade()) {
                         executor.execute(output);
@@ -387,8 +387,9 @@ mod tests {
             }
         }
         let core = embermesh_core::Node::new(NodeId::new("n1"), Epoch(1), Arc::default(), 1);
-        let driver =
-            Driver::new(core, Clock::with_drift(0), Weak::<Nobody>::new(), || _ = PANICS.fetch_add(1, Ordering::Relaxed));
+        let driver = Driver::new(core, Clock::with_drift(0), Weak::<Nobody>::new(), || {
+            _ = PANICS.fetch_add(1, Ordering::Relaxed)
+        });
         let panics_after = |work: &dyn Fn()| {
             assert!(catch_unwind(AssertUnwindSafe(work)).is_err());
             PANICS.load(Ordering::Relaxed)

@@ -13,7 +13,7 @@ pub(crate) mod links;
 pub(crate) mod membership;
 pub mod net;
 pub(crate) mod run_client;
-pub(crate) mod run_frame;
+pub mod run_frame;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

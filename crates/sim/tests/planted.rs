@@ -4,7 +4,7 @@
 //! seeds, as a table. Bugs that need rarer orders of events are the gate's (tests/gate.rs).
 #![allow(clippy::unwrap_used)]
 
-#[path = "scenarios/trust_rules.rs"]
+#[path = "sim/scenarios/trust_rules.rs"]
 mod trust_rules;
 
 use std::path::PathBuf;

@@ -382,7 +382,7 @@ pub struct FaultsRequest {
 }
 
 /// Longest delay of a link.
-pub const MAX_DELAY: Duration = Duration::from_secs(60);
+const MAX_DELAY: Duration = Duration::from_secs(60);
 
 /// One direction of a link.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]

@@ -32,7 +32,7 @@ impl ArchiveFormat {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum UnpackError {
+pub enum UnpackError {
     #[error("its entry `{}` leads out of its folder: pack it with relative paths", .0.escape_debug())]
     Escapes(String),
     #[error("it unpacks to more than {} MB: leave out what the action doesn't need", MAX_UNPACKED_BYTES >> 20)]
@@ -46,7 +46,7 @@ pub(super) enum UnpackError {
 }
 
 /// Unpacks the archive into `root`, which must not exist.
-pub(super) fn unpack(format: ArchiveFormat, archive: impl Read + Seek, root: &Path) -> Result<(), UnpackError> {
+pub fn unpack(format: ArchiveFormat, archive: impl Read + Seek, root: &Path) -> Result<(), UnpackError> {
     Unpacker::new(root).unpack(format, archive)
 }
 

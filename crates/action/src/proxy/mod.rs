@@ -62,6 +62,8 @@ use crate::server::{Server, Target};
 use crate::short_name::short_name;
 
 pub use archive::ArchiveFormat;
+#[doc(hidden)]
+pub use archive::{UnpackError, unpack};
 pub use diagnose::other_file;
 pub use options::{ContainerOptions, Runtime};
 

@@ -11,6 +11,4 @@ mod native;
 mod nodejs;
 mod python;
 #[allow(dead_code, reason = "it has more than is needed here")]
-#[path = "../../../../cluster-tests/support/skip.rs"]
-mod skip;
 mod support;

@@ -4,12 +4,12 @@ use serde_json::json;
 
 use crate::support::{Container, eventually, id, interpreter, is_alive};
 
-fn node() -> Option<PathBuf> {
+fn node() -> PathBuf {
     interpreter("node", &["-p", "process.execPath"])
 }
 
-fn ready(concurrency: u32, code: &str) -> Option<Container> {
-    node().map(|path| Container::ready("nodejs", concurrency, Some(&path), code))
+fn ready(concurrency: u32, code: &str) -> Container {
+    Container::ready("nodejs", concurrency, Some(&node()), code)
 }
 
 #[test]
@@ -26,7 +26,7 @@ function main(params) {
   return { n: params.n, id: process.env.__OW_ACTIVATION_ID, colour: process.env.colour, inherited };
 }
 // a comment at the end";
-    let Some(path) = node() else { return };
+    let path = node();
     let container = Container::start_with("nodejs", 1, Some(&path));
     assert_eq!(container.init(json!({"code": code, "env": {"colour": "red"}})).status, 200);
     for n in 1..=3 {
@@ -41,6 +41,7 @@ function main(params) {
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn fifty_calls_at_once_each_have_their_own_id_and_lines() {
     let code = "
 const { execFile } = require('child_process');
@@ -55,7 +56,7 @@ async function main({ n }) {
   console.error('err', n);
   return { n, before, after: { ...process.env }.__OW_ACTIVATION_ID };
 }";
-    let Some(container) = ready(50, code) else { return };
+    let container = ready(50, code);
     let before = std::time::Instant::now();
     let replies = container.run_all(50, |n| json!({ "n": n }));
     let took = before.elapsed();
@@ -71,6 +72,7 @@ async function main({ n }) {
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn failures_are_told_and_the_interpreter_goes_on() {
     let code = "
 exports.main = (params) => {
@@ -89,7 +91,7 @@ exports.main = (params) => {
     case 'array': return [1, 2];
   }
 };";
-    let Some(container) = ready(1, code) else { return };
+    let container = ready(1, code);
     for (n, (how, expected)) in [
         ("throw", "Error: no luck"),
         ("number", "did not return a dictionary or array, but number"),
@@ -121,8 +123,9 @@ exports.main = (params) => {
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn the_function_may_be_local_exported_or_in_an_ecmascript_module() {
-    let Some(path) = node() else { return };
+    let path = node();
     for (code, main) in [
         ("const handler = () => ({ ok: 1 });", "handler"),
         ("module.exports = { api: { call: async () => ({ ok: 1 }) } };", "api.call"),
@@ -145,6 +148,7 @@ fn the_function_may_be_local_exported_or_in_an_ecmascript_module() {
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn the_environment_and_the_outputs_are_used_as_in_any_program() {
     let code = "
 const { pipeline } = require('node:stream/promises');
@@ -165,7 +169,7 @@ exports.main = async ({ how }) => {
   return {};
 };";
     for concurrency in [1, 4] {
-        let Some(container) = ready(concurrency, code) else { return };
+        let container = ready(concurrency, code);
         for n in [1, 2] {
             let said = container.run(&id(n), json!({"how": "env"})).json();
             assert_eq!(said, json!({"tz": "UTC", "home": "/tmp", "id": id(n)}));
@@ -180,6 +184,7 @@ exports.main = async ({ how }) => {
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn calls_leave_nothing_behind_on_the_outputs_and_what_outlives_them_sees_the_next_environment() {
     let code = "
 const { pipeline } = require('node:stream/promises');
@@ -192,7 +197,7 @@ exports.main = async ({ first }) => {
   const listeners = process.stdout.eventNames().reduce((all, name) => all + process.stdout.listenerCount(name), 0);
   return { seen, listeners };
 };";
-    let Some(container) = ready(1, code) else { return };
+    let container = ready(1, code);
     let after: Vec<_> = (1..=3).map(|n| container.run(&id(n), json!({"first": n == 1})).json()).collect();
     for (n, after) in (1..).zip(&after) {
         assert_eq!(after["seen"], json!(id(n)), "{after}");
@@ -219,7 +224,7 @@ exports.main = async ({ ends }) => {
   ended();
   return {};
 };";
-    let Some(container) = ready(2, code) else { return };
+    let container = ready(2, code);
     std::thread::scope(|scope| {
         let first = scope.spawn(|| container.run(&id(1), json!({})).status);
         container.stdout.await_started(&id(1));
@@ -230,6 +235,7 @@ exports.main = async ({ ends }) => {
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn code_may_replace_how_its_output_is_written() {
     let code = "
 const write = process.stdout.write.bind(process.stdout);
@@ -243,7 +249,7 @@ exports.main = () => {
   process.stdout.write = before;
   return { caught };
 };";
-    let Some(container) = ready(1, code) else { return };
+    let container = ready(1, code);
     for n in [1, 2] {
         assert_eq!(container.run(&id(n), json!({})).json(), json!({"caught": "caught\n"}));
         assert_eq!(container.stdout.of(&id(n)), ["a ***"]);
@@ -251,8 +257,9 @@ exports.main = () => {
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn code_that_does_not_load_fails_init_with_the_reason() {
-    let Some(path) = node() else { return };
+    let path = node();
     for (code, expected) in [
         ("function main( {", "SyntaxError"),
         ("require('no-such-module-at-all')", "no-such-module-at-all"),
@@ -270,6 +277,7 @@ fn code_that_does_not_load_fails_init_with_the_reason() {
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn the_interpreters_death_answers_every_run_and_ends_the_proxy() {
     let code = "
 let inside = 0;
@@ -278,7 +286,7 @@ function main() {
   if (inside === 3) setTimeout(() => { throw new Error('thrown where nobody catches'); });
   return new Promise(() => {});
 }";
-    let Some(mut container) = ready(3, code) else { return };
+    let mut container = ready(3, code);
     let replies = container.run_all(3, |_| json!({}));
     for reply in &replies {
         assert_eq!(reply.status, 502);
@@ -290,19 +298,21 @@ function main() {
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn what_is_printed_behind_a_runs_end_belongs_to_nobody() {
     let code =
         "function main() { console.log('own line'); setTimeout(() => console.log('late line'), 100); return {}; }";
-    let Some(container) = ready(1, code) else { return };
+    let container = ready(1, code);
     assert_eq!(container.run(&id(1), json!({})).log_lines, Some(1));
     container.stdout.await_nobodys("late line");
     assert_eq!(container.stdout.of(&id(1)), ["own line"]);
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn stdin_eof_ends_the_interpreter_too() {
     let code = "const main = () => ({ pid: process.pid });";
-    let Some(mut container) = ready(2, code) else { return };
+    let mut container = ready(2, code);
     let pid = container.run(&id(1), json!({})).json()["pid"].as_u64().unwrap();
     container.close_stdin();
     assert!(container.await_exit().success());

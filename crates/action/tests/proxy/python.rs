@@ -4,18 +4,19 @@ use serde_json::json;
 
 use crate::support::{Container, id, interpreter};
 
-fn python() -> Option<PathBuf> {
+fn python() -> PathBuf {
     interpreter("python3", &["-c", "import os, sys; print(os.path.realpath(sys.executable))"])
 }
 
-fn ready(concurrency: u32, code: &str) -> Option<Container> {
-    python().map(|path| Container::ready("python", concurrency, Some(&path), code))
+fn ready(concurrency: u32, code: &str) -> Container {
+    Container::ready("python", concurrency, Some(&python()), code)
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn a_function_is_called_with_its_parameters_and_its_lines_are_attributed() {
     let code = "import os, sys\nprint('loading')\ndef main(args):\n    print('hello', args['n'])\n    print('oops', file=sys.stderr)\n    sys.stdout.write('part')\n    os.system('echo from a child')\n    os.write(1, b'from below the interpreter\\n')\n    return {'n': args['n'], 'id': os.environ['__OW_ACTIVATION_ID'], 'colour': os.environ['colour'], 'c': os.popen('echo $__OW_ACTIVATION_ID').read().strip()}\n";
-    let Some(path) = python() else { return };
+    let path = python();
     let container = Container::start_with("python", 1, Some(&path));
     assert_eq!(container.init(json!({"code": code, "env": {"colour": "red"}})).status, 200);
     for n in 1..=3 {
@@ -32,7 +33,7 @@ fn a_function_is_called_with_its_parameters_and_its_lines_are_attributed() {
 
 /// What 50 calls of `code` at once must give: each its own id, from wherever it is read and printed.
 fn fifty_at_once(code: &str) {
-    let Some(container) = ready(50, code) else { return };
+    let container = ready(50, code);
     let before = std::time::Instant::now();
     let replies = container.run_all(50, |n| json!({ "n": n }));
     let took = before.elapsed();
@@ -66,6 +67,7 @@ def end(n, before):
 ";
 
 #[test]
+#[ignore = "needs Python"]
 fn fifty_synchronous_calls_at_once_each_have_their_own_id_and_lines() {
     fifty_at_once(&format!(
         "{BOTH}
@@ -80,6 +82,7 @@ def main(args):
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn fifty_asynchronous_calls_at_once_each_have_their_own_id_and_lines() {
     fifty_at_once(&format!(
         "{BOTH}
@@ -94,6 +97,7 @@ async def main(args):
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn failures_are_told_and_the_interpreter_goes_on() {
     let code = "
 import asyncio, os, sys
@@ -122,7 +126,7 @@ async def waits():
     await asyncio.wait_for(leaves(), 5)
 ";
     for concurrency in [1, 4] {
-        let Some(container) = ready(concurrency, code) else { return };
+        let container = ready(concurrency, code);
         for (n, (how, expected)) in [
             ("raise", "no luck"),
             ("exit", "SystemExit: 3"),
@@ -161,6 +165,7 @@ async def waits():
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn an_executor_serves_each_call_in_its_context_though_the_launcher_does_not_import_it() {
     let code = "
 from concurrent.futures import ThreadPoolExecutor
@@ -169,7 +174,7 @@ def main(args):
     submit(print, args['n']).result()
     return {}
 ";
-    let Some(container) = ready(1, code) else { return };
+    let container = ready(1, code);
     for n in 1..=2 {
         container.run(&id(n), json!({ "n": n }));
         assert_eq!(container.stdout.of(&id(n)), [n.to_string()]);
@@ -177,6 +182,7 @@ def main(args):
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn what_outlives_its_call_sees_the_environment_of_the_next() {
     let code = "
 import os, queue, threading
@@ -190,7 +196,7 @@ def main(args):
 ";
     // With more at once there is no next one: it has none.
     for (concurrency, second) in [(1, id(2)), (4, String::new())] {
-        let Some(container) = ready(concurrency, code) else { return };
+        let container = ready(concurrency, code);
         for (n, seen) in [(1, id(1)), (2, second)] {
             assert_eq!(container.run(&id(n), json!({"first": n == 1})).json(), json!({ "id": seen }));
         }
@@ -198,6 +204,7 @@ def main(args):
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn code_that_is_unkind_to_its_surroundings_is_answered_and_logged_all_the_same() {
     let code = "
 import io, multiprocessing, os, sys
@@ -226,7 +233,7 @@ def main(args):
     return {}
 ";
     for concurrency in [1, 4] {
-        let Some(container) = ready(concurrency, code) else { return };
+        let container = ready(concurrency, code);
         let fails = |n, how| {
             let reply = container.run(&id(n), json!({ "how": how }));
             assert_eq!(reply.status, 200, "{how}");
@@ -243,6 +250,7 @@ def main(args):
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn a_long_line_is_cut_and_not_lost_on_either_stream() {
     let code = "
 import sys
@@ -251,15 +259,16 @@ def main(args):
     print('e' * 70000, file=sys.stderr)
     return {}
 ";
-    let Some(container) = ready(1, code) else { return };
+    let container = ready(1, code);
     assert_eq!(container.run(&id(1), json!({})).log_lines, Some(2));
     let lengths = [&container.stdout, &container.stderr].map(|stream| stream.of(&id(1))[0].len());
     assert_eq!(lengths, [65536 - 34; 2]);
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn code_that_does_not_load_fails_init_with_the_reason() {
-    let Some(path) = python() else { return };
+    let path = python();
     for (code, main, expected) in [
         ("def main(args:\n  pass", "main", "SyntaxError"),
         ("import no_such_module_at_all", "main", "no_such_module_at_all"),
@@ -275,6 +284,7 @@ fn code_that_does_not_load_fails_init_with_the_reason() {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn the_interpreters_death_answers_every_run_and_ends_the_proxy() {
     let code = "
 import os, threading, time
@@ -285,7 +295,7 @@ def main(args):
         os._exit(9)
     time.sleep(30)
 ";
-    let Some(mut container) = ready(3, code) else { return };
+    let mut container = ready(3, code);
     let replies = container.run_all(3, |_| json!({}));
     for reply in replies {
         assert_eq!(reply.status, 502);
@@ -296,6 +306,7 @@ def main(args):
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn what_is_printed_behind_a_runs_end_belongs_to_nobody_and_in_a_forked_child_to_its_run() {
     let code = "
 import multiprocessing, threading, time
@@ -313,16 +324,17 @@ def main(args):
     threading.Thread(target=late).start()
     return {}
 ";
-    let Some(container) = ready(1, code) else { return };
+    let container = ready(1, code);
     assert_eq!(container.run(&id(1), json!({})).log_lines, Some(2));
     container.stdout.await_nobodys("late line");
     assert_eq!(container.stdout.of(&id(1)), ["own line", "forked line"]);
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn stdin_eof_ends_the_interpreter_too() {
     let code = "import os\ndef main(args):\n    return {'pid': os.getpid()}\n";
-    let Some(mut container) = ready(2, code) else { return };
+    let mut container = ready(2, code);
     let pid = container.run(&id(1), json!({})).json()["pid"].as_u64().unwrap();
     container.close_stdin();
     assert!(container.await_exit().success());
@@ -330,10 +342,11 @@ fn stdin_eof_ends_the_interpreter_too() {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn parameters_that_python_cannot_read_are_refused_and_the_interpreter_goes_on() {
     let code = "def main(args):\n    print('fine')\n    return {'fine': True}\n";
     for concurrency in [1, 2] {
-        let Some(container) = ready(concurrency, code) else { return };
+        let container = ready(concurrency, code);
         let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
         let body = format!(r#"{{"activation_id":"{}","value":{{"x":{deep}}}}}"#, id(1));
         let reply = crate::support::post(&container.socket(), "/run", &body).unwrap();

@@ -264,20 +264,11 @@ pub(crate) fn example(name: &str) -> PathBuf {
     path
 }
 
-/// The interpreter itself, not a shim that chooses one; says why there is none.
-pub(crate) fn interpreter(name: &str, args: &[&str]) -> Option<PathBuf> {
-    let skipped = |why: String| {
-        crate::skip::skipped(&format!("{name} is not usable on this host ({why})"));
-        None
-    };
-    match Command::new(name).args(args).output() {
-        Ok(output) if output.status.success() => {
-            let path = PathBuf::from(String::from_utf8_lossy(&output.stdout).trim());
-            path.canonicalize().map_or_else(|e| skipped(e.to_string()), Some)
-        }
-        Ok(output) => skipped(output.status.to_string()),
-        Err(e) => skipped(e.to_string()),
-    }
+/// The interpreter itself, not a shim that chooses one.
+pub(crate) fn interpreter(name: &str, args: &[&str]) -> PathBuf {
+    let output = Command::new(name).args(args).output().unwrap_or_else(|error| panic!("{name}: {error}"));
+    assert!(output.status.success(), "{output:?}");
+    PathBuf::from(String::from_utf8_lossy(&output.stdout).trim()).canonicalize().unwrap()
 }
 
 /// Whether a process is there that is not merely waiting to be reaped.

@@ -55,7 +55,7 @@ impl Options {
 }
 
 /// A fresh seed that is short enough to type.
-pub fn random_seed() -> u64 {
+pub(super) fn random_seed() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::from(since.subsec_nanos() ^ std::process::id()) % 1_000_000
 }

@@ -25,7 +25,6 @@ mod traffic;
 mod validate;
 
 pub use checks::{Check, Verdict};
-pub use generate::random_seed;
 pub use hold::Hold;
 pub use report::Report;
 pub use run::run_scenario;

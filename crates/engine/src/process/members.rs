@@ -174,8 +174,6 @@ fn descendants(supervisor: i32, tree: &[(i32, Stat)]) -> Vec<i32> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use std::io::Write as _;
-
     use super::*;
 
     #[test]
@@ -201,6 +199,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_namespace_within_a_containers_is_part_of_it() {
         let nested = ["--pid", "--fork", "--kill-child", "unshare", "--pid", "--fork", "--kill-child", "sleep", "60"];
         let mut outer = std::process::Command::new("unshare").args(nested).spawn().unwrap();
@@ -215,15 +214,8 @@ mod tests {
             }
             std::thread::yield_now();
         };
-        let allowed = outer.try_wait().unwrap().is_none();
         outer.kill().ok();
         outer.wait().unwrap();
-        // Only root may make namespaces everywhere.
-        if !allowed && std::env::var("EMBERMESH_REQUIRE_DOCKER").as_deref() != Ok("1") {
-            // Not captured, unlike what a test prints.
-            writeln!(io::stderr(), "SKIPPED: no namespace may be made here").unwrap();
-            return;
-        }
         assert_eq!(all.len(), 2, "{all:?}");
     }
 

@@ -94,12 +94,16 @@ async fn what_thirty_nodes_change_each_second_is_known_to_all_in_less_than_one()
     assert!((20.0..80.0).contains(&kb), "{kb} kB a node and second");
 }
 
-#[tokio::test(start_paused = true)]
-#[ignore = "a measurement: cargo test -p embermesh-node --lib gossip::tests::scale -- --ignored --nocapture"]
-async fn a_hundred_nodes_and_more() {
-    println!("| nodes | known to all, p50 / p99 / max (ms) | sent per node (kB/s) |\n| ---: | ---: | ---: |");
-    for count in [10, 50, 100, 200] {
-        let (took, kb) = spread(count).await;
-        show(count, &took, kb);
+mod long {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    #[ignore = "takes minutes: see CONTRIBUTING.md"]
+    async fn a_hundred_nodes_and_more() {
+        println!("| nodes | known to all, p50 / p99 / max (ms) | sent per node (kB/s) |\n| ---: | ---: | ---: |");
+        for count in [10, 50, 100, 200] {
+            let (took, kb) = spread(count).await;
+            show(count, &took, kb);
+        }
     }
 }

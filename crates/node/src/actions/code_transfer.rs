@@ -11,8 +11,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 
-use super::SILENT;
-use crate::actions::Actions;
+use super::{Actions, SILENT};
 use crate::peers::Client;
 
 const FETCH_CODE: Duration = Duration::from_secs(30);

@@ -10,9 +10,8 @@ use embermesh_proto::v1;
 use embermesh_types::action::{ActionEntry, EntryRevision};
 use tokio::time::{Instant, timeout};
 
-use super::LOOK_UP;
 use super::registry::{SummaryItem, wire};
-use crate::actions::Actions;
+use super::{Actions, LOOK_UP};
 use crate::peers::MAX_MESSAGE_BYTES;
 
 const ANSWER: Duration = LOOK_UP.saturating_mul(5);

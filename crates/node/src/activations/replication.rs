@@ -144,6 +144,34 @@ impl Replication {
         }
     }
 
+    /// Resumes replication of the entries in the data folder. A restart of the primary ends a pair. Returns the entries
+    /// to recover.
+    pub(crate) fn resume(self: &Arc<Self>, stored: Vec<Stored>) -> Vec<Entry> {
+        let mut pending = Vec::new();
+        for Stored { pair, entries } in stored {
+            if pair.primary.folder == self.context.identity().folder() {
+                let link = Link::new(pair, PairState::Disputed);
+                for (accepted, progress) in entries {
+                    pending.extend(progress.entry(&accepted));
+                    self.resume_entry(accepted, progress, link.clone(), Role::Primary);
+                }
+                self.context.lifecycle().until_stopped(self.clone().dispute(link));
+            } else {
+                self.resume_copies(pair, entries);
+            }
+        }
+        pending
+    }
+
+    /// Counts pending activations against the queue limits.
+    pub(crate) fn count_bodies(&self, pending: &[Entry]) {
+        for entry in pending {
+            let accepted = &entry.accepted;
+            let (action, bytes) = (ActionId::new(&accepted.namespace, &accepted.name), accepted.params.len() as u64);
+            self.context.step(Input::BodyKept { activation: accepted.id, action, bytes });
+        }
+    }
+
     /// The activation's entry, unless it was accepted with one copy.
     pub(crate) fn entry(&self, id: ActivationId) -> Option<Arc<ReplicatedEntry>> {
         self.lock().pending.get(&id).cloned()
@@ -187,35 +215,5 @@ impl Stored {
     pub(crate) fn pending_at(&self, folder: FolderId) -> impl Iterator<Item = ActivationId> {
         let own = self.entries.iter().filter(move |_| self.pair.primary.folder == folder);
         own.filter(|(_, progress)| !matches!(progress, Progress::Withdrawn)).map(|(accepted, _)| accepted.id)
-    }
-}
-
-impl Replication {
-    /// Resumes replication of the entries in the data folder. A restart of the primary ends a pair. Returns the entries
-    /// to recover.
-    pub(crate) fn resume_replication(self: &Arc<Self>, stored: Vec<Stored>) -> Vec<Entry> {
-        let mut pending = Vec::new();
-        for Stored { pair, entries } in stored {
-            if pair.primary.folder == self.context.identity().folder() {
-                let link = Link::new(pair, PairState::Disputed);
-                for (accepted, progress) in entries {
-                    pending.extend(progress.entry(&accepted));
-                    self.resume_entry(accepted, progress, link.clone(), Role::Primary);
-                }
-                self.context.lifecycle().until_stopped(self.clone().dispute(link));
-            } else {
-                self.resume_copies(pair, entries);
-            }
-        }
-        pending
-    }
-
-    /// Counts pending activations against the queue limits.
-    pub(crate) fn count_bodies(&self, pending: &[Entry]) {
-        for entry in pending {
-            let accepted = &entry.accepted;
-            let (action, bytes) = (ActionId::new(&accepted.namespace, &accepted.name), accepted.params.len() as u64);
-            self.context.step(Input::BodyKept { activation: accepted.id, action, bytes });
-        }
     }
 }

@@ -16,11 +16,12 @@ use super::access::AccessError;
 use super::request::{empty, json};
 use super::unanswered;
 use super::web::WebError;
+use crate::actions::ActionError;
 use crate::actions::registry::{ReferenceError, RegistryError};
 use crate::activations::records::RecordsError;
 use crate::invoke::invocation::InvokeError;
+use crate::operate::OperatorError;
 use crate::security::trust::TrustError;
-use crate::{ActionError, OperatorError};
 
 /// The `Retry-After` values for errors that carry no estimate of their own.
 const RETRY_AFTER_DRAIN: Duration = Duration::from_secs(5);

@@ -10,7 +10,7 @@ use serde::Deserialize as _;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 use toml::{Spanned, Table, Value};
 
-use super::{NodeConfig, keys};
+use super::{NodeConfig, key_check};
 
 const PREFIX: &str = "EMBERMESH_";
 /// Variables of the command line, not of the configuration.
@@ -96,7 +96,7 @@ fn read_file(path: &Path, mut table: Table) -> Result<Table, ConfigError> {
     for (name, value) in document.get_ref() {
         let name = name.get_ref().as_ref();
         match value.get_ref() {
-            DeValue::Table(entries) if keys::of_section(name).is_some() => {
+            DeValue::Table(entries) if key_check::of_section(name).is_some() => {
                 for (key, value) in entries {
                     let key = key.get_ref().as_ref();
                     set(&mut table, name, key, meant(name, key, value).map_err(unfit)?);
@@ -118,11 +118,11 @@ fn check_keys(path: &Path, text: &str, document: &DeTable<'_>) -> Result<(), Con
     };
     for (name, value) in document {
         let section = name.get_ref().as_ref();
-        if !keys::top().contains(&section) {
-            let near = suggestion("", section, keys::top());
-            return Err(unknown(section.to_owned(), name.span(), near, keys::top()));
+        if !key_check::top().contains(&section) {
+            let near = suggestion("", section, key_check::top());
+            return Err(unknown(section.to_owned(), name.span(), near, key_check::top()));
         }
-        let (Some(known), DeValue::Table(entries)) = (keys::of_section(section), value.get_ref()) else {
+        let (Some(known), DeValue::Table(entries)) = (key_check::of_section(section), value.get_ref()) else {
             continue;
         };
         if let Some(key) = entries.keys().find(|key| !known.contains(&key.get_ref().as_ref())) {
@@ -139,21 +139,23 @@ fn check_keys(path: &Path, text: &str, document: &DeTable<'_>) -> Result<(), Con
 /// section, then the most similar key anywhere.
 fn suggestion(section: &str, key: &str, here: &[&'static str]) -> Option<String> {
     let full = |section: &str, key: &str| if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") };
-    if let Some((other, key)) = keys::all().find(|(other, known)| *known == key || format!("{other}_{known}") == key) {
+    if let Some((other, key)) =
+        key_check::all().find(|(other, known)| *known == key || format!("{other}_{known}") == key)
+    {
         return Some(full(other, key));
     }
-    if let Some(near) = keys::nearest(key, here) {
+    if let Some(near) = key_check::nearest(key, here) {
         return Some(full(section, near));
     }
-    let near = keys::nearest(key, keys::all().map(|(_, known)| known))?;
-    keys::all().find(|(_, known)| *known == near).map(|(other, known)| full(other, known))
+    let near = key_check::nearest(key, key_check::all().map(|(_, known)| known))?;
+    key_check::all().find(|(_, known)| *known == near).map(|(other, known)| full(other, known))
 }
 
 /// The (section, key) that a variable sets, or `None` if it is not a configuration variable.
 fn key_of_variable(name: &str, text: &str) -> Result<Option<(&'static str, &'static str)>, ConfigError> {
     if !name.starts_with(PREFIX) {
         let capitals = name.to_uppercase();
-        if keys::all().any(|(section, key)| variable(section, key) == capitals) {
+        if key_check::all().any(|(section, key)| variable(section, key) == capitals) {
             tracing::warn!("the variable {name} is ignored: use {capitals}");
         }
         return Ok(None);
@@ -161,16 +163,16 @@ fn key_of_variable(name: &str, text: &str) -> Result<Option<(&'static str, &'sta
     if OTHER_VARIABLES.contains(&name) || is_kubernetes_service(name, text) {
         return Ok(None);
     }
-    match keys::all().find(|(section, key)| variable(section, key) == name) {
+    match key_check::all().find(|(section, key)| variable(section, key) == name) {
         Some(found) => Ok(Some(found)),
         None => {
             // Compare without the common prefix, which would make all names look similar.
             let own = &name[PREFIX.len()..];
-            let without_section = keys::all().find(|(_, key)| key.eq_ignore_ascii_case(own));
-            let variables = keys::all().map(|(section, key)| variable(section, key)[PREFIX.len()..].to_owned());
+            let without_section = key_check::all().find(|(_, key)| key.eq_ignore_ascii_case(own));
+            let variables = key_check::all().map(|(section, key)| variable(section, key)[PREFIX.len()..].to_owned());
             let near = match without_section {
                 Some((section, key)) => Some(variable(section, key)),
-                None => keys::nearest(own, variables).map(|near| format!("{PREFIX}{near}")),
+                None => key_check::nearest(own, variables).map(|near| format!("{PREFIX}{near}")),
             };
             Err(ConfigError::UnknownVariable { name: name.to_owned(), suggestion: near })
         }

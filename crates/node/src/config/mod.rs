@@ -15,14 +15,14 @@ use self::address::{API_PORT, MESH_PORT};
 
 pub mod address;
 pub mod host;
-mod keys;
+mod key_check;
 mod load;
 pub mod path;
 mod validate;
 mod values;
 
 pub use embermesh_host::local_nodes::EngineKind;
-pub use keys::nearest;
+pub use key_check::nearest;
 pub use load::ConfigError;
 pub(crate) use validate::is_name;
 pub use values::ByteSize;

@@ -70,7 +70,7 @@ pub enum InvokeError {
 }
 
 impl InvokeError {
-    /// As the metric of refusals shows it.
+    /// As the metric of refusals shows it: one of the metrics' `CALL_REFUSALS`.
     pub(crate) fn reason(&self) -> &'static str {
         match self {
             Self::NoCapacity { lack: Lack::Memory, .. } => "memory",

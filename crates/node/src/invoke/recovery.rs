@@ -38,7 +38,7 @@ impl Invoker {
         let with_copies = replicated.iter().flat_map(|stored| stored.pending_at(self.context.identity().folder()));
         let activations = pending.iter().map(|entry| entry.accepted.id).chain(with_copies).collect();
         self.context.record_history(Fact::Owes { folder: self.context.identity().instance().to_owned(), activations });
-        pending.extend(self.replication.resume_replication(replicated));
+        pending.extend(self.replication.resume(replicated));
         self.replication.count_bodies(pending);
     }
 

@@ -13,19 +13,19 @@ use tonic::Status;
 use super::Leases;
 use crate::peers::{Client, convert};
 
-const SHORT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for intent and veto messages, which are useless when late.
 const PROMPT: Duration = Duration::from_secs(1);
 
 impl Leases {
     pub(crate) fn spawn_release(&self, to: NodeId, release: &Release) {
         let message = convert::release_message(release);
-        self.spawn_call(to, SHORT, "release", |mut c| async move { c.release(message).await.map(drop) });
+        self.spawn_call(to, TIMEOUT, "release", |mut c| async move { c.release(message).await.map(drop) });
     }
 
     pub(crate) fn spawn_recall(&self, to: NodeId, recall: &Recall) {
         let message = convert::recall_message(recall);
-        self.spawn_call(to, SHORT, "recall", |mut c| async move { c.recall(message).await.map(drop) });
+        self.spawn_call(to, TIMEOUT, "recall", |mut c| async move { c.recall(message).await.map(drop) });
     }
 
     /// Sends an intent directly to the peers in `to`. With `gossip`, also publishes it in the ring.
@@ -52,7 +52,7 @@ impl Leases {
     pub(crate) fn spawn_notice(self: &Arc<Self>, to: NodeId, notice: &Notice) {
         let (message, hash) = (convert::notice_message(notice), notice.hash);
         let leases = self.clone();
-        self.spawn_call(to, SHORT, "notice", move |mut c| async move {
+        self.spawn_call(to, TIMEOUT, "notice", move |mut c| async move {
             let reply = c.notice(message).await?.into_inner();
             leases.context.step(Input::NoticeAnswered { hash, advice: convert::advice(&reply) });
             Ok(())

@@ -5,9 +5,8 @@ use std::time::Duration;
 use embermesh_core::Input;
 use futures::future::BoxFuture;
 
-use super::Parts;
+use super::{Node, Parts};
 use crate::context::Leaving;
-use crate::node::Node;
 use crate::peers::known_peers;
 
 /// How long the journal and the records may each take to finish writing.

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-use super::mesh_port;
+use super::{Node, Parts, mesh_port};
 use crate::actions::Actions;
 use crate::actions::catalog::Catalog;
 use crate::actions::registry::{Registry, RegistryLimits};
@@ -29,7 +29,6 @@ use crate::context::{Context, Lifecycle, NodeIdentity};
 use crate::driver::Driver;
 use crate::invoke::Invoker;
 use crate::leases::Leases;
-use crate::node::{Node, Parts};
 use crate::operate::Operations;
 use crate::operate::faults::Faults;
 use crate::peers::container_filter::ContainerFilter;
@@ -246,9 +245,9 @@ impl Node {
         parts.spawn_maintenance();
         parts.join_mesh(datagrams.clone()).await?;
         if let Some(trust) = parts.security.trust().cloned() {
-            let (members, entries, context) =
+            let (membership, entries, context) =
                 (parts.membership.clone(), parts.actions.catalog().clone(), parts.context.clone());
-            lifecycle.until_stopped(Box::pin(Upkeep { members, entries, trust, datagrams, context }.run()));
+            lifecycle.until_stopped(Box::pin(Upkeep { membership, entries, trust, datagrams, context }.run()));
         }
         parts.invoker.recover(pending);
         Ok(Self(parts))

@@ -6,9 +6,8 @@ use std::time::Duration;
 use embermesh_core::Input;
 use tokio_util::sync::CancellationToken;
 
-use super::OperatorError;
+use super::{Operations, OperatorError};
 use crate::context::Leaving;
-use crate::operate::Operations;
 
 const HAND_OVER_TRIES: u32 = 5;
 /// Doubles after each try.

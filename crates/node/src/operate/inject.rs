@@ -1,16 +1,16 @@
 //! The commands that show, change and heal injected faults.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use embermesh_types::mesh_api;
 
-use super::OperatorError;
 use super::faults::{Faults, LinkFault};
-use crate::operate::Operations;
+use super::{Operations, OperatorError};
 
-/// The limit of injected drift: the clock still runs at half speed or more.
-const MAX_DRIFT_PPM: u64 = 500_000;
+/// Injected drift ranges from a clock that stands still to one that is half as fast again.
+const DRIFT_PPM: RangeInclusive<i64> = -1_000_000..=500_000;
 
 impl Operations {
     /// The faults currently injected at this node.
@@ -42,8 +42,12 @@ impl Operations {
             }
             links.push((self.link_to(&link.peer)?, LinkFault { send: link.send, receive: link.receive }));
         }
-        if let Some(ppm) = request.clock_drift_ppm.filter(|ppm| ppm.unsigned_abs() > MAX_DRIFT_PPM) {
-            return Err(OperatorError::BadRequest(format!("`clock_drift_ppm` {ppm} is beyond \u{b1}{MAX_DRIFT_PPM}")));
+        if let Some(ppm) = request.clock_drift_ppm.filter(|ppm| !DRIFT_PPM.contains(ppm)) {
+            return Err(OperatorError::BadRequest(format!(
+                "`clock_drift_ppm` {ppm} is out of range: give {} to {}",
+                DRIFT_PPM.start(),
+                DRIFT_PPM.end()
+            )));
         }
         for (peer, fault) in links {
             faults.set_link(peer, fault);
@@ -68,7 +72,9 @@ impl Operations {
 
     /// Heals all faults, if this node has any.
     pub(crate) fn end_faults(&self) {
-        self.faults.iter().for_each(|faults| faults.heal());
+        if let Some(faults) = &self.faults {
+            faults.heal();
+        }
     }
 
     fn fault_injection(&self) -> Result<&Arc<Faults>, OperatorError> {

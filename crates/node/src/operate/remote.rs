@@ -13,8 +13,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 
-use super::{INTENT_PATIENCE, OperatorError, events, service};
-use crate::operate::Operations;
+use super::{INTENT_PATIENCE, Operations, OperatorError, events, service};
 use crate::peers::channel::Channel;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,8 +13,7 @@ use futures::stream::{BoxStream, StreamExt as _};
 use serde_json::json;
 use tonic::{Request, Response, Status};
 
-use super::{OperatorError, events};
-use crate::operate::Operations;
+use super::{Operations, OperatorError, events};
 use crate::security::peer_authorization::{Sender, authorized};
 
 const MAX_REQUEST_BYTES: usize = 33 << 10;

@@ -21,7 +21,7 @@ const MOST_LEASES: usize = 1024;
 pub(super) struct Encoder(HashMap<Fence, Bytes, FixedState>);
 
 #[derive(Debug, Default)]
-pub(crate) struct Decoder(HashMap<Box<[u8]>, Run, FixedState>);
+pub struct Decoder(HashMap<Box<[u8]>, Run, FixedState>);
 
 impl Encoder {
     pub(super) fn encode(&mut self, run: &Run, activation: v1::Activation) -> Bytes {
@@ -43,7 +43,7 @@ fn lease_part(run: &Run) -> Bytes {
 }
 
 impl Decoder {
-    pub(crate) fn decode(&mut self, body: Bytes) -> Result<(Run, v1::Activation), Status> {
+    pub fn decode(&mut self, body: Bytes) -> Result<(Run, v1::Activation), Status> {
         let frame = v1::RunFrame::decode(body).map_err(|_| convert::bad("frame", "a RunFrame"))?;
         match (self.0.get(&frame.lease[..]), frame) {
             (Some(earlier), v1::RunFrame { number: number @ 1.., open_from, keep, run: Some(activation), .. }) => {

@@ -4,7 +4,8 @@
 //! any member may send them.
 //!
 //! Two things pass through third nodes, and carry their author's signature instead: registry entries
-//! (`actions/registry/authorship.rs`), and a run that a backup asks for again in the name of its failed primary (a mandate).
+//! (`actions/registry/authorship.rs`), and a run that a backup asks for again in the name of its failed primary
+//! (a mandate).
 
 use embermesh_core::copies::FolderId;
 use embermesh_core::message::Run;

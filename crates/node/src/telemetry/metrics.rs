@@ -97,6 +97,7 @@ impl ByReason {
     }
 
     fn add(&self, reason: &str) {
+        debug_assert!(self.0.iter().any(|(why, _)| *why == reason), "`{reason}` has no counter");
         self.0.iter().filter(|(why, _)| *why == reason).for_each(|(_, counter)| counter.increment(1));
     }
 }

@@ -1,7 +1,6 @@
 //! What one case does. A plan is plain data, so that a failure shrinks to the few operations that matter.
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::setup::ACTIONS;
 
@@ -128,13 +127,9 @@ pub enum Op {
     },
 }
 
-/// Uses fixed cases, so that results depend only on the code. Set `PROPTEST_CASES` to run that many other cases.
+/// Uses fixed cases, so that results depend only on the code. `PROPTEST_CASES` and `PROPTEST_RNG_SEED` choose others.
 pub fn config() -> ProptestConfig {
-    let config = ProptestConfig { failure_persistence: None, max_shrink_iters: 4_000, ..ProptestConfig::default() };
-    match std::env::var_os("PROPTEST_CASES") {
-        Some(_) => config,
-        None => ProptestConfig { cases: 256, rng_seed: RngSeed::Fixed(1), ..config },
-    }
+    ProptestConfig { failure_persistence: None, max_shrink_iters: 4_000, ..ProptestConfig::default() }
 }
 
 pub fn plans() -> impl Strategy<Value = Plan> {

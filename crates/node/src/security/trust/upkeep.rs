@@ -14,8 +14,7 @@ use super::certificates::api_names;
 use super::keyring::{Snapshot, lock};
 use super::{Trust, TrustError, client};
 use crate::context::Context;
-use crate::peers::duplicate_id;
-use crate::peers::membership::Membership as Members;
+use crate::peers::{duplicate_id, membership};
 
 /// How long a start waits for the states of peers.
 const CATCH_UP: Duration = Duration::from_millis(500);
@@ -42,7 +41,7 @@ pub(crate) trait InheritedEntries: Send + Sync {
 }
 
 pub(crate) struct Upkeep {
-    pub(crate) members: Arc<Members>,
+    pub(crate) membership: Arc<membership::Membership>,
     pub(crate) entries: Arc<dyn InheritedEntries>,
     pub(crate) trust: Arc<Trust>,
     pub(crate) datagrams: Arc<dyn Datagrams>,
@@ -68,9 +67,9 @@ impl Upkeep {
         loop {
             let current = changes.borrow_and_update().clone();
             self.trust.keyring.metrics.certificate_expiry.set((current.leaf.expires_ms / 1000) as f64);
-            self.members.publish_trust(&current.digest);
+            self.membership.publish_trust(&current.digest);
             let ejected = ejected_names(current.membership());
-            ejected.difference(&known).for_each(|node| self.members.on_ejected(node));
+            ejected.difference(&known).for_each(|node| self.membership.on_ejected(node));
             known = ejected;
             if changes.changed().await.is_err() {
                 return;

@@ -1,5 +1,4 @@
 //! Who may depend on whom: the shape that docs/architecture.md promises.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -76,14 +75,39 @@ fn no_build_has_bugs_on_purpose_unless_it_asks_for_them_by_name() {
 }
 
 #[test]
-fn gossip_containers_and_rpc_do_not_import_each_other() {
+fn a_leaf_crate_depends_only_on_those_that_the_code_map_names() {
+    let all = dependencies();
+    for (leaf, allowed) in [
+        ("host", &["core"][..]),
+        ("types", &["core"]),
+        ("gossip", &[]),
+        ("engine", &["core", "host", "http", "types"]),
+        ("store", &["core", "host", "types"]),
+    ] {
+        let own = all[&format!("embermesh-{leaf}")].iter().filter_map(|name| name.strip_prefix("embermesh-"));
+        assert_eq!(own.collect::<Vec<_>>(), allowed, "{leaf}");
+    }
+}
+
+#[test]
+fn a_module_of_the_node_imports_only_those_above_it_in_the_crates_table() {
     let source = workspace().join("crates/node/src");
-    let rooms = ["gossip", "containers", "rpc"];
-    for room in rooms {
-        for file in rust_files(&source.join(room)) {
-            let text = fs::read_to_string(&file).unwrap();
-            for other in rooms.iter().filter(|o| **o != room) {
-                assert!(!text.contains(&format!("crate::{other}")), "{} imports {other}", file.display());
+    let root = fs::read_to_string(source.join("lib.rs")).unwrap();
+    let order: Vec<_> =
+        root.lines().filter(|line| line.starts_with("//! |")).filter_map(|row| row.split('`').nth(1)).collect();
+    for file in rust_files(&source).into_iter().filter(|file| *file != source.join("lib.rs")) {
+        let inside = file.strip_prefix(&source).unwrap().with_extension("");
+        let parts: Vec<_> = inside.iter().map(|part| part.to_str().unwrap()).filter(|part| *part != "mod").collect();
+        let own = order.iter().position(|module| *module == parts[0]).expect("a module is missing in the table");
+        let text = fs::read_to_string(&file).unwrap();
+        let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+        // In a test module, `super` is the file itself.
+        let to_root = format!("use {}", "super::".repeat(parts.len()));
+        for line in code {
+            assert!(!line.starts_with(&to_root), "{}: write `crate::` in `{line}`", file.display());
+            for path in line.split("crate::").skip(1) {
+                let module = path.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
+                assert!(order[..=own].contains(&module), "{} imports a later module: {line}", file.display());
             }
         }
     }

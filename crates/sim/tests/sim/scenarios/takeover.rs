@@ -14,10 +14,14 @@ fn in_every_order_of_events_an_activation_runs_at_most_once_and_gets_one_record(
     check_model(2, 0, 0);
 }
 
-#[test]
-#[ignore = "takes minutes"]
-fn the_same_holds_over_two_pairs_with_a_restart_and_two_lost_nodes() {
-    check_model(2, 1, 2);
+mod long {
+    use super::*;
+
+    #[test]
+    #[ignore = "takes minutes: see CONTRIBUTING.md"]
+    fn the_same_holds_over_two_pairs_with_a_restart_and_two_lost_nodes() {
+        check_model(2, 1, 2);
+    }
 }
 
 #[test]

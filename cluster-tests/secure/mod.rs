@@ -1,5 +1,4 @@
 //! Secured meshes on hosts in network namespaces, made with the commands that users type.
-#![allow(clippy::unwrap_used)]
 
 mod actions;
 mod capture;
@@ -14,15 +13,12 @@ mod losses;
 mod maintenance;
 mod operating;
 mod strangers;
-#[allow(dead_code, unused_imports, reason = "each target uses its own part of it")]
-#[path = "../support/mod.rs"]
-mod support;
 mod troubles;
 
 use serde_json::Value;
 
-use support::hosts::{Host, Hosts};
-use support::until;
+use crate::support::hosts::{Host, Hosts};
+use crate::support::until;
 
 /// Makes a mesh whose issuer is the first host. Returns the JSON that `init` printed.
 fn secured(hosts: &[Host]) -> Value {

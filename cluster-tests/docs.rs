@@ -1,8 +1,7 @@
 //! Checks the parts of the manual that are rendered from the code.
-#![allow(clippy::unwrap_used)]
 
-const PROTOCOL: &str = include_str!("../../../docs/protocol.md");
-const LIST: &str = include_str!("../../core/src/history/invariants.rs");
+const PROTOCOL: &str = include_str!("../docs/protocol.md");
+const LIST: &str = include_str!("../crates/core/src/history/invariants.rs");
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../core/src/history/invariants");
 const HEADER: &str = "| invariant | statement |\n| --- | --- |\n";
 

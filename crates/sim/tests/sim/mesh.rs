@@ -1,5 +1,4 @@
 //! Ring 1: the property test of the protocol.
-#![allow(clippy::unwrap_used)]
 
 use std::hash::Hash;
 

@@ -1,10 +1,9 @@
 //! What a deployment rests on: the text of its files, and how the program is linked.
-#![allow(clippy::unwrap_used)]
 
 use elf::abi::{DF_BIND_NOW, DT_FLAGS, PT_GNU_RELRO};
 use elf::{ElfBytes, endian::AnyEndian};
 
-const COMPOSE: &str = include_str!("../../../deploy/compose/docker-compose.yml");
+const COMPOSE: &str = include_str!("../deploy/compose/docker-compose.yml");
 
 /// From a network of their own they would not reach images that actions name: Docker lets no bridge talk to another.
 #[test]

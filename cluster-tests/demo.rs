@@ -1,8 +1,4 @@
 //! The demo as a new user runs it: real agents, and figures that come from what the actions answered.
-#![allow(clippy::unwrap_used)]
-
-#[path = "../../../cluster-tests/support/skip.rs"]
-mod skip;
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -25,10 +21,8 @@ fn the_demo_shows_every_step_and_leaves_nothing_running() {
 }
 
 #[test]
+#[ignore = "needs Docker"]
 fn the_demo_shows_every_step_on_docker_and_leaves_nothing_running() {
-    if !skip::docker_is_here() {
-        return;
-    }
     let (figures, cluster) = demo(&["--docker"]);
     assert_eq!(figures["engine"], "docker");
     assert!(figures["bare_start_ms"]["p50"].as_f64().unwrap() > 0.0, "{figures}");

@@ -1,6 +1,5 @@
 //! Scripted scenarios in which three simulated production nodes share a container. Waits are on conditions, with
 //! simulated deadlines. The judge checks all history records.
-#![allow(clippy::unwrap_used)]
 
 mod sequences;
 mod takeover;

@@ -1,6 +1,5 @@
 //! Meshes of real agents on loopback, as users see them. What is proven is proven by what actions answer:
 //! their container, process, node, activation id, and how many ran at that moment.
-#![allow(clippy::unwrap_used)]
 
 mod anywhere;
 mod backup;
@@ -15,6 +14,7 @@ mod disks;
 mod endings;
 mod failures;
 mod forming;
+mod frames;
 mod full_pool;
 mod host;
 mod idle;
@@ -24,9 +24,6 @@ mod memory;
 mod node_loss;
 mod options;
 mod records;
-#[allow(dead_code, unused_imports, reason = "each target uses its own part of it")]
-#[path = "../support/mod.rs"]
-mod support;
 mod surroundings;
 mod turns;
 mod watching;

@@ -1,5 +1,4 @@
 //! Ring 1: the checked model.
-#![allow(clippy::unwrap_used)]
 
 use std::sync::Mutex;
 use std::thread;
@@ -49,10 +48,14 @@ fn the_reductions_explore_fewer_states_and_reach_the_same_goals() {
     }
 }
 
-#[test]
-#[ignore = "takes minutes: cargo test --release -p embermesh-sim --test model -- --ignored --nocapture; EMBERMESH_MODEL names one"]
-fn every_state_of_all_configurations_keeps_every_invariant() {
-    check(Setting::small().into_iter().chain(Setting::prompt()).chain(Setting::large()));
+mod long {
+    use super::*;
+
+    #[test]
+    #[ignore = "takes minutes: see CONTRIBUTING.md"]
+    fn every_state_of_all_configurations_keeps_every_invariant() {
+        check(Setting::small().into_iter().chain(Setting::prompt()).chain(Setting::large()));
+    }
 }
 
 /// A run that proves nothing must not pass for proof.

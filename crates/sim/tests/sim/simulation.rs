@@ -1,5 +1,4 @@
 //! Ring 2: the deterministic simulator, as its program plays it. Each seed has a process of its own.
-#![allow(clippy::unwrap_used)]
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};

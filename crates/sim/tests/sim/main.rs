@@ -1,0 +1,8 @@
+//! The property test, the model and the simulations, in one binary.
+#![allow(clippy::unwrap_used)]
+
+mod mesh;
+mod model;
+mod scale;
+mod scenarios;
+mod simulation;
