@@ -8,6 +8,7 @@ use super::{Fact, Record};
 use crate::container::Lifecycle;
 use crate::ids::ActionId;
 use crate::input::RunEnd;
+use crate::output::IntentEnd;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Turns {
@@ -28,6 +29,14 @@ impl Life {
                 self.turns.claims.entry(action.clone()).and_modify(|(count, _)| *count -= 1);
                 self.turns.claims.retain(|_, (count, _)| *count > 0);
                 self.turns.owed.retain(|_, starved| starved != action);
+            }
+            // A claim uses the paused container that it is about to resume.
+            Fact::Closed { intent, end: IntentEnd::Used, .. } => {
+                let is_claimed =
+                    |c: &Container| c.state == Lifecycle::Paused && self.turns.claims.contains_key(&c.action);
+                if let Some(container) = self.containers.get_mut(&intent.container.number).filter(|c| is_claimed(c)) {
+                    container.closing = None;
+                }
             }
             Fact::Opened { .. } | Fact::Moved { .. } | Fact::Gone { .. } => self.turns.owed.clear(),
             Fact::RunEnded { container, end: RunEnd::Answered, .. } if !self.turns.claims.is_empty() => {
