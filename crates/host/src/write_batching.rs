@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The calls of one kind that are in progress.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Cohort(AtomicUsize);
 
 #[derive(Debug)]
