@@ -6,9 +6,9 @@ cd "$(dirname "$0")/.."
 tag="${1:-embermesh:latest}"
 
 # The flag applies only to the final binary, because it would break proc-macros.
-cargo rustc --profile dist --locked -p embermesh --bin embermesh -- -C target-feature=+crt-static
+cargo rustc --release --locked -p embermesh --bin embermesh -- -C target-feature=+crt-static
 context="$(mktemp -d)"
 trap 'rm -rf "$context"' EXIT
-cp target/dist/embermesh deploy/Dockerfile "$context"
+cp target/release/embermesh deploy/Dockerfile "$context"
 docker build --quiet --tag "$tag" "$context" >/dev/null
 docker image inspect --format "{{.RepoTags}} {{.Size}} bytes" "$tag"

@@ -1,4 +1,4 @@
-//! Prints what security costs: `cargo test --profile dist --test cluster secure::figures -- --ignored --nocapture`, as root.
+//! Prints what security costs: `cargo test --release --test cluster secure::figures -- --ignored --nocapture`, as root.
 //! `EMBERMESH_BIN` names another binary to measure.
 
 use std::time::{Duration, Instant};
