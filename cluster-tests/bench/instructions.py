@@ -11,13 +11,15 @@ from pathlib import Path
 from agent import BLOCKING, call, warm_agent
 
 TASKS = ["embermesh_node::api::server::connection", "embermesh_http::multiplex::caller::drive"]
+# Unoptimised, serde's loop over a text's bytes would be half of the count, and hide the rest.
+LEFT_OUT = "serde_json::ser::format_escaped_str_contents"
 FEW, MANY = 50, 550
 
 
 def count(program: str, calls: int) -> int:
     with tempfile.TemporaryDirectory() as folder:
         profile = Path(folder, "profile")
-        toggles = ["--toggle-collect=" + task + "::{{closure}}" for task in TASKS]
+        toggles = [f"--toggle-collect={name}" for name in [*(task + "::{{closure}}" for task in TASKS), LEFT_OUT]]
         callgrind = ["valgrind", "--tool=callgrind", *toggles, f"--callgrind-out-file={profile}"]
         with warm_agent([*callgrind, f"--log-file={folder}/log", program], Path(folder, "data")) as api:
             for _ in range(calls):
