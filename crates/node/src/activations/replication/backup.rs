@@ -203,7 +203,8 @@ impl Replication {
                 !is_resumed
             });
             self.count_bodies(&pending);
-            // The receiver is gone only at shutdown. The entries are on disk for the next start.
+            // The receiver waits for nothing else, so this needs no deadline. It is gone only at shutdown, and then the
+            // entries are on disk for the next start.
             self.taken_over.send(pending).await.ok();
             sleep(self.context.config().journal.heartbeat() / 2).await;
         }
