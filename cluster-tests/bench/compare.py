@@ -10,9 +10,10 @@ import tempfile
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
+from statistics import median
 
 from agent import ACTIONS, BLOCKING, WAIT, builtin, free_port, holder, warm_agent, warm_function
-from tables import Runs, Target, in_turns, middle, print_table, ratio
+from tables import Figures, Runs, Target, in_turns, middle, print_table
 
 FUNCTIONS = 100
 # A heading, the runs under it, and the figure to show.
@@ -50,6 +51,11 @@ def leased(programs: dict[str, str], folder: Path, rounds: int) -> list[Column]:
             targets[name] = (peer.port, [BLOCKING], {})
         one, many = (in_turns(folder, targets, connections, rounds, 1) for connections in (1, 64))
     return [("leased, 1 connection, p50", one, "p50_us"), ("leased, 64 connections, rate", many, "rate")]
+
+
+def ratio(runs: Sequence[Figures], others: Sequence[Figures], figure: str) -> str:
+    """The machine's speed drifts, so a ratio compares the runs of one round."""
+    return f"{median(getattr(a, figure) / getattr(b, figure) for a, b in zip(runs, others, strict=True)):.2f}"
 
 
 def show(columns: Sequence[Column]) -> None:

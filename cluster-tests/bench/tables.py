@@ -118,8 +118,8 @@ def middle(runs: Sequence[Figures], figure: str) -> str:
 
 
 def ratio(runs: Sequence[Figures], others: Sequence[Figures], figure: str) -> str:
-    """The machine's speed drifts, so a ratio compares the runs of one round."""
-    return f"{median(getattr(a, figure) / getattr(b, figure) for a, b in zip(runs, others, strict=True)):.2f}"
+    own, other = (median(getattr(run, figure) for run in each) for each in (runs, others))
+    return f"{own / other:.2f}"
 
 
 @contextmanager
