@@ -70,24 +70,7 @@ fn a_run_that_outlives_its_agent_ends_before_its_container_serves_again_or_costs
 
 #[test]
 #[ignore = "needs Docker"]
-fn a_paused_container_of_a_killed_agent_is_resumed_by_the_next_call() {
-    silence::listen();
-    let mut mesh = DockerMesh::of(1);
-    mesh[1].create_builtin("frozen", "echo", 1);
-    let first = mesh[1].run("frozen", &json!({}));
-    mesh[1].post(&container_path(first.container(), "pause"), &json!({})).expect(200);
-    until("the engine has paused it", || mesh.docker.state(first.container()).as_deref() == Some("paused"));
-    mesh.agent(1).kill();
-    mesh.agent(1).restart();
-    until("it is adopted", || mesh[1].containers()[0]["state"] == "paused");
-    assert_eq!(mesh.docker.state(first.container()).as_deref(), Some("paused"));
-    let again = mesh[1].run("frozen", &json!({}));
-    assert_eq!((born(&again), again.annotation("served")), (born(&first), json!("resumed")));
-}
-
-#[test]
-#[ignore = "needs Docker"]
-fn peers_hear_of_a_container_that_was_adopted_before_anybody_uses_it() {
+fn a_paused_container_is_adopted_as_paused_and_resumed_for_a_peer_before_anybody_else_uses_it() {
     silence::listen();
     let mut mesh = DockerMesh::where_one_has_room(2);
     // Too large for the other node.
@@ -98,8 +81,11 @@ fn peers_hear_of_a_container_that_was_adopted_before_anybody_uses_it() {
     mesh.agent(1).kill();
     mesh.rejoin(1);
     until("it is adopted", || mesh[1].containers()[0]["state"] == "paused");
+    assert_eq!(mesh.docker.state(first.container()).as_deref(), Some("paused"));
     mesh.await_all_live();
-    assert_eq!(born(&mesh[2].run("frozen", &json!({}))), born(&first));
+    let ran = mesh[2].run("frozen", &json!({}));
+    assert_eq!((born(&ran), ran.annotation("served")), (born(&first), json!("leased_new")), "{}", ran.record);
+    assert_eq!(born(&mesh[1].run("frozen", &json!({}))), born(&first));
 }
 
 #[test]

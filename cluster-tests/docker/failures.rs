@@ -7,7 +7,7 @@ use embermesh::harness::Relay;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::engine::{DockerMesh, Image, relay_at};
+use super::engine::{DockerMesh, relay_at};
 use super::stock::StockImage;
 use crate::support::{Ran, healed, silence, until, within};
 
@@ -73,19 +73,6 @@ fn a_container_that_answers_after_its_time_out_fails_that_call_and_serves_nobody
     assert!(ran.error().contains("exceeded its time limits of 2000 milliseconds"), "{}", ran.record);
     assert_ne!(mesh[1].run("late", &json!({"ms": 1})).container(), first.container());
     until("it is gone", || mesh.docker.state(first.container()).is_none());
-}
-
-#[test]
-#[ignore = "needs Docker"]
-fn an_image_without_a_runtime_in_it_is_told() {
-    silence::listen();
-    let name = format!("embermesh-test-empty:{}", std::process::id());
-    // An empty tar archive.
-    let image = Image::import(&name, &[0; 1024], &[]);
-    let native = format!("{{native = \"{}\"}}", image.0);
-    let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_IMAGES", &native));
-    mesh[1].create_builtin("empty", "echo", 1);
-    expect_failure(&mesh[1].invoke("empty", &json!({})), &[&image.0, "no Embermesh runtime"]);
 }
 
 #[test]

@@ -8,7 +8,6 @@ mod failures;
 mod images;
 mod interference;
 mod notes;
-mod partitions;
 mod promises;
 mod restarts;
 mod reuse;

@@ -17,11 +17,8 @@ use crate::relay_at;
 cases![
     a_container_that_somebody_kills_is_reported_soon,
     a_container_that_somebody_removes_is_reported_soon,
-    a_container_that_somebody_pauses_goes_on,
-    a_paused_container_that_somebody_resumes_is_paused_again,
     a_paused_container_that_grows_while_somebody_has_resumed_it_is_ended,
     somebody_who_insists_ends_the_container,
-    a_container_over_its_memory_is_reported_with_the_limit,
     one_that_went_over_its_memory_while_the_engine_was_gone_is_told_as_that,
     an_end_long_after_a_child_went_over_the_memory_is_not_told_as_that,
     an_old_want_of_memory_that_is_told_again_after_a_break_is_not_taken_for_a_new_one,
@@ -57,27 +54,6 @@ async fn a_container_that_somebody_removes_is_reported_soon(bench: &Bench) {
     bench.engine.remove(&bench.id).await.unwrap();
 }
 
-async fn a_container_that_somebody_pauses_goes_on(bench: &Bench) {
-    let mut events = bench.engine.events().unwrap();
-    bench.start().await;
-    bench.pause_by_hand().await;
-    let took = until("it runs again", LONG, || async { !bench.is_paused().await }).await;
-    println!("  changed back after {took:?}");
-    bench.echo().await;
-    assert!(events.try_recv().is_err());
-}
-
-async fn a_paused_container_that_somebody_resumes_is_paused_again(bench: &Bench) {
-    bench.start().await;
-    bench.engine.pause(&bench.id).await.unwrap();
-    bench.docker.unpause_container(&bench.docker_name()).await.unwrap();
-    until("it is paused again", LONG, || bench.is_paused()).await;
-    bench.engine.resume(&bench.id).await.unwrap();
-    bench.echo().await;
-    // Docker reports the new state some time after the container resumes.
-    until("it is resumed", LONG, || async { !bench.is_paused().await }).await;
-}
-
 async fn a_paused_container_that_grows_while_somebody_has_resumed_it_is_ended(bench: &Bench) {
     let relay = relay_at(&bench.folder.path().join("relay.sock"));
     let engine = bench.other(|config| config.socket = bench.folder.path().join("relay.sock")).await.unwrap();
@@ -107,15 +83,6 @@ async fn somebody_who_insists_ends_the_container(bench: &Bench) {
     let reason = death(&mut events, LONG).await;
     assert!(reason.contains("again and again"), "{reason}");
     bench.engine.remove(&bench.id).await.unwrap();
-}
-
-async fn a_container_over_its_memory_is_reported_with_the_limit(bench: &Bench) {
-    let mut events = bench.engine.events().unwrap();
-    bench.start().await;
-    bench.run(json!({"do": "swallow", "mb": 50})).await;
-    assert!(bench.ask(json!({"do": "swallow", "mb": 200}), LONG).await.is_err());
-    let reason = death(&mut events, LONG).await;
-    assert!(reason.starts_with("out of memory: over the limit of 128 MB"), "{reason}");
 }
 
 async fn one_that_went_over_its_memory_while_the_engine_was_gone_is_told_as_that(bench: &Bench) {

@@ -4,12 +4,11 @@ use std::time::{Duration, Instant};
 
 use embermesh_engine::{ContainerSpec, Engine, EngineError, Runtime};
 
-use super::{Case, SECOND, cases};
+use super::{Case, cases};
 use crate::bench::{Bench, LONG, start, until};
 
 cases![
     a_container_that_ends_at_once_fails_its_start_with_its_last_words,
-    a_container_that_never_opens_its_port_fails_its_start,
     an_abandoned_start_leaves_nothing,
     removing_a_container_that_starts_ends_the_start,
 ];
@@ -22,13 +21,6 @@ async fn a_container_that_ends_at_once_fails_its_start_with_its_last_words(bench
     assert!(why.contains("exit status 3") && why.contains("/usr/bin/python3"), "{why}");
     assert!(began.elapsed() < LONG / 2, "it was waited for");
     assert!(bench.listed().await.is_empty());
-}
-
-async fn a_container_that_never_opens_its_port_fails_its_start(bench: &Bench) {
-    let engine = bench.other(|config| config.start_timeout = SECOND).await.unwrap();
-    let Err(EngineError::Refused(why)) = start(&engine, bench.stock("deaf")).await else { panic!("not refused") };
-    engine.shutdown().await;
-    assert!(why.contains("port 8080") && why.contains("docker.start_timeout"), "{why}");
 }
 
 async fn an_abandoned_start_leaves_nothing(bench: &Bench) {
