@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 use super::engine::{DockerMesh, Image, docker};
 use crate::support::{SOON, Settings, at_once, distinct, silence, soon, until};
 
+/// The test that an image runs. libtest has no other way in, and a test made for this alone would count as passed.
+const ENTRY: &str = "docker::stock::an_image_that_the_action_names_serves_all_nodes_with_its_code_and_its_log_lines";
 const MODE: &str = "STOCK_MODE";
 const END_MARK: &str = "XXX_THE_END_OF_A_WHISK_ACTIVATION_XXX";
 
@@ -39,15 +41,14 @@ impl StockImage {
     fn made(name: &str, mode: &str) -> Self {
         static ARCHIVE: OnceLock<Vec<u8>> = OnceLock::new();
         let archive = ARCHIVE.get_or_init(|| executable_archive(Path::new("/proc/self/exe")).unwrap());
-        let command = "CMD [\"/embermesh\", \"docker::stock::inside_of_a_stock_image\", \"--exact\", \"--nocapture\"]";
+        let command = format!(r#"CMD ["/embermesh", "{ENTRY}", "--exact", "--ignored", "--nocapture"]"#);
         let mode = format!("ENV {MODE}=\"{mode}\"");
-        Self(Image::import(&format!("embermesh-test-{name}:{}", std::process::id()), archive, &[command, &mode]))
+        Self(Image::import(&format!("embermesh-test-{name}:{}", std::process::id()), archive, &[&command, &mode]))
     }
 }
 
-/// Not a test: the entry point inside the images.
-#[test]
-fn inside_of_a_stock_image() {
+/// Inside an image this does what the image is made for, and never returns.
+fn play_the_image_if_inside_one() {
     match std::env::var(MODE).as_deref() {
         Err(_) => {}
         Ok("ends") => {
@@ -168,6 +169,7 @@ fn on_all_addresses(node: Settings) -> Settings {
 #[test]
 #[ignore = "needs Docker"]
 fn an_image_that_the_action_names_serves_all_nodes_with_its_code_and_its_log_lines() {
+    play_the_image_if_inside_one();
     silence::listen();
     let image = StockImage::serving("serves");
     let mesh = DockerMesh::where_one_has_room(2);
