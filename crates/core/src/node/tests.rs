@@ -2,6 +2,13 @@
 
 #![allow(clippy::unwrap_used)]
 
+/// For each output of the given shape, in order, the given value.
+macro_rules! pick {
+    ($out:expr, $shape:pat => $value:expr) => {
+        $out.iter().filter_map(|output| if let $shape = output { Some($value) } else { None })
+    };
+}
+
 mod adopt;
 mod causes;
 mod drain;
@@ -27,7 +34,7 @@ use crate::container::Lifecycle;
 use crate::ids::{ActionSpec, ContainerId, Revision, RunId};
 use crate::input::RunEnd;
 use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
-use crate::output::{Advert, Attempt, ReserveAnswer, Room, RunAnswer, SendReserve, SendRun};
+use crate::output::{Advert, Attempt, Denial, ReserveAnswer, Room, RunAnswer, SendReserve, SendRun};
 use crate::time::{MS, Micros, SECOND};
 
 /// One node with its clock.
@@ -36,7 +43,7 @@ struct Rig {
     now: Time,
 }
 
-/// A Reserve of a peer; [`Default`] asks for one slot and waits for nothing.
+/// A Reserve of a peer.
 struct Ask {
     number: u64,
     epoch: u64,
@@ -49,12 +56,18 @@ struct Ask {
     run: Option<u128>,
 }
 
-impl Default for Ask {
-    fn default() -> Self {
-        let (number, epoch, owner_epoch, open_from, revision) = (1, 1, 1, 0, 1);
-        Self { number, epoch, owner_epoch, open_from, revision, slots: 1, wait_us: 0, start: false, run: None }
-    }
-}
+/// Asks for one slot and waits for nothing.
+const ASK: Ask = Ask {
+    number: 1,
+    epoch: 1,
+    owner_epoch: 1,
+    open_from: 0,
+    revision: 1,
+    slots: 1,
+    wait_us: 0,
+    start: false,
+    run: None,
+};
 
 impl Rig {
     fn new() -> Self {
@@ -111,6 +124,11 @@ impl Rig {
 
     fn ready(&mut self, container: u64) -> Vec<Output> {
         self.step(Input::ContainerReady { container })
+    }
+
+    fn comes_up(&mut self, container: u64) -> Vec<Output> {
+        self.created(container);
+        self.ready(container)
     }
 
     /// A warm, idle container that has served one run; to be called before there are peers.
@@ -249,6 +267,60 @@ impl Rig {
     }
 }
 
+/// The situations that most tests begin with. Each returns the node, the action and what it has made.
+impl Rig {
+    /// A container starts for activation 1.
+    fn with_start(mut self, spec: Arc<ActionSpec>) -> (Self, Arc<ActionSpec>, u64) {
+        let container = started(&self.invoke(1, &spec)).unwrap();
+        (self, spec, container)
+    }
+
+    fn with_warm(mut self, spec: Arc<ActionSpec>) -> (Self, Arc<ActionSpec>, u64) {
+        let container = self.warm(&spec);
+        (self, spec, container)
+    }
+
+    /// Activation 1 runs in a warm container.
+    fn with_run(mut self, spec: Arc<ActionSpec>) -> (Self, Arc<ActionSpec>, u64, RunId) {
+        let container = self.warm(&spec);
+        let (_, run) = ran(&self.invoke(1, &spec)).unwrap();
+        (self, spec, container, run)
+    }
+
+    /// `n2` has a lease on a warm container.
+    fn with_grant(mut self, spec: Arc<ActionSpec>, ask: Ask) -> (Self, Arc<ActionSpec>, u64, Fence) {
+        let (container, fence) = (self.warm(&spec), self.granted(&spec, ask));
+        (self, spec, container, fence)
+    }
+
+    /// The peer `n2` advertises the action.
+    fn beside(mut self, spec: Arc<ActionSpec>, advert: Advert) -> (Self, Arc<ActionSpec>) {
+        self.peer("n2");
+        self.advert("n2", &spec, advert);
+        (self, spec)
+    }
+
+    /// A Reserve carries activation 1 to `n2`.
+    fn with_reserve_sent(self, spec: Arc<ActionSpec>) -> (Self, Arc<ActionSpec>, SendReserve) {
+        let (mut rig, spec) = self.beside(spec, FREE);
+        let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
+        (rig, spec, reserve)
+    }
+
+    /// This node holds an idle slot at `n2`, where activation 1 has run.
+    fn with_lease(mut self, spec: Arc<ActionSpec>) -> (Self, Arc<ActionSpec>, Fence) {
+        let fence = self.held(1, &spec, 1);
+        (self, spec, fence)
+    }
+
+    /// Activation 2 was sent on such a lease.
+    fn with_run_sent(mut self, spec: Arc<ActionSpec>) -> (Self, Arc<ActionSpec>, SendRun) {
+        self.held(1, &spec, 1);
+        let run = sent_run(&self.invoke(2, &spec)).unwrap();
+        (self, spec, run)
+    }
+}
+
 const FREE: Advert = Advert { warm: 1, paused: 0, starting: 0, free_bucket: 3 };
 
 fn spec(concurrency: u32) -> Arc<ActionSpec> {
@@ -296,11 +368,35 @@ fn granted_by(owner: &str, reserve: &SendReserve, fence: Fence, slots: u32) -> I
     }
 }
 
+fn denied(request: &RequestId, denial: Denial) -> Input {
+    Input::ReserveDenied { request: request.clone(), denial }
+}
+
+fn facts(peer: &str, room: Room) -> Input {
+    Input::PeerFacts { peer: NodeId::new(peer), epoch: Epoch(1), draining: false, room }
+}
+
+/// The end of a pause that saves no memory.
+fn paused(container: u64) -> Input {
+    Input::PauseEnded { container, charge_mb: Some(256) }
+}
+
+fn granted_with_run(answer: Option<ReserveAnswer>) -> (Fence, RunId) {
+    let Some(ReserveAnswer::Granted { granted, run: Some(run), .. }) = answer else { panic!("{answer:?}") };
+    (granted.fence, run)
+}
+
+fn recalled(out: &[Output]) -> Vec<Fence> {
+    pick!(out, Output::SendRecall { recall, .. } => recall.fence).collect()
+}
+
+/// The containers that are left at the end of a drain.
+fn drained(out: &[Output]) -> Option<Vec<u64>> {
+    pick!(out, Output::Drained(end) => end.containers.clone()).next()
+}
+
 fn started(out: &[Output]) -> Option<u64> {
-    out.iter().find_map(|o| match o {
-        Output::StartContainer { container, .. } => Some(*container),
-        _ => None,
-    })
+    pick!(out, Output::StartContainer { container, .. } => *container).next()
 }
 
 fn starts(out: &[Output]) -> usize {
@@ -309,46 +405,27 @@ fn starts(out: &[Output]) -> usize {
 
 /// The activation and the run that begin in an own container.
 fn ran(out: &[Output]) -> Option<(ActivationId, RunId)> {
-    out.iter().find_map(|o| match o {
-        Output::RunLocal { activation, run, .. } => Some((*activation, *run)),
-        _ => None,
-    })
+    pick!(out, Output::RunLocal { activation, run, .. } => (*activation, *run)).next()
 }
 
 fn reserved(out: &[Output]) -> Option<SendReserve> {
-    out.iter().find_map(|o| match o {
-        Output::SendReserve(send) => Some(send.clone()),
-        _ => None,
-    })
+    pick!(out, Output::SendReserve(send) => send.clone()).next()
 }
 
 fn sent_run(out: &[Output]) -> Option<SendRun> {
-    out.iter().find_map(|o| match o {
-        Output::SendRun(send) => Some(send.clone()),
-        _ => None,
-    })
+    pick!(out, Output::SendRun(send) => send.clone()).next()
 }
 
 fn answered(out: &[Output]) -> Option<ReserveAnswer> {
-    out.iter().find_map(|o| match o {
-        Output::AnswerReserve { answer, .. } => Some(answer.clone()),
-        _ => None,
-    })
+    pick!(out, Output::AnswerReserve { answer, .. } => answer.clone()).next()
 }
 
 fn run_answered(out: &[Output]) -> Option<RunAnswer> {
-    out.iter().find_map(|o| match o {
-        Output::AnswerRun { answer, .. } => Some(answer.clone()),
-        _ => None,
-    })
+    pick!(out, Output::AnswerRun { answer, .. } => answer.clone()).next()
 }
 
 fn refused(out: &[Output]) -> Vec<(u128, crate::output::Refusal)> {
-    let refusals = out.iter().filter_map(|o| match o {
-        Output::Refuse { activation, refusal, .. } => Some((activation.0, *refusal)),
-        _ => None,
-    });
-    refusals.collect()
+    pick!(out, Output::Refuse { activation, refusal, .. } => (activation.0, *refusal)).collect()
 }
 
 fn noted(out: &[Output], found: impl Fn(&Event) -> bool) -> bool {
@@ -356,7 +433,7 @@ fn noted(out: &[Output], found: impl Fn(&Event) -> bool) -> bool {
 }
 
 /// The runs' own names for what a denial says.
-fn denial(answer: Option<ReserveAnswer>) -> Option<crate::output::Denial> {
+fn denial(answer: Option<ReserveAnswer>) -> Option<Denial> {
     match answer {
         Some(ReserveAnswer::Denied(denial)) => Some(denial),
         _ => None,
@@ -366,7 +443,7 @@ fn denial(answer: Option<ReserveAnswer>) -> Option<crate::output::Denial> {
 /// A model checker holds nodes as values.
 #[test]
 fn a_node_is_a_value_that_can_be_copied_compared_and_hashed() {
-    fn value<T: Clone + Eq + Hash + Send>() {}
+    fn value<T: Clone + Eq + Hash + Send + Sync>() {}
     value::<Node>();
     let mut rig = Rig::new();
     let before = rig.node.clone();

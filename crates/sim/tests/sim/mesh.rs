@@ -1,8 +1,5 @@
 //! Ring 1: the property test of the protocol.
 
-use std::hash::Hash;
-
-use embermesh_core::Node;
 use embermesh_sim::mesh::plan::{self, Fate, Op, Plan, Setting};
 use embermesh_sim::mesh::run;
 use proptest::prelude::*;
@@ -76,11 +73,4 @@ fn ten_nodes_that_want_the_same_action_at_once_make_about_one_cold_start() {
     let times = |what: &str| outcome.seen.get(what).copied().unwrap_or(0);
     assert_eq!(times("answered here") + times("answered by a peer"), 10, "{:?}", outcome.seen);
     assert!((1..=2).contains(&times("start")), "{:?}", outcome.seen);
-}
-
-/// A model checker holds nodes as values.
-#[test]
-fn a_node_is_a_value_that_can_be_copied_compared_and_hashed() {
-    fn value<T: Clone + Eq + Hash + Send + Sync>() {}
-    value::<Node>();
 }

@@ -7,11 +7,12 @@ fn found(spec: &Arc<ActionSpec>) -> Input {
     Input::ContainerFound { found: 7, spec: spec.clone(), paused_mb: None }
 }
 
-fn adopting(out: &[Output]) -> Option<u64> {
-    out.iter().find_map(|o| match o {
-        Output::AdoptContainer { found: 7, container } => Some(*container),
-        _ => None,
-    })
+/// A node that has begun to take over a container of an action with that many slots.
+fn adopting(concurrency: u32) -> (Rig, Arc<ActionSpec>, u64) {
+    let (mut rig, spec) = (Rig::new(), spec(concurrency));
+    let out = rig.step(found(&spec));
+    let container = pick!(out, Output::AdoptContainer { found: 7, container } => *container).next().unwrap();
+    (rig, spec, container)
 }
 
 fn adopted(container: u64, paused: bool) -> Input {
@@ -19,17 +20,7 @@ fn adopted(container: u64, paused: bool) -> Input {
 }
 
 fn ran_in(out: &[Output]) -> Option<u64> {
-    out.iter().find_map(|o| match o {
-        Output::RunLocal { container, .. } => Some(*container),
-        _ => None,
-    })
-}
-
-fn drained(out: &[Output]) -> Option<Vec<u64>> {
-    out.iter().find_map(|o| match o {
-        Output::Drained(end) => Some(end.containers.clone()),
-        _ => None,
-    })
+    pick!(out, Output::RunLocal { container, .. } => *container).next()
 }
 
 const DISCARDED: Output = Output::DiscardFound { found: 7 };
@@ -37,12 +28,10 @@ const HAND_OVER: Input = Input::HandOverRequested { deadline_us: 10 * SECOND };
 
 #[test]
 fn a_container_that_was_found_serves_under_a_new_number_once_it_is_quiet() {
-    let mut rig = Rig::new();
-    let spec = spec(2);
-    let container = adopting(&rig.step(found(&spec))).unwrap();
+    let (mut rig, spec, container) = adopting(2);
     assert_eq!((rig.state(container), rig.node.memory_used_mb()), (Some(Lifecycle::Adopting), spec.memory_mb));
     // Nothing is granted or run in it before.
-    rig.reserve(&spec, Ask::default());
+    rig.reserve(&spec, ASK);
     assert_eq!(rig.node.granted_leases().count(), 0);
     rig.step(adopted(container, false));
     let out = rig.invoke(1, &spec);
@@ -52,9 +41,7 @@ fn a_container_that_was_found_serves_under_a_new_number_once_it_is_quiet() {
 
 #[test]
 fn a_call_that_waits_for_a_container_that_is_taken_over_gets_it() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = adopting(&rig.step(found(&spec))).unwrap();
+    let (mut rig, spec, container) = adopting(1);
     assert!(ran(&rig.invoke(1, &spec)).is_none());
     let out = rig.step(adopted(container, false));
     assert_eq!(ran_in(&out), Some(container));
@@ -62,9 +49,7 @@ fn a_call_that_waits_for_a_container_that_is_taken_over_gets_it() {
 
 #[test]
 fn a_paused_one_is_taken_over_as_paused_and_resumed_when_it_is_needed() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = adopting(&rig.step(found(&spec))).unwrap();
+    let (mut rig, spec, container) = adopting(1);
     rig.step(adopted(container, true));
     assert_eq!(rig.state(container), Some(Lifecycle::Paused));
     assert!(rig.invoke(1, &spec).contains(&Output::ResumeContainer { container }));
@@ -72,8 +57,7 @@ fn a_paused_one_is_taken_over_as_paused_and_resumed_when_it_is_needed() {
 
 #[test]
 fn one_that_dies_before_it_is_taken_over_goes() {
-    let mut rig = Rig::new();
-    let container = adopting(&rig.step(found(&spec(1)))).unwrap();
+    let (mut rig, _, container) = adopting(1);
     let out = rig.step(Input::ContainerDied { container });
     assert!(out.contains(&Output::RemoveContainer { container }));
     assert!(rig.step(adopted(container, false)).is_empty(), "what the engine says later changes nothing");
@@ -93,8 +77,7 @@ fn one_that_does_not_fit_or_is_outdated_is_let_go() {
 
 #[test]
 fn one_whose_action_changes_while_it_is_taken_over_retires() {
-    let mut rig = Rig::new();
-    let container = adopting(&rig.step(found(&spec(1)))).unwrap();
+    let (mut rig, _, container) = adopting(1);
     let newer = Arc::new(ActionSpec { revision: revision(9), ..spec(1).as_ref().clone() });
     rig.step(Input::ActionChanged { spec: newer });
     assert!(rig.step(adopted(container, false)).contains(&Output::RemoveContainer { container }));
@@ -102,9 +85,7 @@ fn one_whose_action_changes_while_it_is_taken_over_retires() {
 
 #[test]
 fn a_node_that_hands_over_keeps_its_idle_containers_and_takes_nothing_new() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
     let out = rig.step(HAND_OVER);
     assert_eq!(drained(&out), Some(Vec::new()));
     assert!(!out.contains(&Output::RemoveContainer { container }));
@@ -118,10 +99,7 @@ fn a_node_that_hands_over_keeps_its_idle_containers_and_takes_nothing_new() {
 
 #[test]
 fn a_node_that_hands_over_waits_for_runs_and_tells_of_those_that_do_not_end() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, _, container, run) = Rig::new().with_run(spec(1));
     assert_eq!(drained(&rig.step(HAND_OVER)), None);
     assert_eq!(drained(&rig.pass(11 * SECOND)), Some(vec![container]));
     assert!(rig.node.handed_over().is_empty());
@@ -131,10 +109,7 @@ fn a_node_that_hands_over_waits_for_runs_and_tells_of_those_that_do_not_end() {
 
 #[test]
 fn a_container_with_a_run_over_its_time_out_is_not_handed_over() {
-    let mut rig = Rig::new();
-    let spec = spec(2);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, _, container, run) = Rig::new().with_run(spec(2));
     rig.step(HAND_OVER);
     let out = rig.finish(container, run, RunEnd::TimedOut);
     assert!(out.contains(&Output::RemoveContainer { container }));
@@ -143,10 +118,7 @@ fn a_container_with_a_run_over_its_time_out_is_not_handed_over() {
 #[test]
 fn a_container_that_takes_no_runs_any_more_is_not_handed_over() {
     for end in [RunEnd::Spoiled, RunEnd::NeverStarted] {
-        let mut rig = Rig::new();
-        let spec = spec(1);
-        let container = rig.warm(&spec);
-        let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+        let (mut rig, _, container, run) = Rig::new().with_run(spec(1));
         rig.step(HAND_OVER);
         assert!(rig.finish(container, run, end).contains(&Output::RemoveContainer { container }), "{end:?}");
     }
@@ -154,10 +126,9 @@ fn a_container_that_takes_no_runs_any_more_is_not_handed_over() {
 
 #[test]
 fn a_paused_container_stays_paused_for_the_next_life() {
-    let mut rig = Rig::new();
-    let container = rig.warm(&spec(1));
+    let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     rig.pass(11 * SECOND);
-    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+    rig.step(paused(container));
     let out = rig.step(HAND_OVER);
     assert_eq!((drained(&out), rig.node.handed_over()), (Some(Vec::new()), vec![container]));
     assert_eq!(rig.state(container), Some(Lifecycle::Paused));
@@ -165,10 +136,7 @@ fn a_paused_container_stays_paused_for_the_next_life() {
 
 #[test]
 fn a_container_that_retires_for_another_reason_is_not_handed_over() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, _, container, run) = Rig::new().with_run(spec(1));
     rig.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
     rig.step(HAND_OVER);
     assert!(rig.finish(container, run, RunEnd::Answered).contains(&Output::RemoveContainer { container }));
@@ -176,10 +144,9 @@ fn a_container_that_retires_for_another_reason_is_not_handed_over() {
 
 #[test]
 fn a_paused_container_can_be_removed_by_force_while_its_node_hands_over() {
-    let mut rig = Rig::new();
-    let container = rig.warm(&spec(1));
+    let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     rig.pass(11 * SECOND);
-    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+    rig.step(paused(container));
     rig.step(HAND_OVER);
     let out = rig.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
     assert!(out.contains(&Output::RemoveContainer { container }));

@@ -3,7 +3,7 @@
 use super::pool::{Pool, functions};
 use super::*;
 use crate::cause::{ColdCause, Lack};
-use crate::output::{Denial, IntentKind, IntentNotice, Refusal};
+use crate::output::{IntentKind, IntentNotice, Refusal};
 
 /// The cause that a run carries, which an event has to report too.
 fn cause(out: &[Output]) -> ColdCause {
@@ -72,7 +72,7 @@ fn a_start_after_a_denial_says_what_the_owner_answered() {
 fn a_start_at_a_peer_has_its_cause_at_the_origin() {
     let (mut pool, [f]) = (Pool::of(0), functions());
     pool.rig.peer("n2");
-    pool.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(256) });
+    pool.step(facts("n2", Room::free(256)));
     let reserve = reserved(&pool.call(&f)).unwrap();
     let out = pool.step(granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 1));
     assert_eq!(cause(&out), ColdCause::NoCopy);
@@ -82,7 +82,7 @@ fn a_start_at_a_peer_has_its_cause_at_the_origin() {
 fn only_the_first_lease_on_a_container_that_was_started_for_peers_counts_as_a_cold_start() {
     let (mut owner, [f]) = (Pool::of(256), functions());
     let mut is_reused = |number| {
-        let ask = Ask { number, start: true, wait_us: SECOND, ..Ask::default() };
+        let ask = Ask { number, start: true, wait_us: SECOND, ..ASK };
         let out = owner.rig.reserve_out("n2", &f, ask);
         let Some(ReserveAnswer::Granted { granted, .. }) = answered(&owner.settle(out)) else { panic!("denied") };
         owner.rig.release(granted.container.number, granted.fence, 0);
@@ -92,7 +92,7 @@ fn only_the_first_lease_on_a_container_that_was_started_for_peers_counts_as_a_co
 
     let mut origin = Pool::of(0);
     origin.rig.peer("n2");
-    origin.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(256) });
+    origin.step(facts("n2", Room::free(256)));
     let reserve = reserved(&origin.call(&f)).unwrap();
     let mut grant = granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 1);
     if let Input::ReserveGranted { granted, .. } = &mut grant {

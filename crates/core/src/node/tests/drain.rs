@@ -1,27 +1,19 @@
 //! Ending work on a node.
 
 use super::*;
-use crate::output::{Denial, DrainEnd, Refusal};
+use crate::output::{DrainEnd, Refusal};
 
 fn drain(deadline_us: Micros, force: bool) -> Input {
     Input::DrainRequested { deadline_us, force }
 }
 
 fn end(out: &[Output]) -> Option<DrainEnd> {
-    out.iter().find_map(|o| match o {
-        Output::Drained(end) => Some(end.clone()),
-        _ => None,
-    })
-}
-
-fn drained(out: &[Output]) -> Option<Vec<u64>> {
-    end(out).map(|end| end.containers)
+    pick!(out, Output::Drained(end) => end.clone()).next()
 }
 
 #[test]
 fn a_draining_node_retires_its_containers_and_says_when_they_are_gone() {
-    let mut rig = Rig::new();
-    let container = rig.warm(&spec(1));
+    let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     let out = rig.step(drain(10 * SECOND, false));
     assert!(out.contains(&Output::RemoveContainer { container }));
     assert_eq!(drained(&out), None, "it blocks until it is empty");
@@ -37,10 +29,7 @@ fn an_empty_node_is_drained_at_once() {
 
 #[test]
 fn a_draining_node_refuses_what_is_new_and_what_waits() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
-    rig.invoke(1, &spec);
+    let (mut rig, spec, ..) = Rig::new().with_run(spec(1));
     rig.invoke(2, &spec);
     assert_eq!(refused(&rig.step(drain(10 * SECOND, false))), [(2, Refusal::Draining)]);
     assert_eq!(refused(&rig.invoke(3, &spec)), [(3, Refusal::Draining)]);
@@ -48,20 +37,14 @@ fn a_draining_node_refuses_what_is_new_and_what_waits() {
 
 #[test]
 fn a_draining_node_denies_the_peers_that_wait_here() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
-    rig.invoke(1, &spec);
-    rig.reserve(&spec, Ask { wait_us: SECOND, ..Ask::default() });
+    let (mut rig, spec, ..) = Rig::new().with_run(spec(1));
+    rig.reserve(&spec, Ask { wait_us: SECOND, ..ASK });
     assert_eq!(denial(answered(&rig.step(drain(10 * SECOND, false)))), Some(Denial::Draining));
 }
 
 #[test]
 fn a_draining_node_lets_runs_finish() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, _, container, run) = Rig::new().with_run(spec(1));
     rig.step(drain(10 * SECOND, false));
     assert_eq!(rig.state(container), Some(Lifecycle::Retiring));
     let out = rig.finish(container, run, RunEnd::Answered);
@@ -79,10 +62,7 @@ fn a_draining_node_gives_its_leases_back() {
 
 #[test]
 fn at_its_deadline_a_drain_reports_what_is_left_and_kills_nothing() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    rig.invoke(1, &spec);
+    let (mut rig, _, container, _) = Rig::new().with_run(spec(1));
     rig.step(drain(2 * SECOND, false));
     assert_eq!(drained(&rig.pass(2 * SECOND - 1)), None);
     let out = rig.pass(1);
@@ -92,10 +72,7 @@ fn at_its_deadline_a_drain_reports_what_is_left_and_kills_nothing() {
 
 #[test]
 fn with_force_a_drain_kills_what_is_left_at_its_deadline() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    rig.invoke(1, &spec);
+    let (mut rig, _, container, _) = Rig::new().with_run(spec(1));
     rig.step(drain(2 * SECOND, true));
     let out = rig.pass(2 * SECOND);
     assert!(out.contains(&Output::RemoveContainer { container }));
@@ -106,8 +83,7 @@ fn with_force_a_drain_kills_what_is_left_at_its_deadline() {
 
 #[test]
 fn a_drain_by_force_tells_what_the_engine_has_not_removed_soon_after_its_deadline() {
-    let mut rig = Rig::new();
-    let container = rig.warm(&spec(1));
+    let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     rig.invoke(1, &spec(1));
     rig.step(drain(2 * SECOND, true));
     assert_eq!(end(&rig.pass(6 * SECOND)), None);
@@ -120,17 +96,13 @@ fn a_container_that_comes_up_while_its_node_drains_goes_at_once() {
     let mut rig = Rig::new();
     let container = started(&rig.invoke(1, &spec(1))).unwrap();
     rig.step(drain(10 * SECOND, false));
-    rig.created(container);
-    assert!(rig.ready(container).contains(&Output::RemoveContainer { container }));
+    assert!(rig.comes_up(container).contains(&Output::RemoveContainer { container }));
     assert_eq!(drained(&rig.step(Input::RemoveEnded { container })), Some(Vec::new()));
 }
 
 #[test]
 fn a_container_that_died_with_its_run_does_not_keep_a_drain_from_its_end() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, _, container, run) = Rig::new().with_run(spec(1));
     rig.step(Input::ContainerDied { container });
     rig.step(drain(10 * SECOND, false));
     rig.step(Input::RemoveEnded { container });
@@ -147,9 +119,7 @@ fn kept(id: u128, spec: &ActionSpec) -> Input {
 
 #[test]
 fn what_was_promised_is_finished_before_a_drain_ends_its_container() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
     let (_, run) = ran(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
     rig.invoke_journaled(2, &spec, 100, 0);
     rig.invoke(3, &spec);
@@ -170,8 +140,7 @@ fn what_was_promised_is_started_for_by_a_node_that_drains() {
     let spec = spec(1);
     let container = started(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
     rig.step(drain(10 * SECOND, false));
-    rig.created(container);
-    assert_eq!(ran(&rig.ready(container)).map(|(id, _)| id), Some(ActivationId(1)));
+    assert_eq!(ran(&rig.comes_up(container)).map(|(id, _)| id), Some(ActivationId(1)));
     // One that its journal could not note before comes back late.
     rig.step(kept(2, &spec));
     assert!(started(&rig.invoke_journaled(2, &spec, 100, 0)).is_some());
@@ -179,11 +148,7 @@ fn what_was_promised_is_started_for_by_a_node_that_drains() {
 
 #[test]
 fn at_its_deadline_a_drain_tells_of_runs_at_peers_and_of_what_is_owed() {
-    let mut rig = Rig::without_memory();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
-    let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, reserve) = Rig::without_memory().with_reserve_sent(spec(1));
     rig.grant_held(&reserve, 1);
     rig.invoke_journaled(2, &spec, 100, 0);
     rig.step(drain(SECOND, false));
@@ -194,9 +159,7 @@ fn at_its_deadline_a_drain_tells_of_runs_at_peers_and_of_what_is_owed() {
 
 #[test]
 fn with_force_a_drain_gives_up_what_was_promised_at_its_deadline_and_tells_how_much() {
-    let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::with(Config { memory_mb: 256, ..Config::default() }).with_warm(spec(1));
     rig.step(kept(3, &spec));
     let (_, run) = ran(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
     rig.invoke_journaled(2, &spec, 100, 0);
@@ -212,9 +175,7 @@ fn with_force_a_drain_gives_up_what_was_promised_at_its_deadline_and_tells_how_m
 
 #[test]
 fn what_may_have_run_before_is_not_counted_as_given_up_by_force() {
-    let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::with(Config { memory_mb: 256, ..Config::default() }).with_warm(spec(1));
     rig.step(kept(3, &spec));
     let (_, run) = ran(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
     rig.invoke_journaled(2, &spec, 100, 1);
@@ -232,10 +193,7 @@ fn what_may_have_run_before_is_not_counted_as_given_up_by_force() {
 
 #[test]
 fn a_drain_by_force_leaves_promises_that_run_at_peers_and_counts_them() {
-    let mut rig = Rig::without_memory();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
+    let (mut rig, spec) = Rig::without_memory().beside(spec(1), FREE);
     let reserve = reserved(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
     rig.grant_held(&reserve, 1);
     rig.step(drain(SECOND, true));
@@ -257,14 +215,9 @@ fn a_node_that_drains_runs_a_thousand_promises_of_its_life_before_in_one_contain
         let mut out: Vec<Output> = ids.clone().flat_map(|id| rig.invoke_journaled(id, &spec, 100, 0)).collect();
         for container in out.clone().iter().filter_map(|o| started(std::slice::from_ref(o))) {
             started_in_all += 1;
-            rig.created(container);
-            out.extend(rig.ready(container));
+            out.extend(rig.comes_up(container));
         }
-        let runs = out.iter().filter_map(|o| match o {
-            Output::RunLocal { run, container, .. } => Some((*container, *run)),
-            _ => None,
-        });
-        let runs: Vec<_> = runs.collect();
+        let runs: Vec<_> = pick!(out, Output::RunLocal { run, container, .. } => (*container, *run)).collect();
         assert_eq!(runs.len(), ids.clone().count(), "all of the batch, at once");
         for (container, run) in runs {
             rig.finish(container, run, RunEnd::Answered);
@@ -280,9 +233,7 @@ fn a_node_that_drains_runs_a_thousand_promises_of_its_life_before_in_one_contain
 
 #[test]
 fn an_operators_drain_changes_nothing_for_a_node_that_hands_over() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
+    let (mut rig, ..) = Rig::new().with_warm(spec(1));
     rig.step(Input::HandOverRequested { deadline_us: SECOND });
     let handed_over = rig.node.handed_over();
     assert_eq!(handed_over.len(), 1);
@@ -293,10 +244,7 @@ fn an_operators_drain_changes_nothing_for_a_node_that_hands_over() {
 #[test]
 fn a_node_that_stops_leaves_what_was_promised_to_its_next_life() {
     for stop in [Input::StopRequested { deadline_us: SECOND }, Input::HandOverRequested { deadline_us: SECOND }] {
-        let mut rig = Rig::new();
-        let spec = spec(1);
-        rig.warm(&spec);
-        rig.invoke(1, &spec);
+        let (mut rig, spec, ..) = Rig::new().with_run(spec(1));
         rig.invoke_journaled(2, &spec, 100, 0);
         assert_eq!(refused(&rig.step(stop)), [(2, Refusal::Draining)]);
     }
@@ -304,10 +252,7 @@ fn a_node_that_stops_leaves_what_was_promised_to_its_next_life() {
 
 #[test]
 fn undrain_ends_a_drain_and_its_deadline_kills_nothing() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    rig.invoke(1, &spec);
+    let (mut rig, spec, container, _) = Rig::new().with_run(spec(1));
     rig.step(drain(SECOND, true));
     assert_eq!(drained(&rig.step(Input::UndrainRequested)), Some(vec![container]));
     assert!(!rig.pass(2 * SECOND).contains(&Output::RemoveContainer { container }));

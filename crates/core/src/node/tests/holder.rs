@@ -2,13 +2,10 @@
 
 use super::*;
 use crate::input::RemoteEnd;
-use crate::output::{Denial, Refusal, RunRefusal, Served};
+use crate::output::{Refusal, RunRefusal, Served};
 
 fn released(out: &[Output]) -> Option<(Fence, u32)> {
-    out.iter().find_map(|o| match o {
-        Output::SendRelease { release: Release { fence, keep, .. }, .. } => Some((*fence, *keep)),
-        _ => None,
-    })
+    pick!(out, Output::SendRelease { release: Release { fence, keep, .. }, .. } => (*fence, *keep)).next()
 }
 
 fn indeterminate(out: &[Output]) -> bool {
@@ -19,23 +16,12 @@ fn idempotent() -> Arc<ActionSpec> {
     Arc::new(ActionSpec { idempotent: true, ..(*spec(1)).clone() })
 }
 
-/// A Reserve for activation 1 with its body, at `n2`.
-fn carried(rig: &mut Rig, spec: &Arc<ActionSpec>) -> SendReserve {
-    rig.peer("n2");
-    rig.advert("n2", spec, FREE);
-    reserved(&rig.invoke(1, spec)).unwrap()
-}
-
 fn ended(request: &RequestId, end: RemoteEnd) -> Input {
     Input::RunAnswered { request: request.clone(), end }
 }
 
 fn failed(request: &RequestId, never_sent: bool) -> Input {
     Input::ReserveFailed { request: request.clone(), never_sent }
-}
-
-fn denied(request: &RequestId, denial: Denial) -> Input {
-    Input::ReserveDenied { request: request.clone(), denial }
 }
 
 /// When the lease that is held ends, from now.
@@ -45,9 +31,7 @@ fn left(rig: &Rig) -> Option<Micros> {
 
 #[test]
 fn a_holder_counts_from_its_first_send_and_stops_a_margin_early() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let reserve = carried(&mut rig, &spec);
+    let (mut rig, _, reserve) = Rig::new().with_reserve_sent(spec(1));
     rig.pass(SECOND);
     let again = reserved(&rig.step(failed(&reserve.request, false))).unwrap();
     assert_eq!(again.request, reserve.request, "a retry is the same request");
@@ -58,9 +42,7 @@ fn a_holder_counts_from_its_first_send_and_stops_a_margin_early() {
 
 #[test]
 fn nothing_is_sent_on_a_lease_whose_time_is_over() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
+    let (mut rig, spec, _) = Rig::new().with_lease(spec(1));
     rig.pass(4_900 * MS - 1);
     assert!(left(&rig).is_some());
     rig.now = rig.now + 1;
@@ -70,9 +52,7 @@ fn nothing_is_sent_on_a_lease_whose_time_is_over() {
 
 #[test]
 fn a_run_that_was_accepted_renews_the_lease_from_its_send() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
+    let (mut rig, spec, _) = Rig::new().with_lease(spec(1));
     rig.pass(2 * SECOND);
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
     rig.pass(SECOND);
@@ -82,9 +62,7 @@ fn a_run_that_was_accepted_renews_the_lease_from_its_send() {
 
 #[test]
 fn a_lease_renewed_by_a_run_that_outlived_it_still_ends() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
+    let (mut rig, spec, _) = Rig::new().with_lease(spec(1));
     rig.pass(4 * SECOND);
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
     rig.pass(2 * SECOND);
@@ -96,9 +74,7 @@ fn a_lease_renewed_by_a_run_that_outlived_it_still_ends() {
 
 #[test]
 fn a_run_that_was_not_renewed_leaves_the_lease_as_it_was() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
+    let (mut rig, spec, _) = Rig::new().with_lease(spec(1));
     rig.pass(2 * SECOND);
     let run = sent_run(&rig.invoke(2, &spec)).unwrap();
     rig.run_ended(&run.request, 0);
@@ -107,10 +83,7 @@ fn a_run_that_was_not_renewed_leaves_the_lease_as_it_was() {
 
 #[test]
 fn a_grant_that_the_queue_needs_no_more_goes_back_at_once() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
+    let (mut rig, spec) = Rig::new().beside(spec(1), FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
     rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     let fence = Fence { epoch: Epoch(1), counter: 9 };
@@ -135,9 +108,7 @@ fn slots_granted_beside_a_run_that_the_queue_needs_no_more_go_back_at_once() {
 
 #[test]
 fn a_refusal_of_an_owners_life_before_says_nothing_of_what_gossip_shows_of_it_now() {
-    let mut rig = Rig::without_memory();
-    let spec = spec(50);
-    let reserve = carried(&mut rig, &spec);
+    let (mut rig, spec, reserve) = Rig::without_memory().with_reserve_sent(spec(50));
     rig.step(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
     let (peer, hash) = (NodeId::new("n2"), spec.action_hash());
     rig.step(Input::AdvertReceived { peer, epoch: Epoch(2), slot: 0, hash, advert: FREE });
@@ -147,9 +118,7 @@ fn a_refusal_of_an_owners_life_before_says_nothing_of_what_gossip_shows_of_it_no
 
 #[test]
 fn a_recalled_lease_goes_back_when_its_run_has_ended_and_takes_no_other() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let reserve = carried(&mut rig, &spec);
+    let (mut rig, spec, reserve) = Rig::new().with_reserve_sent(spec(1));
     let fence = rig.grant_held(&reserve, 1);
     let out = rig.step(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence }));
     assert_eq!(released(&out), None, "the run keeps its slot");
@@ -161,10 +130,7 @@ fn a_recalled_lease_goes_back_when_its_run_has_ended_and_takes_no_other() {
 
 #[test]
 fn a_recall_that_overtakes_its_grant_is_kept_for_it() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
+    let (mut rig, spec) = Rig::new().beside(spec(1), FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
     let fence = Fence { epoch: Epoch(1), counter: 9 };
     rig.step(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence }));
@@ -177,9 +143,7 @@ fn a_recall_that_overtakes_its_grant_is_kept_for_it() {
 
 #[test]
 fn a_recall_of_another_lease_changes_nothing() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let fence = rig.held(1, &spec, 1);
+    let (mut rig, _, fence) = Rig::new().with_lease(spec(1));
     let other = Fence { counter: fence.counter + 1, ..fence };
     rig.step(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(1), fence: other }));
     rig.step(Input::RecallReceived(Recall { owner: NodeId::new("n2"), owner_epoch: Epoch(2), fence }));
@@ -206,11 +170,7 @@ fn three_runs(rig: &mut Rig, spec: &Arc<ActionSpec>) -> (Fence, Vec<SendRun>) {
     assert_eq!(reserve.slots, 3, "what is queued, in one request");
     let fence = Fence { epoch: Epoch(1), counter: 9 };
     let out = rig.step(granted_by("n2", &reserve, fence, 3));
-    let runs = out.into_iter().filter_map(|o| match o {
-        Output::SendRun(run) => Some(run),
-        _ => None,
-    });
-    (fence, runs.collect())
+    (fence, pick!(out, Output::SendRun(run) => run.clone()).collect())
 }
 
 #[test]
@@ -246,10 +206,7 @@ fn a_recall_gives_the_slots_back_that_no_run_uses() {
 
 #[test]
 fn a_run_of_unknown_outcome_is_asked_for_once_more_and_then_indeterminate() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
-    let run = sent_run(&rig.invoke(2, &spec)).unwrap();
+    let (mut rig, _, run) = Rig::new().with_run_sent(spec(1));
     let out = rig.step(ended(&run.request, RemoteEnd::Unknown));
     assert_eq!(sent_run(&out).map(|r| (r.request.clone(), r.attempt.attempt)), Some((run.request.clone(), 0)));
     assert!(!indeterminate(&out));
@@ -259,10 +216,7 @@ fn a_run_of_unknown_outcome_is_asked_for_once_more_and_then_indeterminate() {
 
 #[test]
 fn a_run_that_was_refused_is_not_indeterminate_but_waits_again() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
-    let run = sent_run(&rig.invoke(2, &spec)).unwrap();
+    let (mut rig, _, run) = Rig::new().with_run_sent(spec(1));
     let out = rig.step(ended(&run.request, RemoteEnd::Refused(RunRefusal::UnknownLease)));
     assert!(!indeterminate(&out) && refused(&out).is_empty());
     assert!(rig.node.knows_activation(ActivationId(2)));
@@ -271,10 +225,7 @@ fn a_run_that_was_refused_is_not_indeterminate_but_waits_again() {
 
 #[test]
 fn a_body_that_never_left_is_not_indeterminate() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
-    let run = sent_run(&rig.invoke(2, &spec)).unwrap();
+    let (mut rig, _, run) = Rig::new().with_run_sent(spec(1));
     let out = rig.step(ended(&run.request, RemoteEnd::NeverSent));
     assert!(!indeterminate(&out));
     assert!(rig.node.knows_activation(ActivationId(2)));
@@ -282,10 +233,7 @@ fn a_body_that_never_left_is_not_indeterminate() {
 
 #[test]
 fn one_that_is_taken_back_leaves_its_lease_as_it_was() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
-    let run = sent_run(&rig.invoke(2, &spec)).unwrap();
+    let (mut rig, spec, run) = Rig::new().with_run_sent(spec(1));
     rig.invoke(3, &spec);
     let out = rig.step(ended(&run.request, RemoteEnd::Withdrawn));
     assert!(!rig.node.knows_activation(ActivationId(2)));
@@ -294,20 +242,14 @@ fn one_that_is_taken_back_leaves_its_lease_as_it_was() {
 
 #[test]
 fn a_retry_that_never_left_says_nothing_of_the_send_before() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
-    let run = sent_run(&rig.invoke(2, &spec)).unwrap();
+    let (mut rig, _, run) = Rig::new().with_run_sent(spec(1));
     rig.step(ended(&run.request, RemoteEnd::Unknown));
     assert!(indeterminate(&rig.step(ended(&run.request, RemoteEnd::NeverSent))));
 }
 
 #[test]
 fn another_epochs_refusal_says_nothing_of_a_send_that_may_have_reached_the_one_before() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
-    let run = sent_run(&rig.invoke(2, &spec)).unwrap();
+    let (mut rig, _, run) = Rig::new().with_run_sent(spec(1));
     rig.step(ended(&run.request, RemoteEnd::Unknown));
     let out = rig.step(ended(&run.request, RemoteEnd::Refused(RunRefusal::WrongEpoch)));
     assert!(indeterminate(&out));
@@ -315,10 +257,7 @@ fn another_epochs_refusal_says_nothing_of_a_send_that_may_have_reached_the_one_b
 
 #[test]
 fn the_same_epochs_refusal_settles_a_send_of_unknown_fate() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
-    let run = sent_run(&rig.invoke(2, &spec)).unwrap();
+    let (mut rig, _, run) = Rig::new().with_run_sent(spec(1));
     rig.step(ended(&run.request, RemoteEnd::Unknown));
     let out = rig.step(ended(&run.request, RemoteEnd::Refused(RunRefusal::UnknownLease)));
     assert!(!indeterminate(&out));
@@ -327,10 +266,7 @@ fn the_same_epochs_refusal_settles_a_send_of_unknown_fate() {
 
 #[test]
 fn an_idempotent_action_runs_again_under_the_next_attempt() {
-    let mut rig = Rig::new();
-    let spec = idempotent();
-    rig.held(1, &spec, 1);
-    let run = sent_run(&rig.invoke(2, &spec)).unwrap();
+    let (mut rig, spec, run) = Rig::new().with_run_sent(idempotent());
     rig.step(ended(&run.request, RemoteEnd::Unknown));
     let out = rig.step(ended(&run.request, RemoteEnd::Unknown));
     assert!(!indeterminate(&out));
@@ -341,9 +277,7 @@ fn an_idempotent_action_runs_again_under_the_next_attempt() {
 
 #[test]
 fn an_idempotent_action_is_indeterminate_after_its_third_attempt() {
-    let mut rig = Rig::new();
-    let spec = idempotent();
-    let mut reserve = carried(&mut rig, &spec);
+    let (mut rig, spec, mut reserve) = Rig::new().with_reserve_sent(idempotent());
     let mut attempts = Vec::new();
     for peer in ["n3", "n4", "n5"] {
         attempts.push(reserve.run.unwrap().attempt);
@@ -362,9 +296,7 @@ fn an_idempotent_action_is_indeterminate_after_its_third_attempt() {
 
 #[test]
 fn a_reservation_whose_body_never_left_returns_it_to_the_queue() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let reserve = carried(&mut rig, &spec);
+    let (mut rig, _, reserve) = Rig::new().with_reserve_sent(spec(1));
     let out = rig.step(failed(&reserve.request, true));
     assert!(!indeterminate(&out));
     assert_eq!(rig.node.queued(), 1);
@@ -372,19 +304,14 @@ fn a_reservation_whose_body_never_left_returns_it_to_the_queue() {
 
 #[test]
 fn a_reservation_with_a_body_of_unknown_fate_ends_as_indeterminate() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let reserve = carried(&mut rig, &spec);
+    let (mut rig, _, reserve) = Rig::new().with_reserve_sent(spec(1));
     assert!(reserved(&rig.step(failed(&reserve.request, false))).is_some());
     assert!(indeterminate(&rig.step(failed(&reserve.request, false))));
 }
 
 #[test]
 fn a_reservation_without_a_body_may_be_lost_and_nothing_is_known_less() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
+    let (mut rig, spec) = Rig::new().beside(spec(1), FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
     let out = rig.step(failed(&reserve.request, false));
     assert!(!indeterminate(&out));
@@ -393,9 +320,7 @@ fn a_reservation_without_a_body_may_be_lost_and_nothing_is_known_less() {
 
 #[test]
 fn a_denied_body_returns_to_the_queue() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let reserve = carried(&mut rig, &spec);
+    let (mut rig, _, reserve) = Rig::new().with_reserve_sent(spec(1));
     let out = rig.step(denied(&reserve.request, Denial::Full));
     assert!(!indeterminate(&out));
     assert_eq!(rig.node.queued(), 1);
@@ -403,9 +328,7 @@ fn a_denied_body_returns_to_the_queue() {
 
 #[test]
 fn a_granted_run_whose_answer_is_lost_and_whose_owner_began_anew_is_indeterminate() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let reserve = carried(&mut rig, &spec);
+    let (mut rig, _, reserve) = Rig::new().with_reserve_sent(spec(1));
     rig.grant_held(&reserve, 1);
     let out = rig.step(failed(&reserve.request, false));
     assert_eq!(reserved(&out).map(|r| r.request.clone()), Some(reserve.request.clone()));
@@ -414,9 +337,7 @@ fn a_granted_run_whose_answer_is_lost_and_whose_owner_began_anew_is_indeterminat
 
 #[test]
 fn a_run_refused_after_its_owner_began_anew_waits_again() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let reserve = carried(&mut rig, &spec);
+    let (mut rig, _, reserve) = Rig::new().with_reserve_sent(spec(1));
     rig.step(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
     rig.grant_held(&reserve, 1);
     assert_eq!(left(&rig), None, "the grant is void");
@@ -426,9 +347,7 @@ fn a_run_refused_after_its_owner_began_anew_waits_again() {
 
 #[test]
 fn one_that_three_containers_of_peers_did_not_take_is_given_up() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let mut reserve = carried(&mut rig, &spec);
+    let (mut rig, spec, mut reserve) = Rig::new().with_reserve_sent(spec(1));
     for n in 1..=3 {
         rig.grant_held(&reserve, n);
         let out = rig.step(ended(&reserve.request, RemoteEnd::Refused(RunRefusal::NotStarted)));
@@ -443,9 +362,7 @@ fn one_that_three_containers_of_peers_did_not_take_is_given_up() {
 
 #[test]
 fn the_second_copy_of_a_grant_changes_nothing() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let reserve = carried(&mut rig, &spec);
+    let (mut rig, _, reserve) = Rig::new().with_reserve_sent(spec(1));
     let fence = rig.grant_held(&reserve, 1);
     let before = rig.node.clone();
     rig.step(granted_by("n2", &reserve, fence, 1));
@@ -454,9 +371,7 @@ fn the_second_copy_of_a_grant_changes_nothing() {
 
 #[test]
 fn an_answer_to_a_request_of_a_life_before_changes_nothing() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let reserve = carried(&mut rig, &spec);
+    let (mut rig, _, reserve) = Rig::new().with_reserve_sent(spec(1));
     let before = rig.node.clone();
     let older = RequestId { epoch: Epoch(0), ..reserve.message.request };
     rig.step(denied(&older, Denial::Busy));
@@ -467,9 +382,7 @@ fn an_answer_to_a_request_of_a_life_before_changes_nothing() {
 
 #[test]
 fn a_requests_number_stays_open_as_long_as_it_may_be_retried() {
-    let mut rig = Rig::without_memory();
-    let spec = spec(1);
-    let first = carried(&mut rig, &spec);
+    let (mut rig, spec, first) = Rig::without_memory().with_reserve_sent(spec(1));
     let second = reserved(&rig.invoke(2, &spec)).unwrap();
     assert_eq!((first.open_from, second.open_from), (1, 1));
     rig.step(denied(&first.request, Denial::Full));
@@ -480,10 +393,7 @@ fn a_requests_number_stays_open_as_long_as_it_may_be_retried() {
 
 #[test]
 fn a_grant_that_is_not_what_was_asked_for_ends_the_activation_as_indeterminate() {
-    let (mut rig, spec) = (Rig::without_memory(), spec(1));
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
-    let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, _, reserve) = Rig::without_memory().with_reserve_sent(spec(1));
     let foreign = Fence { epoch: Epoch(9), counter: 1 };
     let out = rig.step(granted_by("n2", &reserve, foreign, 1));
     assert!(out.contains(&Output::Indeterminate { activation: ActivationId(1) }), "{out:?}");
@@ -504,7 +414,7 @@ fn many_requests_to_one_peer_do_not_cost_a_run_at_another_its_retry() {
         rig.advert("n3", &spec, Advert { free_bucket: 2, ..FREE });
         let reserve = reserved(&rig.invoke(id, &spec)).unwrap();
         rig.step(Input::InvokeCancelled { activation: ActivationId(id) });
-        let (request, denial) = (reserve.request.clone(), crate::output::Denial::NoCapacity);
+        let (request, denial) = (reserve.request.clone(), Denial::NoCapacity);
         rig.step(Input::ReserveDenied { request, denial });
     }
     rig.pass(SECOND);
@@ -522,10 +432,7 @@ fn many_requests_to_one_peer_do_not_cost_a_run_at_another_its_retry() {
 
 #[test]
 fn a_request_that_the_journal_noted_stays_open_until_its_record_is_on_disk() {
-    let mut rig = Rig::without_memory();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
+    let (mut rig, spec) = Rig::without_memory().beside(spec(1), FREE);
     let first = reserved(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
     rig.grant_held(&first, 1);
     rig.run_ended(&first.request, 5 * SECOND);
@@ -539,10 +446,7 @@ fn a_request_that_the_journal_noted_stays_open_until_its_record_is_on_disk() {
 
 #[test]
 fn of_the_requests_of_one_that_the_journal_keeps_only_the_last_stays_open() {
-    let mut rig = Rig::without_memory();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
+    let (mut rig, spec) = Rig::without_memory().beside(spec(1), FREE);
     let first = reserved(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
     rig.step(denied(&first.request, Denial::Full));
     let again = reserved(&rig.advert("n2", &spec, FREE)).unwrap();
@@ -554,9 +458,7 @@ fn of_the_requests_of_one_that_the_journal_keeps_only_the_last_stays_open() {
 
 #[test]
 fn a_reserve_that_is_withdrawn_says_nothing_against_its_peer() {
-    let mut rig = Rig::without_memory();
-    let spec = spec(1);
-    let before = carried(&mut rig, &spec);
+    let (mut rig, spec, before) = Rig::without_memory().with_reserve_sent(spec(1));
     rig.step(Input::ReserveWithdrawn { request: before.request.clone() });
     assert!(!rig.node.knows_activation(ActivationId(1)));
     let again = reserved(&rig.invoke(1, &spec)).unwrap();
@@ -565,10 +467,7 @@ fn a_reserve_that_is_withdrawn_says_nothing_against_its_peer() {
 
 #[test]
 fn a_lease_whose_first_run_is_withdrawn_is_as_new_for_the_next() {
-    let mut rig = Rig::without_memory();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
+    let (mut rig, spec) = Rig::without_memory().beside(spec(1), FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
     let out = rig.step(granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 1));
     let first = sent_run(&out).unwrap();
@@ -590,8 +489,7 @@ fn leased(rig: &mut Rig, spec: &Arc<ActionSpec>) -> SendRun {
 #[test]
 fn whoever_noted_where_a_body_went_is_told_when_it_certainly_did_not_run_there() {
     for denial in [Denial::Busy, Denial::NotTaken, Denial::StaleRequest, Denial::WrongEpoch] {
-        let (mut rig, spec) = (Rig::without_memory(), spec(1));
-        let reserve = carried(&mut rig, &spec);
+        let (mut rig, _, reserve) = Rig::without_memory().with_reserve_sent(spec(1));
         assert!(came_back(&rig.step(denied(&reserve.request, denial))), "{denial:?}");
     }
     for end in [RemoteEnd::NeverSent, RemoteEnd::Refused(RunRefusal::StaleRequest)] {
@@ -603,8 +501,7 @@ fn whoever_noted_where_a_body_went_is_told_when_it_certainly_did_not_run_there()
 
 #[test]
 fn nobody_is_told_that_it_did_not_run_as_long_as_a_copy_of_it_may_have() {
-    let (mut rig, spec) = (Rig::without_memory(), idempotent());
-    let reserve = carried(&mut rig, &spec);
+    let (mut rig, _, reserve) = Rig::without_memory().with_reserve_sent(idempotent());
     assert!(!came_back(&rig.step(failed(&reserve.request, false))), "it is asked for once more");
     assert!(!came_back(&rig.step(denied(&reserve.request, Denial::StaleRequest))), "nor if it is run again");
     assert!(rig.node.knows_activation(ActivationId(1)));

@@ -9,18 +9,18 @@ fn action_with_home_here(here: bool) -> Arc<ActionSpec> {
     (0..100).map(|n| named("ns", &format!("a{n}"), 1)).find(|s| own(s) == here).unwrap()
 }
 
+fn beside_a_peer() -> Rig {
+    let mut rig = Rig::new();
+    rig.peer("n2");
+    rig
+}
+
 fn asked(out: &[Output]) -> Option<NodeId> {
-    out.iter().find_map(|o| match o {
-        Output::SendNotice { to, .. } => Some(to.clone()),
-        _ => None,
-    })
+    pick!(out, Output::SendNotice { to, .. } => to.clone()).next()
 }
 
 fn advice(out: &[Output]) -> Option<Advice> {
-    out.iter().find_map(|o| match o {
-        Output::AnswerNotice { advice, .. } => Some(advice.clone()),
-        _ => None,
-    })
+    pick!(out, Output::AnswerNotice { advice, .. } => advice.clone()).next()
 }
 
 fn notice(from: &str, spec: &ActionSpec) -> Input {
@@ -44,9 +44,7 @@ fn a_node_alone_starts_without_asking() {
 
 #[test]
 fn a_first_start_is_told_to_the_home_and_waits_for_its_word() {
-    let mut rig = Rig::new();
-    rig.peer("n2");
-    let spec = action_with_home_here(false);
+    let (mut rig, spec) = (beside_a_peer(), action_with_home_here(false));
     let out = rig.invoke(1, &spec);
     assert_eq!((asked(&out), starts(&out)), (Some(NodeId::new("n2")), 0));
     let out = rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: Advice::Start });
@@ -55,9 +53,8 @@ fn a_first_start_is_told_to_the_home_and_waits_for_its_word() {
 
 #[test]
 fn where_the_home_sends_a_long_queue_no_more_slots_are_asked_for_than_one_reserve_may() {
-    let mut rig = Rig::new();
-    rig.peer("n2");
-    let spec = Arc::new(ActionSpec { concurrency: 200, ..(*action_with_home_here(false)).clone() });
+    let (mut rig, spec) =
+        (beside_a_peer(), Arc::new(ActionSpec { concurrency: 200, ..(*action_with_home_here(false)).clone() }));
     (1..=100).for_each(|id| drop(rig.invoke(id, &spec)));
     let there = Advice::ReserveAt { peer: NodeId::new("n2"), epoch: Epoch(1) };
     let out = rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: there });
@@ -66,17 +63,14 @@ fn where_the_home_sends_a_long_queue_no_more_slots_are_asked_for_than_one_reserv
 
 #[test]
 fn a_silent_home_is_passed_over() {
-    let mut rig = Rig::new();
-    rig.peer("n2");
+    let mut rig = beside_a_peer();
     rig.invoke(1, &action_with_home_here(false));
     assert_eq!(starts(&rig.pass(SECOND)), 1);
 }
 
 #[test]
 fn whoever_is_sent_to_another_reserves_there_with_a_wait_and_does_not_start() {
-    let mut rig = Rig::new();
-    rig.peer("n2");
-    let spec = action_with_home_here(false);
+    let (mut rig, spec) = (beside_a_peer(), action_with_home_here(false));
     rig.invoke(1, &spec);
     let there = Advice::ReserveAt { peer: NodeId::new("n2"), epoch: Epoch(1) };
     let out = rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: there });
@@ -87,9 +81,7 @@ fn whoever_is_sent_to_another_reserves_there_with_a_wait_and_does_not_start() {
 
 #[test]
 fn a_word_that_names_another_life_of_the_peer_is_taken_for_start() {
-    let mut rig = Rig::new();
-    rig.peer("n2");
-    let spec = action_with_home_here(false);
+    let (mut rig, spec) = (beside_a_peer(), action_with_home_here(false));
     rig.invoke(1, &spec);
     let there = Advice::ReserveAt { peer: NodeId::new("n2"), epoch: Epoch(9) };
     let out = rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: there });
@@ -98,9 +90,7 @@ fn a_word_that_names_another_life_of_the_peer_is_taken_for_start() {
 
 #[test]
 fn a_word_that_nobody_waits_for_changes_nothing() {
-    let mut rig = Rig::new();
-    rig.peer("n2");
-    let spec = action_with_home_here(false);
+    let (mut rig, spec) = (beside_a_peer(), action_with_home_here(false));
     let before = rig.node.clone();
     rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: Advice::Start });
     assert_eq!(rig.node, before);
@@ -117,9 +107,7 @@ fn a_home_sends_the_second_to_the_first() {
 
 #[test]
 fn a_home_that_starts_one_itself_sends_others_to_itself() {
-    let mut rig = Rig::new();
-    rig.peer("n2");
-    let spec = action_with_home_here(true);
+    let (mut rig, spec) = (beside_a_peer(), action_with_home_here(true));
     rig.invoke(1, &spec);
     let here = Advice::ReserveAt { peer: NodeId::new("n1"), epoch: Epoch(1) };
     assert_eq!(advice(&rig.step(notice("n2", &spec))), Some(here));
@@ -145,46 +133,38 @@ fn a_home_forgets_what_a_node_told_it_before_that_went_down() {
 
 #[test]
 fn a_node_that_is_the_home_starts_at_once() {
-    let mut rig = Rig::new();
-    rig.peer("n2");
+    let mut rig = beside_a_peer();
     let out = rig.invoke(1, &action_with_home_here(true));
     assert_eq!((asked(&out), starts(&out)), (None, 1));
 }
 
 #[test]
 fn a_node_that_knows_of_a_warm_copy_asks_its_owner_for_a_slot_before_it_starts_a_second() {
-    let mut rig = Rig::new();
-    rig.peer("n2");
-    let spec = action_with_home_here(false);
+    let (mut rig, spec) = (beside_a_peer(), action_with_home_here(false));
     rig.advert("n2", &spec, Advert { free_bucket: 0, ..FREE });
     let out = rig.invoke(1, &spec);
     assert_eq!((asked(&out), starts(&out)), (None, 0), "the home has nothing to say to that");
-    let out = rig.step(denied(&reserved(&out).unwrap(), crate::output::Denial::NoCapacity));
+    let out = rig.step(denied(&reserved(&out).unwrap().request, Denial::NoCapacity));
     let Reserve { request, wait_us, .. } = reserved(&out).unwrap().message;
     assert_eq!(wait_us, rig.node.estimates().start(&spec.image), "a run may end sooner");
-    let out = rig.step(Input::ReserveDenied { request, denial: crate::output::Denial::NoCapacity });
+    let out = rig.step(Input::ReserveDenied { request, denial: Denial::NoCapacity });
     assert_eq!((asked(&out), starts(&out)), (None, 1));
 }
 
-/// The Reserve that `n1`'s first activation waits with at `n2`, as the home said.
-fn sent_there(rig: &mut Rig, spec: &Arc<ActionSpec>) -> SendReserve {
-    rig.peer("n2");
-    rig.invoke(1, spec);
+/// The first activation waits at `n2` with this Reserve, as the home said.
+fn sent_there() -> (Rig, SendReserve) {
+    let (mut rig, spec) = (beside_a_peer(), action_with_home_here(false));
+    rig.invoke(1, &spec);
     let there = Advice::ReserveAt { peer: NodeId::new("n2"), epoch: Epoch(1) };
-    reserved(&rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: there })).unwrap()
-}
-
-fn denied(reserve: &SendReserve, denial: crate::output::Denial) -> Input {
-    Input::ReserveDenied { request: reserve.request.clone(), denial }
+    let out = rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: there });
+    (rig, reserved(&out).unwrap())
 }
 
 #[test]
 fn whoever_is_told_that_it_is_still_coming_waits_again_and_does_not_start() {
-    let mut rig = Rig::new();
-    let spec = action_with_home_here(false);
-    let first = sent_there(&mut rig, &spec);
+    let (mut rig, first) = sent_there();
     rig.pass(SECOND);
-    let out = rig.step(denied(&first, crate::output::Denial::StillComing));
+    let out = rig.step(denied(&first.request, Denial::StillComing));
     let second = reserved(&out).unwrap();
     assert_eq!((second.to.as_str(), second.wait_us, starts(&out)), ("n2", first.wait_us, 0));
     assert!(second.request.number > first.request.number, "the first has its answer");
@@ -194,13 +174,11 @@ fn whoever_is_told_that_it_is_still_coming_waits_again_and_does_not_start() {
 
 #[test]
 fn nobody_waits_for_what_comes_for_ever() {
-    let mut rig = Rig::new();
-    let spec = action_with_home_here(false);
-    let mut waiting = sent_there(&mut rig, &spec);
+    let (mut rig, mut waiting) = sent_there();
     for asked in 1.. {
         assert!(asked < 20, "it still waits");
         rig.pass(SECOND / 2);
-        let out = rig.step(denied(&waiting, crate::output::Denial::StillComing));
+        let out = rig.step(denied(&waiting.request, Denial::StillComing));
         match reserved(&out) {
             Some(again) => waiting = again,
             None => return assert_eq!((asked > 2, starts(&out)), (true, 1)),
@@ -210,9 +188,7 @@ fn nobody_waits_for_what_comes_for_ever() {
 
 #[test]
 fn whoever_is_told_that_nothing_comes_starts_at_once() {
-    let mut rig = Rig::new();
-    let spec = action_with_home_here(false);
-    let waiting = sent_there(&mut rig, &spec);
-    let out = rig.step(denied(&waiting, crate::output::Denial::NoCapacity));
+    let (mut rig, waiting) = sent_there();
+    let out = rig.step(denied(&waiting.request, Denial::NoCapacity));
     assert_eq!((reserved(&out), starts(&out)), (None, 1));
 }

@@ -4,25 +4,15 @@ use super::*;
 use crate::output::{IntentEnd, IntentKind, IntentNotice, IntentProblem};
 
 fn opened(out: &[Output]) -> Option<(u32, IntentKind)> {
-    out.iter().find_map(|o| match o {
-        Output::Event(Event::IntentOpened { intent, kind, .. }) => Some((intent.round, *kind)),
-        _ => None,
-    })
+    pick!(out, Output::Event(Event::IntentOpened { intent, kind, .. }) => (intent.round, *kind)).next()
 }
 
 fn closed(out: &[Output]) -> Vec<IntentEnd> {
-    let ends = out.iter().filter_map(|o| match o {
-        Output::Event(Event::IntentClosed { end, .. }) => Some(end.clone()),
-        _ => None,
-    });
-    ends.collect()
+    pick!(out, Output::Event(Event::IntentClosed { end, .. }) => end.clone()).collect()
 }
 
 fn notice(out: &[Output]) -> Option<(Vec<NodeId>, bool, IntentNotice)> {
-    out.iter().find_map(|o| match o {
-        Output::SendIntent { to, gossip, notice } => Some((to.clone(), *gossip, notice.clone())),
-        _ => None,
-    })
+    pick!(out, Output::SendIntent { to, gossip, notice } => (to.clone(), *gossip, notice.clone())).next()
 }
 
 fn veto(round: u32, container: u64) -> Input {
@@ -33,19 +23,23 @@ fn ask(container: u64, kind: IntentKind) -> Input {
     Input::IntentRequested { container, kind, force: false }
 }
 
+/// The news that `n2` intends to remove its last copy.
+fn removal_at_n2(number: u64, hash: ActionHash, round: u32) -> Input {
+    let (container, kind) = (ContainerId { owner: NodeId::new("n2"), epoch: Epoch(1), number }, IntentKind::Remove);
+    let notice = IntentNotice { container, hash, round, kind, urgent: false, window_us: SECOND, last_copy: true };
+    Input::IntentReceived { notice }
+}
+
 /// A warm container with the pause intent of its idleness open.
 fn idle() -> (Rig, Arc<ActionSpec>, u64) {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
     assert_eq!(opened(&rig.pass(10 * SECOND)), Some((1, IntentKind::Pause)));
     (rig, spec, container)
 }
 
 #[test]
 fn an_idle_container_is_paused_after_its_grace_and_the_window() {
-    let mut rig = Rig::new();
-    let container = rig.warm(&spec(1));
+    let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     assert_eq!(opened(&rig.pass(10 * SECOND - 1)), None);
     assert_eq!(opened(&rig.pass(1)), Some((1, IntentKind::Pause)));
     assert!(!rig.pass(SECOND - 1).contains(&Output::PauseContainer { container }));
@@ -67,7 +61,7 @@ fn a_container_of_concurrent_runs_has_its_own_grace() {
 fn a_container_paused_for_long_is_removed() {
     let (mut rig, _, container) = idle();
     rig.pass(SECOND);
-    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+    rig.step(paused(container));
     let out = rig.pass(600 * SECOND);
     assert_eq!(opened(&out), Some((2, IntentKind::Remove)));
     assert!(rig.pass(SECOND).contains(&Output::RemoveContainer { container }));
@@ -83,7 +77,7 @@ fn of_two_copies_of_one_node_the_elder_is_kept_longer_whichever_is_paused_first(
         rig.pass(11 * SECOND);
         for container in if elder_first { [elder, other] } else { [other, elder] } {
             assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
-            rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+            rig.step(paused(container));
         }
         let spare_goes = rig.pass(301 * SECOND);
         assert!(spare_goes.contains(&Output::RemoveContainer { container: other }), "{elder_first}: {spare_goes:?}");
@@ -95,17 +89,15 @@ fn of_two_copies_of_one_node_the_elder_is_kept_longer_whichever_is_paused_first(
 
 #[test]
 fn a_pause_intent_goes_to_recent_askers_and_a_remove_intent_to_everyone() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
     rig.peer("n2");
     rig.peer("n3");
-    let fence = rig.granted(&spec, Ask::default());
+    let fence = rig.granted(&spec, ASK);
     rig.release(container, fence, 0);
     let (to, gossip, _) = notice(&rig.pass(10 * SECOND)).unwrap();
     assert_eq!((to, gossip), (vec![NodeId::new("n2")], false));
     rig.pass(SECOND);
-    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+    rig.step(paused(container));
     let (_, gossip, notice) = notice(&rig.step(ask(container, IntentKind::Remove))).unwrap();
     assert!(gossip);
     assert_eq!((notice.kind, notice.round, notice.window_us), (IntentKind::Remove, 2, SECOND));
@@ -177,7 +169,7 @@ fn a_run_in_the_window_cancels_at_once() {
 #[test]
 fn a_grant_in_the_window_cancels_at_once() {
     let (mut rig, spec, container) = idle();
-    let out = rig.reserve_out("n2", &spec, Ask::default());
+    let out = rig.reserve_out("n2", &spec, ASK);
     assert_eq!(closed(&out), [IntentEnd::Used]);
     rig.pass(2 * SECOND);
     assert_eq!(rig.state(container), Some(Lifecycle::Warm));
@@ -192,7 +184,7 @@ fn after_three_rounds_in_vain_the_next_has_the_last_word() {
         assert_eq!(opened(&rig.pass(3 * SECOND)), Some((round + 1, IntentKind::Pause)));
     }
     assert!(noted(&rig.step(veto(4, container)), |e| matches!(e, Event::VetoIgnored { .. })));
-    let answer = rig.reserve(&spec, Ask::default());
+    let answer = rig.reserve(&spec, ASK);
     assert!(denial(answer).is_some(), "no grant keeps it either");
     assert_eq!(closed(&rig.pass(SECOND)), [IntentEnd::Committed]);
     assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
@@ -219,9 +211,9 @@ fn peers_that_only_ask_do_not_keep_a_paused_container_from_its_last_word() {
         rig.pass(4 * SECOND);
     }
     rig.pass(SECOND);
-    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+    rig.step(paused(container));
     rig.step(ask(container, IntentKind::Remove));
-    let out = rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, ..Ask::default() });
+    let out = rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, ..ASK });
     assert!(!out.contains(&Output::ResumeContainer { container }));
     assert!(rig.pass(SECOND).contains(&Output::RemoveContainer { container }));
 }
@@ -253,10 +245,7 @@ fn a_commit_waits_for_the_engines_permit_with_the_container_still_usable() {
     assert_eq!((rig.state(a), rig.state(b)), (Some(Lifecycle::Pausing), Some(Lifecycle::Warm)));
     let (_, run) = ran(&rig.invoke(1, &second)).unwrap();
     rig.finish(b, run, RunEnd::Answered);
-    assert!(
-        !rig.step(Input::PauseEnded { container: a, charge_mb: Some(256) })
-            .contains(&Output::PauseContainer { container: b })
-    );
+    assert!(!rig.step(paused(a)).contains(&Output::PauseContainer { container: b }));
 }
 
 #[test]
@@ -264,7 +253,7 @@ fn a_commit_that_waited_for_its_permit_is_made_when_one_comes_free() {
     let mut rig = Rig::with(Config { parallel_starts: 1, ..Config::default() });
     let (a, b) = (rig.warm(&spec(1)), rig.warm(&named("ns", "b", 1)));
     rig.pass(11 * SECOND);
-    let out = rig.step(Input::PauseEnded { container: a, charge_mb: Some(256) });
+    let out = rig.step(paused(a));
     assert!(out.contains(&Output::PauseContainer { container: b }));
 }
 
@@ -278,7 +267,7 @@ fn commits_that_wait_for_a_permit_get_it_from_namespace_to_namespace_in_turn() {
     while let Some(container) = containers.into_iter().find(|c| out.contains(&Output::PauseContainer { container: *c }))
     {
         turns.push(names[container as usize - 1].0);
-        out = rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+        out = rig.step(paused(container));
     }
     assert_eq!(turns, ["red", "blue", "green", "red", "red"]);
 }
@@ -296,7 +285,7 @@ fn a_pause_of_unknown_outcome_ends_the_container() {
 fn nothing_is_granted_or_started_while_the_engine_pauses_it() {
     let (mut rig, spec, _) = idle();
     rig.pass(SECOND);
-    assert!(denial(rig.reserve(&spec, Ask::default())).is_some());
+    assert!(denial(rig.reserve(&spec, ASK)).is_some());
     let out = rig.invoke(1, &spec);
     assert!(ran(&out).is_none());
     assert_eq!(starts(&out), 0, "it is resumed as soon as it is paused");
@@ -304,8 +293,7 @@ fn nothing_is_granted_or_started_while_the_engine_pauses_it() {
 
 #[test]
 fn an_operator_opens_an_intent_and_hears_of_its_round() {
-    let mut rig = Rig::new();
-    let container = rig.warm(&spec(1));
+    let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     let out = rig.step(ask(container, IntentKind::Remove));
     assert!(out.iter().any(|o| matches!(o, Output::IntentAnswer { answer: Ok(id), .. } if id.round == 1)));
     assert!(rig.pass(SECOND).contains(&Output::RemoveContainer { container }));
@@ -313,14 +301,8 @@ fn an_operator_opens_an_intent_and_hears_of_its_round() {
 
 #[test]
 fn an_operators_intent_that_cannot_be_says_why() {
-    let mut rig = Rig::new();
-    let container = rig.warm(&spec(1));
-    let problem = |out: Vec<Output>| {
-        out.into_iter().find_map(|o| match o {
-            Output::IntentAnswer { answer: Err(problem), .. } => Some(problem),
-            _ => None,
-        })
-    };
+    let (mut rig, _, container) = Rig::new().with_warm(spec(1));
+    let problem = |out: Vec<Output>| pick!(out, Output::IntentAnswer { answer: Err(problem), .. } => *problem).next();
     assert_eq!(problem(rig.step(ask(77, IntentKind::Pause))), Some(IntentProblem::UnknownContainer));
     rig.step(ask(container, IntentKind::Pause));
     assert_eq!(problem(rig.step(ask(container, IntentKind::Pause))), Some(IntentProblem::AlreadyOpen(1)));
@@ -328,15 +310,14 @@ fn an_operators_intent_that_cannot_be_says_why() {
     rig.pass(SECOND);
     assert_eq!(problem(rig.step(ask(container, IntentKind::Pause))), Some(IntentProblem::Held(3_000)));
     rig.pass(30 * SECOND);
-    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+    rig.step(paused(container));
     let wrong = IntentProblem::WrongState(Lifecycle::Paused);
     assert_eq!(problem(rig.step(ask(container, IntentKind::Pause))), Some(wrong));
 }
 
 #[test]
 fn with_force_an_operator_asks_nobody() {
-    let mut rig = Rig::new();
-    let container = rig.warm(&spec(1));
+    let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     let out = rig.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
     assert!(out.contains(&Output::RemoveContainer { container }));
     assert_eq!(notice(&out), None);
@@ -352,18 +333,16 @@ fn a_pause_that_an_operator_insists_on_has_the_last_word_even_while_a_veto_holds
     rig.pass(SECOND);
     assert_eq!(opened(&rig.step(INSIST_ON_PAUSE(container))), Some((2, IntentKind::Pause)));
     assert!(noted(&rig.step(veto(2, container)), |e| matches!(e, Event::VetoIgnored { .. })));
-    assert!(denial(rig.reserve(&spec, Ask::default())).is_some(), "no grant keeps it either");
+    assert!(denial(rig.reserve(&spec, ASK)).is_some(), "no grant keeps it either");
     assert_eq!(closed(&rig.pass(SECOND)), [IntentEnd::Committed]);
     assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
 }
 
 #[test]
 fn a_pause_that_an_operator_insists_on_takes_leases_back_and_ends_no_run() {
-    let mut rig = Rig::new();
-    let spec = spec(2);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::new().with_warm(spec(2));
     rig.peer("n2");
-    let fence = rig.granted(&spec, Ask::default());
+    let fence = rig.granted(&spec, ASK);
     let recall = Output::SendRecall {
         to: NodeId::new("n2"),
         recall: Recall { owner: NodeId::new("n1"), owner_epoch: Epoch(1), fence },
@@ -382,20 +361,12 @@ fn a_peer_with_work_on_the_way_vetoes_and_one_without_does_not() {
     let mut rig = Rig::new();
     let spec = spec(1);
     rig.peer("n2");
-    let heard = |round| IntentNotice {
-        container: ContainerId { owner: NodeId::new("n2"), epoch: Epoch(1), number: 5 },
-        hash: spec.action_hash(),
-        round,
-        kind: IntentKind::Remove,
-        urgent: false,
-        window_us: SECOND,
-        last_copy: true,
-    };
+    let heard = |round| removal_at_n2(5, spec.action_hash(), round);
     let sent = |out: &[Output]| out.iter().any(|o| matches!(o, Output::SendVeto { .. }));
-    assert!(!sent(&rig.step(Input::IntentReceived { notice: heard(1) })));
+    assert!(!sent(&rig.step(heard(1))));
     rig.invoke(1, &spec);
-    assert!(sent(&rig.step(Input::IntentReceived { notice: heard(2) })));
-    assert!(!sent(&rig.step(Input::IntentReceived { notice: heard(2) })), "hearing it twice changes nothing");
+    assert!(sent(&rig.step(heard(2))));
+    assert!(!sent(&rig.step(heard(2))), "hearing it twice changes nothing");
 }
 
 #[test]
@@ -432,7 +403,7 @@ fn of_two_copies_one_owner_is_the_keeper_and_the_other_counts_its_own_as_spare()
 fn a_paused_copy_that_becomes_spare_is_kept_no_longer_than_a_spare_one() {
     let (mut rig, spec, container) = idle();
     rig.pass(SECOND);
-    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+    rig.step(paused(container));
     rig.pass(100 * SECOND);
     let weight = |name: &str| spec.action_hash().weight(&NodeId::new(name));
     let keeper = (2..).map(|n| format!("n{n}")).find(|name| weight(name) > weight("n1")).unwrap();
@@ -452,10 +423,9 @@ fn a_copy_that_only_a_grant_told_of_makes_none_here_spare() {
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     rig.advert(&keeper, &spec, Advert::default());
     rig.step(granted_by(&keeper, &reserve, Fence { epoch: Epoch(1), counter: 1 }, 1));
-    let container = started(&rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, start: true, ..Ask::default() }));
+    let container = started(&rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, start: true, ..ASK }));
     let container = container.unwrap();
-    rig.created(container);
-    let Some(ReserveAnswer::Granted { granted: Granted { fence, .. }, .. }) = answered(&rig.ready(container)) else {
+    let Some(ReserveAnswer::Granted { granted: Granted { fence, .. }, .. }) = answered(&rig.comes_up(container)) else {
         panic!()
     };
     rig.release(container, fence, 0);
@@ -464,16 +434,14 @@ fn a_copy_that_only_a_grant_told_of_makes_none_here_spare() {
 
 #[test]
 fn a_copy_that_nobody_else_shows_is_the_last() {
-    let mut rig = Rig::new();
-    let container = rig.warm(&spec(1));
+    let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     rig.peer("n2");
     assert!(notice(&rig.step(ask(container, IntentKind::Remove))).unwrap().2.last_copy);
 }
 
 #[test]
 fn an_intent_on_a_container_that_ends_is_told_to_be_over() {
-    let mut rig = Rig::new();
-    let container = rig.warm(&spec(1));
+    let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     rig.step(ask(container, IntentKind::Remove));
     let out = rig.step(Input::ContainerDied { container });
     assert!(noted(&out, |e| matches!(e, Event::IntentClosed { end: IntentEnd::Overtaken, .. })), "{out:?}");
@@ -485,20 +453,11 @@ fn who_hears_of_more_intents_than_it_remembers_still_objects() {
     let spec = spec(1);
     rig.peer("n2");
     rig.invoke(1, &spec);
-    let heard = |number, hash| IntentNotice {
-        container: ContainerId { owner: NodeId::new("n2"), epoch: Epoch(1), number },
-        hash,
-        round: 1,
-        kind: IntentKind::Remove,
-        urgent: false,
-        window_us: SECOND,
-        last_copy: true,
-    };
     let other = named("ns", "other", 1).action_hash();
     for number in 0..300 {
-        rig.step(Input::IntentReceived { notice: heard(number, other) });
+        rig.step(removal_at_n2(number, other, 1));
     }
-    let out = rig.step(Input::IntentReceived { notice: heard(300, spec.action_hash()) });
+    let out = rig.step(removal_at_n2(300, spec.action_hash(), 1));
     assert!(out.iter().any(|o| matches!(o, Output::SendVeto { .. })), "{out:?}");
 }
 
@@ -509,7 +468,7 @@ fn of_nine_removals_that_are_due_together_the_last_begins_when_the_first_have_en
     let containers: Vec<u64> = specs.iter().map(|spec| rig.warm(spec)).collect();
     rig.pass(20 * SECOND);
     for container in &containers {
-        rig.step(Input::PauseEnded { container: *container, charge_mb: Some(256) });
+        rig.step(paused(*container));
     }
     let opened = |out: &[Output]| out.iter().filter(|o| matches!(o, Output::Event(Event::IntentOpened { .. }))).count();
     let idle_us = rig.node.cfg().idle_timeout_us;

@@ -1,7 +1,6 @@
 //! Where the next slot comes from.
 
 use super::*;
-use crate::output::Denial;
 
 fn denied(reserve: &SendReserve) -> Input {
     Input::ReserveDenied { request: reserve.request.clone(), denial: Denial::NoCapacity }
@@ -16,9 +15,7 @@ fn denied_twice(rig: &mut Rig, reserve: &SendReserve) -> Vec<Output> {
 
 #[test]
 fn an_own_free_slot_comes_first() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
+    let (mut rig, spec, _) = Rig::new().with_warm(spec(1));
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
     let out = rig.invoke(1, &spec);
@@ -28,9 +25,7 @@ fn an_own_free_slot_comes_first() {
 
 #[test]
 fn a_held_lease_comes_before_a_new_reservation() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let fence = rig.held(1, &spec, 1);
+    let (mut rig, spec, fence) = Rig::new().with_lease(spec(1));
     let out = rig.invoke(2, &spec);
     let run = sent_run(&out).unwrap();
     assert_eq!((run.fence, run.to.as_str(), run.keep), (fence, "n2", 1));
@@ -39,11 +34,7 @@ fn a_held_lease_comes_before_a_new_reservation() {
 
 #[test]
 fn a_small_body_travels_with_the_reservation() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
-    let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
+    let (rig, _, reserve) = Rig::new().with_reserve_sent(spec(1));
     assert_eq!(reserve.run, Some(attempt(1)));
     assert_eq!((reserve.slots, reserve.wait_us), (1, 0), "no more slots than are queued");
     assert_eq!(rig.node.queued(), 0, "nothing else may run it now");
@@ -51,10 +42,7 @@ fn a_small_body_travels_with_the_reservation() {
 
 #[test]
 fn a_large_body_follows_its_grant() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
+    let (mut rig, spec) = Rig::new().beside(spec(1), FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
     assert_eq!(reserve.run, None);
     assert_eq!(rig.node.queued(), 1);
@@ -98,11 +86,9 @@ fn slow_owners_delay_a_start_by_about_the_time_that_it_takes() {
 
 #[test]
 fn a_paused_container_is_resumed_before_another_is_started() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
     rig.pass(12 * SECOND);
-    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+    rig.step(paused(container));
     let out = rig.invoke(1, &spec);
     assert!(out.contains(&Output::ResumeContainer { container }));
     assert_eq!(starts(&out), 0);
@@ -112,10 +98,7 @@ fn a_paused_container_is_resumed_before_another_is_started() {
 
 #[test]
 fn a_peers_paused_container_is_reserved_with_a_wait_and_without_the_body() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 });
+    let (mut rig, spec) = Rig::new().beside(spec(1), Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 });
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     assert!(reserve.wait_us > 0);
     assert_eq!(reserve.run, None);
@@ -123,10 +106,7 @@ fn a_peers_paused_container_is_reserved_with_a_wait_and_without_the_body() {
 
 #[test]
 fn a_short_queue_waits_rather_than_starts() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, container, run) = Rig::new().with_run(spec(1));
     let out = rig.invoke(2, &spec);
     assert_eq!((starts(&out), rig.node.queued()), (0, 1));
     let out = rig.finish(container, run, RunEnd::Answered);
@@ -135,10 +115,7 @@ fn a_short_queue_waits_rather_than_starts() {
 
 #[test]
 fn a_backlog_that_costs_more_than_a_start_is_worth_one() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, container, run) = Rig::new().with_run(spec(1));
     rig.pass(200 * MS);
     rig.finish(container, run, RunEnd::Answered);
     let mut out = Vec::new();
@@ -150,21 +127,14 @@ fn a_backlog_that_costs_more_than_a_start_is_worth_one() {
 
 #[test]
 fn a_run_slower_than_any_before_makes_a_start_worth_it() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
-    rig.invoke(1, &spec);
+    let (mut rig, spec, ..) = Rig::new().with_run(spec(1));
     assert_eq!(starts(&rig.invoke(2, &spec)), 0);
     assert_eq!(starts(&rig.pass(SECOND)), 1);
 }
 
 #[test]
 fn a_slow_run_at_a_peer_makes_a_start_worth_it_as_well() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
-    let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, reserve) = Rig::new().with_reserve_sent(spec(1));
     rig.grant_held(&reserve, 1);
     rig.advert("n2", &spec, Advert { free_bucket: 0, ..FREE });
     rig.invoke(2, &spec);
@@ -177,7 +147,7 @@ fn a_node_short_of_memory_asks_a_peer_with_room_to_start_one() {
     let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
     rig.warm(&named("ns", "other", 1));
     rig.peer("n2");
-    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(1_000) });
+    rig.step(facts("n2", Room::free(1_000)));
     let reserve = reserved(&rig.invoke(1, &spec(1))).unwrap();
     assert!(reserve.start && reserve.wait_us > 0);
     assert_eq!(reserve.run, None);
@@ -185,10 +155,7 @@ fn a_node_short_of_memory_asks_a_peer_with_room_to_start_one() {
 
 #[test]
 fn no_more_probes_are_under_way_than_a_peer_advertises_free_slots() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, Advert { free_bucket: 2, ..FREE });
+    let (mut rig, spec) = Rig::new().beside(spec(1), Advert { free_bucket: 2, ..FREE });
     assert!(reserved(&rig.invoke(1, &spec)).is_some());
     assert!(reserved(&rig.invoke(2, &spec)).is_some());
     let third = reserved(&rig.invoke(3, &spec)).unwrap();
@@ -214,10 +181,7 @@ fn begins(out: &[Output]) -> bool {
 
 #[test]
 fn a_burst_is_asked_for_at_a_peer_that_may_have_more_slots_than_gossip_can_tell() {
-    let mut rig = Rig::new();
-    let spec = spec(50);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
+    let (mut rig, spec) = Rig::new().beside(spec(50), FREE);
     let asked: Vec<SendReserve> = (1..=10)
         .filter_map(|id| {
             let out = rig.invoke(id, &spec);
@@ -231,10 +195,7 @@ fn a_burst_is_asked_for_at_a_peer_that_may_have_more_slots_than_gossip_can_tell(
 
 #[test]
 fn who_waited_in_vain_for_a_peer_that_might_have_had_more_starts_a_container() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
+    let (mut rig, spec) = Rig::new().beside(spec(1), FREE);
     let asked: Vec<SendReserve> = (1..=5).filter_map(|id| reserved(&rig.invoke(id, &spec))).collect();
     assert!(begins(&rig.step(denied(&asked[4]))), "it has none");
     let mut rig = Rig::new();
@@ -247,11 +208,7 @@ fn who_waited_in_vain_for_a_peer_that_might_have_had_more_starts_a_container() {
 
 #[test]
 fn calls_that_come_before_gossip_tells_of_a_container_that_granted_are_asked_for_there_and_start_none() {
-    let mut rig = Rig::new();
-    let spec = spec(50);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
-    let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, reserve) = Rig::new().with_reserve_sent(spec(50));
     rig.advert("n2", &spec, Advert::default());
     rig.grant_held(&reserve, 1);
     let shown = rig.node.view_of(&NodeId::new("n2"), Epoch(1)).map(Iterator::count);
@@ -281,9 +238,7 @@ fn a_backlog_is_not_sent_to_a_peer_that_has_one_slot() {
 
 #[test]
 fn a_peer_whose_grant_is_useless_is_not_asked_again_at_once() {
-    let (mut rig, spec) = (Rig::without_memory(), spec(1));
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
+    let (mut rig, spec) = Rig::without_memory().beside(spec(1), FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
     assert_eq!(reserved(&rig.step(granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 0))), None);
     assert!(reserved(&rig.pass(2 * SECOND)).is_some());
@@ -301,10 +256,7 @@ fn a_queue_that_waits_for_its_own_start_takes_what_a_peer_comes_to_have_free() {
 
 #[test]
 fn a_grant_tells_of_more_than_an_advert_from_before_the_container_was_there() {
-    let mut rig = Rig::new();
-    let spec = spec(50);
-    rig.peer("n2");
-    rig.advert("n2", &spec, Advert { warm: 0, paused: 0, starting: 1, free_bucket: 0 });
+    let (mut rig, spec) = Rig::new().beside(spec(50), Advert { warm: 0, paused: 0, starting: 1, free_bucket: 0 });
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     assert!(reserve.wait_us > 0);
     rig.pass(200 * MS);
@@ -318,11 +270,7 @@ fn a_grant_tells_of_more_than_an_advert_from_before_the_container_was_there() {
 
 #[test]
 fn what_an_owner_granted_in_an_earlier_life_tells_nothing_of_this_one() {
-    let mut rig = Rig::new();
-    let spec = spec(50);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
-    let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, reserve) = Rig::new().with_reserve_sent(spec(50));
     rig.step(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
     rig.grant_held(&reserve, 1);
     assert_eq!(reserved(&rig.invoke(2, &spec)), None);
@@ -330,11 +278,7 @@ fn what_an_owner_granted_in_an_earlier_life_tells_nothing_of_this_one() {
 
 #[test]
 fn what_an_owner_granted_of_an_older_revision_tells_nothing_of_the_new_one() {
-    let mut rig = Rig::new();
-    let spec = spec(50);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
-    let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, reserve) = Rig::new().with_reserve_sent(spec(50));
     let newer = newer(&spec);
     rig.step(Input::ActionChanged { spec: newer.clone() });
     rig.grant_held(&reserve, 1);
@@ -344,10 +288,8 @@ fn what_an_owner_granted_of_an_older_revision_tells_nothing_of_the_new_one() {
 
 /// A node without room, its peer that shows a free slot and denies it, and the action of which a call waits.
 fn denied_without_room() -> (Rig, Arc<ActionSpec>) {
-    let mut rig = Rig::with(Config { memory_mb: 128, ..Config::default() });
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, Advert { free_bucket: 1, ..FREE });
+    let (mut rig, spec) =
+        Rig::with(Config { memory_mb: 128, ..Config::default() }).beside(spec(1), Advert { free_bucket: 1, ..FREE });
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     let out = denied_twice(&mut rig, &reserve);
     assert_eq!((reserved(&out), rig.node.queued()), (None, 1));
@@ -363,10 +305,7 @@ fn who_asked_in_vain_as_a_container_was_being_paused_asks_again_once_gossip_show
 
 #[test]
 fn who_asked_in_vain_asks_again_at_once_where_gossip_has_shown_a_paused_container_since() {
-    let mut rig = Rig::without_memory();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, Advert { free_bucket: 1, ..FREE });
+    let (mut rig, spec) = Rig::without_memory().beside(spec(1), Advert { free_bucket: 1, ..FREE });
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     rig.advert("n2", &spec, Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 });
     let again = reserved(&rig.step(denied(&reserve))).unwrap();
@@ -400,7 +339,7 @@ fn full_of_work() -> Rig {
 }
 
 fn room(rig: &mut Rig, room_mb: u64) -> Vec<Output> {
-    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(room_mb) })
+    rig.step(facts("n2", Room::free(room_mb)))
 }
 
 #[test]
@@ -442,21 +381,17 @@ fn a_peer_that_comes_to_have_room_is_asked_once_more_to_start_one() {
 
 #[test]
 fn a_call_that_comes_as_its_container_is_being_paused_has_it_resumed_and_starts_none() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
     rig.pass(11 * SECOND + 100 * MS);
     assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
     assert!(!begins(&rig.invoke(1, &spec)));
-    let out = rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+    let out = rig.step(paused(container));
     assert_eq!((out.contains(&Output::ResumeContainer { container }), begins(&out)), (true, false));
 }
 
 #[test]
 fn an_engine_that_hangs_over_a_pause_is_not_waited_for() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
+    let (mut rig, spec, _) = Rig::new().with_warm(spec(1));
     rig.pass(11 * SECOND + 100 * MS);
     rig.invoke(1, &spec);
     assert_eq!(starts(&rig.pass(3 * SECOND)), 1);
@@ -464,11 +399,9 @@ fn an_engine_that_hangs_over_a_pause_is_not_waited_for() {
 
 #[test]
 fn an_engine_that_hangs_over_a_resume_is_not_waited_for() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
     rig.pass(12 * SECOND);
-    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+    rig.step(paused(container));
     assert!(rig.invoke(1, &spec).contains(&Output::ResumeContainer { container }));
     assert_eq!(starts(&rig.pass(SECOND)), 0);
     assert_eq!(starts(&rig.pass(3 * SECOND)), 1);
@@ -476,9 +409,7 @@ fn an_engine_that_hangs_over_a_resume_is_not_waited_for() {
 
 #[test]
 fn a_paused_container_is_resumed_for_a_queue_that_has_planned_starts_already() {
-    let mut rig = Rig::with(Config { parallel_starts: 1, ..Config::default() });
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::with(Config { parallel_starts: 1, ..Config::default() }).with_warm(spec(1));
     let (_, run) = ran(&rig.invoke(9, &spec)).unwrap();
     rig.pass(8 * SECOND);
     rig.finish(container, run, RunEnd::Answered);
@@ -486,20 +417,15 @@ fn a_paused_container_is_resumed_for_a_queue_that_has_planned_starts_already() {
     let mut out = rig.invoke(1, &spec);
     (2..=3).for_each(|id| out.extend(rig.invoke(id, &spec)));
     assert_eq!(starts(&out), 1);
-    assert!(
-        rig.step(Input::PauseEnded { container, charge_mb: Some(256) })
-            .contains(&Output::ResumeContainer { container })
-    );
+    assert!(rig.step(paused(container)).contains(&Output::ResumeContainer { container }));
 }
 
 #[test]
 fn a_slow_resume_is_not_the_last_one() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
     for id in 1..=3 {
         rig.pass(12 * SECOND);
-        rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+        rig.step(paused(container));
         assert!(rig.invoke(id, &spec).contains(&Output::ResumeContainer { container }), "{id}");
         rig.now = rig.now + 2 * SECOND;
         let (_, run) = ran(&rig.step(Input::ResumeEnded { container, ok: true })).unwrap();
@@ -539,10 +465,7 @@ fn a_large_body_does_not_travel_with_a_request_for_a_slot_whoever_keeps_it() {
 
 #[test]
 fn the_time_that_the_journal_takes_is_not_taken_for_the_way_to_a_peer() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
+    let (mut rig, spec) = Rig::new().beside(spec(1), FREE);
     let reserve = reserved(&rig.invoke_journaled(1, &spec, 100, 0)).unwrap();
     rig.pass(SECOND);
     rig.grant_held(&reserve, 1);
@@ -551,9 +474,6 @@ fn the_time_that_the_journal_takes_is_not_taken_for_the_way_to_a_peer() {
 
 #[test]
 fn a_grant_that_was_waited_for_leaves_time_to_use_it() {
-    let mut rig = Rig::with(Config { ttl_us: SECOND, ..Config::default() });
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, PAUSED);
+    let (mut rig, spec) = Rig::with(Config { ttl_us: SECOND, ..Config::default() }).beside(spec(1), PAUSED);
     assert_eq!(reserved(&rig.invoke(1, &spec)).unwrap().wait_us, SECOND / 2);
 }

@@ -62,23 +62,17 @@ fn bytes_are_given_back_when_an_activation_leaves_the_queue() {
 
 #[test]
 fn a_caller_that_leaves_takes_its_activation_out_of_the_queue() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = started(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, container) = Rig::new().with_start(spec(1));
     rig.invoke(2, &spec);
     rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
-    rig.created(container);
-    let out = rig.ready(container);
+    let out = rig.comes_up(container);
     assert_eq!(ran(&out).map(|(id, _)| id), Some(ActivationId(2)));
     assert!(!rig.node.knows_activation(ActivationId(1)));
 }
 
 #[test]
 fn a_caller_that_leaves_does_not_end_a_run() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, _, container, run) = Rig::new().with_run(spec(1));
     let out = rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     assert!(out.is_empty(), "{out:?}");
     assert_eq!(rig.free(container), 0);
@@ -88,24 +82,17 @@ fn a_caller_that_leaves_does_not_end_a_run() {
 
 #[test]
 fn one_that_never_reached_its_container_returns_to_its_old_place() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, container, run) = Rig::new().with_run(spec(1));
     rig.invoke(2, &spec);
     let out = rig.finish(container, run, RunEnd::NeverStarted);
     let next = started(&out).unwrap();
-    rig.created(next);
-    let out = rig.ready(next);
+    let out = rig.comes_up(next);
     assert_eq!(ran(&out).map(|(id, _)| id), Some(ActivationId(1)), "before 2, which came later");
 }
 
 #[test]
 fn one_whose_caller_left_does_not_return_to_the_queue() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, _, container, run) = Rig::new().with_run(spec(1));
     rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     let out = rig.finish(container, run, RunEnd::NeverStarted);
     assert_eq!(refused(&out), [(1, Refusal::Cancelled)], "its task still waits for an end");
@@ -125,8 +112,7 @@ fn one_that_three_containers_did_not_take_is_given_up() {
         if n < 3 {
             assert!(refused(&out).is_empty());
             container = started(&out).unwrap();
-            rig.created(container);
-            out = rig.ready(container);
+            out = rig.comes_up(container);
         }
     }
     assert_eq!(refused(&out), [(1, Refusal::StartFailed)]);
@@ -134,26 +120,19 @@ fn one_that_three_containers_did_not_take_is_given_up() {
 
 #[test]
 fn a_container_that_an_answer_spoiled_ends_its_other_runs_and_takes_no_more() {
-    let mut rig = Rig::new();
-    let spec = spec(2);
-    let container = rig.warm(&spec);
-    let (_, first) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, container, first) = Rig::new().with_run(spec(2));
     let (_, second) = ran(&rig.invoke(2, &spec)).unwrap();
     let out = rig.finish(container, first, RunEnd::Spoiled);
     assert!(refused(&out).is_empty() && !out.contains(&Output::RemoveContainer { container }));
     assert!(!rig.node.knows_activation(ActivationId(1)), "it has its answer");
     let next = started(&rig.invoke(3, &spec)).unwrap();
     assert!(rig.finish(container, second, RunEnd::Answered).contains(&Output::RemoveContainer { container }));
-    rig.created(next);
-    assert_eq!(ran(&rig.ready(next)).map(|(id, _)| id), Some(ActivationId(3)));
+    assert_eq!(ran(&rig.comes_up(next)).map(|(id, _)| id), Some(ActivationId(3)));
 }
 
 #[test]
 fn one_whose_container_died_before_taking_it_returns_to_the_queue() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, _, container, run) = Rig::new().with_run(spec(1));
     rig.step(Input::ContainerDied { container });
     rig.finish(container, run, RunEnd::NeverStarted);
     assert_eq!(rig.node.queued(), 1);
@@ -161,10 +140,7 @@ fn one_whose_container_died_before_taking_it_returns_to_the_queue() {
 
 #[test]
 fn it_returns_to_the_queue_however_long_its_container_is_gone() {
-    let mut rig = Rig::with(Config { max_hold_us: SECOND, ..Config::default() });
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, _, container, run) = Rig::with(Config { max_hold_us: SECOND, ..Config::default() }).with_run(spec(1));
     rig.step(Input::ContainerDied { container });
     rig.step(Input::RemoveEnded { container });
     rig.pass(20 * SECOND);
@@ -174,10 +150,7 @@ fn it_returns_to_the_queue_however_long_its_container_is_gone() {
 
 #[test]
 fn a_run_that_ends_after_its_container_died_leaves_nothing_behind() {
-    let mut rig = Rig::new();
-    let spec = spec(2);
-    let container = rig.warm(&spec);
-    let (_, first) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, container, first) = Rig::new().with_run(spec(2));
     let (_, second) = ran(&rig.invoke(2, &spec)).unwrap();
     rig.finish(container, first, RunEnd::Lost);
     rig.step(Input::RemoveEnded { container });
@@ -188,10 +161,8 @@ fn a_run_that_ends_after_its_container_died_leaves_nothing_behind() {
 
 #[test]
 fn an_activation_that_finds_no_slot_in_time_is_refused() {
-    let mut rig = Rig::with(Config { max_queue_wait_us: 2 * SECOND, ..Config::default() });
-    let spec = spec(1);
-    rig.warm(&spec);
-    rig.invoke(1, &spec);
+    let (mut rig, spec, ..) =
+        Rig::with(Config { max_queue_wait_us: 2 * SECOND, ..Config::default() }).with_run(spec(1));
     rig.invoke(2, &spec);
     let early = rig.pass(2 * SECOND - 1);
     assert!(refused(&early).is_empty());
@@ -202,10 +173,8 @@ fn an_activation_that_finds_no_slot_in_time_is_refused() {
 #[test]
 fn what_was_promised_waits_for_a_slot_longer_than_a_caller() {
     let wait = Config::default().max_queue_wait_us;
-    let mut rig = Rig::with(Config { max_promise_wait_us: 2 * wait, ..Config::default() });
-    let spec = spec(1);
-    rig.warm(&spec);
-    rig.invoke(1, &spec);
+    let (mut rig, spec, ..) =
+        Rig::with(Config { max_promise_wait_us: 2 * wait, ..Config::default() }).with_run(spec(1));
     rig.invoke_journaled(2, &spec, 100, 0);
     rig.invoke(3, &spec);
     rig.invoke(4, &spec);
@@ -240,39 +209,32 @@ fn what_was_promised_waits_for_an_engine_that_is_away() {
     rig.invoke_journaled(2, &spec, 100, 0);
     for _ in 0..3 {
         let container = started(&out).unwrap();
-        out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Away });
-        out.extend(rig.step(Input::RemoveEnded { container }));
+        out = fails(&mut rig, container, StartFailure::Away);
     }
     assert_eq!((starts(&out), refused(&out)), (0, vec![(1, Refusal::StartFailed)]));
     let container = started(&rig.pass(3 * SECOND)).unwrap();
-    rig.created(container);
-    assert!(ran(&rig.ready(container)).is_some());
+    assert!(ran(&rig.comes_up(container)).is_some());
 }
 
 #[test]
 fn while_the_engine_is_away_a_peer_with_room_starts_what_was_promised() {
     let (mut rig, spec) = (Rig::new(), spec(1));
     rig.peer("n2");
-    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(4096) });
+    rig.step(facts("n2", Room::free(4096)));
     let mut out = rig.invoke_journaled(1, &spec, 100, 0);
     // Its home may have been asked before.
     out.extend(rig.pass(SECOND));
     for _ in 0..3 {
         let container = started(&out).unwrap();
-        out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Away });
-        out.extend(rig.step(Input::RemoveEnded { container }));
+        out = fails(&mut rig, container, StartFailure::Away);
     }
     assert!(reserved(&out).is_some_and(|reserve| reserve.start), "{out:?}");
 }
 
 #[test]
 fn a_promise_that_all_peers_refused_asks_them_again_after_a_minute() {
-    let mut rig = beside_a_roomy_peer();
-    let mut out = rig.invoke_journaled(1, &spec(1), 100, 0);
-    out.extend(rig.pass(SECOND));
-    let request = reserved(&out).unwrap().request.clone();
-    let denial = crate::output::Denial::NoCapacity;
-    let mut out = rig.step(Input::ReserveDenied { request, denial });
+    let (mut rig, request) = asked_for_a_start(|rig, id, spec| rig.invoke_journaled(id, spec, 100, 0));
+    let mut out = rig.step(denied(&request, Denial::NoCapacity));
     out.extend(rig.pass(30 * SECOND));
     assert!(reserved(&out).is_none() && refused(&out).is_empty(), "{out:?}");
     assert!(reserved(&rig.pass(40 * SECOND)).is_some());
@@ -282,38 +244,34 @@ fn a_promise_that_all_peers_refused_asks_them_again_after_a_minute() {
 fn beside_a_roomy_peer() -> Rig {
     let mut rig = Rig::with(Config { memory_mb: 64, ..Config::default() });
     rig.peer("n2");
-    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(4096) });
+    rig.step(facts("n2", Room::free(4096)));
     rig
+}
+
+/// The same, once the call that `invoke` makes has asked the peer for a start.
+fn asked_for_a_start(invoke: fn(&mut Rig, u128, &Arc<ActionSpec>) -> Vec<Output>) -> (Rig, RequestId) {
+    let mut rig = beside_a_roomy_peer();
+    let out = [invoke(&mut rig, 1, &spec(1)), rig.pass(SECOND)].concat();
+    (rig, reserved(&out).unwrap().message.request)
 }
 
 #[test]
 fn a_call_asks_the_peer_that_an_earlier_one_asked_in_vain() {
-    let mut rig = beside_a_roomy_peer();
-    let mut out = rig.invoke_journaled(1, &spec(1), 100, 0);
-    out.extend(rig.pass(SECOND));
-    let request = reserved(&out).unwrap().request.clone();
-    let denial = crate::output::Denial::NoCapacity;
-    assert!(reserved(&rig.step(Input::ReserveDenied { request, denial })).is_none());
+    let (mut rig, request) = asked_for_a_start(|rig, id, spec| rig.invoke_journaled(id, spec, 100, 0));
+    assert!(reserved(&rig.step(denied(&request, Denial::NoCapacity))).is_none());
     assert!(reserved(&rig.invoke(2, &spec(1))).unwrap().start);
 }
 
 #[test]
 fn calls_that_wait_do_not_all_ask_one_peer_for_a_start_at_once() {
-    let mut rig = beside_a_roomy_peer();
-    let mut out = rig.invoke(1, &spec(1));
-    out.extend(rig.pass(SECOND));
-    let request = reserved(&out).unwrap().request.clone();
+    let (mut rig, request) = asked_for_a_start(Rig::invoke);
     assert!(reserved(&rig.invoke(2, &spec(1))).is_none());
-    let denial = crate::output::Denial::NoCapacity;
-    assert!(reserved(&rig.step(Input::ReserveDenied { request, denial })).is_none(), "the denial is for both");
+    assert!(reserved(&rig.step(denied(&request, Denial::NoCapacity))).is_none(), "the denial is for both");
 }
 
 #[test]
 fn a_start_at_a_peer_that_may_never_have_heard_of_it_is_asked_for_again() {
-    let mut rig = beside_a_roomy_peer();
-    let mut out = rig.invoke(1, &spec(1));
-    out.extend(rig.pass(SECOND));
-    let request = reserved(&out).unwrap().request.clone();
+    let (mut rig, request) = asked_for_a_start(Rig::invoke);
     let out = rig.step(Input::ReserveFailed { request, never_sent: false });
     assert!(reserved(&out).is_none() && refused(&out).is_empty(), "{out:?}");
     assert!(reserved(&rig.pass(2 * SECOND)).unwrap().start);
@@ -325,10 +283,7 @@ fn a_peer_that_has_not_the_slot_that_gossip_showed_is_asked_to_start_a_container
     rig.advert("n2", &spec(1), FREE);
     let reserve = reserved(&rig.invoke(1, &spec(1))).unwrap();
     assert!(!reserve.start);
-    let denied = |reserve: SendReserve| {
-        let denial = crate::output::Denial::NoCapacity;
-        Input::ReserveDenied { request: reserve.request.clone(), denial }
-    };
+    let denied = |reserve: SendReserve| denied(&reserve.request, Denial::NoCapacity);
     let waits = reserved(&rig.step(denied(reserve))).unwrap();
     assert!(waits.wait_us > 0 && !waits.start, "a slot that comes free is sooner there: {waits:?}");
     let mut out = rig.step(denied(waits));
@@ -339,21 +294,15 @@ fn a_peer_that_has_not_the_slot_that_gossip_showed_is_asked_to_start_a_container
 
 #[test]
 fn a_new_revision_is_asked_for_where_the_old_one_was_refused() {
-    let mut rig = beside_a_roomy_peer();
-    let mut out = rig.invoke(1, &spec(1));
-    out.extend(rig.pass(SECOND));
-    let request = reserved(&out).unwrap().request.clone();
-    let denial = crate::output::Denial::StaleRevision;
-    assert!(reserved(&rig.step(Input::ReserveDenied { request, denial })).is_none());
+    let (mut rig, request) = asked_for_a_start(Rig::invoke);
+    assert!(reserved(&rig.step(denied(&request, Denial::StaleRevision))).is_none());
     let newer = ActionSpec { revision: revision(2), ..(*spec(1)).clone() };
     assert!(reserved(&rig.step(Input::ActionChanged { spec: Arc::new(newer) })).is_some());
 }
 
 #[test]
 fn code_that_fails_to_initialise_refuses_all_that_wait_for_it() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = started(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, container) = Rig::new().with_start(spec(1));
     rig.invoke(2, &spec);
     rig.created(container);
     let out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Init });
@@ -374,19 +323,10 @@ fn an_engine_that_fails_three_times_in_a_row_refuses_the_queue() {
     assert_eq!(starts(&out), 0);
 }
 
-/// The first start here has shown that this host can't run the action.
-fn unfit(rig: &mut Rig, spec: &Arc<ActionSpec>) -> Vec<Output> {
-    let container = started(&rig.invoke(1, spec)).unwrap();
-    let mut out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Unfit });
-    out.extend(rig.step(Input::RemoveEnded { container }));
-    out
-}
-
 #[test]
 fn a_node_that_lacks_what_an_action_needs_refuses_it_at_once_where_nobody_else_is() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    assert_eq!(refused(&unfit(&mut rig, &spec)), [(1, Refusal::StartFailed)]);
+    let (mut rig, spec, container) = Rig::new().with_start(spec(1));
+    assert_eq!(refused(&fails(&mut rig, container, StartFailure::Unfit)), [(1, Refusal::StartFailed)]);
     assert_eq!(refused(&rig.invoke(2, &spec)), [(2, Refusal::StartFailed)]);
     rig.pass(30 * SECOND);
     assert_eq!(starts(&rig.invoke(3, &spec)), 1, "somebody may have installed it");
@@ -396,8 +336,7 @@ fn a_node_that_lacks_what_an_action_needs_refuses_it_at_once_where_nobody_else_i
 fn a_node_that_lacks_what_an_action_needs_asks_a_peer_to_start_it() {
     let mut rig = Rig::new();
     rig.peer("n2");
-    let room = Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(4096) };
-    rig.step(room);
+    rig.step(facts("n2", Room::free(4096)));
     let spec = spec(1);
     rig.invoke(1, &spec);
     // Its home may have been asked before.
@@ -406,7 +345,7 @@ fn a_node_that_lacks_what_an_action_needs_asks_a_peer_to_start_it() {
     let reserve = reserved(&out).unwrap();
     assert!(reserve.start, "{reserve:?}");
     assert_eq!((starts(&out), refused(&out)), (0, Vec::new()));
-    let denied = Input::ReserveDenied { request: reserve.request.clone(), denial: crate::output::Denial::NoCapacity };
+    let denied = Input::ReserveDenied { request: reserve.request.clone(), denial: Denial::NoCapacity };
     assert_eq!(refused(&rig.step(denied)), [(1, Refusal::StartFailed)], "nobody is left to ask");
 }
 
@@ -417,16 +356,15 @@ fn a_node_that_lacks_what_an_action_needs_waits_for_a_peer_that_has_no_room_at_t
     let spec = spec(1);
     let out = rig.invoke(1, &spec);
     let container = started(&out).or_else(|| started(&rig.pass(SECOND))).unwrap();
-    let mut out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Unfit });
-    out.extend(rig.step(Input::RemoveEnded { container }));
+    let mut out = fails(&mut rig, container, StartFailure::Unfit);
     out.extend(rig.pass(SECOND));
     assert!(refused(&out).is_empty() && reserved(&out).is_none(), "{out:?}");
     let mut later = Rig { node: rig.node.clone(), now: rig.now };
     assert!(matches!(refused(&later.pass(10 * SECOND))[..], [(1, Refusal::NoCapacity { .. })]));
-    let room = Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(4096) };
+    let room = facts("n2", Room::free(4096));
     let request = reserved(&rig.step(room)).unwrap().request.clone();
     // Somebody else was faster.
-    let out = rig.step(Input::ReserveDenied { request, denial: crate::output::Denial::NoRoom });
+    let out = rig.step(Input::ReserveDenied { request, denial: Denial::NoRoom });
     assert!(refused(&out).is_empty() && reserved(&out).is_none(), "{out:?}");
     // Gossip says nothing again that has not changed.
     assert_eq!(reserved(&rig.pass(SECOND)), None);
@@ -435,15 +373,13 @@ fn a_node_that_lacks_what_an_action_needs_waits_for_a_peer_that_has_no_room_at_t
 
 #[test]
 fn starts_that_fail_beside_a_warm_container_rest_for_a_while() {
-    let (mut rig, spec) = (Rig::new(), spec(1));
-    let warm = rig.warm(&spec);
+    let (mut rig, spec, warm) = Rig::new().with_warm(spec(1));
     ran(&rig.invoke(1, &spec)).unwrap();
     let mut out = rig.invoke(2, &spec);
     out.extend(rig.pass(5 * SECOND));
     for _ in 0..3 {
         let container = started(&out).unwrap();
-        out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Engine });
-        out.extend(rig.step(Input::RemoveEnded { container }));
+        out = fails(&mut rig, container, StartFailure::Engine);
     }
     out.extend(rig.pass(SECOND));
     out.extend(rig.step(Input::ContainerDied { container: warm }));
@@ -458,21 +394,16 @@ fn a_queue_whose_starts_wait_for_other_images_is_not_refused_however_often() {
     let mut out = rig.invoke(1, &spec);
     for _ in 0..5 {
         let container = started(&out).unwrap();
-        out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Busy });
-        out.extend(rig.step(Input::RemoveEnded { container }));
+        out = fails(&mut rig, container, StartFailure::Busy);
         assert!(!out.iter().any(|o| matches!(o, Output::Refuse { .. })), "{out:?}");
     }
     let container = started(&out).unwrap();
-    rig.created(container);
-    assert!(ran(&rig.ready(container)).is_some());
+    assert!(ran(&rig.comes_up(container)).is_some());
 }
 
 #[test]
 fn a_run_over_its_time_out_takes_its_slot_and_its_container_with_it() {
-    let mut rig = Rig::new();
-    let spec = spec(2);
-    let container = rig.warm(&spec);
-    let (_, late) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, container, late) = Rig::new().with_run(spec(2));
     let (_, other) = ran(&rig.invoke(2, &spec)).unwrap();
     rig.finish(container, late, RunEnd::TimedOut);
     assert_eq!(rig.state(container), Some(Lifecycle::Retiring), "the other run may finish");
@@ -482,11 +413,8 @@ fn a_run_over_its_time_out_takes_its_slot_and_its_container_with_it() {
 
 #[test]
 fn the_first_run_after_a_start_is_cold_and_the_next_is_not() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = started(&rig.invoke(1, &spec)).unwrap();
-    rig.created(container);
-    let out = rig.ready(container);
+    let (mut rig, spec, container) = Rig::new().with_start(spec(1));
+    let out = rig.comes_up(container);
     assert!(out.iter().any(|o| matches!(o, Output::RunLocal { served: Served::Cold, .. })));
     rig.finish(container, ran(&out).unwrap().1, RunEnd::Answered);
     let out = rig.invoke(2, &spec);
@@ -495,10 +423,8 @@ fn the_first_run_after_a_start_is_cold_and_the_next_is_not() {
 
 #[test]
 fn an_activation_that_may_have_run_ends_as_that_even_when_its_caller_leaves_while_it_waits() {
-    let mut rig = Rig::without_memory();
-    let spec = Arc::new(ActionSpec { idempotent: true, ..(*spec(1)).clone() });
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
+    let (mut rig, spec) =
+        Rig::without_memory().beside(Arc::new(ActionSpec { idempotent: true, ..(*spec(1)).clone() }), FREE);
     let request = reserved(&rig.invoke(1, &spec)).unwrap().request.clone();
     for _ in 0..2 {
         rig.step(Input::ReserveFailed { request: request.clone(), never_sent: false });
@@ -509,10 +435,7 @@ fn an_activation_that_may_have_run_ends_as_that_even_when_its_caller_leaves_whil
 
 #[test]
 fn one_that_is_taken_back_frees_its_slot_and_leaves_its_container_warm() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, container, run) = Rig::new().with_run(spec(1));
     rig.invoke(2, &spec);
     let out = rig.finish(container, run, RunEnd::Withdrawn);
     assert_eq!(ran(&out).map(|(id, _)| id), Some(ActivationId(2)), "the slot serves the next");
@@ -538,10 +461,7 @@ fn one_that_is_taken_back_from_a_container_that_died_has_no_answer_in_its_histor
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
     rig.step(Input::ContainerDied { container });
     let out = rig.finish(container, run, RunEnd::Withdrawn);
-    let ends = out.iter().filter_map(|output| match output {
-        Output::History(record) => Some(&record.what),
-        _ => None,
-    });
+    let ends = pick!(out, Output::History(record) => &record.what);
     let ends = ends.filter_map(|what| match what {
         Fact::Ended { end, .. } => Some(*end),
         _ => None,
@@ -551,9 +471,7 @@ fn one_that_is_taken_back_from_a_container_that_died_has_no_answer_in_its_histor
 
 #[test]
 fn bodies_in_the_journal_count_against_the_nodes_bytes_until_they_are_dropped() {
-    let mut rig = Rig::with(Config { queue_bytes: 1_000, ..Config::default() });
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::with(Config { queue_bytes: 1_000, ..Config::default() }).with_warm(spec(1));
     let promised = refused(&rig.invoke_journaled(4, &spec, 900, 0));
     assert!(matches!(promised[..], [(4, Refusal::QueueFull { .. })]), "half is for calls that somebody waits for");
     let (_, run) = ran(&rig.invoke_journaled(1, &spec, 500, 0)).unwrap();
@@ -607,17 +525,9 @@ fn one_that_may_have_run_before_a_restart_is_never_told_as_not_run() {
 
 #[test]
 fn a_run_that_is_withdrawn_leaves_the_first_one_after_a_start_to_the_next() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = started(&rig.invoke(1, &spec)).unwrap();
-    rig.created(container);
-    let out = rig.ready(container);
-    let served = |out: &[Output]| {
-        out.iter().find_map(|o| match o {
-            Output::RunLocal { served, run, .. } => Some((*served, *run)),
-            _ => None,
-        })
-    };
+    let (mut rig, spec, container) = Rig::new().with_start(spec(1));
+    let out = rig.comes_up(container);
+    let served = |out: &[Output]| pick!(out, Output::RunLocal { served, run, .. } => (*served, *run)).next();
     let (first, run) = served(&out).unwrap();
     rig.finish(container, run, RunEnd::Withdrawn);
     let counted = rig.node.containers().next().map(|c| (c.container.runs_started, c.container.runs_ended));
@@ -648,4 +558,9 @@ fn one_that_is_withdrawn_or_refused_and_asked_for_again_has_one_end_in_its_histo
     judged(rig.step(Input::StopRequested { deadline_us: SECOND }));
     let out = judged(rig.invoke_journaled(1, &spec, 100, 0));
     assert_eq!(refused(&out), [(1, Refusal::Draining)]);
+}
+
+/// The container's start fails, and the engine removes it.
+fn fails(rig: &mut Rig, container: u64, failure: StartFailure) -> Vec<Output> {
+    [Input::ContainerFailed { container, failure }, Input::RemoveEnded { container }].map(|i| rig.step(i)).concat()
 }

@@ -16,11 +16,7 @@ fn in_slot(slot: usize, spec: &ActionSpec, advert: Advert) -> Input {
 }
 
 fn published(out: &[Output]) -> Vec<Advert> {
-    let adverts = out.iter().filter_map(|o| match o {
-        Output::PublishAdvert { advert, .. } => Some(*advert),
-        _ => None,
-    });
-    adverts.collect()
+    pick!(out, Output::PublishAdvert { advert, .. } => *advert).collect()
 }
 
 #[test]
@@ -40,9 +36,7 @@ fn an_older_epoch_never_replaces_a_newer() {
 
 #[test]
 fn a_newer_epoch_voids_what_the_older_granted_and_showed() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
+    let (mut rig, spec, _) = Rig::new().with_lease(spec(1));
     let out = rig.step(up(2));
     assert!(noted(&out, |e| matches!(e, Event::LeaseLost { .. })));
     assert_eq!(rig.node.held_leases().count(), 0);
@@ -52,10 +46,7 @@ fn a_newer_epoch_voids_what_the_older_granted_and_showed() {
 
 #[test]
 fn a_grant_of_an_epoch_that_is_over_is_not_held() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.step(up(1));
-    rig.step(advert(&spec, 1, FREE));
+    let (mut rig, spec) = Rig::new().beside(spec(1), FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
     rig.step(up(2));
     rig.grant_held(&reserve, 1);
@@ -64,10 +55,7 @@ fn a_grant_of_an_epoch_that_is_over_is_not_held() {
 
 #[test]
 fn a_dead_peers_adverts_are_forgotten_and_its_return_is_told() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.step(up(1));
-    rig.step(advert(&spec, 1, FREE));
+    let (mut rig, spec) = Rig::new().beside(spec(1), FREE);
     let out = rig.step(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
     assert!(noted(&out, |e| matches!(e, Event::PeerDown { .. })));
     assert_eq!(rig.node.live_peers(), 0);
@@ -140,21 +128,16 @@ fn a_backlog_goes_to_a_peer_that_begins_to_show_free_slots() {
 
 #[test]
 fn an_advert_tells_states_and_free_slots_in_buckets() {
-    let mut rig = Rig::new();
-    let spec = spec(4);
-    let container = started(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, _, container) = Rig::new().with_start(spec(4));
     rig.pass(SECOND);
-    rig.created(container);
-    let out = rig.ready(container);
+    let out = rig.comes_up(container);
     let shown = Advert { warm: 1, paused: 0, starting: 0, free_bucket: 2 };
     assert_eq!(published(&out), [shown], "three of four slots are free");
 }
 
 #[test]
 fn adverts_of_one_action_keep_their_distance_and_the_last_state_is_told() {
-    let mut rig = Rig::new();
-    let spec = spec(4);
-    rig.warm(&spec);
+    let (mut rig, spec, _) = Rig::new().with_warm(spec(4));
     rig.pass(SECOND);
     let mut runs = Vec::new();
     for id in 1..=4 {
@@ -168,9 +151,7 @@ fn adverts_of_one_action_keep_their_distance_and_the_last_state_is_told() {
 
 #[test]
 fn what_is_gone_is_told_as_a_value() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     rig.step(Input::ContainerDied { container });
     rig.step(Input::RemoveEnded { container });
     assert_eq!(published(&rig.pass(SECOND)).last(), Some(&Advert::default()));
@@ -226,8 +207,7 @@ fn peers_hear_of_the_first_free_slots_at_once() {
     let out = rig.invoke(1, &spec);
     assert_eq!(published(&out), [Advert { starting: 1, ..Advert::default() }]);
     let container = started(&out).unwrap();
-    rig.created(container);
-    let out = rig.ready(container);
+    let out = rig.comes_up(container);
     assert_eq!(published(&out), [], "who hears that it is coming may wait for it");
     let (_, run) = ran(&out).unwrap();
     let free = Advert { warm: 1, free_bucket: 1, ..Advert::default() };

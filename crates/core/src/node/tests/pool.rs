@@ -104,7 +104,7 @@ impl Pool {
     pub(super) fn lend(&mut self, spec: &Arc<ActionSpec>) -> Vec<Output> {
         self.rig.peer("n2");
         self.calls += 1;
-        let ask = Ask { number: self.calls as u64, wait_us: SECOND, run: Some(self.calls), ..Ask::default() };
+        let ask = Ask { number: self.calls as u64, wait_us: SECOND, run: Some(self.calls), ..ASK };
         let out = self.rig.reserve_out("n2", spec, ask);
         let mut out = self.settle(out);
         let Some(ReserveAnswer::Granted { granted, run: Some(run), .. }) = answered(&out) else { panic!("{out:?}") };

@@ -3,7 +3,6 @@
 use super::pool::{HELD_MB, Pool, functions};
 use super::*;
 use crate::container::Lifecycle::{Paused, Warm};
-use crate::output::Denial;
 
 fn removed(out: &[Output]) -> usize {
     out.iter().filter(|o| matches!(o, Output::RemoveContainer { .. })).count()
@@ -159,7 +158,7 @@ fn nothing_is_evicted_for_a_call_that_would_not_fit_even_then() {
 #[test]
 fn a_peer_that_asks_for_a_start_gets_idle_memory_but_not_that_of_long_runs() {
     let (mut pool, [own, first, second]) = (Pool::of(256), functions());
-    let ask = |number| Ask { number, start: true, wait_us: SECOND, run: Some(number.into()), ..Ask::default() };
+    let ask = |number| Ask { number, start: true, wait_us: SECOND, run: Some(number.into()), ..ASK };
     pool.run(&own);
     let out = pool.rig.reserve_out("n2", &first, ask(8));
     assert!(matches!(answered(&pool.settle(out)), Some(ReserveAnswer::Granted { .. })));
@@ -174,12 +173,7 @@ fn placed(rooms: &[Room]) -> Option<String> {
     pool.pass(12 * SECOND);
     for (n, room) in rooms.iter().enumerate() {
         pool.rig.peer(&format!("p{n}"));
-        pool.step(Input::PeerFacts {
-            peer: NodeId::new(&format!("p{n}")),
-            epoch: Epoch(1),
-            draining: false,
-            room: *room,
-        });
+        pool.step(facts(&format!("p{n}"), *room));
     }
     reserved(&pool.call(&spec(1))).filter(|reserve| reserve.start).map(|reserve| reserve.to.to_string())
 }
@@ -202,7 +196,7 @@ fn a_call_for_which_a_container_is_resumed_here_starts_none_at_a_peer_that_has_m
     rig.pass(12 * SECOND);
     rig.step(Input::PauseEnded { container, charge_mb: Some(HELD_MB) });
     rig.peer("n2");
-    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room: Room::free(1024) });
+    rig.step(facts("n2", Room::free(1024)));
     let out = rig.invoke(2, &slow);
     assert_eq!((out.contains(&Output::ResumeContainer { container }), reserved(&out)), (true, None));
 }
@@ -238,7 +232,7 @@ fn a_call_that_makes_room_here_asks_no_peer_to_start_as_well_however_quick_start
     pool.pass(12 * SECOND);
     pool.rig.peer("n2");
     let room = Room { ready_mb: 0, unused_mb: 256, total_mb: 256, idle_s: 0 };
-    pool.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: false, room });
+    pool.step(facts("n2", room));
     let out = [pool.call(&new), pool.pass(200 * MS)].concat();
     assert_eq!((pool.runs_of(&new), reserved(&out)), (1, None));
 }

@@ -1,23 +1,18 @@
 //! Newer revisions and deletions of an action.
 
 use super::*;
-use crate::output::{Denial, Refusal};
+use crate::output::Refusal;
 
 #[test]
 fn a_newer_revision_retires_the_containers_of_the_older() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
     let out = rig.step(Input::ActionChanged { spec: newer(&spec) });
     assert!(out.contains(&Output::RemoveContainer { container }));
 }
 
 #[test]
 fn a_run_of_the_older_revision_finishes_in_its_container() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, container, run) = Rig::new().with_run(spec(1));
     rig.step(Input::ActionChanged { spec: newer(&spec) });
     assert_eq!(rig.state(container), Some(Lifecycle::Retiring));
     assert!(rig.finish(container, run, RunEnd::Answered).contains(&Output::RemoveContainer { container }));
@@ -25,25 +20,19 @@ fn a_run_of_the_older_revision_finishes_in_its_container() {
 
 #[test]
 fn an_older_revision_never_replaces_a_newer() {
-    let mut rig = Rig::new();
-    let spec = newer(&spec(1));
-    let container = rig.warm(&spec);
-    let out = rig.step(Input::ActionChanged { spec: super::spec(1) });
+    let (mut rig, _, container) = Rig::new().with_warm(newer(&spec(1)));
+    let out = rig.step(Input::ActionChanged { spec: spec(1) });
     assert!(out.is_empty(), "{out:?}");
     assert_eq!(rig.state(container), Some(Lifecycle::Warm));
 }
 
 #[test]
 fn what_waits_runs_in_the_newer_revision_which_does_not_wait_for_a_start_of_the_older() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let old = started(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, old) = Rig::new().with_start(spec(1));
     rig.created(old);
     let out = rig.step(Input::ActionChanged { spec: newer(&spec) });
-    let starts: Vec<_> = out.iter().filter_map(start_of).collect();
-    let [(new, 2)] = starts[..] else { panic!("{out:?}") };
-    rig.created(new);
-    assert_eq!(ran(&rig.ready(new)).map(|(id, _)| id), Some(ActivationId(1)));
+    let [(new, 2)] = starts_of(&out)[..] else { panic!("{out:?}") };
+    assert_eq!(ran(&rig.comes_up(new)).map(|(id, _)| id), Some(ActivationId(1)));
     let out = rig.ready(old);
     assert!(out.contains(&Output::RemoveContainer { container: old }), "{out:?}");
 }
@@ -57,16 +46,8 @@ fn a_call_that_read_its_action_a_moment_before_it_changed_runs_in_the_newest_rev
     let container = started(&rig.invoke(1, &old)).unwrap();
     let mut out = rig.step(Input::ActionChanged { spec: new });
     out.extend(rig.step(Input::ContainerFailed { container, failure: crate::input::StartFailure::Engine }));
-    assert_eq!(out.iter().filter_map(start_of).map(|(_, revision)| revision).collect::<Vec<_>>(), [2]);
+    assert!(matches!(starts_of(&out)[..], [(_, 2)]), "{out:?}");
     assert_eq!(refused(&out), []);
-}
-
-/// The container that starts, and of which revision.
-fn start_of(output: &Output) -> Option<(u64, u64)> {
-    match output {
-        Output::StartContainer { container, revision, .. } => Some((*container, revision.counter)),
-        _ => None,
-    }
 }
 
 #[test]
@@ -94,34 +75,27 @@ fn an_owner_refuses_an_older_revision_than_it_knows() {
     let mut rig = Rig::new();
     let newest = newer(&spec(1));
     rig.warm(&newest);
-    let answer = rig.reserve(&newest, Ask { revision: 1, ..Ask::default() });
+    let answer = rig.reserve(&newest, Ask { revision: 1, ..ASK });
     assert_eq!(denial(answer), Some(Denial::StaleRevision));
 }
 
 #[test]
 fn a_reserve_that_waits_for_an_older_revision_is_denied_when_a_newer_comes() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
-    rig.invoke(1, &spec);
-    rig.reserve(&spec, Ask { wait_us: SECOND, ..Ask::default() });
+    let (mut rig, spec, ..) = Rig::new().with_run(spec(1));
+    rig.reserve(&spec, Ask { wait_us: SECOND, ..ASK });
     let out = rig.step(Input::ActionChanged { spec: newer(&spec) });
     assert_eq!(denial(answered(&out)), Some(Denial::StaleRevision));
 }
 
 #[test]
 fn a_lease_of_an_older_revision_takes_no_run_of_the_newer() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
+    let (mut rig, spec, _) = Rig::new().with_lease(spec(1));
     assert_eq!(sent_run(&rig.invoke(2, &newer(&spec))), None);
 }
 
 #[test]
 fn the_advert_of_the_older_revision_is_withdrawn() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
+    let (mut rig, spec, _) = Rig::new().with_warm(spec(1));
     let out = rig.step(Input::ActionChanged { spec: newer(&spec) });
     let gone = Output::PublishAdvert { slot: 0, hash: spec.action_hash(), advert: Advert::default() };
     assert!(out.contains(&gone), "{out:?}");
@@ -129,10 +103,7 @@ fn the_advert_of_the_older_revision_is_withdrawn() {
 
 #[test]
 fn a_deletion_refuses_what_waits_and_retires_the_containers() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, container, run) = Rig::new().with_run(spec(1));
     rig.invoke(2, &spec);
     let out = rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
     assert_eq!(refused(&out), [(2, Refusal::Deleted)]);
@@ -141,40 +112,29 @@ fn a_deletion_refuses_what_waits_and_retires_the_containers() {
 
 #[test]
 fn a_deletion_denies_the_peers_that_wait() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
-    rig.invoke(1, &spec);
-    rig.reserve(&spec, Ask { wait_us: SECOND, ..Ask::default() });
+    let (mut rig, spec, ..) = Rig::new().with_run(spec(1));
+    rig.reserve(&spec, Ask { wait_us: SECOND, ..ASK });
     let out = rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
     assert_eq!(denial(answered(&out)), Some(Denial::UnknownAction));
 }
 
 #[test]
 fn a_deletion_older_than_the_action_changes_nothing() {
-    let mut rig = Rig::new();
-    let spec = newer(&spec(1));
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::new().with_warm(newer(&spec(1)));
     rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(1) });
     assert_eq!(rig.state(container), Some(Lifecycle::Warm));
 }
 
 #[test]
 fn a_container_that_comes_up_after_its_action_was_deleted_goes_at_once() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = started(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, container) = Rig::new().with_start(spec(1));
     rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
-    rig.created(container);
-    assert!(rig.ready(container).contains(&Output::RemoveContainer { container }));
+    assert!(rig.comes_up(container).contains(&Output::RemoveContainer { container }));
 }
 
 #[test]
 fn one_that_a_peer_refuses_after_its_action_was_deleted_is_refused() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.held(1, &spec, 1);
-    let run = sent_run(&rig.invoke(2, &spec)).unwrap();
+    let (mut rig, spec, run) = Rig::new().with_run_sent(spec(1));
     rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
     let end = crate::input::RemoteEnd::Refused(crate::output::RunRefusal::Retiring);
     let out = rig.step(Input::RunAnswered { request: run.request.clone(), end });
@@ -184,11 +144,14 @@ fn one_that_a_peer_refuses_after_its_action_was_deleted_is_refused() {
 
 #[test]
 fn a_call_that_comes_back_for_a_deleted_action_is_refused_as_that() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
+    let (mut rig, spec, _) = Rig::new().with_warm(spec(1));
     rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
     assert_eq!(refused(&rig.invoke(1, &spec)), [(1, Refusal::Deleted)]);
     let anew = Arc::new(ActionSpec { revision: revision(3), ..spec.as_ref().clone() });
     assert!(refused(&rig.invoke(2, &anew)).is_empty(), "one made anew is another");
+}
+
+/// The containers that start, and of which revision.
+fn starts_of(out: &[Output]) -> Vec<(u64, u64)> {
+    pick!(out, Output::StartContainer { container, revision, .. } => (*container, revision.counter)).collect()
 }

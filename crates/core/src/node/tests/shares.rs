@@ -107,7 +107,7 @@ fn a_peer_that_can_not_run_an_action_itself_gets_a_turn_in_a_flooded_pool() {
     let (flood, light) = (named("batch", "slow", 1), named("shop", "quick", 1));
     let mut pool = flooded(2, &flood);
     pool.pass(8 * SECOND);
-    assert_eq!(pool.rig.reserve(&light, Ask { start: true, wait_us: SECOND, ..Ask::default() }), None);
+    assert_eq!(pool.rig.reserve(&light, Ask { start: true, wait_us: SECOND, ..ASK }), None);
     assert!(matches!(answered(&pool.end(&flood)), Some(ReserveAnswer::Granted { .. })));
 }
 

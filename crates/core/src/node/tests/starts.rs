@@ -4,19 +4,11 @@ use super::*;
 use crate::output::{IntentKind, Refusal};
 
 fn begun(out: &[Output]) -> Vec<String> {
-    let starts = out.iter().filter_map(|o| match o {
-        Output::StartContainer { action, .. } => Some(action.namespace().to_owned()),
-        _ => None,
-    });
-    starts.collect()
+    pick!(out, Output::StartContainer { action, .. } => action.namespace().to_owned()).collect()
 }
 
 fn evicted(out: &[Output]) -> Vec<u64> {
-    let victims = out.iter().filter_map(|o| match o {
-        Output::Event(Event::Evicting { container, .. }) => Some(*container),
-        _ => None,
-    });
-    victims.collect()
+    pick!(out, Output::Event(Event::Evicting { container, .. }) => *container).collect()
 }
 
 fn actions(namespace: &str, count: usize) -> Vec<Arc<ActionSpec>> {
@@ -35,7 +27,7 @@ fn full() -> (Rig, [u64; 2]) {
     }
     rig.pass(4 * SECOND);
     for container in [a, b] {
-        rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+        rig.step(paused(container));
         assert_eq!(rig.state(container), Some(Lifecycle::Paused));
     }
     (rig, [a, b])
@@ -45,7 +37,7 @@ fn full() -> (Rig, [u64; 2]) {
 fn with_asker((mut rig, containers): (Rig, [u64; 2])) -> (Rig, [u64; 2]) {
     rig.peer("n2");
     for (number, name) in [(1, "first"), (2, "second")] {
-        rig.reserve(&named("ns", name, 1), Ask { number, ..Ask::default() });
+        rig.reserve(&named("ns", name, 1), Ask { number, ..ASK });
     }
     (rig, containers)
 }
@@ -148,10 +140,7 @@ fn when_memory_is_short_the_container_worth_least_is_asked_for_by_an_urgent_inte
     let (mut rig, [unused, used]) = with_asker(full());
     let out = invoke_new(&mut rig);
     assert_eq!(evicted(&out), [unused], "not {used}, which served more");
-    let urgent = out.iter().find_map(|o| match o {
-        Output::SendIntent { notice, gossip, .. } => Some((notice.clone(), *gossip)),
-        _ => None,
-    });
+    let urgent = pick!(out, Output::SendIntent { notice, gossip, .. } => (notice.clone(), *gossip)).next();
     let (notice, gossip) = urgent.unwrap();
     assert!(notice.urgent && gossip);
     assert_eq!((notice.window_us, notice.kind), (100 * MS, IntentKind::Remove));
@@ -180,15 +169,14 @@ fn a_container_that_was_used_much_long_ago_makes_way_for_what_is_used_now() {
         let victim = evicted(&out)[0];
         victims.push(victim);
         let container = started(&rig.step(Input::RemoveEnded { container: victim })).unwrap();
-        rig.created(container);
-        let mut out = rig.ready(container);
+        let mut out = rig.comes_up(container);
         for id in 1..=5 {
             let (_, run) = ran(&out).unwrap();
             rig.finish(container, run, RunEnd::Answered);
             out = if id < 5 { rig.invoke(1_000 * n + id, &new) } else { Vec::new() };
         }
         rig.pass(4 * SECOND);
-        rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+        rig.step(paused(container));
     }
     assert!(victims.contains(&used), "{used} is not in {victims:?}");
 }
@@ -211,7 +199,7 @@ fn a_used_container_is_no_victim() {
     let (mut rig, [first, second]) = full();
     rig.invoke(1, &named("ns", "first", 1));
     rig.step(Input::ResumeEnded { container: first, ok: true });
-    rig.reserve(&named("ns", "second", 1), Ask { wait_us: SECOND, ..Ask::default() });
+    rig.reserve(&named("ns", "second", 1), Ask { wait_us: SECOND, ..ASK });
     rig.step(Input::ResumeEnded { container: second, ok: true });
     assert_eq!((rig.node.running(), rig.node.granted_leases().count()), (1, 1));
     let mut out = rig.invoke(2, &named("ns", "new", 1));
@@ -234,8 +222,7 @@ fn a_failed_start_gives_its_memory_back_when_the_engine_has_removed_it() {
 
 #[test]
 fn a_removal_that_was_not_asked_for_changes_nothing() {
-    let mut rig = Rig::new();
-    let container = rig.warm(&spec(1));
+    let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     let before = rig.node.clone();
     rig.step(Input::RemoveEnded { container });
     assert_eq!(rig.node, before);
@@ -245,10 +232,8 @@ fn a_removal_that_was_not_asked_for_changes_nothing() {
 fn a_start_that_waits_for_room_that_does_not_come_holds_up_no_other_that_fits() {
     let mut rig = Rig::with(Config { memory_mb: 896, ..Config::default() });
     let busy = named("busy", "a", 1);
-    let out = rig.invoke(1, &busy);
-    let container = started(&out).unwrap();
-    rig.created(container);
-    ran(&rig.ready(container)).unwrap();
+    let container = started(&rig.invoke(1, &busy)).unwrap();
+    ran(&rig.comes_up(container)).unwrap();
     let large = Arc::new(ActionSpec { memory_mb: 768, ..(*named("large", "a", 1)).clone() });
     assert_eq!(starts(&rig.invoke(2, &large)), 0);
     rig.pass(6 * SECOND);
@@ -271,13 +256,12 @@ fn each_start_that_waits_for_a_permit_is_given_up_in_its_own_time() {
 #[test]
 fn a_container_that_nobody_needed_in_the_end_is_a_victim_too() {
     let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
-    let out = rig.invoke(1, &named("ns", "given-up", 1));
-    let container = started(&out).unwrap();
+    let container = started(&rig.invoke(1, &named("ns", "given-up", 1))).unwrap();
     rig.created(container);
     rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     rig.ready(container);
     rig.pass(12 * SECOND);
-    rig.step(Input::PauseEnded { container, charge_mb: Some(256) });
+    rig.step(paused(container));
     assert_eq!(rig.state(container), Some(Lifecycle::Paused));
     assert_eq!(evicted(&rig.invoke(2, &named("ns", "other", 1))), [container]);
 }
@@ -285,10 +269,8 @@ fn a_container_that_nobody_needed_in_the_end_is_a_victim_too() {
 #[test]
 fn only_those_who_waited_too_long_for_memory_are_refused() {
     let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
-    let out = rig.invoke(1, &named("busy", "a", 1));
-    let container = started(&out).unwrap();
-    rig.created(container);
-    ran(&rig.ready(container)).unwrap();
+    let container = started(&rig.invoke(1, &named("busy", "a", 1))).unwrap();
+    ran(&rig.comes_up(container)).unwrap();
     let waits = named("waits", "a", 1);
     rig.invoke(2, &waits);
     let mut out = rig.pass(9 * SECOND);
@@ -309,8 +291,7 @@ fn who_is_waited_for_at_a_peer_is_not_refused_for_want_of_memory_here() {
     });
     let busy = named("busy", "a", 1);
     let container = started(&rig.invoke(1, &busy)).unwrap();
-    rig.created(container);
-    ran(&rig.ready(container)).unwrap();
+    ran(&rig.comes_up(container)).unwrap();
     let waits = named("waits", "a", 1);
     rig.invoke(2, &waits);
     rig.peer("n2");

@@ -1,44 +1,21 @@
 //! One slot for many who take turns: whoever holds it, it is free while nothing runs on it.
 
 use super::*;
-use crate::output::{Denial, RunRefusal};
+use crate::output::RunRefusal;
 
-const N3: Ask = Ask {
-    number: 1,
-    epoch: 1,
-    owner_epoch: 1,
-    open_from: 0,
-    revision: 1,
-    slots: 1,
-    wait_us: 0,
-    start: false,
-    run: Some(3),
-};
-
-fn recalled(out: &[Output]) -> Vec<Fence> {
-    let recalls = out.iter().filter_map(|o| match o {
-        Output::SendRecall { recall, .. } => Some(recall.fence),
-        _ => None,
-    });
-    recalls.collect()
-}
+const N3: Ask = Ask { run: Some(3), ..ASK };
 
 /// A container with one slot, leased to `n2`, whose call has come along and ended.
-fn leased_and_idle(rig: &mut Rig, spec: &Arc<ActionSpec>) -> (u64, Fence) {
-    let container = rig.warm(spec);
-    let answer = rig.reserve(spec, Ask { run: Some(2), ..Ask::default() });
-    let Some(ReserveAnswer::Granted { granted: Granted { fence, .. }, run: Some(run), .. }) = answer else {
-        panic!("{answer:?}")
-    };
+fn leased_and_idle() -> (Rig, Arc<ActionSpec>, u64, Fence) {
+    let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
+    let (fence, run) = granted_with_run(rig.reserve(&spec, Ask { run: Some(2), ..ASK }));
     rig.finish(container, run, RunEnd::Answered);
-    (container, fence)
+    (rig, spec, container, fence)
 }
 
 #[test]
 fn a_slot_on_which_nothing_runs_goes_to_the_peer_that_asks_in_the_same_step() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let (container, fence) = leased_and_idle(&mut rig, &spec);
+    let (mut rig, spec, container, fence) = leased_and_idle();
     let out = rig.reserve_out("n3", &spec, N3);
     assert!(matches!(answered(&out), Some(ReserveAnswer::Granted { run: Some(_), .. })), "{out:?}");
     assert_eq!(recalled(&out), [fence], "its holder is told");
@@ -47,19 +24,14 @@ fn a_slot_on_which_nothing_runs_goes_to_the_peer_that_asks_in_the_same_step() {
 
 #[test]
 fn an_own_call_takes_a_slot_back_on_which_nothing_runs() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let (_, fence) = leased_and_idle(&mut rig, &spec);
+    let (mut rig, spec, _, fence) = leased_and_idle();
     let out = rig.invoke(1, &spec);
     assert_eq!((ran(&out).map(|(id, _)| id), recalled(&out)), (Some(ActivationId(1)), vec![fence]));
 }
 
 #[test]
 fn a_slot_for_a_call_that_is_on_its_way_is_let_alone_and_so_is_a_busy_one() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let fence = rig.granted(&spec, Ask::default());
+    let (mut rig, spec, container, fence) = Rig::new().with_grant(spec(1), ASK);
     assert_eq!(denial(answered(&rig.reserve_out("n3", &spec, N3))), Some(Denial::NoCapacity));
     let RunAnswer::Accepted { run, .. } = rig.run(&spec, 2, container, fence, 1) else { panic!("refused") };
     let waits = Ask { number: 2, wait_us: 300 * MS, ..N3 };
@@ -71,15 +43,10 @@ fn a_slot_for_a_call_that_is_on_its_way_is_let_alone_and_so_is_a_busy_one() {
 
 #[test]
 fn of_several_leases_the_one_used_longest_ago_loses_a_slot_and_only_if_none_is_free() {
-    let mut rig = Rig::new();
-    let spec = spec(3);
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::new().with_warm(spec(3));
     let mut fences = Vec::new();
     for number in 1..=2 {
-        let answer = rig.reserve(&spec, Ask { number, run: Some(number.into()), ..Ask::default() });
-        let Some(ReserveAnswer::Granted { granted: Granted { fence, .. }, run: Some(run), .. }) = answer else {
-            panic!("{answer:?}")
-        };
+        let (fence, run) = granted_with_run(rig.reserve(&spec, Ask { number, run: Some(number.into()), ..ASK }));
         rig.pass(MS);
         rig.finish(container, run, RunEnd::Answered);
         fences.push(fence);
@@ -90,19 +57,14 @@ fn of_several_leases_the_one_used_longest_ago_loses_a_slot_and_only_if_none_is_f
 
 #[test]
 fn gossip_shows_a_slot_on_which_nothing_runs_as_free() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    leased_and_idle(&mut rig, &spec);
+    let (mut rig, spec, ..) = leased_and_idle();
     rig.pass(SECOND);
     assert_eq!(rig.published(&spec).free_bucket, 1);
 }
 
 #[test]
 fn who_would_wait_longer_than_it_can_is_told_so_at_once() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
-    rig.invoke(1, &spec);
+    let (mut rig, spec, ..) = Rig::new().with_run(spec(1));
     rig.pass(200 * MS);
     let waits = Ask { wait_us: SECOND, ..N3 };
     assert_eq!(denial(answered(&rig.reserve_out("n3", &spec, waits))), Some(Denial::NoCapacity));
@@ -110,22 +72,15 @@ fn who_would_wait_longer_than_it_can_is_told_so_at_once() {
 
 #[test]
 fn who_waits_behind_a_run_that_takes_longer_than_a_start_is_told_so_then() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
-    rig.invoke(1, &spec);
+    let (mut rig, spec, ..) = Rig::new().with_run(spec(1));
     assert_eq!(answered(&rig.reserve_out("n3", &spec, Ask { wait_us: SECOND, ..N3 })), None);
     assert_eq!(denial(answered(&rig.pass(300 * MS))), Some(Denial::NoCapacity));
 }
 
 #[test]
 fn a_peer_that_has_no_slot_at_the_moment_is_asked_to_wait_for_one_before_a_container_is_started() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, Advert { free_bucket: 1, ..FREE });
-    let denied =
-        |reserve: &SendReserve| Input::ReserveDenied { request: reserve.request.clone(), denial: Denial::NoCapacity };
+    let (mut rig, spec) = Rig::new().beside(spec(1), Advert { free_bucket: 1, ..FREE });
+    let denied = |reserve: &SendReserve| denied(&reserve.request, Denial::NoCapacity);
     let first = reserved(&rig.invoke(1, &spec)).unwrap();
     let out = rig.step(denied(&first));
     let second = reserved(&out).unwrap();
@@ -137,20 +92,14 @@ fn a_peer_that_has_no_slot_at_the_moment_is_asked_to_wait_for_one_before_a_conta
 
 #[test]
 fn a_slot_that_was_granted_and_never_used_is_not_waited_for_for_longer_than_a_start_takes() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.warm(&spec);
-    rig.granted(&spec, Ask::default());
+    let (mut rig, spec, ..) = Rig::new().with_grant(spec(1), ASK);
     assert_eq!(starts(&rig.invoke(1, &spec)), 0);
     assert_eq!(starts(&rig.pass(500 * MS)), 1);
 }
 
 #[test]
 fn a_call_that_waited_at_a_peer_whose_container_is_still_coming_is_back_in_its_queue() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, Advert { free_bucket: 0, ..FREE });
+    let (mut rig, spec) = Rig::new().beside(spec(1), Advert { free_bucket: 0, ..FREE });
     let carried = reserved(&rig.invoke(1, &spec)).unwrap();
     assert_eq!(carried.run, Some(attempt(1)));
     rig.invoke_sized(2, &spec, 100_000);
@@ -163,8 +112,7 @@ fn a_call_that_waited_at_a_peer_whose_container_is_still_coming_is_back_in_its_q
 /// Two peers take the one slot from each other for runs of 50 ms, and it is idle after every `stretch` runs. Returns the
 /// numbers of the requests that were denied.
 fn denied_in_contention(stretch: u64) -> Vec<u64> {
-    let (mut rig, spec) = (Rig::new(), spec(1));
-    let container = rig.warm(&spec);
+    let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
     let (mut running, mut denied) = (None, Vec::new());
     for number in 1..=300 {
         let ask = Ask { number, wait_us: 300 * MS, run: Some(number.into()), ..N3 };

@@ -10,10 +10,7 @@ fn unfinished(rig: &Rig, ids: std::ops::RangeInclusive<u128>, most: usize) -> Ve
 
 #[test]
 fn activations_that_have_not_ended_are_shown_the_last_first_with_the_node_that_runs_them() {
-    let mut rig = Rig::new();
-    let spec = spec(1);
-    let container = rig.warm(&spec);
-    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, spec, container, run) = Rig::new().with_run(spec(1));
     rig.invoke(2, &spec);
     rig.invoke(3, &named("ns", "b", 1));
     rig.step(Input::BodyKept { activation: ActivationId(4), action: spec.action.clone(), bytes: 100 });
@@ -27,11 +24,7 @@ fn activations_that_have_not_ended_are_shown_the_last_first_with_the_node_that_r
 
 #[test]
 fn an_activation_whose_body_is_at_a_peer_waits_until_the_peer_has_a_slot_for_it() {
-    let mut rig = Rig::without_memory();
-    let spec = spec(1);
-    rig.peer("n2");
-    rig.advert("n2", &spec, FREE);
-    let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
+    let (mut rig, _, reserve) = Rig::without_memory().with_reserve_sent(spec(1));
     assert_eq!(unfinished(&rig, 1..=1, 9), [(1, None)]);
     rig.grant_held(&reserve, 1);
     assert_eq!(unfinished(&rig, 1..=1, 9), [(1, Some("n2".to_owned()))]);
