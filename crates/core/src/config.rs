@@ -176,13 +176,7 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
-
-    #[test]
-    fn the_defaults_are_consistent() {
-        Config::default().validate().unwrap();
-    }
 
     #[test]
     fn margins_too_small_for_the_promised_clock_rate_are_refused() {

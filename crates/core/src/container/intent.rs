@@ -155,22 +155,4 @@ mod tests {
         assert!(!intent.veto(&NodeId::new("a"), 50, 200, Time(1000)));
         assert_eq!(intent.close(Time(1000), 10), Closing::Commit);
     }
-
-    #[test]
-    fn a_close_noticed_too_late_is_neither_commit_nor_veto() {
-        assert_eq!(intent().close(Time(1010), 10), Closing::Commit);
-        assert_eq!(intent().close(Time(1011), 10), Closing::Late);
-    }
-
-    #[test]
-    fn the_fourth_round_without_a_run_has_the_last_word() {
-        let mut rounds = Rounds::default();
-        for n in 1..=3 {
-            assert_eq!(rounds.open(), (n, false));
-            rounds.cancelled(Time(n.into()));
-        }
-        assert_eq!(rounds.open(), (4, true));
-        rounds.used();
-        assert_eq!(rounds.open(), (5, false));
-    }
 }

@@ -340,28 +340,27 @@ mod tests {
         Input::InvokeRequested { activation: ID, spec: spec(), body_bytes: 1, attempt, journaled: true }
     }
 
-    fn run_of(outputs: &[Output]) -> Option<crate::ids::RunId> {
+    fn run_of(outputs: &[Output]) -> Option<RunId> {
         outputs.iter().find_map(|o| if let Output::RunLocal { run, .. } = o { Some(*run) } else { None })
     }
 
-    fn warm(judge: &mut Judge, node: &mut Node) -> Option<crate::ids::RunId> {
-        step(judge, node, 2_000_000, invoke(0));
+    /// That attempt runs in a new container.
+    fn begin(judge: &mut Judge, node: &mut Node, attempt: u32) -> RunId {
+        step(judge, node, 2_000_000, invoke(attempt));
         step(judge, node, 2_000_001, Input::ContainerCreated { container: 1 });
-        run_of(&step(judge, node, 2_000_002, Input::ContainerReady { container: 1 }))
+        run_of(&step(judge, node, 2_000_002, Input::ContainerReady { container: 1 })).expect("it runs")
+    }
+
+    fn run_to_its_end(judge: &mut Judge, node: &mut Node, attempt: u32) {
+        let run = begin(judge, node, attempt);
+        step(judge, node, 2_000_003, Input::RunFinished { container: 1, run, end: RunEnd::Answered });
     }
 
     #[test]
     fn an_activation_whose_answer_was_not_on_disk_may_end_again_in_the_next_life() {
         let mut judge = Judge::default();
-        let mut first = node(1);
-        let run = warm(&mut judge, &mut first);
-        let end = RunEnd::Answered;
-        step(&mut judge, &mut first, 2_000_003, Input::RunFinished { container: 1, run: run.expect("it runs"), end });
-        let mut second = node(2);
-        step(&mut judge, &mut second, 2_000_000, invoke(1));
-        step(&mut judge, &mut second, 2_000_001, Input::ContainerCreated { container: 1 });
-        let run = run_of(&step(&mut judge, &mut second, 2_000_002, Input::ContainerReady { container: 1 }));
-        step(&mut judge, &mut second, 2_000_003, Input::RunFinished { container: 1, run: run.expect("it runs"), end });
+        run_to_its_end(&mut judge, &mut node(1), 0);
+        run_to_its_end(&mut judge, &mut node(2), 1);
         // Twice without being asked for again is still wrong.
         let again = Fact::Ended { activation: ID, end: End::Answered };
         let record = Record { at: Time(2_000_004), node: NodeId::new("n1"), epoch: Epoch(2), step: 9, what: again };
@@ -371,7 +370,7 @@ mod tests {
     #[test]
     fn an_attempt_that_an_earlier_life_ran_itself_may_end_as_indeterminate() {
         let mut judge = Judge::default();
-        assert!(warm(&mut judge, &mut node(1)).is_some());
+        begin(&mut judge, &mut node(1), 0);
         let mut second = node(2);
         step(&mut judge, &mut second, 2_000_000, invoke(1));
         let ended = step(&mut judge, &mut second, 2_000_001, Input::StopRequested { deadline_us: 1 });
@@ -382,7 +381,7 @@ mod tests {
     fn a_run_that_its_container_never_saw_before_a_crash_may_begin_in_the_next_life_and_no_other() {
         for entered in [false, true] {
             let mut judge = Judge::default();
-            let run = warm(&mut judge, &mut node(1)).expect("it runs");
+            let run = begin(&mut judge, &mut node(1), 0);
             // It is known that a container saw something.
             let run = if entered { run } else { RunId(run.0 + 1) };
             let what = Fact::Entered { container: 1, run };
@@ -409,7 +408,7 @@ mod tests {
             Record { at: Time(1), node: NodeId::new("n1"), epoch: Epoch(epoch), step: 0, what }
         };
         assert_eq!(judge.observe(&owes(1, Vec::new())), Ok(()));
-        assert!(warm(&mut judge, &mut node(1)).is_some());
+        begin(&mut judge, &mut node(1), 0);
         let mut second = node(2);
         step(&mut judge, &mut second, 2_000_000, Input::StopRequested { deadline_us: 1 });
         assert_eq!(judge.observe(&owes(2, vec![ID])), Ok(()));
@@ -422,25 +421,14 @@ mod tests {
         for (input, right) in [(Input::HandOverRequested { deadline_us: 1_000_000 }, true), (Input::Tick, false)] {
             let mut judge = Judge::default();
             let mut node = node(1);
-            let run = warm(&mut judge, &mut node);
-            let end = RunEnd::Answered;
-            step(
-                &mut judge,
-                &mut node,
-                2_000_003,
-                Input::RunFinished { container: 1, run: run.expect("it runs"), end },
-            );
+            run_to_its_end(&mut judge, &mut node, 0);
             // Idle, paused, idle: two rounds, of which the second is open.
             let mut opened = None;
             for second in 3..2_000 {
                 let outputs = step(&mut judge, &mut node, second * 1_000_000, Input::Tick);
                 if outputs.iter().any(|o| matches!(o, Output::PauseContainer { .. })) {
-                    step(
-                        &mut judge,
-                        &mut node,
-                        second * 1_000_000 + 1,
-                        Input::PauseEnded { container: 1, charge_mb: Some(256) },
-                    );
+                    let paused = Input::PauseEnded { container: 1, charge_mb: Some(256) };
+                    step(&mut judge, &mut node, second * 1_000_000 + 1, paused);
                 }
                 opened = node.intents().first().map(|i| i.notice.round).filter(|_| second > 600);
                 if opened.is_some() {
