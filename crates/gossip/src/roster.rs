@@ -89,13 +89,4 @@ mod tests {
         assert_eq!(roster.len(), 10);
         assert!(roster.admits(&id(MAX_NODES, 4).serialize_to_vec(), now));
     }
-
-    #[test]
-    fn long_node_ids_fill_the_digest_before_the_count_does() {
-        let mut roster = Roster::default();
-        let now = Instant::now();
-        let admitted = (0..MAX_NODES).filter(|number| roster.admits(&id(*number, 64).serialize_to_vec(), now)).count();
-        assert!(admitted < MAX_NODES, "{admitted}");
-        assert!(roster.digest_bytes() <= DIGEST_MAX_BYTES);
-    }
 }

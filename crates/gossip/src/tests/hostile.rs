@@ -11,8 +11,7 @@ use crate::transport::{accept, header};
 
 #[tokio::test(start_paused = true)]
 async fn each_kind_of_harmful_datagram_is_counted_by_its_reason_and_changes_nothing() {
-    let net = Net::default();
-    let mut nodes = mesh(&net, 3).await;
+    let (net, mut nodes) = mesh(3).await;
     nodes[0].gossip.set("n", "truth").unwrap();
     nodes[1].until("the truth", |node| node.entry("n1", "n") == Some("truth")).await;
     let before = nodes[0].gossip.counters().snapshot();
@@ -22,7 +21,7 @@ async fn each_kind_of_harmful_datagram_is_counted_by_its_reason_and_changes_noth
     for (reason, what, datagram) in harmful() {
         expected[reason as usize] += 1;
         net.inject(address(9), address(1), datagram);
-        net.pass(Duration::from_millis(1)).await;
+        sleep(Duration::from_millis(1)).await;
         assert_eq!(nodes[0].gossip.counters().snapshot().dropped, expected, "{what}");
     }
 
@@ -109,16 +108,15 @@ fn harmful() -> Vec<(DropReason, &'static str, Vec<u8>)> {
 
 #[tokio::test(start_paused = true)]
 async fn a_mesh_that_is_full_refuses_more_nodes_and_goes_on() {
-    let net = Net::default();
-    let mut nodes = mesh(&net, 2).await;
+    let (net, mut nodes) = mesh(2).await;
     let crowd = |from: usize| -> Vec<Seen> {
         (from..from + 200).map(|number| Seen::of(id(&format!("x{number}"), 1, address(99)))).collect()
     };
     for from in (0..1000).step_by(200) {
         net.inject(address(9), address(1), datagram(&syn("test", &crowd(from))));
-        net.pass(Duration::from_millis(1)).await;
+        sleep(Duration::from_millis(1)).await;
     }
-    net.pass(Duration::from_secs(2)).await;
+    sleep(Duration::from_secs(2)).await;
     let stats = nodes[0].gossip.counters().snapshot();
     assert_eq!((stats.nodes, stats.dropped_total()), (MAX_NODES as u64, 0), "{stats:?}");
     assert!(stats.refused_nodes >= 1000 + 2 - MAX_NODES as u64, "{stats:?}");
@@ -131,15 +129,14 @@ async fn a_mesh_that_is_full_refuses_more_nodes_and_goes_on() {
 
 #[tokio::test(start_paused = true)]
 async fn long_names_raise_the_digest_alarm_before_a_datagram_is_full() {
-    let net = Net::default();
-    let nodes = mesh(&net, 2).await;
+    let (net, nodes) = mesh(2).await;
     for from in 0..6 {
         let crowd: Vec<Seen> =
             (0..100).map(|number| Seen::of(id(&format!("{:0>64}", from * 100 + number), 1, address(99)))).collect();
         net.inject(address(9), address(1), datagram(&syn("test", &crowd)));
-        net.pass(Duration::from_millis(1)).await;
+        sleep(Duration::from_millis(1)).await;
     }
-    net.pass(Duration::from_secs(2)).await;
+    sleep(Duration::from_secs(2)).await;
     let stats = nodes[0].gossip.counters().snapshot();
     assert!(stats.digest_alarm && stats.digest_bytes <= DIGEST_MAX_BYTES as u64, "{stats:?}");
     assert!(stats.nodes < MAX_NODES as u64 && stats.refused_nodes > 0, "{stats:?}");
@@ -195,15 +192,14 @@ async fn real_messages(net: &Net, nodes: &[Node]) -> Vec<Vec<u8>> {
     net.tap();
     for number in 0..20 {
         nodes[number % 3].gossip.set(&format!("k{number}"), &"some value ".repeat(number % 5)).unwrap();
-        net.pass(Duration::from_millis(100)).await;
+        sleep(Duration::from_millis(100)).await;
     }
     net.tapped()
 }
 
 #[tokio::test(start_paused = true)]
 async fn gossip_survives_thousands_of_mutated_datagrams_and_keeps_its_own_keys() {
-    let net = Net::default();
-    let nodes = mesh(&net, 3).await;
+    let (net, nodes) = mesh(3).await;
     nodes[0].gossip.set("n", "mine").unwrap();
     let real = real_messages(&net, &nodes).await;
     let before = nodes[0].gossip.counters().snapshot();
@@ -214,10 +210,10 @@ async fn gossip_survives_thousands_of_mutated_datagrams_and_keeps_its_own_keys()
         net.inject(address(9), address(1), datagram);
         injected += 1;
         if injected % 50 == 0 {
-            net.pass(Duration::from_millis(20)).await;
+            sleep(Duration::from_millis(20)).await;
         }
     }
-    net.pass(Duration::from_secs(1)).await;
+    sleep(Duration::from_secs(1)).await;
     let after = nodes[0].gossip.counters().snapshot();
     assert!(after.received_messages - before.received_messages >= injected, "{after:?}");
     let dropped: Vec<_> = DropReason::ALL.map(|reason| (reason.name(), after.dropped_by(reason))).into();

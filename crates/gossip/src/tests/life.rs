@@ -8,7 +8,7 @@ async fn a_seed_that_does_not_answer_shows_as_joining_until_it_comes_up() {
     let mut settings = config(2, 100, &[1]);
     settings.seeds.push("late.example:7411".into());
     let mut node = Node::start(&net, settings).await;
-    net.pass(Duration::from_secs(60)).await;
+    sleep(Duration::from_secs(60)).await;
     assert_eq!(node.gossip.joining(), [address(1).to_string(), "late.example:7411".to_owned()]);
     assert!(node.gossip.healthy(), "waiting for a seed is not being ill");
 
@@ -26,17 +26,16 @@ async fn a_seed_that_does_not_answer_shows_as_joining_until_it_comes_up() {
 /// The pause models a stopped process, a suspended machine or a frozen VM.
 #[tokio::test(start_paused = true)]
 async fn rounds_that_a_pause_made_nodes_miss_are_not_made_up_for_at_once() {
-    let net = Net::default();
-    let nodes = mesh(&net, 4).await;
+    let (net, nodes) = mesh(4).await;
     net.tap();
     tokio::time::advance(Duration::from_secs(60)).await;
-    net.pass(Duration::from_millis(1)).await;
+    sleep(Duration::from_millis(1)).await;
     // Two rounds for each of four nodes, of up to five contacts (three peers, one that is down, a seed) with up to three
     // messages. 240 rounds were missed.
     let sent = net.tapped().len();
     assert!((1..=2 * 4 * 5 * 3).contains(&sent), "{sent} messages");
     net.tap();
-    net.pass(Duration::from_secs(5)).await;
+    sleep(Duration::from_secs(5)).await;
     let sent = net.tapped().len();
     assert!(sent > 20 * 3 * 4, "{sent} messages in the twenty rounds that follow");
     drop(nodes);
@@ -52,7 +51,7 @@ async fn two_halves_that_forgot_each_other_meet_again_by_their_seeds() {
     other.until("joined", |node| node.up.len() == 1).await;
     net.cut(address(1));
     seed.until("apart", |node| node.up.is_empty()).await;
-    net.pass(Duration::from_secs(60)).await;
+    sleep(Duration::from_secs(60)).await;
     assert_eq!(seed.gossip.counters().snapshot().nodes, 1, "the other one is forgotten");
     net.heal(address(1));
     // Wait for the second meeting only.
@@ -64,18 +63,17 @@ async fn two_halves_that_forgot_each_other_meet_again_by_their_seeds() {
 #[tokio::test(start_paused = true)]
 async fn gossip_that_dies_is_started_again_with_all_keys_and_nobody_notices_a_new_epoch() {
     for way in [Net::break_socket as fn(&Net, SocketAddr), Net::panic_at] {
-        let net = Net::default();
-        let mut nodes = mesh(&net, 3).await;
+        let (net, mut nodes) = mesh(3).await;
         nodes[0].gossip.set("kept", "as it was").unwrap();
         nodes[0].gossip.set("changed", "before").unwrap();
         nodes[1].until("both keys", |node| node.entries.len() == 2).await;
 
         net.refuse_open(address(1), true);
         way(&net, address(1));
-        net.pass(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
         assert!(!nodes[0].gossip.healthy(), "a dead gossip is told");
         nodes[0].gossip.set("changed", "while it was down").unwrap();
-        net.pass(Duration::from_millis(500)).await;
+        sleep(Duration::from_millis(500)).await;
         net.refuse_open(address(1), false);
 
         for index in [1, 2] {
@@ -84,15 +82,13 @@ async fn gossip_that_dies_is_started_again_with_all_keys_and_nobody_notices_a_ne
             nodes[index].listen_for(Duration::from_secs(20)).await;
             assert_eq!(nodes[index].entry("n1", "kept"), Some("as it was"));
             assert_eq!(nodes[index].up.get("n1"), Some(&100));
-            let downs = nodes[index].history.iter().filter(|event| matches!(event, GossipEvent::PeerDown { .. }));
-            assert_eq!(downs.count(), 0, "{:?}", nodes[index].history);
+            assert_eq!(nodes[index].downs(), 0, "{:?}", nodes[index].history);
         }
         assert!(nodes[0].gossip.healthy());
         assert_eq!(nodes[0].gossip.restarts(), 1);
         nodes[0].drain();
         assert_eq!(nodes[0].up.len(), 2, "{:?}", nodes[0].history);
-        let downs = nodes[0].history.iter().filter(|event| matches!(event, GossipEvent::PeerDown { .. })).count();
-        assert_eq!(downs, 0, "its own peers did not die with it");
+        assert_eq!(nodes[0].downs(), 0, "its own peers did not die with it");
         assert!(nodes[0].twins.is_empty(), "its former incarnation is no twin");
 
         nodes[1].gossip.set("back", "heard").unwrap();
@@ -102,12 +98,11 @@ async fn gossip_that_dies_is_started_again_with_all_keys_and_nobody_notices_a_ne
 
 #[tokio::test(start_paused = true)]
 async fn a_node_whose_gossip_was_down_for_long_does_not_take_its_peers_for_dead() {
-    let net = Net::default();
-    let mut nodes = mesh(&net, 3).await;
+    let (net, mut nodes) = mesh(3).await;
     net.refuse_open(address(1), true);
     net.break_socket(address(1));
     nodes[1].until("it is missed", |node| !node.up.contains_key("n1")).await;
-    net.pass(Duration::from_secs(20)).await;
+    sleep(Duration::from_secs(20)).await;
     net.refuse_open(address(1), false);
     nodes[1].until("it is back", |node| node.up.contains_key("n1")).await;
     nodes[0].listen_for(Duration::from_secs(20)).await;
@@ -120,11 +115,11 @@ async fn a_broken_address_is_retried_at_a_bounded_rate() {
     let node = Node::start(&net, config(1, 100, &[])).await;
     net.refuse_open(address(1), true);
     net.break_socket(address(1));
-    net.pass(Duration::from_secs(3600)).await;
+    sleep(Duration::from_secs(3600)).await;
     assert!(!node.gossip.healthy());
     assert_eq!(node.gossip.restarts(), 0);
     net.refuse_open(address(1), false);
-    net.pass(Duration::from_secs(31)).await;
+    sleep(Duration::from_secs(31)).await;
     assert!(node.gossip.healthy());
     assert_eq!(node.gossip.restarts(), 1);
 }
@@ -154,16 +149,15 @@ async fn a_start_that_can_not_work_says_why() {
     let message = start(config(1, 1, &[])).await;
     assert!(message.contains("10.0.0.1:7411") && message.contains("port free"), "{message}");
 
-    let mut bad = config(2, 1, &[]);
-    bad.advertise = ([0, 0, 0, 0], 7411).into();
-    assert!(start(bad).await.contains("advertise `0.0.0.0:7411`"));
-    let mut bad = config(2, 1, &[]);
-    bad.seeds = vec!["nowhere".into()];
-    assert!(start(bad).await.contains("seed `nowhere`"));
-    assert!(start(config(2, 1 << 52, &[])).await.contains("epoch"));
-    let mut bad = config(2, 1, &[]);
-    bad.node_id = "zwölf".into();
-    assert!(start(bad).await.contains("node_id `zwölf`"));
+    let good = || config(2, 1, &[]);
+    for (bad, named) in [
+        (GossipConfig { advertise: ([0, 0, 0, 0], 7411).into(), ..good() }, "advertise `0.0.0.0:7411`"),
+        (GossipConfig { seeds: vec!["nowhere".into()], ..good() }, "seed `nowhere`"),
+        (config(2, 1 << 52, &[]), "epoch"),
+        (GossipConfig { node_id: "zwölf".into(), ..good() }, "node_id `zwölf`"),
+    ] {
+        assert!(start(bad).await.contains(named), "{named}");
+    }
 }
 
 #[tokio::test]

@@ -6,8 +6,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 
 #[tokio::test(start_paused = true)]
 async fn three_nodes_see_each_other_and_each_others_entries() {
-    let net = Net::default();
-    let mut nodes = mesh(&net, 3).await;
+    let (_net, mut nodes) = mesh(3).await;
     for (index, node) in nodes.iter().enumerate() {
         node.gossip.set("n", &format!("node {}", index + 1)).unwrap();
         assert!(node.gossip.healthy());
@@ -26,12 +25,11 @@ async fn three_nodes_see_each_other_and_each_others_entries() {
 
 #[tokio::test(start_paused = true)]
 async fn an_entry_is_known_to_all_of_ten_nodes_within_600_ms() {
-    let net = Net::default();
-    let mut nodes = mesh(&net, 10).await;
+    let (_net, mut nodes) = mesh(10).await;
     let mut spreads = Vec::new();
     for sample in 0..200 {
         // Each sample uses a different writer and a different point in its round.
-        net.pass(Duration::from_millis(sample % 7 * 41)).await;
+        sleep(Duration::from_millis(sample % 7 * 41)).await;
         let writer = sample as usize % nodes.len();
         let value = format!("sample {sample}");
         let start = Instant::now();
@@ -51,9 +49,8 @@ async fn an_entry_is_known_to_all_of_ten_nodes_within_600_ms() {
 #[tokio::test(start_paused = true)]
 async fn a_death_is_noticed_by_all_within_five_seconds_and_not_told_of_anybody_else() {
     for count in [3, 10] {
-        let net = Net::default();
-        let mut nodes = mesh(&net, count).await;
-        net.pass(Duration::from_secs(30)).await;
+        let (net, mut nodes) = mesh(count).await;
+        sleep(Duration::from_secs(30)).await;
         let dead = nodes.pop().unwrap();
         net.cut(address(count));
         let start = Instant::now();
@@ -74,18 +71,16 @@ async fn a_death_is_noticed_by_all_within_five_seconds_and_not_told_of_anybody_e
 
 #[tokio::test(start_paused = true)]
 async fn a_stall_of_two_seconds_kills_nobody_and_a_peer_that_returns_tells_everything_again() {
-    let net = Net::default();
-    let mut nodes = mesh(&net, 3).await;
+    let (net, mut nodes) = mesh(3).await;
     nodes[0].gossip.set("n", "first").unwrap();
     nodes[1].until("the entry", |node| node.entry("n1", "n").is_some()).await;
-    net.pass(Duration::from_secs(20)).await;
+    sleep(Duration::from_secs(20)).await;
 
     net.cut(address(1));
-    net.pass(Duration::from_secs(2)).await;
+    sleep(Duration::from_secs(2)).await;
     net.heal(address(1));
     nodes[1].listen_for(Duration::from_secs(5)).await;
-    let downs = |node: &Node| node.history.iter().filter(|event| matches!(event, GossipEvent::PeerDown { .. })).count();
-    assert_eq!(downs(&nodes[1]), 0, "{:?}", nodes[1].history);
+    assert_eq!(nodes[1].downs(), 0, "{:?}", nodes[1].history);
 
     net.cut(address(1));
     nodes[1].until("the death", |node| !node.up.contains_key("n1")).await;
@@ -95,12 +90,11 @@ async fn a_stall_of_two_seconds_kills_nobody_and_a_peer_that_returns_tells_every
 
 #[tokio::test(start_paused = true)]
 async fn a_restart_under_a_higher_epoch_replaces_and_the_old_epoch_never_shows_again() {
-    let net = Net::default();
-    let mut nodes = mesh(&net, 4).await;
+    let (net, mut nodes) = mesh(4).await;
     let old = nodes.remove(3);
     for number in 0..20 {
         old.gossip.set("x", &format!("old {number}")).unwrap();
-        net.pass(Duration::from_millis(100)).await;
+        sleep(Duration::from_millis(100)).await;
     }
     nodes[0].until("old state", |node| node.entry("n4", "x").is_some()).await;
     old.gossip.shutdown().await;
@@ -133,11 +127,11 @@ async fn a_full_event_channel_delays_but_loses_nothing() {
     let leaver = Node::start(&net, config(3, 100, &[1])).await;
     for number in 0..300 {
         talker.gossip.set(&format!("k{}", number % 60), &number.to_string()).unwrap();
-        net.pass(Duration::from_millis(20)).await;
+        sleep(Duration::from_millis(20)).await;
     }
-    net.pass(2 * INTERVAL).await;
+    sleep(2 * INTERVAL).await;
     drop(leaver);
-    net.pass(Duration::from_secs(10)).await;
+    sleep(Duration::from_secs(10)).await;
     assert!(slow.gossip.healthy());
     // The consumer starts reading events only now.
     slow.until("the last values", |node| {
@@ -150,8 +144,7 @@ async fn a_full_event_channel_delays_but_loses_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn leaving_is_seen_as_left_by_all_at_once_and_nothing_can_be_set_after() {
-    let net = Net::default();
-    let mut nodes = mesh(&net, 4).await;
+    let (net, mut nodes) = mesh(4).await;
     let leaver = nodes.remove(0);
     leaver.gossip.set(STATE_KEY, "live").unwrap();
     nodes[0].until("live", |node| node.entry("n1", STATE_KEY) == Some("live")).await;

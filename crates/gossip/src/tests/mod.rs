@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::*;
 use net::Net;
@@ -48,22 +48,16 @@ impl Node {
     async fn start_with_room(net: &Net, config: GossipConfig, room: usize) -> Self {
         let (sender, events) = mpsc::channel(room);
         let gossip = Gossip::start(config, Arc::new(net.clone()), sender).await.unwrap();
-        Self {
-            gossip,
-            events,
-            history: Vec::new(),
-            up: BTreeMap::new(),
-            entries: BTreeMap::new(),
-            twins: BTreeSet::new(),
-        }
+        let (history, up, entries, twins) = Default::default();
+        Self { gossip, events, history, up, entries, twins }
     }
 
-    /// Consumes events until `condition` holds, and returns the elapsed time.
-    async fn until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) -> Duration {
-        self.until_within(what, Duration::from_secs(20), condition).await
+    /// Consumes events until `condition` holds.
+    async fn until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) {
+        self.until_within(what, Duration::from_secs(20), condition).await;
     }
 
-    async fn until_within(&mut self, what: &str, limit: Duration, condition: impl Fn(&Self) -> bool) -> Duration {
+    async fn until_within(&mut self, what: &str, limit: Duration, condition: impl Fn(&Self) -> bool) {
         let start = Instant::now();
         self.drain();
         while !condition(self) {
@@ -74,7 +68,6 @@ impl Node {
                 Err(_) => panic!("{what}: not within {limit:?}; up: {:?}, entries: {:?}", self.up, self.entries),
             }
         }
-        start.elapsed()
     }
 
     /// Consumes all events for `time`.
@@ -89,6 +82,11 @@ impl Node {
         while let Ok(event) = self.events.try_recv() {
             self.take(event);
         }
+    }
+
+    /// How many deaths were reported.
+    fn downs(&self) -> usize {
+        self.history.iter().filter(|event| matches!(event, GossipEvent::PeerDown { .. })).count()
     }
 
     fn entry(&self, node: &str, key: &str) -> Option<&str> {
@@ -117,15 +115,15 @@ impl Node {
 }
 
 /// Starts nodes 1 to `count` at staggered times with node 1 as seed, and waits for full membership.
-async fn mesh(net: &Net, count: usize) -> Vec<Node> {
-    let mut nodes = Vec::new();
+async fn mesh(count: usize) -> (Net, Vec<Node>) {
+    let (net, mut nodes) = (Net::default(), Vec::new());
     for number in 1..=count {
-        nodes.push(Node::start(net, config(number, 100, &[1])).await);
+        nodes.push(Node::start(&net, config(number, 100, &[1])).await);
         // Rounds of nodes that started together would stay in step, which real ones do not.
-        net.pass(Duration::from_millis(37)).await;
+        sleep(Duration::from_millis(37)).await;
     }
     for node in &mut nodes {
         node.until("all see all", |node| node.up.len() == count - 1).await;
     }
-    nodes
+    (net, nodes)
 }

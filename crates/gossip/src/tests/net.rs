@@ -4,7 +4,6 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::mpsc;
@@ -46,13 +45,7 @@ impl Net {
     }
 
     pub(super) fn refuse_open(&self, address: SocketAddr, refuse: bool) {
-        self.with(|state| {
-            if refuse {
-                state.refuse_open.insert(address);
-            } else {
-                state.refuse_open.remove(&address);
-            }
-        });
+        self.with(|state| if refuse { state.refuse_open.insert(address) } else { state.refuse_open.remove(&address) });
     }
 
     /// From now on every receive on the open socket fails.
@@ -80,11 +73,6 @@ impl Net {
 
     pub(super) fn is_open(&self, address: SocketAddr) -> bool {
         self.with(|state| state.sockets.get(&address).is_some_and(|socket| !socket.is_closed()))
-    }
-
-    /// Lets (virtual) time pass.
-    pub(super) async fn pass(&self, time: Duration) {
-        tokio::time::sleep(time).await;
     }
 
     fn arrive(&self, to: SocketAddr, arrival: Arrival) {

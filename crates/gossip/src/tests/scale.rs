@@ -13,7 +13,7 @@ async fn spread(count: usize) -> (Vec<Duration>, f64) {
     for number in 1..=count {
         nodes.push(Node::start_with_room(&net, config(number, 100, &[1]), 1 << 16).await);
         // Spread over the whole of a round.
-        net.pass(Duration::from_millis(37)).await;
+        sleep(Duration::from_millis(37)).await;
     }
     for (index, node) in nodes.iter_mut().enumerate() {
         node.until_within("all see all", Duration::from_secs(60), |node| node.up.len() == count - 1).await;
@@ -25,7 +25,7 @@ async fn spread(count: usize) -> (Vec<Duration>, f64) {
         }
     }
     for _ in 0..500 {
-        net.pass(Duration::from_millis(10)).await;
+        sleep(Duration::from_millis(10)).await;
         nodes.iter_mut().for_each(|node| drop(node.forget()));
     }
     let sent = |nodes: &[Node]| nodes.iter().map(|n| n.gossip.counters().snapshot().sent_bytes).sum::<u64>();
@@ -45,7 +45,7 @@ async fn spread(count: usize) -> (Vec<Duration>, f64) {
             nodes[index].gossip.set(&key, &value).unwrap();
             open.insert((format!("n{}", index + 1), key, value), (Instant::now(), count - 1));
         }
-        net.pass(Duration::from_millis(10)).await;
+        sleep(Duration::from_millis(10)).await;
         for node in &mut nodes {
             for heard in node.forget() {
                 let Some((at, left)) = open.get_mut(&heard) else { continue };
