@@ -3,23 +3,26 @@
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bollard::Docker;
 use bollard::models::{ContainerInspectResponse, ContainerSummary};
-use bollard::query_parameters::{InspectContainerOptions, ListContainersOptionsBuilder, ListNetworksOptionsBuilder};
+use bollard::query_parameters::{
+    InspectContainerOptions, ListContainersOptionsBuilder, ListNetworksOptionsBuilder, RemoveImageOptionsBuilder,
+};
 use bytes::Bytes;
 use embermesh_engine::docker::{DockerEngine, DockerEngineConfig};
-use embermesh_engine::logs::{LogSink, Stream};
 use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Reply, Runtime};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
+use crate::fixture::{LONG, Lines, refused, spec};
 use crate::images::TestImages;
+use crate::relay::Relay;
+use crate::relay_at;
 
-pub(crate) const LONG: Duration = Duration::from_secs(30);
 const CONNECT_TRIES: usize = 5;
 const FREEZE_TRIES: usize = 5;
 
@@ -30,20 +33,7 @@ pub(crate) struct Bench {
     pub(crate) engine: DockerEngine,
     pub(crate) lines: Arc<Lines>,
     pub(crate) id: String,
-    images: Vec<(&'static str, String)>,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Lines(pub(crate) Mutex<Vec<String>>);
-
-impl LogSink for Lines {
-    fn line(&self, stream: Stream, activation: Option<&str>, text: &str) {
-        self.0.lock().unwrap().push(format!("{stream:?} {} {text}", activation.unwrap_or("-")));
-    }
-
-    fn end(&self, stream: Stream, activation: &str) {
-        self.0.lock().unwrap().push(format!("{stream:?} {activation} ends"));
-    }
+    images: TestImages,
 }
 
 impl Bench {
@@ -63,16 +53,8 @@ impl Bench {
         config.network = unique;
         config.images.python = images.name("own");
         let engine = connect(config.clone()).await.unwrap();
-        let named = ["own", "serves", "exits", "deaf", "empty"].map(|what| (what, images.name(what)));
-        Self {
-            docker: images.docker.clone(),
-            folder,
-            config,
-            engine,
-            lines: Arc::default(),
-            id: format!("n1-{number}-1"),
-            images: named.into(),
-        }
+        let (docker, id) = (images.docker.clone(), format!("n1-{number}-1"));
+        Self { docker, folder, config, engine, lines: Arc::default(), id, images: images.clone() }
     }
 
     /// Shuts the engine down and returns its leftovers on the host.
@@ -107,7 +89,7 @@ impl Bench {
     }
 
     pub(crate) fn image(&self, what: &str) -> String {
-        self.images.iter().find(|(known, _)| *known == what).unwrap().1.clone()
+        self.images.name(what)
     }
 
     pub(crate) async fn other(
@@ -122,25 +104,28 @@ impl Bench {
         connect(config).await
     }
 
+    /// Another engine, which reaches Docker through the relay.
+    pub(crate) async fn behind_a_relay(&self) -> (Relay, DockerEngine) {
+        let relay = relay_at(&self.folder.path().join("relay.sock"));
+        let engine = self.other(|config| config.socket = relay.path().to_owned()).await.unwrap();
+        (relay, engine)
+    }
+
     pub(crate) fn spec(&self) -> ContainerSpec {
-        ContainerSpec {
-            api: None,
-            id: self.id.as_str().into(),
-            namespace: "guest".to_owned(),
-            action: "test".to_owned(),
-            revision: "1@n1".to_owned(),
-            runtime: Runtime::Builtin,
-            image: None,
-            code_bytes: 0,
-            memory_mb: 128,
-            memory_use: Arc::default(),
-            concurrency: 4,
-            logs: self.lines.clone(),
-        }
+        spec(&self.id, self.lines.clone())
+    }
+
+    pub(crate) fn of_image(&self, id: &str, image: &str) -> ContainerSpec {
+        ContainerSpec { runtime: Runtime::Image, image: Some(image.to_owned()), ..spec(id, self.lines.clone()) }
+    }
+
+    pub(crate) async fn remove_image(&self, image: &str) {
+        let options = RemoveImageOptionsBuilder::new().force(true).build();
+        self.docker.remove_image(image, Some(options), None).await.unwrap();
     }
 
     pub(crate) fn stock(&self, what: &str) -> ContainerSpec {
-        ContainerSpec { runtime: Runtime::Image, image: Some(self.image(what)), ..self.spec() }
+        self.of_image(&self.id, &self.image(what))
     }
 
     pub(crate) async fn start(&self) {
@@ -152,10 +137,7 @@ impl Bench {
         let outcome = start(&self.engine, spec).await;
         // The failure is reported before its cleanup has finished.
         self.engine.remove(&id).await.unwrap();
-        match outcome {
-            Err(EngineError::Refused(why)) => why,
-            other => panic!("not refused: {other:?}"),
-        }
+        refused(outcome)
     }
 
     pub(crate) async fn ask(&self, body: Value, timeout: Duration) -> Result<Reply, EngineError> {
@@ -216,7 +198,7 @@ async fn connect(config: DockerEngineConfig) -> Result<DockerEngine, EngineError
 
 /// Starts a container once the engine is healthy. After a slow ping the engine briefly refuses requests.
 pub(crate) async fn start(engine: &DockerEngine, spec: ContainerSpec) -> Result<(), EngineError> {
-    until("the engine is well", LONG, || async { engine.trouble().is_none() }).await;
+    until("the engine is well", || async { engine.trouble().is_none() }).await;
     engine.start(spec).await
 }
 
@@ -228,15 +210,10 @@ pub(crate) async fn death(events: &mut mpsc::Receiver<EngineEvent>, limit: Durat
 }
 
 /// Waits until an async condition holds.
-pub(crate) async fn until<F: Future<Output = bool>>(
-    what: &str,
-    limit: Duration,
-    mut holds: impl FnMut() -> F,
-) -> Duration {
+pub(crate) async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> F) {
     let began = Instant::now();
     while !holds().await {
-        assert!(began.elapsed() < limit, "not within {limit:?}: {what}");
+        assert!(began.elapsed() < LONG, "not within {LONG:?}: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    began.elapsed()
 }

@@ -13,19 +13,10 @@ use std::time::Duration;
 
 use crate::bench::Bench;
 
-const SECOND: Duration = Duration::from_secs(1);
 /// The time allowed to detect outside changes to a container. A second is enough unless the machine is busy.
 const NOTICED: Duration = Duration::from_secs(5);
 
 type Case = for<'a> fn(&'a Bench) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
-
-/// The list of a file's cases.
-macro_rules! cases {
-    ($($name:ident),* $(,)?) => {
-        pub(super) const ALL: &[(&str, Case)] = &[$((stringify!($name), |bench| Box::pin($name(bench)))),*];
-    };
-}
-use cases;
 
 pub(crate) fn all() -> impl Iterator<Item = &'static (&'static str, Case)> {
     [life::ALL, networks::ALL, interference::ALL, pulls::ALL, starts::ALL, lives::ALL, outages::ALL]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use embermesh_engine::docker::executable_archive;
 use futures::StreamExt;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct TestImages {
     pub(crate) docker: Docker,
     prefix: String,

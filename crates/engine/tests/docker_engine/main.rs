@@ -4,6 +4,8 @@
 
 mod bench;
 mod cases;
+#[path = "../process_engine/fixture.rs"]
+mod fixture;
 mod full_engine;
 mod images;
 mod registry;

@@ -4,31 +4,23 @@ use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::{Command, ExitCode, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use embermesh_engine::logs::{LogSink, Stream};
 use embermesh_engine::process::{Isolation, ProcessEngine, ProcessEngineConfig};
 use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Reply, Runtime};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use crate::processes::{self, until, within};
+use crate::fixture::{LONG, Lines, SECOND, ask, cases, refused, spec};
+use crate::processes::{self, until};
 
 /// The mode with confinement. The other modes are the names of isolations.
 pub(crate) const CONFINED: &str = "confined";
-const LONG: Duration = Duration::from_secs(30);
-const SECOND: Duration = Duration::from_secs(1);
 
 type Case = for<'a> fn(&'a Bench) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
-
-macro_rules! cases {
-    ($($name:ident),* $(,)?) => {
-        pub(crate) const ALL: &[(&str, Case)] = &[$((stringify!($name), |bench| Box::pin($name(bench)))),*];
-    };
-}
 
 pub(crate) mod memory;
 
@@ -64,22 +56,9 @@ pub(crate) struct Bench {
     folder: tempfile::TempDir,
     mode: &'static str,
     isolation: Isolation,
-    engine: Arc<ProcessEngine>,
+    engine: ProcessEngine,
     lines: Arc<Lines>,
     id: String,
-}
-
-#[derive(Debug, Default)]
-struct Lines(Mutex<Vec<String>>);
-
-impl LogSink for Lines {
-    fn line(&self, stream: Stream, activation: Option<&str>, text: &str) {
-        self.0.lock().unwrap().push(format!("{stream:?} {} {text}", activation.unwrap_or("-")));
-    }
-
-    fn end(&self, stream: Stream, activation: &str) {
-        self.0.lock().unwrap().push(format!("{stream:?} {activation} ends"));
-    }
 }
 
 fn config(root: PathBuf, mode: &str) -> ProcessEngineConfig {
@@ -100,17 +79,11 @@ impl Bench {
     /// `None` if the host refuses that mode.
     pub(crate) fn new(mode: &'static str) -> Option<Self> {
         let folder = tempfile::tempdir().unwrap();
-        let engine = Arc::new(ProcessEngine::new(config(folder.path().join("containers"), mode)).unwrap());
+        let engine = ProcessEngine::new(config(folder.path().join("containers"), mode)).unwrap();
         let id = format!("n1-{}-{}", folder.path().file_name()?.to_str()?.replace('.', ""), mode.len());
         let isolation = engine.isolation();
-        (engine.confines() || isolation.as_str() == mode).then(|| Bench {
-            folder,
-            mode,
-            isolation,
-            engine,
-            lines: Arc::default(),
-            id,
-        })
+        let is_allowed = engine.confines() || isolation.as_str() == mode;
+        is_allowed.then(|| Bench { folder, mode, isolation, engine, lines: Arc::default(), id })
     }
 
     pub(crate) async fn end(self) {
@@ -156,49 +129,24 @@ impl Bench {
     }
 }
 
-fn spec(id: &str, logs: Arc<dyn LogSink>) -> ContainerSpec {
-    ContainerSpec {
-        api: None,
-        id: id.into(),
-        namespace: "guest".to_owned(),
-        action: "test".to_owned(),
-        revision: "1@n1".to_owned(),
-        runtime: Runtime::Builtin,
-        image: None,
-        code_bytes: 0,
-        memory_mb: 128,
-        memory_use: Arc::default(),
-        concurrency: 4,
-        logs,
-    }
-}
-
 async fn a_container_starts_runs_pauses_resumes_and_is_removed(bench: &Bench) {
-    let begun = Instant::now();
     bench.start().await;
-    println!("  started in {:?}", begun.elapsed());
     let reply = bench.engine.init(&bench.id, Bytes::from_static(b"{}"), LONG).await.unwrap();
     assert_eq!((reply.status, reply.log_lines), (200, Some(2)));
     let pid = bench.run(json!({"do": "echo"})).await["pid"].as_u64().unwrap();
     assert_eq!(pid == 1, bench.isolation != Isolation::ProcessGroup, "pid {pid}");
     bench.run(json!({"do": "daemons", "count": 9})).await;
 
-    let begun = Instant::now();
     bench.engine.pause(&bench.id).await.unwrap();
-    println!("  paused ten processes in {:?}", begun.elapsed());
     assert!(processes::inside(&bench.id).iter().all(|process| process.stopped));
     let stuck = bench.ask(json!({"do": "echo"}), Duration::from_millis(100)).await;
     assert!(matches!(stuck, Err(EngineError::Timeout(_))), "{stuck:?}");
     bench.engine.pause(&bench.id).await.unwrap();
 
-    let begun = Instant::now();
     bench.engine.resume(&bench.id).await.unwrap();
-    println!("  resumed in {:?}", begun.elapsed());
     assert_eq!(bench.run(json!({"do": "echo"})).await["pid"].as_u64(), Some(pid));
     assert!(bench.container_folder().exists());
-    let begun = Instant::now();
     bench.engine.remove(&bench.id).await.unwrap();
-    println!("  removed in {:?}", begun.elapsed());
     assert!(processes::of(&bench.id).is_empty());
     assert!(!bench.container_folder().exists());
 }
@@ -295,7 +243,7 @@ async fn removing_a_dead_container_leaves_others_alone(bench: &Bench) {
     }
     bench.engine.remove(&bench.id).await.unwrap();
     for id in &others {
-        bench.engine.run(id, Bytes::from_static(br#"{"do": "echo"}"#), LONG).await.unwrap();
+        ask(&bench.engine, id, json!({"do": "echo"})).await.unwrap();
     }
     assert!(events.try_recv().is_err());
 }
@@ -332,8 +280,7 @@ async fn nothing_outlives_a_killed_agent(bench: &Bench) {
     agent.kill().unwrap();
     agent.wait().unwrap();
     let all_gone = || processes::of(&bench.id).is_empty() && processes::of(&other).is_empty();
-    let took = within(10 * SECOND, "all are gone", all_gone).await;
-    println!("  all gone after {took:?}");
+    until("all are gone", all_gone).await;
     until("their cgroups are gone", || processes::cgroups_of(&bench.id).is_empty()).await;
     assert!(root.join(&bench.id).exists());
     let _next_life = ProcessEngine::new(config(root.clone(), bench.mode)).unwrap();
@@ -350,7 +297,7 @@ pub(crate) fn agent(mut args: impl Iterator<Item = String>) -> ExitCode {
         let paused = format!("{id}-paused");
         for id in [&id, &paused] {
             engine.start(spec(id, Arc::<Lines>::default())).await.unwrap();
-            engine.run(id, Bytes::from_static(br#"{"do": "daemons", "count": 1}"#), LONG).await.unwrap();
+            ask(&engine, id, json!({"do": "daemons", "count": 1})).await.unwrap();
             until("the daemon runs", || processes::of(id).iter().any(|process| process.args.contains("stays"))).await;
             until("its starter is gone", || processes::of(id).len() == 3).await;
         }
@@ -375,7 +322,7 @@ async fn nothing_outlives_a_killed_supervisor(bench: &Bench) {
 
 async fn a_program_that_ends_at_once_fails_the_start_with_what_it_said(bench: &Bench) {
     let spec = ContainerSpec { runtime: Runtime::Python, ..bench.spec() };
-    let Err(EngineError::Refused(message)) = bench.engine.start(spec).await else { panic!("not refused") };
+    let message = refused(bench.engine.start(spec).await);
     if bench.engine.supports(Runtime::Python, 1).is_ok() {
         assert!(message.contains("exit status 3") && message.contains("cannot start on purpose"), "{message}");
         let interpreter = message.split("interpreter is ").nth(1).unwrap();
@@ -488,21 +435,6 @@ async fn many_runs_at_once_share_a_container(bench: &Bench) {
     let pids = futures::future::join_all(runs).await;
     assert!(begun.elapsed() < 10 * SECOND, "they waited for each other: {:?}", begun.elapsed());
     assert!(pids.iter().all(|pid| *pid == pids[0]));
-    println!("  200 at once in {:?}", begun.elapsed());
-    // Run on a worker thread, as API requests do.
-    let (engine, id) = (bench.engine.clone(), bench.id.clone());
-    let took = tokio::spawn(async move {
-        let mut took = Vec::new();
-        for _ in 0..500 {
-            let begun = Instant::now();
-            engine.run(&id, Bytes::from_static(br#"{"do": "echo"}"#), LONG).await.unwrap();
-            took.push(begun.elapsed());
-        }
-        took.sort_unstable();
-        took
-    });
-    let took = took.await.unwrap();
-    println!("  one after another: p50 {:?}, p99 {:?}", took[250], took[495]);
 }
 
 async fn calls_for_unknown_containers_and_a_second_start_are_refused(bench: &Bench) {
@@ -514,8 +446,7 @@ async fn calls_for_unknown_containers_and_a_second_start_are_refused(bench: &Ben
     bench.start().await;
     assert!(matches!(bench.engine.start(bench.spec()).await, Err(EngineError::Refused(why)) if why.contains("exists")));
     bench.run(json!({"do": "echo"})).await;
-    let refused = bench.engine.supports(Runtime::ActionLoop, 2);
-    assert!(matches!(refused, Err(EngineError::Refused(why)) if why.contains("concurrency 2")));
+    assert!(refused(bench.engine.supports(Runtime::ActionLoop, 2)).contains("concurrency 2"));
     bench.engine.supports(Runtime::ActionLoop, 1).unwrap();
 }
 
@@ -534,7 +465,7 @@ async fn a_deep_data_folder_works(bench: &Bench) {
     let deep = bench.folder.path().join("d".repeat(120));
     let engine = ProcessEngine::new(config(deep, bench.mode)).unwrap();
     engine.start(bench.spec()).await.unwrap();
-    engine.run(&bench.id, Bytes::from_static(br#"{"do": "echo"}"#), LONG).await.unwrap();
+    ask(&engine, &bench.id, json!({"do": "echo"})).await.unwrap();
     engine.shutdown().await;
 }
 

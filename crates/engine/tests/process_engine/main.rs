@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod cases;
+mod fixture;
 mod processes;
 mod stand_in;
 

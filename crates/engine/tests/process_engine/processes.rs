@@ -64,15 +64,10 @@ fn cgroups(process: &str) -> Vec<PathBuf> {
 }
 
 /// Waits until `condition` holds; fails with `what` after ten seconds.
-pub(crate) async fn until(what: &str, condition: impl FnMut() -> bool) -> Duration {
-    within(Duration::from_secs(10), what, condition).await
-}
-
-pub(crate) async fn within(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) -> Duration {
+pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !condition() {
-        assert!(begun.elapsed() < limit, "not within {limit:?}: {what}");
+        assert!(begun.elapsed() < Duration::from_secs(10), "not within ten seconds: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    begun.elapsed()
 }

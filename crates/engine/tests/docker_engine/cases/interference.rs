@@ -5,13 +5,13 @@ use std::pin::pin;
 use std::time::Instant;
 
 use bollard::query_parameters::{EventsOptionsBuilder, KillContainerOptions, RemoveContainerOptionsBuilder};
-use bytes::Bytes;
 use embermesh_engine::{Engine, EngineError};
 use futures::StreamExt;
 use serde_json::json;
 
-use super::{Case, NOTICED, SECOND, cases};
-use crate::bench::{Bench, LONG, death, start, until};
+use super::{Case, NOTICED};
+use crate::bench::{Bench, death, start, until};
+use crate::fixture::{LONG, SECOND, ask, cases};
 use crate::relay_at;
 
 cases![
@@ -55,14 +55,13 @@ async fn a_container_that_somebody_removes_is_reported_soon(bench: &Bench) {
 }
 
 async fn a_paused_container_that_grows_while_somebody_has_resumed_it_is_ended(bench: &Bench) {
-    let relay = relay_at(&bench.folder.path().join("relay.sock"));
-    let engine = bench.other(|config| config.socket = bench.folder.path().join("relay.sock")).await.unwrap();
+    let (relay, engine) = bench.behind_a_relay().await;
     let mut events = engine.events().unwrap();
     start(&engine, bench.spec()).await.unwrap();
     engine.pause(&bench.id).await.unwrap();
     relay.stall();
     bench.docker.unpause_container(&bench.docker_name()).await.unwrap();
-    engine.run(&bench.id, Bytes::from_static(br#"{"do": "keep", "mb": 20}"#), LONG).await.unwrap();
+    ask(&engine, &bench.id, json!({"do": "keep", "mb": 20})).await.unwrap();
     relay.resume();
     let reason = death(&mut events, LONG).await;
     assert!(reason.contains("over its charge"), "{reason}");
@@ -74,7 +73,7 @@ async fn somebody_who_insists_ends_the_container(bench: &Bench) {
     bench.start().await;
     for _ in 0..6 {
         bench.pause_by_hand().await;
-        until("somebody gives in", LONG, || async {
+        until("somebody gives in", || async {
             !bench.is_paused().await
                 || bench.ask(json!({"do": "echo"}), SECOND / 20).await.is_err_and(|e| e.to_string().contains("ended"))
         })
@@ -86,17 +85,16 @@ async fn somebody_who_insists_ends_the_container(bench: &Bench) {
 }
 
 async fn one_that_went_over_its_memory_while_the_engine_was_gone_is_told_as_that(bench: &Bench) {
-    let relay = relay_at(&bench.folder.path().join("relay.sock"));
-    let engine = bench.other(|config| config.socket = bench.folder.path().join("relay.sock")).await.unwrap();
+    let (relay, engine) = bench.behind_a_relay().await;
     let mut events = engine.events().unwrap();
     start(&engine, bench.spec()).await.unwrap();
     let path = relay.stop();
-    until("it is told", LONG, || async { engine.trouble().is_some() }).await;
-    let run = engine.run(&bench.id, Bytes::from_static(br#"{"do": "swallow", "mb": 200}"#), LONG);
+    until("it is told", || async { engine.trouble().is_some() }).await;
+    let run = ask(&engine, &bench.id, json!({"do": "swallow", "mb": 200}));
     assert!(run.await.is_err());
-    until("it has ended", LONG, || async { bench.inspect().await.state.unwrap().running == Some(false) }).await;
+    until("it has ended", || async { bench.inspect().await.state.unwrap().running == Some(false) }).await;
     let ended = Instant::now();
-    until("its events are too old to be told again", LONG, || async { ended.elapsed() > 7 * SECOND }).await;
+    until("its events are too old to be told again", || async { ended.elapsed() > 7 * SECOND }).await;
     let _relay = relay_at(&path);
     let reason = death(&mut events, LONG).await;
     assert!(reason.starts_with("out of memory: over the limit of 128 MB"), "{reason}");
@@ -114,27 +112,25 @@ async fn an_end_long_after_a_child_went_over_the_memory_is_not_told_as_that(benc
     tokio::time::timeout(LONG, told.next()).await.expect("the child was not killed for it").unwrap().unwrap();
     let killed = Instant::now();
     bench.echo().await;
-    until("that is long ago", LONG, || async { killed.elapsed() > 7 * SECOND }).await;
+    until("that is long ago", || async { killed.elapsed() > 7 * SECOND }).await;
     assert!(bench.ask(json!({"do": "exit", "code": 7}), LONG).await.is_err());
     let reason = death(&mut events, LONG).await;
     assert!(reason.starts_with("exit status 7"), "{reason}");
 }
 
 async fn an_old_want_of_memory_that_is_told_again_after_a_break_is_not_taken_for_a_new_one(bench: &Bench) {
-    let relay = relay_at(&bench.folder.path().join("relay.sock"));
-    let engine = bench.other(|config| config.socket = bench.folder.path().join("relay.sock")).await.unwrap();
+    let (relay, engine) = bench.behind_a_relay().await;
     let mut events = engine.events().unwrap();
     start(&engine, bench.spec()).await.unwrap();
-    let run = |body: &'static [u8]| engine.run(&bench.id, Bytes::from_static(body), LONG);
-    run(br#"{"do": "hogs", "count": 1, "mb": 200}"#).await.unwrap();
+    ask(&engine, &bench.id, json!({"do": "hogs", "count": 1, "mb": 200})).await.unwrap();
     let killed = Instant::now();
-    until("that is a while ago", LONG, || async { killed.elapsed() > 3 * SECOND }).await;
+    until("that is a while ago", || async { killed.elapsed() > 3 * SECOND }).await;
     let path = relay.stop();
-    until("it is told", LONG, || async { engine.trouble().is_some() }).await;
+    until("it is told", || async { engine.trouble().is_some() }).await;
     let _relay = relay_at(&path);
-    until("it is well again", LONG, || async { engine.trouble().is_none() }).await;
-    until("that is long ago", LONG, || async { killed.elapsed() > 7 * SECOND }).await;
-    assert!(run(br#"{"do": "exit", "code": 7}"#).await.is_err());
+    until("it is well again", || async { engine.trouble().is_none() }).await;
+    until("that is long ago", || async { killed.elapsed() > 7 * SECOND }).await;
+    assert!(ask(&engine, &bench.id, json!({"do": "exit", "code": 7})).await.is_err());
     let reason = death(&mut events, LONG).await;
     assert!(reason.starts_with("exit status 7"), "{reason}");
     engine.shutdown().await;

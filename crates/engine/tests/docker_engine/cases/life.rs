@@ -1,14 +1,15 @@
 //! A container's configuration, and its lifecycle from start to removal.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bollard::models::HostConfig;
 use bytes::Bytes;
 use embermesh_engine::{ContainerSpec, Engine, EngineError};
 use serde_json::json;
 
-use super::{Case, cases};
-use crate::bench::{Bench, LONG, start, until};
+use super::Case;
+use crate::bench::{Bench, start, until};
+use crate::fixture::{LONG, cases};
 
 cases![
     a_container_starts_runs_pauses_resumes_and_is_removed,
@@ -20,26 +21,18 @@ cases![
 ];
 
 async fn a_container_starts_runs_pauses_resumes_and_is_removed(bench: &Bench) {
-    let began = Instant::now();
     bench.start().await;
-    println!("  started in {:?}", began.elapsed());
     let reply = bench.engine.init(&bench.id, Bytes::from_static(b"{}"), LONG).await.unwrap();
     assert_eq!((reply.status, reply.log_lines), (200, Some(2)));
     assert_eq!(bench.echo().await["pid"], 1);
-    let began = Instant::now();
     bench.engine.pause(&bench.id).await.unwrap();
-    println!("  paused in {:?}", began.elapsed());
     // A pause may be deferred while Docker is unresponsive, but takes effect eventually.
-    until("it is paused", LONG, || bench.is_paused()).await;
+    until("it is paused", || bench.is_paused()).await;
     bench.engine.pause(&bench.id).await.unwrap();
-    let began = Instant::now();
     bench.engine.resume(&bench.id).await.unwrap();
     bench.echo().await;
-    println!("  resumed, with its first answer, in {:?}", began.elapsed());
     bench.engine.pause(&bench.id).await.unwrap();
-    let began = Instant::now();
     bench.engine.remove(&bench.id).await.unwrap();
-    println!("  removed while paused in {:?}", began.elapsed());
     assert!(bench.listed().await.is_empty() && !bench.container_folder().exists());
     bench.engine.remove(&bench.id).await.unwrap();
     assert!(matches!(bench.ask(json!({"do": "echo"}), LONG).await, Err(EngineError::Unknown(_))));
@@ -111,7 +104,7 @@ async fn lines_arrive_with_their_activation(bench: &Bench) {
         .iter()
         .flat_map(|s| [format!("{s} - plain"), format!("{s} {id} mine"), format!("{s} {id} ends")])
         .collect();
-    until("all lines are there", LONG, || async {
+    until("all lines are there", || async {
         let lines = bench.lines.0.lock().unwrap();
         expected.iter().all(|line| lines.contains(line))
     })
@@ -136,9 +129,7 @@ async fn shutdown_ends_everything_and_refuses_more(bench: &Bench) {
         start(&engine, ContainerSpec { id: format!("{}-{n}", bench.id).into(), ..bench.spec() }).await.unwrap();
     }
     engine.pause(&format!("{}-0", bench.id)).await.unwrap();
-    let began = Instant::now();
     engine.shutdown().await;
-    println!("  three containers ended in {:?}", began.elapsed());
     assert!(bench.listed().await.is_empty());
     assert!(matches!(engine.start(bench.spec()).await, Err(EngineError::Refused(_))));
 }

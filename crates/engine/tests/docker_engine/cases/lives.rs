@@ -2,12 +2,13 @@
 
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::{CreateContainerOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions};
-use bytes::Bytes;
 use embermesh_engine::docker::DockerEngine;
 use embermesh_engine::{ContainerSpec, Engine, EngineError, Found};
+use serde_json::json;
 
-use super::{Case, cases};
-use crate::bench::{Bench, LONG, start, until};
+use super::Case;
+use crate::bench::{Bench, start, until};
+use crate::fixture::{ask, cases};
 use crate::relay_at;
 
 cases![
@@ -20,10 +21,10 @@ cases![
 ];
 
 /// Starts a foreign container with this name and these labels.
-async fn foreign(bench: &Bench, name: &str, labels: &[(&str, &str)]) -> String {
+async fn foreign(bench: &Bench, name: &str, labels: Vec<(String, String)>) -> String {
     let body = ContainerCreateBody {
         image: Some(bench.image("deaf")),
-        labels: Some(labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()),
+        labels: Some(labels.into_iter().collect()),
         ..ContainerCreateBody::default()
     };
     let options = CreateContainerOptionsBuilder::new().name(name).build();
@@ -55,17 +56,15 @@ async fn containers_of_others_are_left_alone_whatever_they_are_called(bench: &Be
         (format!("mine-{cluster}"), labelled(&cluster, &instance, "c")),
         (format!("embermesh-{cluster}-d"), Vec::new()),
     ] {
-        let labels: Vec<_> = labels.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
-        all.push(foreign(bench, &name, &labels).await);
+        all.push(foreign(bench, &name, labels).await);
     }
     let engine = bench.other(|config| config.instance.clone_from(&bench.config.instance)).await.unwrap();
     start(&engine, bench.spec()).await.unwrap();
     // The next listing removes a container that a start left behind. Its removal shows that all were examined.
     let name = format!("embermesh-{cluster}-n1-1-9");
     let labels = labelled(&cluster, &instance, "n1-1-9");
-    let labels: Vec<_> = labels.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
-    foreign(bench, &name, &labels).await;
-    until("what is left behind is removed", LONG, || async {
+    foreign(bench, &name, labels).await;
+    until("what is left behind is removed", || async {
         !bench.listed().await.iter().any(|container| container.names.iter().flatten().any(|n| n.ends_with("n1-1-9")))
     })
     .await;
@@ -76,7 +75,7 @@ async fn containers_of_others_are_left_alone_whatever_they_are_called(bench: &Be
 }
 
 async fn a_taken_name_fails_the_start_and_its_holder_stays(bench: &Bench) {
-    let holder = foreign(bench, &bench.docker_name(), &[]).await;
+    let holder = foreign(bench, &bench.docker_name(), Vec::new()).await;
     let why = bench.refusal(bench.spec()).await;
     assert!(why.contains("already in use"), "{why}");
     remove_foreign(bench, &holder).await;
@@ -122,8 +121,7 @@ async fn what_an_earlier_life_left_goes_with_its_folder_though_the_engine_was_go
     assert!(next.discard(&found[0]).await.is_err());
     assert!(bench.container_folder().exists());
     let _relay = relay_at(&path);
-    until("both are gone", LONG, || async { bench.listed().await.is_empty() && !bench.container_folder().exists() })
-        .await;
+    until("both are gone", || async { bench.listed().await.is_empty() && !bench.container_folder().exists() }).await;
     next.shutdown().await;
 }
 
@@ -132,11 +130,11 @@ async fn what_an_earlier_life_left_serves_on_under_a_new_id_once_it_is_adopted(b
     let (next, found) = next_life(bench).await;
     let spec = ContainerSpec { id: format!("{}0", bench.id).into(), ..bench.spec() };
     assert_eq!(next.adopt(&found, spec.clone()).await.unwrap(), 0);
-    let ask = || next.run(&spec.id, Bytes::from_static(br#"{"do": "echo"}"#), LONG);
-    assert_eq!(ask().await.unwrap().status, 200);
+    let echo = || ask(&next, &spec.id, json!({"do": "echo"}));
+    assert_eq!(echo().await.unwrap().status, 200);
     next.pause(&spec.id).await.unwrap();
     next.resume(&spec.id).await.unwrap();
-    assert_eq!(ask().await.unwrap().status, 200);
+    assert_eq!(echo().await.unwrap().status, 200);
     next.remove(&spec.id).await.unwrap();
     assert!(bench.listed().await.is_empty() && !bench.container_folder().exists());
     next.shutdown().await;
@@ -144,7 +142,7 @@ async fn what_an_earlier_life_left_serves_on_under_a_new_id_once_it_is_adopted(b
 
 async fn a_paused_container_is_charged_what_it_holds_in_the_next_life_too_and_gets_its_limit_back(bench: &Bench) {
     bench.start().await;
-    bench.run(serde_json::json!({"do": "fill", "path": "/tmp/file", "mb": 20})).await;
+    bench.run(json!({"do": "fill", "path": "/tmp/file", "mb": 20})).await;
     let charge = bench.engine.pause(&bench.id).await.unwrap();
     assert!((22..44).contains(&charge), "{charge} MB");
     let (next, found) = next_life(bench).await;
@@ -155,7 +153,7 @@ async fn a_paused_container_is_charged_what_it_holds_in_the_next_life_too_and_ge
     let spec = ContainerSpec { id: format!("{}0", bench.id).into(), ..bench.spec() };
     next.adopt(&found, spec.clone()).await.unwrap();
     next.resume(&spec.id).await.unwrap();
-    next.run(&spec.id, Bytes::from_static(br#"{"do": "keep", "mb": 60}"#), LONG).await.unwrap();
-    until("its use is sampled", LONG, || async { spec.memory_use.mb() > Some(80) }).await;
+    ask(&next, &spec.id, json!({"do": "keep", "mb": 60})).await.unwrap();
+    until("its use is sampled", || async { spec.memory_use.mb() > Some(80) }).await;
     next.shutdown().await;
 }

@@ -1,17 +1,16 @@
 //! Reachability of containers on a bridge.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::time::{Duration, Instant};
 
 use bollard::models::NetworkCreateRequest;
 use bytes::Bytes;
 use embermesh_engine::{ContainerSpec, Engine, EngineError};
 use serde_json::json;
 
+use super::Case;
 use super::life::expect_limits;
-use super::{Case, cases};
-use crate::bench::{Bench, LONG, start, until};
-use crate::relay_at;
+use crate::bench::{Bench, start, until};
+use crate::fixture::{LONG, ask, cases, refused};
 
 cases![
     an_image_of_the_users_serves_on_a_bridge_and_reaches_no_neighbour,
@@ -21,9 +20,7 @@ cases![
 ];
 
 async fn an_image_of_the_users_serves_on_a_bridge_and_reaches_no_neighbour(bench: &Bench) {
-    let began = Instant::now();
     start(&bench.engine, bench.stock("serves")).await.unwrap();
-    println!("  started in {:?}", began.elapsed());
     expect_limits(&bench.inspect().await.host_config.unwrap());
     bench.engine.init(&bench.id, Bytes::from_static(b"{}"), LONG).await.unwrap();
     bench.echo().await;
@@ -39,15 +36,11 @@ async fn an_image_of_the_users_serves_on_a_bridge_and_reaches_no_neighbour(bench
     bench.engine.resume(&bench.id).await.unwrap();
     bench.echo().await;
     // The next container reuses the address, and must not have to wait for neighbour caches to update.
-    let mut slowest = Duration::ZERO;
     for _ in 0..4 {
         bench.engine.remove(&bench.id).await.unwrap();
-        let began = Instant::now();
         start(&bench.engine, bench.stock("serves")).await.unwrap();
         bench.echo().await;
-        slowest = slowest.max(began.elapsed());
     }
-    println!("  slowest of four restarts in a row: {slowest:?}");
 }
 
 async fn every_agent_refuses_callers_from_a_bridge_of_this_host(bench: &Bench) {
@@ -55,31 +48,27 @@ async fn every_agent_refuses_callers_from_a_bridge_of_this_host(bench: &Bench) {
     let own = IpAddr::V4(bench.address(&bench.docker_name(), &bench.config.network).await);
     assert!(bench.engine.is_own_container(own) && !bench.engine.is_own_container(Ipv4Addr::LOCALHOST.into()));
     let network = format!("{}-2", bench.config.network);
-    let other = bench.other(|config| {
-        config.network.clone_from(&network);
-    });
-    let other = other.await.unwrap();
+    let other = bench.other(|config| config.network.clone_from(&network)).await.unwrap();
     assert!(other.is_own_container(own), "from its start on");
     let id = format!("{}-other", bench.id);
     start(&other, ContainerSpec { id: id.as_str().into(), ..bench.stock("serves") }).await.unwrap();
     let name = format!("embermesh-{}-{id}", bench.config.cluster);
     let others = IpAddr::V4(bench.address(&name, &network).await);
     assert!(other.is_own_container(others));
-    until("the first one knows of it", LONG, || async { bench.engine.is_own_container(others) }).await;
+    until("the first one knows of it", || async { bench.engine.is_own_container(others) }).await;
     other.shutdown().await;
 }
 
 async fn connections_to_a_container_are_closed_before_it_is_removed(bench: &Bench) {
-    let relay = relay_at(&bench.folder.path().join("relay.sock"));
-    let engine = bench.other(|config| config.socket = bench.folder.path().join("relay.sock")).await.unwrap();
+    let (relay, engine) = bench.behind_a_relay().await;
     start(&engine, bench.stock("serves")).await.unwrap();
     let address = bench.address(&bench.docker_name(), &bench.config.network).await;
-    let run = engine.run(&bench.id, Bytes::from_static(br#"{"do": "sleep", "ms": 60000}"#), LONG);
+    let run = ask(&engine, &bench.id, json!({"do": "sleep", "ms": 60000}));
     let removal = async {
-        until("the run is under way", LONG, || async { connections_to(address, 8080) == 1 }).await;
+        until("the run is under way", || async { connections_to(address, 8080) == 1 }).await;
         relay.stall();
         let (removed, ()) = tokio::join!(engine.remove(&bench.id), async {
-            until("it is closed", LONG, || async { connections_to(address, 8080) == 0 }).await;
+            until("it is closed", || async { connections_to(address, 8080) == 0 }).await;
             assert_eq!(bench.inspect().await.state.unwrap().running, Some(true), "the container went first");
             relay.resume();
         });
@@ -108,6 +97,6 @@ async fn a_network_that_connects_its_containers_is_refused(bench: &Bench) {
     engine.shutdown().await;
     // The engine does not remove a network that no agent created.
     bench.docker.remove_network(&id).await.unwrap();
-    let Err(EngineError::Refused(why)) = outcome else { panic!("not refused: {outcome:?}") };
+    let why = refused(outcome);
     assert!(why.contains(&name) && why.contains("docker network rm") && why.contains("enable_icc"), "{why}");
 }

@@ -3,10 +3,11 @@
 use std::io::Write as _;
 
 use embermesh_engine::docker::{DockerEngineConfig, Pull};
-use embermesh_engine::{ContainerSpec, Engine, EngineError, Runtime};
+use embermesh_engine::{Engine, EngineError};
 
-use super::{Case, cases};
-use crate::bench::{Bench, LONG, start, until};
+use super::Case;
+use crate::bench::{Bench, start, until};
+use crate::fixture::{cases, refused};
 use crate::full_engine::{self, Fails};
 use crate::registry::Registry;
 
@@ -20,28 +21,23 @@ cases![
 
 async fn an_image_that_does_not_exist_is_named_with_what_to_try(bench: &Bench) {
     let image = "127.0.0.1:1/nobody/has-this:9".to_owned();
-    let spec = || ContainerSpec { runtime: Runtime::Image, image: Some(image.clone()), ..bench.spec() };
+    let spec = || bench.of_image(&bench.id, &image);
     let why = bench.refusal(spec()).await;
     assert!(why.contains(&image) && why.contains("docker pull"), "{why}");
     let never = bench.other(|config| config.pull = Pull::Never).await.unwrap();
-    let Err(EngineError::Refused(why)) = start(&never, spec()).await else { panic!("not refused") };
+    let why = refused(start(&never, spec()).await);
     assert!(why.contains(&image) && why.contains("docker.pull is `never`"), "{why}");
     never.shutdown().await;
     // A local image is used without contacting a registry, except with `Pull::Always`.
     let always = bench.other(|config| config.pull = Pull::Always).await.unwrap();
-    let Err(EngineError::Refused(why)) = start(&always, bench.stock("serves")).await else { panic!("not refused") };
+    let why = refused(start(&always, bench.stock("serves")).await);
     assert!(why.contains("can't be pulled"), "{why}");
     always.shutdown().await;
 }
 
 async fn a_missing_image_is_pulled_once_and_used_by_all_who_wait(bench: &Bench) {
     let registry = Registry::start(&["/embermesh", "__stock", "serves"]).await;
-    let spec = |id: &str| ContainerSpec {
-        id: id.into(),
-        runtime: Runtime::Image,
-        image: Some(registry.image()),
-        ..bench.spec()
-    };
+    let spec = |id: &str| bench.of_image(id, &registry.image());
     let (first, second) = tokio::join!(start(&bench.engine, spec(&bench.id)), start(&bench.engine, spec("n1-1-9")));
     first.and(second).unwrap();
     bench.echo().await;
@@ -56,35 +52,27 @@ async fn a_missing_image_is_pulled_once_and_used_by_all_who_wait(bench: &Bench) 
     always.shutdown().await;
     assert!(registry.manifests_served() > asked && registry.layers_served() == 1);
     bench.engine.shutdown().await;
-    let options = bollard::query_parameters::RemoveImageOptionsBuilder::new().force(true).build();
-    bench.docker.remove_image(&registry.image(), Some(options), None).await.unwrap();
+    bench.remove_image(&registry.image()).await;
 }
 
 async fn images_that_are_slow_to_come_leave_a_place_to_other_starts(bench: &Bench) {
     let registry = Registry::start(&["/embermesh", "__stock", "serves"]).await;
     registry.hold(true);
     let engine = bench.other(|config| config.parallel_starts = 2).await.unwrap();
-    let spec = |id: &str, image: String| ContainerSpec {
-        id: id.into(),
-        runtime: Runtime::Image,
-        image: Some(image),
-        ..bench.spec()
-    };
-    let (slow, ()) = tokio::join!(start(&engine, spec("n1-1-8", registry.image())), async {
+    let (slow, ()) = tokio::join!(start(&engine, bench.of_image("n1-1-8", &registry.image())), async {
         let asked = || async { registry.asked() > 0 };
-        until("it is being pulled", LONG, asked).await;
-        let outcome = start(&engine, spec("n1-1-9", registry.other_image())).await;
+        until("it is being pulled", asked).await;
+        let outcome = start(&engine, bench.of_image("n1-1-9", &registry.other_image())).await;
         let Err(EngineError::Busy(why)) = outcome else { panic!("not put off: {outcome:?}") };
         assert!(why.contains(&registry.other_image()) && why.contains("wait for an image"), "{why}");
         start(&engine, bench.spec()).await.unwrap();
         registry.hold(false);
     });
     slow.unwrap();
-    start(&engine, spec("n1-1-9", registry.other_image())).await.unwrap();
+    start(&engine, bench.of_image("n1-1-9", &registry.other_image())).await.unwrap();
     engine.shutdown().await;
     for image in [registry.image(), registry.other_image()] {
-        let options = bollard::query_parameters::RemoveImageOptionsBuilder::new().force(true).build();
-        bench.docker.remove_image(&image, Some(options), None).await.unwrap();
+        bench.remove_image(&image).await;
     }
 }
 
@@ -98,8 +86,7 @@ async fn a_removed_image_is_made_again_and_a_full_image_store_is_told(bench: &Be
         start(&engine, bench.spec()).await.unwrap();
         let image = bench.inspect().await.config.unwrap().image.unwrap();
         engine.shutdown().await;
-        let options = bollard::query_parameters::RemoveImageOptionsBuilder::new().force(true).build();
-        bench.docker.remove_image(&image, Some(options), None).await.unwrap();
+        bench.remove_image(&image).await;
         image
     };
     let image = starts().await;
@@ -111,14 +98,13 @@ async fn a_removed_image_is_made_again_and_a_full_image_store_is_told(bench: &Be
             config.socket = socket.clone();
         };
         let engine = bench.other(without_room).await.unwrap();
-        let Err(EngineError::Refused(why)) = start(&engine, bench.spec()).await else { panic!("not refused") };
+        let why = refused(start(&engine, bench.spec()).await);
         let full = "the Docker engine refused: write /var/lib/docker/tmp/x: no space left on device";
         assert!(why.contains(&image) && why.contains(full), "{mode:?}: {why}");
         engine.remove(&bench.id).await.unwrap();
         // The full image store is also reported for an image that has to be pulled.
-        let missing =
-            ContainerSpec { runtime: Runtime::Image, image: Some("nobody/has-this:9".to_owned()), ..bench.spec() };
-        let Err(EngineError::Refused(why)) = start(&engine, missing).await else { panic!("not refused") };
+        let missing = bench.of_image(&bench.id, "nobody/has-this:9");
+        let why = refused(start(&engine, missing).await);
         assert!(why.contains("nobody/has-this:9") && why.contains(full), "{mode:?}: {why}");
         engine.shutdown().await;
     }
@@ -127,7 +113,7 @@ async fn a_removed_image_is_made_again_and_a_full_image_store_is_told(bench: &Be
 
 async fn an_image_without_a_runtime_is_told_as_that(bench: &Bench) {
     let engine = bench.other(|config| config.images.native = Some(bench.image("empty"))).await.unwrap();
-    let Err(EngineError::Refused(why)) = start(&engine, bench.spec()).await else { panic!("not refused") };
+    let why = refused(start(&engine, bench.spec()).await);
     engine.shutdown().await;
     assert!(why.contains(&bench.image("empty")) && why.contains("no Embermesh runtime"), "{why}");
     // An image that the action names only needs to have a command.

@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use embermesh_engine::{ContainerSpec, Engine, EngineError, Runtime};
 
-use super::{Case, cases};
-use crate::bench::{Bench, LONG, start, until};
+use super::Case;
+use crate::bench::{Bench, start, until};
+use crate::fixture::{LONG, cases};
 
 cases![
     a_container_that_ends_at_once_fails_its_start_with_its_last_words,
@@ -29,11 +30,9 @@ async fn an_abandoned_start_leaves_nothing(bench: &Bench) {
         if abandoned.is_ok() {
             bench.engine.remove(&bench.id).await.unwrap();
         }
-        until("nothing is left", LONG, || async {
-            bench.listed().await.is_empty() && !bench.container_folder().exists()
-        })
-        .await;
-        until("the engine has forgotten it", LONG, || async {
+        until("nothing is left", || async { bench.listed().await.is_empty() && !bench.container_folder().exists() })
+            .await;
+        until("the engine has forgotten it", || async {
             matches!(bench.engine.resume(&bench.id).await, Err(EngineError::Unknown(_)))
         })
         .await;
@@ -42,7 +41,7 @@ async fn an_abandoned_start_leaves_nothing(bench: &Bench) {
 
 async fn removing_a_container_that_starts_ends_the_start(bench: &Bench) {
     let (started, removed) = tokio::join!(start(&bench.engine, bench.stock("deaf")), async {
-        until("it is created", LONG, || async { !bench.listed().await.is_empty() }).await;
+        until("it is created", || async { !bench.listed().await.is_empty() }).await;
         bench.engine.remove(&bench.id).await
     });
     removed.unwrap();

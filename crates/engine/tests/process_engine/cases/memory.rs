@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
 use embermesh_engine::{ContainerSpec, Engine, MemoryUse};
 use nix::sys::signal::{Signal, kill};
@@ -10,6 +9,7 @@ use nix::unistd::Pid;
 use serde_json::json;
 
 use super::{Bench, CONFINED, Case, LONG, config, expect_ended};
+use crate::fixture::{ask, cases};
 use crate::processes::{self, until};
 
 cases![
@@ -79,8 +79,7 @@ async fn files_in_memory_are_charged_and_cached_files_are_not(bench: &Bench) {
     {
         let engine = ProcessEngine::new(ProcessEngineConfig { cgroups, ..config(root.join("c"), bench.mode) }).unwrap();
         engine.start(bench.spec()).await.unwrap();
-        let body = json!({"do": "fill", "path": file, "mb": 20}).to_string();
-        engine.run(&bench.id, Bytes::from(body), LONG).await.unwrap();
+        ask(&engine, &bench.id, json!({"do": "fill", "path": file, "mb": 20})).await.unwrap();
         let charge = engine.pause(&bench.id).await.unwrap();
         engine.shutdown().await;
         assert_eq!(charge > 20, is_charged, "{charge} MB with {file} in {}, cgroups: {cgroups}", root.display());
