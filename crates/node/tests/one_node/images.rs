@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::engine::EchoEngine;
 use crate::node::{Plan, SOON, call_with};
-use crate::rig::{Rig, start_peer};
+use crate::rig::{Rig, start_peer, until};
 use crate::store::FailingStore;
 
 const IMAGE: &str = "image";
@@ -50,8 +50,8 @@ async fn a_call_that_a_container_turned_away_runs_once_in_another_whoever_asked_
         let Invoked::Accepted { activation_id: id } = call(node, json!({"turned_away": 2}), Wait::No).await else {
             panic!("nobody waits for it");
         };
-        rig.until("it has run", || rig.engine.runs_of(&id) == 1).await;
-        rig.until("nothing is owed", || node.status().owed == 0).await;
+        until("it has run", || rig.engine.runs_of(&id) == 1).await;
+        until("nothing is owed", || node.status().owed == 0).await;
         let record = node.activation("guest", &id).await.unwrap().unwrap();
         assert_eq!((record.response.status, rig.engine.runs_of(&id)), (ActivationStatus::Success, 1), "{record:?}");
     }

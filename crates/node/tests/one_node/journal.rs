@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::engine::EchoEngine;
 use crate::node::{self, Plan, QUEUE, SOON, call_with, invoke, put_with_slots, start, start_as};
-use crate::rig::{Rig, start_peer};
+use crate::rig::{Rig, await_record, start_peer, until};
 use crate::store::{FailingStore, Fails};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -33,10 +33,9 @@ async fn what_can_not_be_promised_is_refused_and_does_not_run() {
     rig.runs_at_once().await;
     assert_eq!(rig.engine.runs(), 2, "the two that somebody waited for");
     rig.store.fail(Fails::Nothing);
-    rig.until("it is ready again", || !rig.troubled()).await;
+    until("it is ready again", || !rig.troubled()).await;
     let id = rig.accepted().await;
     rig.ends_well(&id).await;
-    assert_eq!(rig.engine.runs_of(&id), 1);
     rig.end().await;
 }
 
@@ -48,7 +47,7 @@ async fn what_can_not_note_its_start_gives_its_slot_back_and_runs_once_when_the_
     rig.store.fail(Fails::Everything);
     rig.engine.release();
     busy.await.unwrap();
-    rig.until("the disk's failure is seen", || rig.troubled()).await;
+    until("the disk's failure is seen", || rig.troubled()).await;
     for _ in 0..5 {
         rig.runs_at_once().await;
     }
@@ -57,9 +56,8 @@ async fn what_can_not_note_its_start_gives_its_slot_back_and_runs_once_when_the_
     rig.store.fail(Fails::Nothing);
     for id in &ids {
         rig.ends_well(id).await;
-        assert_eq!(rig.engine.runs_of(id), 1);
     }
-    rig.until("nothing is owed", || rig.node.status().owed == 0).await;
+    until("nothing is owed", || rig.node.status().owed == 0).await;
     rig.end().await;
 }
 
@@ -71,12 +69,11 @@ async fn a_start_that_failed_to_be_noted_and_is_on_disk_all_the_same_is_taken_ba
     rig.store.fail(Fails::EverythingTooLate);
     rig.engine.release();
     busy.await.unwrap();
-    rig.until("the disk's failure is seen", || rig.troubled()).await;
-    rig.until("its next life would run it", || rig.store.load_journal().unwrap()[0].started.is_none()).await;
+    until("the disk's failure is seen", || rig.troubled()).await;
+    until("its next life would run it", || rig.store.load_journal().unwrap()[0].started.is_none()).await;
     assert_eq!(rig.engine.runs_of(&id), 0);
     rig.store.fail(Fails::Nothing);
     rig.ends_well(&id).await;
-    assert_eq!(rig.engine.runs_of(&id), 1);
     rig.end().await;
 }
 
@@ -85,13 +82,12 @@ async fn a_record_is_shown_only_once_it_is_on_disk() {
     let rig = Rig::new().await;
     rig.store.fail(Fails::Ended);
     let id = rig.accepted().await;
-    rig.until("it has run, and its end could not be written", || rig.engine.runs_of(&id) == 1 && rig.troubled()).await;
+    until("it has run, and its end could not be written", || rig.engine.runs_of(&id) == 1 && rig.troubled()).await;
     assert!(rig.record(&id).await.is_none());
     assert_eq!(rig.node.status().owed, 1);
     rig.runs_at_once().await;
     rig.store.fail(Fails::Nothing);
     rig.ends_well(&id).await;
-    assert_eq!(rig.engine.runs_of(&id), 1);
     rig.end().await;
 }
 
@@ -108,7 +104,7 @@ async fn a_call_whose_wait_is_over_while_the_disk_fails_is_told_so_and_never_beg
     busy.await.unwrap();
     rig.runs_at_once().await;
     assert_eq!((rig.engine.runs_of(&activation_id), rig.node.status().queued), (0, 0));
-    rig.until("nothing is owed", || rig.node.status().owed == 0).await;
+    until("nothing is owed", || rig.node.status().owed == 0).await;
     rig.end().await;
 }
 
@@ -123,7 +119,7 @@ async fn a_full_queue_is_told_before_anything_is_promised() {
     assert!(matches!(refused, InvokeError::QueueFull { .. }), "{refused}");
     assert_eq!(rig.node.status().owed, u64::from(QUEUE));
     rig.engine.release();
-    rig.until("all have ended", || rig.node.status().owed == 0).await;
+    until("all have ended", || rig.node.status().owed == 0).await;
     rig.end().await;
 }
 
@@ -148,15 +144,14 @@ async fn what_was_promised_waits_for_room_and_for_the_engine_longer_than_any_cal
         Ok(Invoked::Ended(record)) => record.response.status == ActivationStatus::InternalError,
         _ => false,
     };
-    let until = Instant::now() + SOON;
+    let deadline = Instant::now() + SOON;
     while !failed().await {
-        assert!(Instant::now() < until, "the engine was not asked for a container");
+        assert!(Instant::now() < deadline, "the engine was not asked for a container");
     }
     assert_eq!((rig.record(&id).await.is_none(), rig.node.status().owed), (true, 1));
 
     rig.engine.go_away(false);
     rig.ends_well(&id).await;
-    assert_eq!(rig.engine.runs_of(&id), 1);
     rig.end().await;
 }
 
@@ -167,11 +162,7 @@ async fn the_next_life_of_a_node_runs_what_the_one_before_owed() {
     let ids: Vec<String> = [rig.accepted().await, rig.accepted().await, rig.accepted().await].into();
     let Rig { node, engine, store, folder, cluster } = rig;
     tokio::join!(node.shutdown(), async {
-        let until = Instant::now() + SOON;
-        while !node.status().draining {
-            assert!(Instant::now() < until, "it does not go down");
-            sleep(Duration::from_millis(2)).await;
-        }
+        until("it goes down", || node.status().draining).await;
         engine.release();
     });
     busy.await.unwrap();
@@ -181,7 +172,6 @@ async fn the_next_life_of_a_node_runs_what_the_one_before_owed() {
     let rig = Rig { node, engine, store, folder, cluster };
     for id in &ids {
         rig.ends_well(id).await;
-        assert_eq!(rig.engine.runs_of(id), 1);
     }
     rig.end().await;
 }
@@ -201,7 +191,7 @@ async fn what_a_peer_has_run_is_known_after_a_restart_whatever_was_asked_of_that
     // It runs at the peer, whose answer does not come to the disk.
     store.fail(Fails::Ended);
     let Invoked::Accepted { activation_id: id } = invoke(node.clone(), Wait::No).await.unwrap() else { panic!() };
-    rig.until("it has run", || rig.engine.runs_of(&id) == 1).await;
+    until("it has run", || rig.engine.runs_of(&id) == 1).await;
     calls(&node).await;
     node.shutdown().await;
     assert_eq!(node.status().owed, 1);
@@ -209,14 +199,7 @@ async fn what_a_peer_has_run_is_known_after_a_restart_whatever_was_asked_of_that
     store.fail(Fails::Nothing);
     let node = start_peer(&rig, &folder, &engine, &store).await;
     calls(&node).await;
-    let until = Instant::now() + SOON;
-    let record = loop {
-        match node.activation("guest", &id).await.unwrap() {
-            Some(record) => break record,
-            None => assert!(Instant::now() < until, "{id} has no record"),
-        }
-        sleep(Duration::from_millis(5)).await;
-    };
+    let record = await_record(&node, &id).await;
     assert_eq!((record.response.status, rig.engine.runs_of(&id)), (ActivationStatus::Success, 1), "{record:?}");
     assert_eq!((engine.started(), engine.wrongs()), (0, Vec::new()));
     node.shutdown().await;
@@ -249,7 +232,7 @@ async fn what_a_peer_is_known_not_to_have_run_is_noted_so_before_it_is_asked_for
     store.commit_journal(&[Step::Accepted(promise(7), Some(started))]).unwrap();
     let node = start_peer(&rig, &folder, &engine, &store).await;
     let id = ActivationId(7).to_string();
-    rig.until("it has run", || rig.engine.runs_of(&id) == 1).await;
+    until("it has run", || rig.engine.runs_of(&id) == 1).await;
     assert_eq!(store.taken_back(), [ActivationId(7)]);
     node.shutdown().await;
     rig.end().await;
@@ -320,7 +303,6 @@ async fn a_202_that_is_given_while_a_drain_begins_is_finished() {
     assert!(outcome.drained, "{outcome:?}");
     busy.await.unwrap();
     rig.ends_well(&activation_id).await;
-    assert_eq!(rig.engine.runs_of(&activation_id), 1);
     rig.end().await;
 }
 
@@ -337,18 +319,11 @@ async fn one_that_ends_while_its_promise_fails_has_a_record_all_the_same() {
     assert!(poll!(&mut late).is_pending());
     let node = rig.node.clone();
     let drain = tokio::spawn(async move { node.drain(Some(Duration::ZERO), true).await });
-    rig.until("it is given up", || rig.node.status().queued == 0).await;
+    until("it is given up", || rig.node.status().queued == 0).await;
     rig.store.fail(Fails::Everything);
     let told = late.await.unwrap_err();
     let InvokeError::NotPromised { activation_id, .. } = told else { panic!("{told}") };
-    let until = Instant::now() + SOON;
-    let record = loop {
-        match rig.record(&activation_id).await {
-            Some(record) => break record,
-            None => assert!(Instant::now() < until, "{activation_id} has no record"),
-        }
-        sleep(Duration::from_millis(5)).await;
-    };
+    let record = await_record(&rig.node, &activation_id).await;
     assert_eq!(record.response.status, ActivationStatus::InternalError, "{record:?}");
     rig.store.fail(Fails::Nothing);
     rig.engine.release();

@@ -67,7 +67,7 @@ impl Rig {
         let running = tokio::spawn(async move {
             node.invoke(call_with(&json!({ "held": true })), Wait::For(SOON)).await.unwrap();
         });
-        self.until("the slot is taken", || self.node.status().running == 1).await;
+        until("the slot is taken", || self.node.status().running == 1).await;
         running
     }
 
@@ -75,24 +75,10 @@ impl Rig {
         self.node.activation("guest", id).await.unwrap().map(|record| (*record).clone())
     }
 
+    /// It has run once, and its record tells of a success.
     pub(crate) async fn ends_well(&self, id: &str) {
-        let until = Instant::now() + SOON;
-        loop {
-            if let Some(record) = self.record(id).await {
-                assert_eq!(record.response.status, ActivationStatus::Success, "{record:?}");
-                return;
-            }
-            assert!(Instant::now() < until, "{id} has no record");
-            sleep(Duration::from_millis(5)).await;
-        }
-    }
-
-    pub(crate) async fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
-        let until = Instant::now() + SOON;
-        while !holds() {
-            assert!(Instant::now() < until, "not within {SOON:?}: {what}");
-            sleep(Duration::from_millis(2)).await;
-        }
+        let record = await_record(&self.node, id).await;
+        assert_eq!((record.response.status, self.engine.runs_of(id)), (ActivationStatus::Success, 1), "{record:?}");
     }
 
     pub(crate) fn troubled(&self) -> bool {
@@ -109,10 +95,29 @@ impl Rig {
 pub(crate) async fn start_peer(rig: &Rig, folder: &TempDir, engine: &EchoEngine, store: &Arc<FailingStore>) -> Node {
     let plan = Plan { id: "n2", memory: ByteSize::mib(128), join: Some(rig.node.mesh_addr()), ..Plan::default() };
     let node = start_as(&plan, folder, &rig.cluster, Arc::new(engine.clone()), store).await;
-    rig.until("they know each other", || {
+    until("they know each other", || {
         let live = |node: &Node| node.members().members.iter().filter(|member| member.state == "live").count();
         live(&node) == 2 && live(&rig.node) == 2
     })
     .await;
     node
+}
+
+pub(crate) async fn await_record(node: &Node, id: &str) -> Arc<ActivationRecord> {
+    let until = Instant::now() + SOON;
+    loop {
+        match node.activation("guest", id).await.unwrap() {
+            Some(record) => return record,
+            None => assert!(Instant::now() < until, "{id} has no record"),
+        }
+        sleep(Duration::from_millis(5)).await;
+    }
+}
+
+pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let until = Instant::now() + SOON;
+    while !holds() {
+        assert!(Instant::now() < until, "not within {SOON:?}: {what}");
+        sleep(Duration::from_millis(2)).await;
+    }
 }

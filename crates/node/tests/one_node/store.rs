@@ -14,8 +14,9 @@ use embermesh_store::{
 use embermesh_types::action::ActionEntry;
 
 /// Which transactions of the journal fail: those that hold such a step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Fails {
+    #[default]
     Nothing,
     Accepted,
     Ended,
@@ -39,12 +40,7 @@ pub(crate) struct FailingStore {
 impl FailingStore {
     pub(crate) fn new() -> Arc<Self> {
         let inner = RedbStore::in_memory().unwrap();
-        Arc::new(Self {
-            inner,
-            fails: Mutex::new(Fails::Nothing),
-            taken_back: Mutex::default(),
-            users: Mutex::default(),
-        })
+        Arc::new(Self { inner, fails: Mutex::default(), taken_back: Mutex::default(), users: Mutex::default() })
     }
 
     pub(crate) fn fail(&self, fails: Fails) {
