@@ -6,7 +6,7 @@ use serde_json::json;
 use super::engine::{DockerMesh, born, docker};
 use super::stock::StockImage;
 use crate::support::api::{action_path, blocking, container_path};
-use crate::support::{Agent, Clients, Settings, at_once, silence, soon, until};
+use crate::support::{Agent, Clients, Settings, at_once, soon, until};
 
 /// What a run prints as it begins.
 const BEGUN: &str = "it has begun";
@@ -14,7 +14,6 @@ const BEGUN: &str = "it has begun";
 #[test]
 #[ignore = "needs Docker"]
 fn a_clean_stop_leaves_idle_containers_and_the_next_start_serves_with_them() {
-    silence::listen();
     let mut mesh = DockerMesh::where_one_has_room(2);
     let limits = json!({"memory": 256, "concurrency": 4});
     mesh[1].create("kept", &json!({"exec": {"kind": "builtin:1", "main": "echo"}, "limits": limits}));
@@ -34,7 +33,6 @@ fn a_clean_stop_leaves_idle_containers_and_the_next_start_serves_with_them() {
 #[test]
 #[ignore = "needs Docker"]
 fn a_run_that_outlives_its_agent_ends_before_its_container_serves_again_or_costs_it_after_its_time_out() {
-    silence::listen();
     // Only one of each fits.
     let mut mesh = DockerMesh::with(1, |node| {
         Settings { memory: "640MiB".to_owned(), ..node }.set("EMBERMESH_PROTOCOL_MAX_MEMORY_WAIT", "30s")
@@ -71,7 +69,6 @@ fn a_run_that_outlives_its_agent_ends_before_its_container_serves_again_or_costs
 #[test]
 #[ignore = "needs Docker"]
 fn a_paused_container_is_adopted_as_paused_and_resumed_for_a_peer_before_anybody_else_uses_it() {
-    silence::listen();
     let mut mesh = DockerMesh::where_one_has_room(2);
     // Too large for the other node.
     mesh[1].create("frozen", &json!({"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"memory": 256}}));
@@ -91,7 +88,6 @@ fn a_paused_container_is_adopted_as_paused_and_resumed_for_a_peer_before_anybody
 #[test]
 #[ignore = "needs Docker"]
 fn a_container_of_an_action_that_changed_meanwhile_is_not_kept() {
-    silence::listen();
     let mut mesh = DockerMesh::of(2);
     mesh[1].create_builtin("changes", "echo", 1);
     let first = mesh[1].run("changes", &json!({}));
@@ -106,7 +102,6 @@ fn a_container_of_an_action_that_changed_meanwhile_is_not_kept() {
 #[test]
 #[ignore = "needs Docker"]
 fn what_an_image_runs_can_not_be_told_so_it_is_kept_only_if_it_was_paused_or_idle_at_a_clean_stop() {
-    silence::listen();
     let image = StockImage::serving("adopted");
     let mut mesh = DockerMesh::of(1);
     mesh[1].create("stock", &json!({"exec": {"kind": "blackbox", "image": image.name(), "code": "x"}}));
@@ -117,8 +112,7 @@ fn what_an_image_runs_can_not_be_told_so_it_is_kept_only_if_it_was_paused_or_idl
     until("it is adopted", || mesh[1].containers()[0]["state"] == "warm");
     let ran = mesh[1].run("stock", &json!({"n": 2}));
     assert_eq!((ran.annotation("served"), mesh.docker.containers()), (json!("local"), before.clone()));
-    mesh.agent(1).kill();
-    mesh.agent(1).restart();
+    mesh.agent(1).kill_and_restart();
     until("the one of unknown state is gone", || !mesh.docker.containers().contains(&before[0]));
     assert_eq!(mesh[1].run("stock", &json!({"n": 3})).annotation("served"), json!("cold"));
 
@@ -126,8 +120,7 @@ fn what_an_image_runs_can_not_be_told_so_it_is_kept_only_if_it_was_paused_or_idl
     let id = warm["container_id"].as_str().unwrap();
     mesh[1].post(&container_path(id, "pause"), &json!({})).expect(200);
     until("the engine has paused it", || mesh.docker.state(id).as_deref() == Some("paused"));
-    mesh.agent(1).kill();
-    mesh.agent(1).restart();
+    mesh.agent(1).kill_and_restart();
     until("it is adopted", || mesh[1].containers()[0]["state"] == "paused");
     assert_eq!(mesh[1].run("stock", &json!({"n": 4})).annotation("served"), json!("resumed"));
     assert_eq!(mesh.docker.state(id).as_deref(), Some("running"), "it is the same one");
@@ -136,7 +129,6 @@ fn what_an_image_runs_can_not_be_told_so_it_is_kept_only_if_it_was_paused_or_idl
 #[test]
 #[ignore = "needs Docker"]
 fn calls_go_on_through_a_rolling_restart_of_all_nodes() {
-    silence::listen();
     let mut mesh = DockerMesh::of(3);
     mesh[1].create_builtin("steady", "sleep", 8);
     let first = mesh[1].run("steady", &json!({"ms": 0}));

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::engine::{DockerMesh, born};
 use crate::support::api::revision_counter;
-use crate::support::{Agent, Settings, silence, soon, until};
+use crate::support::{Agent, Settings, soon, until};
 
 /// Extra time for a busy test machine, which can stall for seconds.
 const SLACK: Duration = Duration::from_secs(8);
@@ -17,7 +17,6 @@ const SLACK: Duration = Duration::from_secs(8);
 #[test]
 #[ignore = "needs Docker"]
 fn an_owner_killed_in_mid_run_leaves_its_caller_in_doubt_and_its_next_life_refuses_the_old_fences() {
-    silence::listen();
     // Only one container fits, at `n1`. The lease's ttl is longer than the restart.
     let mut mesh = DockerMesh::with(2, |node| {
         let memory = if node.id == "n1" { "384MiB" } else { "128MiB" };

@@ -7,12 +7,11 @@ use serde_json::json;
 use super::engine;
 use crate::support::api::action_path;
 use crate::support::disk::Disk;
-use crate::support::{Place, Settings, Start as _, healed, silence, until, within};
+use crate::support::{Place, Settings, Start as _, healed, until, within};
 
 #[test]
 #[ignore = "needs Docker and root"]
 fn on_a_full_disk_promises_are_refused_and_calls_that_need_a_new_container_are_served() {
-    silence::listen();
     let place = Place::new();
     let disk = Disk::in_memory(&place, "24m");
     let settings = Settings { data_dir: disk.path().join("n1"), ..Settings::new(&place, "n1") };

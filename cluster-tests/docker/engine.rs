@@ -44,8 +44,9 @@ pub(crate) fn try_docker(args: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(said) } else { Err(said) }
 }
 
-/// The node settings that every Docker test needs.
+/// The node settings that every Docker test needs. From now on Docker's outages are recorded.
 pub(crate) fn settings(settings: Settings) -> Settings {
+    silence::listen();
     // No test has a registry, and none waits for one.
     let network = settings.cluster.clone();
     settings
@@ -79,6 +80,13 @@ impl DockerMesh {
         let plan = Plan::nodes(count).each(|node| set(settings(node)));
         let docker = Docker { cluster: plan.cluster().to_owned() };
         Self { mesh: Some(plan.start()), docker }
+    }
+
+    /// One node that runs each of these kinds of action in its image.
+    #[track_caller]
+    pub(crate) fn with_images(images: &[(&str, &Image)]) -> Self {
+        let images: Vec<_> = images.iter().map(|(kind, image)| format!("{kind} = \"{}\"", image.0)).collect();
+        Self::with(1, |node| node.set("EMBERMESH_DOCKER_IMAGES", &format!("{{{}}}", images.join(", "))))
     }
 }
 
@@ -170,25 +178,27 @@ pub(crate) struct Image(pub(crate) String);
 
 impl Image {
     pub(crate) fn import(name: &str, archive: &[u8], changes: &[&str]) -> Self {
-        let mut command = Command::new("docker");
-        command.arg("import");
-        for change in changes {
-            command.args(["--change", change]);
-        }
-        let mut child = command.args(["-", name]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        let (image, mut command) = (Self::named(name), Command::new("docker"));
+        command.arg("import").args(changes.iter().flat_map(|change| ["--change", change]));
+        let mut child = command.args(["-", &image.0]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
         std::io::Write::write_all(&mut child.stdin.take().unwrap(), archive).unwrap();
         assert!(child.wait().unwrap().success());
-        Self(name.to_owned())
+        image
     }
 
     /// Builds an image with a script from deploy/images, adding these programs from the host.
     pub(crate) fn build(script: &str, name: &str, programs: &[&str]) -> Self {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/images").join(script);
-        let mut command = Command::new(path);
-        let output = command.args([env!("CARGO_BIN_EXE_embermesh"), name]).args(programs).output().unwrap();
+        let image = Self::named(name);
+        let output =
+            Command::new(path).args([env!("CARGO_BIN_EXE_embermesh"), &image.0]).args(programs).output().unwrap();
         assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
         println!("{}", String::from_utf8_lossy(&output.stdout).trim());
-        Self(name.to_owned())
+        image
+    }
+
+    fn named(name: &str) -> Self {
+        Self(format!("embermesh-test-{name}:{}", std::process::id()))
     }
 }
 

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::engine::{DockerMesh, relay_at};
 use super::stock::StockImage;
-use crate::support::{Ran, healed, silence, until, within};
+use crate::support::{Ran, expect_words, healed, until, within};
 
 /// The delay of each chunk sent to or from a slow engine. A ping times out after 2 s.
 const SLOW: Duration = Duration::from_millis(300);
@@ -18,9 +18,7 @@ const SLOW: Duration = Duration::from_millis(300);
 #[track_caller]
 fn expect_failure(ran: &Ran, words: &[&str]) {
     assert_eq!(ran.status, 500, "{}", ran.record);
-    for word in words {
-        assert!(ran.error().contains(word), "no `{word}` in: {}", ran.error());
-    }
+    expect_words(ran.error(), words);
 }
 
 /// Starts an agent that reaches Docker through a relay, and also returns its first run. The action `fresh` has no
@@ -39,7 +37,6 @@ fn behind_a_relay() -> (TempDir, PathBuf, Relay, DockerMesh, Ran) {
 #[test]
 #[ignore = "needs Docker"]
 fn images_that_can_not_serve_are_told_and_the_node_goes_on() {
-    silence::listen();
     let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_START_TIMEOUT", "2s"));
     let (ends, deaf) = (StockImage::ending("ends"), StockImage::deaf("deaf"));
     let blackbox = |image: &str| json!({"exec": {"kind": "blackbox", "image": image}, "limits": {"memory": 128}});
@@ -63,7 +60,6 @@ fn images_that_can_not_serve_are_told_and_the_node_goes_on() {
 #[test]
 #[ignore = "needs Docker"]
 fn a_container_that_answers_after_its_time_out_fails_that_call_and_serves_nobody_again() {
-    silence::listen();
     let mesh = DockerMesh::of(1);
     let limits = json!({"memory": 128, "timeout": 2000});
     mesh[1].create("late", &json!({"exec": {"kind": "builtin:1", "main": "sleep"}, "limits": limits}));
@@ -78,7 +74,6 @@ fn a_container_that_answers_after_its_time_out_fails_that_call_and_serves_nobody
 #[test]
 #[ignore = "needs Docker"]
 fn while_the_engine_is_gone_the_node_says_so_serves_what_runs_and_recovers_by_itself() {
-    silence::listen();
     let (_folder, socket, relay, mesh, first) = behind_a_relay();
     mesh[1].get("/readyz").expect(200);
 
@@ -108,7 +103,6 @@ fn while_the_engine_is_gone_the_node_says_so_serves_what_runs_and_recovers_by_it
 #[test]
 #[ignore = "needs Docker"]
 fn while_the_engine_hangs_the_node_says_so_serves_what_runs_and_goes_on_when_it_does() {
-    silence::listen();
     let (_folder, _, relay, mesh, first) = behind_a_relay();
 
     relay.stall();
@@ -135,7 +129,6 @@ fn while_the_engine_hangs_the_node_says_so_serves_what_runs_and_goes_on_when_it_
 #[test]
 #[ignore = "needs Docker"]
 fn while_the_engine_is_slow_the_node_says_so_and_is_ready_serves_what_runs_and_starts() {
-    silence::listen();
     let (_folder, _, relay, mesh, first) = behind_a_relay();
 
     relay.slow_down(SLOW);

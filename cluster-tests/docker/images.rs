@@ -9,17 +9,14 @@ use embermesh_node::security::trust::enrol::Enrolment;
 use serde_json::{Value, json};
 
 use super::engine::{DockerMesh, Image};
-use crate::support::{Agent, Start as _, silence, soon, until};
+use crate::support::{Agent, Start as _, soon, until};
 
 #[test]
 #[ignore = "needs Docker, Python and Node.js"]
 fn python_and_nodejs_actions_run_in_images_made_of_this_hosts_interpreters() {
-    silence::listen();
-    let tag = std::process::id();
-    let python = Image::build("python.sh", &format!("embermesh-test-python:{tag}"), &[]);
-    let nodejs = Image::build("nodejs.sh", &format!("embermesh-test-nodejs:{tag}"), &[]);
-    let images = format!("{{python = \"{}\", nodejs = \"{}\"}}", python.0, nodejs.0);
-    let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_IMAGES", &images));
+    let python = Image::build("python.sh", "python", &[]);
+    let nodejs = Image::build("nodejs.sh", "nodejs", &[]);
+    let mesh = DockerMesh::with_images(&[("python", &python), ("nodejs", &nodejs)]);
     let source = "import json, os, ssl, sqlite3\ndef main(args):\n    print('from python')\n    return {'uid': os.getuid(), 'n': args['n'], 'at': os.environ['__EMBERMESH_CONTAINER']}\n";
     mesh[1].create("py", &json!({"exec": {"kind": "python:3", "code": source, "binary": false}}));
     let source = "const crypto = require('crypto');\nexports.main = async ({ n }) => { console.log('from node'); return { uid: process.getuid(), n, at: process.env.__EMBERMESH_CONTAINER }; };";
@@ -39,10 +36,8 @@ fn python_and_nodejs_actions_run_in_images_made_of_this_hosts_interpreters() {
 #[test]
 #[ignore = "needs Docker and Python"]
 fn an_action_with_an_api_key_calls_back_without_a_network_also_after_its_adoption_and_in_a_secured_mesh() {
-    silence::listen();
-    let python = Image::build("python.sh", &format!("embermesh-test-python-api:{}", std::process::id()), &[]);
-    let images = format!("{{python = \"{}\"}}", python.0);
-    let mut mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_IMAGES", &images));
+    let python = Image::build("python.sh", "python-api", &[]);
+    let mut mesh = DockerMesh::with_images(&[("python", &python)]);
     let source = "
 import os, requests
 def main(args):
@@ -65,18 +60,10 @@ def main(args):
 
     restart_secured(mesh.agent(1));
     for (namespace, status) in [("_", 200), ("other", 403)] {
-        let ran = mesh[1].cli(&[
-            "invoke",
-            "keyed",
-            "--result",
-            "-p",
-            &format!("path=/api/v1/namespaces/{namespace}/actions"),
-        ]);
-        assert_eq!(
-            serde_json::from_slice::<Value>(&ran.stdout).ok(),
-            Some(json!({"without": 401, "with": status})),
-            "{ran:?}"
-        );
+        let path = format!("path=/api/v1/namespaces/{namespace}/actions");
+        let ran = mesh[1].cli(&["invoke", "keyed", "--result", "-p", &path]);
+        let result = serde_json::from_slice::<Value>(&ran.stdout).ok();
+        assert_eq!(result, Some(json!({"without": 401, "with": status})), "{ran:?}");
     }
     assert!(mesh[1].cli(&["leave"]).status.success());
     mesh.agent(1).expect_clean_end();
@@ -99,11 +86,8 @@ fn restart_secured(agent: &mut Agent) {
 #[test]
 #[ignore = "needs Docker"]
 fn a_script_runs_in_an_image_of_the_native_runtime_that_was_made_with_a_shell() {
-    silence::listen();
-    let name = format!("embermesh-test-with-shell:{}", std::process::id());
-    let native = Image::build("native.sh", &name, &["/bin/sh", "/bin/sleep"]);
-    let images = format!("{{native = \"{}\"}}", native.0);
-    let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_IMAGES", &images));
+    let native = Image::build("native.sh", "with-shell", &["/bin/sh", "/bin/sleep"]);
+    let mesh = DockerMesh::with_images(&[("native", &native)]);
     let script = "#!/bin/sh\nwhile read -r line; do sleep 0.01; echo \"{\\\"at\\\":\\\"$__EMBERMESH_CONTAINER\\\"}\" >&3; done\n";
     mesh[1].create("script", &json!({"exec": {"kind": "actionloop:1", "code": script, "binary": false}}));
     mesh[1].create_builtin("own", "echo", 1);
@@ -114,10 +98,8 @@ fn a_script_runs_in_an_image_of_the_native_runtime_that_was_made_with_a_shell() 
 #[test]
 #[ignore = "needs Docker and Python"]
 fn a_python_action_over_its_memory_is_ended_by_the_engine_and_the_next_one_is_served() {
-    silence::listen();
-    let python = Image::build("python.sh", &format!("embermesh-test-python-oom:{}", std::process::id()), &[]);
-    let images = format!("{{python = \"{}\"}}", python.0);
-    let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_IMAGES", &images));
+    let python = Image::build("python.sh", "python-oom", &[]);
+    let mesh = DockerMesh::with_images(&[("python", &python)]);
     let source = "def main(args):\n    eaten = bytearray(args['mb'] << 20)\n    return {'mb': len(eaten) >> 20}\n";
     mesh[1].create(
         "eats",

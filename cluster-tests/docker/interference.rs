@@ -8,7 +8,7 @@ use serde_json::json;
 use super::engine::{DockerMesh, docker};
 use super::stock::StockImage;
 use crate::support::api::lacked_docker;
-use crate::support::{Mesh, container_path, silence, soon, until};
+use crate::support::{Mesh, container_path, soon, until};
 
 /// The longest that another test's image build slows the engine down.
 const BUSY: Duration = Duration::from_secs(60);
@@ -38,7 +38,6 @@ fn retire(mesh: &Mesh, container: &str) {
 #[test]
 #[ignore = "needs Docker"]
 fn a_killed_container_is_noticed_within_a_second_and_replaced() {
-    silence::listen();
     let mesh = DockerMesh::of(2);
     mesh[1].create_builtin("mortal", "echo", 1);
     within_a_second(|| {
@@ -57,7 +56,6 @@ fn a_killed_container_is_noticed_within_a_second_and_replaced() {
 #[test]
 #[ignore = "needs Docker"]
 fn a_container_that_goes_over_its_memory_is_noticed_within_a_second() {
-    silence::listen();
     let mesh = DockerMesh::of(1);
     mesh[1].create_builtin("greedy", "fail", 1);
     within_a_second(|| {
@@ -78,7 +76,6 @@ fn a_container_that_goes_over_its_memory_is_noticed_within_a_second() {
 #[test]
 #[ignore = "needs Docker"]
 fn a_container_that_somebody_pauses_answers_within_a_second() {
-    silence::listen();
     let mesh = DockerMesh::of(1);
     mesh[1].create_builtin("held", "echo", 1);
     within_a_second(|| {
@@ -96,7 +93,6 @@ fn a_container_that_somebody_pauses_answers_within_a_second() {
 #[test]
 #[ignore = "needs Docker"]
 fn a_container_that_somebody_resumes_is_paused_again_and_serves_when_it_is_wanted() {
-    silence::listen();
     let mesh = DockerMesh::of(1);
     mesh[1].create_builtin("rested", "echo", 1);
     within_a_second(|| {
@@ -123,7 +119,6 @@ fn a_container_that_somebody_resumes_is_paused_again_and_serves_when_it_is_wante
 #[test]
 #[ignore = "needs Docker"]
 fn what_a_killed_agent_left_is_taken_over_by_its_next_start_and_nothing_else_is_touched() {
-    silence::listen();
     let mut mesh = DockerMesh::of(2);
     mesh[1].create_builtin("left", "echo", 1);
     let left = mesh[1].run("left", &json!({})).container().to_owned();

@@ -8,12 +8,11 @@ use serde_json::json;
 use super::engine::DockerMesh;
 use super::notes::{self, Notes};
 use crate::support::api::{action_path, annotation, text};
-use crate::support::{Clients, at_once, silence, soon, until};
+use crate::support::{Clients, at_once, soon, until};
 
 #[test]
 #[ignore = "needs Docker"]
 fn after_a_sigkill_each_accepted_activation_ends_once_and_none_runs_twice() {
-    silence::listen();
     const COUNT: usize = 100;
     const SLOTS: u64 = 4;
     // One container, which survives its agent, and no room for a second.
@@ -60,7 +59,6 @@ fn after_a_sigkill_each_accepted_activation_ends_once_and_none_runs_twice() {
 #[test]
 #[ignore = "needs Docker"]
 fn a_drain_under_load_fails_no_call_and_keeps_every_promise() {
-    silence::listen();
     let mesh = DockerMesh::of(3);
     notes::create(&mesh, "note", 4);
     Clients::drain_first(&mesh, "note", &json!({"ms": 50}), 20).all_succeeded(&mesh);

@@ -3,12 +3,11 @@
 use serde_json::json;
 
 use super::engine::DockerMesh;
-use crate::support::{Ran, distinct, silence};
+use crate::support::{Ran, distinct};
 
 #[test]
 #[ignore = "needs Docker"]
 fn one_slot_serves_three_and_five_nodes_that_are_called_in_turn() {
-    silence::listen();
     let mesh = DockerMesh::of(5);
     for nodes in [3, 5] {
         let action = format!("turns-{nodes}");

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::engine::{DockerMesh, docker};
 use super::stock::StockImage;
-use crate::support::{Settings, at_once, silence, until, within};
+use crate::support::{Settings, at_once, until, within};
 
 /// Containers that are adopted.
 const KEPT: usize = 50;
@@ -22,7 +22,6 @@ const GONE: Duration = Duration::from_secs(30);
 #[test]
 #[ignore = "needs Docker"]
 fn fifty_containers_of_a_killed_agent_serve_again_within_three_seconds_of_its_start() {
-    silence::listen();
     // No container is paused during the test, and the start timeout outlasts a stalled engine.
     let mut mesh = DockerMesh::with(1, |node| {
         Settings { memory: "16GiB".to_owned(), ..node }

@@ -11,7 +11,7 @@ use embermesh_engine::docker::executable_archive;
 use serde_json::{Value, json};
 
 use super::engine::{DockerMesh, Image, docker};
-use crate::support::{SOON, Settings, at_once, distinct, silence, soon, until};
+use crate::support::{SOON, Settings, at_once, distinct, soon, until};
 
 /// The test that an image runs. libtest has no other way in, and a test made for this alone would count as passed.
 const ENTRY: &str = "docker::stock::an_image_that_the_action_names_serves_all_nodes_with_its_code_and_its_log_lines";
@@ -43,7 +43,7 @@ impl StockImage {
         let archive = ARCHIVE.get_or_init(|| executable_archive(Path::new("/proc/self/exe")).unwrap());
         let command = format!(r#"CMD ["/embermesh", "{ENTRY}", "--exact", "--ignored", "--nocapture"]"#);
         let mode = format!("ENV {MODE}=\"{mode}\"");
-        Self(Image::import(&format!("embermesh-test-{name}:{}", std::process::id()), archive, &[&command, &mode]))
+        Self(Image::import(name, archive, &[&command, &mode]))
     }
 }
 
@@ -125,7 +125,6 @@ fn asked_at(at: &str, others: &[Value]) -> Value {
 #[test]
 #[ignore = "needs Docker"]
 fn an_action_on_the_bridge_gets_no_answer_from_an_agent_of_its_host() {
-    silence::listen();
     let image = StockImage::serving("asks");
     for everywhere in [false, true] {
         let mesh = DockerMesh::with(1, |node| if everywhere { on_all_addresses(node) } else { node });
@@ -170,7 +169,6 @@ fn on_all_addresses(node: Settings) -> Settings {
 #[ignore = "needs Docker"]
 fn an_image_that_the_action_names_serves_all_nodes_with_its_code_and_its_log_lines() {
     play_the_image_if_inside_one();
-    silence::listen();
     let image = StockImage::serving("serves");
     let mesh = DockerMesh::where_one_has_room(2);
     let exec = json!({"kind": "blackbox", "image": image.name(), "code": "the code", "binary": false});

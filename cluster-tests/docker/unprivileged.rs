@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::engine::{Docker, relay_at, settings};
 use crate::support::api::Api;
-use crate::support::{Place, SOON, Settings, Start as _, program, silence, soon, within};
+use crate::support::{Place, SOON, Settings, Start as _, expect_words, program, soon, within};
 
 const NOBODY: u32 = 65534;
 
@@ -26,21 +26,17 @@ fn spawn(place: &Place, agent: &Settings, env: &[(&str, &str)]) -> Child {
 #[test]
 #[ignore = "needs Docker and root"]
 fn an_agent_without_the_right_to_use_the_engine_says_what_to_do() {
-    silence::listen();
     let place = Place::new();
     let output = spawn(&place, &settings(Settings::new(&place, "n1")), &[]).wait_with_output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{said}");
-    for words in ["/var/run/docker.sock", "ermission denied", "group `docker`"] {
-        assert!(said.contains(words), "no `{words}` in: {said}");
-    }
+    expect_words(&said, &["/var/run/docker.sock", "ermission denied", "group `docker`"]);
     assert!(Docker::of(&place).containers().is_empty());
 }
 
 #[test]
 #[ignore = "needs Docker and root"]
 fn an_agent_that_may_use_the_engine_and_is_not_root_runs_containers_as_itself() {
-    silence::listen();
     let place = Place::new();
     let socket = place.file("docker.sock");
     let _relay = relay_at(&socket);

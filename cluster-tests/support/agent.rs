@@ -214,6 +214,12 @@ impl Agent {
         *self = settings.start();
     }
 
+    #[track_caller]
+    pub(crate) fn kill_and_restart(&mut self) {
+        self.kill();
+        self.restart();
+    }
+
     /// Waits until this agent reports that it is ready. Returns `false` if it exits instead.
     #[track_caller]
     fn serves(&mut self) -> bool {
