@@ -204,24 +204,18 @@ fn numbers_at_their_limits_and_unknown_values_harm_nobody() {
     let mut bench = Bench::new();
     let (epoch, peer_epoch) = (bench.epoch(1), bench.epoch(2));
     let container = v1::ContainerId { owner: "n1".into(), epoch, number: 1 };
-    let fence = v1::Fence { epoch: MOST, counter: MOST };
+    let (fence, n2) = (Some(v1::Fence { epoch: MOST, counter: MOST }), || "n2".to_owned());
     bench.say(async |mut peer| {
         for number in [1, MOST] {
             let own = v1::ContainerId { number, ..container.clone() };
             let theirs = v1::ContainerId { owner: "n2".into(), epoch: peer_epoch, number };
             for at in [&own, &theirs] {
-                let container = Some(at.clone());
-                peer.veto(v1::VetoRequest {
-                    from: "n2".into(),
-                    container: container.clone(),
-                    round: u32::MAX,
-                    hold_us: MOST,
-                })
-                .await
-                .ok();
+                let container = || Some(at.clone());
+                let veto = v1::VetoRequest { from: n2(), container: container(), round: u32::MAX, hold_us: MOST };
+                peer.veto(veto).await.ok();
                 for kind in [1, 2, 99] {
                     let intent = v1::IntentRequest {
-                        container: container.clone(),
+                        container: container(),
                         action_hash: MOST,
                         round: u32::MAX,
                         kind,
@@ -231,39 +225,23 @@ fn numbers_at_their_limits_and_unknown_values_harm_nobody() {
                     };
                     peer.intent(intent).await.ok();
                 }
-                peer.release(v1::ReleaseRequest {
-                    holder: "n2".into(),
-                    holder_epoch: peer_epoch,
-                    container: container.clone(),
-                    fence: Some(fence),
-                    keep: u32::MAX,
-                })
-                .await
-                .ok();
+                let (holder_epoch, keep) = (peer_epoch, u32::MAX);
+                let release = v1::ReleaseRequest { holder: n2(), holder_epoch, container: container(), fence, keep };
+                peer.release(release).await.ok();
             }
-            peer.recall(v1::RecallRequest { owner: "n2".into(), owner_epoch: MOST, fence: Some(fence) }).await.ok();
-            peer.notice(v1::NoticeRequest {
-                from: "n2".into(),
-                from_epoch: MOST,
-                action_hash: number,
-                queued: u32::MAX,
-                slots: 0,
-                start_us: MOST,
-                service_us: MOST,
-            })
-            .await
-            .ok();
-            peer.notice(v1::NoticeRequest {
-                from: "ghost".into(),
-                from_epoch: MOST,
-                action_hash: number,
-                queued: u32::MAX,
-                slots: u32::MAX,
-                start_us: MOST,
-                service_us: MOST,
-            })
-            .await
-            .ok();
+            peer.recall(v1::RecallRequest { owner: n2(), owner_epoch: MOST, fence }).await.ok();
+            for (from, slots) in [("n2", 0), ("ghost", u32::MAX)] {
+                let notice = v1::NoticeRequest {
+                    from: from.into(),
+                    from_epoch: MOST,
+                    action_hash: number,
+                    queued: u32::MAX,
+                    slots,
+                    start_us: MOST,
+                    service_us: MOST,
+                };
+                peer.notice(notice).await.ok();
+            }
         }
         let mut greedy = reserve(MOST, MOST, epoch, u32::MAX, MOST);
         greedy.request = Some(v1::RequestId { holder: "ghost".into(), epoch: MOST, number: MOST });

@@ -1,7 +1,7 @@
 //! Agents that can't start as they are told.
 
-use std::fs;
-use std::net::{TcpListener, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::{fs, io};
 
 use super::expect_words;
 use crate::support::agent::{elsewhere, free_address};
@@ -14,33 +14,18 @@ const FAILURE: i32 = 1;
 const CONFLICT: i32 = 4;
 
 #[test]
-fn a_mesh_port_whose_tcp_side_is_in_use_is_named() {
-    let place = Place::new();
-    let settings = Settings::new(&place, "n1");
-    let _other = TcpListener::bind(settings.mesh).unwrap();
-    let (code, said) = settings.refused_there();
-    assert_eq!(code, FAILURE, "{said}");
-    expect_words(&said, &["the mesh port (TCP)", &settings.mesh.to_string(), "another address"]);
-}
-
-#[test]
-fn a_mesh_port_whose_udp_side_is_in_use_is_named() {
-    let place = Place::new();
-    let settings = Settings::new(&place, "n1");
-    let _other = UdpSocket::bind(settings.mesh).unwrap();
-    let (code, said) = settings.refused_there();
-    assert_eq!(code, FAILURE, "{said}");
-    expect_words(&said, &["gossip", "(UDP)", &settings.mesh.to_string()]);
-}
-
-#[test]
-fn an_api_port_in_use_is_named() {
-    let place = Place::new();
-    let settings = Settings::new(&place, "n1");
-    let _other = TcpListener::bind(settings.api).unwrap();
-    let (code, said) = settings.refused_there();
-    assert_eq!(code, FAILURE, "{said}");
-    expect_words(&said, &["the API", &settings.api.to_string(), "another address"]);
+fn a_port_in_use_is_named() {
+    fn expect_named<T>(port: fn(&Settings) -> SocketAddr, bind: fn(SocketAddr) -> io::Result<T>, words: [&str; 2]) {
+        let place = Place::new();
+        let settings = Settings::new(&place, "n1");
+        let _other = bind(port(&settings)).unwrap();
+        let (code, said) = settings.refused_there();
+        assert_eq!(code, FAILURE, "{said}");
+        expect_words(&said, &[words[0], words[1], &port(&settings).to_string()]);
+    }
+    expect_named(|node| node.mesh, TcpListener::bind, ["the mesh port (TCP)", "another address"]);
+    expect_named(|node| node.mesh, UdpSocket::bind, ["gossip", "(UDP)"]);
+    expect_named(|node| node.api, TcpListener::bind, ["the API", "another address"]);
 }
 
 #[test]
@@ -57,26 +42,25 @@ fn a_configuration_with_an_unknown_key_is_refused_with_the_near_one() {
     ] {
         fs::write(&file, text).unwrap();
         let settings = Settings::new(&place, "n1").arg("--config").arg(file.to_str().unwrap());
-        let (code, said) = settings.refused();
-        assert_eq!(code, USAGE, "{said}");
-        expect_words(&said, &words);
-        fs::remove_file(place.file("n1.log")).unwrap();
+        expect_refused(&settings, USAGE, &words);
     }
-    let (code, said) = Settings::new(&place, "n1").set("EMBERMESH_PROTOCOL_IDLE_TIMOUT", "1m").refused();
-    assert_eq!(code, USAGE, "{said}");
-    expect_words(&said, &["EMBERMESH_PROTOCOL_IDLE_TIMOUT", "EMBERMESH_PROTOCOL_IDLE_TIMEOUT"]);
+    expect_refused(
+        &Settings::new(&place, "n1").set("EMBERMESH_PROTOCOL_IDLE_TIMOUT", "1m"),
+        USAGE,
+        &["EMBERMESH_PROTOCOL_IDLE_TIMOUT", "EMBERMESH_PROTOCOL_IDLE_TIMEOUT"],
+    );
     assert!(!place.file("n1").exists(), "nothing was made");
 }
 
 #[test]
 fn a_configuration_that_contradicts_itself_is_refused_with_what_to_change() {
     let place = Place::new();
-    let (code, said) = Settings::new(&place, "n1").set("EMBERMESH_PROTOCOL_TTL", "10m").refused();
-    assert_eq!(code, USAGE, "{said}");
-    expect_words(&said, &["protocol.margin", "protocol.grace", "ttl"]);
-    let (code, said) = Settings::new(&place, "no_name!").refused();
-    assert_eq!(code, USAGE, "{said}");
-    expect_words(&said, &["no_name!", "a-z"]);
+    expect_refused(
+        &Settings::new(&place, "n1").set("EMBERMESH_PROTOCOL_TTL", "10m"),
+        USAGE,
+        &["protocol.margin", "protocol.grace", "ttl"],
+    );
+    expect_refused(&Settings::new(&place, "no_name!"), USAGE, &["no_name!", "a-z"]);
 }
 
 #[test]
@@ -84,9 +68,7 @@ fn a_history_that_is_some_other_file_is_named_and_not_touched() {
     let place = Place::new();
     let settings = Settings::new(&place, "n1");
     fs::write(place.file("n1.history"), "dear diary\n").unwrap();
-    let (code, said) = settings.refused();
-    assert_eq!(code, FAILURE, "{said}");
-    expect_words(&said, &["n1.history", "has no history header", "name another file"]);
+    expect_refused(&settings, FAILURE, &["n1.history", "has no history header", "name another file"]);
     assert_eq!(fs::read_to_string(place.file("n1.history")).unwrap(), "dear diary\n");
 }
 
@@ -100,10 +82,7 @@ fn addresses_off_loopback_are_refused_without_insecure() {
         Settings { mesh, ..Settings::new(&place, "n1") }.arg("--advertise").arg("127.0.0.1:7411"),
         Settings { api, ..Settings::new(&place, "n1") },
     ] {
-        let (code, said) = settings.refused();
-        assert_eq!(code, USAGE, "{said}");
-        expect_words(&said, &["0.0.0.0", "neither peers nor users are authenticated", "--insecure"]);
-        fs::remove_file(place.file("n1.log")).unwrap();
+        expect_refused(&settings, USAGE, &["0.0.0.0", "neither peers nor users are authenticated", "--insecure"]);
     }
 }
 
@@ -112,10 +91,8 @@ fn a_second_agent_with_the_same_id_is_refused_even_with_a_folder_of_its_own() {
     let place = Place::new();
     let mut first = Settings::new(&place, "n1").start();
     let second = Settings { data_dir: place.file("other"), ..Settings::new(&place, "n1") };
-    let (code, said) = second.refused();
-    assert_eq!(code, FAILURE, "{said}");
     let pid = format!("pid {}", first.pid());
-    expect_words(&said, &["node `n1`", &place.cluster, "already runs on this host", &pid, "--node-id"]);
+    expect_refused(&second, FAILURE, &["node `n1`", &place.cluster, "already runs on this host", &pid, "--node-id"]);
     assert_eq!(first.status()["node_id"], "n1", "the first goes on");
     first.stop();
     // With the first one gone the id is free, and so it is after a SIGKILL.
@@ -141,11 +118,8 @@ fn an_agent_with_the_id_of_one_that_answers_on_another_host_is_refused() {
             wrapper: elsewhere(),
             ..Settings::new(&place, "n1")
         };
-        let (code, said) = second.refused();
-        assert_eq!(code, CONFLICT, "{said}");
         let at = first.mesh_addr().to_string();
-        expect_words(&said, &["node `n1`", &place.cluster, "already up", &at, "--node-id"]);
-        fs::remove_file(place.file("other.log")).unwrap();
+        expect_refused(&second, CONFLICT, &["node `n1`", &place.cluster, "already up", &at, "--node-id"]);
     }
     // With the first one gone its id is free, whatever its peers still believe, and its epochs go on.
     let before = first.status()["epoch"].as_u64().unwrap();
@@ -175,4 +149,13 @@ fn of_two_agents_with_one_id_that_meet_the_older_one_stops() {
     until("their peer knows the newer one", || peer.member_state("n1").as_deref() == Some("live"));
     newer.stop();
     peer.stop();
+}
+
+/// The agent exits with that code and says these words. Its log is removed for the next one.
+#[track_caller]
+fn expect_refused(settings: &Settings, code: i32, words: &[&str]) {
+    let (exited, said) = settings.refused();
+    assert_eq!(exited, code, "{said}");
+    expect_words(&said, words);
+    fs::remove_file(settings.log_file()).unwrap();
 }

@@ -1,14 +1,16 @@
 //! Invalid input is refused with a reason before anything starts.
 
-use super::tool::Tool;
+use super::tool::{Tool, expect_exit};
 
 #[test]
 fn an_unknown_kind_of_fault_is_named_with_the_near_one() {
     let tool = Tool::new();
-    let (code, said) = tool.refused(&["run", "--faults", "kill,partitoin"]);
-    assert!(code == Some(2) && said.contains("'partitoin'") && said.contains("'partition'"), "{said}");
-    let (code, said) = scenario(&tool, "duration='9s'\n[[faults]]\nkind='kil'\nat='1s'\nfor='1s'\nnodes=['n1']\n");
-    assert!(code == Some(2) && said.contains("`kil`") && said.contains("did you mean `kill`?"), "{said}");
+    expect_exit(tool.refused(&["run", "--faults", "kill,partitoin"]), 2, &["'partitoin'", "'partition'"]);
+    expect_exit(
+        scenario(&tool, "duration='9s'\n[[faults]]\nkind='kil'\nat='1s'\nfor='1s'\nnodes=['n1']\n"),
+        2,
+        &["`kil`", "did you mean `kill`?"],
+    );
     tool.expect_nothing_left();
 }
 
@@ -80,8 +82,7 @@ fn a_report_that_exists_is_not_touched() {
     let folder = tool.path("report");
     std::fs::create_dir(&folder).unwrap();
     std::fs::write(folder.join("precious"), "mine").unwrap();
-    let (code, said) = tool.refused(&["run", "--duration", "10s", "--report", "report"]);
-    assert!(code == Some(4) && said.contains("exists already") && said.contains("report"), "{said}");
+    expect_exit(tool.refused(&["run", "--duration", "10s", "--report", "report"]), 4, &["exists already", "report"]);
     let left: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|e| e.unwrap().file_name()).collect();
     assert_eq!(left, ["precious"]);
     tool.expect_nothing_left();
@@ -90,17 +91,13 @@ fn a_report_that_exists_is_not_touched() {
 #[test]
 fn a_time_that_has_no_room_for_a_fault_and_options_that_exclude_a_scenario_are_refused() {
     let tool = Tool::new();
-    let (code, said) = tool.refused(&["run", "--duration", "2s"]);
-    assert!(code == Some(2) && said.contains("longer --duration"), "{said}");
-    let (code, said) = tool.refused(&["run", "--scenario", "x.toml", "--nodes", "3"]);
-    assert!(code == Some(2) && said.contains("--scenario"), "{said}");
-    let (code, said) = tool.refused(&["run", "--scenario", "nowhere.toml"]);
-    assert!(code == Some(2) && said.contains("nowhere.toml"), "{said}");
+    expect_exit(tool.refused(&["run", "--duration", "2s"]), 2, &["longer --duration"]);
+    expect_exit(tool.refused(&["run", "--scenario", "x.toml", "--nodes", "3"]), 2, &["--scenario"]);
+    expect_exit(tool.refused(&["run", "--scenario", "nowhere.toml"]), 2, &["nowhere.toml"]);
     // The size is checked before faults are generated for four billion nodes or a thousand hours.
     for (option, value, told) in [("--nodes", "4000000000", "4000000000: give 2 to"), ("--duration", "1000h", "1s to")]
     {
-        let (code, said) = tool.refused(&["run", option, value]);
-        assert!(code == Some(2) && said.contains(told), "{said}");
+        expect_exit(tool.refused(&["run", option, value]), 2, &[told]);
     }
 }
 

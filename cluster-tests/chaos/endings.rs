@@ -7,7 +7,7 @@ use embermesh::harness::processes::{Process, processes_of};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::tool::{Tool, until, verdicts};
+use super::tool::{Tool, expect_exit, until, verdicts};
 
 const SCENARIO: &str = "
 duration = '60s'
@@ -46,8 +46,11 @@ fn a_run_that_an_error_aborts_keeps_the_logs_of_its_agents() {
     let tool = Tool::new();
     // The agents refuse the workload's actions, which have 128 MB.
     tool.file("scenario.toml", "duration = '5s'\n[mesh]\nnodes = 2\n[mesh.settings.limits]\nmemory_min_mb = 256\n");
-    let (code, said) = tool.refused(&["run", "--scenario", "scenario.toml", "--report", "report"]);
-    assert!(code == Some(1) && said.contains("aborted") && said.contains("logs and histories are in"), "{said}");
+    expect_exit(
+        tool.refused(&["run", "--scenario", "scenario.toml", "--report", "report"]),
+        1,
+        &["aborted", "logs and histories are in"],
+    );
     assert!(tool.path("report/logs/n1.log").metadata().unwrap().len() > 0);
     tool.expect_nothing_left();
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::tool::Tool;
+use super::tool::{Tool, expect_exit};
 
 const SCENARIO: &str = "
 duration = '8s'
@@ -34,10 +34,8 @@ fn a_report_is_judged_by_what_is_in_it_and_refused_if_it_was_damaged() {
     assert_eq!(tool.run(&drawn).status.code(), Some(0));
     let pages = ["report/timeline.html", "again.html"].map(|page| fs::read_to_string(tool.path(page)).unwrap());
     assert_eq!(pages[0], pages[1]);
-    let (code, said) = tool.refused(&drawn);
-    assert!(code == Some(4) && said.contains("again.html exists already"), "{said}");
-    let (code, said) = tool.refused(&["check", "report/history/n1.history", "--timeline", "other.html"]);
-    assert!(code == Some(2) && said.contains("time line"), "{said}");
+    expect_exit(tool.refused(&drawn), 4, &["again.html exists already"]);
+    expect_exit(tool.refused(&["check", "report/history/n1.history", "--timeline", "other.html"]), 2, &["time line"]);
 
     // Each planted violation is reported under the name of its promise.
     let records = fs::read_to_string(report.join("records.jsonl")).unwrap();
@@ -69,21 +67,18 @@ fn a_report_is_judged_by_what_is_in_it_and_refused_if_it_was_damaged() {
     let whole_lines = history[..history.len() / 2].rfind('\n').unwrap() + 1;
     for bytes in [whole_lines, whole_lines + 9] {
         fs::write(report.join("history/n1.history"), &history[..bytes]).unwrap();
-        let (code, said) = tool.refused(&["check", "report"]);
-        assert!(code == Some(1) && said.contains("n1.history") && said.contains("cut off"), "{said}");
+        expect_exit(tool.refused(&["check", "report"]), 1, &["n1.history", "cut off"]);
         let alone = ["check", "report/history/n1.history"];
-        let (code, said) = tool.refused(&alone);
-        assert!(
-            code == Some(1) && said.contains("n1.history lacks its end") && said.contains("--unfinished"),
-            "{said}"
-        );
-        let (code, said) = tool.refused(&[&alone[..], &["--unfinished"]].concat());
-        assert!(code == Some(0) && said.contains("n1.history lacks its end"), "{said}");
+        expect_exit(tool.refused(&alone), 1, &["n1.history lacks its end", "--unfinished"]);
+        expect_exit(tool.refused(&[&alone[..], &["--unfinished"]].concat()), 0, &["n1.history lacks its end"]);
     }
     // This history begins at one of the periodic clock sync points.
     let tie = without_end(&history).rfind("{\"embermesh_history\"").unwrap();
-    let (code, said) = tool.refused(&["check", &tool.file("headless.history", &history[tie..]).display().to_string()]);
-    assert!(code == Some(1) && said.contains("headless.history lacks the beginning of n1's epoch"), "{said}");
+    expect_exit(
+        tool.refused(&["check", &tool.file("headless.history", &history[tie..]).display().to_string()]),
+        1,
+        &["headless.history lacks the beginning of n1's epoch"],
+    );
     fs::write(report.join("history/n1.history"), &history).unwrap();
     // Only the history of a killed agent may lack its last line.
     let endless = |node: &str| {
@@ -99,15 +94,16 @@ fn a_report_is_judged_by_what_is_in_it_and_refused_if_it_was_damaged() {
     };
     let (code, said) = endless("n2");
     assert_eq!(code, Some(0), "{said}");
-    let (code, said) = endless("n1");
-    assert!(code == Some(1) && said.contains("n1.history lacks its end"), "{said}");
+    expect_exit(endless("n1"), 1, &["n1.history lacks its end"]);
     let run = fs::read_to_string(report.join("run.json")).unwrap();
     fs::write(report.join("run.json"), run.replace("\"embermesh_chaos\": 1", "\"embermesh_chaos\": 2")).unwrap();
-    let (code, said) = tool.refused(&["check", "report"]);
-    assert!(code == Some(1) && said.contains("version 2") && said.contains("run.json"), "{said}");
+    expect_exit(tool.refused(&["check", "report"]), 1, &["version 2", "run.json"]);
     let newer = history.replace("\"embermesh_history\":1", "\"embermesh_history\":2");
-    let (code, said) = tool.refused(&["check", &tool.file("newer.history", &newer).display().to_string()]);
-    assert!(code == Some(1) && said.contains("version 2") && said.contains("newer.history"), "{said}");
+    expect_exit(
+        tool.refused(&["check", &tool.file("newer.history", &newer).display().to_string()]),
+        1,
+        &["version 2", "newer.history"],
+    );
 }
 
 #[test]

@@ -11,6 +11,9 @@ use embermesh::harness::processes::processes_of;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::support::api::text;
+use crate::support::expect_words;
+
 /// The timeout for quick operations. It allows for a machine that is busy with other tests.
 const SOON: Duration = Duration::from_secs(20);
 
@@ -77,6 +80,13 @@ impl Tool {
     }
 }
 
+/// Asserts a run's exit code, and words of its standard error.
+#[track_caller]
+pub(crate) fn expect_exit((code, said): (Option<i32>, String), expected: i32, words: &[&str]) {
+    assert_eq!(code, Some(expected), "{said}");
+    expect_words(&said, words);
+}
+
 /// The verdicts of `checks.json`, by name.
 pub(crate) fn verdicts(report: &Path) -> Vec<(String, String)> {
     checks(report).iter().map(|check| (text(check, "name"), text(check, "verdict"))).collect()
@@ -90,10 +100,6 @@ pub(crate) fn without_occasion(report: &Path) -> Vec<String> {
 
 fn checks(report: &Path) -> Vec<Value> {
     serde_json::from_slice(&std::fs::read(report.join("checks.json")).unwrap()).unwrap()
-}
-
-fn text(check: &Value, key: &str) -> String {
-    check[key].as_str().unwrap().to_owned()
 }
 
 #[track_caller]

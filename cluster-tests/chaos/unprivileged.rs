@@ -4,7 +4,7 @@ use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 
-use super::tool::{Tool, verdicts};
+use super::tool::{Tool, expect_exit, verdicts};
 use crate::support::program;
 
 const NOBODY: u32 = 65534;
@@ -13,16 +13,15 @@ const NOBODY: u32 = 65534;
 #[ignore = "needs root"]
 fn without_root_the_disk_is_left_out_and_not_judged_and_alone_nothing_is_left_to_be_made() {
     let tool = of_nobody();
-    let (code, said) = refused(&tool, &["run", "--faults", "disk", "--report", "report"]);
-    assert!(
-        code == Some(2) && said.contains("none of the faults can be injected: disk: mounting a small disk needs root"),
-        "{said}"
+    expect_exit(
+        refused(&tool, &["run", "--faults", "disk", "--report", "report"]),
+        2,
+        &["none of the faults can be injected: disk: mounting a small disk needs root"],
     );
     assert!(!tool.path("report").exists(), "nothing was begun");
 
     let run = ["run", "--nodes", "2", "--duration", "8s", "--faults", "clock,disk", "--report", "report"];
-    let (code, said) = refused(&tool, &run);
-    assert!(code == Some(0) && said.contains("left out: disk, mounting a small disk needs root"), "{said}");
+    expect_exit(refused(&tool, &run), 0, &["left out: disk, mounting a small disk needs root"]);
     let verdicts = verdicts(&tool.path("report"));
     let of = |name: &str| verdicts.iter().filter(|(n, _)| n == name).map(|(_, v)| v.as_str()).collect::<Vec<_>>();
     assert_eq!(of("fault disk"), ["not_judged"]);

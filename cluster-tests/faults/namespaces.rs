@@ -2,13 +2,13 @@
 //! and at random. One agent is stopped for longer than a lease. The namespaces disappear with the test.
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
 use super::traffic::Traffic;
 use crate::support::network::{Network, PEERS, host};
-use crate::support::{Mesh, Place, Start as _, until, within};
+use crate::support::{Mesh, Place, Start as _, until};
 
 const NODES: usize = 5;
 /// Agents of tests have a ttl of 1 s.
@@ -26,6 +26,7 @@ fn agents_in_namespaces_of_their_own_bear_a_bad_network_and_heal() {
     }
 }
 
+/// Sleeps where the duration is part of the fault.
 fn bear(network: &Network) {
     let place = Place::new();
     let agents = (1..=NODES).map(|n| network.settings(&place, n).start()).collect();
@@ -45,13 +46,13 @@ fn bear(network: &Network) {
 
         // One way: n3 receives from all peers, but its own packets are dropped.
         (1..=NODES).filter(|n| *n != 3).for_each(|n| network.cut(3, n));
-        passes(CUT);
+        thread::sleep(CUT);
         network.heal();
         mesh.heals("a node that nobody hears");
 
         // The agent stays stopped until the leases that it holds and those that it granted have expired.
         mesh[4].signal(Signal::SIGSTOP);
-        passes(LONGER_THAN_A_LEASE);
+        thread::sleep(LONGER_THAN_A_LEASE);
         mesh[4].signal(Signal::SIGCONT);
         mesh.heals("a stopped agent");
 
@@ -63,7 +64,7 @@ fn bear(network: &Network) {
 
         // One way, in a circle: each node's packets to the next node are dropped.
         (1..=NODES).for_each(|n| network.cut(n, n % NODES + 1));
-        passes(CUT);
+        thread::sleep(CUT);
         network.heal();
         mesh.heals("a circle");
         traffic.goes_on(30);
@@ -93,10 +94,4 @@ impl Network {
     fn heal(&self) {
         (1..=NODES).for_each(|n| self.at(n, "iptables -F INPUT"));
     }
-}
-
-/// Sleeps, because the duration is part of the fault.
-fn passes(time: Duration) {
-    let began = Instant::now();
-    within(time * 2, "time passes", || (began.elapsed() >= time).then_some(()));
 }

@@ -18,13 +18,6 @@ fn an_agent_that_was_not_started_for_it_takes_no_faults() {
 }
 
 #[test]
-fn an_agent_that_takes_faults_says_so_loudly() {
-    let mesh = breakable(1);
-    assert!(mesh[1].log().contains("FAULT INJECTION IS ENABLED"));
-    assert_eq!(mesh[1].status()["fault_injection"], json!(true));
-}
-
-#[test]
 fn faults_that_make_no_sense_are_refused_whole() {
     let mesh = breakable(2);
     let link = |peer: &str, loss: f64| json!({"peer": peer, "send": {"loss": loss}});
@@ -44,8 +37,10 @@ fn faults_that_make_no_sense_are_refused_whole() {
 }
 
 #[test]
-fn faults_are_made_shown_and_healed_on_the_command_line() {
+fn faults_are_announced_loudly_and_made_shown_and_healed_on_the_command_line() {
     let mesh = breakable(2);
+    assert!(mesh[1].log().contains("FAULT INJECTION IS ENABLED"));
+    assert_eq!(mesh[1].status()["fault_injection"], json!(true));
     let chaos = |args: &[&str]| {
         let output = mesh[1].cli(&[&["chaos", "inject"], args].concat());
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())

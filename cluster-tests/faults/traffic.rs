@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::support::closed_loop::ClosedLoop;
-use crate::support::{Mesh, Ran, until};
+use crate::support::{Mesh, Ran};
 
 /// Slots of the action that counts how many run at once.
 const SLOTS: u64 = 2;
@@ -43,11 +43,8 @@ done
         );
         mesh[1].create("noted", &json!({"exec": {"kind": "actionloop:1", "code": script, "binary": false}}));
         mesh[1].create_builtin("counted", "sleep", SLOTS as u32);
-        for agent in &mesh.agents {
-            until("the actions are known", || {
-                agent.get("/api/v1/namespaces/_/actions?count=true").json()["actions"] == 2
-            });
-        }
+        mesh.await_action("noted");
+        mesh.await_action("counted");
         Self { ledger, calls: ClosedLoop::new(mesh, &["noted", "counted"], json!({"ms": 5})) }
     }
 

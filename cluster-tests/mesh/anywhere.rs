@@ -164,18 +164,7 @@ fn who_polls_through_a_load_balancer_sees_each_activation_once() {
     let mut called = call_in_turn(&mesh, "polled", 1);
     let balancer = balance(mesh.agents.iter().map(|agent| agent.settings.api).collect());
     let mut poll = Command::new(BINARY)
-        .args([
-            "--api",
-            &format!("http://{balancer}"),
-            "-o",
-            "json",
-            "activation",
-            "poll",
-            "--since",
-            "1h",
-            "--exit",
-            "5m",
-        ])
+        .args(format!("--api http://{balancer} -o json activation poll --since 1h --exit 5m").split(' '))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()

@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::copies::tells_its_node;
-use crate::support::api::action_path;
-use crate::support::{Mesh, Plan, at_once, distinct, until};
+use crate::support::{Mesh, Plan, at_once, distinct, expect_words, until};
 
 #[test]
 fn one_container_serves_all_three_nodes_of_a_mesh() {
@@ -38,9 +37,7 @@ fn ten_nodes_that_call_first_at_the_same_moment_make_about_one_cold_start() {
         .map(|herd| {
             let name = format!("herd-{herd}");
             mesh[1].create_builtin(&name, "echo", 20);
-            until("all nodes know the action", || {
-                mesh.agents.iter().all(|node| node.get(&action_path(&name)).status == 200)
-            });
+            mesh.await_action(&name);
             let ran = at_once(10, |n| mesh.agents[n].run(&name, &json!({"from": n})));
             let started =
                 mesh.agents.iter().flat_map(|node| node.containers()).filter(|c| c["action"] == name.as_str());
@@ -107,9 +104,7 @@ fn a_node_that_lacks_an_actions_interpreter_has_a_peer_start_it_and_names_what_i
     until("the other one is alone", || !matches!(mesh[2].member_state("n1").as_deref(), Some("live" | "draining")));
     let refused = mesh[2].invoke("needy", &json!({}));
     assert_eq!(refused.status, 500, "{}", refused.record);
-    for word in ["python3", "PATH", "Install"] {
-        assert!(refused.error().contains(word), "no `{word}` in: {}", refused.error());
-    }
+    expect_words(refused.error(), &["python3", "PATH", "Install"]);
 }
 
 #[test]

@@ -3,20 +3,20 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::support::api::{action_path, annotation, blocking, text};
-use crate::support::{Agent, Clients, Place, Plan, Settings, Start as _, at_once, until};
+use crate::support::{Agent, Clients, Mesh, Place, Plan, Settings, Start as _, at_once, expect_words, until};
 
 #[test]
 fn after_a_sigkill_each_accepted_activation_ends_once_and_none_runs_twice() {
     const COUNT: usize = 100;
     let mut mesh = Plan::nodes(1).memory("1GiB").start();
     let ran = mesh.place.file("ran");
-    create_noting(&mesh[1], &ran, "sleep 0.3", false);
+    create_noting(&mesh[1], &ran, "sleep 0.3");
     let accepted: BTreeSet<String> =
         at_once(COUNT, |n| accept(&mesh[1], "note", &json!({"n": n}))).into_iter().collect();
     assert_eq!(accepted.len(), COUNT);
@@ -48,8 +48,7 @@ fn after_a_sigkill_each_accepted_activation_ends_once_and_none_runs_twice() {
     }
     assert!(succeeded > COUNT / 2, "{succeeded} succeeded, {unknown} are indeterminate");
     // And so it stays: what has ended is not owed again.
-    mesh.agent(1).kill();
-    mesh.agent(1).restart();
+    mesh.agent(1).kill_and_restart();
     assert_eq!(mesh[1].status()["owed"], 0);
     assert_eq!(lines(&ran).len(), begun.len());
 }
@@ -58,7 +57,7 @@ fn after_a_sigkill_each_accepted_activation_ends_once_and_none_runs_twice() {
 fn one_that_was_running_when_its_node_was_killed_is_run_again_only_if_it_is_idempotent() {
     let mut mesh = Plan::nodes(1).memory("1GiB").start();
     let [once, twice, gate] = ["once", "twice", "gate"].map(|name| mesh.place.file(name));
-    create_noting(&mesh[1], &once, &wait_for(&gate), false);
+    create_noting(&mesh[1], &once, &wait_for(&gate));
     create_noting_as(&mesh[1], "again", &twice, &wait_for(&gate), true);
     let first = accept(&mesh[1], "note", &json!({}));
     let second = accept(&mesh[1], "again", &json!({}));
@@ -76,17 +75,11 @@ fn one_that_was_running_when_its_node_was_killed_is_run_again_only_if_it_is_idem
 
 #[test]
 fn a_run_at_a_peer_is_joined_by_its_origin_after_a_sigkill() {
-    let mut mesh = Plan::nodes(2).memory_of(2, "128MiB").start();
-    let (ran, gate) = (mesh.place.file("ran"), mesh.place.file("gate"));
-    create_noting(&mesh[1], &ran, &wait_for(&gate), false);
-    mesh[1].create_builtin("fill", "echo", 1);
-    // n2's memory is taken: what it accepts runs at n1.
-    mesh[2].run("fill", &json!({}));
+    let (mut mesh, ran, gate) = second_is_full(Plan::nodes(2));
     let id = accept(&mesh[2], "note", &json!({}));
     until("it runs", || lines(&ran).len() == 1);
     assert!(mesh[1].containers().iter().any(|c| c["action"] == "note" && c["busy"] == 1));
-    mesh.agent(2).kill();
-    mesh.agent(2).restart();
+    mesh.agent(2).kill_and_restart();
     fs::write(&gate, "").unwrap();
     let record = mesh[2].record(&id);
     assert_eq!(record["response"]["status"], json!("success"), "{record}");
@@ -95,11 +88,7 @@ fn a_run_at_a_peer_is_joined_by_its_origin_after_a_sigkill() {
 
 #[test]
 fn a_run_on_a_lease_that_was_held_is_joined_as_well() {
-    let mut mesh = Plan::nodes(2).memory_of(2, "128MiB").set("EMBERMESH_PROTOCOL_TTL", "8s").start();
-    let (ran, gate) = (mesh.place.file("ran"), mesh.place.file("gate"));
-    create_noting(&mesh[1], &ran, &wait_for(&gate), false);
-    mesh[1].create_builtin("fill", "echo", 1);
-    mesh[2].run("fill", &json!({}));
+    let (mut mesh, ran, gate) = second_is_full(Plan::nodes(2).set("EMBERMESH_PROTOCOL_TTL", "8s"));
     fs::write(&gate, "").unwrap();
     mesh[2].run("note", &json!({}));
     fs::remove_file(&gate).unwrap();
@@ -107,8 +96,7 @@ fn a_run_on_a_lease_that_was_held_is_joined_as_well() {
     let id = accept(&mesh[2], "note", &json!({}));
     until("it runs", || lines(&ran).len() == 2);
     assert_eq!(mesh[1].granted_leases().len(), 1, "no new one was made for it");
-    mesh.agent(2).kill();
-    mesh.agent(2).restart();
+    mesh.agent(2).kill_and_restart();
     fs::write(&gate, "").unwrap();
     let record = mesh[2].record(&id);
     assert_eq!(record["response"]["status"], json!("success"), "{record}");
@@ -117,11 +105,7 @@ fn a_run_on_a_lease_that_was_held_is_joined_as_well() {
 
 #[test]
 fn one_whose_peer_is_gone_after_the_restart_is_indeterminate() {
-    let mut mesh = Plan::nodes(2).memory_of(2, "128MiB").start();
-    let ran = mesh.place.file("ran");
-    create_noting(&mesh[1], &ran, "sleep 50", false);
-    mesh[1].create_builtin("fill", "echo", 1);
-    mesh[2].run("fill", &json!({}));
+    let (mut mesh, ran, _) = second_is_full(Plan::nodes(2));
     let id = accept(&mesh[2], "note", &json!({}));
     until("it runs", || lines(&ran).len() == 1);
     mesh.agent(2).kill();
@@ -146,8 +130,7 @@ fn an_accepted_activation_runs_the_revision_of_its_start_and_ends_as_failed_if_t
     mesh[1].delete(&action_path("doomed")).expect(200);
     let record = mesh[1].record(&doomed);
     assert!(record["response"]["result"]["error"].as_str().unwrap().contains("was deleted"), "{record}");
-    mesh.agent(1).kill();
-    mesh.agent(1).restart();
+    mesh.agent(1).kill_and_restart();
     assert_eq!(mesh[1].record(&doomed), record, "an end never changes");
     let record = mesh[1].record(&changed);
     assert_eq!((&record["response"]["status"], &record["version"]), (&json!("success"), &json!("0.0.2")), "{record}");
@@ -182,7 +165,7 @@ fn a_clean_stop_leaves_what_waits_to_the_next_start() {
     let plan = Plan::nodes(1).memory("128MiB").set("EMBERMESH_PROTOCOL_DRAIN_DEADLINE", "20s");
     let mut mesh = plan.start();
     let (ran, gate) = (mesh.place.file("ran"), mesh.place.file("gate"));
-    create_noting(&mesh[1], &ran, &wait_for(&gate), false);
+    create_noting(&mesh[1], &ran, &wait_for(&gate));
     let ids: Vec<String> = (0..8).map(|_| accept(&mesh[1], "note", &json!({}))).collect();
     until("the first runs", || !lines(&ran).is_empty());
     mesh[1].signal(Signal::SIGTERM);
@@ -203,7 +186,7 @@ fn a_clean_stop_leaves_what_waits_to_the_next_start() {
 fn a_drain_under_load_fails_no_call_and_keeps_every_promise() {
     let mesh = Plan::nodes(3).memory("512MiB").start();
     let ran = mesh.place.file("ran");
-    create_noting(&mesh[1], &ran, "sleep 0.05", false);
+    create_noting(&mesh[1], &ran, "sleep 0.05");
     mesh.await_action("note");
     let succeeded = Clients::drain_first(&mesh, "note", &json!({}), 40).all_succeeded(&mesh);
     let mut begun = lines(&ran);
@@ -216,7 +199,7 @@ fn a_drain_under_load_fails_no_call_and_keeps_every_promise() {
 fn a_rolling_restart_of_all_nodes_under_load_fails_no_call_and_runs_each_once() {
     let mut mesh = Plan::nodes(3).memory("512MiB").set("EMBERMESH_PROTOCOL_DRAIN_DEADLINE", "20s").start();
     let ran = mesh.place.file("ran");
-    create_noting(&mesh[1], &ran, "sleep 0.05", false);
+    create_noting(&mesh[1], &ran, "sleep 0.05");
     mesh.await_action("note");
     let answered = Clients::rolling_restart(&mut mesh, "note", &json!({}), Agent::stop);
     let succeeded = answered.all_succeeded(&mesh);
@@ -230,7 +213,7 @@ fn a_node_leaves_only_when_it_owes_nothing_unless_it_is_forced() {
     // What the second node has run for the first makes place soon.
     let mut mesh = Plan::nodes(2).memory("128MiB").set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "300ms").start();
     let (ran, gate) = (mesh.place.file("ran"), mesh.place.file("gate"));
-    create_noting(&mesh[1], &ran, &wait_for(&gate), false);
+    create_noting(&mesh[1], &ran, &wait_for(&gate));
     let ids: Vec<String> = (0..3).map(|_| accept(&mesh[1], "note", &json!({}))).collect();
     assert_eq!(mesh[1].cli(&["leave"]).status.code(), Some(0));
     let not_ready = mesh[1].get("/readyz").refusal(503);
@@ -268,10 +251,18 @@ fn a_damaged_store_is_refused_with_its_path_and_what_to_do() {
     fs::remove_file(settings.data_dir.with_extension("log")).unwrap();
     let (code, said) = settings.refused();
     assert_eq!(code, 1, "{said}");
-    for words in [&store.display().to_string(), "is damaged", "move it away", "nothing was deleted"] {
-        assert!(said.contains(words), "`{words}` is not in: {said}");
-    }
+    expect_words(&said, &[&store.display().to_string(), "is damaged", "move it away", "nothing was deleted"]);
     assert_eq!(fs::read(&store).unwrap(), content);
+}
+
+/// The memory of `n2` is taken, so what it accepts runs at `n1`. Also returns the file of `note`'s runs, and its gate.
+fn second_is_full(plan: Plan) -> (Mesh, PathBuf, PathBuf) {
+    let mesh = plan.memory_of(2, "128MiB").start();
+    let (ran, gate) = (mesh.place.file("ran"), mesh.place.file("gate"));
+    create_noting(&mesh[1], &ran, &wait_for(&gate));
+    mesh[1].create_builtin("fill", "echo", 1);
+    mesh[2].run("fill", &json!({}));
+    (mesh, ran, gate)
 }
 
 /// Its activation id.
@@ -291,8 +282,8 @@ fn wait_for(gate: &Path) -> String {
     format!("until [ -e {} ]; do sleep 0.05; done", gate.display())
 }
 
-fn create_noting(agent: &Agent, file: &Path, then: &str, idempotent: bool) {
-    create_noting_as(agent, "note", file, then, idempotent);
+fn create_noting(agent: &Agent, file: &Path, then: &str) {
+    create_noting_as(agent, "note", file, then, false);
 }
 
 /// An action that appends its activation id to a file, and then does what that line says.
@@ -317,7 +308,7 @@ fn lines(file: &Path) -> Vec<String> {
     fs::read_to_string(file).unwrap_or_default().lines().map(str::to_owned).collect()
 }
 
-fn store_file(data_dir: &Path) -> std::path::PathBuf {
+fn store_file(data_dir: &Path) -> PathBuf {
     let files = fs::read_dir(data_dir).unwrap().map(|entry| entry.unwrap().path());
     files.into_iter().find(|path| path.extension().is_some_and(|e| e == "redb")).unwrap()
 }
