@@ -86,17 +86,11 @@ pub struct Fault {
     /// The other ends of the links. The default is all nodes outside `nodes`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub from: Vec<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub way: Option<Way>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delay: Option<Span>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<f64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duplicate: Option<f64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ppm: Option<i64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub how: Option<How>,
 }
 
@@ -233,23 +227,19 @@ impl Scenario {
 
     /// The agents' settings. The default times are short, so that leases and containers turn over often.
     pub fn agent_settings(&self) -> toml::Table {
-        let text = |value: &str| toml::Value::String(value.to_owned());
-        let protocol = [
-            ("ttl", "1s"),
-            ("max_lease_age", "5s"),
-            ("window", "300ms"),
-            ("max_hold", "3s"),
-            ("pause_grace", "1s"),
-            ("concurrent_grace", "2s"),
-            ("idle_timeout", "4s"),
-            ("drain_deadline", "5s"),
-        ];
-        let mut settings = toml::Table::new();
-        settings.insert(
-            "protocol".into(),
-            protocol.map(|(k, v)| (k.to_owned(), text(v))).into_iter().collect::<toml::Table>().into(),
-        );
-        settings.insert("gossip".into(), toml::Table::from_iter([("interval".to_owned(), text("100ms"))]).into());
+        let mut settings = toml::toml! {
+            [protocol]
+            ttl = "1s"
+            max_lease_age = "5s"
+            window = "300ms"
+            max_hold = "3s"
+            pause_grace = "1s"
+            concurrent_grace = "2s"
+            idle_timeout = "4s"
+            drain_deadline = "5s"
+            [gossip]
+            interval = "100ms"
+        };
         for (section, own) in &self.mesh.settings {
             match (settings.get_mut(section), own) {
                 (Some(toml::Value::Table(section)), toml::Value::Table(own)) => section.extend(own.clone()),

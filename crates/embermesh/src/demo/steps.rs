@@ -1,16 +1,18 @@
 //! The demo's steps. Each verifies its claim from the actions' responses, and fails if the claim does not hold.
+//! A mesh has at least two nodes.
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use embermesh_engine::docker::Baseline;
 use embermesh_node::config::DockerSection;
+use embermesh_types::mesh_api::IntentOutcome;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::figures::{Burst, Figures, Turns};
-use crate::local_mesh::requests::{Ran, containers};
+use crate::local_mesh::requests::{Proof, Ran, containers};
 use crate::local_mesh::{LocalMesh, LocalNode};
 use crate::samples::Samples;
 
@@ -47,23 +49,21 @@ pub(super) async fn reuse(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Re
 /// Cold-starts a container at the first node, then calls it through each other node. Returns the cold activation and
 /// the number of remote reuses. Appends every call to `calls`.
 async fn call_everywhere(mesh: &LocalMesh, calls: &mut Vec<Ran>) -> anyhow::Result<(Ran, u64)> {
-    let (first, others) = split(mesh)?;
+    let first = &mesh.nodes[0];
     first.create("hello", "echo", 16).await?;
     let cold = first.invoke("hello", &json!({"from": first.id})).await?;
     calls.push(cold.clone());
     ensure!(cold.served == "cold", "the first call was served as {}, not by a cold start", cold.served);
     let mut reused = 0;
-    for node in others {
+    for node in &mesh.nodes[1..] {
         node.await_action("hello").await?;
         let ran = calls_until_remote(node, "hello", &json!({}), calls).await?;
+        let (Proof { container, pid, .. }, warm) = (&ran.proof, &cold.proof.container);
         ensure!(
-            ran.proof.container == cold.proof.container && ran.proof.pid == cold.proof.pid,
-            "{} was served by {} (pid {}), not by {}'s container {}",
+            container == warm && *pid == cold.proof.pid,
+            "{} was served by {container} (pid {pid}), not by {}'s container {warm}",
             node.id,
-            ran.proof.container,
-            ran.proof.pid,
-            first.id,
-            cold.proof.container
+            first.id
         );
         reused += 1;
     }
@@ -72,7 +72,7 @@ async fn call_everywhere(mesh: &LocalMesh, calls: &mut Vec<Ran>) -> anyhow::Resu
 
 /// Compares the latencies of local warm calls, remote calls on new and held leases, and cold starts.
 pub(super) async fn latencies(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
-    let (first, _) = split(mesh)?;
+    let first = &mesh.nodes[0];
     let [local, held, fresh, echo] = warm_samples(mesh).await?;
     let mut cold = Samples::default();
     let mut bare = Samples::default();
@@ -119,17 +119,13 @@ pub(crate) async fn warm_samples(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4
 }
 
 async fn sample_one_container(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> {
-    let (first, others) = split(mesh)?;
-    let Some(second) = others.first() else { bail!("there is no second node") };
+    let (first, second) = (&mesh.nodes[0], &mesh.nodes[1]);
     let params = json!({});
     first.create("warm", "echo", 16).await?;
     let warm = first.invoke("warm", &params).await?.proof.container;
     second.await_action("warm").await?;
     until_remote(second, "warm", &params).await?;
-    let mut local = Samples::default();
-    let mut held = Samples::default();
-    let mut fresh = Samples::default();
-    let mut echo = Samples::default();
+    let [mut local, mut held, mut fresh, mut echo] = <[Samples; 4]>::default();
     let mut bare_echo = super::echo::Baseline::start().await?;
     // Interleave the call types, so that background load affects them equally.
     for _ in 0..SAMPLES / TURN {
@@ -162,11 +158,8 @@ pub(super) async fn turns(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Re
     for pause_ms in PAUSES_MS {
         let turns = with_retries(mesh, "turns", || round_robin(mesh, pause_ms)).await?;
         figures.turns.push(turns);
-        let (first, _) = split(mesh)?;
-        first.delete("turns").await?;
-        for node in &mesh.nodes {
-            node.await_no_containers("turns").await?;
-        }
+        mesh.nodes[0].delete("turns").await?;
+        mesh.await_no_containers("turns").await?;
     }
     let slowest = figures.turns.iter().map(|turns| turns.slowest_ms).fold(0.0, f64::max);
     Ok(format!(
@@ -176,7 +169,7 @@ pub(super) async fn turns(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Re
 }
 
 async fn round_robin(mesh: &LocalMesh, pause_ms: u64) -> anyhow::Result<Turns> {
-    let (first, _) = split(mesh)?;
+    let first = &mesh.nodes[0];
     first.create("turns", "echo", 1).await?;
     mesh.await_action("turns").await?;
     let mut ran = Vec::new();
@@ -201,7 +194,7 @@ pub(super) async fn resumed(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::
 }
 
 async fn resumed_samples(mesh: &LocalMesh) -> anyhow::Result<Samples> {
-    let (first, _) = split(mesh)?;
+    let first = &mesh.nodes[0];
     first.create("paused", "echo", 1).await?;
     let warm = first.invoke("paused", &json!({})).await?.proof.container;
     let mut samples = Samples::default();
@@ -214,7 +207,7 @@ async fn resumed_samples(mesh: &LocalMesh) -> anyhow::Result<Samples> {
 
 /// Sends a burst of calls to an action that allows concurrency, and to one that doesn't.
 pub(super) async fn concurrency(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
-    let (first, _) = split(mesh)?;
+    let first = &mesh.nodes[0];
     let params = json!({"ms": 50});
     first.create("together", "sleep", BURST as u32).await?;
     first.create("alone", "sleep", 1).await?;
@@ -253,7 +246,7 @@ pub(super) async fn herd(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Res
 
 /// Returns the number of containers started, which must be less than the number of nodes.
 async fn call_at_once(mesh: &LocalMesh) -> anyhow::Result<u64> {
-    let (first, _) = split(mesh)?;
+    let first = &mesh.nodes[0];
     first.create("herd", "echo", 1).await?;
     mesh.await_action("herd").await?;
     let params = json!({});
@@ -269,21 +262,16 @@ async fn call_at_once(mesh: &LocalMesh) -> anyhow::Result<u64> {
 
 /// Shows one removal that is vetoed by a peer with demand, and one that commits.
 pub(super) async fn intents(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
-    let (first, _) = split(mesh)?;
+    let first = &mesh.nodes[0];
     let params = json!({});
     first.create("unwanted", "echo", 1).await?;
     let unwanted = first.invoke("unwanted", &params).await?.proof.container;
     // On a busy machine, the peer's forecast may be stale by the time the intent arrives.
     let mut ends = Vec::new();
     let reason = with_retries(mesh, "wanted", async || remove_wanted(mesh, &mut ends).await).await?;
-    let committed = first.remove(&unwanted).await?;
-    ends.push(committed.outcome.clone());
-    ensure!(
-        committed.outcome == "committed",
-        "the removal of an unwanted container ended as {}: {}",
-        committed.outcome,
-        committed.reason
-    );
+    let IntentOutcome { outcome, reason: why, .. } = first.remove(&unwanted).await?;
+    ends.push(outcome.clone());
+    ensure!(outcome == "committed", "the removal of an unwanted container ended as {outcome}: {why}");
     let again = first.invoke("unwanted", &params).await?;
     ensure!(again.proof.container != unwanted, "the removed container still answers");
     let ended = |outcome: &str| ends.iter().filter(|end| *end == outcome).count() as u64;
@@ -294,8 +282,7 @@ pub(super) async fn intents(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::
 /// Tries to remove a container that a peer calls repeatedly. Returns the veto's reason, and appends each removal's
 /// outcome to `ends`.
 async fn remove_wanted(mesh: &LocalMesh, ends: &mut Vec<String>) -> anyhow::Result<String> {
-    let (first, others) = split(mesh)?;
-    let Some(second) = others.first() else { bail!("there is no second node") };
+    let (first, second) = (&mesh.nodes[0], &mesh.nodes[1]);
     let params = json!({});
     first.create("wanted", "echo", 1).await?;
     let wanted = first.invoke("wanted", &params).await?.proof.container;
@@ -307,17 +294,12 @@ async fn remove_wanted(mesh: &LocalMesh, ends: &mut Vec<String>) -> anyhow::Resu
         second.invoke("wanted", &params).await?;
     }
     second.release("wanted").await?;
-    let removal = first.remove(&wanted).await?;
-    ends.push(removal.outcome.clone());
-    ensure!(
-        removal.outcome == "vetoed",
-        "the removal of a wanted container ended as {}: {}",
-        removal.outcome,
-        removal.reason
-    );
+    let IntentOutcome { outcome, reason, .. } = first.remove(&wanted).await?;
+    ends.push(outcome.clone());
+    ensure!(outcome == "vetoed", "the removal of a wanted container ended as {outcome}: {reason}");
     let after = second.invoke("wanted", &params).await?;
     ensure!(after.proof.container == wanted, "the vetoed container was gone: {} answered", after.proof.container);
-    Ok(removal.reason)
+    Ok(reason)
 }
 
 /// Kills a holder that has leased all slots of a container, and shows that the slots become usable again.
@@ -326,7 +308,7 @@ pub(super) async fn recovery(mesh: &mut LocalMesh, figures: &mut Figures) -> any
     let (held, lost) = with_retries(mesh, "slots", async || hold_slots(mesh).await).await?;
     let killed = Instant::now();
     mesh.nodes[last].kill().await?;
-    let (first, _) = split(mesh)?;
+    let first = &mesh.nodes[0];
     loop {
         let left = leased(first, "slots").await?;
         if left == 0 {
@@ -354,8 +336,7 @@ pub(super) async fn recovery(mesh: &mut LocalMesh, figures: &mut Figures) -> any
 /// Makes the last node lease all slots of a container on the first node and use them concurrently. Returns the
 /// container's id and the number of slots.
 async fn hold_slots(mesh: &LocalMesh) -> anyhow::Result<(String, u64)> {
-    let (first, others) = split(mesh)?;
-    let Some(holder) = others.last() else { bail!("there is no second node") };
+    let (first, holder) = (&mesh.nodes[0], &mesh.nodes[mesh.nodes.len() - 1]);
     first.create("slots", "sleep", HELD_SLOTS as u32).await?;
     let warm = first.invoke("slots", &json!({})).await?;
     holder.await_action("slots").await?;
@@ -392,7 +373,7 @@ async fn with_retries<T>(
     action: &str,
     mut step: impl AsyncFnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let (first, _) = split(mesh)?;
+    let first = &mesh.nodes[0];
     for _ in 1..TRIES {
         let failed = match step().await {
             Ok(done) => return Ok(done),
@@ -402,19 +383,9 @@ async fn with_retries<T>(
         if first.delete(action).await.is_err() {
             return Err(failed);
         }
-        for node in &mesh.nodes {
-            node.await_no_containers(action).await?;
-        }
+        mesh.await_no_containers(action).await?;
     }
     step().await
-}
-
-/// The first node, and the others.
-fn split(mesh: &LocalMesh) -> anyhow::Result<(&LocalNode, &[LocalNode])> {
-    match mesh.nodes.split_first() {
-        Some(split) => Ok(split),
-        None => bail!("the mesh has no node"),
-    }
 }
 
 /// Invokes until a peer serves the call. The advert of a free slot takes time to arrive.

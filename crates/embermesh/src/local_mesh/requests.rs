@@ -44,6 +44,10 @@ impl LocalMesh {
     pub(crate) async fn await_action(&self, name: &str) -> anyhow::Result<()> {
         futures::future::try_join_all(self.nodes.iter().map(|node| node.await_action(name))).await.map(drop)
     }
+
+    pub(crate) async fn await_no_containers(&self, action: &str) -> anyhow::Result<()> {
+        futures::future::try_join_all(self.nodes.iter().map(|node| node.await_no_containers(action))).await.map(drop)
+    }
 }
 
 impl LocalNode {
