@@ -1,6 +1,6 @@
 //! A proxy in front of Docker's socket. It makes the engine hang, slow down or disappear for one client only.
 //!
-//! This file uses only `std`, because the Docker tests of `embermesh-node` include it by path.
+//! This file uses only `std`, because the Docker tests of `embermesh-engine` include it by path.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _, Write as _};
