@@ -70,6 +70,9 @@ async fn show(args: &DemoArgs) -> anyhow::Result<()> {
     shown?;
     stopped?;
     figures.took_ms = took_ms();
+    if cfg!(debug_assertions) && !args.json {
+        eprintln!("note: this build is not optimised; `cargo run --release -- demo` shows far shorter times");
+    }
     print_figures(args, &figures)
 }
 
