@@ -32,7 +32,7 @@ pub(crate) struct Framing {
 impl Framing {
     /// `unframed` is the body of a message that has neither a length nor chunks.
     pub(crate) fn of(fields: &[Header<'_>], is_http_10: bool, unframed: Decoder) -> io::Result<Self> {
-        let (mut length, mut chunked) = (None, false);
+        let (mut length, mut chunked, mut has_host) = (None, false, false);
         let (mut keep_alive, mut close, mut expects_continue) = (!is_http_10, false, false);
         for Header { name, value } in fields {
             let items = || value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
@@ -52,7 +52,10 @@ impl Framing {
                 close |= items().any(|item| item.eq_ignore_ascii_case(b"close"));
                 keep_alive |= items().any(|item| item.eq_ignore_ascii_case(b"keep-alive"));
             } else if name.eq_ignore_ascii_case("expect") {
-                expects_continue = !is_http_10 && value.eq_ignore_ascii_case(b"100-continue");
+                expects_continue = !is_http_10 && items().any(|item| item.eq_ignore_ascii_case(b"100-continue"));
+            } else if name.len() == 4 && name.eq_ignore_ascii_case("host") && std::mem::replace(&mut has_host, true) {
+                // A proxy may have judged the request by the other one.
+                return Err(malformed("Host is given twice"));
             }
         }
         let body = if chunked { Decoder::ChunkSize } else { length.map_or(unframed, Decoder::Length) };

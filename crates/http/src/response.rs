@@ -25,6 +25,8 @@ pub enum Content {
     Full(Bytes),
     /// Each piece is sent when it comes.
     Stream(BoxStream<'static, Bytes>),
+    /// Only for HEAD: a body that was not made, with its length if that is known.
+    Omitted(Option<usize>),
 }
 
 impl Response {
@@ -53,6 +55,7 @@ impl fmt::Debug for Content {
         match self {
             Self::Full(bytes) => bytes.fmt(f),
             Self::Stream(_) => f.write_str("Stream"),
+            Self::Omitted(_) => f.write_str("Omitted"),
         }
     }
 }

@@ -91,6 +91,7 @@ impl Connection {
         self.0.lock().exchange = Exchange::UNPARSED;
         let mut response = Response::new(status, format!("The request is not valid HTTP/1.1: {why}.\n"));
         response.headers.append("content-type", "text/plain");
+        response.add_date();
         self.respond(response).await;
     }
 
@@ -187,6 +188,7 @@ impl State {
         match &body {
             _ if is_bodiless(status) || ends_by_close => {}
             Content::Full(bytes) => wire.queue_length(bytes.len()),
+            Content::Omitted(bytes) => bytes.iter().for_each(|bytes| wire.queue_length(*bytes)),
             Content::Stream(_) => wire.queue(b"transfer-encoding: chunked\r\n"),
         }
         wire.queue(b"\r\n");
@@ -194,6 +196,7 @@ impl State {
             _ if is_head || is_bodiless(status) => {}
             Content::Full(bytes) => wire.queue_body(&bytes),
             Content::Stream(pieces) => return (keep_alive, Some(pieces)),
+            Content::Omitted(_) => {}
         }
         (keep_alive, None)
     }

@@ -18,6 +18,7 @@ pub struct Request {
     pub method: Method,
     pub headers: Headers,
     pub body: Body,
+    pub is_http_10: bool,
     target: String,
     path_bytes: usize,
 }
@@ -78,7 +79,11 @@ pub(super) fn poll_head(context: &mut Context<'_>, shared: &Shared) -> Poll<Resu
             return Poll::Ready(Ok(request));
         }
         if let Err(error) = ready!(state.wire.poll_line(context)) {
-            return Poll::Ready(Err(too_large(error).filter(|_| state.wire.is_full())));
+            let refusal = match memchr(b'\n', state.wire.input()) {
+                Some(_) => too_large(error),
+                None => Some((StatusCode::URI_TOO_LONG, error.to_string())),
+            };
+            return Poll::Ready(Err(refusal.filter(|_| state.wire.is_full())));
         }
     }
 }
@@ -103,7 +108,7 @@ fn parse_head(state: &mut State, shared: &Shared) -> Result<Option<Request>, Ref
     state.wire.consume(bytes);
     state.exchange = Exchange { framing, is_head: method == Method::HEAD, is_http_10, sent_ahead: 0 };
     let path_bytes = memchr(b'?', target.as_bytes()).unwrap_or(target.len());
-    Ok(Some(Request { method, headers, body: Body(shared.clone()), target, path_bytes }))
+    Ok(Some(Request { method, headers, body: Body(shared.clone()), is_http_10, target, path_bytes }))
 }
 
 fn bad(why: impl ToString) -> Refusal {
