@@ -4,6 +4,7 @@ mod archives;
 mod commands;
 mod entities;
 mod fixtures;
+mod http;
 mod packages;
 mod runtimes;
 mod sequences;

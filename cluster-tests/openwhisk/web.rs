@@ -5,8 +5,9 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
 use super::fixtures::*;
+use super::http::gzip;
 use super::web_client::{Response, request};
-use crate::support::{Api, Mesh};
+use crate::support::{Api, Mesh, Plan};
 
 const JSON: &str = "Content-Type: application/json";
 const FORM: &str = "Content-Type: application/x-www-form-urlencoded";
@@ -94,10 +95,66 @@ fn fields_of_a_json_object_or_a_form_override_the_query_and_any_other_body_is_ow
         ("", JSON, b"[1]", json!({"__ow_body": [1]})),
         ("", "Content-Type: text/plain", b"{hi", json!({"__ow_body": "{hi"})),
         ("", "Content-Type: image/png", b"\xff\0", json!({"__ow_body": "/wA="})),
+        ("", "Content-Type: Application/JSON ;\ta=\"\"", b"{\"a\": 1}", json!({"a": 1})),
+        ("", "Content-Type: text/csv; a=\"\\\";charset=x\"; Charset=\"latin1\"", b"\xfc", json!({"__ow_body": "ü"})),
+        ("", "Content-Type: text/plain; charset=Shift_JIS", b"\x93\xfa", json!({"__ow_body": "日"})),
+        ("", "Content-Type: text/plain", b"\xff\xfe\xfc\0", json!({"__ow_body": "ü"})),
+        ("", "Content-Type: text/xml", b"<?xml encoding='l1'?>\xfc", json!({"__ow_body": "<?xml encoding='l1'?>ü"})),
+        ("", &format!("{FORM}; charset=ISO-8859-1"), b"a=%FC", json!({"a": "ü"})),
+        ("", FORM, b"a=%80&charset=windows-1252", json!({"a": "€", "charset": "windows-1252"})),
     ] {
         assert_eq!(argument(&mesh[1], query, content_type, body), expected);
     }
-    assert_eq!(call(&mesh[1], "POST", "", &[JSON], b"{hi").status, 400);
+    for (query, content_type, body, status) in [
+        ("", JSON, &b"{hi"[..], 400),
+        ("?a=%FC", JSON, b"", 400),
+        ("", FORM, b"a=%FC", 400),
+        ("", "Content-Type: text/plain", b"\xfc", 400),
+        ("", "Content-Type: text/plain; charset=cp037", b"\xc1", 415),
+    ] {
+        assert_eq!(call(&mesh[1], "POST", query, &[content_type], body).status, status, "{content_type}");
+    }
+}
+
+#[test]
+fn a_compressed_body_is_unpacked_unless_the_action_gets_it_in_base64() {
+    let mesh = Mesh::of(1);
+    let (packed, length) = (gzip(b"[1]"), gzip(b"[1]").len().to_string());
+    let as_sent = json!([BASE64_STANDARD.encode(&packed), "gzip", length]);
+    for (is_raw, content_type, expected) in [
+        (false, JSON, &json!([[1], null, "3"])),
+        (false, "Content-Type: image/png", &as_sent),
+        (true, FORM, &json!(["[1]", null, "3"])),
+        (true, JSON, &as_sent),
+    ] {
+        export(&mesh[1], echo(), json!({ "raw-http": is_raw }));
+        let got = call(&mesh[1], "POST", ".json", &[content_type, "Content-Encoding: gzip"], &packed).json();
+        let (body, headers) = (&got["echo"]["__ow_body"], &got["echo"]["__ow_headers"]);
+        assert_eq!(&json!([body, headers["content-encoding"], headers["content-length"]]), expected);
+    }
+}
+
+#[test]
+fn the_callers_address_is_taken_from_headers_only_behind_a_trusted_proxy() {
+    let (chain, forged) = ("X-Forwarded-For: 192.0.2.1, 192.0.2.2:80, 10.1.1.1", "X-Real-IP: 192.0.2.9");
+    let behind_proxies = [
+        (&[chain, forged][..], "192.0.2.2"),
+        (&["Forwarded: proto=https;For=\"[2001:db8::1]\""], "2001:db8::1"),
+        (&["X-Forwarded-For: 192.0.2.1, unknown"], "127.0.0.1"),
+        (&[forged], "192.0.2.9"),
+    ];
+    for (proxies, cases) in
+        [("10.0.0.0/8", &[(&[chain, forged][..], "127.0.0.1")][..]), ("127.0.0.1,10.0.0.0/8", &behind_proxies)]
+    {
+        let mesh = Plan::nodes(1).set("EMBERMESH_LISTEN_TRUSTED_PROXIES", proxies).start();
+        export(&mesh[1], echo(), json!({}));
+        for (sent, caller) in cases {
+            let got = call(&mesh[1], "GET", ".json", sent, b"").json()["echo"]["__ow_headers"].take();
+            assert_eq!(got["x-real-ip"], *caller, "{sent:?}");
+            assert_eq!(got["x-forwarded-proto"] == "http", *caller == "127.0.0.1", "{got}");
+            assert!(got["x-forwarded-for"].as_str().unwrap().ends_with("127.0.0.1"), "{got}");
+        }
+    }
 }
 
 #[test]
@@ -154,10 +211,28 @@ fn the_extension_says_how_a_result_or_an_application_error_becomes_the_response(
         ("", typed("image/png", json!("/wA=")), 200, "image/png", b"\xff\0"),
         ("", typed("application/json", json!("e30=")), 200, "application/json", b"{}"),
         ("", typed("application/ld+json", json!("[1]")), 200, "application/ld+json", b"[1]"),
+        ("", typed("application/json", json!("true")), 200, "application/json", b"true"),
+        ("", typed("application/json", json!("1400")), 200, "application/json", b"1400"),
+        (
+            "",
+            typed("text/csv ;a=\"b c\";charset=l1", json!("ü")),
+            200,
+            "text/csv; a=\"b c\"; charset=UTF-8",
+            b"\xc3\xbc",
+        ),
+        ("", typed("image/png; charset=utf-8", json!("/w\nA=")), 200, "image/png; charset=utf-8", b"\xff\0"),
+        ("", typed("image/svg+xml", json!("<svg/>")), 200, "image/svg+xml", b"<svg/>"),
+        ("", typed("image/svg+xml", json!("PHN2Zy8+")), 200, "image/svg+xml", b"<svg/>"),
+        ("", typed("application/x-ndjson", json!("true\n")), 200, "application/x-ndjson", b"true\n"),
+        ("", typed("multipart/mixed; boundary=B", json!("--B--")), 200, "multipart/mixed; boundary=B", b"--B--"),
+        ("", json!({"statusCode": 205, "body": "a"}), 205, "", b""),
+        ("", json!({"error": {"body": "oops"}}), 400, HTML, b"oops"),
+        ("", json!({"error": {"statusCode": 200, "body": "oops"}}), 200, HTML, b"oops"),
+        (".json", json!({"error": {"a": 1}}), 400, "application/json", br#"{"a":1}"#),
         ("", json!({"error": {"statusCode": 418, "body": "tea"}}), 418, HTML, b"tea"),
         (".json", json!({"body": 1}), 200, "application/json", br#"{"body":1}"#),
         (".html", json!({"body": "a", "html": "b"}), 200, HTML, b"a"),
-        (".html", json!({"error": "oops"}), 200, HTML, b"oops"),
+        (".html", json!({"error": "oops"}), 400, HTML, b"oops"),
         (".svg", json!({"svg": "<svg/>"}), 200, "image/svg+xml", b"<svg/>"),
         (".text", json!({"text": 1.5}), 200, text, b"1.5"),
         (".text", json!({"text": null}), 200, text, b"null"),
@@ -175,6 +250,7 @@ fn the_extension_says_how_a_result_or_an_application_error_becomes_the_response(
 #[ignore = "needs Python and Node.js"]
 fn a_result_that_makes_no_response_is_an_error() {
     let mesh = mirror();
+    let failed = "There was an error processing your request.";
     let (no_http, mismatch) =
         ("Response is not valid 'message/http'.", "Response type in header did not match generated content type.");
     for (extension, result, status, error) in [
@@ -185,7 +261,9 @@ fn a_result_that_makes_no_response_is_an_error() {
         ("", json!({"error": "oops"}), 400, no_http),
         ("", typed("text/plain", json!({})), 400, mismatch),
         ("", typed("image/png", json!("no base64")), 400, mismatch),
-        ("", json!("no object"), 400, "There was an error processing your request."),
+        ("", json!("no object"), 400, failed),
+        ("", json!({"error": {"message": "oops"}}), 400, failed),
+        ("", json!({"error": {"statusCode": 200, "stack": "ParseError"}}), 400, failed),
         (".json", json!({"error": "oops"}), 400, "Response is not valid 'application/json'."),
         (".html", json!({"html": 1}), 400, "Response is not valid 'text/html'."),
         (".svg", json!({}), 400, "Response is not valid 'image/svg+xml'."),
@@ -208,6 +286,35 @@ fn an_array_repeats_a_header_and_the_node_frames_and_sandboxes_a_page() {
 }
 
 #[test]
+#[ignore = "needs Python and Node.js"]
+fn a_compressed_response_is_base64_under_any_type_and_plain_text_loses_that_label() {
+    let (mesh, packed) = (mirror(), gzip(b"<p>"));
+    for (coding, body, sent_coding, sent) in [
+        ("gzip", &*BASE64_STANDARD.encode(&packed), "gzip", &*packed),
+        ("gzip", "<p>", "", b"<p>"),
+        ("identity", "text", "identity", b"text"),
+    ] {
+        let response = response_to(&mesh[1], "", &json!({"headers": {"Content-Encoding": coding}, "body": body}));
+        assert_eq!((&*response.header("content-encoding"), &*response.body), (sent_coding, sent));
+    }
+}
+
+#[test]
+#[ignore = "needs Python and Node.js"]
+fn head_tells_the_type_of_get_and_its_length_or_none() {
+    let mesh = mirror();
+    for (result, length) in [
+        (json!({"headers": {"Content-Type": "text/html", "Content-Length": 7}}), "7"),
+        (typed("text/html", json!("")), ""),
+        (json!({"body": "four"}), "4"),
+    ] {
+        let head = call(&mesh[1], "HEAD", "", &[JSON], json!({ "result": result }).to_string().as_bytes());
+        assert_eq!(["content-type", "content-length"].map(|name| head.header(name)), [HTML, length]);
+        assert_eq!((head.status, head.body.len()), (200, 0));
+    }
+}
+
+#[test]
 fn require_whisk_auth_wants_its_secret_or_a_valid_key() {
     let mesh = Mesh::of(1);
     let [key, other_key] =
@@ -221,6 +328,8 @@ fn require_whisk_auth_wants_its_secret_or_a_valid_key() {
         export(&mesh[1], echo(), json!({ "require-whisk-auth": required }));
         assert_eq!([get(&[]).status, get(&[wrong]).status, get(&[right]).status], [401, 401, 200], "{required}");
     }
+    let challenges = [&*other_key, "Sec-Fetch-Mode: navigate"].map(|sent| get(&[sent]).header("www-authenticate"));
+    assert_eq!(challenges, ["Basic realm=\"Embermesh\"", "Api-Key realm=\"Embermesh\""]);
     assert_eq!(get(&[&key]).json()["echo"]["__ow_user"], "guest");
     assert_eq!(get(&[&key, OTHER_SITE]).status, 401);
 }

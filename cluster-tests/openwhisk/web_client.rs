@@ -16,14 +16,19 @@ pub(crate) struct Response {
 
 /// Sends a request; `headers` are whole lines.
 pub(crate) fn request(api: &Api, method: &str, path: &str, headers: &[&str], body: &[u8]) -> Response {
-    let mut stream = TcpStream::connect(api.0).unwrap();
-    stream.set_read_timeout(Some(SOON)).unwrap();
     let headers: String = headers.iter().flat_map(|line| [line, "\r\n"]).collect();
     let (host, length) = (api.0, body.len());
     let head = format!(
         "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n"
     );
-    stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
+    exchange(api, &[head.as_bytes(), body].concat())
+}
+
+/// Sends a request that ends its connection.
+pub(crate) fn exchange(api: &Api, request: &[u8]) -> Response {
+    let mut stream = TcpStream::connect(api.0).unwrap();
+    stream.set_read_timeout(Some(SOON)).unwrap();
+    stream.write_all(request).unwrap();
     let mut all = Vec::new();
     stream.read_to_end(&mut all).unwrap();
     let body = all.split_off(all.windows(4).position(|window| window == b"\r\n\r\n").unwrap() + 4);

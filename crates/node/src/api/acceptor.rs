@@ -9,7 +9,7 @@ use embermesh_http::Response;
 use embermesh_http::server::Connection;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 
 use super::certificate::ApiCertificate;
 use super::invoke::ACTIVATION_ID;
@@ -33,17 +33,25 @@ pub(super) struct Acceptor {
 #[derive(Debug, Default)]
 pub(super) struct Client {
     pub(super) is_remote: bool,
-    has_tls: bool,
+    pub(super) peer: Peer,
     /// Held until the client shows a valid key.
     pub(super) stranger: Option<Stranger>,
     /// The first valid key that the client showed.
     pub(super) key: Option<KeyKind>,
 }
 
+/// What a handler learns of its connection.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Peer {
+    /// `None` on a Unix socket.
+    pub(super) address: Option<IpAddr>,
+    pub(super) has_tls: bool,
+}
+
 impl Client {
     /// Whether a network can read the connection.
     pub(super) fn is_exposed(&self) -> bool {
-        self.is_remote && !self.has_tls
+        self.is_remote && !self.peer.has_tls
     }
 
     /// Whether the next request has to wait for a turn after this response. The callers of web actions are users.
@@ -60,14 +68,17 @@ impl Client {
 impl Acceptor {
     /// Waits for the first byte, and completes a TLS handshake if the client begins one.
     pub(super) async fn open(&self, stream: TcpStream, mut stranger: Stranger) -> io::Result<(Connection, Client)> {
-        let is_remote = is_remote(stream.peer_addr()?.ip(), stream.local_addr()?.ip());
+        let from = stream.peer_addr()?.ip();
+        let is_remote = is_remote(from, stream.local_addr()?.ip());
         let mut first = [0];
         stream.peek(&mut first).await?;
         let has_tls = first == [TLS_HANDSHAKE];
         let connection = if has_tls {
             let handshake = Box::pin(async {
                 stranger.take_turn().await;
-                TlsAcceptor::from(self.certificate.config()).accept(stream).await
+                let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+                let config = self.certificate.config(&begun.client_hello());
+                begun.into_stream(config).await
             });
             let shaken = timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|late| Err(late.into()));
             Connection::new(shaken.inspect_err(|_| self.refusals.handshake.increment(1))?)
@@ -77,7 +88,8 @@ impl Acceptor {
             }
             Connection::new(stream)
         };
-        Ok((connection, Client { is_remote, has_tls, stranger: Some(stranger), key: None }))
+        let peer = Peer { address: Some(from), has_tls };
+        Ok((connection, Client { is_remote, peer, stranger: Some(stranger), key: None }))
     }
 }
 

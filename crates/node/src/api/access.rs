@@ -36,9 +36,9 @@ pub(super) enum AccessError {
     #[error("This port demands TLS: call it with https:// instead of http://.")]
     Plaintext,
     #[error("The resource requires authentication, which was not supplied with the request.")]
-    NoKey { is_browser: bool },
+    NoKey { challenge: &'static str },
     #[error("The supplied authentication is invalid.")]
-    WrongKey,
+    WrongKey { challenge: &'static str },
     #[error("The supplied authentication is not authorized to access this resource.")]
     Denied(Denied),
     #[error("The supplied authentication is not authorized to access this resource.")]
@@ -94,23 +94,26 @@ pub(super) fn sent_key<'a>(headers: &Headers, buffer: &'a mut [u8]) -> Option<&'
     str::from_utf8(&buffer[..length]).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))
 }
 
+/// The `WWW-Authenticate` that asks for an API key. A browser is not asked for Basic authentication: it would remember
+/// the key, and send it for the page of any web action.
+pub(super) fn challenge(headers: &Headers) -> &'static str {
+    let is_browser = ["sec-fetch-mode", "upgrade-insecure-requests"].iter().any(|name| headers.get(name).is_some());
+    if is_browser { "Api-Key realm=\"Embermesh\"" } else { "Basic realm=\"Embermesh\"" }
+}
+
 impl AccessError {
     /// The error for a request with these headers and no valid key.
     pub(super) fn unauthenticated(headers: &Headers) -> Self {
         match headers.get("authorization") {
-            Some(_) => Self::WrongKey,
-            None => Self::NoKey {
-                is_browser: ["sec-fetch-mode", "upgrade-insecure-requests"]
-                    .iter()
-                    .any(|name| headers.get(name).is_some()),
-            },
+            Some(_) => Self::WrongKey { challenge: challenge(headers) },
+            None => Self::NoKey { challenge: challenge(headers) },
         }
     }
 
     pub(super) fn status(&self) -> StatusCode {
         match self {
             Self::Plaintext => StatusCode::BAD_REQUEST,
-            Self::NoKey { .. } | Self::WrongKey => StatusCode::UNAUTHORIZED,
+            Self::NoKey { .. } | Self::WrongKey { .. } => StatusCode::UNAUTHORIZED,
             Self::Denied(_) | Self::NotHost => StatusCode::FORBIDDEN,
         }
     }
@@ -119,7 +122,7 @@ impl AccessError {
         let detail = match self {
             Self::Plaintext => "If this request carried an API key, the network could read it: revoke it.",
             Self::NoKey { .. } => "Send an API key as Basic authentication; `embermesh key create` makes one.",
-            Self::WrongKey => {
+            Self::WrongKey { .. } => {
                 "The key is mistyped, revoked or of another mesh. An action's key works only while the action runs."
             }
             Self::Denied(denied) => return denied.to_string(),
@@ -129,9 +132,8 @@ impl AccessError {
     }
 
     pub(super) fn complete(&self, response: &mut Response) {
-        // A browser gets no challenge. It would remember the key, and send it for the page of any web action.
-        if matches!(self, Self::NoKey { is_browser: false }) {
-            response.headers.append("www-authenticate", "Basic realm=\"Embermesh\"");
+        if let Self::NoKey { challenge } | Self::WrongKey { challenge } = self {
+            response.headers.append("www-authenticate", challenge);
         }
         // The holder of a revoked key must not keep a user's connection.
         response.close = self.status() != StatusCode::FORBIDDEN;
@@ -149,7 +151,7 @@ impl AccessError {
         let counter = match self {
             Self::Plaintext => &refusals.plaintext,
             Self::NoKey { .. } => &refusals.no_key,
-            Self::WrongKey => &refusals.wrong_key,
+            Self::WrongKey { .. } => &refusals.wrong_key,
             Self::Denied(_) | Self::NotHost => &refusals.forbidden,
         };
         counter.increment(1);

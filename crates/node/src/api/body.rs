@@ -36,16 +36,9 @@ impl Intake {
         Self { what, max_bytes, advice, idle: IDLE, total: TOTAL }
     }
 
-    fn too_large(&self, bytes: u64, more: bool) -> ApiError {
+    pub(super) fn too_large(&self, bytes: u64, more: bool) -> ApiError {
         ApiError::TooLarge { what: self.what, bytes, more, limit: self.max_bytes, advice: self.advice }
     }
-}
-
-/// Reads a whole JSON body and converts it to UTF-8.
-pub(super) async fn read_json(body: &mut Body, intake: &Intake) -> Result<Bytes, ApiError> {
-    let json = json::decoded(read(body, intake).await?);
-    // The conversion to UTF-8 may enlarge the body.
-    if json.len() as u64 > intake.max_bytes { Err(intake.too_large(json.len() as u64, false)) } else { Ok(json) }
 }
 
 /// The whole body. One that has arrived with its head needs no timer.
@@ -116,15 +109,6 @@ mod tests {
     /// A body whose client sends these chunks and leaves.
     async fn chunks(chunks: &str) -> Body {
         received([CHUNKED, chunks].concat()).await.0.body
-    }
-
-    #[tokio::test]
-    async fn a_byte_order_mark_is_no_part_of_the_json() {
-        let text = "{\"a\":\"ü\"}";
-        let utf16: Vec<u8> = [0xfeff].into_iter().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
-        for body in [format!("\u{feff}{text}").into_bytes(), utf16] {
-            assert_eq!(read_json(&mut whole(&body).await, &intake(30)).await.unwrap(), text);
-        }
     }
 
     #[tokio::test]

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::ServerConfig;
+use embermesh_types::text;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::ClientHello;
+use rustls::{ServerConfig, SignatureScheme};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -20,7 +22,7 @@ const RELOAD_EVERY: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) enum ApiCertificate {
     Mesh(Arc<Trust>),
-    Operator { files: [PathBuf; 2], current: watch::Sender<Arc<ServerConfig>> },
+    Operator { mesh: Arc<Trust>, files: [PathBuf; 2], current: watch::Sender<Arc<ServerConfig>> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,21 +45,25 @@ impl ApiCertificate {
         let Some(files) = listen.tls_cert.clone().zip(listen.tls_key.clone()).map(Into::into) else {
             return Ok(trust.cloned().map(Self::Mesh));
         };
-        trust.ok_or(CertificateError::OpenMesh)?;
+        let mesh = trust.ok_or(CertificateError::OpenMesh)?.clone();
         let config = parse(&files, &read(&files).await?)?;
-        Ok(Some(Self::Operator { files, current: watch::Sender::new(config) }))
+        Ok(Some(Self::Operator { mesh, files, current: watch::Sender::new(config) }))
     }
 
-    pub(super) fn config(&self) -> Arc<ServerConfig> {
+    pub(super) fn config(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
+        // A command with a pin accepts only the mesh's certificates, and offers only their scheme.
+        let has_pin =
+            hello.server_name().is_none() && hello.signature_schemes() == [SignatureScheme::ECDSA_NISTP256_SHA256];
         match self {
             Self::Mesh(trust) => trust.api_tls(),
+            Self::Operator { mesh, .. } if has_pin => mesh.api_tls(),
             Self::Operator { current, .. } => current.borrow().clone(),
         }
     }
 
     /// Reloads the operator's files whenever they change.
     pub(super) async fn follow_files(&self) {
-        let Self::Operator { files, current } = self else { return };
+        let Self::Operator { files, current, .. } = self else { return };
         let mut seen = None;
         loop {
             sleep(RELOAD_EVERY).await;
@@ -73,22 +79,35 @@ impl ApiCertificate {
     }
 }
 
-async fn read([chain, key]: &[PathBuf; 2]) -> Result<[Vec<u8>; 2], CertificateError> {
-    let chain = tokio::fs::read(chain).await.map_err(|error| unusable(chain, error))?;
-    Ok([chain, tokio::fs::read(key).await.map_err(|error| unusable(key, error))?])
+async fn read([chain, key]: &[PathBuf; 2]) -> Result<[String; 2], CertificateError> {
+    Ok([read_text(chain).await?, read_text(key).await?])
+}
+
+async fn read_text(file: &Path) -> Result<String, CertificateError> {
+    let bytes = tokio::fs::read(file).await.map_err(|error| unusable(file, error))?;
+    text::decode(bytes).map_err(|_| unusable(file, "it is not text; `openssl` converts DER and PKCS #12 to PEM"))
 }
 
 fn parse(
     [chain_file, key_file]: &[PathBuf; 2],
-    [chain, key]: &[Vec<u8>; 2],
+    [chain, key]: &[String; 2],
 ) -> Result<Arc<ServerConfig>, CertificateError> {
-    let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>();
+    let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>();
     let chain =
         chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(|| unusable(chain_file, "no valid PEM chain"))?;
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| unusable(key_file, error))?;
+    if x509_parser::parse_x509_certificate(&chain[0]).is_ok_and(|(_, own)| own.version().0 == 0) {
+        return Err(unusable(chain_file, "it is of X.509 version 1; make it again with a subjectAltName"));
+    }
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok();
+    let key = key.filter(|key| PROVIDER.key_provider.load_private_key(key.clone_key()).is_ok()).ok_or_else(|| {
+        unusable(key_file, "it has no unencrypted key of RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519")
+    })?;
     let builder = ServerConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions();
     let config = builder.and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
-    config.map(Arc::new).map_err(|error| unusable(chain_file, error))
+    config.map(Arc::new).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => unusable(chain_file, "its first certificate is for another key"),
+        other => unusable(chain_file, other),
+    })
 }
 
 fn unusable(path: &Path, cause: impl Display) -> CertificateError {

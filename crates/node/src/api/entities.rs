@@ -11,7 +11,8 @@ use serde_json::json;
 use super::Shared;
 use super::error::ApiError;
 use super::request::{Answer, Request, json, json_sized};
-use crate::actions::registry::{ActionChange, MAX_METADATA_BYTES};
+use crate::actions::ActionError;
+use crate::actions::registry::{ActionChange, MAX_METADATA_BYTES, RegistryError};
 
 /// The maximum size of a PUT body excluding code: parameters, annotations and the surrounding JSON.
 pub(super) const METADATA_BODY_BYTES: u64 = MAX_METADATA_BYTES as u64 + (1 << 20);
@@ -45,7 +46,13 @@ pub(super) async fn put(
     for reference in change.components.iter().flatten().chain(&change.binding) {
         request.grant()?.check_namespace(&reference.namespace)?;
     }
-    Ok(front.node.actions.put_action(namespace, &name, change, code, overwrite).await?)
+    let only_new = request.headers().get("if-none-match") == Some(b"*");
+    match front.node.actions.put_action(namespace, &name, change, code, overwrite && !only_new).await {
+        Err(ActionError::Registry(RegistryError::Conflict { .. })) if only_new => {
+            Err(ApiError::Precondition { header: "If-None-Match", why: "the name is taken" })
+        }
+        put => Ok(put?),
+    }
 }
 
 /// Strips JSON whitespace, so that it does not count against the size limit of parameters and annotations.

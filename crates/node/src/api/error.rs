@@ -13,6 +13,7 @@ use http::StatusCode;
 use serde::Serialize;
 
 use super::access::AccessError;
+use super::content::CODINGS;
 use super::request::{empty, json};
 use super::unanswered;
 use super::web::WebError;
@@ -42,7 +43,7 @@ pub(super) enum ApiError {
     )]
     ForeignPage { origin: String },
     #[error(
-        "the API was called as `{host}`, but an API without authentication accepts only names of this host: call it as 127.0.0.1 or localhost (a proxy has to send that as `Host`)"
+        "the API was called as `{host}`, but an API without authentication accepts only names of this host: call it as 127.0.0.1 or localhost, or add the name to listen.names"
     )]
     ForeignHost { host: String },
     #[error("{feature} are not supported by Embermesh: invoke the action directly, or make it a web action")]
@@ -59,8 +60,18 @@ pub(super) enum ApiError {
     NotUtf8 { what: &'static str, at: usize },
     #[error("exec.code is not base64 ({source}), as exec.binary says: encode it, or send text with exec.binary false")]
     NotBase64 { source: base64::DecodeError },
-    #[error("{what} came encoded as `{encoding}`, and only plain ones are read: send them without `Content-Encoding`")]
-    Encoded { what: &'static str, encoding: String },
+    #[error("{what} came encoded as `{coding}`: send no `Content-Encoding`, or one of {CODINGS}")]
+    Encoded { what: &'static str, coding: String },
+    #[error("{what} can't be unpacked as `{coding}` ({cause}): `Content-Encoding` has to name the compression")]
+    BadCoding { what: &'static str, coding: String, cause: std::io::Error },
+    #[error("{what} came in the unknown charset `{charset}`: send UTF-8")]
+    UnknownCharset { what: &'static str, charset: String },
+    #[error(
+        "{what} is not valid {charset}: send UTF-8; a body may also name its charset in `Content-Type`, or be application/octet-stream"
+    )]
+    NotText { what: &'static str, charset: &'static str },
+    #[error("the condition in `{header}` does not hold, so nothing was changed: {why}")]
+    Precondition { header: &'static str, why: &'static str },
     #[error(transparent)]
     UnknownKind(#[from] UnknownKind),
     #[error("Request larger than allowed: {bytes} > {limit} bytes. ({what} has {}{bytes} bytes, and {limit} are allowed: {advice})", if *.more { "at least " } else { "" })]
@@ -156,12 +167,17 @@ impl ApiError {
             | Self::Invoke(InvokeError::ProtectedParameter { .. })
             | Self::BadJson { .. }
             | Self::NotUtf8 { .. }
+            | Self::NotText { .. }
+            | Self::BadCoding { .. }
             | Self::NotBase64 { .. }
             | Self::UnknownKind(_)
             | Self::BodyBroken { .. }
             | Self::BadActivationId { .. } => StatusCode::BAD_REQUEST,
             Self::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::Encoded { .. } | Self::NotJson { .. } => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            Self::Encoded { .. } | Self::UnknownCharset { .. } | Self::NotJson { .. } => {
+                StatusCode::UNSUPPORTED_MEDIA_TYPE
+            }
+            Self::Precondition { .. } => StatusCode::PRECONDITION_FAILED,
             Self::BodyLate { .. } => StatusCode::REQUEST_TIMEOUT,
             Self::Invoke(InvokeError::QueueFull { .. }) => StatusCode::TOO_MANY_REQUESTS,
             Self::Invoke(
@@ -197,17 +213,19 @@ impl ApiError {
         if let Some(after) = self.retry_after() {
             headers.append_number("retry-after", whole_seconds(after));
         }
-        if let Self::WrongMethod { allowed, .. } = self {
-            headers.append("allow", allowed);
-        }
-        if let Self::NoActivation { unanswered, .. } | Self::NoRecord { unanswered, .. } = self {
-            unanswered::add_header(headers, unanswered);
+        match self {
+            Self::WrongMethod { allowed, .. } => headers.append("allow", allowed),
+            Self::Encoded { .. } => headers.append("accept-encoding", CODINGS),
+            Self::Web(WebError::Unauthorized { challenge }) => headers.append("www-authenticate", challenge),
+            Self::NoActivation { unanswered, .. } | Self::NoRecord { unanswered, .. } => {
+                unanswered::add_header(headers, unanswered);
+            }
+            _ => {}
         }
         // Close the connection, because the handler will not read the rest of the request body.
         response.close = matches!(
             self,
             Self::TooLarge { .. }
-                | Self::Encoded { .. }
                 | Self::BodyLate { .. }
                 | Self::UploadsBusy
                 | Self::Web(WebError::TooLarge { .. })

@@ -33,5 +33,7 @@ fn event_stream(values: impl Stream<Item = impl Serialize + 'static> + Send + 's
     });
     let mut response = with_body(StatusCode::OK, "text/event-stream", "");
     response.headers.append("cache-control", "no-cache");
+    // nginx would hold the events back until its buffer is full.
+    response.headers.append("x-accel-buffering", "no");
     Response { body: Content::Stream(pieces.boxed()), ..response }
 }

@@ -1,12 +1,12 @@
 //! Health probes and Prometheus metrics.
 
 use embermesh_core::api_keys::Grant;
-use http::StatusCode;
+use http::{Method, StatusCode};
 use serde_json::json;
 
 use super::Shared;
 use super::error::ApiError;
-use super::request::{Answer, Request, json, with_body};
+use super::request::{Answer, Request, empty, json, with_body};
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -17,9 +17,13 @@ pub(super) async fn livez(_front: Shared, _request: Request) -> Answer {
 
 /// Reports whether this node is ready for requests.
 pub(super) async fn readyz(front: Shared, request: Request) -> Answer {
+    // A browser's preflight is no probe.
+    if request.method() == Method::OPTIONS && request.headers().get("origin").is_some() {
+        return Ok(empty(StatusCode::OK));
+    }
     let not_ready = front.node.operations.not_ready();
     // The reasons may name files and addresses.
-    let administers = request.grant().is_ok_and(Grant::administers);
+    let administers = request.grant().is_ok_and(Grant::administers) && front.state.admits(&request);
     if !not_ready.is_empty() {
         let hidden = || vec!["`embermesh status` tells an administrator why".to_owned()];
         return Err(ApiError::NotReady(if administers { not_ready } else { hidden() }));

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `router`, `request` | from a request to its handler; transaction ids and common headers |
 //! | `body`, `query`, `error` | input validation and errors |
+//! | `content`, `media_type` | the compression, charset and type of a body |
 //! | `invoke` | the hot path of invocations |
 //! | `actions`, `action_json` | actions and their JSON format |
 //! | `packages` | packages and bindings |
@@ -51,6 +52,7 @@ mod activations;
 mod body;
 pub(crate) mod callback;
 mod certificate;
+mod content;
 mod entities;
 mod error;
 mod events;
@@ -58,6 +60,7 @@ mod faults;
 mod health;
 mod invoke;
 mod keys;
+mod media_type;
 mod mesh;
 mod nodes;
 mod packages;
@@ -84,6 +87,9 @@ const GET: &[Method] = &[Method::GET, Method::HEAD];
 const PUT: &[Method] = &[Method::PUT];
 const POST: &[Method] = &[Method::POST];
 const DELETE: &[Method] = &[Method::DELETE];
+/// HAProxy's health check asks with OPTIONS, by default for `/`.
+const PROBE: &[Method] = &[Method::GET, Method::HEAD, Method::OPTIONS];
+const OPTIONS: &[Method] = &[Method::OPTIONS];
 const REST: &[Method] = &[Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
 const WEB: &[Method] =
     &[Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE, Method::PATCH, Method::OPTIONS];
@@ -140,7 +146,7 @@ impl Front {
             Some(authenticator) => {
                 ApiState::secured(Guard { authenticator, refusals: node.context.metrics().api_refusals.clone() })
             }
-            None => ApiState::new(local_pages_only),
+            None => ApiState::new(local_pages_only).with_names(&node.context.config().listen.names),
         };
         Self { node, state, uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)) }
     }
@@ -190,8 +196,9 @@ fn mesh_routes() -> Vec<Route<Front>> {
         route(POST, "/mesh/v1/keys", Administer, keys::create),
         route(DELETE, "/mesh/v1/keys/{id}", Administer, keys::revoke),
         route(GET, "/ca.pem", Public, keys::ca),
-        route(GET, "/livez", Public, health::livez),
-        route(GET, "/readyz", Public, health::readyz),
+        route(PROBE, "/livez", Public, health::livez),
+        route(PROBE, "/readyz", Public, health::readyz),
+        route(OPTIONS, "/", Public, health::readyz),
         route(GET, "/metrics", AnyKey, health::metrics),
     ]
 }

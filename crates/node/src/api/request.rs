@@ -15,8 +15,10 @@ use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use super::acceptor::Peer;
 use super::access::{AccessError, Guard};
 use super::body::{self, Intake};
+use super::content;
 use super::error::ApiError;
 use super::query::Query;
 use crate::security::api_keys::Caller;
@@ -38,6 +40,8 @@ pub(super) struct ApiState {
     /// Whether to reject requests from pages of other sites. A browser names such a site in `Origin`, or in `Host`
     /// after DNS rebinding. Command-line tools and OpenWhisk's clients send no `Origin`.
     local_pages_only: bool,
+    /// What counts as this host besides loopback.
+    names: Vec<String>,
     closing: CancellationToken,
     /// `None` in an open mesh.
     pub(super) guard: Option<Guard>,
@@ -51,6 +55,7 @@ pub(super) struct Request {
     transaction: Arc<str>,
     /// `None` without a valid key.
     pub(super) caller: Option<Caller>,
+    pub(super) peer: Peer,
 }
 
 /// The decoded parameters of a path, by the names that its route gives them.
@@ -92,7 +97,12 @@ fn not_utf8(name: &str) -> ApiError {
 impl ApiState {
     pub(super) fn new(local_pages_only: bool) -> Self {
         let (_, run) = Uuid::new_v4().as_u64_pair();
-        Self { run, calls: AtomicU64::new(0), local_pages_only, closing: CancellationToken::new(), guard: None }
+        let closing = CancellationToken::new();
+        Self { run, calls: AtomicU64::new(0), local_pages_only, names: Vec::new(), closing, guard: None }
+    }
+
+    pub(super) fn with_names(self, names: &[String]) -> Self {
+        Self { names: names.to_vec(), ..self }
     }
 
     /// Pages of other sites need a key like everybody else, so they are not told apart.
@@ -118,25 +128,33 @@ impl ApiState {
 
     /// Whether the REST API would answer this caller.
     pub(super) fn admits(&self, request: &Request) -> bool {
-        self.check_page(request.headers()).is_ok()
+        self.check_page(&request.http).is_ok()
     }
 
     /// Whether the cross-site check is on and would trust a page served in response to this request.
     pub(super) fn trusts_page_of(&self, request: &Request) -> bool {
-        self.local_pages_only && request.headers().get("host").is_none_or(is_local)
+        self.local_pages_only && self.foreign_host(&request.http).is_none()
     }
 
     /// Refuses a request that a page of another site has made.
-    pub(super) fn check_page(&self, headers: &Headers) -> Result<(), ApiError> {
-        let foreign = |name| {
-            let value = headers.get(name).filter(|value| self.local_pages_only && !is_local(value))?;
-            Some(String::from_utf8_lossy(value).into_owned())
-        };
-        match (foreign("host"), foreign("origin")) {
-            (Some(host), _) => Err(ApiError::ForeignHost { host }),
-            (_, Some(origin)) => Err(ApiError::ForeignPage { origin }),
+    pub(super) fn check_page(&self, http: &server::Request) -> Result<(), ApiError> {
+        if !self.local_pages_only {
+            return Ok(());
+        }
+        let shown = |value| String::from_utf8_lossy(value).into_owned();
+        match (http.headers.get("origin").filter(|origin| !is_local(origin, &self.names)), self.foreign_host(http)) {
+            (Some(origin), _) => Err(ApiError::ForeignPage { origin: shown(origin) }),
+            (_, Some(host)) => Err(ApiError::ForeignHost { host: shown(host) }),
             _ => Ok(()),
         }
+    }
+
+    /// By default nginx sends the name of its `upstream` block, in HTTP/1.0. No browser speaks that version, and no
+    /// site has a name without a dot.
+    fn foreign_host<'a>(&self, http: &'a server::Request) -> Option<&'a [u8]> {
+        let host = http.headers.get("host")?;
+        let is_upstream = http.is_http_10 && !host.contains(&b'.') && !host.starts_with(b"[");
+        (!is_upstream && !is_local(host, &self.names)).then_some(host)
     }
 }
 
@@ -146,8 +164,9 @@ impl Request {
         path: PathParameters,
         transaction: Arc<str>,
         caller: Option<Caller>,
+        peer: Peer,
     ) -> Self {
-        Self { http, path, transaction, caller }
+        Self { http, path, transaction, caller, peer }
     }
 
     pub(super) fn caller(&self) -> Result<&Caller, ApiError> {
@@ -202,19 +221,26 @@ impl Request {
         Query::new(self.http.query())
     }
 
-    /// The body's length, if the client declared it.
+    /// The body's length, if the client declared it and the body is not compressed.
     pub(super) fn announced_bytes(&self) -> Option<u64> {
-        self.http.body.announced_bytes()
+        self.http.body.announced_bytes().filter(|_| !self.is_encoded())
     }
 
-    /// Consumes the body and returns it in UTF-8. A missing body is empty.
+    pub(super) fn is_encoded(&self) -> bool {
+        self.http.headers.get("content-encoding").is_some()
+    }
+
+    /// Consumes the body and returns it unpacked and in UTF-8. A missing body is empty.
     pub(super) async fn read(&mut self, intake: &Intake) -> Result<Bytes, ApiError> {
-        let encoding = self.http.headers.get("content-encoding").map(<[u8]>::trim_ascii);
-        if let Some(encoding) = encoding.filter(|encoding| !encoding.eq_ignore_ascii_case(b"identity")) {
-            let encoding = String::from_utf8_lossy(encoding).into_owned();
-            return Err(ApiError::Encoded { what: intake.what, encoding });
+        let mut body = body::read(&mut self.http.body, intake).await?;
+        if self.is_encoded() {
+            body = Box::pin(content::unpack(body, &self.http.headers, *intake)).await?;
         }
-        let body = body::read_json(&mut self.http.body, intake).await?;
+        let body = content::json(body, content::charset(&self.http.headers), intake.what)?;
+        // The conversion to UTF-8 may enlarge the body.
+        if body.len() as u64 > intake.max_bytes {
+            return Err(intake.too_large(body.len() as u64, false));
+        }
         // A JSON object is taken whatever its declared type: `curl -d` declares a form.
         if body.trim_ascii_start().first().is_some_and(|first| *first != b'{')
             && let Some(declared) = self.headers().text("content-type")
@@ -275,8 +301,8 @@ pub(super) fn empty(status: StatusCode) -> Response {
     Response::new(status, Bytes::new())
 }
 
-/// Whether an `Origin` or `Host` header names localhost or a loopback address.
-fn is_local(name: &[u8]) -> bool {
+/// Whether an `Origin` or `Host` header names localhost, a loopback address or one of `names`.
+fn is_local(name: &[u8], names: &[String]) -> bool {
     // The usual names need no parser.
     let port = name.strip_prefix(b"127.0.0.1:").or_else(|| name.strip_prefix(b"localhost:"));
     if port.is_some_and(|port| port.iter().all(u8::is_ascii_digit)) {
@@ -288,8 +314,9 @@ fn is_local(name: &[u8]) -> bool {
     // Ignore case and a trailing dot.
     let host = uri.host().unwrap_or_default().to_ascii_lowercase();
     let host = host.strip_suffix('.').unwrap_or(&host);
-    let address = host.trim_start_matches('[').trim_end_matches(']').parse::<std::net::IpAddr>();
-    host == "localhost" || host.ends_with(".localhost") || address.is_ok_and(|address| address.is_loopback())
+    let host = host.trim_matches(['[', ']']);
+    let is_loopback = host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback());
+    host == "localhost" || host.ends_with(".localhost") || is_loopback || names.iter().any(|name| name == host)
 }
 
 #[cfg(test)]

@@ -63,6 +63,13 @@ impl<S> Route<S> {
     }
 }
 
+impl<S> Resource<S> {
+    fn allowed(&self) -> String {
+        let methods = self.routes.iter().flat_map(|route| route.methods).map(Method::as_str);
+        methods.filter(|method| *method != "OPTIONS").chain(["OPTIONS"]).collect::<Vec<_>>().join(", ")
+    }
+}
+
 impl<S: AsRef<ApiState>> Router<S> {
     pub(super) fn new(routes: impl IntoIterator<Item = Route<S>>, shared: S) -> Arc<Self> {
         let mut by_pattern = BTreeMap::<_, Vec<_>>::new();
@@ -86,13 +93,13 @@ impl<S: AsRef<ApiState>> Router<S> {
 
     pub(super) async fn answer(&self, http: server::Request, client: &mut Client) -> Response {
         let transaction = self.state().transaction(&http.headers);
-        let is_preflight = http.method == Method::OPTIONS;
+        let options = if http.method == Method::OPTIONS { self.options(&http) } else { None };
         let (answer, key, is_cross_site) = match self.admit(http, client, transaction.clone()) {
             Ok((route, request)) => {
                 let key = request.caller.as_ref().map(|caller| caller.kind);
                 ((route.handler)(self.shared.clone(), request).await, key, route.is_cross_site)
             }
-            Err(_) if is_preflight && !client.is_exposed() => (Ok(empty(StatusCode::OK)), None, false),
+            Err(_) if options.is_some() && !client.is_exposed() => (Ok(empty(StatusCode::OK)), None, false),
             Err(refused) => (Err(refused), None, false),
         };
         if let (Some(guard), Err(ApiError::Access(error))) = (&self.state().guard, &answer) {
@@ -104,6 +111,12 @@ impl<S: AsRef<ApiState>> Router<S> {
             (Some(guard), None, Some(KeyKind::User(id))) => response.close |= guard.authenticator.is_revoked(id),
             (Some(_), None, Some(KeyKind::Action)) => response.close = true,
             _ => {}
+        }
+        if let Some(allowed) = options
+            && response.status.is_success()
+            && response.headers.get("allow").is_none()
+        {
+            response.headers.append("allow", allowed);
         }
         response.headers.append("x-request-id", transaction.as_bytes());
         if !is_cross_site {
@@ -129,8 +142,14 @@ impl<S: AsRef<ApiState>> Router<S> {
             client.key = caller.as_ref().map(|caller| caller.kind);
         }
         let (route, path) = self.find(&http)?;
-        let request = Request::new(http, path, transaction, caller);
+        let request = Request::new(http, path, transaction, caller, client.peer);
         route.access.check(&request)?;
+        if matches!(*request.method(), Method::PUT | Method::DELETE)
+            && !route.is_cross_site
+            && request.headers().get("if-match").is_some_and(|tags| tags != b"*")
+        {
+            return Err(ApiError::Precondition { header: "If-Match", why: "this API has no entity tags" });
+        }
         Ok((route, request))
     }
 
@@ -139,15 +158,26 @@ impl<S: AsRef<ApiState>> Router<S> {
         let found = self.resources.at(&path).map_err(|_| ApiError::UnknownPath { path: path.to_string() })?;
         let Resource { parameters, routes } = found.value;
         let Some(route) = routes.iter().find(|route| route.methods.contains(&http.method)) else {
-            let allowed: Vec<_> = routes.iter().flat_map(|route| route.methods).map(Method::as_str).collect();
             let (method, path) = (http.method.to_string(), path.to_string());
-            return Err(ApiError::WrongMethod { method, path, allowed: allowed.join(",") });
+            return Err(ApiError::WrongMethod { method, path, allowed: found.value.allowed() });
         };
         if !route.is_cross_site {
-            self.state().check_page(&http.headers)?;
+            match self.state().check_page(http) {
+                // A health check sends any name, and these routes tell nothing private.
+                Err(ApiError::ForeignHost { .. }) if route.access == Access::Public => {}
+                checked => checked?,
+            }
         }
         let values = found.params.iter().map(|(_, value)| value);
         Ok((route, PathParameters::decode(parameters.iter().copied().zip(values))))
+    }
+
+    /// The methods that OPTIONS tells. A browser's preflight passes for any path, so that its page can read the 404.
+    fn options(&self, http: &server::Request) -> Option<String> {
+        match self.resources.at(&without_empty_parts(http.path())) {
+            Ok(found) => Some(found.value.allowed()),
+            Err(_) => (http.path() == "*" || http.headers.get("origin").is_some()).then(|| METHODS.to_owned()),
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::acceptor::{Acceptor, Client, is_remote};
+use super::acceptor::{Acceptor, Client, Peer, is_remote};
 use super::request::ApiState;
 use super::router::Router;
 use super::strangers::Stranger;
@@ -136,7 +136,10 @@ impl<S: AsRef<ApiState> + Send + Sync + 'static, B: Fn(IpAddr) -> bool> Connecti
             Some(acceptor) => {
                 self.all.spawn(secured(stream, acceptor.strangers.admit(from.ip()), acceptor.clone(), router))
             }
-            None => self.all.spawn(connection(Connection::new(stream), Client::default(), router)),
+            None => {
+                let client = Client { peer: Peer { address: Some(from.ip()), has_tls: false }, ..Client::default() };
+                self.all.spawn(connection(Connection::new(stream), client, router))
+            }
         };
     }
 }

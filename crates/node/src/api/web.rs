@@ -8,29 +8,35 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_http::{Content, Headers};
 use embermesh_types::annotations::{CUSTOM_OPTIONS, RAW_HTTP, WEB_EXPORT};
-use http::{Method, StatusCode};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH};
+use http::{HeaderMap, Method, StatusCode};
 
 use super::access::AccessError;
 use super::body::Intake;
 use super::error::ApiError;
 use super::invoke::{MAX_WAIT_MS, of_activation};
+use super::media_type::MediaType;
 use super::request::{Answer, Request, empty};
 use super::router::refusal;
-use super::{Shared, unsupported};
+use super::{Shared, content, unsupported};
 use crate::actions::target::Target;
 use crate::invoke::invocation::{Call, Invoked, Wait};
 use crate::security::guest::GUEST;
 
 mod argument;
 mod auth;
+mod caller;
 mod error;
 mod media;
 mod response;
 mod url;
 
 pub(super) use error::WebError;
+use media::Class;
 use url::WebUrl;
 
+/// An action that hangs until the default time limit fails just after the usual wait, and must not be told as accepted.
+const WAIT_FOR_TIMEOUT_MS: u64 = MAX_WAIT_MS + 10_000;
 const POLICY: &str = "content-security-policy";
 const METHODS: &str = "OPTIONS, GET, DELETE, POST, PUT, HEAD, PATCH";
 const HEADERS: &str = "Authorization, Origin, X-Requested-With, Content-Type, Accept, User-Agent";
@@ -93,8 +99,14 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
             }
         })?;
     }
-    let body = if headers_only { Bytes::new() } else { read_body(front, request).await? };
+    let is_raw = target.action.has_flag(RAW_HTTP);
+    let class =
+        request.headers().get("content-type").and_then(MediaType::parse).as_ref().map_or(Class::Binary, Class::of);
+    let in_base64 = class == Class::Binary || is_raw && class == Class::Json;
     let mut headers = request.headers().to_map();
+    let body = if headers_only { Bytes::new() } else { read_body(front, request, &mut headers, in_base64).await? };
+    let proxies = &front.node.context.config().listen.trusted_proxies;
+    caller::describe(&mut headers, request.peer.address, request.peer.has_tls, proxies);
     // The action's author must not learn the caller's key. Other credentials are the action's own business.
     if guard.is_some() && auth::has_api_key(request.headers()) {
         headers.remove("authorization");
@@ -105,19 +117,22 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
         path: &url.rest,
         query: if headers_only { "" } else { request.query().as_str() },
         body,
+        class,
+        charset: content::charset(request.headers()),
         user: user.as_deref(),
     };
     let call = Call {
-        params: if target.action.has_flag(RAW_HTTP) { http.raw() } else { http.parsed()? },
+        params: if is_raw { http.raw()? } else { http.parsed()? },
         namespace: url.namespace,
         name: url.name,
         transaction_id: request.transaction().to_owned(),
         subject: user.unwrap_or_else(|| GUEST.to_owned()),
     };
-    let wait = Wait::For(Duration::from_millis(MAX_WAIT_MS));
+    let wait_ms = if target.action.limits.timeout <= MAX_WAIT_MS { WAIT_FOR_TIMEOUT_MS } else { MAX_WAIT_MS };
+    let wait = Wait::For(Duration::from_millis(wait_ms));
     let (response, activation_id) = match front.node.invoker.run_call(target, call, wait).await? {
         Invoked::Ended(record) => {
-            (response::of(&record.response, url.extension, request.headers()), record.activation_id.clone())
+            (response::of(&record.response, url.extension, request), record.activation_id.clone())
         }
         Invoked::Accepted { activation_id } => (Err(WebError::NotReady), activation_id),
     };
@@ -128,10 +143,28 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
     Ok(of_activation(response, &activation_id))
 }
 
-async fn read_body(front: &Shared, request: &mut Request) -> Result<Bytes, ApiError> {
+/// A body that the action gets in base64 stays compressed, as in OpenWhisk. For any other, `headers` are changed to
+/// describe the unpacked body.
+async fn read_body(
+    front: &Shared,
+    request: &mut Request,
+    headers: &mut HeaderMap,
+    in_base64: bool,
+) -> Result<Bytes, ApiError> {
     let intake =
         Intake::new(argument::BODY, front.node.context.limits().payload_max.bytes(), "Pass large data by reference.");
-    request.read_bytes(&intake).await.map_err(|error| match error {
+    let read = async {
+        let body = request.read_bytes(&intake).await?;
+        if in_base64 || headers.remove(CONTENT_ENCODING).is_none() {
+            return Ok(body);
+        }
+        let body = content::unpack(body, request.headers(), intake).await?;
+        if let Some(length) = headers.get_mut(CONTENT_LENGTH) {
+            *length = body.len().into();
+        }
+        Ok(body)
+    };
+    read.await.map_err(|error| match error {
         ApiError::TooLarge { bytes, limit, advice, .. } => WebError::TooLarge { bytes, limit, advice }.into(),
         other => other,
     })

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use self::address::{API_PORT, MESH_PORT};
@@ -89,6 +90,12 @@ pub struct ListenSection {
     /// The PEM key of `tls_cert`. Default none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_key: Option<PathBuf>,
+    /// Further names or addresses by which users call the API, such as a load balancer's. Default none.
+    #[serde(deserialize_with = "values::names")]
+    pub names: Vec<String>,
+    /// The proxies that may tell a web action's caller. Default none.
+    #[serde(deserialize_with = "values::networks")]
+    pub trusted_proxies: Vec<IpNet>,
 }
 
 /// The container engine and its resource limits.
@@ -354,6 +361,8 @@ impl Default for ListenSection {
             insecure: false,
             tls_cert: None,
             tls_key: None,
+            names: Vec::new(),
+            trusted_proxies: Vec::new(),
         }
     }
 }

@@ -13,6 +13,8 @@ use super::{
 };
 
 pub(super) const NAME_MAX: usize = 32;
+/// Leaves room in a node's certificate for its own names and addresses.
+const API_NAMES_MAX: usize = 16;
 /// More than the core count of any host.
 const THREADS_MAX: usize = 1024;
 /// OpenWhisk's minimum action timeout.
@@ -146,6 +148,12 @@ impl Problems {
         bind("api", listen.api);
         self.unless(listen.tls_cert.is_some() == listen.tls_key.is_some(), || {
             "only one of listen.tls_cert and listen.tls_key is set: set both, or neither".to_owned()
+        });
+        self.unless(listen.names.len() <= API_NAMES_MAX, || {
+            format!(
+                "listen.names has {} names: give {API_NAMES_MAX} at most, or set listen.tls_cert",
+                listen.names.len()
+            )
         });
         self.unless(listen.mesh != listen.api || listen.mesh.port() == 0, || {
             format!("listen.mesh and listen.api are both {}: give them different ports", listen.mesh)

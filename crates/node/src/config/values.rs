@@ -1,12 +1,14 @@
 //! How the values of the configuration are written in files and variables.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
 use embermesh_types::quantity;
 use embermesh_types::text::as_truth;
+use ipnet::IpNet;
+use rustls::pki_types::ServerName;
 use serde::de::{self, IntoDeserializer as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -108,9 +110,25 @@ pub(super) fn advertised_address<'de, D: Deserializer<'de>>(deserializer: D) -> 
     deserializer.deserialize_any(Text(ADDRESS, |text| address::ip_and_port(text, 0))).map(Some)
 }
 
-/// Parses a list of addresses, or one string of them separated by commas or spaces.
 pub(super) fn peers<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    deserializer.deserialize_any(Peers)
+    let read = |text: &str| address::host_and_port(text, MESH_PORT);
+    deserializer.deserialize_any(List("a list of addresses such as [\"10.0.0.5:7411\"]", read))
+}
+
+pub(super) fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let read = |text: &str| match ServerName::try_from(text.trim().trim_end_matches('.').trim_matches(['[', ']'])) {
+        Ok(name) => Ok(name.to_str().to_ascii_lowercase()),
+        Err(_) => Err(format!("`{text}` is no host name or IP address: write it without scheme, port or wildcard")),
+    };
+    deserializer.deserialize_any(List("a list of names such as [\"api.example.org\"]", read))
+}
+
+pub(super) fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
+    let read = |text: &str| {
+        let network = text.trim().parse().or_else(|_| text.trim().parse().map(|one: IpAddr| one.to_canonical().into()));
+        network.map_err(|_| format!("`{text}` is no IP address or network: write e.g. 10.0.0.9 or 10.0.0.0/24"))
+    };
+    deserializer.deserialize_any(List("a list of networks such as [\"10.0.0.0/24\"]", read))
 }
 
 pub(super) fn truth<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
@@ -155,26 +173,27 @@ impl<T> Visitor<'_> for Text<T> {
     }
 }
 
-struct Peers;
+/// Like [`Text`], for a list of strings, or one string of them separated by commas or spaces.
+struct List<T>(&'static str, fn(&str) -> Result<T, String>);
 
-impl<'de> Visitor<'de> for Peers {
-    type Value = Vec<String>;
+impl<'de, T> Visitor<'de> for List<T> {
+    type Value = Vec<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a list of addresses such as [\"10.0.0.5:7411\"]")
+        f.write_str(self.0)
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
-        let all = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|peer| !peer.is_empty());
-        all.map(|peer| address::host_and_port(peer, MESH_PORT)).collect::<Result<_, _>>().map_err(E::custom)
+        let all = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|item| !item.is_empty());
+        all.map(self.1).collect::<Result<_, _>>().map_err(E::custom)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
-        let mut peers = Vec::new();
-        while let Some(peer) = items.next_element::<String>()? {
-            peers.push(address::host_and_port(&peer, MESH_PORT).map_err(de::Error::custom)?);
+        let mut all = Vec::new();
+        while let Some(item) = items.next_element::<String>()? {
+            all.push((self.1)(&item).map_err(de::Error::custom)?);
         }
-        Ok(peers)
+        Ok(all)
     }
 }
 

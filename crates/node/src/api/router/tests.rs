@@ -102,28 +102,9 @@ async fn every_refusal_has_an_error_and_the_transaction_id_as_its_code() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_packed_is_refused_as_that() {
-    for encoding in ["", "identity", "Identity"] {
-        let headers = [("content-encoding", encoding)];
-        let taken = call("POST", "/_/x", if encoding.is_empty() { &[] } else { &headers }, "{}").await;
-        assert_eq!((taken.0, taken.2.as_str()), (StatusCode::OK, "{}"), "{encoding}");
-    }
-    let (status, _, text) = call("POST", "/_/x", &[("content-encoding", "gzip")], "\u{1f}").await;
-    assert_eq!(status, StatusCode::UNSUPPORTED_MEDIA_TYPE);
-    assert!(text.contains("encoded as `gzip`"), "{text}");
-}
-
-#[tokio::test]
 async fn a_retry_is_asked_for_in_whole_seconds_and_not_too_early() {
     let (_, headers, _) = call("POST", "/busy", &[], "").await;
     assert_eq!(headers["retry-after"], "2");
-}
-
-#[tokio::test]
-async fn a_wrong_method_is_told_the_right_ones() {
-    let (_, headers, _) = call("DELETE", "/_/hello", &[], "").await;
-    let allowed = headers["allow"].to_str().unwrap();
-    assert!(allowed.contains("GET") && allowed.contains("POST"), "{allowed}");
 }
 
 #[tokio::test]

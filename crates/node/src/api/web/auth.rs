@@ -6,11 +6,12 @@ use embermesh_types::action::ActionEntry;
 use embermesh_types::annotations::REQUIRE_AUTH;
 
 use super::WebError;
-use crate::api::access::{KEY_BYTES, sent_key};
+use crate::api::access::{KEY_BYTES, challenge, sent_key};
 use crate::api::request::{ApiState, Request};
 use crate::security::guest::API_KEY;
 
 const SECRET_HEADER: &str = "x-require-whisk-auth";
+const SECRET_CHALLENGE: &str = "X-Require-Whisk-Auth realm=\"Embermesh\"";
 
 /// The namespace of the caller's API key, if that key may invoke the actions of `namespace`.
 pub(super) fn user(state: &ApiState, request: &Request, namespace: &str) -> Option<String> {
@@ -40,7 +41,8 @@ pub(super) fn check(action: &ActionEntry, headers: &Headers, user: Option<&str>)
         other if other == "null" || other.starts_with(['[', '{']) => false,
         _ => headers.get(SECRET_HEADER).is_some_and(|sent| is_same_secret(sent, &required.to_text())),
     };
-    if admitted { Ok(()) } else { Err(WebError::Unauthorized) }
+    let challenge = || if required.get() == "true" { challenge(headers) } else { SECRET_CHALLENGE };
+    if admitted { Ok(()) } else { Err(WebError::Unauthorized { challenge: challenge() }) }
 }
 
 /// Compares hashes, which blake3 does in constant time.

@@ -7,7 +7,7 @@ pub(in crate::api) enum WebError {
     #[error("The requested resource does not exist.")]
     NotFound,
     #[error("Authentication is possible but has failed or not yet been provided.")]
-    Unauthorized,
+    Unauthorized { challenge: &'static str },
     #[error("Request larger than allowed: {bytes} > {limit} bytes.")]
     TooLarge { bytes: u64, limit: u64, advice: &'static str },
     #[error("Response not yet ready.")]
@@ -30,7 +30,7 @@ impl WebError {
     pub(in crate::api) fn status(&self) -> StatusCode {
         match self {
             Self::NotFound | Self::NoText => StatusCode::NOT_FOUND,
-            Self::Unauthorized => StatusCode::UNAUTHORIZED,
+            Self::Unauthorized { .. } => StatusCode::UNAUTHORIZED,
             Self::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             Self::NotReady => StatusCode::ACCEPTED,
             Self::NotAcceptable(_) => StatusCode::NOT_ACCEPTABLE,
@@ -46,7 +46,7 @@ impl WebError {
             Self::NotFound => {
                 "An action made with `--web true` is at /api/v1/web/NAMESPACE/PACKAGE/ACTION; PACKAGE may be `default`."
             }
-            Self::Unauthorized => {
+            Self::Unauthorized { .. } => {
                 "Send the action's secret as X-Require-Whisk-Auth, or an API key if it has no secret."
             }
             Self::TooLarge { advice, .. } => advice,

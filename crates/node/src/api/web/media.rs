@@ -1,7 +1,8 @@
 //! Media types: which are JSON, text or binary, and which a caller accepts.
 
 use embermesh_http::Headers;
-use mime::Mime;
+
+use crate::api::media_type::MediaType;
 
 /// How a body of some media type is written in JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,9 +15,8 @@ pub(super) enum Class {
 }
 
 impl Class {
-    pub(super) fn of(media_type: &Mime) -> Self {
-        let syntax = media_type.suffix().unwrap_or(media_type.subtype());
-        match (media_type.type_().as_str(), syntax.as_str()) {
+    pub(super) fn of(media_type: &MediaType<'_>) -> Self {
+        match (media_type.top(), media_type.syntax()) {
             ("text", _) | ("application", "xml" | "javascript") => Self::Text,
             (_, "json") => Self::Json,
             ("application", "x-www-form-urlencoded") => Self::Form,
@@ -25,19 +25,15 @@ impl Class {
     }
 }
 
-pub(super) fn parse(content_type: impl AsRef<[u8]>) -> Option<Mime> {
-    match str::from_utf8(content_type.as_ref()).ok()?.trim() {
-        // The usual type needs no allocation.
-        "application/json" => Some(mime::APPLICATION_JSON),
-        other => other.parse().ok(),
-    }
+/// Whether a type is text although OpenWhisk takes it for binary, so that actions return it in either form.
+pub(super) fn is_textual(media_type: &MediaType<'_>) -> bool {
+    const SYNTAXES: &str = "csv ecmascript graphql javascript json-seq jsonl jsonlines ndjson sh sql toml xml yaml";
+    SYNTAXES.split(' ').any(|syntax| syntax == media_type.syntax().trim_start_matches("x-"))
 }
 
 /// Whether a browser runs the scripts in a document of this type.
 pub(super) fn may_run_scripts(content_type: &[u8]) -> bool {
-    parse(content_type).is_some_and(|media_type| {
-        matches!(media_type.suffix().unwrap_or(media_type.subtype()).as_str(), "html" | "xml" | "xsl")
-    })
+    MediaType::parse(content_type).is_some_and(|media_type| matches!(media_type.syntax(), "html" | "xml" | "xsl"))
 }
 
 /// Whether the request's `Accept` allows the type. The most specific range decides; without a valid one all types do.
@@ -45,16 +41,15 @@ pub(super) fn is_accepted(request: &Headers, content_type: &[u8]) -> bool {
     if request.text("accept").is_none_or(|accept| accept == "*/*") {
         return true;
     }
-    let Some(offered) = parse(content_type) else { return true };
-    let ranges =
-        request.get_all("accept").filter_map(|line| str::from_utf8(line).ok()).flat_map(|line| line.split(','));
-    let ranges: Vec<Mime> = ranges.filter_map(|range| range.trim().parse().ok()).collect();
-    let specificity = |range: &Mime| match (range.type_(), range.subtype()) {
-        (mime::STAR, _) => Some(0),
-        (top, mime::STAR) => (top == offered.type_()).then_some(1),
-        _ => (range.essence_str() == offered.essence_str()).then_some(2),
+    let Some(offered) = MediaType::parse(content_type) else { return true };
+    let ranges = request.get_all("accept").flat_map(|line| line.split(|byte| *byte == b','));
+    let ranges: Vec<_> = ranges.filter_map(MediaType::parse).collect();
+    let specificity = |range: &MediaType<'_>| match range.essence.strip_suffix("/*") {
+        Some("*") => Some(0),
+        Some(top) => (top == offered.top()).then_some(1),
+        None => (range.essence == offered.essence).then_some(2),
     };
-    let allows = |range: &Mime| range.get_param("q").is_none_or(|quality| quality.as_str().parse() != Ok(0.0));
+    let allows = |range: &MediaType<'_>| range.parameter("q").is_none_or(|quality| quality.parse() != Ok(0.0));
     let best = ranges.iter().filter_map(|range| Some((specificity(range)?, allows(range)))).max();
     best.map_or(ranges.is_empty(), |(_, allowed)| allowed)
 }

@@ -3,31 +3,36 @@
 use base64::Engine as _;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::prelude::BASE64_STANDARD;
-use embermesh_http::{Headers, Response};
+use embermesh_http::{Content, Response};
 use embermesh_store::{ActivationResponse, ActivationStatus};
 use embermesh_types::json::{self, Json};
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 
 use super::WebError;
 use super::media::{self, Class};
 use super::url::Extension;
-use crate::api::request::{JSON, empty, with_body};
+use crate::api::media_type::MediaType;
+use crate::api::request::{JSON, Request, empty, with_body};
 
 const HTML: &str = "text/html; charset=UTF-8";
 const TEXT: &str = "text/plain; charset=UTF-8";
 const SVG: &str = "image/svg+xml";
 /// The server sets these headers itself, so an action's are dropped.
-const RESERVED: [&str; 7] = [
+const RESERVED: [&str; 8] = [
     "connection",
-    "content-length",
+    "keep-alive",
+    "proxy-connection",
     "trailer",
     "transfer-encoding",
     "upgrade",
     "x-openwhisk-activation-id",
     "x-request-id",
 ];
+const COMPRESSIONS: [&str; 6] = ["br", "compress", "deflate", "gzip", "x-gzip", "zstd"];
+const NO_FAILURE: &str = "a response, but it failed: the header X-OpenWhisk-Activation-Id names the record";
 const MAX_HEADERS: usize = 1000;
 const BASE64_ANY_PADDING: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
@@ -47,6 +52,8 @@ struct Members {
     #[serde(deserialize_with = "nullable")]
     text: Option<Json>,
     error: Json,
+    /// Marks an exception.
+    stack: Option<IgnoredAny>,
 }
 
 impl Members {
@@ -60,25 +67,45 @@ fn nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Json>, 
     Json::deserialize(deserializer).map(Some)
 }
 
-/// The response for an activation that has ended. An application error is translated like a result, by its `error`.
-pub(super) fn of(ended: &ActivationResponse, extension: Extension, request: &Headers) -> Result<Response, WebError> {
-    let result = ended.result.as_ref().map_or("{}", |result| result.get());
+/// The response for an activation that has ended.
+pub(super) fn of(ended: &ActivationResponse, extension: Extension, request: &Request) -> Result<Response, WebError> {
+    let (result, is_head) =
+        (ended.result.as_ref().map_or("{}", |result| result.get()), request.method() == Method::HEAD);
     let response = match ended.status {
-        ActivationStatus::Success => translate(result, extension)?,
+        ActivationStatus::Success => translate(result, extension, is_head)?,
         ActivationStatus::ApplicationError => {
-            translate(Members::of(result).unwrap_or_default().error.get(), extension)?
+            failure(Members::of(result).unwrap_or_default().error.get(), extension, is_head)?
         }
         ActivationStatus::DeveloperError | ActivationStatus::InternalError => return Err(WebError::ActionFailed),
     };
-    match response.headers.get("content-type") {
-        Some(offered) if response.status.is_success() && !media::is_accepted(request, offered) => {
+    match response.headers.get("content-type").filter(|_| response.status.is_success() && has_body(&response)) {
+        Some(offered) if !media::is_accepted(request.headers(), offered) => {
             Err(WebError::NotAcceptable(String::from_utf8_lossy(offered).into_owned()))
         }
         _ => Ok(response),
     }
 }
 
-fn translate(result: &str, extension: Extension) -> Result<Response, WebError> {
+/// An application error is translated like a result, but has the status of a failure unless it names another.
+fn failure(error: &str, extension: Extension, is_head: bool) -> Result<Response, WebError> {
+    let Members { status_code, stack, .. } = Members::of(error).unwrap_or_default();
+    // The exception of an HTTP client may carry the 200 of a response that it could not read.
+    let own = status_code.as_ref().and_then(status).filter(|status| stack.is_none() || !status.is_success());
+    let response = translate(error, extension, is_head).map_err(|unfit| match unfit {
+        WebError::InvalidResult { media_type, .. } => WebError::InvalidResult { media_type, expected: NO_FAILURE },
+        other => other,
+    })?;
+    if own.is_none() && !has_body(&response) {
+        return Err(WebError::ActionFailed);
+    }
+    Ok(Response { status: own.unwrap_or(WebError::ActionFailed.status()), ..response })
+}
+
+fn has_body(response: &Response) -> bool {
+    matches!(&response.body, Content::Full(body) if !body.is_empty())
+}
+
+fn translate(result: &str, extension: Extension, is_head: bool) -> Result<Response, WebError> {
     // Use `body`, else the extension's member. A result that is not an object is itself the content.
     let content = |own: fn(Members) -> Option<Json>| match Members::of(result) {
         Some(mut members) => members.body.take().or_else(|| own(members)),
@@ -88,7 +115,7 @@ fn translate(result: &str, extension: Extension) -> Result<Response, WebError> {
         content.and_then(|content| content.text()).ok_or(WebError::InvalidResult { media_type, expected })
     };
     let (content_type, body) = match extension {
-        Extension::Http => return http(Members::of(result).ok_or(invalid_http("an object"))?),
+        Extension::Http => return http(Members::of(result).ok_or(invalid_http("an object"))?, is_head),
         Extension::Json if result.starts_with(['{', '[']) => (JSON, result.to_owned()),
         Extension::Json => {
             return Err(WebError::InvalidResult { media_type: "application/json", expected: "an object" });
@@ -104,7 +131,7 @@ fn translate(result: &str, extension: Extension) -> Result<Response, WebError> {
     Ok(with_body(StatusCode::OK, content_type, body))
 }
 
-fn http(result: Members) -> Result<Response, WebError> {
+fn http(result: Members, is_head: bool) -> Result<Response, WebError> {
     let status = result
         .status_code
         .map(|code| status(&code).ok_or(invalid_http("a `statusCode` from 200 to 999")))
@@ -113,13 +140,28 @@ fn http(result: Members) -> Result<Response, WebError> {
         Some(object) => headers(object).ok_or(invalid_http("`headers` as an object of valid names and values"))?,
         None => HeaderMap::new(),
     };
-    let declared = headers.remove(CONTENT_TYPE);
-    let mut response = match result.body.filter(|body| !matches!(body.get(), "null" | "\"\"")) {
+    let (declared, length) = (headers.remove(CONTENT_TYPE), headers.remove(CONTENT_LENGTH));
+    let is_sent = |body: &Json| !matches!(body.get(), "null" | "\"\"") && status != Some(StatusCode::RESET_CONTENT);
+    let mut response = match result.body.filter(is_sent) {
         Some(body) => {
-            let (content_type, bytes) = content(&body, declared)?;
+            let (content_type, bytes) = content(&body, declared, &mut headers)?;
             with_body(status.unwrap_or(StatusCode::OK), content_type, bytes)
         }
-        None => empty(status.unwrap_or(StatusCode::NO_CONTENT)),
+        None => {
+            // Frameworks answer HEAD with the headers of GET alone.
+            let omits_body = is_head && (declared.is_some() || length.is_some());
+            let mut response =
+                empty(status.unwrap_or(if omits_body { StatusCode::OK } else { StatusCode::NO_CONTENT }));
+            if declared.is_some()
+                && let Ok((content_type, _)) = content(&Json::of(""), declared, &mut headers)
+            {
+                response.headers.append("content-type", content_type);
+            }
+            if is_head {
+                response.body = Content::Omitted(length.and_then(|length| length.to_str().ok()?.parse().ok()));
+            }
+            response
+        }
     };
     response.headers.extend(&headers);
     Ok(response)
@@ -153,31 +195,56 @@ fn headers(object: &Json) -> Option<HeaderMap> {
     Some(headers)
 }
 
-/// The content type and the bytes of a body, for which the action may have declared a type.
-fn content(body: &Json, declared: Option<HeaderValue>) -> Result<(HeaderValue, Vec<u8>), WebError> {
+/// The content type and the bytes of a body, for which the action may have declared a type and a compression.
+fn content(
+    body: &Json,
+    declared: Option<HeaderValue>,
+    headers: &mut HeaderMap,
+) -> Result<(HeaderValue, Vec<u8>), WebError> {
     let string = if body.get().starts_with('"') { body.text() } else { None };
-    let Some(declared) = declared else {
-        let (content_type, bytes) = string.map_or_else(|| (JSON, body.get().into()), |string| (HTML, string.into()));
-        return Ok((HeaderValue::from_static(content_type), bytes));
-    };
-    let media_type = media::parse(&declared).ok_or(WebError::UnknownContentType)?;
-    let bytes = match (Class::of(&media_type), string) {
-        (Class::Json, None) => body.get().into(),
+    let declared = declared.unwrap_or(HeaderValue::from_static(if string.is_some() { HTML } else { JSON }));
+    let media_type = MediaType::parse(declared.as_bytes()).ok_or(WebError::UnknownContentType)?;
+    if is_compressed(headers) {
+        match string.as_deref().and_then(from_base64) {
+            Some(bytes) => return Ok((declared, bytes)),
+            // The action has passed on the headers of a response that its HTTP client had unpacked.
+            None => drop(headers.remove(CONTENT_ENCODING)),
+        }
+    }
+    let (class, charset) = (Class::of(&media_type), media_type.parameter("charset"));
+    let is_utf8 = |bytes: &[u8]| str::from_utf8(bytes).is_ok();
+    let text = match (class, string) {
+        (Class::Json, None) => body.get().to_owned(),
         (_, None) => return Err(WebError::ContentTypeMismatch),
+        (Class::Text | Class::Form, Some(string)) => string,
         // Actions that were written for early versions of OpenWhisk return JSON in base64.
-        (Class::Json, Some(string)) => BASE64_STANDARD.decode(&string).unwrap_or_else(|_| string.into()),
-        (Class::Binary, Some(string)) => {
-            BASE64_ANY_PADDING.decode(string.trim()).map_err(|_| WebError::ContentTypeMismatch)?
-        }
-        (Class::Text | Class::Form, Some(string)) if media_type.get_param(mime::CHARSET) == Some(mime::UTF_8) => {
-            string.into()
-        }
-        (Class::Text | Class::Form, Some(string)) => {
-            let others = media_type.params().filter(|(name, _)| *name != mime::CHARSET);
-            let others: String = others.map(|(name, value)| format!("; {name}={value}")).collect();
-            let in_utf8 = format!("{}{others}; charset=UTF-8", media_type.essence_str());
-            return Ok((in_utf8.try_into().unwrap_or(declared), string.into()));
-        }
+        (Class::Json, Some(string)) => match BASE64_STANDARD.decode(&string) {
+            Ok(bytes) if is_utf8(&bytes) && Json::parse(&string).is_err() => return Ok((declared, bytes)),
+            _ => string,
+        },
+        (Class::Binary, Some(string)) => match (from_base64(&string), media::is_textual(&media_type), media_type.top())
+        {
+            (Some(bytes), is_textual, _) if !is_textual || is_utf8(&bytes) => return Ok((declared, bytes)),
+            (_, true, _) | (_, _, "multipart" | "message") => string,
+            (_, _, "application") if charset.is_some() => string,
+            _ => return Err(WebError::ContentTypeMismatch),
+        },
     };
-    Ok((declared, bytes))
+    // Text is always sent in UTF-8, as by OpenWhisk, and its type has to say so.
+    let is_labelled =
+        charset.map_or(matches!(class, Class::Json | Class::Binary), |name| name.eq_ignore_ascii_case("utf-8"));
+    let relabelled = if is_labelled { None } else { media_type.in_utf8().try_into().ok() };
+    Ok((relabelled.unwrap_or(declared), text.into()))
+}
+
+fn is_compressed(headers: &HeaderMap) -> bool {
+    let lines = headers.get_all(CONTENT_ENCODING).into_iter().filter_map(|line| line.to_str().ok());
+    let mut codings = lines.flat_map(|line| line.split(','));
+    codings.any(|coding| COMPRESSIONS.iter().any(|known| known.eq_ignore_ascii_case(coding.trim())))
+}
+
+/// Some encoders break their lines, or leave the padding out.
+fn from_base64(text: &str) -> Option<Vec<u8>> {
+    let decode = |text: &str| BASE64_ANY_PADDING.decode(text.trim()).ok();
+    decode(text).or_else(|| decode(&text.replace(['\r', '\n'], "")))
 }
