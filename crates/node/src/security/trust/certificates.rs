@@ -234,6 +234,7 @@ impl Leaf {
 /// The names and addresses by which users may call the node's API. Peers ignore them.
 pub(super) fn api_names(config: &NodeConfig) -> Vec<String> {
     let mut names = vec!["localhost".to_owned(), config.node.id.clone()];
+    names.extend(config.listen.names.iter().cloned());
     names.extend(nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()));
     let api = config.listen.api.ip();
     let mut addresses =
