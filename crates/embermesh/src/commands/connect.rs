@@ -102,7 +102,8 @@ fn pinned(base: BaseUrl, node: &LocalNode) -> Result<BaseUrl, CommandError> {
         let error = ClientError::Connect { base: base.to_string(), cause, refused: true };
         return Err(CommandError::Hinted(error, "try again in a moment".to_owned()));
     }
-    Ok(base.with_address(node.api))
+    // With TLS the certificate proves who listens, and it may have only the name.
+    Ok(if base.has_tls() { base } else { base.with_address(node.api) })
 }
 
 fn own_key(node: &LocalNode) -> Result<Setting, CommandError> {
