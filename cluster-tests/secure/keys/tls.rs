@@ -74,6 +74,41 @@ fn the_operators_certificate_is_served_and_renewed_without_a_restart() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_command_accepts_a_self_signed_certificate_for_its_names_and_days_and_the_pin_still_works() {
+    let site = Site::new(1);
+    let node = site.node();
+    node.sh("make='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
+             $make -subj /CN=a -addext subjectAltName=DNS:a.example,IP:10.9.0.1 -keyout named.pem -out named.pem
+             $make -subj /CN=b -addext subjectAltName=DNS:a.example -keyout misnamed.pem -out misnamed.pem
+             $make -subj /CN=10.9.0.1 -keyout common.pem -out common.pem
+             faketime 2020-01-01 $make -subj /CN=10.9.0.1 -keyout old.pem -out old.pem");
+    let members = |ca| ["members", "--api", "https://10.9.0.1:3233", "--ca", ca];
+    for (file, refusal) in
+        [("named.pem", ""), ("common.pem", ""), ("misnamed.pem", "subjectAltName"), ("old.pem", "xpired")]
+    {
+        node.stop();
+        node.start_with(&format!("EMBERMESH_LISTEN_TLS_CERT={file} EMBERMESH_LISTEN_TLS_KEY={file} embermesh agent"));
+        match refusal {
+            "" => drop(node.ok(&members(file))),
+            words => assert!(node.fails(6, &members(file)).contains(words), "{file}"),
+        }
+    }
+    assert!(node.fails(6, &members("common.pem")).contains("--ca"));
+    site.shell(&site.admin, "embermesh members");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_nodes_certificate_gets_the_configured_names() {
+    let site = Site::new(1);
+    site.node().stop();
+    site.node().start_with("EMBERMESH_LISTEN_NAMES=api.example embermesh agent");
+    let call = ["--cacert", "ca.pem", "--resolve", "api.example:3233:10.9.0.1", "https://api.example:3233/livez"];
+    until("the name is served", || curl(site.user(), &call).0 == 200);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_user_gets_in_while_more_connections_stall_than_the_server_holds() {
     const STALLED: u64 = 4_200;
     let site = Site::new(1);

@@ -7,6 +7,7 @@ pub(crate) mod error;
 mod sse;
 #[cfg(test)]
 pub(crate) mod test_server;
+mod verifier;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};

@@ -1,6 +1,7 @@
 //! The key that a client sends, and the certificates that it accepts.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -8,9 +9,11 @@ use embermesh_node::config::path;
 use embermesh_node::security::trust::{CaPin, PROVIDER};
 use embermesh_types::text;
 use hyper::header::HeaderValue;
+use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::{ClientConfig, RootCertStore};
+
+use super::verifier::Verifier;
 
 #[derive(Debug)]
 pub(crate) struct Credentials {
@@ -35,7 +38,7 @@ pub(crate) fn authorization(key: &str) -> Result<HeaderValue, String> {
     Ok(header)
 }
 
-/// Trusts the mesh with this pin at any address, or the CAs of this PEM file for the names in their certificates.
+/// Trusts the mesh with this pin at any address, or the certificates of this PEM file and those that they have signed.
 pub(crate) fn trusting_ca(pin_or_file: &str) -> Result<ClientConfig, String> {
     if let Ok(pin) = pin_or_file.parse::<CaPin>() {
         return pin.client_config().map_err(|error| error.to_string());
@@ -57,9 +60,8 @@ pub(crate) fn trusting_host(data_dir: Option<&Path>) -> ClientConfig {
     trusting(certificates)
 }
 
-fn trusting(certificates: Vec<CertificateDer<'_>>) -> ClientConfig {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates);
+fn trusting(certificates: Vec<CertificateDer<'static>>) -> ClientConfig {
     let builder = ClientConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions();
-    builder.expect("ring supports the default versions").with_root_certificates(roots).with_no_client_auth()
+    let builder = builder.expect("ring supports the default versions").dangerous();
+    builder.with_custom_certificate_verifier(Arc::new(Verifier::new(certificates))).with_no_client_auth()
 }

@@ -138,8 +138,15 @@ impl ClientError {
                 "is an agent running at {base}? start one with `embermesh agent`, or set --api / EMBERMESH_API; \
                  a node that root started is found only with sudo"
             )),
+            Self::Tls { cause, .. } if cause.contains("not valid for name") => Some(
+                "call a name that the certificate has, or add this one: to listen.names for the node's own certificate, \
+                 as a subjectAltName for that of listen.tls_cert"
+                    .to_owned(),
+            ),
             Self::Tls { is_untrusted: true, .. } => Some(
-                "set --ca / EMBERMESH_CA to the pin that `embermesh trust status` shows on a member's host".to_owned(),
+                "set --ca / EMBERMESH_CA to the pin that `embermesh trust status` shows on a member's host, \
+                 or to a PEM file with the server's certificate or its CA"
+                    .to_owned(),
             ),
             Self::Tls { .. } => Some("an open mesh serves no TLS: write its address with http://".to_owned()),
             Self::Api { status: StatusCode::UNAUTHORIZED, .. } => Some(
