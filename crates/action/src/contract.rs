@@ -22,7 +22,7 @@ pub const MAX_ARCHIVE_ENTRIES: usize = 100_000;
 pub const MAX_RESULT_BYTES: usize = 4 * 1024 * 1024;
 /// The status of a run whose result is too large. The agent treats it like a result over its own limit.
 pub const RESULT_TOO_LARGE: u16 = 507;
-/// Longest log line, in bytes; the rest of a longer one is dropped.
+/// Longest log line, in bytes; a longer one continues in the next.
 pub const MAX_LINE_BYTES: usize = 64 * 1024;
 
 /// Header of `/run` answers: lines attributed to that activation, end marks not counted.

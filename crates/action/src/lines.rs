@@ -58,12 +58,19 @@ impl Lines {
         self.write(stream, self.framed.then_some(ANYBODY), text);
     }
 
-    fn write(&self, stream: Stream, activation: Option<&str>, text: &[u8]) {
+    /// Returns how many lines it took.
+    fn write(&self, stream: Stream, activation: Option<&str>, mut text: &[u8]) -> u32 {
         let sink = match stream {
             Stream::Stdout => &self.stdout,
             Stream::Stderr => &self.stderr,
         };
-        lock(sink).line(activation, text);
+        let (mut sink, mut lines) = (lock(sink), 0);
+        while lines == 0 || !text.is_empty() {
+            let (line, rest) = text.split_at(fitting(text, MAX_LINE_BYTES));
+            sink.line(activation, line);
+            (text, lines) = (rest, lines + 1);
+        }
+        lines
     }
 }
 
@@ -100,8 +107,7 @@ impl ActivationLog {
         if state.closed {
             return self.lines.anybodys(stream, text);
         }
-        state.written = state.written.saturating_add(1);
-        self.lines.write(stream, self.activation.as_deref(), text);
+        state.written = state.written.saturating_add(self.lines.write(stream, self.activation.as_deref(), text));
     }
 
     /// Writes the end marks to both streams, on the first call only, and returns the line count. Under an agent, an
@@ -142,7 +148,7 @@ impl Sink {
             self.buffer.extend_from_slice(id.as_bytes());
             self.buffer.push(0x1f);
         }
-        self.buffer.extend_from_slice(&text[..text.len().min(MAX_LINE_BYTES)]);
+        self.buffer.extend_from_slice(text);
         self.buffer.push(b'\n');
         // A line that can't be written has nowhere to be reported.
         let _ = self.flush();
@@ -167,6 +173,14 @@ impl Sink {
         }
         Ok(())
     }
+}
+
+/// The length of the longest start of `text` that has at most `limit` bytes and splits no character.
+pub(crate) fn fitting(text: &[u8], limit: usize) -> usize {
+    if text.len() <= limit {
+        return text.len();
+    }
+    (1..=limit).rev().take(4).find(|at| text[*at] & 0xc0 != 0x80).unwrap_or(limit)
 }
 
 /// Ignores poisoning: the guarded state stays consistent after a panic.
@@ -246,9 +260,10 @@ mod tests {
     }
 
     #[test]
-    fn a_line_over_the_bound_is_cut() {
-        let (out, _, lines) = Captured::pair(true);
-        lines.unattributed(Stream::Stdout, &vec![b'x'; MAX_LINE_BYTES + 10]);
-        assert_eq!(out.text().len(), MAX_LINE_BYTES + 1);
+    fn a_line_over_the_bound_continues_in_the_next_and_both_are_counted() {
+        let (out, _, lines) = Captured::pair(false);
+        let (log, start) = (ActivationLog::new(lines, ID), "x".repeat(MAX_LINE_BYTES - 1));
+        log.text(Stream::Stdout, &format!("{start}üend"));
+        assert_eq!((log.close(), out.text()), (2, format!("{start}\nüend\n{END_MARK}\n")));
     }
 }

@@ -1,5 +1,7 @@
 //! Cuts a byte stream into lines of bounded length.
 
+use crate::lines::fitting;
+
 /// One line of the stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Line {
@@ -47,6 +49,20 @@ impl LineBuffer {
         Some(if length > self.limit { Line::TooLong(length) } else { Line::Text(line) })
     }
 
+    /// Like `next`, but gives a line over the limit in pieces. A piece ends before its last `mark`, to keep that whole.
+    pub(super) fn next_piece(&mut self, mark: u8) -> Option<Vec<u8>> {
+        if self.bytes.get(..=self.limit).is_some_and(|start| !start.contains(&b'\n')) {
+            let marked = self.bytes[..=self.limit].iter().rposition(|byte| *byte == mark).filter(|at| *at > 0);
+            let end = marked.unwrap_or_else(|| fitting(&self.bytes, self.limit));
+            self.searched = 0;
+            return Some(self.bytes.drain(..end).collect());
+        }
+        match self.next()? {
+            Line::Text(text) => Some(text),
+            Line::TooLong(_) => None,
+        }
+    }
+
     /// Takes the unterminated remainder.
     pub(super) fn take_rest(&mut self) -> Vec<u8> {
         self.searched = 0;
@@ -70,6 +86,14 @@ mod tests {
         assert_eq!(buffer.next(), Some(Line::Text(b"two".to_vec())));
         assert_eq!(buffer.next(), None);
         assert_eq!(buffer.take_rest(), b"thr");
+    }
+
+    #[test]
+    fn pieces_of_a_line_keep_characters_and_marks_whole() {
+        let mut buffer = LineBuffer::new(4);
+        buffer.push("abcüde#12\nfour\n".as_bytes());
+        let pieces: Vec<_> = std::iter::from_fn(|| buffer.next_piece(b'#')).collect();
+        assert_eq!(pieces, ["abc", "üde", "#12", "four"].map(str::as_bytes));
     }
 
     #[test]

@@ -10,11 +10,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::left_behind::LeftBehind;
 use super::pump::Pump;
-use crate::lines::{ActivationLog, Lines, Stream};
+use crate::lines::{ActivationLog, Lines, Stream, fitting};
 
 /// The number of stderr lines kept to explain an exit.
 const TAIL_LINES: usize = 20;
 const TAIL_LINE_BYTES: usize = 2000;
+/// How a launcher's prefix begins.
+pub(super) const MARK: u8 = b'\x1e';
 /// The longest prefix: a 64-bit number and its two delimiters.
 const MARK_BYTES: usize = 22;
 
@@ -140,8 +142,9 @@ impl Runs {
             if state.tail.len() == TAIL_LINES {
                 state.tail.pop_front();
             }
-            let text = String::from_utf8_lossy(&text[..text.len().min(TAIL_LINE_BYTES)]);
-            state.tail.push_back((number, text.into_owned()));
+            let (start, rest) = text.split_at(fitting(text, TAIL_LINE_BYTES));
+            let more = if rest.is_empty() { "" } else { "…" };
+            state.tail.push_back((number, String::from_utf8_lossy(start).into_owned() + more));
         }
     }
 
@@ -153,7 +156,7 @@ impl Runs {
 /// Splits a line at the launcher's prefix. Returns the text before it, which a child process may have left
 /// unterminated, and the run's number and text.
 fn split(line: &[u8]) -> (&[u8], Option<(u64, &[u8])>) {
-    let marked = line.iter().enumerate().filter(|(_, byte)| **byte == b'\x1e').find_map(|(at, _)| {
+    let marked = line.iter().enumerate().filter(|(_, byte)| **byte == MARK).find_map(|(at, _)| {
         let end = at + line[at..].iter().take(MARK_BYTES).position(|byte| *byte == b'\x1f')?;
         let number = std::str::from_utf8(&line[at + 1..end]).ok()?.parse().ok()?;
         Some((at, number, &line[end + 1..]))

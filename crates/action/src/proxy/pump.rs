@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::net::unix::pipe;
 
-use super::line_buffer::{Line, LineBuffer};
-use super::output::Runs;
+use super::line_buffer::LineBuffer;
+use super::output::{MARK, Runs};
 use crate::contract::MAX_LINE_BYTES;
 use crate::lines::Stream;
 
@@ -97,15 +97,8 @@ impl Pump {
             Got::Bytes(bytes) => {
                 let State { buffer, chunk } = state;
                 buffer.push(&chunk[..bytes]);
-                while let Some(line) = buffer.next() {
-                    match line {
-                        Line::Text(text) => self.runs.line(self.stream, &text),
-                        Line::TooLong(bytes) => {
-                            let note =
-                                format!("(a line of {bytes} bytes was dropped: {MAX_LINE_BYTES} are kept at most)");
-                            self.runs.line(self.stream, note.as_bytes());
-                        }
-                    }
+                while let Some(line) = buffer.next_piece(MARK) {
+                    self.runs.line(self.stream, &line);
                 }
             }
             Got::End => self.end_line(state),
