@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{Cursor, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 
-use embermesh_action::proxy::{ArchiveFormat, unpack};
+use embermesh_action::proxy::{ArchiveFormat, Runtime, check_code, unpack};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use tar::EntryType;
@@ -19,9 +19,10 @@ pub(crate) fn check(input: &[u8]) {
     fs::create_dir(&parent).unwrap();
     fs::write(&neighbour, "kept").unwrap();
     let (format, archive) = match ArchiveFormat::of(input) {
-        Some(format) => (format, input.to_vec()),
-        None => (ArchiveFormat::TarGz, as_tar_gz(input)),
+        Some(format) if format != ArchiveFormat::Tar => (format, input.to_vec()),
+        _ => (ArchiveFormat::TarGz, as_tar_gz(input)),
     };
+    check_code(Runtime::NodeJs, "up.main", &archive).ok();
     unpack(format, Cursor::new(archive), &parent.join("root")).ok();
     assert_eq!([folder.path(), &parent].map(|folder| fs::read_dir(folder).unwrap().count()), [1, 2]);
     assert_eq!((fs::read(&neighbour).unwrap(), fs::metadata(&neighbour).unwrap().nlink()), (b"kept".into(), 1));

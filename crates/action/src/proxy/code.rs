@@ -1,21 +1,33 @@
-//! Puts the code that came with `/init` into the container's folder.
+//! Puts the code that came with `/init` into the container's folder, and tells beforehand whether that can work.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use base64::read::DecoderReader;
 
 use super::archive::{self, ArchiveFormat};
-use super::diagnose;
+use super::{Runtime, contents, diagnose, names};
 use crate::contract::InitRequest;
 
 const EXECUTABLE: u32 = 0o755;
 const READABLE: u32 = 0o644;
 const HEAD_BYTES: usize = 512;
+
+/// Refuses code that no container of that runtime could start. Reads a whole archive, which blocks the thread.
+pub fn check_code(runtime: Runtime, main: &str, code: &[u8]) -> Result<(), String> {
+    match (runtime, ArchiveFormat::of(code)) {
+        (Runtime::Builtin, _) => Ok(()),
+        (Runtime::Native | Runtime::ActionLoop, _) => check_executable(code),
+        (_, None) => check_source(code),
+        (_, Some(format)) => {
+            archive::list(format, code).map_err(|e| format!("the archive can't be unpacked: {e}"))?.check(runtime, main)
+        }
+    }
+}
 
 /// Writes the code as an executable file.
 pub(super) fn write_executable(init: &InitRequest<'_>, path: &Path) -> Result<(), String> {
@@ -26,26 +38,33 @@ pub(super) fn write_executable(init: &InitRequest<'_>, path: &Path) -> Result<()
     copy(init, &mut file).map_err(|e| write_error(path, &e))?;
     let mut head = [0; HEAD_BYTES];
     let read = File::open(path).and_then(|mut file| file.read(&mut head)).map_err(|e| write_error(path, &e))?;
-    match diagnose::other_file(&head[..read]) {
-        Some(what) => Err(format!("the code is {what}: give the executable file itself, or a script")),
-        None => Ok(()),
-    }
+    check_executable(&head[..read])
 }
 
 /// The format of the code, if it is an archive.
 pub(super) fn archive_format(init: &InitRequest<'_>) -> Option<ArchiveFormat> {
-    let head = init.code.as_str().get(..8).filter(|_| init.binary())?;
+    let code = init.code.as_str();
+    let head = init.binary().then(|| code.get(..HEAD_BYTES).unwrap_or(code))?;
     ArchiveFormat::of(&STANDARD.decode(head).ok()?)
 }
 
-/// Unpacks the code into `folder`, by way of a file: a second copy might not fit into the container's memory.
-pub(super) fn unpack(init: &InitRequest<'_>, format: ArchiveFormat, folder: &Path) -> Result<(), String> {
+/// Unpacks the code into `folder`, by way of a file: a second copy might not fit into the container's memory. Returns the
+/// folder of the action.
+pub(super) fn unpack(
+    init: &InitRequest<'_>,
+    format: ArchiveFormat,
+    runtime: Runtime,
+    folder: &Path,
+) -> Result<PathBuf, String> {
     let path = folder.with_extension("archive");
     let mut file = create(&path, READABLE)?;
     let written = fs::remove_file(&path).and_then(|()| copy(init, &mut file)).and_then(|()| file.rewind());
     written.map_err(|e| write_error(&path, &e))?;
-    archive::unpack(format, BufReader::new(file), folder)
-        .map_err(|e| format!("There was an error uncompressing the action archive: {e}"))
+    let contents = archive::unpack(format, BufReader::new(file), folder)
+        .map_err(|e| format!("There was an error uncompressing the action archive: {e}"))?;
+    let top = contents.top(runtime, init.main.as_str()).map_err(|found| contents::lacks_entry(runtime, &found))?;
+    names::compose(&contents, folder, top).map_err(|e| write_error(folder, &e))?;
+    Ok(folder.iter().chain(top).collect())
 }
 
 /// Writes the code as a source file. Only UTF-16 is converted: other encodings are left to the interpreter.
@@ -55,16 +74,28 @@ pub(super) fn write_source(init: &InitRequest<'_>, path: &Path) -> Result<(), St
     }
     let mut source = Vec::new();
     copy(init, &mut source).map_err(|e| write_error(path, &e))?;
-    if let Some(what) = diagnose::other_file(&source) {
+    check_source(&source)?;
+    let source = from_utf16(&source).unwrap_or(source);
+    create(path, READABLE)?.write_all(&source).map_err(|e| write_error(path, &e))
+}
+
+fn check_executable(code: &[u8]) -> Result<(), String> {
+    match diagnose::other_file(code) {
+        Some(what) => Err(format!("the code is {what}: give the executable file itself, or a script")),
+        None => Ok(()),
+    }
+}
+
+fn check_source(code: &[u8]) -> Result<(), String> {
+    if let Some(what) = diagnose::other_file(code) {
         return Err(format!("the code is {what}, which is not supported: give a source file, a zip or a tar.gz"));
     }
-    if source.starts_with(b"\x7fELF") {
+    if code.starts_with(b"\x7fELF") {
         return Err(
             "the code is a program, not source: give it the kind native:default or actionloop:default".to_owned()
         );
     }
-    let source = from_utf16(&source).unwrap_or(source);
-    create(path, READABLE)?.write_all(&source).map_err(|e| write_error(path, &e))
+    Ok(())
 }
 
 /// Converts UTF-16 with a byte-order mark to UTF-8. Windows editors save it as "Unicode", and no interpreter reads it.

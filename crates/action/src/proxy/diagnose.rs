@@ -12,11 +12,12 @@ use elf::file::{Class, FileHeader, parse_ident};
 use elf::segment::SegmentTable;
 use elf::to_str::e_machine_to_human_str;
 
+use super::ArchiveFormat;
+
 const HEAD_BYTES: u64 = 4096;
 const ELF_MAGIC: &[u8] = b"\x7fELF";
 /// Longest path of a loader.
 const MAX_PATH_BYTES: u64 = 4096;
-const TAR_AT: usize = 257;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Magic numbers of files that are neither Linux programs nor source.
@@ -44,7 +45,7 @@ const OTHER_FILES: [(&[u8], &str); 16] = [
 
 /// Names the file type, if the code is recognisably neither an executable nor source.
 pub fn other_file(code: &[u8]) -> Option<&'static str> {
-    if code.get(TAR_AT..).is_some_and(|rest| rest.starts_with(b"ustar")) {
+    if ArchiveFormat::of(code) == Some(ArchiveFormat::Tar) {
         return Some("a tar archive");
     }
     OTHER_FILES.iter().find(|(magic, _)| code.starts_with(magic)).map(|(_, what)| *what)
@@ -218,10 +219,10 @@ mod tests {
     #[test]
     fn archives_and_the_like_are_called_by_their_names() {
         let mut tar = vec![0; 512];
-        tar[TAR_AT..TAR_AT + 5].copy_from_slice(b"ustar");
+        tar[257..262].copy_from_slice(b"ustar");
         assert_eq!(other_file(&tar), Some("a tar archive"));
         assert_eq!(other_file(b"PK\x03\x04\0"), Some("a zip archive"));
-        for code in [&b""[..], b"#!/bin/sh", b"PKG = 1", ELF_MAGIC] {
+        for code in [&b""[..], b"#!/bin/sh", b"PKG = 1", ELF_MAGIC, format!("{:256}mustard = 1", "").as_bytes()] {
             assert_eq!(other_file(code), None);
         }
     }

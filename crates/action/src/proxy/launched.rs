@@ -93,12 +93,14 @@ impl Launched {
         let (launcher_name, launcher) = self.language.launcher();
         let launcher_path = workdir.join(launcher_name);
         code::write_file(&launcher_path, launcher)?;
-        let archive = code::archive_format(init);
-        let source = workdir.join(if archive.is_some() { ARCHIVE_FOLDER } else { self.language.source() });
-        match archive {
-            Some(format) => code::unpack(init, format, &source)?,
-            None => code::write_source(init, &source)?,
-        }
+        let source = match code::archive_format(init) {
+            Some(format) => code::unpack(init, format, self.host.options.runtime, &workdir.join(ARCHIVE_FOLDER))?,
+            None => {
+                let file = workdir.join(self.language.source());
+                code::write_source(init, &file)?;
+                file
+            }
+        };
         let process = self.spawn(&launcher_path).await?;
         let env = init.env();
         let patience = init_patience(&env);

@@ -9,7 +9,7 @@
 //! | `python`, `nodejs` | an interpreter with a launcher, which this crate carries, over a socket on fd 3 |
 //!
 //! Code comes with `/init`: `value.code`, text or base64 (`binary`). `main` names the function; `main` by default.
-//! Python and Node.js code may be a zip or tar.gz archive.
+//! Python and Node.js code may be a zip, tar or tar.gz archive.
 //!
 //! **Concurrency.** With more than one run at a time, Python and Node.js runs are told apart by context
 //! (`contextvars`, `AsyncLocalStorage`): lines that a run prints, from threads and executors it started too, carry
@@ -31,10 +31,12 @@ mod archive;
 mod channel;
 mod child;
 mod code;
+mod contents;
 mod diagnose;
 mod launched;
 mod left_behind;
 mod line_buffer;
+mod names;
 mod native;
 mod options;
 mod output;
@@ -63,7 +65,10 @@ use crate::short_name::short_name;
 
 pub use archive::ArchiveFormat;
 #[doc(hidden)]
-pub use archive::{UnpackError, unpack};
+pub use archive::{UnpackError, list, unpack};
+pub use code::check_code;
+#[doc(hidden)]
+pub use contents::Contents;
 pub use diagnose::other_file;
 pub use options::{ContainerOptions, Runtime};
 

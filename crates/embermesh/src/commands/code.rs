@@ -6,7 +6,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use embermesh_action::proxy::{ArchiveFormat, other_file};
+use embermesh_action::proxy::{ArchiveFormat, Runtime, list, other_file};
 use embermesh_types::action::Kind;
 use serde_json::{Value, json};
 
@@ -61,14 +61,11 @@ pub(super) fn exec(
     if let Some(builtin) = file.strip_prefix(BUILTIN) {
         return builtin_exec(builtin, kind, main);
     }
-    let told = before.map_or_else(|| kind::told(file, &bytes), |before| kind::kept_or_told(before, file, &bytes));
-    check_format(file, &bytes, kind.or(told))?;
-    let kind = match kind.or(told) {
-        Some(kind) => kind,
-        None => {
-            return Err(CommandError::Usage(format!("the kind of `{file}` can't be detected: give --kind {KINDS}")));
-        }
-    };
+    let told = || before.map_or_else(|| kind::told(file, &bytes), |before| kind::kept_or_told(before, file, &bytes));
+    let kind = kind.or_else(told);
+    check_format(file, &bytes, kind)?;
+    let kind = kind
+        .ok_or_else(|| CommandError::Usage(format!("the kind of `{file}` can't be detected: give --kind {KINDS}")))?;
     let mut exec = json!({ "kind": kind });
     match kind.starts_with(PYTHON) && names_encoding(&bytes) {
         true => set_binary(&mut exec, &bytes),
@@ -107,10 +104,15 @@ fn check_format(file: &str, bytes: &[u8], kind: Option<&str>) -> Result<(), Comm
         (Some(_), Some(_)) => Err(CommandError::Input(format!(
             "`{file}` is {what} or a folder, which only python:default and nodejs:default take: give the executable itself"
         ))),
-        (Some(_), None) => Err(CommandError::Usage(format!(
-            "the kind of `{file}` can't be detected, since it is no folder or zip with __main__.py, package.json or index.js at \
-             its top: give --kind python:default or nodejs:default"
-        ))),
+        (Some(format), None) => {
+            let contents =
+                list(format, bytes).map_err(|e| CommandError::Input(format!("`{file}` can't be unpacked: {e}")))?;
+            Err(CommandError::Usage(format!(
+                "the kind of `{file}` can't be detected, since it has no __main__.py, package.json or index.js at its top or in \
+                 its only folder ({}): add one, or give --kind nodejs:default and --main FILE.FUNCTION",
+                contents.top(Runtime::Python, "").err().unwrap_or_default()
+            )))
+        }
         (None, _) => Err(CommandError::Input(format!(
             "`{file}` is {what}: give a source file, an executable, a folder, a zip or a tar.gz"
         ))),
@@ -231,7 +233,7 @@ mod tests {
     fn an_archive_is_taken_by_interpreters_and_images_only() {
         let (_folder, path) = file("a.zip", b"PK\x03\x04\0");
         assert!(exec(&path, Some("actionloop:default"), None).unwrap_err().to_string().contains("is a zip archive"));
-        assert!(exec(&path, None, None).unwrap_err().to_string().contains("__main__.py"));
+        assert!(exec(&path, None, None).unwrap_err().to_string().contains("can't be unpacked"));
         for kind in [BLACKBOX, "python:3", "nodejs:default"] {
             assert_eq!(exec(&path, Some(kind), None).unwrap()["binary"], true);
         }
@@ -244,6 +246,8 @@ mod tests {
             assert_eq!(packed()["kind"], kind);
             assert_eq!(packed(), packed());
         }
+        let error = exec(file("app.py", b"").0.path().to_str().unwrap(), None, None).unwrap_err().to_string();
+        assert!(error.contains("no __main__.py") && error.contains("it has app.py"), "{error}");
     }
 
     #[test]

@@ -1,18 +1,16 @@
 //! Infers an action's kind from its code file.
 
-use std::io::Cursor;
 use std::path::Path;
 
-use embermesh_action::proxy::ArchiveFormat;
-use zip::ZipArchive;
+use embermesh_action::proxy::{ArchiveFormat, Runtime, list};
 
 const ELF_MAGIC: &[u8] = b"\x7fELF";
 const SCRIPT_MAGIC: &[u8] = b"#!";
 
 /// Infers the kind from the file's extension or content.
 pub(super) fn told(file: &str, bytes: &[u8]) -> Option<&'static str> {
-    if ArchiveFormat::of(bytes) == Some(ArchiveFormat::Zip) {
-        return told_by_zip(bytes);
+    if ArchiveFormat::of(bytes).is_some() {
+        return kinds_of_archive(bytes).next();
     }
     let ending = Path::new(file).extension().and_then(|e| e.to_str()).map(str::to_ascii_lowercase);
     match ending.as_deref() {
@@ -25,8 +23,11 @@ pub(super) fn told(file: &str, bytes: &[u8]) -> Option<&'static str> {
 
 /// The kind after a code update: `before` if the file is compatible with it, otherwise the inferred kind.
 pub(super) fn kept_or_told<'a>(before: &'a str, file: &str, bytes: &[u8]) -> Option<&'a str> {
-    let told = told(file, bytes);
     let family = family(before);
+    if kinds_of_archive(bytes).any(|kind| kind.starts_with(family)) {
+        return Some(before);
+    }
+    let told = told(file, bytes);
     let script = bytes.starts_with(SCRIPT_MAGIC);
     let stays = match family {
         "builtin" | "sequence" => false,
@@ -44,14 +45,11 @@ pub(super) fn family(kind: &str) -> &str {
     kind.split(':').next().unwrap_or(kind)
 }
 
-/// Infers the kind from the files at the root of a zip archive.
-fn told_by_zip(bytes: &[u8]) -> Option<&'static str> {
-    let archive = ZipArchive::new(Cursor::new(bytes)).ok()?;
-    let has = |name| archive.index_for_name(name).is_some();
-    if has("__main__.py") {
-        return Some("python:default");
-    }
-    ["package.json", "index.js", "index.mjs", "index.cjs"].into_iter().any(has).then_some("nodejs:default")
+/// The kinds whose entry point an archive has.
+fn kinds_of_archive(bytes: &[u8]) -> impl Iterator<Item = &'static str> {
+    let contents = ArchiveFormat::of(bytes).and_then(|format| list(format, bytes).ok());
+    let kinds = [(Runtime::Python, "python:default"), (Runtime::NodeJs, "nodejs:default")];
+    kinds.into_iter().filter_map(move |(runtime, kind)| contents.as_ref()?.top(runtime, "").ok().map(|_| kind))
 }
 
 fn first_line(bytes: &[u8]) -> String {
