@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use embermesh_action::proxy::{self, Runtime};
 use embermesh_engine::Engine;
 use embermesh_engine::docker::{DockerEngine, DockerEngineConfig, Images, Pull};
 use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
@@ -20,6 +21,7 @@ use embermesh_node::operate::faults::Faults;
 use embermesh_node::peers::net::HostNet;
 use embermesh_node::security::trust::TrustError;
 use embermesh_node::{Dependencies, Leaving, Node, StartError};
+use embermesh_types::action::Kind;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::cli::{AgentArgs, LogFormat};
@@ -218,6 +220,7 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
     let (clock, faults) = clock_and_faults(args, &config.node.id);
     let dependencies = Dependencies {
         engine,
+        check_code,
         store: Arc::new(store),
         net: Arc::new(HostNet),
         datagrams: Arc::new(UdpDatagrams),
@@ -232,6 +235,17 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
     let node = Node::start(config, dependencies).await?;
     registration.mark_serving(confined).context(NOT_REGISTERED)?;
     Ok((node, registration))
+}
+
+fn check_code(kind: Kind, main: &str, code: &[u8]) -> Result<(), String> {
+    let runtime = match kind {
+        Kind::Native => Runtime::Native,
+        Kind::ActionLoop => Runtime::ActionLoop,
+        Kind::Python => Runtime::Python,
+        Kind::NodeJs => Runtime::NodeJs,
+        Kind::Builtin | Kind::Blackbox | Kind::Sequence | Kind::Package => return Ok(()),
+    };
+    proxy::check_code(runtime, main, code)
 }
 
 fn log_memory_shares() {

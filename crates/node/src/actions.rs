@@ -39,13 +39,14 @@ const STORE: Duration = Duration::from_secs(1);
 /// If no chunk of code arrives for this long, another peer is asked in parallel.
 const SILENT: Duration = Duration::from_secs(2);
 
-/// How zip and gzip files begin.
-const ARCHIVE_MAGICS: [&[u8]; 2] = [b"PK\x03\x04", b"\x1f\x8b"];
+/// Tells why no container could start new code of that kind and `main`. It may block its thread.
+pub type CodeCheck = fn(Kind, &str, &[u8]) -> Result<(), String>;
 
 /// The actions and packages of the mesh, as this node changes and finds them.
 pub(crate) struct Actions {
     catalog: Arc<Catalog>,
     engine: Arc<dyn Engine>,
+    check_code: CodeCheck,
     membership: Arc<Membership>,
     context: Arc<Context>,
 }
@@ -59,6 +60,8 @@ pub enum ActionError {
     Code(#[from] CodeError),
     #[error("this node can't run the action: {0}")]
     Unsupported(#[from] EngineError),
+    #[error("{0}")]
+    BadCode(String),
     #[error("the change was aborted: this node is going down")]
     GoingDown,
 }
@@ -67,10 +70,11 @@ impl Actions {
     pub(crate) fn new(
         catalog: Arc<Catalog>,
         engine: Arc<dyn Engine>,
+        check_code: CodeCheck,
         membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
-        Self { catalog, engine, membership, context }
+        Self { catalog, engine, check_code, membership, context }
     }
 
     pub(crate) fn catalog(&self) -> &Arc<Catalog> {
@@ -107,7 +111,9 @@ impl Actions {
                 let known = catalog.registry().get(&namespace, &name);
                 let kind = change.kind.or(known.as_ref().map(|k| k.kind)).unwrap_or(Kind::Builtin);
                 if let Some(code) = code {
-                    let archive = ARCHIVE_MAGICS.iter().any(|magic| code.starts_with(magic));
+                    let main = change.main.as_deref().unwrap_or_default();
+                    (actions.check_code)(kind, main, &code).map_err(ActionError::BadCode)?;
+                    let archive = is_archive(&code);
                     let hash = catalog.codes().put(&code)?;
                     change.code = Some(CodeRef { hash, bytes: code.len() as u64, archive });
                 }
@@ -310,4 +316,10 @@ impl Actions {
         });
         tracing::debug!(action = %entry.name, revision = %entry.revision, "an action changed");
     }
+}
+
+/// Whether the code is a zip, gzip or tar file.
+fn is_archive(code: &[u8]) -> bool {
+    let is_tar = code.get(257..265).is_some_and(|magic| magic.starts_with(b"ustar") && magic.contains(&0));
+    is_tar || code.starts_with(b"PK\x03\x04") || code.starts_with(b"\x1f\x8b")
 }

@@ -277,7 +277,7 @@ fn action_status(error: &ActionError) -> StatusCode {
         ActionError::Registry(error) => registry_status(error),
         ActionError::Code(CodeError::TooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
         ActionError::Code(_) => StatusCode::INTERNAL_SERVER_ERROR,
-        ActionError::Unsupported(_) => StatusCode::BAD_REQUEST,
+        ActionError::Unsupported(_) | ActionError::BadCode(_) => StatusCode::BAD_REQUEST,
         ActionError::GoingDown => StatusCode::SERVICE_UNAVAILABLE,
     }
 }

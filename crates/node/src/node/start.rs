@@ -17,9 +17,9 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use super::{Node, Parts, mesh_port};
-use crate::actions::Actions;
 use crate::actions::catalog::Catalog;
 use crate::actions::registry::{Registry, RegistryLimits};
+use crate::actions::{Actions, CodeCheck};
 use crate::activations::records::Records;
 use crate::activations::replication::{self, Replication};
 use crate::api::{ApiCertificate, CertificateError};
@@ -54,6 +54,8 @@ const STORE_AGAIN: Duration = Duration::from_secs(5);
 /// The dependencies of a node, real or simulated.
 pub struct Dependencies {
     pub engine: Arc<dyn Engine>,
+    /// The checks of the engine's proxy, which the node applies before it accepts code.
+    pub check_code: CodeCheck,
     pub store: Arc<dyn Store>,
     pub net: Arc<dyn Net>,
     pub datagrams: Arc<dyn Datagrams>,
@@ -116,6 +118,7 @@ impl Node {
         protocol.validate()?;
         let Dependencies {
             mut engine,
+            check_code,
             store,
             mut net,
             mut datagrams,
@@ -176,7 +179,13 @@ impl Node {
             let context = Arc::new(Context::new(config, identity, Lifecycle::new(blocking), driver, telemetry));
             let (journal, security) = (Arc::new(journal), Arc::new(security));
             let membership = Arc::new(Membership::new(context.clone(), peers));
-            let actions = Arc::new(Actions::new(catalog.clone(), engine.clone(), membership.clone(), context.clone()));
+            let actions = Arc::new(Actions::new(
+                catalog.clone(),
+                engine.clone(),
+                check_code,
+                membership.clone(),
+                context.clone(),
+            ));
             let authenticator = security.authenticator().cloned();
             let containers =
                 Arc::new(Containers::new(engine, actions.clone(), authenticator, parts.clone(), context.clone()));

@@ -123,6 +123,7 @@ pub(crate) async fn start_as(
             faults: None,
             blocking: Blocking::Threads,
             history: None,
+            check_code: |_, _, _| Ok(()),
             on_core_panic: || {},
         };
         match Node::start(config, dependencies).await {

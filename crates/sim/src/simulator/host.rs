@@ -155,6 +155,7 @@ impl Host {
             blocking: Blocking::Inline,
             history: Some(self.observer.clone()),
             // The run goes on, and reports the panic as a violation.
+            check_code: |_, _, _| Ok(()),
             on_core_panic: || {},
         };
         let node = Node::start(config, dependencies).await?;
