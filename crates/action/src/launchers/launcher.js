@@ -16,7 +16,7 @@ const { inspect } = require('node:util');
 const vm = require('node:vm');
 
 const CHANNEL_FD = 3;
-// A line has at most 64 KB, including its prefix.
+// A line has at most 64 KB, including its prefix. A longer one continues in the next.
 const MAX_LINE_BYTES = 65536 - 34;
 const RESULT_TOO_LARGE = 507;
 const MAX_ERROR_LENGTH = 10000;
@@ -24,6 +24,10 @@ const FULL_PIPE_PAUSE_MS = 1;
 const FULL_PIPE_RETRIES = 5000;
 const NEWLINE = 10;
 const MAX_ERROR_DEPTH = 8;
+// Added to the name of an ECMAScript module that Node.js would take for CommonJS.
+const ESM_SUFFIX = '.embermesh.mjs';
+/** @type {Record<number, string>} */
+const MACHINES = { 3: 'ia32', 40: 'arm', 62: 'x64', 183: 'arm64' };
 // Where npm and Debian install modules for all users. Node.js itself does not look there.
 const GLOBAL_MODULES = [
   path.resolve(process.execPath, '../../lib/node_modules'),
@@ -54,16 +58,20 @@ const openCalls = new Set();
 const channel = new net.Socket({ fd: CHANNEL_FD, readable: true, writable: true });
 const pause = new Int32Array(new SharedArrayBuffer(4));
 const realEnv = process.env;
+const realExit = process.exit.bind(process);
 
 /** @type {Main} */
 let main;
 let concurrency = 1;
 let maxResultBytes = 0;
+// Whether the process has outlived an uncaught exception, which may have broken what the calls share.
+let damaged = false;
 
 // One activation's log prefix and environment variables.
 class Call {
   /** @param {number} number @param {RunRequest} request */
   constructor(number, request) {
+    this.number = number;
     this.prefix = Buffer.from(`\x1e${number}\x1f`);
     /** @type {Env} */
     this.env = Object.create(null);
@@ -79,12 +87,19 @@ class Call {
     openCalls.add(this);
   }
 
-  close() {
+  /** @param {Reply} reply */
+  answer({ status, body }) {
+    if (this.closed) return;
+    if (damaged && openCalls.size === 1 && (status !== 200 || body.startsWith('{"error":'))) {
+      put(2, Buffer.from(`${body}\nThe container is replaced, since it has had an uncaught exception.\n`));
+      realExit(1);
+    }
     endLines(this);
     // Also end unattributed lines, so that they don't continue in the next call.
     endLines(NOBODY);
     this.closed = true;
     openCalls.delete(this);
+    send(this.number, status, body);
   }
 }
 
@@ -106,7 +121,7 @@ function currentCall() {
 
 /** @type {(fd: number, prefix: Buffer, text: Buffer) => void} */
 function emit(fd, prefix, text) {
-  const data = Buffer.concat([prefix, text.subarray(0, MAX_LINE_BYTES), Buffer.of(NEWLINE)]);
+  const data = Buffer.concat([prefix, text, Buffer.of(NEWLINE)]);
   let written = 0;
   for (let tries = 0; written < data.length && tries < FULL_PIPE_RETRIES; ) {
     try {
@@ -119,6 +134,18 @@ function emit(fd, prefix, text) {
   }
 }
 
+// Writes pieces of a long line, split between characters, and returns the last one.
+/** @type {(fd: number, prefix: Buffer, line: Buffer) => Buffer} */
+function emitExcess(fd, prefix, line) {
+  while (line.length > MAX_LINE_BYTES) {
+    let end = MAX_LINE_BYTES;
+    while (end > MAX_LINE_BYTES - 3 && (line[end] & 0xc0) === 0x80) end -= 1;
+    emit(fd, prefix, line.subarray(0, end));
+    line = line.subarray(end);
+  }
+  return line;
+}
+
 // Writes complete lines of output, and buffers the rest until its newline.
 /** @type {(fd: number, chunk: Buffer) => void} */
 function put(fd, chunk) {
@@ -127,11 +154,11 @@ function put(fd, chunk) {
   const open = parts[fd];
   let data = open ? Buffer.concat([open, chunk]) : chunk;
   for (let at = data.indexOf(NEWLINE); at >= 0; at = data.indexOf(NEWLINE)) {
-    emit(fd, prefix, data.subarray(0, at));
+    emit(fd, prefix, emitExcess(fd, prefix, data.subarray(0, at)));
     data = data.subarray(at + 1);
   }
   // Copy the data, because the caller may reuse its buffer.
-  parts[fd] = data.length ? Buffer.from(data.subarray(0, MAX_LINE_BYTES)) : null;
+  parts[fd] = data.length ? Buffer.from(emitExcess(fd, prefix, data)) : null;
 }
 
 // Replaces process.stdout and process.stderr. Opening the real streams would make the pipes non-blocking for every
@@ -194,10 +221,25 @@ function replaceOutputs() {
     Object.defineProperty(process, name, { configurable: true, enumerable: true, get: () => output });
   }
   process.on('exit', () => [NOBODY, ...openCalls].forEach(endLines));
-  // Node.js prints an uncaught exception without a call's prefix, so log it here too.
-  process.on('uncaughtExceptionMonitor', (error) => {
-    if (openCalls.size > 1 && calls.getStore()) logError(error);
+}
+
+// What a call's timers, callbacks and forgotten promises throw fails only that call, or none if it has ended.
+function containFailures() {
+  process.on('uncaughtException', (error, /** @type {unknown} */ origin = '') => {
+    // The action has its own handler.
+    if (process.listenerCount('uncaughtException') > 1) return;
+    const call = calls.getStore();
+    const reply = failed(error);
+    if (origin !== 'unhandledRejection') {
+      if (!call) realExit(1);
+      damaged = true;
+    }
+    call?.answer(reply);
   });
+  process.exit = (code) => {
+    if (!calls.getStore()?.closed || openCalls.size === 0) return realExit(code ?? process.exitCode);
+    throw new Error('process.exit() of a call that has ended is ignored while others run');
+  };
 }
 
 // Makes the current call's values override the process's in process.env.
@@ -240,25 +282,28 @@ async function load({ source, main: name, env }) {
 /** @type {(folder: string, name: string) => [string, string]} */
 function enterArchive(folder, name) {
   process.chdir(folder);
-  const [first, ...rest] = name.split('.');
-  const named = rest.length > 0 && findModule(path.join(folder, first));
-  if (named) return [named, rest.join('.')];
+  // The file's name may have dots too.
+  for (let at = name.lastIndexOf('.'); at > 0; at = name.lastIndexOf('.', at - 1)) {
+    const named = findModule(path.join(folder, name.slice(0, at)));
+    if (named) return [named, name.slice(at + 1)];
+  }
   const file = findModule(`${folder}/`) ?? findModule(path.join(folder, 'index'));
   if (file) return [file, name];
-  const found = fs.readdirSync(folder).slice(0, 10).join(', ');
-  throw new Error(
-    'Zipped actions must contain either package.json or index.js at the root. ' +
-      `No module for ${name} was found among: ${found}. Name one as main in package.json, or with --main FILE.FUNCTION.`,
-  );
+  throw new Error(`there is no module for ${name}: name one as main in package.json, or with --main FILE.FUNCTION`);
 }
 
 /** @type {(stem: string) => string | undefined} */
 function findModule(stem) {
+  const { realpathSync } = fs;
   try {
-    return require.resolve(stem);
+    // The loader would remember that the file is no link, and asEsModule may make it one.
+    Reflect.set(fs, 'realpathSync', String);
+    return realpathSync(require.resolve(stem));
   } catch (error) {
     if (codeOf(error) !== 'MODULE_NOT_FOUND') throw error;
     return [`${stem}.mjs`, `${stem}.cjs`].find((file) => fs.existsSync(file));
+  } finally {
+    Reflect.set(fs, 'realpathSync', realpathSync);
   }
 }
 
@@ -278,24 +323,26 @@ function linkInstalledModules() {
   }
 }
 
-// Returns a path from which Node.js loads the source as an ECMAScript module.
-/** @type {(file: string, source: string) => string} */
-function asEsModule(file, source) {
-  if (fs.existsSync('package.json') && require(path.resolve('package.json')).type === 'module') return file;
-  const esm = file.replace(/\.js$/, '.mjs');
-  fs.writeFileSync(esm, source);
-  return esm;
+// Makes Node.js load the file as an ECMAScript module, and only once if other modules import it too.
+/** @type {(file: string) => string} */
+function asEsModule(file) {
+  let folder = path.dirname(file);
+  while (folder.length > __dirname.length && !fs.existsSync(`${folder}/package.json`)) folder = path.dirname(folder);
+  if (!file.endsWith('.js') || (folder.length > __dirname.length && require(`${folder}/package.json`).type === 'module')) return file;
+  fs.renameSync(file, file + ESM_SUFFIX);
+  fs.symlinkSync(file + ESM_SUFFIX, file);
+  return file + ESM_SUFFIX;
 }
 
 /** @type {(file: string, source: string, name: string) => Promise<Main>} */
 async function evaluate(file, source, name) {
   if (!/^[\p{ID_Start}$_][\p{ID_Continue}$.]*$/u.test(name)) throw new Error(`${inspect(name)} is no function's name`);
-  const why = notCommonJs(file, source);
+  const why = /\b(import|export)\b/.test(source) && notCommonJs(file, source);
   if (why) {
     linkInstalledModules();
-    const exported = await import(pathToFileURL(asEsModule(file, source)).href).catch((error) => {
-      // The source is invalid in both module formats. The CommonJS error includes the position.
-      throw error instanceof SyntaxError && !/import|export/.test(why.message) ? why : error;
+    const exported = await import(pathToFileURL(asEsModule(file)).href).catch((error) => {
+      // The source is invalid in both module formats, and nothing before the slip makes it an ECMAScript module.
+      throw error instanceof SyntaxError && !/import|export|await/.test(why.message) ? why : error;
     });
     return pick(exported, Reflect.get(globalThis, name), name);
   }
@@ -304,8 +351,15 @@ async function evaluate(file, source, name) {
   module.paths = loader._nodeModulePaths(path.dirname(file));
   // Sibling modules may require the main module.
   require.cache[file] = module;
-  // The function may be local to the module, so it is looked up from within.
-  module._compile(`${source}\n;module.embermeshMain = () => { try { return ${name}; } catch { return undefined; } };`, file);
+  // `require.main` tells where the action is. It is not the module itself, whose part for a command line must not run.
+  process.mainModule = Object.create(module);
+  try {
+    // The function may be local to the module, so it is looked up from within.
+    module._compile(`${source}\n;module.embermeshMain = () => { try { return ${name}; } catch { return undefined; } };`, file);
+  } catch (error) {
+    // An unclosed bracket would be reported in the added line.
+    throw (error instanceof SyntaxError && notCommonJs(file, source)) || error;
+  }
   module.loaded = true;
   return pick(module.exports, module.embermeshMain(), name);
 }
@@ -315,7 +369,10 @@ async function evaluate(file, source, name) {
 /** @type {(exported: any, local: any, name: string) => Main} */
 function pick(exported, local, name) {
   const holders = [exported, exported?.default, exported?.default?.default];
-  const named = holders.map((holder) => name.split('.').reduce((value, key) => value?.[key], holder));
+  const keys = name.split('.');
+  const last = keys.pop() ?? '';
+  const owners = holders.map((holder) => keys.reduce((value, key) => value?.[key], holder));
+  const named = owners.map((owner) => typeof owner?.[last] === 'function' && owner[last].bind(owner));
   const found = [...named, local, local?.default, ...(name === 'main' ? holders : [])].find((value) => typeof value === 'function');
   if (found) return found;
   const others = holders.flatMap((holder) => Object.keys(Object(holder)).filter((key) => typeof holder[key] === 'function'));
@@ -323,11 +380,9 @@ function pick(exported, local, name) {
   throw new Error(`there is no function ${name} in the code: ${exports}`);
 }
 
-// Detects an ECMAScript module. If the source contains `import` or `export`, returns its CommonJS compile error, if
-// any.
+// The error of compiling the source as CommonJS, if any.
 /** @type {(filename: string, source: string) => Error | null} */
 function notCommonJs(filename, source) {
-  if (!/\b(import|export)\b/.test(source)) return null;
   try {
     vm.compileFunction(source, ['exports', 'require', 'module', '__filename', '__dirname'], { filename });
     return null;
@@ -352,7 +407,7 @@ async function onInit(id, request) {
     const text = adviceFor(error) + shown(error, 'stack');
     put(2, Buffer.from(`${text}\n`));
     endLines(NOBODY);
-    return send(id, 502, JSON.stringify({ error: `the code cannot be loaded: ${text}`.slice(0, MAX_ERROR_LENGTH) }));
+    return send(id, 502, JSON.stringify({ error: `the code cannot be loaded: ${shortened(text)}` }));
   }
   send(id, 200, '{"ok":true}');
 }
@@ -361,11 +416,7 @@ async function onInit(id, request) {
 function onRun(id, request) {
   const call = new Call(id, request);
   if (concurrency === 1) Object.assign(realEnv, call.env);
-  calls.run(call, async () => {
-    const { status, body } = await outcome(request.value ?? {});
-    call.close();
-    send(id, status, body);
-  });
+  calls.run(call, async () => call.answer(await outcome(request.value ?? {})));
 }
 
 /** @type {(params: unknown) => Promise<Reply>} */
@@ -436,18 +487,33 @@ function encoded(result) {
 function failed(error) {
   logError(error);
   const text = `An error has occurred: ${adviceFor(error)}${typeof error === 'string' ? error : shown(error)}`;
-  return { status: 502, body: JSON.stringify({ error: text.slice(0, MAX_ERROR_LENGTH) }) };
+  return { status: 502, body: JSON.stringify({ error: shortened(text) }) };
+}
+
+// An error's start and end. The log has all of it.
+/** @type {(text: string) => string} */
+function shortened(text) {
+  const [half, excess] = [MAX_ERROR_LENGTH / 2, text.length - MAX_ERROR_LENGTH];
+  return excess <= 0 ? text : `${text.slice(0, half)} (${excess} characters are left out) ${text.slice(-half)}`;
 }
 
 /** @type {(error: unknown) => void} */
 function logError(error) {
-  put(2, Buffer.from(`${shown(error, 'stack')}\n`));
+  const cause = error instanceof Error && Reflect.get(error, 'cause');
+  put(2, Buffer.from(`${shown(error, 'stack')}\n${cause ? `Caused by ${shown(cause, 'stack')}\n` : ''}`));
 }
 
 // Returns advice to put before an error caused by the action's setup.
 /** @type {(error: unknown) => string} */
 function adviceFor(error) {
+  const platform = `Node.js ${process.versions.node} on ${process.platform} ${process.arch}`;
+  const addon = /\/[^:'\n]*\.node\b/.exec(shown(error))?.[0];
+  const target = addon && foreignTarget(addon);
+  if (target) return `${path.basename(addon)} is built for ${target}, and this is ${platform}: run npm install on such a system. `;
   if (codeOf(error) === 'MODULE_NOT_FOUND' || codeOf(error) === 'ERR_MODULE_NOT_FOUND') {
+    const name = /'(.*?)'/.exec(shown(error))?.[1] ?? '';
+    if (/^[./]/.test(name) && !name.endsWith('.node')) return 'A file is missing: pack it with the action, and mind upper and lower case. ';
+    if (/linux|\.node$/.test(name)) return `A native module for ${platform} is missing: run npm install on such a system. `;
     return (
       'A module is missing: run npm install and pack node_modules with the action, ' +
       "or install it on the node's host or in its image (npm install -g). "
@@ -456,6 +522,19 @@ function adviceFor(error) {
   if (shown(error).includes('Array buffer allocation failed')) return `Out of memory with ${Math.ceil(process.memoryUsage.rss() / 2 ** 20)} MB resident. `;
   const lacksKey = !realEnv.__OW_API_KEY && shown(error).includes('Missing api_key parameter');
   return lacksKey ? 'The action has no API key: give it the annotation provide-api-key=true. ' : '';
+}
+
+// What a native module is built for, unless it is this system. Node.js itself explains a module of another version.
+/** @type {(file: string) => string | null} */
+function foreignTarget(file) {
+  try {
+    const head = fs.readFileSync(file);
+    if (head.toString('latin1', 1, 4) !== 'ELF') return head.toString('latin1', 0, 2) === 'MZ' ? 'Windows' : 'macOS or another system';
+    const machine = MACHINES[head.readUInt16LE(18)];
+    return machine && machine !== process.arch ? `another processor (${machine})` : null;
+  } catch {
+    return null;
+  }
 }
 
 /** @type {(error: unknown) => unknown} */
@@ -469,13 +548,25 @@ function shown(error, part) {
   try {
     if (!(error instanceof Error)) return inspect(error);
     if (!part) return `${error.name}: ${error.message}`;
-    const lines = `${error[part]}`.split('\n');
-    // Cut the stack at the launcher's first frame.
-    const ours = lines.findIndex((line) => line.includes(__filename));
-    return lines.slice(0, ours < 0 ? undefined : ours).filter((line) => !line.includes('(node:internal/')).join('\n');
+    const lines = stackOf(error).replaceAll(ESM_SUFFIX, '').split('\n');
+    return lines.filter((line) => !/^\s+at /.test(line) || !(line.includes(__filename) || /[ (]node:/.test(line))).join('\n');
   } catch {
     return 'an error that can not be shown as text';
   }
+}
+
+// Node.js keeps the place of a syntax error in an ECMAScript module to itself, until the error leaves a script.
+/** @type {(error: Error) => string} */
+function stackOf(error) {
+  const { stack } = error;
+  if (error instanceof SyntaxError && `${stack}`.startsWith('SyntaxError')) {
+    try {
+      vm.runInNewContext('throw error', { error }, { filename: __filename });
+    } catch {
+      if (`${error.stack}`.startsWith(__filename)) error.stack = stack;
+    }
+  }
+  return `${error.stack}`;
 }
 
 /** @type {(error: string) => Reply} */
@@ -512,11 +603,12 @@ function listen() {
     }
     if (chunk.length) parts.push(chunk);
   });
-  const leave = () => process.exit(0);
+  const leave = () => realExit(0);
   channel.on('error', leave);
   channel.on('close', leave);
   channel.on('end', leave);
 }
 
 replaceOutputs();
+containFailures();
 listen();

@@ -27,6 +27,9 @@ const CHANNEL_FD: i32 = 3;
 const DEFAULT_MAIN: &str = "main";
 /// Where an archive is unpacked, in the container's folder.
 const ARCHIVE_FOLDER: &str = "action";
+/// Runs the launcher. Given the file itself, Python would keep its syntax tree, which takes up to 700 KB.
+const RUN_PYTHON_FILE: &str = "import sys; __file__ = sys.argv.pop(); sys.path[0] = __file__.rpartition('/')[0]; \
+                               exec(compile(open(__file__, 'rb').read(), __file__, 'exec'))";
 /// How long an interpreter that closed its channel may take to end by itself.
 const END_PATIENCE: Duration = Duration::from_millis(500);
 /// How long answers of an interpreter that ended are still read.
@@ -53,7 +56,8 @@ impl Language {
                 format!("--max-old-space-size={}", mb - mb / 8),
                 format!("--max-semi-space-size={}", (mb / 64).clamp(1, 16)),
             ],
-            _ => Vec::new(),
+            (Self::NodeJs, None) => Vec::new(),
+            (Self::Python, _) => vec!["-c".to_owned(), RUN_PYTHON_FILE.to_owned()],
         }
     }
 

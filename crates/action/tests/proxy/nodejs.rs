@@ -138,7 +138,7 @@ fn the_function_may_be_local_exported_or_in_an_ecmascript_module() {
         ("\u{feff}'use strict';\nfunction main() { return { ok: 1 }; }", "main"),
         ("exports.__esModule = true; exports.default = () => ({ ok: 1 });", "main"),
         ("exports.default = { default: { main: () => ({ ok: 1 }) } };", "main"),
-        ("export default { call: () => ({ ok: 1 }) };", "call"),
+        ("export default { ok: 1, call() { return { ok: this.ok }; } };", "call"),
     ] {
         let container = Container::start_with("nodejs", 1, Some(&path));
         let init = container.init(json!({"code": code, "main": main}));
@@ -261,11 +261,13 @@ exports.main = () => {
 fn code_that_does_not_load_fails_init_with_the_reason() {
     let path = node();
     for (code, expected) in [
-        ("function main( {", "SyntaxError"),
+        ("function main() {", "main__.js:1"),
         ("require('no-such-module-at-all')", "no-such-module-at-all"),
         ("function other() {}", "no function main"),
         ("exports.handler = () => {};", "exports handler: name one with --main"),
         ("// no import\nconst x = ;", "main__.js:2"),
+        ("await 1;\nexport const x = ;", "main__.js:2"),
+        ("export const x = 1;\nx.y.z;", "main__.js:2"),
         ("require('fs').writeSync(2, 'last words\\n'); process.exit(5)", "exit code 5; its last words: last words"),
     ] {
         let container = Container::start_with("nodejs", 1, Some(&path));
@@ -281,9 +283,9 @@ fn code_that_does_not_load_fails_init_with_the_reason() {
 fn the_interpreters_death_answers_every_run_and_ends_the_proxy() {
     let code = "
 let inside = 0;
+setInterval(() => { if (inside === 3) throw new Error('thrown outside any call'); }, 1);
 function main() {
   inside += 1;
-  if (inside === 3) setTimeout(() => { throw new Error('thrown where nobody catches'); });
   return new Promise(() => {});
 }";
     let mut container = ready(3, code);
@@ -292,9 +294,50 @@ function main() {
         assert_eq!(reply.status, 502);
         assert!(reply.error().contains("the action's process ended: exit code 1"), "{}", reply.error());
     }
-    let told = replies.iter().filter(|reply| reply.error().contains("nobody catches")).count();
-    assert_eq!(told, 1, "the one that threw it hears why");
     assert_eq!(container.await_exit().code(), Some(1));
+}
+
+#[test]
+#[ignore = "needs Node.js"]
+fn what_a_call_leaves_behind_fails_no_other() {
+    let code = "
+let release;
+const next = new Promise((done) => { release = done; });
+const leftovers = {
+  rejection: () => Promise.reject(new Error('left over')),
+  exception: () => process.nextTick(() => { throw new Error('left over'); }),
+  exit: () => process.nextTick(() => process.exit(1)),
+};
+exports.main = async ({ leaves, waits, fails }) => {
+  if (fails) throw new Error('broken');
+  if (leaves) next.then(leftovers[leaves]);
+  else await new Promise((done) => release(setImmediate(done)));
+  if (waits) await new Promise(() => console.log('waiting'));
+  return [];
+};";
+    for (leaves, waits) in
+        [("rejection", false), ("exception", false), ("exit", false), ("rejection", true), ("exception", true)]
+    {
+        let container = ready(2, code);
+        std::thread::scope(|scope| {
+            let first = scope.spawn(|| container.run(&id(1), json!({"leaves": leaves, "waits": waits})));
+            eventually("the first call", || first.is_finished() || !container.stdout.has_none_of(&id(1)));
+            assert_eq!(container.run(&id(2), json!({})).json(), json!([]), "{leaves}");
+            let first = first.join().unwrap();
+            assert!(if waits { first.error().contains("left over") } else { first.status == 200 }, "{leaves}");
+        });
+        // After an exception, a failure may be its consequence.
+        let replaced = container.run(&id(3), json!({"fails": true})).json().to_string().contains("process ended");
+        assert_eq!(replaced, leaves != "rejection");
+    }
+}
+
+#[test]
+#[ignore = "needs Node.js"]
+fn a_long_line_continues_in_the_next_and_a_long_error_tells_what_it_leaves_out() {
+    let container = ready(1, "function main() { console.log('x' + 'ü'.repeat(70000)); throw 'e'.repeat(70000); }");
+    assert!(container.run(&id(1), json!({})).error().contains("characters are left out"));
+    assert!(container.stdout.of(&id(1)).concat() == format!("x{}", "ü".repeat(70000)));
 }
 
 #[test]

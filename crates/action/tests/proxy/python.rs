@@ -251,18 +251,84 @@ def main(args):
 
 #[test]
 #[ignore = "needs Python"]
-fn a_long_line_is_cut_and_not_lost_on_either_stream() {
+fn a_long_line_continues_in_the_next_and_a_long_error_tells_what_it_leaves_out() {
     let code = "
-import sys
+import os
 def main(args):
-    print('o' * 70000)
-    print('e' * 70000, file=sys.stderr)
-    return {}
+    print('x' + 'ü' * 70000)
+    os.write(1, b'c' * 70000 + b'\\n')
+    raise ValueError('e' * 70000)
 ";
     let container = ready(1, code);
-    assert_eq!(container.run(&id(1), json!({})).log_lines, Some(2));
-    let lengths = [&container.stdout, &container.stderr].map(|stream| stream.of(&id(1))[0].len());
-    assert_eq!(lengths, [65536 - 34; 2]);
+    assert!(container.run(&id(1), json!({})).error().contains("(60000 characters are left out)"));
+    assert!(container.stdout.of(&id(1)).concat() == format!("x{}{}", "ü".repeat(70000), "c".repeat(70000)));
+    assert!(container.stderr.of(&id(1)).concat().ends_with(&"e".repeat(70000)));
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn the_file_is_the_main_module_for_pickles_and_is_loaded_once_in_each_process() {
+    let code = r"
+import builtins, multiprocessing, pickle
+builtins.loads = getattr(builtins, 'loads', 0) + 1
+class Call: pass
+PICKLE = b'c__main__\nCall\n.'
+assert pickle.loads(PICKLE) is Call
+def work(call): return [builtins.loads, type(call) is pickle.loads(PICKLE)], call
+def main(args):
+    with multiprocessing.get_context(args['how']).Pool(1) as pool:
+        seen, call = pool.apply_async(work, [Call()]).get(20)
+    return seen + [type(call) is Call]
+assert __name__ != '__main__'
+";
+    let container = ready(1, code);
+    for (n, how) in ["fork", "spawn", "forkserver"].into_iter().enumerate() {
+        assert_eq!(container.run(&id(n), json!({ "how": how })).json(), json!([1, true, true]), "{how}");
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_connection_of_the_import_is_used_on_its_event_loop() {
+    let code = "
+import asyncio, socket
+ours, theirs = socket.socketpair()
+async def connect(): return await asyncio.open_connection(sock=ours)
+loop = asyncio.new_event_loop()
+reader, writer = loop.run_until_complete(connect())
+async def read(args):
+    asyncio.get_running_loop().call_soon(theirs.send, b'pong')
+    return [(await asyncio.wait_for(reader.read(4), 5)).decode()]
+";
+    for end in ["main = read", "main = lambda args: read(args)", "main = read; asyncio.set_event_loop(loop); del loop"]
+    {
+        for concurrency in [1, 4] {
+            assert_eq!(
+                ready(concurrency, &format!("{code}{end}")).run(&id(1), json!({})).json(),
+                json!(["pong"]),
+                "{end}"
+            );
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn what_a_call_leaves_closed_or_set_does_not_fail_the_next() {
+    for body in [
+        "loop = asyncio.get_event_loop(); loop.run_until_complete(asyncio.sleep(0)); loop.close()",
+        "asyncio.get_event_loop(); asyncio.run(asyncio.sleep(0))",
+        "assert signal.alarm(600) == 0",
+        "sys.stdout = io.TextIOWrapper(sys.stdout.buffer); print()",
+        "sys.stdout = io.TextIOWrapper(sys.stdout.detach()); print()",
+        "print()\n    with open('log', 'w') as sys.stdout: print()",
+    ] {
+        let container =
+            ready(1, &format!("import asyncio, io, signal, sys\ndef main(args):\n    {body}\n    return []"));
+        for n in 1..=3 {
+            assert_eq!(container.run(&id(n), json!({})).json(), json!([]), "{body}");
+        }
+    }
 }
 
 #[test]
