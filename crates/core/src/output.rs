@@ -371,7 +371,7 @@ impl Advert {
 
     /// Whether its node has a copy, warm or paused.
     pub fn has_copy(&self) -> bool {
-        self.warm + self.paused > 0
+        self.warm > 0 || self.paused > 0
     }
 
     /// The fewest free slots that the bucket stands for.

@@ -139,7 +139,7 @@ impl Node {
         let waits_for_runs = self.claims_of(action).any(|claim| !claim.outlook.is_coming());
         let own = if waits_for_runs { Fit::Busy } else { self.own_fit(action) };
         // A busy peer can only offer a turn, which is for actions that run nowhere.
-        let runs = self.owners(action).any(|(_, advert)| advert.warm + advert.starting > 0);
+        let runs = self.owners(action).any(|(_, advert)| advert.warm > 0 || advert.starting > 0);
         let least = if runs { own.max(Fit::Busy) } else { own };
         let fits = self.serving_peers().map(|(name, peer)| (peer.room.fit(action.spec.memory_mb), name));
         let better = fits.filter(|(fit, name)| *fit > least && !failed.contains(*name));

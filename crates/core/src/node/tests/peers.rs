@@ -213,3 +213,10 @@ fn peers_hear_of_the_first_free_slots_at_once() {
     let free = Advert { warm: 1, free_bucket: 1, ..Advert::default() };
     assert_eq!(published(&rig.finish(container, run, RunEnd::Answered)), [free]);
 }
+
+#[test]
+fn an_advert_with_the_largest_counts_leads_to_its_owner() {
+    let most = Advert { warm: u32::MAX, paused: u32::MAX, starting: u32::MAX, free_bucket: Advert::MANY };
+    let (mut rig, spec) = Rig::without_memory().beside(spec(1), most);
+    assert!(reserved(&rig.invoke(1, &spec)).is_some());
+}
