@@ -62,6 +62,60 @@ fn actions_are_created_changed_shown_called_and_deleted_by_command() {
     assert_eq!(json_of(agent, &["action", "list"]), json!([]));
 }
 
+#[test]
+fn an_update_keeps_the_sort_of_parameters_that_it_does_not_give_and_names_all_that_it_removes() {
+    let mesh = Mesh::of(1);
+    let (agent, empty) = (&mesh[1], mesh.place.file("empty.json"));
+    std::fs::write(&empty, "{}").unwrap();
+    remarks(agent, "package create p -p n 1 -p old 1 --env SECRET s -a note 1");
+    remarks(agent, "action create p/a builtin:echo -p m 1 -p older 1 --env TOKEN t");
+    remarks(agent, "action create both --sequence p/a");
+    let clear = format!("action update p/a -P {}", empty.display());
+    for (line, entity, keys, said) in [
+        ("action update p/a --memory 128", "actions/p/a", "m older TOKEN", ""),
+        ("action update p/a -p m 2", "actions/p/a", "m TOKEN", "parameters, and removed these: older"),
+        ("action update p/a --env NEW n", "actions/p/a", "NEW m", "(--env), and removed these: TOKEN"),
+        (&clear, "actions/p/a", "", "(--env), and removed these: NEW"),
+        ("package update p -p n 2", "packages/p", "n SECRET", "parameters, and removed these: old"),
+        ("package update p -a other 1", "packages/p", "n SECRET", "annotations, and removed these: note"),
+        ("action update both -p m 1", "actions/both", "_actions", "set them on its components"),
+    ] {
+        let remarks = remarks(agent, line);
+        assert!(remarks.trim_end().ends_with(said) && remarks.is_empty() == said.is_empty(), "{line}: {remarks}");
+        let now = agent.get(&format!("/api/v1/namespaces/_/{entity}?inherit=false")).expect(200);
+        let kept: Vec<_> = now["parameters"].as_array().unwrap().iter().map(|it| it["key"].as_str().unwrap()).collect();
+        assert_eq!(kept.join(" "), keys, "{line}");
+    }
+}
+
+#[test]
+fn a_list_that_goes_on_says_where() {
+    let mesh = Mesh::of(1);
+    let agent = &mesh[1];
+    for name in ["a", "b", "c"] {
+        remarks(agent, &format!("package create p{name}"));
+        agent.create_builtin(name, "echo", 1);
+        agent.record(&agent.run("a", &json!({})).activation_id);
+    }
+    for noun in ["action", "package", "activation"] {
+        for (skip, next, said) in [(0, Some("2"), "go on with --skip 2"), (1, None, ""), (3, None, "beyond the end")] {
+            let page = agent.get(&format!("/api/v1/namespaces/_/{noun}s?limit=2&skip={skip}"));
+            assert_eq!(page.header("x-embermesh-next-skip"), next, "{noun} {skip}");
+            let remarks = remarks(agent, &format!("{noun} list --limit 2 --skip {skip}"));
+            assert!(remarks.contains(said) && remarks.is_empty() == said.is_empty(), "{noun} {skip}: {remarks}");
+        }
+    }
+}
+
+#[test]
+fn a_limit_that_would_have_no_effect_is_refused_by_name() {
+    let mesh = Mesh::of(1);
+    for limit in ["instances", "memroy"] {
+        let action = json!({"exec": {"kind": "builtin:1"}, "limits": {limit: 1}});
+        assert!(mesh[1].put("/api/v1/namespaces/_/actions/a", &action).refusal(400).contains(limit));
+    }
+}
+
 /// On each way that it has: words, files, leases, records, disks.
 #[test]
 fn what_parameters_and_results_hold_is_never_changed() {
@@ -229,6 +283,14 @@ fn told(agent: &Agent, args: &[&str]) -> String {
     let output = agent.cli(args);
     assert!(output.status.success(), "{args:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
+}
+
+/// What a command that has to succeed says on standard error.
+#[track_caller]
+fn remarks(agent: &Agent, line: &str) -> String {
+    let output = agent.cli(&line.split(' ').collect::<Vec<_>>());
+    assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8(output.stderr).unwrap()
 }
 
 #[track_caller]

@@ -93,6 +93,14 @@ fn leases_that_are_denied_granted_and_run_out_and_calls_that_wait_are_counted() 
     expect(holder, &[("leases_total{outcome=\"expired\"}", 0)]);
 }
 
+#[test]
+fn every_metric_has_its_help_text() {
+    let metrics = String::from_utf8(Plan::nodes(1).start()[1].get("/metrics").body).unwrap();
+    let names = |prefix| metrics.lines().filter_map(|line| line.strip_prefix(prefix)?.split(' ').next()).collect();
+    let (described, all): (Vec<_>, Vec<_>) = (names("# HELP "), names("# TYPE "));
+    assert!(all.contains(&"embermesh_peers") && described == all, "{metrics}");
+}
+
 #[track_caller]
 fn expect(agent: &Agent, values: &[(&str, u32)]) {
     for (name, value) in values {

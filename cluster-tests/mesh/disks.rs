@@ -11,7 +11,7 @@ use serde_json::json;
 use super::journal::accept;
 use crate::support::api::{action_path, blocking};
 use crate::support::disk::Disk;
-use crate::support::{Answer, Place, SOON, Settings, Start as _, healed, soon, state, until, within};
+use crate::support::{Answer, Place, Plan, SOON, Settings, Start as _, healed, soon, state, until, within};
 
 #[test]
 #[ignore = "needs root"]
@@ -64,6 +64,57 @@ fn a_full_disk_refuses_new_promises_and_nothing_else_until_there_is_room_again()
     agent.restart();
     assert_eq!(agent.record(&id)["response"]["result"]["echo"], json!({"after": 1}), "it was on disk");
     agent.stop();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_node_restarts_on_a_full_disk_and_serves_blocking_calls() {
+    for (in_memory, crashes) in [(true, false), (true, true), (false, false), (false, true)] {
+        let place = Place::new();
+        let disk = if in_memory { Disk::in_memory(&place, "24m") } else { Disk::in_a_file(&place, 48 << 20) };
+        let mut agent = Settings { data_dir: disk.path().join("n1"), ..Settings::new(&place, "n1") }.start();
+        agent.create_builtin("echo", "echo", 1);
+        let (id, epoch) = (accept(&agent, "echo", &json!({})), agent.status()["epoch"].as_u64());
+        agent.record(&id);
+        if crashes {
+            agent.kill()
+        } else {
+            agent.stop()
+        }
+        disk.fill();
+        // What is left after large writes.
+        let crumb = |n: &u32| fs::write(disk.path().join(n.to_string()), [1; 1024]).is_ok();
+        (0..).take_while(crumb).count();
+        agent = agent.settings.spawn();
+        until("it is up", || {
+            assert!(agent.runs(), "in memory: {in_memory}, after a crash: {crashes}:\n{}", agent.log());
+            agent.try_call("GET", "/livez", b"").is_ok()
+        });
+        assert!(agent.status()["epoch"].as_u64() > epoch);
+        agent.run("echo", &json!({}));
+        disk.make_room();
+        healed("it is ready once there is room", |_| agent.post(&action_path("echo"), &json!({})).status == 202);
+        agent.record(&id);
+        agent.stop();
+    }
+}
+
+#[test]
+fn deleted_replaced_and_refused_actions_give_their_room_back_at_every_node() {
+    let mesh = Plan::nodes(2).set("EMBERMESH_LIMITS_ACTIONS_MAX", "2").start();
+    let put = |path: &str, code: &str| {
+        let exec = json!({"kind": "actionloop:1", "code": format!("#!/bin/sh\n# {code}"), "binary": false});
+        mesh[1].put(&action_path(path), &json!({"exec": exec})).status
+    };
+    assert_eq!([put("kept", "old"), put("kept?overwrite=true", "shared"), put("kept", "refused")], [200, 200, 409]);
+    for name in ["a", "b", "shared"] {
+        assert_eq!([put(name, name), put("too-many", "too many")], [200, 507]);
+        mesh[2].delete(&action_path(name)).expect(200);
+    }
+    for agent in &mesh.agents {
+        until("only the code in use is left", || fs::read_dir(agent.data_dir().join("code")).unwrap().count() == 1);
+        assert_eq!(agent.get(&action_path("kept")).expect(200)["exec"]["code"], "#!/bin/sh\n# shared");
+    }
 }
 
 #[test]

@@ -68,7 +68,7 @@ fn a_caller_whose_run_is_lost_with_its_owner_is_told_so_promptly_and_the_next_is
     let ran = caller.join().unwrap();
     assert!(killed.elapsed() < SLACK, "told after {:?}", killed.elapsed());
     assert_eq!((ran.status, ran.annotation("indeterminate")), (500, json!(true)), "{}", ran.record);
-    assert!(ran.error().contains("whether it ran is not known"), "{}", ran.record);
+    assert!(ran.error().contains("whether it ran is not known. It was last sent to node n1"), "{}", ran.record);
     let record = mesh[2].record(&ran.activation_id);
     assert_eq!(record["response"]["status"], json!("whisk internal error"));
 

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::support::api::action_path;
 use crate::support::network::{Network, mesh_addr};
-use crate::support::{Mesh, Place, Settings, Start as _};
+use crate::support::{Mesh, Place, Plan, Settings, Start as _, expect_words};
 
 #[test]
 fn an_agent_heeds_its_file_and_its_command_line_above_it() {
@@ -27,6 +27,15 @@ fn an_agent_heeds_its_file_and_its_command_line_above_it() {
         assert_eq!(agent.run("narrow", &json!({})).node(), id);
         agent.stop();
     }
+}
+
+#[test]
+fn doctor_and_a_failed_start_speak_of_the_agents_own_path_and_settings() {
+    let mesh = Plan::nodes(2).set("PATH", "/nowhere").set("EMBERMESH_STORE_RETENTION_BYTES", "900000GiB").start();
+    let found = String::from_utf8(mesh[1].cli(&["doctor"]).stdout).unwrap();
+    expect_words(&found, &["`python3` is not on PATH", "`node` is not on PATH", "the node may need"]);
+    mesh[1].create("same", &json!({"exec": {"kind": "python:3", "code": "def main(args): return args"}}));
+    expect_words(mesh[1].invoke("same", &json!({})).error(), &["is not on PATH", "on node n1"]);
 }
 
 #[test]

@@ -47,6 +47,22 @@ fn a_call_that_waits_too_long_turns_into_one_that_does_not() {
 }
 
 #[test]
+fn a_page_of_whole_records_that_ends_early_says_where_the_next_begins() {
+    const RECORDS: usize = 70;
+    let mesh = Mesh::of(1);
+    mesh[1].create_builtin("large", "echo", 1);
+    let params = json!({"text": "x".repeat(1_000_000)});
+    for _ in 0..RECORDS {
+        mesh[1].record(&super::journal::accept(&mesh[1], "large", &params));
+    }
+    let page = |skip: &str| mesh[1].get(&format!("/api/v1/namespaces/_/activations?docs=true&limit=0&skip={skip}"));
+    let first = page("0");
+    let second = page(first.header("x-embermesh-next-skip").unwrap());
+    assert_eq!(second.header("x-embermesh-next-skip"), None);
+    assert_eq!([first, second].map(|page| page.json().as_array().unwrap().len()).iter().sum::<usize>(), RECORDS);
+}
+
+#[test]
 fn actions_and_activations_survive_a_restart() {
     let mut mesh = Mesh::of(1);
     mesh[1].create_builtin("kept", "echo", 3);

@@ -35,6 +35,9 @@ fn a_healthy_host_passes_every_check_with_and_without_a_node() {
     }
     expect_words(&running("mtu", "ok"), &["full-sized packets reach"]);
     expect_words(&running("trust", "ok"), &["valid until"]);
+    expect_words(&running("trust", "warning"), &["host1 is the only issuer", "add-issuer", "backup"]);
+    member.ok(&["trust", "add-issuer", "host2"]);
+    assert_eq!(findings(member, "embermesh doctor")("trust", "warning"), "");
     expect_words(&absent("node", "warning"), &["no node runs", "embermesh init"]);
     assert_eq!(bare.sh("ls -A"), "", "doctor leaves nothing");
 }

@@ -2,6 +2,7 @@
 
 use super::load::{CREATE, Caller, under_load};
 use super::{Hosts, all_live, join, secured, trust_of, until};
+use crate::support::expect_words;
 
 #[test]
 #[ignore = "needs root"]
@@ -42,7 +43,11 @@ fn a_lost_issuer_is_replaced_from_a_backup_and_then_by_a_second_issuer() {
 
     restored.ok(&["restore", "../identity"]);
     all_live(&hosts.all()[1..3]);
-    let pin = restored.json(&["eject", "host1"])["new_ca_pin"].clone();
+    let before = trust_of(restored)["ca_pin"].clone();
+    expect_words(&restored.fails(4, &["eject", "host1"]), &["replaces the mesh's CA", "--yes"]);
+    expect_words(&restored.sh("! echo n | script -qec 'embermesh eject host1' /dev/null"), &["Go on?"]);
+    assert_eq!(trust_of(restored)["ca_pin"], before, "the CA is replaced only after a yes");
+    let pin = restored.json(&["eject", "host1", "--yes"])["new_ca_pin"].clone();
     until("the member follows the new CA", || trust_of(member)["ca_pin"] == pin);
     assert!(restored.fails(4, &["eject", "host2"]).contains("itself"));
     restored.ok(&["trust", "add-issuer", "host3"]);
@@ -52,4 +57,36 @@ fn a_lost_issuer_is_replaced_from_a_backup_and_then_by_a_second_issuer() {
     join(member, newcomer);
     all_live(&hosts.all()[2..]);
     Caller::on(newcomer).lease_from(member);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_restore_names_the_keys_that_it_may_revive_asks_first_and_drops_the_lost_issuers_address() {
+    let hosts = Hosts::new(2);
+    let [lost, restored] = hosts.all() else { unreachable!() };
+    let key = lost.json(&["init"])["api_key"].as_str().unwrap().split(':').next().unwrap().to_owned();
+    lost.ok(&["backup", "../identity"]);
+    lost.ok(&["key", "revoke", &key]);
+    lost.stop();
+    let refused = restored.sh("! echo n | script -qec 'embermesh restore ../identity' /dev/null");
+    expect_words(&refused, &["Go on?", "nothing was restored"]);
+    assert!(!restored.data_dir().exists());
+    expect_words(&restored.sh("embermesh restore ../identity 2>&1"), &["revoked", &key, "left out: 10.9.0.1:7411"]);
+    restored.sh("! grep 10.9.0.1 embermesh/agent.toml");
+    expect_words(
+        &restored.sh("echo y | script -qec 'embermesh eject host1' /dev/null"),
+        &["host1 is ejected", "new CA"],
+    );
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_member_restarts_by_its_init_line_on_a_full_disk() {
+    let hosts = Hosts::new(1);
+    let host = hosts.host(1);
+    host.sh("mkdir embermesh; mount -n -t tmpfs -o size=16m,mode=700 none embermesh; embermesh init");
+    host.ok(&CREATE);
+    host.sh("kill $(tr -dc 0-9 < embermesh/agent.lock); flock embermesh/agent.lock true");
+    host.sh("! cat /dev/zero > embermesh/ballast");
+    host.sh("embermesh init; embermesh members");
 }

@@ -13,7 +13,7 @@ use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
 use embermesh_gossip::UdpDatagrams;
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::{Clock, wall_us};
-use embermesh_host::data_dir::{DataDir, is_secured};
+use embermesh_host::data_dir::{DataDir, is_full, is_secured};
 use embermesh_host::local_nodes::{LocalNode, Registration};
 use embermesh_node::config::address::connectable;
 use embermesh_node::config::{DockerSection, EngineKind, NodeConfig, PullPolicy};
@@ -47,6 +47,9 @@ pub(crate) fn run(args: AgentArgs) -> ExitCode {
         // First, because the validation would advise --insecure to a member without credentials.
         membership::check(&config, &args)?;
         config.validate()?;
+        if let Some(warning) = settings::unread_file(&config.node.data_dir, &args) {
+            tracing::warn!("{warning}");
+        }
         if is_secured(&config.node.data_dir)
             && let Err(error) = membership::remember(&config.node.data_dir)
         {
@@ -180,10 +183,11 @@ fn local_node(config: &mut NodeConfig, others_mb: u64) -> std::io::Result<LocalN
         pid: std::process::id(),
         serving: false,
         confined: false,
+        isolation: None,
     })
 }
 
-async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node, Registration)> {
+async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node, Option<Registration>)> {
     for ip in [config.listen.mesh.ip(), config.listen.api.ip()] {
         anyhow::ensure!(
             interfaces::is_own(ip),
@@ -205,17 +209,22 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
         );
     }
     let data_dir = DataDir::open(&config.node.data_dir, &config.node.id, &config.node.cluster)?;
-    let mut registration =
-        Registration::new(|others_mb| local_node(&mut config, others_mb)).await.context(NOT_REGISTERED)?;
+    let mut registration = match Registration::new(|others_mb| local_node(&mut config, others_mb)).await {
+        Err(error) if is_full(&error) => {
+            tracing::warn!(%error, "{NOT_REGISTERED}. Until a restart, commands need --api and a key to reach it");
+            None
+        }
+        made => Some(made.context(NOT_REGISTERED)?),
+    };
     log_memory_shares();
     let store = open_store(data_dir.store_file()).await?;
-    let (engine, confined): (Arc<dyn Engine>, _) = match config.engine.kind {
+    let (engine, confined, isolation): (Arc<dyn Engine>, _, _) = match config.engine.kind {
         EngineKind::Process => {
             let engine = process_engine(&config, &data_dir)?;
-            let confined = engine.confines();
-            (Arc::new(engine), confined)
+            let (confined, isolation) = (engine.confines(), engine.isolation().to_string());
+            (Arc::new(engine), confined, Some(isolation))
         }
-        EngineKind::Docker => (Arc::new(docker_engine(&config, &data_dir).await?), true),
+        EngineKind::Docker => (Arc::new(docker_engine(&config, &data_dir).await?), true, None),
     };
     let (clock, faults) = clock_and_faults(args, &config.node.id);
     let dependencies = Dependencies {
@@ -233,7 +242,9 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
     };
     drop(ports);
     let node = Node::start(config, dependencies).await?;
-    registration.mark_serving(confined).context(NOT_REGISTERED)?;
+    if let Some(registration) = &mut registration {
+        registration.mark_serving(confined, isolation).context(NOT_REGISTERED)?;
+    }
     Ok((node, registration))
 }
 

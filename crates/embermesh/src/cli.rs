@@ -5,6 +5,7 @@ pub(crate) mod agent;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod chaos;
+mod ignored;
 pub(crate) mod key;
 mod node;
 pub(crate) mod package;

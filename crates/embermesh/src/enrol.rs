@@ -27,11 +27,9 @@ use crate::commands::Exit;
 use crate::confinement::UNCONFINED;
 use crate::output::{utc, with_causes};
 use crate::secret_file::SecretFile;
-use crate::{launch, membership, settings};
+use crate::{launch, membership, question, restoration, settings};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Addresses of a backup's members that the restored node joins by.
-const MOST_SEEDS: usize = 16;
 
 /// A node that can start, and what to tell its user.
 struct Ready {
@@ -62,12 +60,12 @@ impl Ready {
 struct Usage(String);
 
 pub(crate) fn run(command: &EnrolCommand, format: Format) -> ExitCode {
-    let (ready, launch) = match command {
-        EnrolCommand::Init(args) => (init(args), &args.launch),
-        EnrolCommand::Join(args) => (join(args), &args.launch),
-        EnrolCommand::Restore(args) => (restore(args), &args.launch),
+    let ready = match command {
+        EnrolCommand::Init(args) => init(args),
+        EnrolCommand::Join(args) => join(args),
+        EnrolCommand::Restore(args) => restore(args),
     };
-    ready.and_then(|ready| start(ready, launch, format)).unwrap_or_else(|error| {
+    ready.and_then(|ready| start(ready, command.launch(), format)).unwrap_or_else(|error| {
         eprintln!("error: {}", with_causes(&error));
         exit_of(&error).into()
     })
@@ -119,6 +117,9 @@ fn start(Ready { config, text, json }: Ready, args: &LaunchArgs, format: Format)
 fn init(args: &InitArgs) -> anyhow::Result<Ready> {
     let config = launch::configure(&args.launch, None)?;
     if is_secured(&config.node.data_dir) {
+        if args.token_file.is_some() || args.terms.are_given() {
+            eprintln!("note: `init` makes no token on a member, so --token-file, --uses and --ttl are ignored");
+        }
         let mut ready = Ready::of_member(config);
         ready.text += " `embermesh token` invites another host.";
         return Ok(ready);
@@ -212,7 +213,7 @@ fn join_once(args: &JoinArgs) -> anyhow::Result<Ready> {
     for at in args.issuer.to_socket_addrs().with_context(|| format!("{} can't be resolved", args.issuer))? {
         match runtime.block_on(cluster_of(&HostNet, at, &token)) {
             Ok(cluster) => {
-                config.node.cluster = cluster;
+                take_cluster(&mut config, cluster);
                 let enrolment = Enrolment { config: &config, folder: &open_folder(&config)?, now_ms: wall_ms() };
                 runtime.block_on(enrolment.join(&HostNet, at, &token))?;
                 return Ok(Ready::new(config, "has joined"));
@@ -237,14 +238,22 @@ fn restore(args: &RestoreArgs) -> anyhow::Result<Ready> {
         format!("{} is not from `embermesh backup` (`import` reads the files of `export`)", args.file.display())
     })?;
     let mut config = launch::configure(&args.launch, None)?;
-    config.node.cluster.clone_from(&backup.cluster);
-    if config.join.is_empty() {
-        config.join = backup.peers.iter().take(MOST_SEEDS).map(SocketAddr::to_string).collect();
-    }
+    take_cluster(&mut config, backup.cluster.clone());
+    eprintln!("{}", restoration::warning(&backup));
+    // Without a terminal the warning has to do: a container restores unattended, and keys can be revoked again.
+    ensure!(args.yes || question::goes_on() != Some(false), "nothing was restored");
+    restoration::choose_seeds(&mut config, &backup, &args.launch.agent.join);
     Enrolment { config: &config, folder: &open_folder(&config)?, now_ms: wall_ms() }.restore(backup)?;
     let mut ready = Ready::new(config, "is now an issuer of");
     ready.text += " If an issuer is lost, eject it and make a new backup.";
     Ok(ready)
+}
+
+fn take_cluster(config: &mut NodeConfig, cluster: String) {
+    let asked = std::mem::replace(&mut config.node.cluster, cluster);
+    if asked != config.node.cluster && asked != NodeConfig::default().node.cluster {
+        eprintln!("note: the mesh is named `{}`, so --cluster {asked} is ignored", config.node.cluster);
+    }
 }
 
 fn read_text(path: &Path) -> anyhow::Result<String> {

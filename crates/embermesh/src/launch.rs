@@ -108,6 +108,9 @@ pub(crate) fn background(config: &NodeConfig) -> anyhow::Result<String> {
             log.display()
         ));
     }
+    if env::var_os("EMBERMESH_LOG").is_some() {
+        eprintln!("note: the service does not get EMBERMESH_LOG: set it with `systemctl edit`");
+    }
     let unit = systemd::start(&program, &folder, &config.node)?;
     Ok(format!("Node {id} runs as a service and starts at every boot. Its log: journalctl -u {unit}"))
 }

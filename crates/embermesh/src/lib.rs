@@ -21,6 +21,8 @@ mod log;
 mod membership;
 mod open_store;
 mod output;
+mod question;
+mod restoration;
 mod samples;
 mod secret_file;
 mod service;
@@ -30,7 +32,7 @@ mod signals;
 use std::process::ExitCode;
 
 pub use allocator::Allocator;
-use cli::{Cli, Command};
+use cli::{Cli, Command, DemoArgs, Format};
 use embermesh_engine::docker;
 
 /// Runs the command that the arguments of this process name.
@@ -60,14 +62,15 @@ pub fn main() -> ExitCode {
         _ => {}
     }
     let (cli, remark) = Cli::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
-    if let Some(remark) = remark {
+    let is_set = |variable: &str| std::env::var_os(variable).is_some_and(|value| !value.is_empty());
+    for remark in remark.into_iter().chain(cli.ignored(is_set)) {
         eprintln!("note: {remark}");
     }
     match cli.command {
         Command::Enrol(command) => enrol::run(&command, cli.target.format),
         Command::Agent(args) => agent::run(args),
         Command::Bench(args) => bench::run(&cli.target, &args),
-        Command::Demo(args) => demo::run(args),
+        Command::Demo(args) => demo::run(DemoArgs { json: args.json || cli.target.format == Format::Json, ..args }),
         Command::Operator(command) => match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime.block_on(commands::run(&cli.target, command)),
             Err(error) => {

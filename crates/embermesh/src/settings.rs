@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{self, Path, PathBuf};
 
 use anyhow::Context as _;
-use embermesh_host::data_dir::{self, write_durably};
+use embermesh_host::data_dir::{self, write_if_changed};
 use embermesh_node::config::{NodeConfig, host};
 use embermesh_types::text;
 use toml::{Table, Value};
@@ -39,6 +39,14 @@ pub(crate) fn generated_file(data_dir: &Path) -> Option<PathBuf> {
 /// Whether `--config` or the system's file is read.
 pub(crate) fn come_from_another_file(data_dir: &Path, args: &AgentArgs) -> bool {
     given_file(args).is_some() || base_file(data_dir).is_some_and(|file| file == Path::new(SYSTEM_FILE))
+}
+
+/// A warning if the system's file has changed since saved settings took its place.
+pub(crate) fn unread_file(data_dir: &Path, args: &AgentArgs) -> Option<String> {
+    let (saved, changed) = (saved_file(data_dir), |file: &Path| file.metadata().ok()?.modified().ok());
+    let is_shadowed = data_dir == Path::new(host::SYSTEM_DATA_DIR) && given_file(args) != Some(Path::new(SYSTEM_FILE));
+    (is_shadowed && changed(SYSTEM_FILE.as_ref())? > changed(&saved)?)
+        .then(|| format!("{SYSTEM_FILE} is not read, because {} exists: make the change there", saved.display()))
 }
 
 /// The complete configuration, not yet validated.
@@ -100,7 +108,7 @@ pub(crate) fn save(config: &NodeConfig) -> anyhow::Result<()> {
     let mut table = Table::try_from(config)?;
     remove_equal(&mut table, &Table::try_from(defaults)?);
     let text = format!("{GENERATED}\n{table}");
-    write_durably(&file, text.as_bytes()).with_context(|| format!("{} can't be written", file.display()))
+    write_if_changed(&file, text.as_bytes()).with_context(|| format!("{} can't be written", file.display()))
 }
 
 /// Stands for an address that nobody has chosen. No node can listen there.

@@ -17,8 +17,7 @@ use uuid::Uuid;
 mod durable;
 mod lock;
 
-pub use durable::DurableFile;
-pub use durable::write_durably;
+pub use durable::{DurableFile, is_full, write_durably, write_if_changed};
 use lock::{LockError, LockFile};
 pub(crate) use lock::{check_owner, own_folder, runtime_dirs};
 
@@ -172,7 +171,13 @@ impl DataDir {
         let highest = persisted.max(highest_known.unwrap_or(0));
         let above = highest.checked_add(1).ok_or(DataDirError::EpochExhausted { path: path.clone(), highest })?;
         let epoch = if now_us < LATEST_CLOCK_US { above.max(now_us) } else { above };
-        write_durably(&path, format!("{epoch}\n").as_bytes()).map_err(|source| unusable(&path, source))?;
+        let text = format!("{epoch}\n");
+        let written = match write_durably(&path, text.as_bytes()) {
+            // The number never gets shorter, and lies in one sector, which a disk writes whole or not at all.
+            Err(error) if is_full(&error) => durable::overwrite(&path, text.as_bytes()).map_err(|_| error),
+            written => written,
+        };
+        written.map_err(|source| unusable(&path, source))?;
         Ok(epoch)
     }
 

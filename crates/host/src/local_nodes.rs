@@ -35,6 +35,9 @@ pub struct LocalNode {
     /// Whether the engine keeps actions from the host's files. Known once the node serves.
     #[serde(default)]
     pub confined: bool,
+    /// What holds the processes of a container together. Known once a node with the `process` engine serves.
+    #[serde(default)]
+    pub isolation: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,9 +67,10 @@ impl Registration {
         runtime_dirs().iter().fold(none, |made, folder| made.or_else(|_| Self::create(folder, node.clone())))
     }
 
-    pub fn mark_serving(&mut self, confined: bool) -> io::Result<()> {
+    pub fn mark_serving(&mut self, confined: bool, isolation: Option<String>) -> io::Result<()> {
         self.node.serving = true;
         self.node.confined = confined;
+        self.node.isolation = isolation;
         self.append()
     }
 

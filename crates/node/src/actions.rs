@@ -28,6 +28,7 @@ mod exchange;
 pub(crate) mod parameters;
 pub mod registry;
 pub(crate) mod target;
+mod unused_code;
 
 /// The timeout for pushing a change to a peer. Peers that miss the push learn of the change through gossip.
 const PUSH: Duration = Duration::from_secs(1);
@@ -108,6 +109,7 @@ impl Actions {
         let entry = self
             .catalog()
             .on_disk(move |catalog| {
+                let _held = catalog.hold_code();
                 let known = catalog.registry().get(&namespace, &name);
                 let kind = change.kind.or(known.as_ref().map(|k| k.kind)).unwrap_or(Kind::Builtin);
                 if let Some(code) = code {
@@ -115,6 +117,7 @@ impl Actions {
                     (actions.check_code)(kind, main, &code).map_err(ActionError::BadCode)?;
                     let archive = is_archive(&code);
                     let hash = catalog.codes().put(&code)?;
+                    catalog.registry().release_code(hash.clone());
                     change.code = Some(CodeRef { hash, bytes: code.len() as u64, archive });
                 }
                 let concurrency = change.limits.concurrency.unwrap_or(1);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_core::history::Fact;
 use embermesh_core::input::{RunEnd, StartFailure};
-use embermesh_core::{ActionId, ContainerId, Input, Revision, RunId};
+use embermesh_core::{ActionId, ContainerId, Input, NodeId, Revision, RunId};
 use embermesh_engine::{CallbackApi, ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
 use embermesh_host::blocking::Blocking;
 use embermesh_store::ActivationStatus;
@@ -129,11 +129,19 @@ impl Containers {
         self.read().get(&container).cloned()
     }
 
-    /// The outcome of an activation whose action's containers do not start.
-    pub(crate) fn start_failure(&self, action: &ActionEntry, status: ActivationStatus) -> Outcome {
+    /// The outcome of an activation whose action's containers do not start, neither here nor at the peers that were `asked`.
+    pub(crate) fn start_failure(&self, action: &ActionEntry, status: ActivationStatus, asked: &[NodeId]) -> Outcome {
+        let (own, peers) = (self.context.id(), asked.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", "));
+        let also = if asked.is_empty() { peers } else { format!("; also tried on {peers}: see the log there") };
         match self.errors().get(&(action.namespace.clone(), action.name.clone())) {
-            Some(error) => Outcome { start_logs: error.logs.clone(), ..Outcome::failed(status, &error.message) },
-            None => Outcome::failed(status, "The action's container could not be started."),
+            Some(error) => Outcome {
+                start_logs: error.logs.clone(),
+                ..Outcome::failed(status, &format!("{} (on node {own}{also})", error.message))
+            },
+            None => Outcome::failed(
+                status,
+                &format!("The action's container started neither on node {own} nor on a peer{also}"),
+            ),
         }
     }
 

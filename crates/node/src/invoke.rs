@@ -19,7 +19,7 @@ use std::time::Duration;
 use embermesh_core::cause::ColdCause;
 use embermesh_core::input::RemoteEnd;
 use embermesh_core::output::{Refusal, SendReserve, SendRun, Served};
-use embermesh_core::{ActivationId, Input};
+use embermesh_core::{ActivationId, Input, NodeId};
 use embermesh_host::boxed::boxed;
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
@@ -92,6 +92,16 @@ pub(crate) struct HangUp<'a> {
 enum Step {
     Ended(Ended),
     Again(Next),
+}
+
+impl Step {
+    fn noting(self, peer: &NodeId, asked: &mut Vec<NodeId>) -> Self {
+        if matches!(self, Self::Again(_)) {
+            asked.retain(|earlier| earlier != peer);
+            asked.push(peer.clone());
+        }
+        self
+    }
 }
 
 impl Activation {
@@ -237,7 +247,8 @@ impl Invoker {
     }
 
     async fn carry_out_all(self: &Arc<Self>, activation: &Arc<Activation>, first: Next) -> Result<Ended, InvokeError> {
-        let mut next = first;
+        // The peers that did not bring the activation to an end, the latest last.
+        let (mut next, mut asked) = (first, Vec::new());
         loop {
             let assignment = match next {
                 StepOutput::Now(assignment) => assignment,
@@ -255,10 +266,12 @@ impl Invoker {
                 Assignment::Local { run, container, served, cold, .. } => {
                     self.run_local(activation, run, container, served, cold).await
                 }
-                Assignment::Leased(send) => self.run_leased(activation, &send).await,
-                Assignment::Reserve(send) => Box::pin(self.reserve_and_run(activation, &send)).await,
+                Assignment::Leased(send) => self.run_leased(activation, &send).await.noting(&send.to, &mut asked),
+                Assignment::Reserve(send) => {
+                    Box::pin(self.reserve_and_run(activation, &send)).await.noting(&send.to, &mut asked)
+                }
                 Assignment::Sequence(permit) => return Box::pin(self.run_sequence(activation, permit)).await,
-                Assignment::Refused(refusal) => match self.refused(activation, refusal) {
+                Assignment::Refused(refusal) => match self.refused(activation, refusal, &asked) {
                     Ok(ended) => Step::Ended(ended),
                     Err(error) => {
                         // An accepted asynchronous activation may be retried, so it does not count as refused yet.
@@ -270,7 +283,9 @@ impl Invoker {
                 },
                 Assignment::Indeterminate => {
                     self.context.metrics().indeterminate();
-                    Step::Ended(Ended::indeterminate(activation, LOST))
+                    let peer =
+                        asked.last().map(|peer| format!(" It was last sent to node {peer}.")).unwrap_or_default();
+                    Step::Ended(Ended::indeterminate(activation, &format!("{LOST}{peer}")))
                 }
             };
             match step {
@@ -378,7 +393,12 @@ impl Invoker {
 
     /// Maps a refusal to a failed activation if its container can't start or a forced drain aborted it. Any other
     /// refusal becomes an error without a record.
-    pub(crate) fn refused(&self, activation: &Activation, refusal: Refusal) -> Result<Ended, InvokeError> {
+    pub(crate) fn refused(
+        &self,
+        activation: &Activation,
+        refusal: Refusal,
+        asked: &[NodeId],
+    ) -> Result<Ended, InvokeError> {
         let (namespace, name) = (activation.call.namespace.clone(), activation.call.name.clone());
         let outcome = match refusal {
             Refusal::QueueFull { retry_after_us, limit } => {
@@ -391,8 +411,12 @@ impl Invoker {
             Refusal::Cancelled => return Err(InvokeError::Cancelled),
             Refusal::Deleted => return Err(InvokeError::Deleted { namespace, name }),
             Refusal::GivenUp => Outcome::failed(ActivationStatus::InternalError, GIVEN_UP),
-            Refusal::InitFailed => self.containers.start_failure(&activation.entry, ActivationStatus::DeveloperError),
-            Refusal::StartFailed => self.containers.start_failure(&activation.entry, ActivationStatus::InternalError),
+            Refusal::InitFailed => {
+                self.containers.start_failure(&activation.entry, ActivationStatus::DeveloperError, asked)
+            }
+            Refusal::StartFailed => {
+                self.containers.start_failure(&activation.entry, ActivationStatus::InternalError, asked)
+            }
             Refusal::TooLarge { needs_mb } => {
                 let has_mb = self.context.identity().memory_mb();
                 let cause = format!(

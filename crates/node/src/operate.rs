@@ -4,6 +4,7 @@ mod departure;
 mod events;
 pub mod faults;
 mod inject;
+pub mod own_view;
 pub(crate) mod remote;
 pub(crate) mod service;
 mod status;

@@ -115,6 +115,15 @@ impl CodeStore {
         self.path(hash).is_ok_and(|path| path.is_file())
     }
 
+    /// Removes the code, if it is here.
+    pub fn remove(&self, hash: &str) -> Result<(), CodeError> {
+        let path = self.path(hash)?;
+        [path.with_extension(UNUSED), path].iter().try_for_each(|file| match fs::remove_file(file) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error(file)(error)),
+            _ => Ok(()),
+        })
+    }
+
     /// Marks code that is not in `used`, and removes code that has stayed unused for `after`. Returns the number of
     /// code files removed. The delay is needed because lost actions may come back from a backup or from peers. `now_ms`
     /// is agent uptime ([`Store::ran_ms`](super::Store::ran_ms)).
@@ -123,13 +132,12 @@ impl CodeStore {
         for entry in fs::read_dir(&self.dir).map_err(io_error(&self.dir))? {
             let name = entry.map_err(io_error(&self.dir))?.file_name();
             let Some(hash) = name.to_str().filter(|name| is_hash(name)) else { continue };
-            let (path, mark) = (self.dir.join(hash), self.dir.join(format!("{hash}.{UNUSED}")));
+            let mark = self.dir.join(format!("{hash}.{UNUSED}"));
             let since_ms = fs::read_to_string(&mark).ok().and_then(|since_ms| since_ms.parse::<u64>().ok());
             let age_ms = since_ms.and_then(|since_ms| now_ms.checked_sub(since_ms));
             match (used.contains(hash), age_ms) {
                 (false, Some(age_ms)) if u128::from(age_ms) >= after.as_millis() => {
-                    fs::remove_file(&path).map_err(io_error(&path))?;
-                    fs::remove_file(&mark).map_err(io_error(&mark))?;
+                    self.remove(hash)?;
                     gone += 1;
                 }
                 (false, Some(_)) => {}

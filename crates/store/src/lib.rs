@@ -42,6 +42,11 @@ pub trait Store: Send + Sync + Debug + 'static {
     /// Replaces the actions' entries in one transaction; on disk when it returns.
     fn put_actions(&self, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError>;
 
+    /// Removes the entries of these (namespace, name). A store that keeps them only wastes room.
+    fn forget_actions(&self, _names: &[(String, String)]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Appends records in order, in one transaction. They become durable with the next `sync` or `put_actions`. A
     /// record whose (namespace, id) already exists is ignored, because an outcome is final.
     fn append_activations(&self, records: &[EncodedRecord]) -> Result<(), StoreError>;
@@ -76,7 +81,7 @@ pub trait Store: Send + Sync + Debug + 'static {
     fn copies(&self) -> &dyn CopyStore;
 }
 
-/// A list of whole records is truncated at this size. The first record is always included.
+/// A page of whole records ends at this size. The first record is always included.
 pub const MAX_LIST_BYTES: usize = 64 << 20;
 
 /// Selects activations for a list, which is ordered by start time.

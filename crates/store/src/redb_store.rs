@@ -93,19 +93,21 @@ impl RedbStore {
         self.opened.note_io_error();
     }
 
-    /// Checks the schema, and makes all tables so that readers find them.
+    /// Checks the schema, and makes all tables so that readers find them. Writes nothing to a store that is up to date,
+    /// since its disk may be full.
     fn prepare(&self, path: &Path, progress: &dyn Fn(f64)) -> Result<(), StoreError> {
         let transaction = self.begin_write("prepare its tables")?;
+        let tables = || transaction.list_tables().map(Iterator::count).map_err(failed("open its tables"));
+        let tables_before = tables()?;
         let found = {
             let mut meta = transaction.open_table(META).map_err(failed("open its tables"))?;
             let found = meta.get(META_SCHEMA).map_err(failed("read its schema"))?.map(|schema| schema.value());
-            let found = found.unwrap_or(SCHEMA);
-            if found <= SCHEMA {
+            if found < Some(SCHEMA) {
                 meta.insert(META_SCHEMA, SCHEMA).map_err(failed("write its schema"))?;
             }
             found
         };
-        if found > SCHEMA {
+        if let Some(found) = found.filter(|found| *found > SCHEMA) {
             return Err(StoreError::NewerSchema { path: path.to_owned(), found, known: SCHEMA });
         }
         transaction.open_table(ACTIONS).map_err(failed("open its tables"))?;
@@ -113,7 +115,11 @@ impl RedbStore {
         LogWriter::open(&transaction).map_err(failed("open its tables"))?;
         journal::Tables::open(&transaction)?;
         let must_migrate = migration::is_due(&transaction).map_err(failed("open its tables"))?;
-        transaction.commit("prepare its tables")?;
+        if found == Some(SCHEMA) && tables()? == tables_before {
+            transaction.abort("prepare its tables")?;
+        } else {
+            transaction.commit("prepare its tables")?;
+        }
         if must_migrate { migration::run(self, progress) } else { Ok(()) }
     }
 
@@ -161,6 +167,18 @@ impl Store for RedbStore {
                 let content = serde_json::to_vec(&**entry).map_err(failed(WHAT))?;
                 let key = (entry.namespace.as_str(), entry.name.as_str());
                 table.insert(key, content.as_slice()).map_err(failed(WHAT))?;
+            }
+        }
+        transaction.commit(WHAT)
+    }
+
+    fn forget_actions(&self, names: &[(String, String)]) -> Result<(), StoreError> {
+        const WHAT: &str = "remove deleted actions";
+        let transaction = self.begin_write(WHAT)?;
+        {
+            let mut table = transaction.open_table(ACTIONS).map_err(failed(WHAT))?;
+            for (namespace, name) in names {
+                table.remove((namespace.as_str(), name.as_str())).map_err(failed(WHAT))?;
             }
         }
         transaction.commit(WHAT)

@@ -25,8 +25,8 @@ Examples:
   embermesh action create report report.js --image openwhisk/action-nodejs-v20";
 
 const UPDATE_EXAMPLES: &str = "\
-What is not given stays as it is; --param and --env together replace all parameters, --annotation
-adds to those there.
+What is not given stays as it is; --param replaces all parameters and --env all variables, and a
+note names those that go; a --param-file with {} removes both. --annotation adds to those there.
 Containers of the older revision end once they are idle; until the mesh has heard of the
 update, other nodes may still run the older one.
 

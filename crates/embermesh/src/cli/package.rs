@@ -20,7 +20,7 @@ pub(crate) enum PackageCommand {
     #[command(after_help = EXAMPLES)]
     Create(ChangeArgs),
 
-    /// Replace the parameters or the annotations of a package or a binding
+    /// Replace the parameters, the variables or the annotations of a package or a binding
     Update(ChangeArgs),
 
     /// Make a binding: another name for a package, with parameters of its own

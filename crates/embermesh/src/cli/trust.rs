@@ -24,6 +24,16 @@ pub(crate) enum EnrolCommand {
     Restore(RestoreArgs),
 }
 
+impl EnrolCommand {
+    pub(crate) fn launch(&self) -> &LaunchArgs {
+        match self {
+            Self::Init(args) => &args.launch,
+            Self::Join(args) => &args.launch,
+            Self::Restore(args) => &args.launch,
+        }
+    }
+}
+
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InitArgs {
     #[command(flatten)]
@@ -65,6 +75,10 @@ pub(crate) struct RestoreArgs {
     #[arg(value_parser = values::path())]
     pub(crate) file: PathBuf,
 
+    /// Do not ask before the backup's API keys and members become valid; nothing is asked without a terminal
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+
     #[command(flatten)]
     pub(crate) launch: LaunchArgs,
 }
@@ -78,6 +92,12 @@ pub(crate) struct TermsArgs {
     /// How long the token is valid
     #[arg(long, value_name = "DURATION", default_value = "2h", value_parser = values::duration)]
     ttl: Duration,
+}
+
+impl TermsArgs {
+    pub(crate) fn are_given(self) -> bool {
+        (self.uses, self.ttl) != (1, Duration::from_secs(2 * 3600))
+    }
 }
 
 impl From<TermsArgs> for TokenTerms {
@@ -103,6 +123,10 @@ pub(crate) enum SecurityCommand {
         /// The node's id
         #[arg(value_name = "NODE")]
         node_id: String,
+
+        /// Do not ask before the ejection of an issuer, which replaces the mesh's CA
+        #[arg(short, long)]
+        yes: bool,
     },
 
     /// Change the gossip key

@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 
 use super::code::{self, Source};
 use super::error::HintOn;
-use super::metadata::{self, Metadata};
-use super::{CommandError, Exit, kind};
+use super::metadata::{self, Metadata, Present};
+use super::{CommandError, Exit, kind, page};
 use crate::cli::action::{ActionArgs, CreateArgs, GetArgs, ListArgs, SettingsArgs, UpdateArgs};
 use crate::cli::values::ActionName;
 use crate::cli::{ActionCommand, Format};
@@ -74,8 +74,10 @@ async fn update(client: &Client, args: &UpdateArgs, output: &mut Output<'_>) -> 
     }
     // Fetch the action first: an overwriting PUT would create a missing one, and omitted settings must be kept.
     let with_code = args.file.is_none() && changes_exec;
-    let before = client.get(&format!("{}?code={with_code}", path(&args.name))).await;
-    let before = before.hint_on(StatusCode::NOT_FOUND, no_action_hint)?.parse::<Before>()?.exec;
+    let before = client.get(&format!("{}?inherit=false&code={with_code}", path(&args.name))).await;
+    let before = before.hint_on(StatusCode::NOT_FOUND, no_action_hint)?;
+    let (present, before) = (before.parse::<Present>()?, before.parse::<Before>()?.exec);
+    change.metadata.keep_other_sort(&present);
     if let Some(source) = read(args.file.as_deref(), output)? {
         let mut exec = with_new_code(&before, source, settings)?;
         keep_main(&before, &mut exec);
@@ -88,6 +90,7 @@ async fn update(client: &Client, args: &UpdateArgs, output: &mut Output<'_>) -> 
     for other in not_asked_for(&before, &answer.parse::<Action>()?, settings) {
         output.remark(&format!("note: {other}"));
     }
+    present.tell_removed(&answer.parse()?, output);
     Ok(shown)
 }
 
@@ -172,13 +175,12 @@ async fn get(client: &Client, args: &GetArgs, output: &mut Output<'_>) -> Result
 
 async fn list(client: &Client, args: &ListArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let namespace = encoded(&args.place.namespace);
-    let path = format!("/api/v1/namespaces/{namespace}/actions?limit={}&skip={}", args.limit, args.skip);
-    let answer = client.get(&path).await?;
+    let path = |limit, skip| format!("/api/v1/namespaces/{namespace}/actions?limit={limit}&skip={skip}");
+    let answer = client.get(&path(args.limit, args.skip)).await?;
     let actions: Vec<Action> = answer.parse()?;
     output.answer(&answer.body, || actions_table(&actions))?;
-    if actions.is_empty() {
-        output.remark("there are no actions; `embermesh action create NAME FILE` makes one");
-    }
+    let if_none = "there are no actions; `embermesh action create NAME FILE` makes one";
+    page::tell_the_rest(client, (args, actions.len()), path, if_none, output).await;
     Ok(Exit::Ok)
 }
 
@@ -248,6 +250,12 @@ fn show(answer: &Answer, done: &str, settings: &SettingsArgs, output: &mut Outpu
     output.answer(&answer.body, || {
         format!("{done} action {}/{} ({}, version {})", action.namespace, action.name, action.kind(), action.version)
     })?;
+    let SettingsArgs { main, concurrency, memory, timeout, metadata, .. } = settings;
+    let has_parameters = metadata.param_file.is_some() || !metadata.param.is_empty() || !metadata.env.is_empty();
+    let has_limits = concurrency.is_some() || memory.is_some() || timeout.is_some();
+    if action.kind() == "sequence" && (has_parameters || has_limits || main.is_some()) {
+        output.remark("note: a sequence ignores parameters, --env, --main and limits: set them on its components");
+    }
     if let (Some("true"), Some(secret)) = (settings.web_secure.as_deref(), action.annotation(REQUIRE_AUTH)) {
         output.remark(&format!("note: callers of its URL have to send `X-Require-Whisk-Auth: {}`", secret.to_text()));
     }

@@ -6,6 +6,7 @@ use hyper::StatusCode;
 use serde::Deserialize;
 
 use super::error::HintOn;
+use super::page::tell_the_rest;
 use super::{CommandError, Exit, poll};
 use crate::cli::ActivationCommand;
 use crate::cli::action::{ActivationArgs, ActivationListArgs, NamespaceArgs};
@@ -79,13 +80,11 @@ async fn fetch(client: &Client, args: &ActivationArgs, part: &str) -> Result<Ans
 
 async fn list(client: &Client, args: &ActivationListArgs, output: &mut Output<'_>) -> Result<(), CommandError> {
     let page = &args.page;
-    let path = list_path(&page.place, args.name.as_ref(), page.limit, page.skip);
-    let answer = client.get(&format!("{path}&unfinished=true")).await?;
+    let path = |limit, skip| format!("{}&unfinished=true", list_path(&page.place, args.name.as_ref(), limit, skip));
+    let answer = client.get(&path(page.limit, page.skip)).await?;
     let summaries: Vec<Summary> = answer.parse()?;
     output.answer(&answer.body, || summaries_table(&summaries))?;
-    if summaries.is_empty() {
-        output.remark("there are no activations to list");
-    }
+    tell_the_rest(client, (page, summaries.len()), path, "there are no activations to list", output).await;
     if let Some(nodes) = &answer.unanswered {
         output.remark(&missing(nodes));
     }
@@ -176,9 +175,14 @@ struct Unfinished {
 }
 
 impl Record {
+    /// The node at which the activation ran.
+    pub(super) fn node(&self) -> Option<String> {
+        self.annotations.iter().find(|annotation| annotation.key == "node")?.value.text()
+    }
+
     /// Whether the activation has log lines or reached a container.
     pub(super) fn ran(&self) -> bool {
-        !self.logs.is_empty() || self.annotations.iter().any(|annotation| annotation.key == "node")
+        !self.logs.is_empty() || self.node().is_some()
     }
 }
 

@@ -81,6 +81,12 @@ pub(super) fn client(
         // Anybody may listen at any other address, also on this host.
         (_, None) => None,
     };
+    if target.ca.is_some() && !base.has_tls() {
+        eprintln!("note: --ca is ignored: {base} is called without TLS");
+    }
+    if target.auth.is_some() && credentials.authorization.is_none() {
+        eprintln!("note: --auth is ignored: a key is sent only with TLS, or to this user's own secured node");
+    }
     Ok(Client::with_credentials(base, target.request_timeout, credentials))
 }
 

@@ -9,6 +9,7 @@ use embermesh_host::clock::wall_ms;
 use embermesh_host::data_dir::is_secured;
 use embermesh_host::local_nodes::{self, LocalNode};
 use embermesh_node::config::{ListenSection, NodeConfig};
+use embermesh_node::operate::own_view::OwnView;
 use embermesh_types::mesh_api::{LinkChecks, Members, Status};
 use hyper::StatusCode;
 use serde::Serialize;
@@ -68,7 +69,7 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
     let names_a_node = data_dir.is_some() || config.is_some();
     let mut args = AgentArgs { data_dir, config, engine, mesh, ..AgentArgs::default() };
     let mut local = settings::resolve(&args).ok().and_then(|config| local_nodes::running_on(&config.node.data_dir));
-    let (mut findings, mut is_running) = (Vec::new(), local.is_some());
+    let (mut findings, mut is_running, mut view) = (Vec::new(), local.is_some(), None::<OwnView>);
     if !names_a_node || local.is_some() {
         match ask_node(client, &mut findings).await {
             Ok(Status { node_id, cluster, .. }) => {
@@ -86,6 +87,7 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
                     findings.push(Finding::warning("node", found, "run `embermesh doctor` as its user, on its host"));
                 }
                 (local, is_running) = (asked, true);
+                view = get_if_offered(client, "/mesh/v1/host").await.ok().flatten();
             }
             Err(ClientError::Connect { base, .. }) if local.is_none() && base == DEFAULT_API => {}
             Err(error) => {
@@ -101,12 +103,19 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
             "start one with `embermesh init`, `join` or `agent`; a node that root started is found only with sudo";
         findings.push(Finding::warning("node", "no node runs as this user", mend));
     }
-    if let Some(node) = local {
-        args.data_dir = Some(node.data_dir);
+    if let Some(node) = &local {
+        args.data_dir = Some(node.data_dir.clone());
         args.engine.get_or_insert(node.engine);
         args.mesh.get_or_insert(node.mesh);
     }
-    match settings::resolve(&args) {
+    // The saved settings have to be readable for the next start, but the running agent's are judged.
+    let in_effect = view.as_ref().filter(|_| local.is_some()).and_then(|view| settings_in_effect(view, &args));
+    let seen = host::Seen {
+        is_running,
+        isolation: local.as_ref().and_then(|node| node.isolation.as_deref()?.parse().ok()),
+        missing_runtimes: view.filter(|_| engine.is_none()).map(|view| view.missing_runtimes),
+    };
+    match settings::resolve(&args).map(|config| in_effect.unwrap_or(config)) {
         Ok(config) => {
             let listen = planned_addresses(&args, &config, join.first()).unwrap_or_else(|| config.listen.clone());
             if !is_running {
@@ -115,9 +124,11 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
             if let Err(loss) = membership::check(&config, &args) {
                 findings.push(Finding::failed("trust", loss.found, loss.mend));
             }
+            let unread = settings::unread_file(&config.node.data_dir, &args);
+            findings.extend(unread.map(|found| Finding::warning("settings", found, "then restart the agent")));
             findings.extend(network::seeds(&join).await);
             findings.extend(network::interface_mtu(listen.mesh.ip()));
-            findings.extend(host::check(&config).await);
+            findings.extend(host::check(&config, seen).await);
             findings.extend(confinement::check(&config));
         }
         Err(error) => findings.push(Finding::failed("settings", with_causes(&error), "correct that setting")),
@@ -126,6 +137,14 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
         output.format = Format::Json;
     }
     print(findings, output)
+}
+
+/// The running agent's settings, below this command's flags. `None` if its version has other keys.
+fn settings_in_effect(view: &OwnView, args: &AgentArgs) -> Option<NodeConfig> {
+    // The configuration's readers expect the types of TOML.
+    let mut config: NodeConfig = toml::Value::try_from(&view.settings).ok()?.try_into().ok()?;
+    (config.node.data_dir, config.engine.kind, config.listen.mesh) = (args.data_dir.clone()?, args.engine?, args.mesh?);
+    Some(config)
 }
 
 /// The addresses that `init` or `join` would choose for a data folder that is no member yet.

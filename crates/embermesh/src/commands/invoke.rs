@@ -122,7 +122,8 @@ fn show(args: &InvokeArgs, record: &Record, body: &Bytes, output: &mut Output<'_
     }
     let id = &record.activation_id;
     if args.result || output.format == Format::Json {
-        output.remark(&format!("error: activation {id} failed: {}", record.response.status));
+        let at = record.node().map(|node| format!(" (on node {node})")).unwrap_or_default();
+        output.remark(&format!("error: activation {id} failed: {}{at}", record.response.status));
     }
     if record.ran() {
         let logs = activation::command("logs", &args.name.namespace, id);

@@ -1,14 +1,17 @@
 //! The parameters and annotations that a command sets on an action or a package.
 
 use embermesh_types::action::KeyValue;
-use embermesh_types::annotations::{FINAL, RAW_HTTP, REQUIRE_AUTH, WEB_EXPORT};
+use embermesh_types::annotations::{FINAL, PROVIDE_API_KEY, RAW_HTTP, REQUIRE_AUTH, WEB_EXPORT};
 use embermesh_types::json::Json;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::CommandError;
 use super::parameters::Parameters;
 use crate::cli::action::{MetadataArgs, Web};
-use crate::output::Output;
+use crate::output::{Output, visible};
+
+/// Keys that the API shows for some kinds of action, although nobody has set them.
+const DERIVED: [&str; 2] = ["_actions", PROVIDE_API_KEY];
 
 /// The parameters and annotations in a PUT body. Omitted fields stay unchanged.
 #[derive(Debug, Default, Serialize)]
@@ -17,6 +20,14 @@ pub(super) struct Metadata {
     #[serde(skip_serializing_if = "Option::is_none")]
     parameters: Option<Vec<KeyValue>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    annotations: Vec<KeyValue>,
+}
+
+/// The parameters and annotations that an entity has itself, without those that it inherits.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Present {
+    parameters: Vec<KeyValue>,
     annotations: Vec<KeyValue>,
 }
 
@@ -32,6 +43,14 @@ impl Metadata {
         parameters.extend(args.env.chunks_exact(2).map(variable));
         let replaces = args.param_file.is_some() || !parameters.is_empty();
         Ok(Self { parameters: replaces.then_some(parameters), annotations: annotations.pairs()? })
+    }
+
+    /// The API has parameters and variables in one list. Keeps the sort of which none is given.
+    pub(super) fn keep_other_sort(&mut self, present: &Present) {
+        let Some(given) = self.parameters.as_mut().filter(|given| !given.is_empty()) else { return };
+        let stays = |old: &&KeyValue| given.iter().all(|new| new.init != old.init && new.key != old.key);
+        let kept: Vec<_> = present.parameters.iter().filter(stays).cloned().collect();
+        given.extend(kept);
     }
 
     /// Sets the annotations that `wsk` sets for `--web`. They are prepended, so the user's own annotations override
@@ -52,6 +71,24 @@ impl Metadata {
 
     pub(super) fn is_empty(&self) -> bool {
         self.parameters.is_none() && self.annotations.is_empty()
+    }
+}
+
+impl Present {
+    /// Names what an update has removed. The values may be secrets, and are not shown.
+    pub(super) fn tell_removed(&self, after: &Self, output: &mut Output<'_>) {
+        for (sort, before, after, init) in [
+            ("parameters", &self.parameters, &after.parameters, false),
+            ("variables (--env)", &self.parameters, &after.parameters, true),
+            ("annotations", &self.annotations, &after.annotations, false),
+        ] {
+            let is_gone = |old: &&KeyValue| !after.iter().any(|new| new.key == old.key && new.init == init);
+            let gone = before.iter().filter(|old| old.init == init && !DERIVED.contains(&&*old.key)).filter(is_gone);
+            let names = gone.map(|old| visible(&old.key)).collect::<Vec<_>>().join(", ");
+            if !names.is_empty() {
+                output.remark(&format!("note: the update has replaced all {sort}, and removed these: {names}"));
+            }
+        }
     }
 }
 

@@ -19,6 +19,7 @@ mod mesh;
 mod metadata;
 mod node;
 mod package;
+mod page;
 mod parameters;
 mod poll;
 #[cfg(test)]

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::error::HintOn;
-use super::metadata::{self, Metadata};
-use super::{CommandError, Exit};
+use super::metadata::{self, Metadata, Present};
+use super::{CommandError, Exit, page};
 use crate::cli::action::ListArgs;
 use crate::cli::package::{ChangeArgs, PackageCommand};
 use crate::cli::values::ActionName;
@@ -51,15 +51,17 @@ async fn create(
 }
 
 async fn update(client: &Client, args: &ChangeArgs, output: &mut Output<'_>) -> Result<(), CommandError> {
-    let (name, metadata) = (&args.package.name, Metadata::of(&args.metadata, output)?);
+    let (name, mut metadata) = (&args.package.name, Metadata::of(&args.metadata, output)?);
     if metadata.is_empty() {
         return Err(CommandError::Usage(format!("nothing to update in {name}: give --param, --env or --annotation")));
     }
     // Overwriting would create a package that does not exist.
-    client.get(&path(name)).await?;
-    let answer =
-        client.send(Method::PUT, &format!("{}?overwrite=true", path(name)), Some(&metadata), client.deadline()).await?;
-    show(&answer.ok()?, "updated", output)
+    let present: Present = client.get(&format!("{}?inherit=false", path(name))).await?.parse()?;
+    metadata.keep_other_sort(&present);
+    let path = format!("{}?overwrite=true", path(name));
+    let answer = client.send(Method::PUT, &path, Some(&metadata), client.deadline()).await?.ok()?;
+    present.tell_removed(&answer.parse()?, output);
+    show(&answer, "updated", output)
 }
 
 async fn get(client: &Client, name: &ActionName, output: &mut Output<'_>) -> Result<(), CommandError> {
@@ -80,14 +82,13 @@ async fn get(client: &Client, name: &ActionName, output: &mut Output<'_>) -> Res
 
 async fn list(client: &Client, args: &ListArgs, output: &mut Output<'_>) -> Result<(), CommandError> {
     let namespace = encoded(&args.place.namespace);
-    let answer =
-        client.get(&format!("/api/v1/namespaces/{namespace}/packages?limit={}&skip={}", args.limit, args.skip)).await?;
+    let path = |limit, skip| format!("/api/v1/namespaces/{namespace}/packages?limit={limit}&skip={skip}");
+    let answer = client.get(&path(args.limit, args.skip)).await?;
     let packages: Vec<Package> = answer.parse()?;
     let rows = packages.iter().map(|p| vec![p.full_name(), p.bound_to(), p.version.clone(), utc(p.updated)]);
     output.answer(&answer.body, || table(&["PACKAGE", "BOUND TO", "VERSION", "UPDATED"], rows))?;
-    if packages.is_empty() {
-        output.remark("there are no packages; `embermesh package create NAME` makes one");
-    }
+    let if_none = "there are no packages; `embermesh package create NAME` makes one";
+    page::tell_the_rest(client, (args, packages.len()), path, if_none, output).await;
     Ok(())
 }
 

@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// Longer than an action may run, by default.
 const LONGEST_RUN_MS: u64 = 10 * 60 * 1000;
 const PAGE: u32 = 200;
-/// The page limit per poll. Activations beyond it are not shown.
+/// The page limit per poll. Activations beyond it are not shown, and a note says so.
 const MOST_PAGES: u32 = 10;
 
 pub(super) async fn run(client: &Client, args: &PollArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
@@ -61,6 +61,13 @@ async fn follow(
                 output.remark(&listed.silent.as_deref().map_or_else(|| "all nodes answer again".to_owned(), missing));
                 silent = listed.silent;
             }
+            if let Some(start) = listed.cut_at {
+                let (most, start) = (PAGE * MOST_PAGES, utc(start));
+                output.remark(&format!(
+                    "note: one poll takes {most} activations, so some that began before {start} are left out: narrow it \
+                     with --name, or use `embermesh activation list --skip`"
+                ));
+            }
             for line in listed.new {
                 show(client, args, &line, output).await?;
             }
@@ -97,6 +104,8 @@ struct Listed {
     /// The oldest first.
     new: Vec<Line>,
     silent: Option<String>,
+    /// The start of the oldest activation, if older ones that are due may have been left out.
+    cut_at: Option<u64>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -112,7 +121,10 @@ impl Seen {
     async fn look(&mut self, client: &Client, args: &PollArgs) -> Result<Listed, ClientError> {
         let list = |limit, skip| list_path(&args.place, args.name.as_ref(), limit, skip);
         let newest: Vec<Line> = client.get(&list(1, 0)).await?.parse()?;
-        let from = newest.first().map_or(0, |line| line.start.saturating_sub(LONGEST_RUN_MS));
+        let is_first = self.starts.is_none();
+        let newest_ms = newest.first().map_or(0, |line| line.start);
+        let from =
+            self.since_ms.filter(|_| is_first).unwrap_or(newest_ms).min(newest_ms).saturating_sub(LONGEST_RUN_MS);
         let (mut lines, mut silent) = (Vec::new(), None);
         for page in 0..MOST_PAGES {
             let answer = client.get(&format!("{}&since={from}", list(PAGE, page * PAGE))).await?;
@@ -124,15 +136,16 @@ impl Seen {
                 break;
             }
         }
-        let is_first = self.starts.is_none();
+        let last_of_full = lines.get((PAGE * MOST_PAGES) as usize - 1).map(|line| line.id.clone());
         let starts = self.starts.get_or_insert_default();
         starts.retain(|_, start| *start >= from);
         lines.retain(|line| starts.insert(line.id.clone(), line.start).is_none());
         if is_first {
             lines.retain(|line| self.since_ms.is_some_and(|since| line.end >= since));
         }
+        let cut_at = lines.last().filter(|line| Some(&line.id) == last_of_full.as_ref()).map(|line| line.start);
         lines.reverse();
-        Ok(Listed { new: lines, silent })
+        Ok(Listed { new: lines, silent, cut_at })
     }
 }
 
@@ -231,6 +244,21 @@ mod tests {
         line of 3
         ");
         assert_eq!((exit, remarks.as_str()), (Exit::Ok, ""));
+    }
+
+    #[tokio::test]
+    async fn a_poll_reaches_as_far_back_as_it_is_asked_and_knows_where_it_was_cut() {
+        let server = TestServer::start(|_, before| {
+            let page = (0..200).map(|n| record(200 * before as u64 + n, BEGAN, BEGAN));
+            Reply::Json(200, Value::from_iter(page).to_string())
+        })
+        .await;
+        let place = crate::cli::action::NamespaceArgs { namespace: "_".to_owned() };
+        let args = PollArgs { name: None, since: None, exit: None, place };
+        let mut seen = Seen { since_ms: Some(LONGEST_RUN_MS + 7), starts: None };
+        let listed = seen.look(&server.client(Duration::from_secs(20)), &args).await.unwrap();
+        assert_eq!((listed.new.len(), listed.cut_at), (2_000, Some(BEGAN)));
+        assert!(server.received()[1].line.ends_with("&since=7"));
     }
 
     #[tokio::test]

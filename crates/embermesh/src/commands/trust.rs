@@ -4,14 +4,15 @@ use std::path::Path;
 
 use embermesh_node::security::trust::views::{Changed, NewToken, NodeRequest, RotateRequest, TrustView};
 use embermesh_node::security::trust::{Token, TokenTerms};
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use serde_json::json;
 
 use super::{CommandError, Exit};
 use crate::cli::trust::{SecurityCommand, TokenCommand, TrustCommand};
-use crate::client::{Client, encoded};
+use crate::client::{Client, ClientError, encoded};
 use crate::enrol::join_line;
 use crate::output::{Output, details, table, utc};
+use crate::question;
 use crate::secret_file::SecretFile;
 
 const TRUST: &str = "/mesh/v1/trust";
@@ -27,9 +28,11 @@ pub(super) async fn run(
         }
         SecurityCommand::Backup { file, overwrite } => return backup(client, &file, overwrite, output).await,
         SecurityCommand::Trust(TrustCommand::Status) => return status(client, output).await,
-        SecurityCommand::Eject { node_id } => {
-            ("eject", format!("{node_id} is ejected"), json!(NodeRequest { node_id }))
-        }
+        SecurityCommand::Eject { node_id, yes } => (
+            if yes { "eject" } else { "eject?keep_ca=true" },
+            format!("{node_id} is ejected"),
+            json!(NodeRequest { node_id }),
+        ),
         SecurityCommand::Rotate { certificates } => {
             let also = if certificates { ", and all nodes renew their certificates" } else { "" };
             ("rotate", format!("the gossip key has changed{also}"), json!(RotateRequest { certificates }))
@@ -39,7 +42,16 @@ pub(super) async fn run(
         }
         SecurityCommand::Trust(TrustCommand::Seal) => ("seal", "the mesh refuses plaintext".to_owned(), json!({})),
     };
-    let answer = client.post(&format!("{TRUST}/{path}"), &body).await?.ok()?;
+    let answer = match client.post(&format!("{TRUST}/{path}"), &body).await {
+        Err(ClientError::Api { status: StatusCode::PRECONDITION_FAILED, error, .. }) => {
+            output.remark(&format!("warning: {error}"));
+            if question::goes_on() != Some(true) {
+                return Err(CommandError::Conflict("no node was ejected: to go on, repeat this with --yes".to_owned()));
+            }
+            client.post(&format!("{TRUST}/eject"), &body).await?
+        }
+        answer => answer?,
+    };
     let Changed { unconfirmed, new_ca_pin } = answer.parse()?;
     output.answer(&answer.body, || done)?;
     if !unconfirmed.is_empty() {

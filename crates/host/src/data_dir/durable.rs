@@ -13,6 +13,23 @@ pub fn write_durably(path: &Path, content: &[u8]) -> io::Result<()> {
     file.commit()
 }
 
+/// Like `write_durably`, but needs no room on the disk if the file has that content already.
+pub fn write_if_changed(path: &Path, content: &[u8]) -> io::Result<()> {
+    if fs::read(path).is_ok_and(|present| present == content) { Ok(()) } else { write_durably(path, content) }
+}
+
+/// Whether a write failed for want of room.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Writes over the start of a file, which takes no new block. Only a write within one sector is atomic.
+pub(super) fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = File::options().write(true).open(path)?;
+    file.write_all(content)?;
+    file.sync_all()
+}
+
 /// A file that has a temporary name until it is committed. Dropping it earlier deletes it.
 #[derive(Debug)]
 pub struct DurableFile {

@@ -158,9 +158,14 @@ fn still_at(path: &Path, file: &File) -> io::Result<bool> {
 }
 
 fn write_holder(file: &mut File, text: &str) -> io::Result<()> {
-    file.set_len(0)?;
+    // Emptying the file first would give its block away.
     file.rewind()?;
-    file.write_all(text.as_bytes())
+    match file.write_all(text.as_bytes()) {
+        Ok(()) => file.set_len(text.len() as u64),
+        // The lock holds without its text.
+        Err(error) if super::is_full(&error) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 fn read_holder(file: File) -> String {

@@ -3,7 +3,7 @@
 
 mod specs;
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use super::ActionError;
 use super::registry::Registry;
 use crate::security::trust::upkeep::InheritedEntries;
 
-/// Code that no action has used for this long is removed at startup.
+/// Any code that no action has used for this long is removed, even if this node never knew its action.
 const UNUSED_CODE: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of concurrent code downloads for replication.
 const DOWNLOADS: usize = 2;
@@ -28,6 +28,10 @@ pub(crate) struct Catalog {
     registry: Registry,
     specs: Specs,
     codes: CodeStore,
+    /// Shared by changes from storing their code until their entry is known, and held alone to remove code.
+    adding: RwLock<()>,
+    /// The store's total uptime when this node started.
+    ran_ms: u64,
     downloads: Semaphore,
     /// Whether the code of some actions was missing at startup.
     lacked_code: bool,
@@ -44,20 +48,43 @@ impl Catalog {
         store: &dyn Store,
         blocking: Blocking,
     ) -> Result<Arc<Self>, StoreError> {
-        match codes.forget_unused(&registry.code_in_use(), store.ran_ms()?, UNUSED_CODE) {
-            Ok(0) => {}
-            Ok(files) => tracing::info!(files, "removed unused action code"),
-            Err(error) => tracing::warn!(%error, "could not remove unused action code"),
-        }
-        Ok(Arc::new(Self {
+        let catalog = Self {
             lacked_code: registry.code_in_use().iter().any(|hash| !codes.has(hash)),
             registry,
             specs: Specs::default(),
             codes,
+            adding: RwLock::default(),
+            ran_ms: store.ran_ms()?,
             downloads: Semaphore::new(DOWNLOADS),
             storing: Arc::default(),
             blocking,
-        }))
+        };
+        catalog.remove_long_unused_code(Duration::ZERO);
+        Ok(Arc::new(catalog))
+    }
+
+    /// No code is removed while the guard lives. Blocks.
+    pub(super) fn hold_code(&self) -> RwLockReadGuard<'_, ()> {
+        self.adding.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Removes the code of deleted and replaced actions, one call after it was released. Blocks.
+    pub(super) fn remove_released_code(&self) {
+        let _alone = self.adding.write().unwrap_or_else(PoisonError::into_inner);
+        for error in self.registry.take_unused_code().iter().filter_map(|hash| self.codes.remove(hash).err()) {
+            tracing::warn!(%error, "could not remove unused action code");
+        }
+    }
+
+    /// Looks at every file. Blocks.
+    pub(super) fn remove_long_unused_code(&self, uptime: Duration) {
+        let _alone = self.adding.write().unwrap_or_else(PoisonError::into_inner);
+        let now_ms = self.ran_ms.saturating_add(u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX));
+        match self.codes.forget_unused(&self.registry.code_in_use(), now_ms, UNUSED_CODE) {
+            Ok(0) => {}
+            Ok(files) => tracing::info!(files, "removed unused action code"),
+            Err(error) => tracing::warn!(%error, "could not remove unused action code"),
+        }
     }
 
     pub(crate) fn registry(&self) -> &Registry {

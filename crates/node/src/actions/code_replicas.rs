@@ -67,6 +67,7 @@ impl From<CodeError> for DownloadError {
 impl Actions {
     /// Handles a peer's request to store a copy of the code.
     pub(crate) async fn on_keep_code(self: &Arc<Self>, hash: &str, from: &NodeId) -> Result<(), tonic::Status> {
+        self.registry().keep_code(hash);
         let (actions, hash, from) = (self.clone(), hash.to_owned(), from.clone());
         // The download continues if the peer cancels its request.
         let stored = Detached::new(async move {

@@ -24,7 +24,7 @@ use crate::config::NodeConfig;
 use crate::context::Context;
 use crate::peers::membership::Membership;
 
-pub(crate) use queries::{Gathered, RecordsError, Scope, Sought};
+pub(crate) use queries::{Gathered, Listed, RecordsError, Scope, Sought};
 pub(crate) use remote::Pieces;
 
 /// How long a query waits for records that are about to be stored. Exceeds the timeouts for local and remote log lines.

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use embermesh_types::action::{ActionEntry, KeyValue, Kind, Limits, UnknownKind};
+use embermesh_types::action::{ActionEntry, Further, KeyValue, Kind, Limits, UnknownKind};
 use embermesh_types::annotations::PROVIDE_API_KEY;
 use embermesh_types::json::Json;
 use embermesh_types::name::{self, EntityName};
@@ -42,6 +42,7 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
             concurrency: limits.concurrency,
             logs: limits.logs,
         },
+        further_limits: limits.further,
         parameters: request.parameters.map(entities::compact),
         annotations: request.annotations.map(|sent| entities::user_annotations(sent, EXEC)),
         components: exec.components.map(|names| names.iter().map(|name| component(name, own_namespace)).collect()),
@@ -177,6 +178,8 @@ struct AskedLimits {
     timeout: Option<u64>,
     concurrency: Option<u32>,
     logs: Option<u64>,
+    #[serde(flatten)]
+    further: Further,
 }
 
 /// Base64 has no escapes, so a large archive is borrowed from the body instead of copied.

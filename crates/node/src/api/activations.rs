@@ -8,10 +8,10 @@ use http::StatusCode;
 use serde_json::json;
 
 use super::error::ApiError;
-use super::query::Query;
+use super::query::{Query, with_next_skip};
 use super::request::{Answer, Request, json, json_large};
 use super::{Shared, unanswered};
-use crate::activations::records::{Gathered, Scope, Sought};
+use crate::activations::records::{Gathered, Listed, Scope, Sought};
 
 const ID_DIGITS: usize = 32;
 
@@ -24,16 +24,17 @@ pub(super) async fn list(front: Shared, request: Request) -> Answer {
             (json(StatusCode::OK, &json!({ "activations": count.found })), count.unanswered)
         }
         Listing::Records => {
-            let mut records = front.node.records.list_whole_records(scope, &filter).await?;
-            records.found = records.found.into_iter().map(shown).collect();
-            let about_bytes = records.found.iter().map(|record| record.approximate_bytes()).sum();
-            (json_large(StatusCode::OK, records.found, about_bytes).await, records.unanswered)
+            let Listed { lines, unanswered, next_skip } = front.node.records.list_whole_records(scope, &filter).await?;
+            let records: Vec<_> = lines.into_iter().map(shown).collect();
+            let about_bytes = records.iter().map(|record| record.approximate_bytes()).sum();
+            (with_next_skip(json_large(StatusCode::OK, records, about_bytes).await, next_skip), unanswered)
         }
         Listing::Summaries { unfinished } => {
-            let mut summaries = front.node.records.list_records(scope, &filter, unfinished).await?;
-            summaries.found.iter_mut().for_each(|summary| strip_package(&mut summary.name));
-            let about_bytes = 512 * summaries.found.len();
-            (json_large(StatusCode::OK, summaries.found, about_bytes).await, summaries.unanswered)
+            let Listed { mut lines, unanswered, next_skip } =
+                front.node.records.list_records(scope, &filter, unfinished).await?;
+            lines.iter_mut().for_each(|summary| strip_package(&mut summary.name));
+            let about_bytes = 512 * lines.len();
+            (with_next_skip(json_large(StatusCode::OK, lines, about_bytes).await, next_skip), unanswered)
         }
     };
     let mut answer = answer?;

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::Shared;
 use super::error::ApiError;
+use super::query::with_next_skip;
 use super::request::{Answer, Request, json, json_sized};
 use crate::actions::ActionError;
 use crate::actions::registry::{ActionChange, MAX_METADATA_BYTES, RegistryError};
@@ -29,7 +30,8 @@ pub(super) fn list<'a, T: Serialize>(
         return json(StatusCode::OK, &json!({ collection: entries.len() }));
     }
     let summaries: Vec<T> = entries.iter().skip(page.skip).take(page.limit).map(|entry| summary(entry)).collect();
-    json_sized(StatusCode::OK, &summaries, 512 * summaries.len())
+    let next_skip = Some(page.skip.saturating_add(page.limit)).filter(|next| *next < entries.len());
+    with_next_skip(json_sized(StatusCode::OK, &summaries, 512 * summaries.len()), next_skip)
 }
 
 /// Creates or updates the entity that the path names. Callers detach it: a client that hangs up must not leave half a

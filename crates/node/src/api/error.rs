@@ -298,6 +298,7 @@ fn registry_status(error: &RegistryError) -> StatusCode {
         | RegistryError::BadInitParameter { .. }
         | RegistryError::UnsupportedAnnotation { .. }
         | RegistryError::OutOfRange { .. }
+        | RegistryError::UnsupportedLimit { .. }
         | RegistryError::NotConcurrent { .. }
         | RegistryError::KindMissing
         | RegistryError::CodeMissing { .. }

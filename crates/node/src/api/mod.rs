@@ -174,6 +174,7 @@ fn mesh_routes() -> Vec<Route<Front>> {
         route(POST, "/mesh/v1/leave", Administer, nodes::leave),
         route(POST, "/mesh/v1/undrain", Administer, nodes::undrain),
         route(GET, "/mesh/v1/links", Administer, nodes::links),
+        route(GET, "/mesh/v1/host", Administer, nodes::host),
         route(GET, "/mesh/v1/nodes/{node}/status", Administer, nodes::status),
         route(GET, "/mesh/v1/nodes/{node}/events", Administer, events::events),
         route(POST, "/mesh/v1/nodes/{node}/drain", Administer, nodes::drain),

@@ -46,3 +46,7 @@ pub(super) async fn forget(front: Shared, mut request: Request) -> Answer {
 pub(super) async fn links(front: Shared, _request: Request) -> Answer {
     json(StatusCode::OK, &links::check(&front.node.membership).await)
 }
+
+pub(super) async fn host(front: Shared, _request: Request) -> Answer {
+    json(StatusCode::OK, &front.node.operations.own_view().await)
+}

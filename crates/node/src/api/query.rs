@@ -7,6 +7,7 @@ use embermesh_types::quantity;
 use embermesh_types::text::as_truth;
 
 use super::error::ApiError;
+use super::request::Answer;
 
 /// The maximum page size, which `limit=0` selects.
 const MAX_LIMIT: u64 = 200;
@@ -90,6 +91,14 @@ impl<'a> Query<'a> {
             skip: usize::try_from(skip).unwrap_or(usize::MAX),
         })
     }
+}
+
+/// Says where the next page begins, if the list goes on. The body stays the bare array that OpenWhisk's clients expect.
+pub(super) fn with_next_skip(mut answer: Answer, next_skip: Option<usize>) -> Answer {
+    if let (Ok(page), Some(skip)) = (&mut answer, next_skip) {
+        page.headers.append_number("x-embermesh-next-skip", skip as u64);
+    }
+    answer
 }
 
 #[cold]

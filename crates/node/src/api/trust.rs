@@ -33,7 +33,12 @@ pub(super) async fn revoke_token(front: Shared, request: Request) -> Answer {
 }
 
 pub(super) async fn eject(front: Shared, request: Request) -> Answer {
+    // In the query, because older nodes refuse unknown fields of the body.
+    let keeps_ca = request.query().flag("keep_ca", false)?;
     let (trust, NodeRequest { node_id }) = (secured(&front)?, read(request).await?);
+    if keeps_ca {
+        trust.check_ejection_keeps_ca(&node_id)?;
+    }
     let before = trust.ca_pin();
     let unconfirmed = trust.eject(node_id).await?;
     let new_ca_pin = Some(trust.ca_pin()).filter(|pin| *pin != before).map(|pin| pin.to_string());
@@ -57,6 +62,7 @@ pub(super) async fn seal(front: Shared, _request: Request) -> Answer {
 pub(super) fn status_of(error: &TrustError) -> StatusCode {
     match error {
         TrustError::NoMember(_) | TrustError::NoToken(_) => StatusCode::NOT_FOUND,
+        TrustError::ReplacesCa(_) => StatusCode::PRECONDITION_FAILED,
         TrustError::UselessToken => StatusCode::BAD_REQUEST,
         TrustError::Disk { .. } | TrustError::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
         TrustError::Crypto(_) => StatusCode::INTERNAL_SERVER_ERROR,

@@ -167,7 +167,7 @@ impl Invoker {
     ) {
         let first = self.ask(&activation, true);
         if let StepOutput::Now(Assignment::Refused(refusal)) = &first
-            && let Err(error) = self.refused(&activation, *refusal)
+            && let Err(error) = self.refused(&activation, *refusal, &[])
         {
             self.note_refusal(&activation, &error);
             self.context.step(Input::BodyDropped { activation: activation.id });

@@ -158,9 +158,11 @@ impl Node {
                 .with_keyring(keyring.clone());
         let codes = CodeStore::with_limit(data_dir.code_dir(), config.limits.code_max.bytes())?;
         let catalog = Catalog::open(registry, codes, store.as_ref(), blocking)?;
-        let writer = Records::start_writer(&config, store.clone(), blocking)?;
         let (votes, replicated) = replication::load(store.copies())?;
-        let (journal, mut pending) = Journal::start(store, JournalOptions { blocking, ..JournalOptions::default() })?;
+        let (journal, mut pending) =
+            Journal::start(store.clone(), JournalOptions { blocking, ..JournalOptions::default() })?;
+        // After the reads: on a full disk the writer's first write closes the store for a moment.
+        let writer = Records::start_writer(&config, store, blocking)?;
         let id = NodeId::new(&config.node.id);
         let mut core = embermesh_core::Node::new(id.clone(), epoch, protocol.clone(), epoch.0);
         let history = match (history, &config.node.history) {
@@ -306,6 +308,7 @@ impl Parts {
             save_periodically(context.identity(), membership.peers(), context.lifecycle()).await;
         });
         self.spawn(|parts| async move { parts.actions.restore_copies().await });
+        self.spawn(|parts| async move { parts.actions.remove_unused_code().await });
         if self.context.config().journal.copies > 1 {
             self.spawn(|parts| async move { parts.records.restore_copies().await });
         }

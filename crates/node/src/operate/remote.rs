@@ -93,8 +93,8 @@ impl<'a> Member<'a> {
         let reply =
             timeout(wait, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded(format!("waited {wait:?}"))));
         reply.map(Response::into_inner).map_err(|status| match status.code() {
-            Code::NotFound => OperatorError::NotFound(status.message().to_owned()),
-            Code::FailedPrecondition => OperatorError::Conflict(status.message().to_owned()),
+            Code::NotFound => OperatorError::NotFound(format!("node {id}: {}", status.message())),
+            Code::FailedPrecondition => OperatorError::Conflict(format!("node {id} refuses: {}", status.message())),
             Code::Unimplemented => OperatorError::Conflict(format!(
                 "node {id} runs an older version that takes no commands from peers: give the command on its host"
             )),

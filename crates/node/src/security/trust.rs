@@ -127,6 +127,15 @@ impl Trust {
         self.change(move |own| own.eject(&node)).await
     }
 
+    /// Fails if the node can't be ejected, or only with a new CA. Changes nothing.
+    pub fn check_ejection_keeps_ca(&self, node: &str) -> Result<(), TrustError> {
+        let current = self.keyring.current();
+        let mut trial = current.credentials.clone();
+        trial.eject(node)?;
+        let is_kept = trial.membership().authority().key == current.membership().authority().key;
+        if is_kept { Ok(()) } else { Err(TrustError::ReplacesCa(node.to_owned())) }
+    }
+
     /// Replaces the gossip key. With `certificates`, every node also renews its certificate.
     pub async fn rotate(&self, certificates: bool) -> Result<Unconfirmed, TrustError> {
         self.change(move |own| {

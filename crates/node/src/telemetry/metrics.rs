@@ -115,6 +115,9 @@ impl Metrics {
         for (name, text) in COUNTERS {
             r.describe_counter(name.into(), None, text.into());
         }
+        for (name, text) in GAUGES {
+            r.describe_gauge(name.into(), None, text.into());
+        }
         let served = |how| counter(r, "embermesh_activations_total", "served", how);
         Self {
             served: [served("local"), served("leased"), served("leased_new"), served("resumed"), served("cold")],
@@ -278,6 +281,18 @@ const COUNTERS: [(&str, &str); 20] = [
     ("embermesh_journal_steps_total", "Acceptances, dispatches and completions written to the journal."),
     ("embermesh_core_entered_total", "Times that the protocol's core was entered: twice by a warm call."),
     ("embermesh_records_dropped_total", "Activation records that the store could not keep up with."),
+];
+
+const GAUGES: [(&str, &str); 9] = [
+    ("embermesh_queued_activations", "Activations that wait at this node for a slot."),
+    ("embermesh_running_activations", "Runs in this node's containers, including those for peers."),
+    ("embermesh_owed_activations", "Activations that this node accepted with a 202, and that have no record yet."),
+    ("embermesh_journal_copies", "Journal entries that this node holds as the backup of a peer."),
+    ("embermesh_disputed_activations", "Accepted activations that wait for a vote on which node runs them."),
+    ("embermesh_containers", "This node's containers, in any state."),
+    ("embermesh_container_memory_bytes", "Memory that this node's containers are charged."),
+    ("embermesh_peers", "Live peers."),
+    ("embermesh_certificate_expiry_timestamp_seconds", "When this node's certificate expires; 0 in an open mesh."),
 ];
 
 #[cfg(test)]

@@ -17,20 +17,31 @@ use nix::unistd::{AccessFlags, access, geteuid};
 use super::Finding;
 use crate::agent::OWN_PROGRAM;
 use crate::host_node;
+use crate::launch::systemd;
 use crate::output::{human_bytes, human_duration, utc};
 
 pub(super) const SET_CLOCK: &str = "turn time synchronisation on: `timedatectl set-ntp true`";
 const CLOCK_SLACK: Duration = Duration::from_secs(60);
 const DOCKER_TIMEOUT_SECS: u64 = 5;
+/// Where systemd looks for programs, unless the unit says otherwise.
+const SERVICE_PATH: [&str; 4] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin"];
+const INSTALL: &str = "install it in the agent's PATH to run such actions; `systemctl edit` changes that of a service";
 
-pub(super) async fn check(config: &NodeConfig) -> Vec<Finding> {
+/// What a running agent has found itself. It counts instead of this command's probes.
+pub(super) struct Seen {
+    pub(super) is_running: bool,
+    pub(super) isolation: Option<Isolation>,
+    pub(super) missing_runtimes: Option<Vec<String>>,
+}
+
+pub(super) async fn check(config: &NodeConfig, seen: Seen) -> Vec<Finding> {
     let data_dir = path::absolute(&config.node.data_dir).unwrap_or_default();
     // A missing data folder would be created here.
     let existing = data_dir.ancestors().find(|folder| folder.exists()).unwrap_or(Path::new("/"));
     let mut findings = vec![clock(&data_dir), rights(&data_dir, existing), disk(existing, config)];
     match config.engine.kind {
         EngineKind::Docker => findings.push(docker(&config.docker.socket).await),
-        EngineKind::Process => findings.extend(process_engine().unwrap_or_else(|error| {
+        EngineKind::Process => findings.extend(process_engine(seen).unwrap_or_else(|error| {
             vec![Finding::failed("engine", error.to_string(), "mend that cause, or use --engine docker")]
         })),
     }
@@ -124,27 +135,27 @@ async fn docker(socket: &Path) -> Finding {
     }
 }
 
-fn process_engine() -> anyhow::Result<Vec<Finding>> {
+fn process_engine(seen: Seen) -> anyhow::Result<Vec<Finding>> {
     // An engine clears its folders, so it must not get those of a node.
     let scratch = tempfile::tempdir()?;
     let roots = ["containers", "spare"].map(|name| scratch.path().join(name));
     let engine = ProcessEngine::new(ProcessEngineConfig::new(OWN_PROGRAM, roots, "doctor", ""))?;
-    let mut findings = vec![match engine.isolation() {
+    let mut findings = vec![match seen.isolation.unwrap_or(engine.isolation()) {
         Isolation::ProcessGroup => Finding::warning(
             "engine",
-            "this user can't create PID namespaces, so processes of an action may outlive its container",
+            "the agent can't create PID namespaces, so processes of an action may outlive its container",
             "run as root, allow user namespaces (sysctl user.max_user_namespaces), or use --engine docker",
         ),
         isolation => Finding::ok("engine", format!("containers are processes, isolated by {isolation}")),
     }];
-    for (runtime, package) in [(Runtime::Python, "python3"), (Runtime::NodeJs, "nodejs")] {
-        if let Err(error) = engine.supports(runtime, 1) {
-            findings.push(Finding::warning(
-                "engine",
-                error.to_string(),
-                format!("install {package} to run such actions"),
-            ));
-        }
-    }
+    let will_be_service = !seen.is_running && systemd::unavailable().is_none();
+    let probe = |(runtime, program): (Runtime, &str)| match engine.supports(runtime, 1) {
+        Err(error) => Some(error.to_string()),
+        Ok(()) => (will_be_service && !SERVICE_PATH.iter().any(|folder| Path::new(folder).join(program).is_file()))
+            .then(|| format!("`{program}` is on this shell's PATH, but not on that of a service")),
+    };
+    let probed = || [(Runtime::Python, "python3"), (Runtime::NodeJs, "node")].into_iter().filter_map(probe).collect();
+    let missing = seen.missing_runtimes.unwrap_or_else(probed);
+    findings.extend(missing.into_iter().map(|found| Finding::warning("engine", found, INSTALL)));
     Ok(findings)
 }

@@ -73,7 +73,11 @@ pub(super) fn open_ports(status: &Status, links: &[LinkCheck]) -> Vec<Finding> {
         }
     }
     if findings.is_empty() {
-        let found = format!("mesh {}, API {}; peers reached: {}", status.mesh_addr, status.api_addr, links.len());
+        let rest = match (status.peers_live as usize).saturating_sub(links.len()) {
+            0 => String::new(),
+            more => format!(", not checked: {more}"),
+        };
+        let found = format!("mesh {}, API {}; peers reached: {}{rest}", status.mesh_addr, status.api_addr, links.len());
         findings.push(Finding::ok("ports", found));
     }
     findings.extend(status.gossip_buffer.iter().map(|mend| Finding::warning("ports", "the UDP buffer is small", mend)));

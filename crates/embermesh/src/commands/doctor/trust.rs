@@ -1,4 +1,4 @@
-//! The check of a secured node's certificate, and of its mesh's seal.
+//! The check of a secured node's certificate, and of its mesh's seal and issuers.
 
 use embermesh_node::security::trust::views::TrustView;
 
@@ -17,7 +17,15 @@ pub(super) fn check(view: &TrustView, now_ms: u64) -> Vec<Finding> {
         let found = format!("unsigned actions are accepted until an issuer has those of {}", view.unlisted.join(", "));
         Finding::warning("trust", found, "start these nodes and the issuers, or eject those that are gone")
     });
-    open.or(unlisted).into_iter().chain([certificate(view.certificate_expires_ms, now_ms)]).collect()
+    let issuers: Vec<_> = view.nodes.iter().filter(|node| node.role == "issuer").collect();
+    let lone = (issuers.len() == 1).then(|| {
+        let found =
+            format!("{} is the only issuer: without it no node joins, and certificates expire", issuers[0].node_id);
+        let mend =
+            "there, run `embermesh trust add-issuer NODE`, or keep a fresh `embermesh backup FILE` off that host";
+        Finding::warning("trust", found, mend)
+    });
+    open.or(unlisted).into_iter().chain(lone).chain([certificate(view.certificate_expires_ms, now_ms)]).collect()
 }
 
 fn certificate(expires_ms: u64, now_ms: u64) -> Finding {

@@ -105,14 +105,14 @@ async fn update_changes_only_what_is_given_and_creates_nothing() {
     let ran = run_line(&server.url, "action update hello --memory 512").await;
     assert_eq!(ran.answers, "updated action guest/hello (python:3, version 0.0.2)\n");
     let asked = server.received();
-    assert_eq!(asked[0].line, "GET /api/v1/namespaces/_/actions/hello?code=false");
+    assert_eq!(asked[0].line, "GET /api/v1/namespaces/_/actions/hello?inherit=false&code=false");
     assert_eq!(asked[1].line, "PUT /api/v1/namespaces/_/actions/hello?overwrite=true&code=false");
     assert_eq!(asked[1].body, json!({"limits": {"memory": 512}}));
 
     let ran = run_line(&server.url, "action update hello --main other").await;
     assert_eq!(ran.exit, Exit::Ok, "{ran:?}");
     let asked = server.received();
-    assert_eq!(asked[2].line, "GET /api/v1/namespaces/_/actions/hello?code=true");
+    assert_eq!(asked[2].line, "GET /api/v1/namespaces/_/actions/hello?inherit=false&code=true");
     assert_eq!(asked[3].body, json!({"exec": {"kind": "python:3", "binary": false, "main": "other"}}));
 
     let folder = tempfile::tempdir().unwrap();

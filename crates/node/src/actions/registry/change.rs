@@ -1,8 +1,9 @@
 //! Validates a user's change and builds the entry's next revision from it.
 
 use embermesh_store::code::is_hash;
-use embermesh_types::action::{ActionEntry, Collection, EntryRevision, KeyValue, Kind, Limits};
+use embermesh_types::action::{ActionEntry, Collection, EntryRevision, Further, KeyValue, Kind, Limits};
 use embermesh_types::name::EntityName;
+use serde_json::Value;
 
 use super::references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
 use super::{RegistryError, RegistryLimits, annotation_checks, name_checks};
@@ -27,6 +28,8 @@ pub struct ActionChange {
     /// Only for kind `blackbox`.
     pub image: Option<String>,
     pub limits: LimitsChange,
+    /// Limits that this version does not know. A client may only send back what a newer version has stored.
+    pub further_limits: Further,
     /// Replaces all parameters.
     pub parameters: Option<Vec<KeyValue>>,
     /// Replaces a package's annotations. An action keeps its other annotations, except for `drop_annotations`.
@@ -79,6 +82,10 @@ impl ActionChange {
             (None, _) => None,
         };
         let old = before.map(|b| b.limits.clone()).unwrap_or_default();
+        let is_new = |(name, value): &(&String, &Value)| !value.is_null() && old.further.get(*name) != Some(*value);
+        if let Some((name, _)) = self.further_limits.iter().find(is_new) {
+            return Err(RegistryError::UnsupportedLimit { name: name.chars().take(80).collect() });
+        }
         let limits = Limits {
             memory: self.limits.memory.unwrap_or(old.memory),
             timeout: self.limits.timeout.unwrap_or(old.timeout),

@@ -15,6 +15,8 @@ pub enum RegistryError {
     BadName { what: &'static str, name: String },
     #[error("{limit} {value} {unit} is out of range: use {min} to {max} {unit}")]
     OutOfRange { limit: &'static str, value: u64, min: u64, max: u64, unit: &'static str },
+    #[error("the limit `{}` is not supported: leave it out, and use memory, timeout, concurrency or logs", .name.escape_debug())]
+    UnsupportedLimit { name: String },
     #[error(
         "kind {kind} runs one activation at a time, and concurrency {concurrency} was asked for: use 1, or a kind that allows more (native:1, python:3, nodejs:20)"
     )]
@@ -42,7 +44,7 @@ pub enum RegistryError {
     #[error("annotation {key} is {value}: give {expected}")]
     BadAnnotation { key: &'static str, value: String, expected: &'static str },
     #[error(
-        "the registry is full: it holds {entries} actions, deleted ones counted; raise limits.actions_max on every node"
+        "the registry is full: it holds {entries} actions and packages; delete some, or raise limits.actions_max on every node"
     )]
     Full { entries: usize },
     #[error("action `{namespace}/{name}` has used up its revisions: choose another name")]

@@ -1,10 +1,10 @@
 //! All actions, sequences and packages that this node knows, whether created here or at a peer.
 //!
 //! Every node knows every action. A change becomes durable at one node and then spreads by gossip and anti-entropy. The
-//! higher revision wins on every node, so the order of arrival doesn't matter. Deleted actions stay as tombstones.
-//! Reads never wait for the disk. Changes block and belong on a blocking thread.
+//! higher revision wins on every node, so the order of arrival doesn't matter. Deleted actions stay as tombstones, up
+//! to a fixed number. Reads never wait for the disk. Changes block and belong on a blocking thread.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use embermesh_store::{Store, StoreError};
@@ -18,17 +18,23 @@ mod authorship;
 mod change;
 mod error;
 mod inventory;
+mod known;
 mod name_checks;
 mod references;
 pub(crate) mod wire;
 
 use embermesh_types::action::{ActionEntry, Collection, EntryRevision};
 use embermesh_types::name::EntityName;
+use known::Known;
 
 pub use change::{ActionChange, BUILTINS, CodeRef, LimitsChange, MAX_METADATA_BYTES};
 pub use error::RegistryError;
 pub use name_checks::check_name;
 pub use references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
+
+/// A node that misses more deletions than this may bring the oldest of them back. It is no setting, because nodes that
+/// keep different tombstones never agree on a digest.
+const TOMBSTONES_MAX: usize = 50_000;
 
 /// The registry. One for the node, shared.
 #[derive(Debug)]
@@ -51,8 +57,9 @@ pub struct RegistryLimits {
     pub timeout_max_ms: u64,
     pub concurrency_max: u32,
     pub code_max_bytes: u64,
-    /// The most entries, including tombstones.
+    /// The most actions and packages that are not deleted.
     pub actions_max: usize,
+    pub tombstones_max: usize,
 }
 
 impl From<&LimitsSection> for RegistryLimits {
@@ -64,6 +71,7 @@ impl From<&LimitsSection> for RegistryLimits {
             concurrency_max: limits.concurrency_max,
             code_max_bytes: limits.code_max.bytes(),
             actions_max: limits.actions_max as usize,
+            tombstones_max: TOMBSTONES_MAX,
         }
     }
 }
@@ -91,7 +99,7 @@ impl Registry {
     ) -> Result<Self, StoreError> {
         let mut known = Known::default();
         for entry in store.load_actions()? {
-            known.put(Arc::new(entry));
+            known.put(Arc::new(entry), limits.tombstones_max);
         }
         Ok(Self {
             store,
@@ -239,15 +247,16 @@ impl Registry {
                 }
             };
             let before = known.get(&entry.namespace, &entry.name);
-            if before.is_some_and(|before| before.revision >= entry.revision) {
+            let is_too_old = || known.is_too_old(&entry, self.limits.tombstones_max);
+            if before.map_or_else(is_too_old, |before| before.revision >= entry.revision) {
                 continue;
             }
-            if before.is_none() && known.size >= self.limits.actions_max {
+            if !entry.deleted && before.is_none_or(|before| before.deleted) && known.size >= self.limits.actions_max {
                 merged.refused.push(RegistryError::Full { entries: known.size });
                 continue;
             }
             let entry = Arc::new(entry);
-            known.put(Arc::clone(&entry));
+            known.put(Arc::clone(&entry), self.limits.tombstones_max);
             known.unstored.insert((entry.namespace.clone(), entry.name.clone()));
             merged.newer.push(entry);
         }
@@ -259,18 +268,32 @@ impl Registry {
         !self.read().unstored.is_empty()
     }
 
-    /// Persists the entries merged from peers. After an error they stay pending for the next call. Blocks.
+    /// Persists the entries merged from peers, and removes forgotten tombstones from the store. After an error both stay
+    /// pending for the next call. Blocks.
     pub fn store_merged(&self) -> Result<(), StoreError> {
         let _serial = self.serialise();
-        let taken: Vec<_> = {
-            let known = self.read();
-            known.unstored.iter().filter_map(|(namespace, name)| known.get(namespace, name).cloned()).collect()
-        };
+        let (mut taken, mut forgotten) = (Vec::new(), Vec::new());
+        let known = self.read();
+        for name in &known.unstored {
+            match known.get(&name.0, &name.1) {
+                Some(entry) => taken.push(Arc::clone(entry)),
+                None => forgotten.push(name.clone()),
+            }
+        }
+        drop(known);
         if !taken.is_empty() {
             self.store.put_actions(&taken)?;
         }
+        if !forgotten.is_empty() {
+            self.store.forget_actions(&forgotten)?;
+        }
         let mut known = self.write_known();
         taken.iter().for_each(|entry| known.is_stored(entry));
+        for name in &forgotten {
+            if known.get(&name.0, &name.1).is_none() {
+                known.unstored.remove(name);
+            }
+        }
         Ok(())
     }
 
@@ -281,9 +304,7 @@ impl Registry {
 
     /// The name and revision of every entry, tombstones included, in no order.
     pub fn summary(&self) -> Vec<SummaryItem> {
-        let known = self.read();
-        let all = known.entries.values().flat_map(HashMap::values);
-        all.map(|entry| (entry.namespace.clone(), entry.name.clone(), entry.revision.clone())).collect()
+        self.read().all().map(|entry| (entry.namespace.clone(), entry.name.clone(), entry.revision.clone())).collect()
     }
 
     /// The entries that a peer with this summary lacks. Updates come before entries that are new to the peer, so that
@@ -294,20 +315,42 @@ impl Registry {
             let known = highest.entry((namespace, name)).or_insert(revision);
             *known = revision.max(known);
         }
-        let known = self.read();
-        let all = known.entries.values().flat_map(HashMap::values);
         let lacks = |entry: &&Arc<ActionEntry>| {
             highest.get(&(entry.namespace.as_str(), entry.name.as_str())).is_none_or(|theirs| **theirs < entry.revision)
         };
-        let mut newer: Vec<_> = all.filter(lacks).cloned().collect();
+        let mut newer: Vec<_> = self.read().all().filter(lacks).cloned().collect();
         newer.sort_by_key(|entry| !highest.contains_key(&(entry.namespace.as_str(), entry.name.as_str())));
         newer
     }
 
     /// The hashes of all code that actions use, tombstones aside.
     pub fn code_in_use(&self) -> HashSet<String> {
-        let known = self.read();
-        known.entries.values().flat_map(HashMap::values).filter_map(|entry| entry.code_hash.clone()).collect()
+        self.read().all().filter_map(|entry| entry.code_hash.clone()).collect()
+    }
+
+    /// Notes code that is stored for a change, which may yet be refused.
+    pub(crate) fn release_code(&self, hash: String) {
+        self.write_known().release(hash);
+    }
+
+    /// Notes code that a peer's change needs. Its entry may arrive later.
+    pub(crate) fn keep_code(&self, hash: &str) {
+        self.write_known().released.remove(hash);
+    }
+
+    pub(crate) fn has_released_code(&self) -> bool {
+        !self.read().released.is_empty()
+    }
+
+    /// The code that was released before the previous call, and that no action uses.
+    pub(crate) fn take_unused_code(&self) -> Vec<String> {
+        let mut known = self.write_known();
+        let mut due: Vec<_> =
+            known.released.extract_if(|_, seen| std::mem::replace(seen, true)).map(|(hash, _)| hash).collect();
+        drop(known);
+        let used = self.code_in_use();
+        due.retain(|hash| !used.contains(hash));
+        due
     }
 
     /// `before` is the entry on which the change was based. A peer's newer revision may arrive at any time, and this
@@ -329,7 +372,7 @@ impl Registry {
         change::check_entry(&entry, &self.limits)?;
         self.check_references(&entry, live)?;
         let entries = self.read().size;
-        if before.is_none() && entries >= self.limits.actions_max {
+        if live.is_none() && entries >= self.limits.actions_max {
             return Err(RegistryError::Full { entries });
         }
         self.write(serial, std::slice::from_ref(&entry))?;
@@ -361,7 +404,7 @@ impl Registry {
     }
 
     fn revision_after(&self, before: Option<&ActionEntry>) -> Result<EntryRevision, RegistryError> {
-        let next = before.map_or(Ok(1), |entry| {
+        let next = before.map_or(Ok(self.read().forgotten_counter + 1), |entry| {
             entry.revision.counter.checked_add(1).ok_or_else(|| RegistryError::RevisionsExhausted {
                 namespace: entry.namespace.clone(),
                 name: entry.name.clone(),
@@ -377,7 +420,7 @@ impl Registry {
         for entry in entries {
             // A newer revision may have arrived from a peer meanwhile.
             if known.get(&entry.namespace, &entry.name).is_none_or(|now| now.revision < entry.revision) {
-                known.put(Arc::clone(entry));
+                known.put(Arc::clone(entry), self.limits.tombstones_max);
                 known.is_stored(entry);
             }
         }
@@ -406,61 +449,6 @@ pub struct Merged {
 
 /// Proof that the `change` lock is held.
 struct Serial<'a>(#[expect(dead_code, reason = "held, not read")] MutexGuard<'a, ()>);
-
-/// Entries by namespace, then by name, so that a look-up can borrow both keys.
-#[derive(Debug, Default)]
-struct Known {
-    entries: HashMap<String, HashMap<String, Arc<ActionEntry>>>,
-    /// The number of entries, including tombstones.
-    size: usize,
-    /// The number of actions that are not deleted.
-    live: usize,
-    digest: u64,
-    /// Namespace and name of the entries from peers that are not on disk yet.
-    unstored: BTreeSet<(String, String)>,
-}
-
-impl Known {
-    fn get(&self, namespace: &str, name: &str) -> Option<&Arc<ActionEntry>> {
-        self.entries.get(namespace)?.get(name)
-    }
-
-    fn live(&self, namespace: &str) -> impl Iterator<Item = &Arc<ActionEntry>> {
-        self.entries.get(namespace).into_iter().flat_map(HashMap::values).filter(|entry| !entry.deleted)
-    }
-
-    fn put(&mut self, entry: Arc<ActionEntry>) {
-        self.digest ^= fingerprint(&entry);
-        self.live += usize::from(is_live_action(&entry));
-        let namespace = self.entries.entry(entry.namespace.clone()).or_default();
-        match namespace.insert(entry.name.clone(), entry) {
-            Some(old) => {
-                self.digest ^= fingerprint(&old);
-                self.live -= usize::from(is_live_action(&old));
-            }
-            None => self.size += 1,
-        }
-    }
-
-    /// Marks the entry as persisted, unless a newer revision has replaced it.
-    fn is_stored(&mut self, entry: &Arc<ActionEntry>) {
-        if self.get(&entry.namespace, &entry.name).is_some_and(|now| Arc::ptr_eq(now, entry)) {
-            self.unstored.remove(&(entry.namespace.clone(), entry.name.clone()));
-        }
-    }
-}
-
-/// Hashes (namespace, name, revision). The digest is the XOR of all fingerprints.
-fn fingerprint(entry: &ActionEntry) -> u64 {
-    let mut hasher = blake3::Hasher::new();
-    for part in [&entry.namespace, &entry.name, &entry.revision.node_id] {
-        hasher.update(&(part.len() as u64).to_le_bytes()).update(part.as_bytes());
-    }
-    hasher.update(&entry.revision.counter.to_le_bytes());
-    let mut first = [0; 8];
-    hasher.finalize_xof().fill(&mut first);
-    u64::from_le_bytes(first)
-}
 
 fn is_live_action(entry: &ActionEntry) -> bool {
     !entry.deleted && entry.kind.collection() == Collection::Actions

@@ -276,7 +276,39 @@ fn a_full_registry_says_so_and_still_takes_changes() {
     assert!(matches!(registry.merge(vec![foreign]).refused.as_slice(), [RegistryError::Full { .. }]));
     registry.update("guest", "a", echo(), false, 2).unwrap();
     registry.delete("guest", "b", 3).unwrap();
-    registry.create("guest", "b", echo(), 4).unwrap();
+    registry.create("guest", "c", echo(), 4).unwrap();
+    assert!(matches!(registry.create("guest", "b", echo(), 5), Err(RegistryError::Full { .. })));
+}
+
+#[test]
+fn all_nodes_forget_the_same_old_tombstones_and_the_name_can_be_used_again() {
+    let limits = RegistryLimits { tombstones_max: 2, ..limits() };
+    let store = Arc::new(RedbStore::in_memory().unwrap());
+    let a = Registry::load(store.clone(), "n1", 1, limits.clone()).unwrap();
+    let b = Registry::load(Arc::new(RedbStore::in_memory().unwrap()), "n2", 1, limits).unwrap();
+    take(&b, &a.create("guest", "0", echo(), 0).unwrap());
+    let mut tombstones = Vec::new();
+    for at in 0..4 {
+        a.update("guest", &at.to_string(), echo(), true, at).unwrap();
+        tombstones.extend(a.delete("guest", &at.to_string(), at).unwrap().tombstones);
+    }
+    let taken: Vec<_> = tombstones.iter().rev().map(|tombstone| take(&b, tombstone).len()).collect();
+    assert_eq!((taken, b.digest(), b.total()), (vec![1, 1, 0, 1], a.digest(), 0));
+    a.store_merged().unwrap();
+    assert_eq!((store.load_actions().unwrap().len(), a.has_unstored()), (2, false));
+    assert!(a.create("guest", "0", echo(), 9).unwrap().revision > tombstones[0].revision);
+}
+
+#[test]
+fn an_unknown_limit_is_refused_unless_a_newer_version_has_stored_it() {
+    let registry = registry_of("n1");
+    let limited = |instances| ActionChange { further_limits: [("instances".to_owned(), instances)].into(), ..echo() };
+    let mut newer = (*create(limited(Value::Null)).unwrap()).clone();
+    newer.limits.further.insert("instances".to_owned(), json!(2));
+    take(&registry, &Arc::new(newer));
+    registry.update("guest", "a", limited(json!(2)), false, 2).unwrap();
+    let refused = registry.update("guest", "a", limited(json!(3)), false, 3).unwrap_err();
+    assert!(refused.to_string().contains("`instances`"), "{refused}");
 }
 
 #[test]

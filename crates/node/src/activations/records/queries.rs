@@ -89,6 +89,16 @@ pub(crate) struct Gathered<T> {
     pub(crate) unanswered: Vec<NodeId>,
 }
 
+/// One page of a list.
+#[derive(Debug)]
+pub(crate) struct Listed<T> {
+    pub(crate) lines: Vec<T>,
+    /// Nodes whose records are missing from the list.
+    pub(crate) unanswered: Vec<NodeId>,
+    /// The `skip` of the next page, if the list goes on.
+    pub(crate) next_skip: Option<usize>,
+}
+
 /// The result of looking up one activation.
 #[derive(Debug)]
 pub(crate) enum Sought {
@@ -183,23 +193,24 @@ impl Records {
         scope: Scope<'_>,
         filter: &ActivationFilter,
         unfinished: bool,
-    ) -> Result<Gathered<Vec<ActivationSummary>>, RecordsError> {
+    ) -> Result<Listed<ActivationSummary>, RecordsError> {
         let (_turn, places, silent) = self.places(scope).await?;
-        let Gathered { found, unanswered } = self.merged(scope, filter, unfinished, &places, silent).await?;
-        Ok(Gathered { found: found.into_iter().map(|(_, line)| line).collect(), unanswered })
+        let Listed { lines, unanswered, next_skip } = self.merged(scope, filter, unfinished, &places, silent).await?;
+        Ok(Listed { lines: lines.into_iter().map(|(_, line)| line).collect(), unanswered, next_skip })
     }
 
-    /// Lists full records. The list is truncated at `MAX_LIST_BYTES`.
+    /// Lists full records. The page ends early at `MAX_LIST_BYTES`.
     pub(crate) async fn list_whole_records(
         &self,
         scope: Scope<'_>,
         filter: &ActivationFilter,
-    ) -> Result<Gathered<Vec<Arc<ActivationRecord>>>, RecordsError> {
+    ) -> Result<Listed<Arc<ActivationRecord>>, RecordsError> {
         let (_turn, places, silent) = self.places(scope).await?;
-        let Gathered { found, mut unanswered } = self.merged(scope, filter, false, &places, silent).await?;
+        let Listed { lines, mut unanswered, mut next_skip } =
+            self.merged(scope, filter, false, &places, silent).await?;
         let fell_silent: Vec<AtomicBool> = places.iter().map(|_| AtomicBool::new(false)).collect();
         let (places, fell_silent) = (&places, &fell_silent);
-        let fetches = stream::iter(found).map(|(number, line)| async move {
+        let fetches = stream::iter(lines).map(|(number, line)| async move {
             let id = u128::from_str_radix(&line.activation_id, 16).unwrap_or_default();
             // Skip a node that has already failed to respond.
             if fell_silent[number].load(Ordering::Relaxed) {
@@ -216,12 +227,13 @@ impl Records {
                 }
             })
         });
-        let mut fetches = fetches.buffered(WHOLE_AT_ONCE);
+        let mut fetches = fetches.buffered(WHOLE_AT_ONCE).enumerate();
         let (mut records, mut bytes) = (Vec::new(), 0);
-        while let Some(record) = fetches.next().await {
+        while let Some((position, record)) = fetches.next().await {
             let Some(record) = record? else { continue };
             bytes += record.approximate_bytes();
             if bytes > MAX_LIST_BYTES && !records.is_empty() {
+                next_skip = Some(filter.skip.saturating_add(position));
                 break;
             }
             records.push(record);
@@ -230,7 +242,7 @@ impl Records {
         let silent = places.iter().zip(fell_silent).filter(|(_, silent)| silent.load(Ordering::Relaxed));
         unanswered.extend(silent.filter_map(|(place, _)| place.peer()));
         unanswered.sort_unstable();
-        Ok(Gathered { found: records, unanswered })
+        Ok(Listed { lines: records, unanswered, next_skip })
     }
 
     /// Counts the matching records, minus `filter.skip`.
@@ -270,9 +282,10 @@ impl Records {
         unfinished: bool,
         places: &[Place],
         mut unanswered: Vec<NodeId>,
-    ) -> Result<Gathered<Vec<(usize, ActivationSummary)>>, RecordsError> {
+    ) -> Result<Listed<(usize, ActivationSummary)>, RecordsError> {
         let until = Instant::now() + LONGEST_LIST;
-        let mut merging = Merging::new(places.len(), filter);
+        // One more line shows whether the list goes on.
+        let mut merging = Merging::new(places.len(), &ActivationFilter { limit: filter.limit + 1, ..filter.clone() });
         loop {
             let wanted = merging.advance();
             if wanted.is_empty() {
@@ -298,7 +311,10 @@ impl Records {
             }
         }
         unanswered.sort_unstable();
-        Ok(Gathered { found: merging.finish(), unanswered })
+        let mut lines = merging.finish();
+        let next_skip = (lines.len() > filter.limit).then(|| filter.skip.saturating_add(filter.limit));
+        lines.truncate(filter.limit);
+        Ok(Listed { lines, unanswered, next_skip })
     }
 
     async fn ask_at(&self, place: Place, namespace: &str, wanted: Wanted) -> Result<Option<Found>, StoreError> {

@@ -22,6 +22,11 @@ pub enum TrustError {
     TooManyTokens,
     #[error("a node can't eject itself: run this at another issuer, which `embermesh trust add-issuer NODE` makes")]
     EjectsItself,
+    #[error(
+        "`{0}` is an issuer, so its ejection replaces the mesh's CA, which can't be undone. Every client then needs the \
+         new ca.pem or its pin, and all tokens and backups are void"
+    )]
+    ReplacesCa(String),
     #[error("the mesh still accepts nodes without a certificate: run `embermesh trust seal` first")]
     StillOpen,
     #[error("over {MOST_INHERITED} registry entries date from an open mesh: update them, which signs them")]

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::certificates::PrivateKey;
 use super::credentials::Credentials;
 use super::{CaPin, Keyring, TrustError, Unconfirmed};
+use crate::security::api_keys::views::KeyView;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct TrustView {
@@ -107,13 +108,22 @@ pub struct Changed {
 #[serde(tag = "format", rename = "embermesh-identity-1")]
 pub struct Backup {
     pub cluster: String,
-    /// Where the members were.
+    /// Where the members were. The last is the issuer that made the backup.
     pub peers: Vec<SocketAddr>,
     pub(super) authority_key: PrivateKey,
     pub(super) state: TrustState,
 }
 
 impl Backup {
+    /// The API keys that were valid when the backup was made.
+    pub fn api_keys(&self) -> Vec<KeyView> {
+        self.state.api_keys.iter().map(|(id, key)| KeyView::of(id, key)).collect()
+    }
+
+    pub fn members(&self) -> Vec<&str> {
+        self.state.membership.members().map(|member| member.node.as_str()).collect()
+    }
+
     pub(super) fn of(own: &Credentials, peers: Vec<SocketAddr>) -> Result<Self, TrustError> {
         Ok(Self { cluster: own.cluster.clone(), peers, authority_key: own.ca_key()?, state: own.state.clone() })
     }

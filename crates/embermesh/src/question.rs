@@ -1,0 +1,13 @@
+//! The question before a step that can't be undone.
+
+use std::io::{IsTerminal as _, stdin};
+
+/// Asks on the terminal whether to go on. Returns `None` without a terminal: a script's input is never read as an answer.
+pub(crate) fn goes_on() -> Option<bool> {
+    if !stdin().is_terminal() {
+        return None;
+    }
+    eprint!("Go on? [y/N] ");
+    let mut answer = String::new();
+    Some(stdin().read_line(&mut answer).is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+}

@@ -1,0 +1,115 @@
+//! The registry's entries in memory, with the figures and indexes that follow from them.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use embermesh_types::action::ActionEntry;
+
+use super::is_live_action;
+
+/// Code beyond this is left to the slow search for unused files.
+const MOST_RELEASED: usize = 100_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Known {
+    /// By namespace, then by name, so that a look-up can borrow both keys.
+    entries: HashMap<String, HashMap<String, Arc<ActionEntry>>>,
+    /// The time, namespace and name of each tombstone. All nodes order them alike, and so forget the same ones.
+    tombstones: BTreeSet<(u64, String, String)>,
+    /// The number of actions and packages that are not deleted.
+    pub(super) size: usize,
+    /// The number of actions that are not deleted.
+    pub(super) live: usize,
+    pub(super) digest: u64,
+    /// The highest revision counter of a forgotten tombstone, which a peer may still have.
+    pub(super) forgotten_counter: u64,
+    /// Namespace and name of the entries from peers that are not on disk yet, and of forgotten ones that still are.
+    pub(super) unstored: BTreeSet<(String, String)>,
+    /// The hashes of code that may have lost its last action, and whether a look for unused code has seen each.
+    pub(super) released: HashMap<String, bool>,
+}
+
+impl Known {
+    pub(super) fn get(&self, namespace: &str, name: &str) -> Option<&Arc<ActionEntry>> {
+        self.entries.get(namespace)?.get(name)
+    }
+
+    /// Includes the tombstones.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<ActionEntry>> {
+        self.entries.values().flat_map(HashMap::values)
+    }
+
+    pub(super) fn live(&self, namespace: &str) -> impl Iterator<Item = &Arc<ActionEntry>> {
+        self.entries.get(namespace).into_iter().flat_map(HashMap::values).filter(|entry| !entry.deleted)
+    }
+
+    /// Replaces the entry of that name, and forgets the oldest tombstone beyond `tombstones_max`.
+    pub(super) fn put(&mut self, entry: Arc<ActionEntry>, tombstones_max: usize) {
+        if let Some(hash) = self.remove(&entry.namespace, &entry.name).and_then(|old| old.code_hash.clone()) {
+            self.release(hash);
+        }
+        self.digest ^= fingerprint(&entry);
+        self.live += usize::from(is_live_action(&entry));
+        self.size += usize::from(!entry.deleted);
+        self.tombstones.extend(tombstone_key(&entry));
+        self.entries.entry(entry.namespace.clone()).or_default().insert(entry.name.clone(), entry);
+        if self.tombstones.len() > tombstones_max
+            && let Some((_, namespace, name)) = self.tombstones.pop_first()
+            && let Some(oldest) = self.remove(&namespace, &name)
+        {
+            // A counter at its end must not use up the revisions of all other names.
+            self.forgotten_counter = self.forgotten_counter.max(oldest.revision.counter.min(u64::MAX / 2));
+            self.unstored.insert((namespace, name));
+        }
+    }
+
+    /// Whether `put` would forget this very entry.
+    pub(super) fn is_too_old(&self, entry: &ActionEntry, tombstones_max: usize) -> bool {
+        self.tombstones.len() >= tombstones_max
+            && tombstone_key(entry).is_some_and(|key| Some(&key) < self.tombstones.first())
+    }
+
+    pub(super) fn release(&mut self, hash: String) {
+        if self.released.len() < MOST_RELEASED || self.released.contains_key(&hash) {
+            self.released.insert(hash, false);
+        }
+    }
+
+    /// Marks the entry as persisted, unless a newer revision has replaced it.
+    pub(super) fn is_stored(&mut self, entry: &Arc<ActionEntry>) {
+        if self.get(&entry.namespace, &entry.name).is_some_and(|now| Arc::ptr_eq(now, entry)) {
+            self.unstored.remove(&(entry.namespace.clone(), entry.name.clone()));
+        }
+    }
+
+    fn remove(&mut self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
+        let names = self.entries.get_mut(namespace)?;
+        let old = names.remove(name)?;
+        if names.is_empty() {
+            self.entries.remove(namespace);
+        }
+        self.digest ^= fingerprint(&old);
+        self.live -= usize::from(is_live_action(&old));
+        self.size -= usize::from(!old.deleted);
+        if let Some(key) = tombstone_key(&old) {
+            self.tombstones.remove(&key);
+        }
+        Some(old)
+    }
+}
+
+fn tombstone_key(entry: &ActionEntry) -> Option<(u64, String, String)> {
+    entry.deleted.then(|| (entry.updated_ms, entry.namespace.clone(), entry.name.clone()))
+}
+
+/// Hashes (namespace, name, revision). The digest is the XOR of all fingerprints.
+fn fingerprint(entry: &ActionEntry) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    for part in [&entry.namespace, &entry.name, &entry.revision.node_id] {
+        hasher.update(&(part.len() as u64).to_le_bytes()).update(part.as_bytes());
+    }
+    hasher.update(&entry.revision.counter.to_le_bytes());
+    let mut first = [0; 8];
+    hasher.finalize_xof().fill(&mut first);
+    u64::from_le_bytes(first)
+}
