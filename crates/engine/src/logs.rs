@@ -5,7 +5,7 @@
 
 /// Written by a runtime on both streams when an activation has written its last line.
 pub const END_MARK: &str = "XXX_THE_END_OF_A_WHISK_ACTIVATION_XXX";
-/// Longer lines are cut.
+/// A longer line continues in the next.
 pub const MAX_LINE_BYTES: usize = 64 * 1024;
 
 const START: u8 = b'\x1e';
@@ -34,13 +34,13 @@ pub trait LogSink: Send + Sync + std::fmt::Debug {
 pub struct LineParser {
     stream: Stream,
     line: Vec<u8>,
-    /// The current line is too long, and its remainder is dropped.
-    cut: bool,
+    /// The activation of a long line whose frame has already been taken.
+    continued: Option<String>,
 }
 
 impl LineParser {
     pub fn new(stream: Stream) -> Self {
-        Self { stream, line: Vec::new(), cut: false }
+        Self { stream, line: Vec::new(), continued: None }
     }
 
     pub fn feed(&mut self, bytes: &[u8], sink: &dyn LogSink) {
@@ -62,36 +62,35 @@ impl LineParser {
         }
     }
 
-    fn append(&mut self, mut bytes: &[u8], sink: &dyn LogSink) {
-        if self.cut {
-            // An activation's end mark must not be dropped with the remainder of an overlong line.
-            let Some(at) = bytes.iter().position(|byte| *byte == START) else { return };
-            self.finish_line(sink);
-            bytes = &bytes[at..];
-        }
-        let room = MAX_LINE_BYTES + FRAME_BYTES - self.line.len();
-        if bytes.len() <= room {
-            self.line.extend_from_slice(bytes);
-        } else {
-            self.line.extend_from_slice(&bytes[..room]);
-            self.cut = true;
-            self.append(&bytes[room..], sink);
+    /// Emits the start of a line that gets too long. The bytes that stay are enough for the start of a frame.
+    fn append(&mut self, bytes: &[u8], sink: &dyn LogSink) {
+        self.line.extend_from_slice(bytes);
+        while self.line.len() > MAX_LINE_BYTES + FRAME_BYTES {
+            let frame = frame_position(&self.line);
+            let mut end = frame.unwrap_or_else(|| fitting(&self.line));
+            if end > 0 {
+                self.emit(self.continued.as_deref(), &self.line[..end], sink);
+            }
+            if let Some(at) = frame {
+                self.continued = Some(String::from_utf8_lossy(&self.line[at + 1..=at + ID_DIGITS]).into_owned());
+                end += FRAME_BYTES;
+            }
+            self.line.drain(..end);
         }
     }
 
     fn finish_line(&mut self, sink: &dyn LogSink) {
-        let line = std::mem::take(&mut self.line);
-        self.cut = false;
+        let (line, continued) = (std::mem::take(&mut self.line), self.continued.take());
         // Background code may leave a line unterminated, so a frame can start in the middle of a line.
         match frame_position(&line) {
             Some(at) => {
                 if at > 0 {
-                    self.emit(None, &line[..at], sink);
+                    self.emit(continued.as_deref(), &line[..at], sink);
                 }
                 let id = String::from_utf8_lossy(&line[at + 1..=at + ID_DIGITS]);
                 self.emit(Some(&id), &line[at + FRAME_BYTES..], sink);
             }
-            None => self.emit(None, &line, sink),
+            None => self.emit(continued.as_deref(), &line, sink),
         }
         // Most lines are short: keep the buffer for the next one, unless one was huge.
         if line.capacity() <= READ_BYTES {
@@ -100,13 +99,25 @@ impl LineParser {
         }
     }
 
-    fn emit(&self, activation: Option<&str>, text: &[u8], sink: &dyn LogSink) {
-        let text = String::from_utf8_lossy(&text[..text.len().min(MAX_LINE_BYTES)]);
-        match activation {
-            Some(id) if text == END_MARK => sink.end(self.stream, id),
-            _ => sink.line(self.stream, activation, &text),
+    fn emit(&self, activation: Option<&str>, mut text: &[u8], sink: &dyn LogSink) {
+        if let Some(id) = activation.filter(|_| text == END_MARK.as_bytes()) {
+            return sink.end(self.stream, id);
+        }
+        loop {
+            let (line, rest) = text.split_at(fitting(text));
+            sink.line(self.stream, activation, &String::from_utf8_lossy(line));
+            if rest.is_empty() {
+                return;
+            }
+            text = rest;
         }
     }
+}
+
+/// How many bytes of `text` fit one line without splitting a character.
+fn fitting(text: &[u8]) -> usize {
+    let most = text.len().min(MAX_LINE_BYTES);
+    (0..=most).rev().take(4).find(|at| text.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80)).unwrap_or(most)
 }
 
 /// Where the first whole `\x1e<id>\x1f` starts.

@@ -68,21 +68,16 @@ fn an_end_mark_behind_an_open_line_is_found() {
 }
 
 #[test]
-fn a_long_line_is_cut_and_the_next_one_is_whole() {
-    let long = format!("\x1e{ID}\x1f{}\nnext\n", "x".repeat(3 * MAX_LINE_BYTES));
-    for chunk in [1 << 20, 4096, 1000] {
-        let parts: Vec<&[u8]> = long.as_bytes().chunks(chunk).collect();
-        let lines = parse(&parts);
-        assert_eq!(lines.len(), 2);
-        assert_eq!(lines[0].len(), ID.len() + 1 + MAX_LINE_BYTES);
-        assert_eq!(lines[1], "-|next");
+fn a_long_line_continues_in_the_next_ones_between_characters_and_keeps_its_activation() {
+    let full = "€".repeat(MAX_LINE_BYTES / 3);
+    for (frame, owner) in [(format!("\x1e{ID}\x1f"), ID), (String::new(), "-")] {
+        let long = format!("{frame}{full}{full}€end\nnext\n");
+        let expected = [format!("{owner}|{full}"), format!("{owner}|{full}"), format!("{owner}|€end"), "-|next".into()];
+        for chunk in [1 << 20, 4096, 1000] {
+            let parts: Vec<&[u8]> = long.as_bytes().chunks(chunk).collect();
+            assert!(parse(&parts) == expected, "{owner} in chunks of {chunk}");
+        }
     }
-}
-
-#[test]
-fn an_unframed_long_line_is_cut_at_the_same_length() {
-    let lines = parse(&["y".repeat(MAX_LINE_BYTES + 10).as_bytes()]);
-    assert_eq!(lines, [format!("-|{}", "y".repeat(MAX_LINE_BYTES))]);
 }
 
 #[test]
