@@ -14,12 +14,8 @@ const DEFAULT: &str = "info,chitchat=warn,h2=warn,hyper=warn,tonic=warn";
 /// Prefixes of the known log targets. A filter that names such a target without a level enables all its levels.
 const SOURCES: [&str; 7] = ["embermesh", "bollard", "chitchat", "h2", "hyper", "tonic", "tower"];
 /// Crates whose lines count as the node's, each with the module of `embermesh_node` that names it too.
-const NODE_CRATES: [(&str, &str); 4] = [
-    ("embermesh_engine", "::containers"),
-    ("embermesh_gossip", "::gossip"),
-    ("embermesh_host", "::data_dir"),
-    ("embermesh_store", "::store"),
-];
+const NODE_CRATES: [(&str, &str); 3] =
+    [("embermesh_engine", "::containers"), ("embermesh_gossip", "::gossip"), ("embermesh_store", "::store")];
 
 pub(crate) fn to_stderr(format: LogFormat) -> Result<(), String> {
     let wanted = match env::var(VARIABLE) {
@@ -121,7 +117,7 @@ mod tests {
         let parts = |wanted| filter(wanted).unwrap().to_string().split(',').map(str::to_owned).collect::<Vec<_>>();
         let all = parts("embermesh_store=off,embermesh_node=debug");
         for part in ["embermesh_node=debug", "embermesh_engine=debug", "embermesh_store=off"] {
-            assert!(all.iter().any(|own| own == part) && all.len() == 5, "{all:?}");
+            assert!(all.iter().any(|own| own == part) && all.len() == 4, "{all:?}");
         }
         let docker = parts("embermesh_node::containers::docker=trace");
         assert_eq!(docker[1..], ["embermesh_engine::docker=trace"]);

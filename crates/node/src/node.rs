@@ -1,7 +1,7 @@
 //! A running node: builds its parts, connects them, and stops them.
 //!
-//! A part holds the parts that it calls. Three calls go the other way, each through a seam: the core's outputs
-//! (`outputs`), an action's calls of the API, and entries that replication has taken over.
+//! A part holds the parts that it calls. A call that goes the other way passes through a trait, a callback or a
+//! channel, which `start` connects.
 
 mod mesh_port;
 mod mesh_service;

@@ -162,7 +162,7 @@ impl Operations {
             not_ready,
             slow: self.containers.engine().slow(),
             draining,
-            fault_injection: self.faults.as_ref().is_some(),
+            fault_injection: self.faults.is_some(),
             peers_live: u32::try_from(peers_live).unwrap_or(u32::MAX),
             joining,
             problems: self.membership.links().problems(&self.membership),
