@@ -20,29 +20,31 @@ fn a_backup_brings_packages_actions_parameters_and_code_of_all_namespaces_to_a_n
         ("guest/actions/tools/where", tells_its_node(1).to_string()),
         ("guest/actions/inner", sequence("/guest/bound/where")),
         ("guest/actions/first", sequence("/guest/inner")),
+        // An archive that `create` refuses today.
+        ("guest/actions/old", json!({"exec": {"kind": "python:3", "code": "UEsDBAAAAAAA"}}).to_string()),
         (
             "team/actions/a%20b",
             json!({"exec": {"kind": "native:1", "code": "AP8A", "binary": true}, "version": "1.2.3"}).to_string(),
         ),
     ];
     for (path, body) in &entities {
-        old[1].call("PUT", &format!("{SPACES}/{path}"), body.as_bytes()).expect(200);
+        old[1].call("PUT", &format!("{SPACES}/{path}?check=false"), body.as_bytes()).expect(200);
     }
     let file = old.place.file("backup.jsonl").display().to_string();
-    says(&old[1], &["export", &file], 0, "exported 6");
+    says(&old[1], &["export", &file], 0, "exported 7");
     says(&old[1], &["export", &file], 4, "--overwrite");
-    says(&new[1], &["import", &file], 0, "imported 6,");
+    says(&new[1], &["import", &file], 0, "imported 7,");
     for (path, _) in &entities {
         assert_eq!(shown(&new[1], path), shown(&old[1], path));
     }
     says(&new[1], &["export"], 0, "116823409876543210987");
     assert_eq!(new[1].run("first", &json!({})).result["node"], "n1");
-    says(&new[1], &["import", &file], 0, "imported 0, unchanged 6");
+    says(&new[1], &["import", &file], 0, "imported 0, unchanged 7");
 
     let change = json!({"annotations": [{"key": "later", "value": true}], "limits": {"memory": 128}});
     new[1].put(&format!("{}?overwrite=true", action_path("tools/where")), &change).expect(200);
     says(&new[1], &["import", &file], 4, "guest/tools/where exists");
-    says(&new[1], &["import", &file, "--overwrite"], 0, "imported 1, unchanged 5");
+    says(&new[1], &["import", &file, "--overwrite"], 0, "imported 1, unchanged 6");
     assert_eq!(shown(&new[1], entities[2].0), shown(&old[1], entities[2].0));
 }
 

@@ -114,7 +114,9 @@ impl Actions {
                 let kind = change.kind.or(known.as_ref().map(|k| k.kind)).unwrap_or(Kind::Builtin);
                 if let Some(code) = code {
                     let main = change.main.as_deref().unwrap_or_default();
-                    (actions.check_code)(kind, main, &code).map_err(ActionError::BadCode)?;
+                    if !change.skips_code_check {
+                        (actions.check_code)(kind, main, &code).map_err(ActionError::BadCode)?;
+                    }
                     let archive = is_archive(&code);
                     let hash = catalog.codes().put(&code)?;
                     catalog.registry().release_code(hash.clone());

@@ -160,7 +160,7 @@ async fn restore(client: &Client, id: &EntityRef, body: Body, overwrite: bool) -
         return Err(ClientError::Api { status: StatusCode::CONFLICT, error, code: None, retry_after: None });
     }
     let request = present.map_or_else(|| body.clone(), |present| replacement(&present, code_is_lost, &body));
-    let path = format!("{}?overwrite={overwrite}&code=false", path_of(id));
+    let path = format!("{}?overwrite={overwrite}&code=false&check=false", path_of(id));
     match client.send(Method::PUT, &path, Some(&request), 2 * client.deadline()).await?.ok() {
         // A node stores code by its hash before it refuses the name. If that was the lost code, the action is whole.
         Err(conflict) if code_is_lost && conflict.status() == Some(StatusCode::CONFLICT) => {

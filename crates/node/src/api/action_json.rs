@@ -36,6 +36,7 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
         main: exec.main,
         // Set to the code's hash once the code is stored.
         code: None,
+        skips_code_check: false,
         limits: LimitsChange {
             memory: limits.memory,
             timeout: limits.timeout,

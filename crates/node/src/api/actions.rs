@@ -77,8 +77,9 @@ pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
     };
     let body = request.read(&intake(&front)).await?;
     let grant = request.caller()?.grant.clone();
-    let (change, code) =
+    let (mut change, code) =
         apart_if(body.len() >= LARGE_BYTES, move || action_json::parse(&body, &grant.namespace)).await?;
+    change.skips_code_check = !request.query().flag("check", true)?;
     // Hold the permit until the change completes, even if the client disconnects.
     Detached::new(async move {
         let _turn = turn;

@@ -25,6 +25,8 @@ pub struct ActionChange {
     pub kind: Option<Kind>,
     pub main: Option<String>,
     pub code: Option<CodeRef>,
+    /// Takes new code without the checks that earlier versions did not make, so that their backups can be restored.
+    pub skips_code_check: bool,
     /// Only for kind `blackbox`.
     pub image: Option<String>,
     pub limits: LimitsChange,
