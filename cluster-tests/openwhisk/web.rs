@@ -223,6 +223,8 @@ fn the_extension_says_how_a_result_or_an_application_error_becomes_the_response(
         ("", typed("image/png; charset=utf-8", json!("/w\nA=")), 200, "image/png; charset=utf-8", b"\xff\0"),
         ("", typed("image/svg+xml", json!("<svg/>")), 200, "image/svg+xml", b"<svg/>"),
         ("", typed("image/svg+xml", json!("PHN2Zy8+")), 200, "image/svg+xml", b"<svg/>"),
+        ("", typed("application/csv", json!("S/ZsbjtN/G5jaGVu")), 200, "application/csv", b"K\xf6ln;M\xfcnchen"),
+        ("", typed("application/json", json!("WyL8Il0=")), 200, "application/json", b"[\"\xfc\"]"),
         ("", typed("application/x-ndjson", json!("true\n")), 200, "application/x-ndjson", b"true\n"),
         ("", typed("multipart/mixed; boundary=B", json!("--B--")), 200, "multipart/mixed; boundary=B", b"--B--"),
         ("", json!({"statusCode": 205, "body": "a"}), 205, "", b""),

@@ -212,19 +212,18 @@ fn content(
         }
     }
     let (class, charset) = (Class::of(&media_type), media_type.parameter("charset"));
-    let is_utf8 = |bytes: &[u8]| str::from_utf8(bytes).is_ok();
     let text = match (class, string) {
         (Class::Json, None) => body.get().to_owned(),
         (_, None) => return Err(WebError::ContentTypeMismatch),
         (Class::Text | Class::Form, Some(string)) => string,
         // Actions that were written for early versions of OpenWhisk return JSON in base64.
         (Class::Json, Some(string)) => match BASE64_STANDARD.decode(&string) {
-            Ok(bytes) if is_utf8(&bytes) && Json::parse(&string).is_err() => return Ok((declared, bytes)),
+            Ok(bytes) if is_no_text(&string, &bytes) && Json::parse(&string).is_err() => return Ok((declared, bytes)),
             _ => string,
         },
         (Class::Binary, Some(string)) => match (from_base64(&string), media::is_textual(&media_type), media_type.top())
         {
-            (Some(bytes), is_textual, _) if !is_textual || is_utf8(&bytes) => return Ok((declared, bytes)),
+            (Some(bytes), is_textual, _) if !is_textual || is_no_text(&string, &bytes) => return Ok((declared, bytes)),
             (_, true, _) | (_, _, "multipart" | "message") => string,
             (_, _, "application") if charset.is_some() => string,
             _ => return Err(WebError::ContentTypeMismatch),
@@ -241,6 +240,11 @@ fn is_compressed(headers: &HeaderMap) -> bool {
     let lines = headers.get_all(CONTENT_ENCODING).into_iter().filter_map(|line| line.to_str().ok());
     let mut codings = lines.flat_map(|line| line.split(','));
     codings.any(|coding| COMPRESSIONS.iter().any(|known| known.eq_ignore_ascii_case(coding.trim())))
+}
+
+/// Whether a string that decodes to these bytes is meant as base64. A short word or a list of words may decode by chance.
+fn is_no_text(string: &str, bytes: &[u8]) -> bool {
+    str::from_utf8(bytes).is_ok() || string.ends_with('=') || string.len() >= 16 && !string.contains('\n')
 }
 
 /// Some encoders break their lines, or leave the padding out.
