@@ -90,7 +90,7 @@ class Call {
   /** @param {Reply} reply */
   answer({ status, body }) {
     if (this.closed) return;
-    if (damaged && openCalls.size === 1 && (status !== 200 || body.startsWith('{"error":'))) {
+    if (damaged && openCalls.size === 1 && status !== 200) {
       put(2, Buffer.from(`${body}\nThe container is replaced, since it has had an uncaught exception.\n`));
       realExit(1);
     }
@@ -230,10 +230,10 @@ function containFailures() {
     if (process.listenerCount('uncaughtException') > 1) return;
     const call = calls.getStore();
     const reply = failed(error);
-    if (origin !== 'unhandledRejection') {
-      if (!call) realExit(1);
-      damaged = true;
-    }
+    const isRejection = origin === 'unhandledRejection';
+    if (!call && !isRejection) realExit(1);
+    // A rejection outside any call may be that of a connection which the module opens.
+    damaged ||= !call || !isRejection;
     call?.answer(reply);
   });
   process.exit = (code) => {

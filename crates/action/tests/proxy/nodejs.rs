@@ -334,6 +334,18 @@ exports.main = async ({ leaves, waits, fails }) => {
 
 #[test]
 #[ignore = "needs Node.js"]
+fn after_a_rejection_of_the_module_a_calls_own_error_is_answered_and_an_exception_replaces_the_container() {
+    let code = "
+let db;
+Promise.reject(new Error('down')).then((connection) => { db = connection; });
+exports.main = ({ missing }) => (missing ? { error: 404 } : db.query());";
+    let container = ready(1, code);
+    assert_eq!(container.run(&id(1), json!({"missing": true})).json(), json!({"error": 404}));
+    assert!(container.run(&id(2), json!({})).error().contains("process ended"));
+}
+
+#[test]
+#[ignore = "needs Node.js"]
 fn a_long_line_continues_in_the_next_and_a_long_error_tells_what_it_leaves_out() {
     let container = ready(1, "function main() { console.log('x' + 'ü'.repeat(70000)); throw 'e'.repeat(70000); }");
     assert!(container.run(&id(1), json!({})).error().contains("characters are left out"));
