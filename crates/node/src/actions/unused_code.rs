@@ -18,7 +18,7 @@ impl Actions {
         let (mut was_whole, mut searched) = (true, Duration::ZERO);
         loop {
             tokio::time::sleep(pause).await;
-            let is_whole = self.membership.peers().addresses(|peer| !peer.live && !peer.left).is_empty();
+            let is_whole = self.membership.is_whole();
             // A peer that is back has one pause to bring its changes.
             let is_due = std::mem::replace(&mut was_whole, is_whole) && is_whole && self.registry().has_released_code();
             let uptime = self.context.lifecycle().uptime();

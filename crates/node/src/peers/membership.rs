@@ -1,5 +1,6 @@
 //! A node's view of the mesh: its peers, the state of the links to them, and its handle to gossip.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ pub(crate) struct Membership {
     links: Links,
     gossip: OnceLock<Gossip>,
     slots: GossipSlots,
+    /// The peers that this node had saved when it started.
+    earlier_peers: Vec<SocketAddr>,
     pub(super) context: Arc<Context>,
 }
 
@@ -31,7 +34,8 @@ impl Membership {
     pub(crate) fn new(context: Arc<Context>, peers: Arc<Peers>) -> Self {
         let config = context.config();
         let links = Links::new(config.listen.advertised(), config.gossip.interval);
-        Self { peers, links, gossip: OnceLock::new(), slots: GossipSlots::default(), context }
+        let earlier_peers = saved_peers(context.identity().data_dir());
+        Self { peers, links, gossip: OnceLock::new(), slots: GossipSlots::default(), earlier_peers, context }
     }
 
     /// Starts gossip and returns its events.
@@ -41,7 +45,7 @@ impl Membership {
         let gossip = GossipConfig {
             advertise: identity.mesh_addr(),
             seeds: config.join.clone(),
-            earlier_peers: saved_peers(identity.data_dir()),
+            earlier_peers: self.earlier_peers.clone(),
             interval: config.gossip.interval,
             dead_node_grace: DEAD_NODE_GRACE.max(40 * config.gossip.interval),
             ..GossipConfig::new(cluster, config.node.id.clone(), epoch, config.listen.mesh)
@@ -76,6 +80,12 @@ impl Membership {
         self.gossip.get()
     }
 
+    /// Whether no member is dead. One from before this node's start counts as dead until it is seen or would be forgotten.
+    pub(crate) fn is_whole(&self) -> bool {
+        let (known, dead) = (self.peers.addresses(|_| true), self.peers.addresses(|peer| !peer.live && !peer.left));
+        dead.is_empty() && !awaits_any(&self.earlier_peers, &known, self.context.lifecycle().uptime())
+    }
+
     /// Whether a node that has just started knows a live peer, or has waited long enough for one.
     pub(crate) fn mesh_wait_is_over(&self) -> bool {
         self.context.driver().look(|core| core.live_peers()) > 0 || self.context.lifecycle().uptime() >= self.patience()
@@ -97,5 +107,21 @@ impl Membership {
 
     fn patience(&self) -> Duration {
         if is_alone(self.context.config()) { Duration::ZERO } else { MESH_PATIENCE }
+    }
+}
+
+fn awaits_any(earlier: &[SocketAddr], known: &[SocketAddr], uptime: Duration) -> bool {
+    uptime < DEAD_NODE_GRACE && earlier.iter().any(|peer| !known.contains(peer))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restarted_node_awaits_its_earlier_peers_as_long_as_it_would_remember_dead_ones() {
+        let [a, b] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        assert!(awaits_any(&[a, b], &[a], Duration::ZERO));
+        assert!(!awaits_any(&[a, b], &[b, a], Duration::ZERO) && !awaits_any(&[a, b], &[a], DEAD_NODE_GRACE));
     }
 }
