@@ -45,7 +45,7 @@ const loader = /** @type {any} */ (Module);
  * @typedef {Record<string, string>} Env
  * @typedef {{ source: string, main: string, env: Env, concurrency: number, max_result_bytes: number }} InitRequest
  * @typedef {Record<string, unknown>} RunRequest
- * @typedef {{ status: number, body: string }} Reply
+ * @typedef {{ status: number, body: string, threw?: boolean }} Reply
  */
 
 /** @type {Writer} */
@@ -88,9 +88,9 @@ class Call {
   }
 
   /** @param {Reply} reply */
-  answer({ status, body }) {
+  answer({ status, body, threw }) {
     if (this.closed) return;
-    if (damaged && openCalls.size === 1 && status !== 200) {
+    if (damaged && openCalls.size === 1 && (status !== 200 || threw)) {
       put(2, Buffer.from(`${body}\nThe container is replaced, since it has had an uncaught exception.\n`));
       realExit(1);
     }
@@ -438,6 +438,7 @@ async function outcome(params) {
     } catch {
       result = { error: shown(error) };
     }
+    return { ...encoded(result), threw: error instanceof Error };
   }
   return encoded(result);
 }
