@@ -131,7 +131,7 @@ mod tests {
             assert_eq!(read(true, &text.as_bytes().chunks(length).collect::<Vec<_>>()), lines, "{length} bytes each");
         }
         let long = format!("{}{END_MARK}\n", "x".repeat(200_000));
-        assert_eq!(read(true, &[long.as_bytes()])[1], END_MARK, "nor is it cut off with a long line");
+        assert_eq!(read(true, &[long.as_bytes()]).pop().unwrap(), END_MARK, "also behind a long line");
         assert_eq!(read(false, &[format!("two{END_MARK}\n").as_bytes()]).len(), 1, "our own runtimes end the line");
     }
 }
