@@ -338,7 +338,7 @@ impl Setting {
         ]
     }
 
-    /// Configurations that are run manually, in an hour at most.
+    /// Configurations that are run manually. Some take more than a quarter of an hour on one core.
     pub fn large() -> Vec<Setting> {
         use Goal::*;
         let quick = Delays { message: 1, engine: 0, run: 1 };
