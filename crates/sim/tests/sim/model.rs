@@ -77,7 +77,9 @@ fn check(settings: impl Iterator<Item = Setting>) {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse().ok());
     let limit = number("EMBERMESH_MODEL_SECONDS").map_or(LIMIT, Duration::from_secs);
     let threads = number("EMBERMESH_MODEL_THREADS").unwrap_or(2) as usize;
-    let settings = settings.filter(|s| s.name.contains(&only));
+    let settings: Vec<_> = settings.filter(|s| s.name.contains(&only)).collect();
+    let is_whole_name = settings.iter().any(|s| s.name == only);
+    let settings = settings.into_iter().filter(|s| !is_whole_name || s.name == only);
     let failures: Vec<_> = settings.filter_map(|setting| failure_of(setting, limit, threads)).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
