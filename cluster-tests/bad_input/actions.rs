@@ -62,23 +62,6 @@ fn an_action_that_answers_rubbish_fails_that_call() {
 }
 
 #[test]
-fn a_result_over_1_mb_is_not_passed_on_and_the_call_is_told_so() {
-    let mesh = Mesh::of(2);
-    create(&mesh, "big", "fail", json!({}));
-    // At its own node and through a lease.
-    for number in [1, 2] {
-        // The second is more than the container's own proxy takes from the action.
-        for bytes in [1 << 20, 5 << 20] {
-            let ran = mesh[number].invoke("big", &json!({"how": "big", "bytes": bytes}));
-            assert_eq!(ran.status, 502, "{}", ran.record);
-            expect_words(ran.error(), &["exceeded the allowed length of 1048576 bytes", "truncated"]);
-            assert_eq!(ran.record["response"]["status"], json!("application error"));
-        }
-    }
-    expect_it_serves(&mesh);
-}
-
-#[test]
 fn a_run_over_its_time_out_is_ended_and_its_container_serves_nobody_again() {
     let mesh = Mesh::of(2);
     create(&mesh, "late", "sleep", json!({"timeout": 2000}));

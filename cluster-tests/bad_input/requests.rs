@@ -121,24 +121,6 @@ fn a_query_that_makes_no_sense_is_refused_with_its_name_and_value() {
 }
 
 #[test]
-fn parameters_over_1_mb_are_refused_and_those_just_under_it_are_not() {
-    let mesh = Mesh::of(2);
-    mesh[1].create_builtin("there", "echo", 2);
-    mesh[1].run("there", &json!({}));
-    let params = |bytes: usize| json!({"x": "x".repeat(bytes - r#"{"x":""}"#.len())});
-    for number in [1, 2] {
-        let refused = mesh[number].post(&blocking("there"), &params((1 << 20) + 1));
-        expect_words(&refused.refusal(413), &["the parameters", "1048577 bytes", "1048576 are allowed"]);
-        let huge = mesh[number].call("POST", &blocking("there"), &vec![b' '; 20 << 20]);
-        expect_words(&huge.refusal(413), &["the parameters", "20971520 bytes"]);
-        // The answer holds more than the parameters, so that these are to stay a little under the limit.
-        let echoed = mesh[number].run("there", &params((1 << 20) - 1000));
-        assert_eq!(echoed.result["echo"], params((1 << 20) - 1000));
-    }
-    expect_it_serves(&mesh);
-}
-
-#[test]
 fn code_over_48_mb_is_refused_and_48_mb_are_taken() {
     let mesh = Mesh::of(1);
     let action = |bytes: usize| {

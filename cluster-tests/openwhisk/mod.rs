@@ -6,6 +6,7 @@ mod entities;
 mod fixtures;
 mod http;
 mod packages;
+mod payloads;
 mod runtimes;
 mod sequences;
 mod web;

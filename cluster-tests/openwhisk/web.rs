@@ -184,20 +184,6 @@ fn reserved_and_final_parameters_can_not_be_sent() {
 
 #[test]
 #[ignore = "needs Python and Node.js"]
-fn a_body_of_1_mb_is_taken_whatever_it_holds_and_a_larger_one_is_refused() {
-    let mesh = mirror();
-    for content_type in ["Content-Type: image/png", "Content-Type: text/plain"] {
-        assert_eq!(call(&mesh[1], "POST", "", &[content_type], &vec![1; 1 << 20]).status, 204);
-    }
-    let refused = call(&mesh[1], "POST", "", &[], &vec![1; (1 << 20) + 1]);
-    assert_eq!(
-        (refused.status, &refused.json()["error"]),
-        (413, &json!("Request larger than allowed: 1048577 > 1048576 bytes."))
-    );
-}
-
-#[test]
-#[ignore = "needs Python and Node.js"]
 fn the_extension_says_how_a_result_or_an_application_error_becomes_the_response() {
     let mesh = mirror();
     let text = "text/plain; charset=UTF-8";

@@ -21,6 +21,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".embermesh.v1.Activation.body")
         .bytes(".embermesh.v1.RunFrame.lease")
         .bytes(".embermesh.v1.RunResult.body")
+        .bytes(".embermesh.v1.FetchResultReply.body")
         .bytes(".embermesh.v1.CodeChunk.data")
         .bytes(".embermesh.v1.RecordsPiece.json")
         .bytes(".embermesh.v1.JournalCall.params")

@@ -2,7 +2,8 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt;
+use std::sync::LazyLock;
+use std::{env, fmt};
 
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -11,14 +12,13 @@ use serde_json::value::RawValue;
 
 /// Largest body of `/init`: 48 MB of code in base64 are 64 MB, plus the init parameters of action and package.
 pub const MAX_INIT_BODY_BYTES: usize = 68 * 1024 * 1024;
-/// Largest body of `/run`: 1 MB of parameters each of package, binding and action, and a web request of 1 MB, which grows
-/// up to sixfold as a JSON string.
-pub const MAX_RUN_BODY_BYTES: usize = 10 * 1024 * 1024;
+/// Largest body of `/run`: 64 MB of the call's parameters, and 1 MB each of those of package, binding and action.
+pub const MAX_RUN_BODY_BYTES: usize = 68 * 1024 * 1024;
 /// The most bytes that an archive may unpack to.
 pub const MAX_UNPACKED_BYTES: u64 = 512 * 1024 * 1024;
 /// The most files, folders and links in an archive.
 pub const MAX_ARCHIVE_ENTRIES: usize = 100_000;
-/// Largest result that is passed on. The agent cuts at 1 MB; beyond this the run is answered [`RESULT_TOO_LARGE`].
+/// Largest result that is passed on if [`RESULT_VARIABLE`] is unset, as it is under older agents.
 pub const MAX_RESULT_BYTES: usize = 4 * 1024 * 1024;
 /// The status of a run whose result is too large. The agent treats it like a result over its own limit.
 pub const RESULT_TOO_LARGE: u16 = 507;
@@ -51,12 +51,20 @@ pub const WATCH_STDIN_VARIABLE: &str = "EMBERMESH_ACTION_WATCH_STDIN";
 pub const CONTAINER_VARIABLE: &str = "__EMBERMESH_CONTAINER";
 /// The container's memory limit.
 pub const MEMORY_VARIABLE: &str = "__EMBERMESH_MEMORY_MB";
+/// The size of the largest result that the agent takes. Beyond it a run is answered [`RESULT_TOO_LARGE`].
+pub const RESULT_VARIABLE: &str = "__EMBERMESH_MAX_RESULT_BYTES";
 /// The id of the node that owns the container.
 pub const NODE_VARIABLE: &str = "__EMBERMESH_NODE";
 /// The Unix socket on which the agent serves its API to a container that has no network.
 pub const API_SOCKET_VARIABLE: &str = "__EMBERMESH_API_SOCKET";
 /// `true` allows more than one run at a time.
 pub const ALLOW_CONCURRENT_VARIABLE: &str = "__OW_ALLOW_CONCURRENT";
+
+/// The size of the largest result that this process passes on.
+pub(crate) fn max_result_bytes() -> usize {
+    static BYTES: LazyLock<Option<usize>> = LazyLock::new(|| env::var(RESULT_VARIABLE).ok()?.parse().ok());
+    BYTES.unwrap_or(MAX_RESULT_BYTES)
+}
 
 /// Whether `id` can stand in a log line's prefix: 32 lower-case hex digits.
 pub fn is_activation_id(id: &str) -> bool {

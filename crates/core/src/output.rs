@@ -32,6 +32,8 @@ pub enum Output {
         activation: ActivationId,
         refusal: Refusal,
         maybe_ran: bool,
+        /// The peers that were asked to start a container for it, and did not.
+        failed_starters: Vec<NodeId>,
     },
     /// The activation may or may not have run. Its outcome will stay unknown.
     Indeterminate {

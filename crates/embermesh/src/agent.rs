@@ -75,8 +75,9 @@ pub(crate) fn run_with(args: &AgentArgs, configure: impl FnOnce() -> anyhow::Res
     allow_all_files();
     let threads = config.node.threads_or_share();
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    // Only workers park. The threads of the blocking pool come and go.
+    // Only workers park. A worker's thread ends some time after it has left its tasks to another.
     builder.worker_threads(threads).on_thread_park(crate::allocator::cache_on_this_thread);
+    builder.on_thread_stop(crate::allocator::release_cache);
     let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -35,9 +35,21 @@ thread_local! {
         const { [const { FreeList { top: Cell::new(ptr::null_mut()), bytes: Cell::new(0) } }; CLASSES] };
 }
 
-/// Turns the cache on for a thread that lives as long as the process. The blocks of a thread that ends would leak.
+/// Turns the cache on. The thread has to call [`release_cache`] before it ends.
 pub(crate) fn cache_on_this_thread() {
     LIMIT.set(CLASS_BYTES);
+}
+
+/// Turns this thread's cache off, and returns its blocks to the system.
+pub(crate) fn release_cache() {
+    LIMIT.set(0);
+    let classes = |step: usize, count: usize| (1..=count).flat_map(move |n| Layout::from_size_align(n * step, step));
+    for (class, layout) in classes(STEP, NARROW_CLASSES).chain(classes(WIDE_STEP, WIDE_CLASSES)).enumerate() {
+        while LISTS.with(|lists| lists[class].bytes.get()) > 0 {
+            // SAFETY: the layout is not empty, and the block goes back with the layout that it came with.
+            unsafe { to_system(Allocator.alloc(layout), layout) };
+        }
+    }
 }
 
 /// The index of the layout's class, and the size of all blocks in that class.
@@ -204,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_keeps_nothing_unless_it_asks_and_then_no_more_than_its_limit() {
+    fn a_thread_keeps_blocks_only_while_it_asks_and_no_more_than_its_limit() {
         on_a_new_thread(|| {
             let kept_after_a_burst = || {
                 drop((0..1_000).map(|_| Filled::new(1_024, 8, 1)).collect::<Vec<_>>());
@@ -213,6 +225,9 @@ mod tests {
             assert_eq!(kept_after_a_burst(), 0);
             cache_on_this_thread();
             assert_eq!([kept_after_a_burst(), kept_after_a_burst()], [CLASS_BYTES; 2]);
+            drop(Filled::new(WIDE_CLASSES * WIDE_STEP, WIDE_STEP, 1));
+            release_cache();
+            assert_eq!(kept_after_a_burst(), 0);
         });
     }
 }

@@ -7,15 +7,20 @@ use bytes::Bytes;
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
-use crate::EngineError;
 use crate::http::{Answer, CallError, Client, Connecting};
+use crate::{ContainerSpec, EngineError};
 
-/// A result of 1 MB plus its envelope.
-pub(super) const MAX_ANSWER_BYTES: usize = (1 << 20) + 64 * 1024;
+/// A container's own errors may have this size, however small results have to be.
+const MAX_ERROR_BYTES: usize = 1 << 20;
 /// How long to wait for a response that the container wrote before it exited.
 const LAST_ANSWER: Duration = Duration::from_millis(100);
 /// How long to wait for the exit reason after a connection breaks. The break is noticed before the exit.
 const END_NOTICE: Duration = Duration::from_secs(1);
+
+/// The size of the largest answer that is read from a container.
+pub(super) fn max_answer_bytes(spec: &ContainerSpec) -> usize {
+    spec.max_result_bytes.max(MAX_ERROR_BYTES)
+}
 
 /// Sends `body` once. `ended` holds the exit reason as soon as the container has exited.
 pub(super) async fn post(

@@ -48,6 +48,7 @@ pub struct ContainerSpec {
     pub memory_use: Arc<MemoryUse>,
     /// Maximum number of concurrent activations in the container.
     pub concurrency: u32,
+    pub max_result_bytes: usize,
     /// Receives the container's output.
     pub logs: Arc<dyn LogSink>,
     /// The API, if the action may call it. The engine relays it into containers that have no network.

@@ -1,10 +1,13 @@
-//! Runs blocking disk I/O: on threads in production, inline in simulations.
+//! Runs disk I/O and long computations: on threads in production, inline in simulations.
 
 use std::io;
 use std::thread::{self, JoinHandle};
 
-use tokio::runtime::Builder;
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::runtime::{Builder, Handle, RuntimeFlavor};
+use tokio::task::{JoinError, block_in_place, spawn_blocking};
+
+/// Encoding, decoding or sending this many bytes takes long enough to delay other calls.
+pub const LARGE_BYTES: usize = 256 << 10;
 
 /// Where blocking work runs. Threads make the order of events nondeterministic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -40,5 +43,30 @@ impl Blocking {
                 Ok(None)
             }
         }
+    }
+}
+
+/// Does work on that many bytes. If they are many, this thread's other tasks move to another thread meanwhile.
+#[inline]
+pub fn aside_if_large<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    let has_threads = || Handle::try_current().is_ok_and(|own| own.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if bytes >= LARGE_BYTES && has_threads() { block_in_place(work) } else { work() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_of_the_only_worker_run_during_work_on_a_large_body() {
+        let large = tokio::spawn(async {
+            let (done, is_done) = mpsc::channel();
+            tokio::spawn(async move { done.send(()) });
+            aside_if_large(LARGE_BYTES, || is_done.recv_timeout(Duration::from_secs(60)))
+        });
+        assert!(matches!(large.await, Ok(Ok(()))));
     }
 }

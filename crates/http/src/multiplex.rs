@@ -32,7 +32,7 @@ pub const VERSION: &str = "1";
 /// The largest body of a run. A larger one would hold up the runs behind it.
 pub const MAX_RUN_BYTES: usize = 16 << 10;
 /// The largest body of any frame. A larger answer is cut to this size, which is over an agent's limit too.
-const MAX_BODY_BYTES: usize = 8 << 20;
+const MAX_BODY_BYTES: usize = 48 << 20;
 /// The most unanswered runs on a connection.
 const MAX_RUNS: usize = 1024;
 const PING: u32 = u32::MAX;

@@ -15,6 +15,7 @@ use embermesh_core::input::{RunEnd, StartFailure};
 use embermesh_core::{ActionId, ContainerId, Input, NodeId, Revision, RunId};
 use embermesh_engine::{CallbackApi, ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
 use embermesh_host::blocking::Blocking;
+use embermesh_host::blocking::aside_if_large;
 use embermesh_store::ActivationStatus;
 use embermesh_types::action::{ActionEntry, Collection, Kind};
 use embermesh_types::name;
@@ -24,7 +25,7 @@ use tokio::time::{Instant, timeout};
 use crate::actions::Actions;
 use crate::actions::parameters::with_defaults;
 use crate::containers::logbook::{ContainerLog, LogBook, Unmarked};
-use crate::containers::outcome::{Outcome, init_error, with_memory_advice};
+use crate::containers::outcome::{Outcome, ResultLimit, init_error, with_memory_advice};
 use crate::containers::runtime_request::{init_body, run_body};
 use crate::context::Context;
 use crate::security::api_keys::{ActionKey, Authenticator};
@@ -59,6 +60,7 @@ pub(crate) struct Job<'a> {
     pub(crate) activation: &'a str,
     pub(crate) params: &'a Bytes,
     pub(crate) transaction_id: &'a str,
+    pub(crate) result_limit: ResultLimit,
     /// When the run began, by both clocks.
     pub(crate) began: Instant,
     pub(crate) started_ms: u64,
@@ -344,6 +346,7 @@ impl Containers {
             memory_mb: entry.limits.memory,
             memory_use,
             concurrency: entry.limits.concurrency,
+            max_result_bytes: self.context.limits().json_bytes(),
             logs: log,
             api: self.api.upgrade().filter(|_| entry.gets_api_key()),
         }
@@ -388,24 +391,28 @@ impl Containers {
         let timeout_ms = local.entry.limits.timeout;
         // The key is valid until this guard is dropped.
         let key = ActionKey::of(&local.entry, self.authenticator.as_ref());
-        let body = run_body(
-            &local.entry,
-            with_defaults(&local.entry.parameters, job.params).as_ref().unwrap_or(job.params),
-            job.activation,
-            job.transaction_id,
-            key.as_ref().map(|key| &*key.text),
-            job.started_ms.saturating_add(timeout_ms),
-        );
+        let body = aside_if_large(job.params.len(), || {
+            run_body(
+                &local.entry,
+                with_defaults(&local.entry.parameters, job.params).as_ref().unwrap_or(job.params),
+                job.activation,
+                job.transaction_id,
+                key.as_ref().map(|key| &*key.text),
+                job.started_ms.saturating_add(timeout_ms),
+            )
+        });
         self.context.record_history(Fact::Entered { container: job.container, run: job.run });
         let answer = self.engine().run(&local.id, body, Duration::from_millis(timeout_ms)).await;
-        let (took, payload_bytes) = (job.began.elapsed(), self.context.payload_bytes());
+        let (took, limit) = (job.began.elapsed(), job.result_limit);
         let (outcome, end) = match answer {
             Ok(reply) if is_shutting_down(local.entry.kind, &reply) => {
                 self.note_start_error(&local.entry.namespace, &local.entry.name, SHUTTING_DOWN.to_owned(), Vec::new());
                 (None, RunEnd::NeverStarted)
             }
             Ok(reply) => {
-                let outcome = Outcome::of_reply(reply, local.entry.limits.memory, payload_bytes, took);
+                let outcome = aside_if_large(reply.body.len(), || {
+                    Outcome::of_reply(reply, local.entry.limits.memory, limit, took)
+                });
                 let outcome = Outcome { memory_used_mb: local.memory_use.mb(), ..outcome };
                 let end = end_of_answered(local.entry.kind, outcome.status);
                 (Some(outcome), end)
@@ -419,7 +426,7 @@ impl Containers {
                     EngineError::TooLarge { .. } => RunEnd::Answered,
                     _ => RunEnd::Lost,
                 };
-                (Some(Outcome::of_error(&error, &local.entry.limits, payload_bytes, took)), end)
+                (Some(Outcome::of_error(&error, &local.entry.limits, limit, took)), end)
             }
         };
         if matches!(end, RunEnd::NeverStarted) {

@@ -72,11 +72,6 @@ impl Context {
         &self.config.limits
     }
 
-    /// The size limit for an activation's parameters, and for its result.
-    pub(crate) fn payload_bytes(&self) -> usize {
-        usize::try_from(self.config.limits.payload_max.bytes()).unwrap_or(usize::MAX)
-    }
-
     /// Unix time in milliseconds, by this node's clock.
     pub(crate) fn wall_ms(&self) -> u64 {
         self.driver.clock.wall_ms()

@@ -12,7 +12,7 @@ use std::thread;
 
 use embermesh_core::cause::ColdCause;
 use embermesh_core::output::{Output, Refusal, ReserveAnswer, SendReserve, SendRun, Served};
-use embermesh_core::{ActivationId, Input, RequestId, RunId, Time};
+use embermesh_core::{ActivationId, Input, NodeId, RequestId, RunId, Time};
 use embermesh_host::clock::Clock;
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio::time::sleep_until;
@@ -66,7 +66,8 @@ pub(crate) enum Assignment {
     Reserve(Arc<SendReserve>),
     /// Run the components of a sequence. The core never assigns this.
     Sequence(OwnedSemaphorePermit),
-    Refused(Refusal),
+    /// With the peers that failed to start a container for it.
+    Refused(Refusal, Vec<NodeId>),
     Indeterminate,
 }
 
@@ -356,7 +357,7 @@ fn assignment(output: Output) -> Option<(ActivationId, Assignment)> {
         }
         Output::SendRun(send) => Assignment::Leased(send.into()),
         Output::SendReserve(send) => Assignment::Reserve(send.into()),
-        Output::Refuse { refusal, .. } => Assignment::Refused(refusal),
+        Output::Refuse { refusal, failed_starters, .. } => Assignment::Refused(refusal, failed_starters),
         Output::Indeterminate { .. } => Assignment::Indeterminate,
         _ => return None,
     };

@@ -20,6 +20,7 @@ use embermesh_core::cause::ColdCause;
 use embermesh_core::input::RemoteEnd;
 use embermesh_core::output::{Refusal, SendReserve, SendRun, Served};
 use embermesh_core::{ActivationId, Input, NodeId};
+use embermesh_host::blocking::aside_if_large;
 use embermesh_host::boxed::boxed;
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
@@ -35,7 +36,7 @@ use crate::actions::Actions;
 use crate::actions::target::Target;
 use crate::activations::records::Records;
 use crate::activations::replication::Replication;
-use crate::containers::outcome::Outcome;
+use crate::containers::outcome::{Outcome, ResultLimit};
 use crate::containers::{Containers, Job};
 use crate::context::Context;
 use crate::context::activation_id::hex;
@@ -171,10 +172,10 @@ impl Invoker {
         mut call: Call,
         wait: Wait,
     ) -> Result<Invoked, InvokeError> {
-        if let Some(key) = target.protected_in(&call.params) {
-            return Err(InvokeError::ProtectedParameter { key });
-        }
-        call.params = target.with_inherited(call.params);
+        call.params = aside_if_large(call.params.len(), || match target.protected_in(&call.params) {
+            Some(key) => Err(InvokeError::ProtectedParameter { key }),
+            None => Ok(target.with_inherited(call.params)),
+        })?;
         let id = self.context.identity().new_activation_id();
         let activation = Activation::new(id, target.action, call, self.context.wall_ms(), Durability::default());
         let accepted = || Invoked::Accepted { activation_id: activation.hex.clone() };
@@ -255,6 +256,15 @@ impl Invoker {
                 // The channel closes if the node shuts down while the activation is still queued.
                 StepOutput::Later(mailbox) => mailbox.await.map_err(|_| InvokeError::Draining)?,
             };
+            // A Reserve carries only small parameters.
+            if let Assignment::Leased(send) = &assignment
+                && let Some(why) = self.membership.peers().too_old_for(&activation.call.params, |peer| *peer == send.to)
+                && activation.durability.attempt() == 0
+            {
+                self.withdraw(assignment);
+                let text = format!("The action did not run: {why}.");
+                return Ok(Ended::without_run(activation, Outcome::failed(ActivationStatus::InternalError, &text)));
+            }
             if let Some(dispatch) = Dispatch::by(&assignment)
                 && let Err(error) = self.note_start(activation, dispatch).await
             {
@@ -271,16 +281,16 @@ impl Invoker {
                     Box::pin(self.reserve_and_run(activation, &send)).await.noting(&send.to, &mut asked)
                 }
                 Assignment::Sequence(permit) => return Box::pin(self.run_sequence(activation, permit)).await,
-                Assignment::Refused(refusal) => match self.refused(activation, refusal, &asked) {
-                    Ok(ended) => Step::Ended(ended),
-                    Err(error) => {
+                Assignment::Refused(refusal, mut peers) => {
+                    peers.retain(|peer| !asked.contains(peer));
+                    peers.extend(asked);
+                    return self.refused(activation, refusal, &peers).inspect_err(|error| {
                         // An accepted asynchronous activation may be retried, so it does not count as refused yet.
                         if !activation.durability.is_promised() {
-                            self.note_refusal(activation, &error);
+                            self.note_refusal(activation, error);
                         }
-                        return Err(error);
-                    }
-                },
+                    });
+                }
                 Assignment::Indeterminate => {
                     self.context.metrics().indeterminate();
                     let peer =
@@ -315,7 +325,8 @@ impl Invoker {
         let (local, Call { params, transaction_id, .. }) = (self.containers.get(container), &activation.call);
         let (began, started_ms) = (Instant::now(), self.context.wall_ms());
         let waited = began - activation.arrived;
-        let job = Job { container, run, activation: &activation.hex, params, transaction_id, began, started_ms };
+        let (hex, result_limit) = (&activation.hex, ResultLimit::own(self.context.limits()));
+        let job = Job { container, run, activation: hex, params, transaction_id, result_limit, began, started_ms };
         let (outcome, end) = self.containers.run_in(local.as_deref(), &job).await;
         let input = Input::RunFinished { container, run, end };
         // No outcome means that the run never started, so the activation returns to the queue.
@@ -340,7 +351,7 @@ impl Invoker {
         let started_ms = self.context.wall_ms();
         let waited = activation.arrived.elapsed();
         let message = || self.activation_message(activation, send.attempt.attempt);
-        let answer = self.leases.call_run(send, message).await;
+        let answer = self.leases.call_run(send, message, activation.call.params.len()).await;
         let request = send.request.clone();
         match answer {
             Ok(outcome) => {
@@ -384,6 +395,7 @@ impl Invoker {
             attempt,
             body: activation.call.params.clone(),
             transaction_id: activation.call.transaction_id.clone(),
+            max_result_bytes: self.context.limits().json_bytes() as u32,
         }
     }
 

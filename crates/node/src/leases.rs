@@ -3,6 +3,7 @@
 //! Messages travel by gRPC. Runs on held leases have a faster way, as frames (`run_server`).
 
 mod holder;
+mod large_results;
 mod notices;
 pub(crate) mod owner;
 pub(crate) mod recover_run;
@@ -11,6 +12,7 @@ mod runs_for_peers;
 
 use std::sync::Arc;
 
+use self::large_results::LargeResults;
 use self::runs_for_peers::RunsForPeers;
 use crate::actions::Actions;
 use crate::containers::Containers;
@@ -21,6 +23,7 @@ use crate::security::trust::Keyring;
 /// This node's part in leases, as a holder and as an owner.
 pub(crate) struct Leases {
     runs_for_peers: RunsForPeers,
+    large_results: LargeResults,
     membership: Arc<Membership>,
     actions: Arc<Actions>,
     containers: Arc<Containers>,
@@ -36,6 +39,7 @@ impl Leases {
         keyring: Option<Arc<Keyring>>,
         context: Arc<Context>,
     ) -> Self {
-        Self { runs_for_peers: RunsForPeers::default(), membership, actions, containers, keyring, context }
+        let (runs_for_peers, large_results) = Default::default();
+        Self { runs_for_peers, large_results, membership, actions, containers, keyring, context }
     }
 }

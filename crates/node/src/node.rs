@@ -60,6 +60,7 @@ struct Parts {
     security: Arc<Security>,
     keyring: Option<Arc<Keyring>>,
     membership: Arc<Membership>,
+    rooms: Arc<api::Rooms>,
     context: Arc<Context>,
 }
 
@@ -213,6 +214,7 @@ impl Parts {
             operations: self.operations.clone(),
             membership: self.membership.clone(),
             security: self.security.clone(),
+            rooms: self.rooms.clone(),
             context: self.context.clone(),
         }
     }

@@ -23,6 +23,7 @@ use std::time::Duration;
 use embermesh_core::config::MOST_PEERS;
 use embermesh_core::copies::FolderId;
 use embermesh_core::{Epoch, NodeId};
+use embermesh_host::blocking::LARGE_BYTES;
 use embermesh_proto::v1::mesh_client::MeshClient;
 use embermesh_proto::v1::operator_client::OperatorClient;
 use serde::{Deserialize, Serialize};
@@ -36,8 +37,12 @@ use crate::peers::run_client::RunClient;
 
 pub(crate) type Client = MeshClient<Channel>;
 
-/// Largest message taken from a peer, in bytes.
+/// The largest message that all versions take.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
+/// The largest message that this version takes: the largest parameters or record, and the rest of a batch.
+pub(crate) const MAX_LARGE_MESSAGE_BYTES: usize = 80 << 20;
+/// The largest parameters that the containers of older nodes take.
+const OLDER_PARAMETERS_BYTES: usize = 9 << 20;
 
 /// How long the records of a node that left are reported as missing. The node may restart and bring them back.
 const COMES_BACK: Duration = Duration::from_secs(600);
@@ -55,6 +60,9 @@ pub(crate) struct About {
     pub(crate) memory_mb: u64,
     #[serde(default)]
     pub(crate) zone: String,
+    /// Older versions leave it out.
+    #[serde(default)]
+    pub(crate) max_message_bytes: usize,
 }
 
 #[derive(Debug, Clone)]
@@ -73,6 +81,8 @@ pub(crate) struct Peer {
     /// When the peer went down or left. Cleared when it returns.
     gone_since: Option<Instant>,
     client: Client,
+    /// Has a connection of its own, on which large messages hold up no others.
+    large_client: Client,
     run_client: Arc<RunClient>,
 }
 
@@ -137,7 +147,7 @@ impl Peers {
             }
         }
         let net = self.dialer.to(Some(id));
-        let client = connect(net.clone(), mesh, self.cluster.clone());
+        let [client, large_client] = [(); 2].map(|()| connect(net.clone(), mesh, self.cluster.clone()));
         let peer = Peer {
             epoch,
             mesh,
@@ -151,6 +161,7 @@ impl Peers {
             gone_since: None,
             run_client: RunClient::new(client.clone(), net, mesh, self.cluster.clone()),
             client,
+            large_client,
         };
         table.insert(id.clone(), peer);
         true
@@ -168,6 +179,27 @@ impl Peers {
 
     pub(crate) fn client(&self, id: &NodeId) -> Option<Client> {
         self.lock().get(id).map(|p| p.client.clone())
+    }
+
+    /// The client for a request or a reply of about that size.
+    pub(crate) fn client_for(&self, id: &NodeId, bytes: usize) -> Option<Client> {
+        self.lock().get(id).map(|p| if bytes < LARGE_BYTES { &p.client } else { &p.large_client }.clone())
+    }
+
+    pub(crate) fn max_message_bytes(&self, id: &NodeId) -> usize {
+        self.lock().get(id).map_or(0, |p| p.about.max_message_bytes).max(MAX_MESSAGE_BYTES)
+    }
+
+    /// Why one of the chosen live peers can't take these parameters.
+    #[inline]
+    pub(crate) fn too_old_for(&self, params: &[u8], choose: impl Fn(&NodeId) -> bool) -> Option<String> {
+        let bytes = Some(params.len()).filter(|bytes| *bytes > OLDER_PARAMETERS_BYTES)?;
+        let is_older = |p: &Peer| p.live && !p.about.instance.is_empty() && p.about.max_message_bytes == 0;
+        let older = self.lock().iter().find(|(id, p)| is_older(p) && choose(id))?.0.clone();
+        Some(format!(
+            "the parameters have {bytes} bytes, and node {older} takes {OLDER_PARAMETERS_BYTES} from its peers, since its \
+             version has no `limits.payload_max` above 1 MiB; upgrade that node"
+        ))
     }
 
     pub(crate) fn run_client(&self, id: &NodeId) -> Option<Arc<RunClient>> {
@@ -277,8 +309,13 @@ pub(crate) fn client_on(channel: Channel, to: SocketAddr) -> Client {
     let origin =
         Uri::builder().scheme("http").authority(to.to_string()).path_and_query("/").build().unwrap_or_default();
     MeshClient::with_origin(channel, origin)
-        .max_decoding_message_size(MAX_MESSAGE_BYTES)
-        .max_encoding_message_size(MAX_MESSAGE_BYTES)
+        .max_decoding_message_size(MAX_LARGE_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_LARGE_MESSAGE_BYTES)
+}
+
+/// What a deadline allows for sending that many bytes to a peer: the time that they take at 8 Mbit/s.
+pub(crate) fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_micros(bytes as u64)
 }
 
 /// Whether a failed call provably never left this node, or this mesh.
@@ -328,6 +365,24 @@ mod tests {
         peers.down(&id(9), epoch);
         assert_eq!(peers.make_room(&id(MOST_PEERS)), Some(id(9)));
         assert!(peers.up(&id(MOST_PEERS), epoch, mesh));
+    }
+
+    #[tokio::test]
+    async fn only_a_live_peer_that_gossip_has_shown_to_be_older_is_spared_large_parameters() {
+        let peers = Peers::new(Arc::new(HostNet), "c");
+        let (epoch, large) = (Epoch(1), vec![0; OLDER_PARAMETERS_BYTES + 1]);
+        for (id, instance, max_message_bytes) in [("new", "a", 80 << 20), ("old", "b", 0), ("unheard", "", 0)] {
+            let about = About { instance: instance.to_owned(), max_message_bytes, ..About::default() };
+            peers.up(&NodeId::new(id), epoch, SocketAddr::from(([127, 0, 0, 1], 1)));
+            peers.change(&NodeId::new(id), epoch, |peer| peer.about = about);
+        }
+        let why = peers.too_old_for(&large, |_| true).unwrap();
+        assert!(why.contains("node old") && why.contains("`limits.payload_max`"), "{why}");
+        assert_eq!(peers.too_old_for(&large[1..], |_| true), None);
+        assert_eq!(peers.too_old_for(&large, |id| id.as_str() != "old"), None);
+        assert_eq!(["new", "old"].map(|id| peers.max_message_bytes(&NodeId::new(id))), [80 << 20, 16 << 20]);
+        peers.down(&NodeId::new("old"), epoch);
+        assert_eq!(peers.too_old_for(&large, |_| true), None);
     }
 
     #[tokio::test(start_paused = true)]

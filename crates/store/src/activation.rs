@@ -145,6 +145,10 @@ impl ActivationRecord {
 }
 
 impl ActivationResponse {
+    pub fn result_bytes(&self) -> usize {
+        self.result.as_ref().map_or(0, |result| result.get().len())
+    }
+
     pub fn new(status: ActivationStatus, result: Option<Box<RawValue>>) -> Self {
         let size = result.as_ref().map(|result| result.get().len() as u64);
         Self { status, success: status == ActivationStatus::Success, result, size }

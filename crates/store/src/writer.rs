@@ -10,7 +10,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use embermesh_host::blocking::Blocking;
+use embermesh_host::blocking::{Blocking, LARGE_BYTES};
 use embermesh_host::pace;
 
 use crate::awaiting_logs::AwaitingLogs;
@@ -163,7 +163,9 @@ impl RecordWriter {
             }
             return state.remember(record, options);
         }
-        let full = state.queue.len() >= options.queue_records || state.queue_bytes + bytes > options.queue_bytes;
+        // Large records leave the queue's last eighth to the others.
+        let most_bytes = options.queue_bytes - if bytes >= LARGE_BYTES { options.queue_bytes / 8 } else { 0 };
+        let full = state.queue.len() >= options.queue_records || state.queue_bytes + bytes > most_bytes;
         if full || state.closing {
             state.dropped += 1;
             state.remember(record, options);

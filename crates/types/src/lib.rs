@@ -5,5 +5,6 @@ pub mod annotations;
 pub mod json;
 pub mod mesh_api;
 pub mod name;
+pub mod payload;
 pub mod quantity;
 pub mod text;

@@ -9,9 +9,9 @@ use super::number;
 use crate::sdk::{ActionError, Outcome};
 
 const WAYS: &str = "error, exception, panic, exit, hang, rubbish, big, memory";
-/// Bytes of a `big` answer: over the 1 MB that a result may have.
-const DEFAULT_BIG_BYTES: u64 = 2 * 1024 * 1024;
-const MAX_BIG_BYTES: u64 = 16 * 1024 * 1024;
+/// Bytes of a `big` answer: more than a result may have by default.
+const DEFAULT_BIG_BYTES: u64 = 12 * 1024 * 1024;
+const MAX_BIG_BYTES: u64 = 48 * 1024 * 1024;
 /// How much `memory` allocates by default: well over any container's limit, but safe on a host that enforces none.
 const DEFAULT_MEMORY_MB: u64 = 1024;
 

@@ -22,7 +22,7 @@ use super::line_buffer::{Line, LineBuffer};
 use super::output::Output;
 use super::pump::read_now;
 use super::{Host, code, diagnose};
-use crate::contract::{InitRequest, MAX_RESULT_BYTES};
+use crate::contract::{InitRequest, max_result_bytes};
 use crate::gate;
 use crate::sdk::too_large;
 use crate::server::{Answer, Call, Initialised, Target, Task};
@@ -213,7 +213,7 @@ impl Answers {
     fn new(fd: OwnedFd) -> io::Result<Self> {
         let chunk = vec![0; CHUNK_BYTES].into_boxed_slice();
         let pipe = pipe::Receiver::from_owned_fd(fd)?;
-        Ok(Self { pipe, buffer: LineBuffer::new(MAX_RESULT_BYTES), begun: false, chunk })
+        Ok(Self { pipe, buffer: LineBuffer::new(max_result_bytes()), begun: false, chunk })
     }
 
     /// Reads the first line. Returns `Some(None)` for the acknowledgement and `None` at EOF.

@@ -27,10 +27,10 @@ use tokio::task::JoinHandle;
 
 use super::actionloop::one_line;
 use super::line_buffer::{Line, LineBuffer};
-use crate::contract::MAX_RESULT_BYTES;
+use crate::contract::max_result_bytes;
 
-/// The largest result plus its envelope.
-const MAX_ANSWER_BYTES: usize = MAX_RESULT_BYTES + 1024;
+/// Holds the envelope of a result, and an error however small results have to be.
+const SPARE_BYTES: usize = 1 << 20;
 const CHUNK_BYTES: usize = 16 * 1024;
 
 /// Pending calls by id.
@@ -80,6 +80,7 @@ impl Channel {
         message.extend_from_slice(b"}\n");
         // A failed write is detected as the launcher's exit, which drops the sender.
         let _ = self.writer.lock().await.write_all(&message).await;
+        drop(message);
         reply.await.ok()
     }
 
@@ -89,7 +90,7 @@ impl Channel {
     }
 
     async fn listen(self, mut reader: OwnedReadHalf) -> String {
-        let mut buffer = LineBuffer::new(MAX_ANSWER_BYTES);
+        let mut buffer = LineBuffer::new(max_result_bytes() + SPARE_BYTES);
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             match reader.read(&mut chunk).await {
@@ -107,12 +108,12 @@ impl Channel {
 
     fn deliver(&self, line: Line) -> Result<(), String> {
         let line = match line {
-            Line::Text(line) => line,
+            Line::Text(line) => Bytes::from(line),
             Line::TooLong(bytes) => return Err(format!("it wrote {bytes} bytes on its channel in one line")),
         };
         let message: Message<'_> =
             serde_json::from_slice(&line).map_err(|e| format!("it wrote rubbish on its channel: {e}"))?;
-        let reply = Reply { status: message.status, body: Bytes::copy_from_slice(message.body.get().as_bytes()) };
+        let reply = Reply { status: message.status, body: line.slice_ref(message.body.get().as_bytes()) };
         if let Some(Some(sender)) = self.with_waiting(|waiting| waiting.remove(&message.id)) {
             let _ = sender.send(reply);
         }

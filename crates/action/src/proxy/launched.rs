@@ -19,7 +19,7 @@ use super::channel::{Channel, Reply};
 use super::child::Child;
 use super::output::Output;
 use super::{Host, code, init_patience};
-use crate::contract::{InitRequest, MAX_RESULT_BYTES, MEMORY_VARIABLE};
+use crate::contract::{InitRequest, MEMORY_VARIABLE, max_result_bytes};
 use crate::gate;
 use crate::server::{Answer, Call, Initialised, Target, Task};
 
@@ -113,7 +113,7 @@ impl Launched {
             "main": init.main.or(DEFAULT_MAIN),
             "env": env,
             "concurrency": self.host.options.concurrency,
-            "max_result_bytes": MAX_RESULT_BYTES,
+            "max_result_bytes": max_result_bytes(),
         });
         let message = message.to_string();
         let asked = process.channel.call(process.channel.number(), "init", message.as_bytes());

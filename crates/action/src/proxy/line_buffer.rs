@@ -1,5 +1,7 @@
 //! Cuts a byte stream into lines of bounded length.
 
+use memchr::memchr;
+
 use crate::lines::fitting;
 
 /// One line of the stream.
@@ -31,7 +33,7 @@ impl LineBuffer {
 
     /// The next complete line. After each push, call this until it returns `None`.
     pub(super) fn next(&mut self) -> Option<Line> {
-        let Some(at) = self.bytes[self.searched..].iter().position(|b| *b == b'\n') else {
+        let Some(at) = memchr(b'\n', &self.bytes[self.searched..]) else {
             self.searched = self.bytes.len();
             if self.dropped + self.bytes.len() > self.limit {
                 self.dropped += self.bytes.len();

@@ -17,8 +17,8 @@ use tokio::net::UnixStream;
 use super::child::Child;
 use super::{Host, code, diagnose, init_patience};
 use crate::contract::{
-    CONCURRENCY_VARIABLE, EPOCH_HEADER, InitRequest, LOG_LINES_HEADER, MAX_RESULT_BYTES, NOT_BEGUN_HEADER,
-    SOCKET_VARIABLE, WATCH_STDIN_VARIABLE,
+    CONCURRENCY_VARIABLE, EPOCH_HEADER, InitRequest, LOG_LINES_HEADER, NOT_BEGUN_HEADER, SOCKET_VARIABLE,
+    WATCH_STDIN_VARIABLE, max_result_bytes,
 };
 use crate::gate;
 use crate::sdk::too_large;
@@ -173,13 +173,15 @@ async fn post_on(stream: UnixStream, path: &str, epoch: Option<u64>, body: Bytes
     if let Some(epoch) = epoch {
         headers.append_number(EPOCH_HEADER, epoch);
     }
-    match connection.post(path, &headers, &body, MAX_RESULT_BYTES).await {
+    // An error has to pass however small results have to be.
+    let limit = max_result_bytes().max(1 << 20);
+    match connection.post(path, &headers, &body, limit).await {
         Ok(response) => Ok(Answer {
             log_lines: response.headers.text(LOG_LINES_HEADER).and_then(|lines| lines.parse().ok()),
             not_begun: response.headers.get(NOT_BEGUN_HEADER).is_some(),
             ..Answer::new(response.status.as_u16(), response.body)
         }),
-        Err(client::Error::TooLarge) => Ok(too_large(MAX_RESULT_BYTES + 1)),
+        Err(client::Error::TooLarge) => Ok(too_large(limit + 1)),
         Err(error) => Err(io::Error::other(error)),
     }
 }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::ActionError;
 use crate::Context;
-use crate::contract::{InitRequest, MAX_RESULT_BYTES, RESULT_TOO_LARGE};
+use crate::contract::{InitRequest, RESULT_TOO_LARGE, max_result_bytes};
 use crate::gate::Gate;
 use crate::server::{Answer, Call, Initialised, Target, Task};
 
@@ -117,14 +117,14 @@ fn encode(value: &Value) -> Answer {
         return Answer::error(502, format!("the action did not return an object or array but {}", kind(value)));
     }
     match serde_json::to_vec(value) {
-        Ok(body) if body.len() > MAX_RESULT_BYTES => too_large(body.len()),
+        Ok(body) if body.len() > max_result_bytes() => too_large(body.len()),
         Ok(body) => Answer::new(200, body),
         Err(e) => Answer::error(502, format!("the action's result cannot be written as JSON: {e}")),
     }
 }
 
 pub(crate) fn too_large(bytes: usize) -> Answer {
-    let limit = MAX_RESULT_BYTES;
+    let limit = max_result_bytes();
     let text = format!("the action's result has {bytes} bytes, more than the {limit} that are passed on: return less");
     Answer::error(RESULT_TOO_LARGE, text)
 }
@@ -256,7 +256,7 @@ mod tests {
         assert!(body(&answer)["error"].as_str().unwrap().contains("but a string"));
         let (answer, ..) = call(|_, _| async { Ok(json!([1])) }, json!({})).await;
         assert_eq!((answer.status, body(&answer)), (200, json!([1])));
-        let (answer, ..) = call(|_, _| async { Ok(json!(["x".repeat(MAX_RESULT_BYTES)])) }, json!({})).await;
+        let (answer, ..) = call(|_, _| async { Ok(json!(["x".repeat(max_result_bytes())])) }, json!({})).await;
         assert_eq!(answer.status, RESULT_TOO_LARGE);
         assert!(body(&answer)["error"].as_str().unwrap().contains("return less"));
     }

@@ -176,15 +176,15 @@ impl Node {
         match refusal {
             // These refusals are permanent, so a retry can't help.
             Refusal::Deleted | Refusal::GivenUp if maybe_ran => self.emit(Output::Indeterminate { activation: id }),
-            refusal => self.emit_refusal(id, refusal, maybe_ran),
+            refusal => self.emit_refusal(id, refusal, maybe_ran, Vec::new()),
         }
     }
 
-    fn emit_refusal(&mut self, id: ActivationId, refusal: Refusal, maybe_ran: bool) {
+    fn emit_refusal(&mut self, id: ActivationId, refusal: Refusal, maybe_ran: bool, failed_starters: Vec<NodeId>) {
         if refusal == Refusal::GivenUp {
             self.count_given_up();
         }
-        self.emit(Output::Refuse { activation: id, refusal, maybe_ran });
+        self.emit(Output::Refuse { activation: id, refusal, maybe_ran, failed_starters });
     }
 
     pub(super) fn handle_body_kept(&mut self, id: ActivationId, action: ActionId, bytes: u64) {
@@ -405,7 +405,7 @@ impl Node {
         if activation.maybe_ran {
             self.emit(Output::Indeterminate { activation: id });
         } else {
-            self.emit_refusal(id, refusal, false);
+            self.emit_refusal(id, refusal, false, activation.failed_starters.into_iter().collect());
         }
         self.touch(&activation.action);
     }

@@ -6,13 +6,13 @@ use std::path::Path;
 
 use embermesh_types::action::KeyValue;
 use embermesh_types::json::{self, Json};
-use embermesh_types::text;
+use embermesh_types::{payload, text};
 
 use super::CommandError;
 use crate::cli::values;
 
 /// Above the limit of any node. Each node enforces and reports its own limit.
-const MAX_BYTES: u64 = 32 << 20;
+const MAX_BYTES: u64 = payload::MAX_PARAMETERS_BYTES as u64;
 
 /// Names and values, as JSON.
 #[derive(Debug)]

@@ -58,6 +58,7 @@ pub(super) struct Container {
     /// An image that serves TCP, without a folder.
     custom_image: bool,
     concurrency: usize,
+    max_answer_bytes: usize,
     folder: Folder,
     api: Option<Arc<dyn CallbackApi>>,
     /// Held while the container starts.
@@ -90,6 +91,7 @@ impl Container {
             meter: OnceLock::new(),
             custom_image: spec.runtime == Runtime::Image,
             concurrency: spec.concurrency as usize,
+            max_answer_bytes: call::max_answer_bytes(spec),
             folder,
             api: spec.api.clone().filter(|_| spec.runtime != Runtime::Image),
             starting: AsyncMutex::default(),

@@ -150,6 +150,7 @@ fn contract_env(config: &DockerEngineConfig, spec: &ContainerSpec) -> Vec<String
         ],
         false => vec![format!("__OW_API_HOST={}", config.api_url)],
     };
+    env.push(format!("__EMBERMESH_MAX_RESULT_BYTES={}", spec.max_result_bytes));
     if spec.concurrency > 1 {
         env.push("__OW_ALLOW_CONCURRENT=true".to_owned());
     }

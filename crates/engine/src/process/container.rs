@@ -28,7 +28,7 @@ use super::freeze::{self, FreezeError};
 use super::launch;
 use super::members::Scope;
 use super::output::Output;
-use crate::call::{self, MAX_ANSWER_BYTES};
+use crate::call::{self, max_answer_bytes};
 use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
 use crate::last_lines::LastLines;
@@ -74,7 +74,7 @@ impl Container {
     pub(super) fn new(spec: &ContainerSpec, folder: Folder) -> Self {
         Self {
             id: spec.id.clone(),
-            client: Client::new(Address::Unix(folder.socket()), spec.concurrency as usize + 1, MAX_ANSWER_BYTES),
+            client: Client::new(Address::Unix(folder.socket()), spec.concurrency as usize + 1, max_answer_bytes(spec)),
             folder,
             stdin: Mutex::default(),
             control: OnceLock::new(),

@@ -160,6 +160,7 @@ pub(super) fn start(
         .envs(module_paths(spec.runtime))
         .env("TMPDIR", work.join("tmp"))
         .env("__EMBERMESH_CONTAINER", &*spec.id)
+        .env("__EMBERMESH_MAX_RESULT_BYTES", spec.max_result_bytes.to_string())
         .env("__EMBERMESH_MEMORY_MB", spec.memory_mb.to_string())
         .env("__EMBERMESH_NODE", &config.node_id)
         .env("__OW_API_HOST", &config.api_url)

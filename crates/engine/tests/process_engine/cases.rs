@@ -163,6 +163,7 @@ async fn its_environment_and_limits_are_its_own(bench: &Bench) {
     let work = bench.container_folder().canonicalize().unwrap().join("work");
     for (name, value) in [
         ("__EMBERMESH_CONTAINER", bench.id.as_str()),
+        ("__EMBERMESH_MAX_RESULT_BYTES", "1048576"),
         ("__EMBERMESH_MEMORY_MB", "128"),
         ("__EMBERMESH_NODE", "n1"),
         ("__OW_API_HOST", "http://127.0.0.1:3233"),
@@ -172,8 +173,8 @@ async fn its_environment_and_limits_are_its_own(bench: &Bench) {
     ] {
         assert_eq!(environment[name], value, "{name}");
     }
-    // These seven, PATH and LANG.
-    assert_eq!(environment.as_object().unwrap().len(), 9, "{environment}");
+    // These eight, PATH and LANG.
+    assert_eq!(environment.as_object().unwrap().len(), 10, "{environment}");
 
     let limits = bench.run(json!({"do": "limits"})).await;
     let line = |name: &str| limits.as_str().unwrap().lines().find(|line| line.starts_with(name)).unwrap().to_owned();

@@ -45,6 +45,7 @@ pub(crate) fn spec(id: &str, logs: Arc<dyn LogSink>) -> ContainerSpec {
         memory_mb: 128,
         memory_use: Arc::default(),
         concurrency: 4,
+        max_result_bytes: 1 << 20,
         logs,
     }
 }

@@ -56,7 +56,7 @@ struct Run {
 
 impl Caller {
     /// Takes over a connection whose last response has accepted frames. An answer may have `limit` bytes, which
-    /// must be less than 8 MiB.
+    /// must be less than 48 MiB.
     pub fn new(connection: Connection, limit: usize) -> Self {
         let shared = Arc::new(Shared::new(connection.into_wire(), Runs::default()));
         Self { driver: tokio::spawn(drive(shared.clone(), limit, pending())).abort_handle(), shared }

@@ -12,11 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::ActivationId;
-use embermesh_host::blocking::Blocking;
+use embermesh_host::blocking::{Blocking, LARGE_BYTES};
 use embermesh_store::{
     ActivationFilter, ActivationRecord, ActivationSummary, Journal, RecordWriter, Retention, Store, StoreError,
     WriterOptions,
 };
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 use self::queries::RecordTurns;
 use crate::actions::catalog::Catalog;
@@ -29,13 +31,16 @@ pub(crate) use remote::Pieces;
 
 /// How long a query waits for records that are about to be stored. Exceeds the timeouts for local and remote log lines.
 const RECORD_PATIENCE: Duration = Duration::from_secs(5);
-/// Encoding a record of this size would delay other calls.
-const LARGE_RECORD_BYTES: usize = 256 << 10;
+/// The writer's queue holds at least this many of the largest results.
+const QUEUED_RESULTS: usize = 8;
+/// Whole records that are read at once. Each may be large.
+const READS: usize = 8;
 
 /// The activation records that this node stores.
 pub(crate) struct Records {
     writer: Arc<RecordWriter>,
     turns: RecordTurns,
+    reads: Semaphore,
     journal: Arc<Journal>,
     /// Knows the versions of the actions of unfinished activations.
     catalog: Arc<Catalog>,
@@ -51,7 +56,9 @@ impl Records {
     ) -> std::io::Result<RecordWriter> {
         let retention =
             Retention { max_age: config.store.retention_age, max_bytes: config.store.retention_bytes.bytes() };
-        RecordWriter::start(store, WriterOptions { blocking, ..WriterOptions::new(retention) })
+        let usual = WriterOptions::new(retention);
+        let queue_bytes = usual.queue_bytes.max(QUEUED_RESULTS * config.limits.json_bytes());
+        RecordWriter::start(store, WriterOptions { blocking, queue_bytes, ..usual })
     }
 
     pub(crate) fn new(
@@ -61,7 +68,8 @@ impl Records {
         membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
-        Self { writer: Arc::new(writer), turns: RecordTurns::default(), journal, catalog, membership, context }
+        let (turns, reads) = (RecordTurns::default(), Semaphore::new(READS));
+        Self { writer: Arc::new(writer), turns, reads, journal, catalog, membership, context }
     }
 
     pub(crate) fn writer(&self) -> &RecordWriter {
@@ -70,7 +78,7 @@ impl Records {
 
     /// Queues a record whose log lines may be many.
     pub(crate) async fn add(&self, record: Arc<ActivationRecord>) {
-        if record.approximate_bytes() < LARGE_RECORD_BYTES {
+        if record.approximate_bytes() < LARGE_BYTES {
             return self.writer.record(&record);
         }
         let writer = self.writer.clone();
@@ -84,6 +92,8 @@ impl Records {
             self.writer.awaiting_logs().settled(ActivationId(number), RECORD_PATIENCE).await;
         }
         let (namespace, id) = (namespace.to_owned(), id.to_owned());
+        let busy = |_| StoreError::Failed { what: "read", reason: "other reads take too long; try again".to_owned() };
+        let _turn = timeout(6 * RECORD_PATIENCE, self.reads.acquire()).await.map_err(busy)?;
         self.reading(move |writer| writer.get(&namespace, &id)).await
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::api_keys::Right;
+use embermesh_host::blocking::LARGE_BYTES;
 use embermesh_host::detached::Detached;
 use embermesh_types::action::{ActionEntry, Collection};
 use embermesh_types::annotations::REQUIRE_AUTH;
@@ -14,7 +15,7 @@ use tokio::time::timeout;
 use super::body::Intake;
 use super::entities::{self, METADATA_BODY_BYTES};
 use super::error::ApiError;
-use super::request::{Answer, LARGE_BYTES, Request, apart_if, json_sized};
+use super::request::{Answer, Request, apart_if, json_sized};
 use super::{Shared, action_json, unsupported};
 use crate::actions::target::Target;
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use embermesh_core::ActivationId;
+use embermesh_host::blocking::aside_if_large;
 use embermesh_store::{ActivationFilter, ActivationLogs, ActivationRecord};
 use http::StatusCode;
 use serde_json::json;
@@ -55,7 +56,7 @@ pub(super) async fn logs(front: Shared, request: Request) -> Answer {
 
 pub(super) async fn result(front: Shared, request: Request) -> Answer {
     let record = find(&front, request).await?;
-    json(StatusCode::OK, &record.response)
+    aside_if_large(record.response.result_bytes(), || json(StatusCode::OK, &record.response))
 }
 
 /// Records are kept and filtered by `package/action`. OpenWhisk shows the action alone, and its package in `path`.

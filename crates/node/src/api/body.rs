@@ -13,6 +13,7 @@ use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
 use super::error::ApiError;
+use super::room::Claim;
 
 /// The timeout between two chunks of a body.
 const IDLE: Duration = Duration::from_secs(10);
@@ -27,13 +28,15 @@ pub(super) struct Intake {
     pub(super) max_bytes: u64,
     /// Advice for a client that exceeds `max_bytes`.
     pub(super) advice: &'static str,
+    /// The body may unpack to `max_bytes`, however short it is.
+    pub(super) is_packed: bool,
     pub(super) idle: Duration,
     pub(super) total: Duration,
 }
 
 impl Intake {
     pub(super) fn new(what: &'static str, max_bytes: u64, advice: &'static str) -> Self {
-        Self { what, max_bytes, advice, idle: IDLE, total: TOTAL }
+        Self { what, max_bytes, advice, is_packed: false, idle: IDLE, total: TOTAL }
     }
 
     pub(super) fn too_large(&self, bytes: u64, more: bool) -> ApiError {
@@ -42,20 +45,25 @@ impl Intake {
 }
 
 /// The whole body. One that has arrived with its head needs no timer.
-pub(super) async fn read(body: &mut Body, intake: &Intake) -> Result<Bytes, ApiError> {
+pub(super) async fn read(body: &mut Body, intake: &Intake, claim: &mut Claim<'_>) -> Result<Bytes, ApiError> {
     let (what, mut all, mut deadline) = (intake.what, Vec::new(), None);
     let mut poll =
-        |context: &mut Context<'_>, all: &mut Vec<u8>| pin!(body.read_to_end(all, intake.max_bytes)).poll(context);
-    let mut progress = poll_fn(|context| Poll::Ready(poll(context, &mut all))).await;
+        |context: &mut Context<'_>, all: &mut Vec<u8>, limit| pin!(body.read_to_end(all, limit)).poll(context);
+    let mut limit = claim.allows(intake.max_bytes);
+    let mut progress = poll_fn(|context| Poll::Ready(poll(context, &mut all, limit))).await;
     loop {
         let received = all.len() as u64;
         match progress {
             Poll::Ready(Ok(())) => return Ok(all.into()),
+            Poll::Ready(Err(BodyError::TooLarge { bytes, exact })) if bytes <= intake.max_bytes => {
+                Box::pin(claim.take(if exact && !intake.is_packed { bytes } else { intake.max_bytes })).await?;
+                (limit, deadline) = (intake.max_bytes, None);
+            }
             Poll::Ready(Err(BodyError::TooLarge { bytes, exact })) => return Err(intake.too_large(bytes, !exact)),
             Poll::Ready(Err(error)) => return Err(ApiError::BodyBroken { what, received, cause: error.to_string() }),
             Poll::Pending => {}
         }
-        let more = poll_fn(|context| match poll(context, &mut all) {
+        let more = poll_fn(|context| match poll(context, &mut all, limit) {
             Poll::Pending if all.len() as u64 == received => Poll::Pending,
             progress => Poll::Ready(progress),
         });
@@ -92,6 +100,7 @@ mod tests {
     use tokio::io::AsyncWriteExt;
 
     use super::*;
+    use crate::api::room::{FREE_BYTES, Rooms};
     use crate::api::router::tests::received;
 
     const CHUNKED: &str = "POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -99,6 +108,10 @@ mod tests {
     fn intake(max_bytes: u64) -> Intake {
         let late = Duration::from_millis(20);
         Intake { idle: late, total: late * 50, ..Intake::new("the thing", max_bytes, "send less") }
+    }
+
+    async fn read(body: &mut Body, intake: &Intake) -> Result<Bytes, ApiError> {
+        super::read(body, intake, &mut Claim::Needless).await
     }
 
     async fn whole(body: &[u8]) -> Body {
@@ -135,6 +148,30 @@ mod tests {
                 }
             });
             assert_eq!(read(&mut request.body, &intake(max_bytes)).await.unwrap_err().status(), status);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn while_the_room_is_full_a_small_body_passes_and_a_large_one_waits_unread_however_it_is_framed() {
+        let (rooms, intake) = (Rooms::beside_queue(8 * FREE_BYTES), intake(3 * FREE_BYTES));
+        let sent = async |bytes: u64, is_chunked: bool| {
+            let head = format!("POST / HTTP/1.1\r\nContent-Length: {bytes}\r\n\r\n");
+            let (mut request, mut client) =
+                received(if is_chunked { format!("{CHUNKED}{bytes:x}\r\n") } else { head }).await;
+            tokio::spawn(
+                async move { client.write_all(&[&vec![0; bytes as usize], &b"\r\n0\r\n\r\n"[..]].concat()).await },
+            );
+            let read = super::read(&mut request.body, &intake, &mut Claim::Open(&rooms)).await;
+            read.map(|body| body.len() as u64).map_err(|error| error.status().as_u16())
+        };
+        for is_chunked in [false, true] {
+            let mut other = Claim::Open(&rooms);
+            other.take(2 * FREE_BYTES).await.unwrap();
+            assert_eq!(sent(FREE_BYTES, is_chunked).await, Ok(FREE_BYTES));
+            assert_eq!(sent(FREE_BYTES + 1, is_chunked).await, Err(503));
+            assert_eq!(sent(3 * FREE_BYTES + 1, is_chunked).await, Err(413));
+            let (waited, ()) = tokio::join!(sent(3 * FREE_BYTES, is_chunked), async { drop(other) });
+            assert_eq!(waited, Ok(3 * FREE_BYTES));
         }
     }
 

@@ -13,6 +13,7 @@ use super::body::Intake;
 use super::error::ApiError;
 use super::media_type::MediaType;
 use super::request::apart_if;
+use super::room::Claim;
 
 /// The codings that [`unpack`] knows.
 pub(super) const CODINGS: &str = "gzip, deflate, zstd";
@@ -20,7 +21,12 @@ pub(super) const CODINGS: &str = "gzip, deflate, zstd";
 const ZSTD_WINDOW_LOG: u32 = 23;
 
 /// The body without its `Content-Encoding`. The limit of `intake` holds for the result too.
-pub(super) async fn unpack(body: Bytes, headers: &Headers, intake: Intake) -> Result<Bytes, ApiError> {
+pub(super) async fn unpack(
+    body: Bytes,
+    headers: &Headers,
+    intake: Intake,
+    claim: &mut Claim<'_>,
+) -> Result<Bytes, ApiError> {
     let listed = headers.get_all("content-encoding").flat_map(|line| line.split(|byte| *byte == b','));
     // Some clients put their charset into this header.
     let is_coding = |name: &String| {
@@ -31,6 +37,17 @@ pub(super) async fn unpack(body: Bytes, headers: &Headers, intake: Intake) -> Re
     if coding.is_empty() || body.is_empty() {
         return Ok(body);
     }
+    let max_bytes = claim.allows(intake.max_bytes);
+    match decode(body.clone(), coding.clone(), Intake { max_bytes, ..intake }).await {
+        Err(ApiError::TooLarge { .. }) if max_bytes < intake.max_bytes => {
+            claim.take(intake.max_bytes).await?;
+            decode(body, coding, intake).await
+        }
+        decoded => decoded,
+    }
+}
+
+async fn decode(body: Bytes, coding: String, intake: Intake) -> Result<Bytes, ApiError> {
     // A short body may unpack to the whole limit.
     apart_if(true, move || {
         let (what, mut plain) = (intake.what, Vec::new());

@@ -83,6 +83,10 @@ pub(super) enum ApiError {
     #[error("other actions with large code are being uploaded: try again in a moment")]
     UploadsBusy,
     #[error(
+        "other calls with large bodies fill their {room_bytes} bytes of this node's memory: try again, use another node, or raise `protocol.queue_bytes`"
+    )]
+    NoRoom { room_bytes: u64 },
+    #[error(
         "The requested resource does not exist. The activation `{id}` is not known here{}",
         unanswered_note(unanswered)
     )]
@@ -188,6 +192,7 @@ impl ApiError {
                 | InvokeError::NotPromised { .. },
             )
             | Self::UploadsBusy
+            | Self::NoRoom { .. }
             | Self::Records(RecordsError::Busy)
             | Self::CodeUnavailable { .. }
             | Self::NotReady(_) => StatusCode::SERVICE_UNAVAILABLE,
@@ -228,6 +233,7 @@ impl ApiError {
             Self::TooLarge { .. }
                 | Self::BodyLate { .. }
                 | Self::UploadsBusy
+                | Self::NoRoom { .. }
                 | Self::Web(WebError::TooLarge { .. })
                 | Self::ForeignPage { .. }
                 | Self::ForeignHost { .. }
@@ -256,9 +262,10 @@ impl ApiError {
                 Some(*retry_after)
             }
             Self::Invoke(InvokeError::Draining) => Some(RETRY_AFTER_DRAIN),
-            Self::UploadsBusy | Self::Records(RecordsError::Busy) | Self::Invoke(InvokeError::NotDurable { .. }) => {
-                Some(RETRY_AFTER_BUSY)
-            }
+            Self::UploadsBusy
+            | Self::NoRoom { .. }
+            | Self::Records(RecordsError::Busy)
+            | Self::Invoke(InvokeError::NotDurable { .. }) => Some(RETRY_AFTER_BUSY),
             _ => None,
         }
     }

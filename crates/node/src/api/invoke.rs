@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_host::blocking::aside_if_large;
 use embermesh_http::Response;
 use embermesh_store::{ActivationRecord, ActivationStatus};
 use http::StatusCode;
@@ -12,6 +13,7 @@ use serde_json::value::RawValue;
 
 use super::body::{self, Intake};
 use super::request::{Answer, JSON, Request, json, with_body};
+use super::room::Claim;
 use super::{Shared, actions, activations};
 use crate::invoke::invocation::{Call, Invoked, Wait};
 
@@ -19,6 +21,7 @@ pub(super) const ACTIVATION_ID: &str = "x-openwhisk-activation-id";
 /// The maximum and default wait of a blocking invocation.
 pub(super) const MAX_WAIT_MS: u64 = 60_000;
 const PARAMETERS: &str = "the parameters";
+const ADVICE: &str = "that is `limits.payload_max` with room for base64; raise it, or pass large data by reference";
 
 pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
     let query = request.query();
@@ -26,12 +29,14 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
     let only_result = query.flag("result", false)?;
     let wait_ms = query.milliseconds("timeout", 1..=MAX_WAIT_MS)?.unwrap_or(MAX_WAIT_MS);
 
-    let max_bytes = front.node.context.limits().payload_max.bytes();
-    let params = request.read(&Intake::new(PARAMETERS, max_bytes, "pass large data by reference")).await?;
+    let intake = Intake::new(PARAMETERS, front.node.context.limits().json_bytes() as u64, ADVICE);
+    let mut claim = Claim::Open(&front.state.rooms);
+    let params = request.read_into(&intake, &mut claim).await?;
+    claim.shrink_to(params.len());
     let call = Call {
         namespace: request.namespace()?.to_owned(),
         name: request.entity_name()?,
-        params: parameters(params)?,
+        params: aside_if_large(params.len(), || parameters(params))?,
         transaction_id: request.transaction().to_owned(),
         subject: request.grant()?.namespace.clone(),
     };
@@ -42,7 +47,7 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
             if !only_result && record.name.contains('/') {
                 activations::strip_package(&mut Arc::make_mut(&mut record).name);
             }
-            Ok(ended(&record, only_result))
+            Ok(aside_if_large(record.response.result_bytes(), || ended(&record, only_result)))
         }
         Invoked::Accepted { activation_id } => accepted(&activation_id),
     }

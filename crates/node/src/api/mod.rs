@@ -20,6 +20,7 @@
 //! | `callback` | OpenWhisk's paths for actions in containers without a network |
 //! | `access`, `keys` | what each route demands of an API key; the routes that manage keys |
 //! | `acceptor`, `certificate`, `strangers` | TLS, and the bounds on connections without a key |
+//! | `room` | the bound on the memory of large bodies |
 //! | `server` | connections, their bounds and their end |
 //!
 //! In an open mesh every caller is `guest` and may do everything. A loopback listener then rejects requests from web
@@ -66,6 +67,7 @@ mod nodes;
 mod packages;
 mod query;
 mod request;
+mod room;
 mod router;
 mod server;
 mod strangers;
@@ -80,6 +82,7 @@ use access::Guard;
 pub(crate) use certificate::ApiCertificate;
 pub use certificate::CertificateError;
 use request::ApiState;
+pub(crate) use room::Rooms;
 use router::{Route, Router, route};
 use strangers::Strangers;
 
@@ -107,6 +110,7 @@ pub(crate) struct Backend {
     pub(crate) operations: Arc<Operations>,
     pub(crate) membership: Arc<Membership>,
     pub(crate) security: Arc<Security>,
+    pub(crate) rooms: Arc<Rooms>,
     pub(crate) context: Arc<Context>,
 }
 
@@ -148,7 +152,7 @@ impl Front {
             }
             None => ApiState::new(local_pages_only).with_names(&node.context.config().listen.names),
         };
-        Self { node, state, uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)) }
+        Self { state: state.with_rooms(node.rooms.clone()), node, uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)) }
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use embermesh_core::api_keys::Grant;
+use embermesh_host::blocking::{LARGE_BYTES, aside_if_large};
 use embermesh_http::{Headers, Response, server};
 use http::{Method, StatusCode, Uri};
 use percent_encoding::percent_decode_str;
@@ -21,13 +22,12 @@ use super::body::{self, Intake};
 use super::content;
 use super::error::ApiError;
 use super::query::Query;
+use super::room::{Claim, Rooms};
 use crate::security::api_keys::Caller;
 
 /// A handler's result.
 pub(super) type Answer = Result<Response, ApiError>;
 
-/// Encoding or decoding this many bytes takes long enough to delay other requests.
-pub(super) const LARGE_BYTES: usize = 256 << 10;
 const MAX_REQUEST_ID_BYTES: usize = 128;
 pub(super) const JSON: &str = "application/json";
 
@@ -45,6 +45,7 @@ pub(super) struct ApiState {
     closing: CancellationToken,
     /// `None` in an open mesh.
     pub(super) guard: Option<Guard>,
+    pub(super) rooms: Arc<Rooms>,
 }
 
 /// A request with decoded path parameters and an unread body.
@@ -98,7 +99,12 @@ impl ApiState {
     pub(super) fn new(local_pages_only: bool) -> Self {
         let (_, run) = Uuid::new_v4().as_u64_pair();
         let closing = CancellationToken::new();
-        Self { run, calls: AtomicU64::new(0), local_pages_only, names: Vec::new(), closing, guard: None }
+        let rooms = Arc::new(Rooms::beside_queue(u64::MAX));
+        Self { run, calls: AtomicU64::new(0), local_pages_only, names: Vec::new(), closing, guard: None, rooms }
+    }
+
+    pub(super) fn with_rooms(self, rooms: Arc<Rooms>) -> Self {
+        Self { rooms, ..self }
     }
 
     pub(super) fn with_names(self, names: &[String]) -> Self {
@@ -232,11 +238,18 @@ impl Request {
 
     /// Consumes the body and returns it unpacked and in UTF-8. A missing body is empty.
     pub(super) async fn read(&mut self, intake: &Intake) -> Result<Bytes, ApiError> {
-        let mut body = body::read(&mut self.http.body, intake).await?;
-        if self.is_encoded() {
-            body = Box::pin(content::unpack(body, &self.http.headers, *intake)).await?;
+        self.read_into(intake, &mut Claim::Needless).await
+    }
+
+    /// Like `read`, for a body that needs room if it is large.
+    pub(super) async fn read_into(&mut self, intake: &Intake, claim: &mut Claim<'_>) -> Result<Bytes, ApiError> {
+        let is_packed = self.is_encoded();
+        let mut body = body::read(&mut self.http.body, &Intake { is_packed, ..*intake }, claim).await?;
+        if is_packed {
+            body = Box::pin(content::unpack(body, &self.http.headers, *intake, claim)).await?;
         }
-        let body = content::json(body, content::charset(&self.http.headers), intake.what)?;
+        let charset = content::charset(&self.http.headers);
+        let body = aside_if_large(body.len(), || content::json(body, charset, intake.what))?;
         // The conversion to UTF-8 may enlarge the body.
         if body.len() as u64 > intake.max_bytes {
             return Err(intake.too_large(body.len() as u64, false));
@@ -252,8 +265,8 @@ impl Request {
     }
 
     /// Consumes the body and returns it unchanged.
-    pub(super) async fn read_bytes(&mut self, intake: &Intake) -> Result<Bytes, ApiError> {
-        body::read(&mut self.http.body, intake).await
+    pub(super) async fn read_bytes(&mut self, intake: &Intake, claim: &mut Claim<'_>) -> Result<Bytes, ApiError> {
+        body::read(&mut self.http.body, intake, claim).await
     }
 }
 

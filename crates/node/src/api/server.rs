@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_host::write_batching::Cohort;
+use embermesh_http::Content;
 use embermesh_http::server::Connection;
 use socket2::{SockFilter, SockRef};
 use tokio::net::{TcpListener, TcpStream};
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::acceptor::{Acceptor, Client, Peer, is_remote};
 use super::request::ApiState;
+use super::room::FREE_BYTES;
 use super::router::Router;
 use super::strangers::Stranger;
 
@@ -202,7 +204,18 @@ pub(super) async fn connection<S: AsRef<ApiState>>(
         response.add_date();
         response.close |= closing.is_cancelled();
         let owes_turn = client.owes_turn(&response);
-        if !connection.respond(response).await {
+        let stays_open = match &response.body {
+            Content::Full(body) if body.len() as u64 > FREE_BYTES => {
+                let lacks_room = Box::pin(router.state().rooms.lacks_room_for_response(body.len() as u64));
+                tokio::select! {
+                    biased;
+                    stays_open = connection.respond(response) => stays_open,
+                    () = lacks_room => return tracing::warn!("a slow client is cut off: slower ones fill the room for large responses"),
+                }
+            }
+            _ => connection.respond(response).await,
+        };
+        if !stays_open {
             break;
         }
         idle.as_mut().reset(Instant::now() + IDLE);

@@ -6,8 +6,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_host::blocking::aside_if_large;
 use embermesh_http::{Content, Headers};
 use embermesh_types::annotations::{CUSTOM_OPTIONS, RAW_HTTP, WEB_EXPORT};
+use embermesh_types::payload::MAX_PARAMETERS_BYTES;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH};
 use http::{HeaderMap, Method, StatusCode};
 
@@ -17,6 +19,7 @@ use super::error::ApiError;
 use super::invoke::{MAX_WAIT_MS, of_activation};
 use super::media_type::MediaType;
 use super::request::{Answer, Request, empty};
+use super::room::Claim;
 use super::router::refusal;
 use super::{Shared, content, unsupported};
 use crate::actions::target::Target;
@@ -37,6 +40,8 @@ use url::WebUrl;
 
 /// An action that hangs until the default time limit fails just after the usual wait, and must not be told as accepted.
 const WAIT_FOR_TIMEOUT_MS: u64 = MAX_WAIT_MS + 10_000;
+const ADVICE: &str = "The limit is `limits.payload_max`: raise it, or pass large data by reference.";
+const GROWN: &str = "The text has grown to this size as a JSON string: send it as application/octet-stream.";
 const POLICY: &str = "content-security-policy";
 const METHODS: &str = "OPTIONS, GET, DELETE, POST, PUT, HEAD, PATCH";
 const HEADERS: &str = "Authorization, Origin, X-Requested-With, Content-Type, Accept, User-Agent";
@@ -104,7 +109,14 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
         request.headers().get("content-type").and_then(MediaType::parse).as_ref().map_or(Class::Binary, Class::of);
     let in_base64 = class == Class::Binary || is_raw && class == Class::Json;
     let mut headers = request.headers().to_map();
-    let body = if headers_only { Bytes::new() } else { read_body(front, request, &mut headers, in_base64).await? };
+    let limits = front.node.context.limits();
+    let max_bytes =
+        if class == Class::Json && !is_raw { limits.json_bytes() as u64 } else { limits.payload_max.bytes() };
+    let mut claim = Claim::Open(&front.state.rooms);
+    let body = match headers_only {
+        true => Bytes::new(),
+        false => read_body(max_bytes, request, &mut headers, in_base64, &mut claim).await?,
+    };
     let proxies = &front.node.context.config().listen.trusted_proxies;
     caller::describe(&mut headers, request.peer.address, request.peer.has_tls, proxies);
     // The action's author must not learn the caller's key. Other credentials are the action's own business.
@@ -121,8 +133,14 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
         charset: content::charset(request.headers()),
         user: user.as_deref(),
     };
+    let params = aside_if_large(http.body.len(), move || if is_raw { http.raw() } else { http.parsed() })?;
+    claim.shrink_to(params.len());
+    if params.len() > MAX_PARAMETERS_BYTES {
+        let (bytes, limit) = (params.len() as u64, MAX_PARAMETERS_BYTES as u64);
+        return Err(WebError::TooLarge { bytes, limit, advice: GROWN }.into());
+    }
     let call = Call {
-        params: if is_raw { http.raw()? } else { http.parsed()? },
+        params,
         namespace: url.namespace,
         name: url.name,
         transaction_id: request.transaction().to_owned(),
@@ -132,7 +150,8 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
     let wait = Wait::For(Duration::from_millis(wait_ms));
     let (response, activation_id) = match front.node.invoker.run_call(target, call, wait).await? {
         Invoked::Ended(record) => {
-            (response::of(&record.response, url.extension, request), record.activation_id.clone())
+            let translate = || response::of(&record.response, url.extension, request);
+            (aside_if_large(record.response.result_bytes(), translate), record.activation_id.clone())
         }
         Invoked::Accepted { activation_id } => (Err(WebError::NotReady), activation_id),
     };
@@ -146,19 +165,20 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
 /// A body that the action gets in base64 stays compressed, as in OpenWhisk. For any other, `headers` are changed to
 /// describe the unpacked body.
 async fn read_body(
-    front: &Shared,
+    max_bytes: u64,
     request: &mut Request,
     headers: &mut HeaderMap,
     in_base64: bool,
+    claim: &mut Claim<'_>,
 ) -> Result<Bytes, ApiError> {
-    let intake =
-        Intake::new(argument::BODY, front.node.context.limits().payload_max.bytes(), "Pass large data by reference.");
+    let is_packed = !in_base64 && headers.remove(CONTENT_ENCODING).is_some();
+    let intake = Intake { is_packed, ..Intake::new(argument::BODY, max_bytes, ADVICE) };
     let read = async {
-        let body = request.read_bytes(&intake).await?;
-        if in_base64 || headers.remove(CONTENT_ENCODING).is_none() {
+        let body = request.read_bytes(&intake, claim).await?;
+        if !is_packed {
             return Ok(body);
         }
-        let body = content::unpack(body, request.headers(), intake).await?;
+        let body = content::unpack(body, request.headers(), intake, claim).await?;
         if let Some(length) = headers.get_mut(CONTENT_LENGTH) {
             *length = body.len().into();
         }

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use embermesh_types::payload;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -208,7 +209,7 @@ pub struct ProtocolSection {
     pub idle_timeout: Duration,
     /// The maximum number of queued activations per action. Default 1000.
     pub queue_per_action: u32,
-    /// The maximum total body size of the activations queued at this node. Default `100MiB`.
+    /// The maximum total body size of the activations queued at this node. Default `256MiB`.
     pub queue_bytes: ByteSize,
     /// The longest an owner holds a reservation that it can't grant yet. Default `1s`.
     #[serde(with = "values::duration")]
@@ -246,7 +247,7 @@ pub struct LimitsSection {
     pub concurrency_max: u32,
     /// The maximum size of an action's code. Default `48MiB`.
     pub code_max: ByteSize,
-    /// The maximum size of an activation's parameters, and of its result. Default `1MiB`.
+    /// The maximum size of an activation's parameters, and of its result, before base64. Default `8MiB`.
     pub payload_max: ByteSize,
     /// The maximum number of actions in the registry, including deleted ones. Default 100000.
     pub actions_max: u32,
@@ -408,7 +409,7 @@ impl Default for ProtocolSection {
             concurrent_grace: Duration::from_secs(60),
             idle_timeout: Duration::from_secs(600),
             queue_per_action: 1000,
-            queue_bytes: ByteSize::mib(100),
+            queue_bytes: ByteSize::mib(256),
             wait: Duration::from_secs(1),
             max_memory_wait: Duration::from_secs(10),
             drain_deadline: Duration::from_secs(30),
@@ -422,6 +423,13 @@ impl Default for GossipSection {
     }
 }
 
+impl LimitsSection {
+    /// The size limit for an activation's parameters and for its result, as JSON.
+    pub(crate) fn json_bytes(&self) -> usize {
+        usize::try_from(payload::in_json(self.payload_max.bytes())).unwrap_or(usize::MAX)
+    }
+}
+
 impl Default for LimitsSection {
     fn default() -> Self {
         Self {
@@ -430,7 +438,7 @@ impl Default for LimitsSection {
             timeout_max: Duration::from_secs(300),
             concurrency_max: 500,
             code_max: ByteSize::mib(48),
-            payload_max: ByteSize::mib(1),
+            payload_max: ByteSize::mib(8),
             actions_max: 100_000,
         }
     }

@@ -361,7 +361,7 @@ fn values_that_do_not_fit_together_are_refused() {
         ("gossip.interval", |c| c.gossip.interval = Duration::ZERO),
         ("gossip.interval is 61s", |c| c.gossip.interval = Duration::from_secs(61)),
         ("join", |c| c.join = vec!["h1:1".to_owned(); 65]),
-        ("limits.payload_max", |c| c.limits.payload_max = ByteSize::mib(2)),
+        ("limits.payload_max", |c| c.limits.payload_max = ByteSize::mib(33)),
         ("listen.names", |c| c.listen.names = vec!["a".to_owned(); 17]),
         ("limits.code_max", |c| c.limits.code_max = ByteSize::mib(49)),
         ("limits.memory_min_mb", |c| c.limits.memory_min_mb = 1024),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use embermesh_gossip::{INTERVALS, MAX_SEEDS};
 use embermesh_store::MAX_CODE_BYTES;
+use embermesh_types::payload::MAX_SETTING_BYTES;
 
 use super::address::{self, MESH_PORT};
 use super::{
@@ -19,8 +20,6 @@ const API_NAMES_MAX: usize = 16;
 const THREADS_MAX: usize = 1024;
 /// OpenWhisk's minimum action timeout.
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// The largest parameters that a container accepts, and the largest result that it may return.
-const PAYLOAD_MOST_BYTES: u64 = 1 << 20;
 /// Leases do not work with more clock drift than this.
 const CLOCK_RATE_BOUND_MAX: f64 = 0.2;
 
@@ -274,9 +273,9 @@ impl Problems {
             )
         });
         self.at_least("limits.payload_max (in bytes)", limits.payload_max.bytes(), 1);
-        self.unless(limits.payload_max.bytes() <= PAYLOAD_MOST_BYTES, || {
+        self.unless(limits.payload_max.bytes() <= MAX_SETTING_BYTES, || {
             format!(
-                "limits.payload_max is {} bytes: containers take {PAYLOAD_MOST_BYTES} at most; pass larger data by reference",
+                "limits.payload_max is {} bytes: containers take {MAX_SETTING_BYTES} at most; pass larger data by reference",
                 limits.payload_max.bytes()
             )
         });

@@ -13,8 +13,45 @@ use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use crate::config::LimitsSection;
+
 /// Our runtimes respond with this status instead of a result that is far over the limit.
 const RESULT_TOO_LARGE: u16 = 507;
+const PARAMETERS_TOO_LARGE: u16 = 413;
+/// OpenWhisk's words, which its clients look for.
+const EXCEEDED: &str = "The action produced a response that exceeded the allowed length of ";
+/// How older nodes go on, without naming the limit.
+const OLDER_ADVICE: &str = " bytes; it was truncated. Large data is returned by reference.";
+
+/// The size of the largest result of a run, and what sets it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ResultLimit {
+    bytes: usize,
+    set_by: &'static str,
+}
+
+impl ResultLimit {
+    pub(crate) fn own(limits: &LimitsSection) -> Self {
+        Self { bytes: limits.json_bytes(), set_by: "`limits.payload_max`, with room for base64" }
+    }
+
+    /// The limit for a peer that takes results of `bytes`. Older peers say 0.
+    pub(crate) fn for_peer(self, bytes: u32) -> Self {
+        let peers = match bytes as usize {
+            0 => Self { bytes: 1 << 20, set_by: "`limits.payload_max` of the older node that took the call" },
+            bytes => Self { bytes, set_by: "`limits.payload_max` of the node that took the call" },
+        };
+        if peers.bytes < self.bytes { peers } else { self }
+    }
+
+    /// The lower limit that a runtime names in its refusal, or this one.
+    fn or_runtimes(self, refusal: &[u8]) -> Self {
+        let named = || str::from_utf8(refusal).ok()?.split_once("more than the ")?.1.split(' ').next()?.parse().ok();
+        let set_by =
+            "`MAX_RESULT_BYTES` of an older `embermesh-action`, or `limits.payload_max` at the container's start";
+        named().filter(|bytes| *bytes < self.bytes).map_or(self, |bytes| Self { bytes, set_by })
+    }
+}
 
 /// How a run ended.
 #[derive(Debug, Clone)]
@@ -47,11 +84,19 @@ impl Outcome {
     }
 
     /// From the container's answer to `/run`.
-    pub(crate) fn of_reply(reply: Reply, memory_mb: u64, limit_bytes: usize, took: Duration) -> Self {
+    pub(crate) fn of_reply(reply: Reply, memory_mb: u64, limit: ResultLimit, took: Duration) -> Self {
         let log_lines = reply.log_lines;
         let judged = match reply.status {
-            RESULT_TOO_LARGE => Self::too_large(limit_bytes),
-            _ if reply.body.len() > limit_bytes => Self::too_large(limit_bytes),
+            RESULT_TOO_LARGE => Self::too_large(limit.or_runtimes(&reply.body)),
+            PARAMETERS_TOO_LARGE => {
+                let text = format!(
+                    "The parameters are over the limit of the action's own runtime, which answered {}. That is \
+                     `MAX_RUN_BODY_BYTES` in an older `embermesh-action`: build the action or its image again.",
+                    excerpt(&reply.body)
+                );
+                Self::failed(ActivationStatus::DeveloperError, &text)
+            }
+            _ if reply.body.len() > limit.bytes => Self::too_large(limit),
             200 => Self::of_result(&reply.body),
             status => Self::of_failure(status, &reply.body, memory_mb),
         };
@@ -59,7 +104,7 @@ impl Outcome {
     }
 
     /// From an engine call that brought no answer.
-    pub(crate) fn of_error(error: &EngineError, limits: &Limits, limit_bytes: usize, took: Duration) -> Self {
+    pub(crate) fn of_error(error: &EngineError, limits: &Limits, limit: ResultLimit, took: Duration) -> Self {
         let failed = match error {
             EngineError::Timeout(_) => {
                 let text = format!(
@@ -68,7 +113,7 @@ impl Outcome {
                 );
                 Self { timed_out: true, ..Self::failed(ActivationStatus::DeveloperError, &text) }
             }
-            EngineError::TooLarge { .. } => Self::too_large(limit_bytes),
+            EngineError::TooLarge { .. } => Self::too_large(limit),
             other => Self::failed(
                 ActivationStatus::DeveloperError,
                 &with_memory_advice(
@@ -88,9 +133,10 @@ impl Outcome {
             2 => ActivationStatus::DeveloperError,
             _ => ActivationStatus::InternalError,
         };
+        let older_limit = (status == ActivationStatus::ApplicationError).then(|| older_nodes_limit(body)).flatten();
         Self {
             status,
-            result: raw(body).ok(),
+            result: older_limit.map_or_else(|| raw(body).ok(), |limit| Self::too_large(limit).result),
             took,
             log_lines,
             timed_out: false,
@@ -99,10 +145,9 @@ impl Outcome {
         }
     }
 
-    fn too_large(limit_bytes: usize) -> Self {
-        let text = format!(
-            "The action produced a response that exceeded the allowed length of {limit_bytes} bytes; it was truncated. Large data is returned by reference."
-        );
+    fn too_large(ResultLimit { bytes, set_by }: ResultLimit) -> Self {
+        let text =
+            format!("{EXCEEDED}{bytes} bytes; it was truncated. The limit is {set_by}: raise it, or return less.");
         Self::failed(ActivationStatus::ApplicationError, &text)
     }
 
@@ -146,9 +191,16 @@ impl Outcome {
         self.log_lines.unwrap_or(u32::MAX)
     }
 
-    pub(crate) fn body(&self) -> Bytes {
-        self.result.as_ref().map_or_else(Bytes::new, |r| Bytes::copy_from_slice(r.get().as_bytes()))
+    pub(crate) fn take_body(&mut self) -> Bytes {
+        self.result.take().map_or_else(Bytes::new, |result| String::from(Box::<str>::from(result)).into())
     }
+}
+
+/// The limit of the older node whose refusal of a result this is.
+fn older_nodes_limit(body: &[u8]) -> Option<ResultLimit> {
+    let error = str::from_utf8(body.strip_prefix(br#"{"error":""#)?.strip_suffix(br#""}"#)?).ok()?;
+    let bytes = error.strip_prefix(EXCEEDED)?.strip_suffix(OLDER_ADVICE)?.parse().ok()?;
+    Some(ResultLimit { bytes, set_by: "`limits.payload_max` of the older node that ran the action" })
 }
 
 /// The error message of a failed `/init`.
@@ -197,9 +249,11 @@ mod tests {
 
     use super::*;
 
+    const LIMIT: ResultLimit = ResultLimit { bytes: 100, set_by: "`limits.payload_max`" };
+
     fn judge(status: u16, body: &str) -> Outcome {
         let reply = Reply { status, body: Bytes::copy_from_slice(body.as_bytes()), log_lines: None };
-        Outcome::of_reply(reply, 192, 100, Duration::ZERO)
+        Outcome::of_reply(reply, 192, LIMIT, Duration::ZERO)
     }
 
     #[test]
@@ -240,10 +294,28 @@ mod tests {
     }
 
     #[test]
+    fn the_limit_of_an_older_runtime_or_node_is_named_instead_of_this_nodes() {
+        let older_node = format!(r#"{{"error":"{EXCEEDED}77{OLDER_ADVICE}"}}"#).into();
+        let older_caller = ResultLimit { bytes: 2 << 20, ..LIMIT }.for_peer(0);
+        for (outcome, words) in [
+            (judge(507, r#"{"error": "it has 101 bytes, more than the 100 that"}"#), ["100 bytes", "payload_max`:"]),
+            (judge(507, r#"{"error": "it has 61 bytes, more than the 60 that"}"#), ["60 bytes", "MAX_RESULT_BYTES"]),
+            (judge(413, r#"{"error": "the body is larger than 50 bytes"}"#), ["50 bytes", "MAX_RUN_BODY_BYTES"]),
+            (Outcome::of_parts(1, &older_node, Duration::ZERO, None), ["77 bytes", "older node that ran"]),
+            (Outcome::too_large(older_caller), ["1048576 bytes", "older node that took"]),
+            (Outcome::too_large(LIMIT.for_peer(99)), ["99 bytes", "of the node that took"]),
+            (Outcome::too_large(LIMIT.for_peer(101)), ["100 bytes", "payload_max`:"]),
+        ] {
+            let error = outcome.result.unwrap();
+            assert!(words.iter().all(|word| error.get().contains(word)), "{error}");
+        }
+    }
+
+    #[test]
     fn an_end_that_may_be_for_want_of_memory_names_the_limit_and_how_to_raise_it() {
         let limits = Limits { memory: 192, ..Limits::default() };
         let reported = |how: &str| {
-            let outcome = Outcome::of_error(&EngineError::Died(how.to_owned()), &limits, 100, Duration::ZERO);
+            let outcome = Outcome::of_error(&EngineError::Died(how.to_owned()), &limits, LIMIT, Duration::ZERO);
             outcome.result.map(|r| r.get().to_owned()).unwrap_or_default()
         };
         for how in ["killed by SIGABRT; it said: memory allocation failed", "out of memory: 200 MB over the limit"] {

@@ -13,7 +13,7 @@ use embermesh_core::history::Fact;
 use embermesh_core::input::{RemoteEnd, RunEnd};
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::{SendReserve, SendRun};
-use embermesh_core::{ActivationId, Input, RunId};
+use embermesh_core::{ActivationId, Input, NodeId, RunId};
 use embermesh_host::boxed::boxed;
 use embermesh_proto::v1;
 use embermesh_store::ActivationStatus;
@@ -110,7 +110,7 @@ impl Dispatch {
             Assignment::Local { run, attempt, .. } => Some(Self::Local { run: *run, attempt: *attempt }),
             Assignment::Leased(send) => Some(Self::Run(send.clone())),
             Assignment::Reserve(send) => Some(Self::Reserve(send.clone())),
-            Assignment::Sequence(_) | Assignment::Refused(_) | Assignment::Indeterminate => None,
+            Assignment::Sequence(_) | Assignment::Refused(..) | Assignment::Indeterminate => None,
         }
     }
 
@@ -154,7 +154,7 @@ impl Invoker {
     /// Accepts an asynchronous activation. Returns `Ok` once its journal entry is on disk. The work runs in its own
     /// task and continues even if the caller disconnects.
     pub(crate) async fn accept(self: &Arc<Self>, activation: Arc<Activation>) -> Result<(), InvokeError> {
-        self.may_promise()?;
+        self.may_promise(&activation)?;
         let (reply, replied) = oneshot::channel();
         self.context.lifecycle().track(boxed(|| self.clone().accept_and_run(activation, reply)));
         replied.await.unwrap_or(Err(InvokeError::Draining))
@@ -166,7 +166,7 @@ impl Invoker {
         reply: oneshot::Sender<Result<(), InvokeError>>,
     ) {
         let first = self.ask(&activation, true);
-        if let StepOutput::Now(Assignment::Refused(refusal)) = &first
+        if let StepOutput::Now(Assignment::Refused(refusal, _)) = &first
             && let Err(error) = self.refused(&activation, *refusal, &[])
         {
             self.note_refusal(&activation, &error);
@@ -215,7 +215,7 @@ impl Invoker {
             let nowhere = || Started::nowhere(durability.attempt());
             let started =
                 durability.dispatch().map_or_else(nowhere, |dispatch| Some(dispatch.started(&invoker.context)));
-            let promised = match invoker.may_promise() {
+            let promised = match invoker.may_promise(&activation) {
                 Ok(()) => {
                     // Notify the core before the write, so that a drain that begins meanwhile finishes this activation.
                     let (action, bytes) = (
@@ -306,7 +306,7 @@ impl Invoker {
                 self.context.step(Input::RunAnswered { request: send.request.clone(), end: RemoteEnd::Withdrawn });
             }
             Assignment::Reserve(send) => self.context.step(Input::ReserveWithdrawn { request: send.request.clone() }),
-            Assignment::Sequence(_) | Assignment::Refused(_) | Assignment::Indeterminate => {}
+            Assignment::Sequence(_) | Assignment::Refused(..) | Assignment::Indeterminate => {}
         }
     }
 
@@ -417,11 +417,14 @@ impl Invoker {
         false
     }
 
-    fn may_promise(&self) -> Result<(), InvokeError> {
+    fn may_promise(&self, activation: &Activation) -> Result<(), InvokeError> {
         if self.journal.promises_no_more() {
             return Err(InvokeError::Draining);
         }
-        match self.journal.trouble() {
+        // Any peer may become the backup.
+        let copies_to = |_: &NodeId| self.context.config().journal.copies > 1;
+        match self.journal.trouble().or_else(|| self.membership.peers().too_old_for(&activation.call.params, copies_to))
+        {
             Some(reason) => Err(InvokeError::NotDurable { reason }),
             None => Ok(()),
         }

@@ -7,6 +7,7 @@ use embermesh_core::cause::ColdCause;
 use embermesh_core::history::Fact;
 use embermesh_core::output::Served;
 use embermesh_core::{ActivationId, Input, NodeId};
+use embermesh_host::blocking::aside_if_large;
 use embermesh_host::clock::log_stamp;
 use embermesh_proto::v1;
 use embermesh_store::annotations::{Annotations, RecordedLimits, UsualAnnotations};
@@ -146,7 +147,7 @@ impl Invoker {
                 invoker.end_pending(id, stored).await;
             });
         } else if no_lines {
-            self.records.writer().record(&stored);
+            aside_if_large(stored.response.result_bytes(), || self.records.writer().record(&stored));
         } else {
             let announced = self.records.writer().awaiting_logs().announce(id);
             self.context.lifecycle().track(async move {

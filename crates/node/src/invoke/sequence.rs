@@ -11,6 +11,7 @@ use bytes::Bytes;
 use embermesh_core::cause::QueueLimit;
 use embermesh_core::output::Refusal;
 use embermesh_core::{ActionId, Input};
+use embermesh_host::blocking::aside_if_large;
 use embermesh_store::{ActivationRecord, ActivationStatus};
 use embermesh_types::action::{Kind, Limits};
 use embermesh_types::json::Json;
@@ -86,13 +87,11 @@ impl Invoker {
     /// Admits or refuses a sequence, as the core does for other activations.
     pub(crate) fn admit_sequence(&self, sequence: &Activation) -> Assignment {
         if !sequence.durability.is_promised() && self.context.driver().look(|core| core.draining()) {
-            return Assignment::Refused(Refusal::Draining);
+            return Assignment::Refused(Refusal::Draining, Vec::new());
         }
         let Some(permit) = self.sequences.admit(sequence.call.params.len()) else {
-            return Assignment::Refused(Refusal::QueueFull {
-                retry_after_us: RETRY_AFTER_US,
-                limit: QueueLimit::Calls,
-            });
+            let full = Refusal::QueueFull { retry_after_us: RETRY_AFTER_US, limit: QueueLimit::Calls };
+            return Assignment::Refused(full, Vec::new());
         };
         self.keep_body(sequence);
         Assignment::Sequence(permit)
@@ -142,7 +141,7 @@ impl Run<'_> {
             let mut outcome = Failure::Reference(ReferenceError::SequenceEmpty).outcome();
             let mut indeterminate = false;
             for (position, name) in sequence.entry.components.iter().enumerate() {
-                let input = if position == 0 { sequence.call.params.clone() } else { outcome.body() };
+                let input = if position == 0 { sequence.call.params.clone() } else { outcome.take_body() };
                 match self.component(sequence, name, input, depth).await {
                     Ok(record) => {
                         components.add(&record);
@@ -182,10 +181,11 @@ impl Run<'_> {
         let target = self.invoker.actions.resolve(&name.namespace, &name.name).await.map_err(|_| missing())?;
         let id = self.invoker.context.identity().new_activation_id();
         let EntityName { namespace, name } = name.clone();
+        let params = aside_if_large(input.len(), || target.with_inherited(input));
         let component = Arc::new(Activation {
             id,
             hex: id.to_string(),
-            call: Call { namespace, name, params: target.with_inherited(input), ..sequence.call.clone() },
+            call: Call { namespace, name, params, ..sequence.call.clone() },
             entry: target.action,
             arrived: Instant::now(),
             arrived_ms: self.invoker.context.wall_ms(),

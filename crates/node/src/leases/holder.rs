@@ -5,18 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::input::RemoteEnd;
-use embermesh_core::output::{Denial, RunRefusal, SendReserve, SendRun};
-use embermesh_core::{Input, RequestId};
+use embermesh_core::output::{Attempt, Denial, RunRefusal, SendReserve, SendRun};
+use embermesh_core::{Input, NodeId, RequestId};
+use embermesh_host::blocking::{LARGE_BYTES, aside_if_large};
+use embermesh_host::boxed::boxed;
 use embermesh_proto::v1;
 use tokio::time::timeout;
 use tonic::Request;
 
 use super::Leases;
 use crate::containers::outcome::Outcome;
-use crate::peers::{convert, never_sent};
+use crate::peers::{Client, convert, never_sent, run_client, transfer_time};
 
 /// How long the origin keeps waiting after the action's timeout has passed on the owner's clock.
 const RUN_GRACE: Duration = Duration::from_secs(2);
+/// How long a large result may wait behind others on their connection.
+const FETCH_PATIENCE: Duration = Duration::from_secs(30);
 
 /// A run's result from a peer.
 #[derive(Debug)]
@@ -32,19 +36,54 @@ impl Leases {
         longest.mul_f64(1.0 + 2.1 * self.context.config().protocol.clock_rate_bound) + RUN_GRACE
     }
 
-    /// Runs on a held lease.
+    /// The client for a message of that size. A backup may take over a run in one of its own containers.
+    pub(super) fn client_for(&self, owner: &NodeId, bytes: usize) -> Option<Client> {
+        match self.membership.peers() {
+            peers if owner == self.context.id() => Some(peers.own_client(owner, self.context.identity().mesh_addr())),
+            peers => peers.client_for(owner, bytes),
+        }
+    }
+
+    /// Runs on a held lease, with parameters of `bytes`.
     pub(crate) async fn call_run(
         &self,
         send: &SendRun,
         run: impl Fn() -> v1::Activation,
+        bytes: usize,
     ) -> Result<Answered, RemoteEnd> {
-        let owner = self.membership.peers().run_client(&send.to).ok_or(RemoteEnd::NeverSent)?;
         let longest = self.run_patience(Duration::from_micros(send.timeout_us));
-        let end = run_end(owner.run(send, run, longest).await?);
+        let reply = if bytes < LARGE_BYTES {
+            let owner = self.membership.peers().run_client(&send.to).ok_or(RemoteEnd::NeverSent)?;
+            owner.run(send, run, longest).await?
+        } else {
+            let owner = self.client_for(&send.to, bytes).ok_or(RemoteEnd::NeverSent)?;
+            boxed(|| run_client::call(owner, convert::run_message(send, run()), longest + transfer_time(bytes))).await?
+        };
+        let end = match large_body_bytes(&reply) {
+            0 => run_end(reply),
+            _ => boxed(|| self.whole_end(&send.to, send.attempt, reply)).await,
+        };
         if matches!(end, Err(RemoteEnd::Refused(RunRefusal::StaleRevision))) {
             self.actions.spawn_exchange(send.to.clone());
         }
         end
+    }
+
+    /// How a run ended. Fetches its result if the reply has left that out.
+    pub(super) async fn whole_end(
+        &self,
+        owner: &NodeId,
+        Attempt { activation, attempt }: Attempt,
+        mut reply: v1::RunReply,
+    ) -> Result<Answered, RemoteEnd> {
+        let bytes = large_body_bytes(&reply);
+        if let (1.., Some(v1::run_reply::End::Result(result))) = (bytes, &mut reply.end) {
+            let mut client = self.client_for(owner, bytes).ok_or(RemoteEnd::Unknown)?;
+            let request = v1::FetchResultRequest { activation_id: activation.0.to_be_bytes().to_vec(), attempt };
+            let fetched = timeout(FETCH_PATIENCE + transfer_time(bytes), client.fetch_result(request)).await;
+            result.body = fetched.ok().and_then(Result::ok).ok_or(RemoteEnd::Unknown)?.into_inner().body;
+        }
+        aside_if_large(bytes, || run_end(reply))
     }
 
     /// Sends a Reserve that carries an activation, and passes the grant to the core as soon as it arrives. Returns the
@@ -72,7 +111,7 @@ impl Leases {
             loop {
                 match replies.message().await {
                     Ok(Some(v1::ReserveReply { reply: Some(v1::reserve_reply::Reply::Run(reply)) })) if granted => {
-                        return run_end(reply).map_err(|end| Input::RunAnswered { request: request.clone(), end });
+                        return Ok(reply);
                     }
                     Ok(Some(reply)) => match reserve_input(&request, reply) {
                         Some(grant @ Input::ReserveGranted { .. }) => {
@@ -93,9 +132,11 @@ impl Leases {
                 }
             }
         };
-        match timeout(longest, conversation).await {
-            Ok(end) => end,
-            Err(_) => Err(Input::ReserveFailed { request, never_sent: false }),
+        match (timeout(longest, conversation).await, send.run) {
+            (Ok(reply), Some(attempt)) => {
+                self.whole_end(&send.to, attempt, reply?).await.map_err(|end| Input::RunAnswered { request, end })
+            }
+            _ => Err(Input::ReserveFailed { request, never_sent: false }),
         }
     }
 
@@ -125,7 +166,14 @@ impl Leases {
     }
 }
 
-pub(super) fn run_end(reply: v1::RunReply) -> Result<Answered, RemoteEnd> {
+fn large_body_bytes(reply: &v1::RunReply) -> usize {
+    match &reply.end {
+        Some(v1::run_reply::End::Result(result)) => result.large_body_bytes as usize,
+        _ => 0,
+    }
+}
+
+fn run_end(reply: v1::RunReply) -> Result<Answered, RemoteEnd> {
     match reply.end {
         Some(v1::run_reply::End::Result(result)) => {
             let log_lines = (result.log_lines != u32::MAX).then_some(result.log_lines);

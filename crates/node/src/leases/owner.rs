@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use embermesh_core::message::{Reserve, Run};
 use embermesh_core::mutations::{Mutation, on};
-use embermesh_core::output::{Attempt, Output, ReserveAnswer, RunAnswer};
+use embermesh_core::output::{Attempt, Output, ReserveAnswer, RunAnswer, RunRefusal};
 use embermesh_core::{Input, RunId};
+use embermesh_host::blocking::LARGE_BYTES;
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -15,7 +16,7 @@ use tonic::Status;
 use super::Leases;
 use crate::containers::Job;
 use crate::containers::logbook::ContainerLog;
-use crate::containers::outcome::Outcome;
+use crate::containers::outcome::{Outcome, ResultLimit};
 use crate::context::activation_id::hex;
 use crate::driver::StepOutput;
 use crate::peers::convert;
@@ -61,7 +62,7 @@ impl Leases {
             Some(RunAnswer::Accepted { run, container, renewed_us }) => {
                 self.run_for_peer(run, container, attempt, activation, renewed_us).await
             }
-            Some(RunAnswer::Joined { run, .. }) => self.runs_for_peers.join(run).await,
+            Some(RunAnswer::Joined { run, .. }) => Box::pin(self.join_run(run, attempt, &activation)).await,
             Some(RunAnswer::Refused(refusal)) => Ok(convert::refusal_message(refusal)),
             None => Err(not_answered("request")),
         }
@@ -92,7 +93,7 @@ impl Leases {
             if is_first {
                 leases.run_for_peer(run, number, attempt, body, 0).await
             } else {
-                leases.runs_for_peers.join(run).await
+                leases.join_run(run, attempt, &body).await
             }
         });
         let second = stream::once(async move { end.await.map(|r| reply(v1::reserve_reply::Reply::Run(r))) });
@@ -113,19 +114,39 @@ impl Leases {
         let local = self.containers.get(container);
         let (activation, params, transaction_id) = (&hex(attempt.activation), &body.body, &body.transaction_id);
         let (began, started_ms) = (Instant::now(), self.context.wall_ms());
-        let job = Job { container, run, activation, params, transaction_id, began, started_ms };
+        let result_limit = ResultLimit::own(self.context.limits()).for_peer(body.max_result_bytes);
+        let job = Job { container, run, activation, params, transaction_id, result_limit, began, started_ms };
         let (mut outcome, run_end) = self.containers.run_in(local.as_deref(), &job).await;
         if let (Some(outcome), Some(local)) = (&mut outcome, local) {
             self.leave_lines(activation, &local.log, outcome);
         }
         self.context.step(Input::RunFinished { container, run, end: run_end });
-        let bytes = outcome.as_ref().map_or(0, |o| o.result.as_ref().map_or(0, |r| r.get().len()));
-        let reply = match &outcome {
-            Some(outcome) => result_message(outcome, renewed_us),
-            None => convert::refusal_message(embermesh_core::output::RunRefusal::NotStarted),
+        let Some(mut result) = outcome.map(|outcome| result_message(outcome, renewed_us)) else {
+            let reply = convert::refusal_message(RunRefusal::NotStarted);
+            running.end(&reply, 0);
+            return Ok(reply);
         };
+        if result.body.len() >= LARGE_BYTES && body.max_result_bytes > 0 {
+            result.large_body_bytes = result.body.len() as u32;
+            self.large_results.keep(attempt, std::mem::take(&mut result.body));
+        }
+        let (bytes, reply) = (result.body.len(), v1::RunReply { end: Some(v1::run_reply::End::Result(result)) });
         running.end(&reply, bytes);
         Ok(reply)
+    }
+
+    /// The reply to a repeated request. An older backup may repeat that of its primary, and can't fetch a result.
+    async fn join_run(&self, run: RunId, attempt: Attempt, body: &v1::Activation) -> Result<v1::RunReply, Status> {
+        let mut reply = self.runs_for_peers.join(run).await?;
+        if body.max_result_bytes == 0 {
+            self.large_results.put_back(attempt, &mut reply)?;
+        }
+        Ok(reply)
+    }
+
+    pub(crate) fn answer_fetch(&self, request: &v1::FetchResultRequest) -> Result<v1::FetchResultReply, Status> {
+        let attempt = Attempt { activation: convert::activation_id(&request.activation_id)?, attempt: request.attempt };
+        Ok(v1::FetchResultReply { body: self.large_results.fetch(attempt)? })
     }
 
     /// Keeps a run's log lines until the origin fetches them. The origin skips the fetch if the outcome reports zero
@@ -148,16 +169,15 @@ fn reply(reply: v1::reserve_reply::Reply) -> v1::ReserveReply {
 }
 
 /// Converts an outcome to its wire message.
-fn result_message(outcome: &Outcome, renewed_us: u64) -> v1::RunReply {
-    v1::RunReply {
-        end: Some(v1::run_reply::End::Result(v1::RunResult {
-            status: outcome.status.code().into(),
-            body: outcome.body(),
-            took_us: u64::try_from(outcome.took.as_micros()).unwrap_or(u64::MAX),
-            renewed_us,
-            log_lines: outcome.log_lines_message(),
-            timed_out: outcome.timed_out,
-            memory_used_mb: outcome.memory_used_mb.unwrap_or(0),
-        })),
+fn result_message(mut outcome: Outcome, renewed_us: u64) -> v1::RunResult {
+    v1::RunResult {
+        status: outcome.status.code().into(),
+        body: outcome.take_body(),
+        large_body_bytes: 0,
+        took_us: u64::try_from(outcome.took.as_micros()).unwrap_or(u64::MAX),
+        renewed_us,
+        log_lines: outcome.log_lines_message(),
+        timed_out: outcome.timed_out,
+        memory_used_mb: outcome.memory_used_mb.unwrap_or(0),
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::input::RemoteEnd;
-use embermesh_core::output::{Denial, RunRefusal};
+use embermesh_core::output::{Attempt, Denial, RunRefusal};
 use embermesh_core::{Epoch, Input, NodeId, RequestId};
 use embermesh_proto::v1;
 use embermesh_store::journal::{AcceptedCall, Request, Started};
@@ -18,9 +18,9 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::Leases;
-use super::holder::{Answered, reserve_input, run_end};
+use super::holder::reserve_input;
 use crate::containers::outcome::Outcome;
-use crate::peers::{Client, convert, never_sent};
+use crate::peers::{Client, convert, never_sent, run_client, transfer_time};
 
 /// How long to wait for the owner to appear in the membership.
 const OWNER_PATIENCE: Duration = Duration::from_secs(10);
@@ -50,26 +50,28 @@ impl Leases {
     ) -> RecoveredRun {
         let (owner, epoch) = (NodeId::new(&started.owner), Epoch(started.epoch));
         let client = tokio::select! {
-            client = self.owner_at(&owner, epoch) => client,
+            client = self.owner_at(&owner, epoch, accepted.params.len()) => client,
             () = self.context.lifecycle().stopped() => return RecoveredRun::Stopped,
         };
         let Some(client) = client else { return RecoveredRun::Unknown };
-        let longest = self.run_patience(longest);
+        let longest = self.run_patience(longest) + transfer_time(accepted.params.len());
         let asking = async {
             let body = v1::Activation {
                 activation_id: accepted.id.0.to_be_bytes().to_vec(),
                 attempt: started.attempt,
                 body: accepted.params.clone(),
                 transaction_id: accepted.transaction_id.clone(),
+                max_result_bytes: self.context.limits().json_bytes() as u32,
             };
+            let attempt = Attempt { activation: accepted.id, attempt: started.attempt };
             let (mut tries, mut unreached_since) = (0, None);
             while tries < MOST_TRIES {
-                let answer = match &started.request {
+                let reply = match &started.request {
                     Some(Request::Run(message)) => run(client.clone(), message, body.clone(), longest).await,
                     Some(Request::Reserve(message)) => reserve(client.clone(), message, body.clone(), longest).await,
                     None => return RecoveredRun::Unknown,
                 };
-                match answer {
+                match async { self.whole_end(&owner, attempt, reply?).await }.await {
                     Ok(answered) => return RecoveredRun::Answered(answered.outcome),
                     Err(RemoteEnd::Refused(RunRefusal::WrongEpoch | RunRefusal::StaleRequest)) => {
                         return RecoveredRun::Unknown;
@@ -98,15 +100,14 @@ impl Leases {
     }
 
     /// Waits for the owner at this epoch and returns its client. Returns `None` on a newer epoch or a timeout.
-    async fn owner_at(&self, owner: &NodeId, epoch: Epoch) -> Option<Client> {
+    async fn owner_at(&self, owner: &NodeId, epoch: Epoch, bytes: usize) -> Option<Client> {
         if owner == self.context.id() {
-            return (epoch == self.context.epoch())
-                .then(|| self.membership.peers().own_client(owner, self.context.identity().mesh_addr()));
+            return self.client_for(owner, bytes).filter(|_| epoch == self.context.epoch());
         }
         let until = Instant::now() + OWNER_PATIENCE;
         loop {
             match self.membership.peers().epoch(owner) {
-                Some(seen) if seen == epoch => return self.membership.peers().client(owner),
+                Some(seen) if seen == epoch => return self.client_for(owner, bytes),
                 Some(seen) if seen > epoch => return None,
                 _ if Instant::now() >= until => return None,
                 _ => tokio::time::sleep(LOOK_EVERY).await,
@@ -116,18 +117,13 @@ impl Leases {
 }
 
 async fn run(
-    mut client: Client,
+    client: Client,
     message: &Bytes,
     body: v1::Activation,
     longest: Duration,
-) -> Result<Answered, RemoteEnd> {
+) -> Result<v1::RunReply, RemoteEnd> {
     let Ok(message) = v1::RunRequest::decode(message.clone()) else { return Err(RemoteEnd::Unknown) };
-    let message = v1::RunRequest { run: Some(body), ..message };
-    match timeout(longest, client.run(message)).await {
-        Ok(Ok(reply)) => run_end(reply.into_inner()),
-        Ok(Err(status)) => Err(lost(&status)),
-        Err(_) => Err(RemoteEnd::Unknown),
-    }
+    run_client::call(client, v1::RunRequest { run: Some(body), ..message }, longest).await
 }
 
 async fn reserve(
@@ -135,7 +131,7 @@ async fn reserve(
     message: &Bytes,
     body: v1::Activation,
     longest: Duration,
-) -> Result<Answered, RemoteEnd> {
+) -> Result<v1::RunReply, RemoteEnd> {
     let Ok(message) = v1::ReserveRequest::decode(message.clone()) else { return Err(RemoteEnd::Unknown) };
     let request: RequestId = convert::request_id(message.request.clone()).map_err(|_: Status| RemoteEnd::Unknown)?;
     // Recovery needs only one slot.
@@ -144,7 +140,7 @@ async fn reserve(
         let mut replies = client.reserve(message).await.map_err(|status| lost(&status))?.into_inner();
         while let Ok(Some(reply)) = replies.message().await {
             if let Some(v1::reserve_reply::Reply::Run(reply)) = reply.reply {
-                return run_end(reply);
+                return Ok(reply);
             }
             match reserve_input(&request, reply) {
                 // The lease belongs to the previous epoch and will expire.

@@ -15,7 +15,7 @@ use tower::util::MapResponseLayer;
 use super::Parts;
 use super::mesh_service::Service;
 use crate::peers::net::{self, Accepted, Caller, Listener};
-use crate::peers::{MAX_MESSAGE_BYTES, cluster};
+use crate::peers::{MAX_LARGE_MESSAGE_BYTES, cluster};
 use crate::security::trust::acceptor;
 
 /// Serves peers until `shutdown` ends.
@@ -51,8 +51,8 @@ pub(super) async fn serve(
     let refuse_others = InterceptorLayer::new(cluster::refuse_others(&node.context.config().node.cluster));
     let operator = crate::operate::service::server(node.operations.clone());
     let service = MeshServer::new(Service { node })
-        .max_decoding_message_size(MAX_MESSAGE_BYTES)
-        .max_encoding_message_size(MAX_MESSAGE_BYTES);
+        .max_decoding_message_size(MAX_LARGE_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_LARGE_MESSAGE_BYTES);
     let mut router = tonic::transport::Server::builder()
         .layer(count_malformed)
         .layer(refuse_others)

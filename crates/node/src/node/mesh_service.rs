@@ -50,6 +50,10 @@ impl Mesh for Service {
         Ok(Response::new(Detached::of(boxed(|| self.node.leases.clone().answer_run(run, activation))).await?))
     }
 
+    async fn fetch_result(&self, request: Request<v1::FetchResultRequest>) -> Reply<v1::FetchResultReply> {
+        self.node.leases.answer_fetch(request.get_ref()).map(Response::new)
+    }
+
     async fn release(&self, request: Request<v1::ReleaseRequest>) -> Reply<v1::Ack> {
         self.node.context.step(Input::ReleaseReceived(convert::release(self.authorized(request)?)?));
         Ok(Response::new(v1::Ack {}))

@@ -241,6 +241,7 @@ impl Node {
                 security,
                 keyring,
                 membership,
+                rooms: Arc::new(crate::api::Rooms::beside_queue(context.config().protocol.queue_bytes.bytes())),
                 context,
             }
         });
@@ -323,6 +324,7 @@ impl Parts {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             memory_mb: identity.memory_mb(),
             zone: self.context.config().node.zone.clone(),
+            max_message_bytes: crate::peers::MAX_LARGE_MESSAGE_BYTES,
         });
         self.publish_status();
         self.membership.publish_adverts();

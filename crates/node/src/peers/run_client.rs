@@ -1,7 +1,7 @@
 //! Sends runs on held leases to one owner.
 //!
 //! Runs travel as frames on a connection of their own ([`multiplex`]). No run waits for that connection: while it is
-//! missing or full, and for a large body, the run is a gRPC call.
+//! missing or full, and for a body that no frame holds, the run is a gRPC call.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const PATH: &str = "/runs";
 /// The least time between two offers. An owner of an older version refuses each.
 const OFFER_EVERY: Duration = Duration::from_secs(5);
-/// More than any result that a container may return.
+/// More than any reply of an older owner. Newer ones leave large results out.
 const MAX_ANSWER_BYTES: usize = 4 << 20;
 
 #[derive(Debug)]
@@ -60,20 +60,12 @@ impl RunClient {
         longest: Duration,
     ) -> Result<v1::RunReply, RemoteEnd> {
         let Some(sent) = self.send_frame(run, activation()) else {
-            return boxed(|| self.call(convert::run_message(run, activation()), longest)).await;
+            return boxed(|| call(self.grpc.clone(), convert::run_message(run, activation()), longest)).await;
         };
         match timeout(longest, sent.answer()).await {
             Ok(Ok(answer)) if answer.status == 200 => v1::RunReply::decode(answer.body).map_err(|_| RemoteEnd::Unknown),
             // Even a frame that counts as not sent may have left, because TLS reports a partial write as an error.
             _ => Err(RemoteEnd::Unknown),
-        }
-    }
-
-    async fn call(&self, request: v1::RunRequest, longest: Duration) -> Result<v1::RunReply, RemoteEnd> {
-        match timeout(longest, self.grpc.clone().run(request)).await {
-            Ok(Ok(reply)) => Ok(reply.into_inner()),
-            Ok(Err(status)) if never_sent(&status) => Err(RemoteEnd::NeverSent),
-            Ok(Err(_)) | Err(_) => Err(RemoteEnd::Unknown),
         }
     }
 
@@ -115,6 +107,15 @@ impl RunClient {
 
     fn frames(&self) -> MutexGuard<'_, Frames> {
         self.frames.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Sends a run once as a gRPC call, and waits for its reply for at most `longest`.
+pub(crate) async fn call(mut owner: Client, run: v1::RunRequest, longest: Duration) -> Result<v1::RunReply, RemoteEnd> {
+    match timeout(longest, owner.run(run)).await {
+        Ok(Ok(reply)) => Ok(reply.into_inner()),
+        Ok(Err(status)) if never_sent(&status) => Err(RemoteEnd::NeverSent),
+        Ok(Err(_)) | Err(_) => Err(RemoteEnd::Unknown),
     }
 }
 

@@ -127,6 +127,7 @@ async fn copies(round: usize) -> Verdict {
             attempt: 0,
             body: br#"{"held": true}"#.to_vec().into(),
             transaction_id: "t".to_owned(),
+            max_result_bytes: 0,
         }),
         mandate: String::new(),
     };

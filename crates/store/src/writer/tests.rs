@@ -208,6 +208,20 @@ fn the_queue_is_bounded_in_bytes() {
 }
 
 #[test]
+fn large_records_leave_room_in_the_queue_for_small_ones() {
+    let store = Flaky::new();
+    let writer = start(&store, |o| o.queue_bytes = 4 * LARGE_BYTES + 100_000);
+    let _held = store.hang.lock().unwrap();
+    for (number, bytes) in (0..).zip([LARGE_BYTES, LARGE_BYTES, LARGE_BYTES, LARGE_BYTES, 200_000]) {
+        let mut record = record("guest", "hello", number, 1_000);
+        record.logs = vec!["x".repeat(bytes)];
+        writer.record(&record);
+    }
+    assert_eq!((writer.stats().queued, writer.stats().dropped), (4, 1));
+    assert!(writer.stats().queued_bytes < 4 * LARGE_BYTES, "the last large one was dropped");
+}
+
+#[test]
 fn a_store_that_refuses_costs_records_and_nothing_else() {
     let store = Flaky::new();
     let writer = start(&store, |_| {});

@@ -346,7 +346,12 @@ fn a_node_that_lacks_what_an_action_needs_asks_a_peer_to_start_it() {
     assert!(reserve.start, "{reserve:?}");
     assert_eq!((starts(&out), refused(&out)), (0, Vec::new()));
     let denied = Input::ReserveDenied { request: reserve.request.clone(), denial: Denial::NoCapacity };
-    assert_eq!(refused(&rig.step(denied)), [(1, Refusal::StartFailed)], "nobody is left to ask");
+    let out = rig.step(denied);
+    assert_eq!(refused(&out), [(1, Refusal::StartFailed)], "nobody is left to ask");
+    assert!(
+        out.iter()
+            .any(|o| matches!(o, Output::Refuse { failed_starters, .. } if *failed_starters == [reserve.to.clone()]))
+    );
 }
 
 #[test]

@@ -14,7 +14,6 @@ use super::freezer_state::Freezer;
 use super::lines::read_lines;
 use super::start::{PORT, own_address};
 use super::{Container, Pausing};
-use crate::call::MAX_ANSWER_BYTES;
 use crate::docker::adoption::Leftover;
 use crate::docker::engine::Shared;
 use crate::docker::spec;
@@ -112,7 +111,7 @@ impl Container {
         };
         // A third-party server may close an idle connection at any time and break a run, so don't pool connections.
         let idle = if self.custom_image { 0 } else { self.concurrency + 1 };
-        let client = Client::new(address, idle, MAX_ANSWER_BYTES);
+        let client = Client::new(address, idle, self.max_answer_bytes);
         let epoch = self.id.parse::<ContainerId>().ok().filter(|_| !self.custom_image).map(|id| id.epoch.0);
         self.client.get_or_init(|| match epoch {
             Some(epoch) => client.of_epoch(epoch),

@@ -8,12 +8,14 @@ use embermesh_core::NodeId;
 use embermesh_core::copies::{FolderId, add_folders, in_order, lacks_copy};
 use embermesh_proto::v1;
 use embermesh_store::replica_rows::{Among, RecordCopy, Writes};
+use prost::Message as _;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use super::Records;
 use crate::activations::check_takes_copies;
 use crate::activations::replication::wire;
+use crate::peers::transfer_time;
 
 /// How long a peer may take to store one batch.
 const BATCH_PATIENCE: Duration = Duration::from_secs(10);
@@ -159,10 +161,15 @@ impl Records {
         peers.retain(|peer, folder| !have.contains(folder) && !pass.refused.contains_key(peer));
         for peer in in_order(key, peers.keys()) {
             let folders: Vec<u64> = have.iter().map(|folder| folder.0).collect();
-            let message =
-                |copy: &RecordCopy| v1::RecordCopy { json: wire::record_json(&copy.record), folders: folders.clone() };
+            let max_message_bytes = self.membership.peers().max_message_bytes(peer);
+            let message = |copy: &RecordCopy| v1::RecordCopy {
+                json: wire::record_json(&copy.record, max_message_bytes),
+                folders: folders.clone(),
+            };
             let request = v1::KeepRecordsRequest { records: records.iter().map(message).collect() };
-            let reply = timeout(BATCH_PATIENCE, self.membership.peers().client(peer)?.keep_records(request)).await;
+            let bytes = request.encoded_len();
+            let mut client = self.membership.peers().client_for(peer, bytes)?;
+            let reply = timeout(BATCH_PATIENCE + transfer_time(bytes), client.keep_records(request)).await;
             match reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
                 Ok(reply) => return Some(FolderId(reply.get_ref().folder)),
                 Err(status) => drop(pass.refused.insert(peer.clone(), status)),

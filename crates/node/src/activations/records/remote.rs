@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use embermesh_core::{Epoch, NodeId};
+use embermesh_host::blocking::aside_if_large;
 use embermesh_proto::v1;
 use embermesh_proto::v1::records_request::Wanted as Message;
 use embermesh_store::{ActivationFilter, MAX_LIST_BYTES};
@@ -60,7 +61,8 @@ impl Records {
                 }
                 json.extend_from_slice(&piece.json);
             }
-            serde_json::from_slice(&json).map_err(|error| Status::data_loss(error.to_string()))
+            aside_if_large(json.len(), || serde_json::from_slice(&json))
+                .map_err(|error| Status::data_loss(error.to_string()))
         };
         match answer.await {
             Ok(found) => Some(found),

@@ -19,7 +19,7 @@ use tonic::Status;
 
 use super::{Member, Pair, Replication, wire};
 use crate::activations::check_journal;
-use crate::peers::Client;
+use crate::peers::{Client, transfer_time};
 
 const BATCH_CHANGES: usize = 1_024;
 /// A batch takes no further change once it is this large.
@@ -130,7 +130,7 @@ impl Replication {
 
     async fn ask_standby(&self, node: &NodeId, pair: Option<&Pair>) -> Result<FolderId, Status> {
         let request = v1::StandbyRequest { pair: pair.map(wire::pair_message) };
-        let reply = self.call_member(node, |mut client| async move { client.standby(request).await }).await?;
+        let reply = self.call_member(node, 0, |mut client| async move { client.standby(request).await }).await?;
         Ok(FolderId(reply.folder))
     }
 
@@ -171,7 +171,8 @@ impl Replication {
             }
             let (changes, waiting): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
             let request = v1::CopyJournalRequest { pair: Some(wire::pair_message(pair)), changes };
-            self.call_member(&pair.backup.node, |mut client| async move { client.copy_journal(request).await }).await?;
+            self.call_member(&pair.backup.node, bytes, |mut client| async move { client.copy_journal(request).await })
+                .await?;
             for acknowledge in waiting {
                 acknowledge.send(()).ok();
             }
@@ -216,13 +217,22 @@ impl Replication {
         }
     }
 
-    pub(super) async fn call_member<T, F>(&self, node: &NodeId, call: impl FnOnce(Client) -> F) -> Result<T, Status>
+    /// `bytes` is about the size of the request.
+    pub(super) async fn call_member<T, F>(
+        &self,
+        node: &NodeId,
+        bytes: usize,
+        call: impl FnOnce(Client) -> F,
+    ) -> Result<T, Status>
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        let client =
-            self.membership.peers().client(node).ok_or_else(|| Status::unavailable(format!("{node} is not known")))?;
-        match timeout(self.context.config().journal.peer_timeout(), call(client)).await {
+        let client = self
+            .membership
+            .peers()
+            .client_for(node, bytes)
+            .ok_or_else(|| Status::unavailable(format!("{node} is not known")))?;
+        match timeout(self.context.config().journal.peer_timeout() + transfer_time(bytes), call(client)).await {
             Ok(reply) => reply.map(tonic::Response::into_inner),
             Err(_) => Err(Status::deadline_exceeded(format!("{node} did not answer in time"))),
         }

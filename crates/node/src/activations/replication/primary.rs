@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::rows::WriteRows as _;
 use super::{Link, Progress, Replication, wire};
 use crate::activations::failure_record;
+use crate::peers::transfer_time;
 use crate::security::peer_authorization::add_mandate;
 
 const ABANDONED: &str =
@@ -120,10 +121,11 @@ impl Replication {
             }
         };
         let replica = Replica { activation: accepted.id, side: Role::Primary, stored: 0, copied: 0 };
+        let transfer = transfer_time(accepted.params.len());
         self.journal.admit(accepted.id)?;
         let entry = self.replicate(accepted, Progress::Pending(started), link, replica).ok_or(JournalError::Closed)?;
         // Long enough to replace a silent backup.
-        let patience = PATIENCE + 2 * self.context.config().journal.peer_timeout();
+        let patience = PATIENCE + 2 * self.context.config().journal.peer_timeout() + transfer;
         let answered = timeout(patience, entry.status_once(|status| status.confirmed > 0 || status.is_released)).await;
         if answered.is_ok_and(|status| status.was_copied) {
             return Ok(());
@@ -228,18 +230,20 @@ impl Replicator {
     }
 
     fn change(&self, progress: &Progress) -> v1::JournalChange {
-        let mut progress = wire::progress_message(progress);
+        let mut call = (self.replica.copied == 0).then(|| wire::call_message(&self.accepted));
+        // Parameters and a record together could pass the size of a message, and an entry that has ended needs none.
+        if let Some(call) = call.as_mut().filter(|_| progress.is_final()) {
+            call.params.clear();
+        }
+        let max_message_bytes = self.replication.membership.peers().max_message_bytes(&self.link.pair.backup.node);
+        let mut progress = wire::progress_message(progress, max_message_bytes);
         if let Some(keyring) = self.replication.keyring.as_deref()
             && let Some(v1::journal_progress::State::Dispatched(dispatch)) = &mut progress.state
             && let Some(request) = &mut dispatch.request
         {
             add_mandate(keyring, request);
         }
-        v1::JournalChange {
-            activation_id: self.accepted.id.0.to_be_bytes().to_vec(),
-            call: (self.replica.copied == 0).then(|| wire::call_message(&self.accepted)),
-            progress: Some(progress),
-        }
+        v1::JournalChange { activation_id: self.accepted.id.0.to_be_bytes().to_vec(), call, progress: Some(progress) }
     }
 
     fn confirm(&self, version: u64, is_copied: bool) {

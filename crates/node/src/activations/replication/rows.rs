@@ -44,7 +44,7 @@ impl WriteRows for Writes {
     }
 
     fn put_progress(&mut self, pair: PairId, id: ActivationId, progress: &Progress) {
-        put(self, (pair.0, id.0, PROGRESS), &wire::progress_message(progress));
+        put(self, (pair.0, id.0, PROGRESS), &wire::progress_message(progress, usize::MAX));
     }
 
     fn remove_entry(&mut self, pair: PairId, id: ActivationId) {

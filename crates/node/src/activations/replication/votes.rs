@@ -59,7 +59,8 @@ impl Replication {
     async fn ask_vote(&self, pair: &Pair, role: Role, voter: &Member) -> Option<(Role, Vote)> {
         let claim =
             v1::ClaimRequest { pair: Some(wire::pair_message(pair)), claimant: self.context.identity().folder().0 };
-        let reply = self.call_member(&voter.node, |mut client| async move { client.claim(claim).await }).await.ok()?;
+        let reply =
+            self.call_member(&voter.node, 0, |mut client| async move { client.claim(claim).await }).await.ok()?;
         Some((role, wire::vote(&reply).ok()?))
     }
 

@@ -1,0 +1,107 @@
+//! Bounds the memory of large bodies that clients send or are slow to read. A small body never waits for room.
+
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout;
+
+use super::error::ApiError;
+
+/// A body of this size needs no room: the number of connections bounds its memory.
+pub(super) const FREE_BYTES: u64 = 1 << 20;
+/// How long a request waits for room, unread.
+const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
+/// How long a response is sent without room.
+const RESPONSE_PATIENCE: Duration = Duration::from_secs(5);
+
+/// One for the bodies of calls, from their first byte to the call's end, and one for responses on their way.
+#[derive(Debug)]
+pub(crate) struct Rooms {
+    calls: Semaphore,
+    responses: Semaphore,
+    call_bytes: u64,
+    response_bytes: u64,
+}
+
+/// The room of one request's body, which is taken once the body turns out to be large.
+#[derive(Debug)]
+pub(super) enum Claim<'r> {
+    /// The route has a bound of its own.
+    Needless,
+    Open(&'r Rooms),
+    Taken(SemaphorePermit<'r>),
+}
+
+impl Rooms {
+    /// Journaled calls may fill half of the queue, and its last eighth is for small calls. Large calls get the rest.
+    pub(crate) fn beside_queue(queue_bytes: u64) -> Self {
+        let sizes = [queue_bytes / 8 * 3, queue_bytes].map(|bytes| bytes.clamp(1, u32::MAX.into()));
+        let ([calls, responses], [call_bytes, response_bytes]) =
+            (sizes.map(|bytes| Semaphore::new(bytes as usize)), sizes);
+        Self { calls, responses, call_bytes, response_bytes }
+    }
+
+    /// Holds room for a response that is being sent. Ends if there is none in time, because slow clients have it all.
+    pub(super) async fn lacks_room_for_response(&self, bytes: u64) {
+        if let Some(_room) = take(&self.responses, bytes.min(self.response_bytes), RESPONSE_PATIENCE).await {
+            std::future::pending().await
+        }
+    }
+}
+
+async fn take(room: &Semaphore, bytes: u64, patience: Duration) -> Option<SemaphorePermit<'_>> {
+    timeout(patience, room.acquire_many(bytes as u32)).await.ok()?.ok()
+}
+
+impl Claim<'_> {
+    /// How many of `max_bytes` may be read without [`Claim::take`].
+    pub(super) fn allows(&self, max_bytes: u64) -> u64 {
+        if matches!(self, Self::Open(_)) { max_bytes.min(FREE_BYTES) } else { max_bytes }
+    }
+
+    /// Waits for room, once. `bytes` has to cover all that the body may become. A body that is larger than the room has it alone.
+    pub(super) async fn take(&mut self, bytes: u64) -> Result<(), ApiError> {
+        if let Self::Open(rooms) = *self {
+            let room = take(&rooms.calls, bytes.min(rooms.call_bytes), REQUEST_PATIENCE).await;
+            *self = Self::Taken(room.ok_or(ApiError::NoRoom { room_bytes: rooms.call_bytes })?);
+        }
+        Ok(())
+    }
+
+    /// Gives back what a body of unknown length has not needed.
+    pub(super) fn shrink_to(&mut self, bytes: usize) {
+        if let Self::Taken(room) = self {
+            drop(room.split(room.num_permits().saturating_sub(bytes)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::poll;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_body_keeps_only_the_room_that_it_has_turned_out_to_need() {
+        let rooms = Rooms::beside_queue(80);
+        let [mut chunked, mut next] = [Claim::Open(&rooms), Claim::Open(&rooms)];
+        assert!(chunked.take(100).await.is_ok() && next.take(1).await.is_err());
+        chunked.shrink_to(10);
+        assert!(next.take(21).await.is_err() && next.take(20).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_response_is_given_up_only_while_others_keep_its_room() {
+        let rooms = Rooms::beside_queue(8);
+        let mut first = Box::pin(rooms.lacks_room_for_response(100));
+        assert!(poll!(&mut first).is_pending());
+        rooms.lacks_room_for_response(1).await;
+        let mut next = pin!(rooms.lacks_room_for_response(1));
+        assert!(poll!(&mut next).is_pending());
+        drop(first);
+        assert!(timeout(10 * RESPONSE_PATIENCE, next).await.is_err());
+    }
+}
