@@ -90,7 +90,7 @@ fn parameters_are_unpacked_within_the_limit_and_decoded_by_their_charset() {
         let response = post(header, body);
         assert_eq!(response.json()["response"]["result"]["echo"], json!({"a": "ü"}), "{header}: {}", response.json());
     }
-    for (body, status) in [(&*gzip(&[b' '; 1001]), 413), (&packed[..packed.len() - 1], 400), (b"{}", 400)] {
+    for (body, status) in [(&*gzip(&[b' '; 1376]), 413), (&packed[..packed.len() - 1], 400), (b"{}", 400)] {
         assert_eq!(post("Content-Encoding: gzip", body).status, status);
     }
 }
