@@ -181,7 +181,7 @@ async fn an_answer_over_the_limit_fails_only_its_own_run() {
 async fn an_answer_to_no_run_or_one_without_bounds_ends_the_connection_and_a_large_one_fails_at_its_head() {
     let head = |length: usize| [&(length as u32).to_le_bytes(), &frame(0, 200, "")[4..]].concat();
     let strays = [7, u32::MAX].map(|id| (frame(id, 200, ""), "lost"));
-    for (bytes, failure) in strays.into_iter().chain([(head(9 * LIMIT), "lost"), (head(LIMIT + 1), "too large")]) {
+    for (bytes, failure) in strays.into_iter().chain([(head(49 * LIMIT), "lost"), (head(LIMIT + 1), "too large")]) {
         let (near, mut far) = duplex(LIMIT);
         let caller = caller(near);
         far.write_all(&bytes).await.unwrap();
