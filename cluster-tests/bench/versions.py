@@ -12,6 +12,7 @@ from typing import Any
 from agent import ACTION, ACTIONS, BLOCKING, PATIENCE_S, WAIT, builtin, call, free_port, holder, warm_agent
 
 PYTHON = {"kind": "python:3", "code": "def main(args):\n    print('said')\n    return {'twice': 2 * args['n']}\n"}
+LARGE = {"kind": "python:3", "code": "def main(args):\n    return {'x': 'x' * args['bytes']}\n"}
 
 
 def ask(api: HTTPConnection, method: str, path: str, body: object = None) -> tuple[int, Any]:
@@ -38,7 +39,7 @@ def record(api: HTTPConnection, activation: str) -> Any:
 def check(owners_program: str, holders_program: str, folder: Path) -> None:
     mesh = free_port()
     with (
-        warm_agent([owners_program], folder / "owner", 3, mesh) as owner,
+        warm_agent([owners_program], folder / "owner", 4, mesh) as owner,
         holder([holders_program], folder / "holder", mesh) as peer,
     ):
         containers = {json.loads(call(api, "POST", BLOCKING, {}))["container"] for api in [owner] + [peer] * 200}
@@ -51,6 +52,17 @@ def check(owners_program: str, holders_program: str, folder: Path) -> None:
         found = record(owner, accepted)
         expect("the owner finds the holder's record", found["response"]["result"], {"twice": 6})
         expect("it has the lines of the owner's container", [line[-4:] for line in found["logs"]], ["said"])
+
+        call(peer, "PUT", ACTIONS + "large", {"exec": LARGE})
+        result = json.loads(call(peer, "POST", ACTIONS + "large" + WAIT, {"bytes": 1_000_000, "x": "x" * 1_000_000}))
+        expect("a megabyte passes both ways", len(result["x"]), 1_000_000)
+        for what, body in [("result", {"bytes": 2 << 20}), ("call", {"bytes": 1, "x": "x" * (10 << 20)})]:
+            status, answer = ask(peer, "POST", ACTIONS + "large" + WAIT, body)
+            # An older node refuses a large call itself, and gives only the limit's value.
+            is_named = "`limits.payload_max`" in answer.get("error", "") or status == 413
+            expect(f"a larger {what} passes, or fails with the older node's limit", status == 200 or is_named, True)
+            peer.close()
+            peer.connect()
 
         call(peer, "POST", BLOCKING, {})
         outcome = ask(owner, "POST", f"/mesh/v1/containers/{containers.pop()}/remove", {})[1]

@@ -1,0 +1,75 @@
+#!/usr/bin/env python3
+"""Measures small calls and an agent's memory while many clients send calls of 8 MiB. Needs an idle machine."""
+
+import argparse
+import json
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
+from statistics import median, quantiles
+
+from agent import ACTIONS, BLOCKING, PATIENCE_S, WAIT, builtin, call, free_port, holder, warm_agent, warm_function
+from tables import print_table
+
+CLIENTS = 32
+SECONDS = 8
+PHOTO = json.dumps({"photo": "x" * ((8 << 20) // 3 * 4)}).encode()
+
+
+def send_photos(port: int, until: float) -> list[int]:
+    statuses = []
+    with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as api:
+        while time.monotonic() < until:
+            api.request("POST", ACTIONS + "photo" + WAIT, PHOTO)
+            response = api.getresponse()
+            response.read()
+            statuses.append(response.status)
+    return statuses
+
+
+def small_calls_ms(api: HTTPConnection, until: float) -> str:
+    times = []
+    while (began := time.monotonic()) < until:
+        call(api, "POST", BLOCKING, {})
+        times.append(1000 * (time.monotonic() - began))
+        time.sleep(0.005)
+    return f"{median(times):.1f}; {quantiles(times, n=100)[-1]:.1f}"
+
+
+def peak_mb(data: Path) -> str:
+    """The most that the agent with this data folder has held."""
+    for process in Path("/proc").glob("[0-9]*"):
+        if process.is_dir() and f"\0--data-dir\0{data}\0" in (process / "cmdline").read_text():
+            return str(int((process / "status").read_text().split("VmHWM:")[1].split()[0]) >> 10)
+    raise SystemExit(f"error: no agent runs on {data}")
+
+
+def measure(api: HTTPConnection, data: Path) -> list[str]:
+    alone = small_calls_ms(api, time.monotonic() + 2)
+    began = time.monotonic()
+    with ThreadPoolExecutor(CLIENTS) as clients:
+        sent = clients.map(send_photos, [api.port] * CLIENTS, [began + SECONDS] * CLIENTS)
+        beside = small_calls_ms(api, began + SECONDS)
+        statuses = [status for client in sent for status in client]
+    rate, failed = len(statuses) / (time.monotonic() - began), len(statuses) - statuses.count(200)
+    return [alone, beside, f"{rate:.0f}", str(failed), peak_mb(data)]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("program", type=Path)
+    program, mesh = [str(parser.parse_args().program.resolve(strict=True))], free_port()
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
+        owners, holders = Path(folder, "owner"), Path(folder, "holder")
+        with warm_agent(program, owners, 4, mesh) as owner, holder(program, holders, mesh) as peer:
+            warm_function(owner, "photo", builtin("echo"))
+            rows = [["local", *measure(owner, owners)], ["leased", *measure(peer, holders)]]
+    small = ["small calls alone, p50; p99 in ms", "beside large ones"]
+    print_table(["", *small, "large calls a second", "failed", "agent's peak in MB"], rows)
+
+
+if __name__ == "__main__":
+    main()
