@@ -18,7 +18,6 @@ fn agents_of_the_compose_file_use_their_hosts_network_and_listen_on_loopback() {
     }
 }
 
-/// .cargo/config.toml tells the compiler otherwise, and corrects that at the linker.
 #[test]
 fn the_program_is_linked_with_full_relro() {
     let bytes = std::fs::read(env!("CARGO_BIN_EXE_embermesh")).unwrap();
