@@ -5,7 +5,7 @@ import argparse
 import json
 import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -30,6 +30,11 @@ def send_photos(port: int, until: float) -> list[int]:
     return statuses
 
 
+def crowd(port: int, until: float) -> list[int]:
+    with ThreadPoolExecutor(CLIENTS) as clients:
+        return [status for sent in clients.map(send_photos, [port] * CLIENTS, [until] * CLIENTS) for status in sent]
+
+
 def small_calls_ms(api: HTTPConnection, until: float) -> str:
     times = []
     while (began := time.monotonic()) < until:
@@ -50,10 +55,11 @@ def peak_mb(data: Path) -> str:
 def measure(api: HTTPConnection, data: Path) -> list[str]:
     alone = small_calls_ms(api, time.monotonic() + 2)
     began = time.monotonic()
-    with ThreadPoolExecutor(CLIENTS) as clients:
-        sent = clients.map(send_photos, [api.port] * CLIENTS, [began + SECONDS] * CLIENTS)
+    # In this process, small calls would wait for the interpreter's lock.
+    with ProcessPoolExecutor(1) as apart:
+        sent = apart.submit(crowd, api.port, began + SECONDS)
         beside = small_calls_ms(api, began + SECONDS)
-        statuses = [status for client in sent for status in client]
+        statuses = sent.result()
     rate, failed = len(statuses) / (time.monotonic() - began), len(statuses) - statuses.count(200)
     return [alone, beside, f"{rate:.0f}", str(failed), peak_mb(data)]
 
