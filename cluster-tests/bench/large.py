@@ -5,8 +5,9 @@ import argparse
 import json
 import tempfile
 import time
+from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 from statistics import median, quantiles
@@ -52,29 +53,42 @@ def peak_mb(data: Path) -> str:
     raise SystemExit(f"error: no agent runs on {data}")
 
 
-def measure(api: HTTPConnection, data: Path) -> list[str]:
-    alone = small_calls_ms(api, time.monotonic() + 2)
+def beside_crowd(api: HTTPConnection, crowded: HTTPConnection) -> tuple[str, str]:
+    """The times of small calls at one agent, and the rate of large calls at the same or another."""
     began = time.monotonic()
     # In this process, small calls would wait for the interpreter's lock.
     with ProcessPoolExecutor(1) as apart:
-        sent = apart.submit(crowd, api.port, began + SECONDS)
-        beside = small_calls_ms(api, began + SECONDS)
+        sent = apart.submit(crowd, crowded.port, began + SECONDS)
+        times = small_calls_ms(api, began + SECONDS)
         statuses = sent.result()
-    rate, failed = len(statuses) / (time.monotonic() - began), len(statuses) - statuses.count(200)
-    return [alone, beside, f"{rate:.0f}", str(failed), peak_mb(data)]
+    if set(statuses) != {200}:
+        raise SystemExit(f"error: large calls were answered with {set(statuses)}")
+    return times, f"{len(statuses) / (time.monotonic() - began):.0f}"
+
+
+@contextmanager
+def pair(program: list[str], folder: Path) -> Iterator[dict[str, HTTPConnection]]:
+    mesh = free_port()
+    with warm_agent(program, folder / "local", 4, mesh) as owner, holder(program, folder / "leased", mesh) as peer:
+        warm_function(owner, "photo", builtin("echo"))
+        yield {"local": owner, "leased": peer}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path)
-    program, mesh = [str(parser.parse_args().program.resolve(strict=True))], free_port()
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
-        owners, holders = Path(folder, "owner"), Path(folder, "holder")
-        with warm_agent(program, owners, 4, mesh) as owner, holder(program, holders, mesh) as peer:
-            warm_function(owner, "photo", builtin("echo"))
-            rows = [["local", *measure(owner, owners)], ["leased", *measure(peer, holders)]]
-    small = ["small calls alone, p50; p99 in ms", "beside large ones"]
-    print_table(["", *small, "large calls a second", "failed", "agent's peak in MB"], rows)
+    program, rows = [str(parser.parse_args().program.resolve(strict=True))], []
+    with (
+        tempfile.TemporaryDirectory(dir="/var/tmp") as folder,
+        pair(program, Path(folder, "crowded")) as crowded,
+        pair(program, Path(folder, "other")) as other,
+    ):
+        for way, api in crowded.items():
+            alone = small_calls_ms(api, time.monotonic() + 2)
+            limit, _ = beside_crowd(other[way], api)
+            rows.append([way, alone, limit, *beside_crowd(api, api), peak_mb(Path(folder, "crowded", way))])
+    small = ["small calls alone, p50; p99 in ms", "in another mesh on these cores", "beside large ones"]
+    print_table(["", *small, "large calls a second", "agent's peak in MB"], rows)
 
 
 if __name__ == "__main__":

@@ -119,10 +119,13 @@ impl Decoder {
                     _ => {}
                 },
                 Self::Length(rest) | Self::Chunk(rest) => {
+                    let bytes = (*rest).min(wire.input().len() as u64);
                     if body.is_empty() {
                         body.reserve_exact((*rest).min(MAX_RESERVED_BYTES) as usize);
+                    } else if body.len() + bytes as usize > body.capacity().max(MAX_RESERVED_BYTES as usize) {
+                        // Growing step by step would copy a large body again and again.
+                        body.reserve(*rest as usize);
                     }
-                    let bytes = (*rest).min(wire.input().len() as u64);
                     *rest -= bytes;
                     body.extend_from_slice(&wire.input()[..bytes as usize]);
                     wire.consume(bytes as usize);

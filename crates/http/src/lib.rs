@@ -10,6 +10,7 @@ mod headers;
 pub mod multiplex;
 mod response;
 pub mod server;
+pub mod turn;
 mod unix;
 mod wire;
 

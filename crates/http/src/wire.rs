@@ -10,6 +10,8 @@ use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop::unconstrained;
 
+use crate::turn;
+
 /// The bound of the input buffer, and so of a head, a chunk's first line and trailers.
 pub(crate) const MAX_INPUT_BYTES: usize = 64 << 10;
 const FIRST_INPUT_BYTES: usize = 2 << 10;
@@ -70,6 +72,7 @@ impl Wire {
         let mut room = ReadBuf::new(&mut self.input[self.filled..]);
         ready!(Pin::new(&mut self.stream).poll_read(context, &mut room))?;
         self.filled += room.filled().len();
+        turn::spend(room.filled().len());
         Poll::Ready(Ok(room.filled().len()))
     }
 
@@ -120,9 +123,10 @@ impl Wire {
     pub(crate) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.unwritten() > 0 {
             let head = &self.output[self.written..];
-            match ready!(
-                Pin::new(&mut self.stream).poll_write(context, if head.is_empty() { &self.tail } else { head })
-            )? {
+            let next = if head.is_empty() { ready!(turn::poll_piece(context, &self.tail)) } else { head };
+            let written = ready!(Pin::new(&mut self.stream).poll_write(context, next))?;
+            turn::spend(written);
+            match written {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 bytes if !head.is_empty() => self.written += bytes,
                 bytes if bytes < self.tail.len() => self.tail.advance(bytes),

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use embermesh_http::{BodyError, Content, Headers, Response, UnixSocket, client, server};
+use embermesh_http::{BodyError, Content, Headers, Response, UnixSocket, client, server, turn};
 use futures::StreamExt;
 use http::StatusCode;
 use proptest::prelude::*;
@@ -244,4 +244,27 @@ async fn a_unix_socket_carries_messages_larger_than_its_buffer_and_reports_its_e
         echo.await.unwrap();
     };
     tokio::time::timeout(Duration::from_secs(60), calls).await.unwrap();
+}
+
+#[tokio::test]
+async fn other_tasks_get_turns_while_a_large_body_is_written_and_read() {
+    const TURNS: usize = 32;
+    let (near, far) = duplex(2 * TURNS * turn::BYTES);
+    let mut server = server::Connection::new(far);
+    let request = format!("POST / HTTP/1.1\r\nContent-Length: {}\r\n\r\n", TURNS * turn::BYTES);
+    let (_reading, mut writing) = tokio::io::split(near);
+    writing.write_all(&[request.into_bytes(), vec![0; TURNS * turn::BYTES]].concat()).await.unwrap();
+    let mut echo = std::pin::pin!(async {
+        let mut body = Vec::new();
+        server.next_request().await.unwrap().body.read_to_end(&mut body, u64::MAX).await.unwrap();
+        server.respond(Response::new(StatusCode::OK, body)).await
+    });
+    // The stream is always ready, so the task is polled again only after it has yielded.
+    let mut polls = 0;
+    let counted = std::future::poll_fn(|context| {
+        polls += 1;
+        echo.as_mut().poll(context)
+    });
+    assert!(counted.await);
+    assert!(polls > 3 * TURNS / 2, "{polls} turns");
 }

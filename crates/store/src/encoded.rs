@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 
 use bytes::{Bytes, BytesMut};
+use embermesh_host::blocking::LARGE_BYTES;
 
 use crate::{ActivationRecord, StoreError};
 
@@ -55,12 +56,16 @@ impl ActivationRecord {
             static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
         }
         BUFFER.with_borrow_mut(|buffer| {
+            let is_large = self.response.result_bytes() >= LARGE_BYTES;
+            if is_large {
+                buffer.reserve_exact(self.approximate_bytes() + KEPT_BUFFER_BYTES);
+            }
             let ends = [&self.activation_id, &self.namespace, &self.name].map(|key| {
                 buffer.extend_from_slice(key.as_bytes());
                 buffer.len()
             });
             self.write_json(buffer);
-            let bytes = copy_to_slab(buffer);
+            let bytes = if is_large { std::mem::take(buffer).into() } else { copy_to_slab(buffer) };
             buffer.clear();
             buffer.shrink_to(KEPT_BUFFER_BYTES);
             EncodedRecord { bytes, ends, start_ms: self.start_ms }

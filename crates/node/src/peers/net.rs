@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_core::NodeId;
 use embermesh_core::trust::Presented;
+use embermesh_http::turn;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::server::Connected;
@@ -120,7 +121,8 @@ impl Connected for Accepted {
 impl AsyncRead for Accepted {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.peeked.is_empty() {
-            return Pin::new(&mut self.stream).poll_read(cx, buf);
+            let before = buf.filled().len();
+            return Pin::new(&mut self.stream).poll_read(cx, buf).map_ok(|()| turn::spend(buf.filled().len() - before));
         }
         let bytes = self.peeked.len().min(buf.remaining());
         buf.put_slice(&self.peeked.split_to(bytes));
@@ -146,12 +148,17 @@ impl AsyncWrite for Accepted {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs).map(spend_written)
     }
 
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
     }
+}
+
+/// Counts a write of HTTP/2 against its task's turn.
+pub(super) fn spend_written(written: io::Result<usize>) -> io::Result<usize> {
+    written.inspect(|bytes| turn::spend(*bytes))
 }
 
 #[cfg(test)]

@@ -9,13 +9,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_http::turn;
 use h2::client::Connection;
 use h2::{Ping, PingPong};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
-use crate::peers::net::Stream;
+use crate::peers::net::{Stream, spend_written};
 
 /// A connection to an unresponsive peer is closed after `PING_EVERY` plus `PING_PATIENCE`.
 pub(super) const PING_EVERY: Duration = Duration::from_secs(1);
@@ -90,7 +91,9 @@ pub(super) struct Listened {
 
 impl AsyncRead for Listened {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = to.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(context, to);
+        turn::spend(to.filled().len() - before);
         if polled.is_ready() {
             self.heard.0.fetch_add(1, Ordering::Relaxed);
         }
@@ -108,7 +111,7 @@ impl AsyncWrite for Listened {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices).map(spend_written)
     }
 
     fn is_write_vectored(&self) -> bool {
