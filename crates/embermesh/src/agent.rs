@@ -74,6 +74,7 @@ pub(crate) fn run_with(args: &AgentArgs, configure: impl FnOnce() -> anyhow::Res
     };
     allow_all_files();
     let threads = config.node.threads_or_share();
+    crate::allocator::limit_arenas(threads);
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     // Only workers park. A worker's thread ends some time after it has left its tasks to another.
     builder.worker_threads(threads).on_thread_park(crate::allocator::cache_on_this_thread);

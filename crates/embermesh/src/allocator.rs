@@ -52,6 +52,16 @@ pub(crate) fn release_cache() {
     }
 }
 
+/// Bounds glibc's arenas, of which it otherwise makes eight for each core. Each keeps the large bodies that were freed in
+/// it, and these pass through many threads. Call this before threads start.
+pub(crate) fn limit_arenas(_workers: usize) {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call only sets a number.
+    unsafe {
+        nix::libc::mallopt(nix::libc::M_ARENA_MAX, i32::try_from(_workers + 2).unwrap_or(i32::MAX));
+    }
+}
+
 /// The index of the layout's class, and the size of all blocks in that class.
 #[inline]
 fn class_of(layout: Layout) -> Option<(usize, usize)> {
