@@ -2,13 +2,15 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use socket2::SockRef;
 
 use super::http::gzip;
 use super::web_client::{exchange, request};
 use crate::support::api::{action_path, blocking};
-use crate::support::{Api, Mesh, Plan, SOON, at_once, expect_words};
+use crate::support::{Api, Gate, Mesh, Plan, SOON, at_once, expect_words, until};
 
 const MIB: usize = 1 << 20;
 const PNG: &str = "Content-Type: image/png";
@@ -112,29 +114,54 @@ fn a_large_call_that_was_accepted_has_its_record_on_a_second_node() {
     assert!(mesh[2].record(id)["response"]["result"]["echo"] == large);
 }
 
+/// Announces 2 MiB for `echo`.
+fn ask_for_room(api: &Api) -> TcpStream {
+    let mut stream = TcpStream::connect(api.0).unwrap();
+    let length = format!("Content-Length: {}\r\nExpect: 100-continue", 2 * MIB);
+    write!(stream, "POST {} HTTP/1.1\r\nHost: localhost\r\n{length}\r\n\r\n", blocking("echo")).unwrap();
+    stream.set_read_timeout(Some(SOON)).unwrap();
+    stream
+}
+
+fn is_invited(mut stream: &TcpStream) -> bool {
+    let mut answer = [0; 12];
+    stream.read_exact(&mut answer).is_ok() && answer == *b"HTTP/1.1 100"
+}
+
+/// A large call that still waits after a later, small one has ended.
+fn wait_for_room(api: &Api) -> TcpStream {
+    let stream = ask_for_room(api);
+    api.run("echo", &json!({}));
+    stream.set_nonblocking(true).unwrap();
+    assert!(!is_invited(&stream));
+    stream.set_nonblocking(false).unwrap();
+    stream
+}
+
+#[test]
+fn a_large_run_keeps_its_room_after_its_caller_has_left() {
+    let mesh = Plan::nodes(1).set("EMBERMESH_PROTOCOL_QUEUE_BYTES", "8MiB").start();
+    mesh[1].create_builtin("echo", "echo", 1);
+    let gate = Gate::of(&mesh, "gated", json!({}));
+    gate.shut();
+    let caller = mesh[1].send("POST", &blocking("gated"), parameters(MIB + 1).to_string().as_bytes()).unwrap();
+    until("the run begins", || mesh[1].containers().iter().any(|container| container["busy"] == 1));
+    // A reset tells the agent at once.
+    SockRef::from(&caller).set_linger(Some(Duration::ZERO)).unwrap();
+    drop(caller);
+    let next = wait_for_room(&mesh[1]);
+    gate.open();
+    assert!(is_invited(&next));
+}
+
 #[test]
 fn large_calls_wait_unread_for_their_room_while_small_ones_pass() {
     let mesh = Plan::nodes(1).set("EMBERMESH_PROTOCOL_QUEUE_BYTES", "8MiB").start();
     mesh[1].create_builtin("echo", "echo", 1);
     let large = parameters(2 * MIB);
-    let begin = || {
-        let mut stream = TcpStream::connect(mesh[1].0).unwrap();
-        let length = format!("Content-Length: {}\r\nExpect: 100-continue", 2 * MIB);
-        write!(stream, "POST {} HTTP/1.1\r\nHost: localhost\r\n{length}\r\n\r\n", blocking("echo")).unwrap();
-        stream.set_read_timeout(Some(SOON)).unwrap();
-        stream
-    };
-    let is_invited = |mut stream: &TcpStream| {
-        let mut answer = [0; 12];
-        stream.read_exact(&mut answer).is_ok() && answer == *b"HTTP/1.1 100"
-    };
-    let first = begin();
+    let first = ask_for_room(&mesh[1]);
     assert!(is_invited(&first));
-    let second = begin();
-    mesh[1].run("echo", &json!({}));
-    second.set_nonblocking(true).unwrap();
-    assert!(!is_invited(&second));
-    second.set_nonblocking(false).unwrap();
+    let second = wait_for_room(&mesh[1]);
     drop(first);
     assert!(is_invited(&second));
     drop(second);

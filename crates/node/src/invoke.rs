@@ -28,7 +28,7 @@ use embermesh_store::{ActivationRecord, ActivationStatus, Journal};
 use embermesh_types::action::{ActionEntry, Kind};
 use embermesh_types::name;
 use futures::future::BoxFuture;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
@@ -88,6 +88,8 @@ pub(crate) struct HangUp<'a> {
     pub(crate) driver: &'a Driver,
     pub(crate) activation: &'a Activation,
     pub(crate) rest: Option<Rest>,
+    /// The room of large parameters, which a run keeps after its caller has left.
+    pub(crate) room: Option<OwnedSemaphorePermit>,
 }
 
 enum Step {
@@ -159,18 +161,19 @@ impl Invoker {
     pub(crate) fn invoke(self: &Arc<Self>, call: Call, wait: Wait) -> BoxFuture<'_, Result<Invoked, InvokeError>> {
         Box::pin(async move {
             match self.actions.resolve(&call.namespace, &call.name).await {
-                Ok(target) => self.run_call(target, call, wait).await,
+                Ok(target) => self.run_call(target, call, wait, None).await,
                 Err(_) => Err(InvokeError::NotFound { namespace: call.namespace, name: call.name }),
             }
         })
     }
 
-    /// Like `invoke`, for a call whose name is already resolved.
+    /// Like `invoke`, for a call whose name is already resolved. `room` is held until the call has ended or is journaled.
     pub(crate) async fn run_call(
         self: &Arc<Self>,
         target: Target,
         mut call: Call,
         wait: Wait,
+        room: Option<OwnedSemaphorePermit>,
     ) -> Result<Invoked, InvokeError> {
         call.params = aside_if_large(call.params.len(), || match target.protected_in(&call.params) {
             Some(key) => Err(InvokeError::ProtectedParameter { key }),
@@ -188,7 +191,7 @@ impl Invoker {
             let first = invoker.ask(&own, false);
             invoker.run_to_end(&own, first).await
         }));
-        let mut caller = HangUp { driver: self.context.driver(), activation: &activation, rest: Some(run) };
+        let mut caller = HangUp { driver: self.context.driver(), activation: &activation, rest: Some(run), room };
         let ended = match caller.rest.as_mut() {
             Some(run) => timeout_at(activation.arrived + longest, run).await,
             None => return Ok(accepted()),
@@ -196,7 +199,7 @@ impl Invoker {
         match (ended, caller.rest.take()) {
             (Ok(ended), _) => Ok(Invoked::Ended(ended?)),
             (Err(_), Some(rest)) => {
-                Box::pin(self.promise_rest(activation.clone(), rest)).await?;
+                Box::pin(self.promise_rest(activation.clone(), rest, caller.room.take())).await?;
                 Ok(accepted())
             }
             (Err(_), None) => Ok(accepted()),
@@ -453,7 +456,8 @@ impl Drop for HangUp<'_> {
             if self.driver.cancel(self.activation.id) {
                 rest.abandon();
             } else {
-                drop(rest);
+                let room = self.room.take();
+                drop(Detached::new(async move { drop((rest.await, room)) }));
             }
         }
     }

@@ -32,7 +32,7 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
     let intake = Intake::new(PARAMETERS, front.node.context.limits().json_bytes() as u64, ADVICE);
     let mut claim = Claim::Open(&front.state.rooms);
     let params = request.read_into(&intake, &mut claim).await?;
-    claim.shrink_to(params.len());
+    let room = claim.into_room(params.len());
     let call = Call {
         namespace: request.namespace()?.to_owned(),
         name: request.entity_name()?,
@@ -42,7 +42,7 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
     };
     let wait = if blocking { Wait::For(Duration::from_millis(wait_ms)) } else { Wait::No };
     let target = actions::resolve(&front, &call.namespace, &call.name).await?;
-    match front.node.invoker.run_call(target, call, wait).await? {
+    match front.node.invoker.run_call(target, call, wait, room).await? {
         Invoked::Ended(mut record) => {
             if !only_result && record.name.contains('/') {
                 activations::strip_package(&mut Arc::make_mut(&mut record).name);

@@ -1,8 +1,9 @@
 //! Bounds the memory of large bodies that clients send or are slow to read. A small body never waits for room.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::error::ApiError;
@@ -17,8 +18,8 @@ const RESPONSE_PATIENCE: Duration = Duration::from_secs(5);
 /// One for the bodies of calls, from their first byte to the call's end, and one for responses on their way.
 #[derive(Debug)]
 pub(crate) struct Rooms {
-    calls: Semaphore,
-    responses: Semaphore,
+    calls: Arc<Semaphore>,
+    responses: Arc<Semaphore>,
     call_bytes: u64,
     response_bytes: u64,
 }
@@ -29,7 +30,7 @@ pub(super) enum Claim<'r> {
     /// The route has a bound of its own.
     Needless,
     Open(&'r Rooms),
-    Taken(SemaphorePermit<'r>),
+    Taken(OwnedSemaphorePermit),
 }
 
 impl Rooms {
@@ -37,7 +38,7 @@ impl Rooms {
     pub(crate) fn beside_queue(queue_bytes: u64) -> Self {
         let sizes = [queue_bytes / 8 * 3, queue_bytes].map(|bytes| bytes.clamp(1, u32::MAX.into()));
         let ([calls, responses], [call_bytes, response_bytes]) =
-            (sizes.map(|bytes| Semaphore::new(bytes as usize)), sizes);
+            (sizes.map(|bytes| Arc::new(Semaphore::new(bytes as usize))), sizes);
         Self { calls, responses, call_bytes, response_bytes }
     }
 
@@ -49,8 +50,8 @@ impl Rooms {
     }
 }
 
-async fn take(room: &Semaphore, bytes: u64, patience: Duration) -> Option<SemaphorePermit<'_>> {
-    timeout(patience, room.acquire_many(bytes as u32)).await.ok()?.ok()
+async fn take(room: &Arc<Semaphore>, bytes: u64, patience: Duration) -> Option<OwnedSemaphorePermit> {
+    timeout(patience, room.clone().acquire_many_owned(bytes as u32)).await.ok()?.ok()
 }
 
 impl Claim<'_> {
@@ -68,11 +69,10 @@ impl Claim<'_> {
         Ok(())
     }
 
-    /// Gives back what a body of unknown length has not needed.
-    pub(super) fn shrink_to(&mut self, bytes: usize) {
-        if let Self::Taken(room) = self {
-            drop(room.split(room.num_permits().saturating_sub(bytes)));
-        }
+    /// The room for a call with parameters of `bytes`. Gives back what a body of unknown length has not needed.
+    pub(super) fn into_room(self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let Self::Taken(mut room) = self else { return None };
+        room.split(bytes.min(room.num_permits()))
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
         let rooms = Rooms::beside_queue(80);
         let [mut chunked, mut next] = [Claim::Open(&rooms), Claim::Open(&rooms)];
         assert!(chunked.take(100).await.is_ok() && next.take(1).await.is_err());
-        chunked.shrink_to(10);
+        let _room = chunked.into_room(10);
         assert!(next.take(21).await.is_err() && next.take(20).await.is_ok());
     }
 

@@ -134,7 +134,7 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
         user: user.as_deref(),
     };
     let params = aside_if_large(http.body.len(), move || if is_raw { http.raw() } else { http.parsed() })?;
-    claim.shrink_to(params.len());
+    let room = claim.into_room(params.len());
     if params.len() > MAX_PARAMETERS_BYTES {
         let (bytes, limit) = (params.len() as u64, MAX_PARAMETERS_BYTES as u64);
         return Err(WebError::TooLarge { bytes, limit, advice: GROWN }.into());
@@ -148,7 +148,7 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
     };
     let wait_ms = if target.action.limits.timeout <= MAX_WAIT_MS { WAIT_FOR_TIMEOUT_MS } else { MAX_WAIT_MS };
     let wait = Wait::For(Duration::from_millis(wait_ms));
-    let (response, activation_id) = match front.node.invoker.run_call(target, call, wait).await? {
+    let (response, activation_id) = match front.node.invoker.run_call(target, call, wait, room).await? {
         Invoked::Ended(record) => {
             let translate = || response::of(&record.response, url.extension, request);
             (aside_if_large(record.response.result_bytes(), translate), record.activation_id.clone())

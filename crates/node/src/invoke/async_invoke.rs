@@ -20,7 +20,7 @@ use embermesh_store::ActivationStatus;
 use embermesh_store::journal::{AcceptedCall, JournalError, Request, Started};
 use futures::future::BoxFuture;
 use prost::Message as _;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::invocation::InvokeError;
 use super::record::Ended;
@@ -207,6 +207,7 @@ impl Invoker {
         self: &Arc<Self>,
         activation: Arc<Activation>,
         rest: Rest,
+        room: Option<OwnedSemaphorePermit>,
     ) -> Result<(), InvokeError> {
         let (reply, replied) = oneshot::channel();
         let invoker = self.clone();
@@ -239,12 +240,13 @@ impl Invoker {
             if promised.is_ok() {
                 invoker.promised(&activation);
                 reply.send(promised).ok();
+                drop(room);
                 rest.await.ok();
             } else {
                 // The entry may have reached the disk despite the error. A dispatch to a new target would make it
                 // stale.
                 activation.durability.give_up();
-                drop(HangUp { driver: invoker.context.driver(), activation: &activation, rest: Some(rest) });
+                drop(HangUp { driver: invoker.context.driver(), activation: &activation, rest: Some(rest), room });
                 reply.send(promised).ok();
             }
         });
