@@ -23,7 +23,7 @@ use crate::security::trust::Keyring;
 /// This node's part in leases, as a holder and as an owner.
 pub(crate) struct Leases {
     runs_for_peers: RunsForPeers,
-    large_results: LargeResults,
+    pub(crate) large_results: LargeResults,
     membership: Arc<Membership>,
     actions: Arc<Actions>,
     containers: Arc<Containers>,

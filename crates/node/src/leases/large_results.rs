@@ -1,45 +1,52 @@
 //! Large results of runs for peers. A reply leaves such a result out, and the peer fetches it on another connection.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::output::Attempt;
 use embermesh_proto::v1;
-use tokio::time::Instant;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-/// Results stay for repeated requests while they have this size together.
-const MOST_BYTES: usize = 64 << 20;
-/// Whatever their size, they wait this long for their first fetch.
+/// Results await their first fetch for this long, and up to this size together.
 const AWAITED: Duration = Duration::from_secs(30);
+const MOST_AWAITED_BYTES: usize = 1 << 30;
+/// After that, the latest stay for repeated requests, up to this size together.
+const MOST_BYTES: usize = 64 << 20;
+/// How long a node that stops waits for first fetches.
+const LAST_FETCHES: Duration = Duration::from_secs(5);
 
-/// Oldest first.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LargeResults(watch::Sender<Results>);
+
+/// Both lists have their oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct LargeResults(Mutex<Vec<Kept>>);
-
-#[derive(Debug)]
-struct Kept {
-    attempt: Attempt,
-    body: Bytes,
-    awaited_until: Instant,
+struct Results {
+    awaited: Vec<(Attempt, Bytes)>,
+    latest: Vec<(Attempt, Bytes)>,
 }
 
 impl LargeResults {
     pub(super) fn keep(&self, attempt: Attempt, body: Bytes) {
-        let mut all = self.lock();
-        all.push(Kept { attempt, body, awaited_until: Instant::now() + AWAITED });
-        trim(&mut all);
+        self.0.send_modify(|all| push_within(&mut all.awaited, (attempt, body), MOST_AWAITED_BYTES));
+        let results = self.clone();
+        tokio::spawn(async move {
+            sleep(AWAITED).await;
+            results.stop_awaiting(attempt);
+        });
     }
 
     pub(super) fn fetch(&self, attempt: Attempt) -> Result<Bytes, Status> {
-        let mut all = self.lock();
-        let kept = all.iter_mut().rfind(|kept| kept.attempt == attempt);
-        let kept = kept.ok_or_else(|| Status::data_loss("the result of this run is no longer kept"))?;
-        kept.awaited_until = Instant::now();
-        let body = kept.body.clone();
-        trim(&mut all);
-        Ok(body)
+        let find = |all: &Results| all.awaited.iter().chain(&all.latest).find(|(of, _)| *of == attempt).cloned();
+        let found = find(&self.0.borrow());
+        self.stop_awaiting(attempt);
+        found.map(|(_, body)| body).ok_or_else(|| Status::data_loss("the result of this run is no longer kept"))
+    }
+
+    /// Gives holders the time to fetch their results before this node stops.
+    pub(crate) async fn await_last_fetches(&self) {
+        timeout(LAST_FETCHES, self.0.subscribe().wait_for(|all| all.awaited.is_empty())).await.ok();
     }
 
     /// Completes a reply that has left its result out.
@@ -50,18 +57,18 @@ impl LargeResults {
         Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Kept>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn stop_awaiting(&self, attempt: Attempt) {
+        self.0.send_modify(|Results { awaited, latest }| {
+            awaited.extract_if(.., |(of, _)| *of == attempt).for_each(|result| push_within(latest, result, MOST_BYTES));
+        });
     }
 }
 
-fn trim(all: &mut Vec<Kept>) {
-    let (now, mut bytes) = (Instant::now(), all.iter().map(|kept| kept.body.len()).sum::<usize>());
-    all.retain(|kept| {
-        let stays = bytes <= MOST_BYTES || now < kept.awaited_until;
-        bytes -= if stays { 0 } else { kept.body.len() };
-        stays
-    });
+fn push_within(list: &mut Vec<(Attempt, Bytes)>, result: (Attempt, Bytes), most_bytes: usize) {
+    list.push(result);
+    while list.iter().map(|(_, body)| body.len()).sum::<usize>() > most_bytes {
+        list.remove(0);
+    }
 }
 
 #[cfg(test)]
@@ -70,9 +77,20 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_reply_for_an_older_node_gets_its_result_back_or_is_no_reply() {
-        let (results, attempt) = (LargeResults::default(), Attempt { activation: ActivationId(1), attempt: 0 });
+    fn of(number: u128) -> Attempt {
+        Attempt { activation: ActivationId(number), attempt: 0 }
+    }
+
+    /// Two of these results fill the bound of the latest.
+    fn keeping(count: u128) -> LargeResults {
+        let (results, half) = (LargeResults::default(), Bytes::from(vec![0; MOST_BYTES / 2]));
+        (0..count).for_each(|number| results.keep(of(number), half.clone()));
+        results
+    }
+
+    #[tokio::test]
+    async fn a_reply_for_an_older_node_gets_its_result_back_or_is_no_reply() {
+        let (results, attempt) = (LargeResults::default(), of(1));
         let reply = |body: &'static str, large_body_bytes| {
             let result = v1::RunResult { body: body.into(), large_body_bytes, ..Default::default() };
             v1::RunReply { end: Some(v1::run_reply::End::Result(result)) }
@@ -84,15 +102,25 @@ mod tests {
         assert_eq!(left_out, reply("{}", 0));
     }
 
+    #[tokio::test]
+    async fn the_latest_fetches_can_be_repeated_however_many_results_await_theirs() {
+        let results = keeping(9);
+        assert_eq!([0, 0, 1, 2, 1, 0].map(|n| results.fetch(of(n)).is_ok()), [true, true, true, true, true, false]);
+    }
+
     #[tokio::test(start_paused = true)]
-    async fn beyond_the_bound_a_result_goes_once_it_is_fetched_or_no_longer_awaited() {
-        let (results, half) = (LargeResults::default(), Bytes::from(vec![0; MOST_BYTES / 2]));
-        let of = |number| Attempt { activation: ActivationId(number), attempt: 0 };
-        let is_kept = |number| results.fetch(of(number)).is_ok();
-        (0..4).for_each(|number| results.keep(of(number), half.clone()));
-        assert_eq!([is_kept(0), is_kept(0)], [true, false]);
-        tokio::time::sleep(AWAITED).await;
-        results.keep(of(4), half);
-        assert_eq!([1, 2, 3, 3, 4, 4].map(is_kept), [false, false, true, true, true, true]);
+    async fn results_that_nobody_fetches_are_bounded_and_go_by_themselves() {
+        let results = keeping(33);
+        assert_eq!([0, 1].map(|n| results.fetch(of(n)).is_ok()), [false, true]);
+        sleep(2 * AWAITED).await;
+        assert_eq!((0..33).filter(|n| results.fetch(of(*n)).is_ok()).count(), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stop_waits_until_the_last_result_is_fetched() {
+        let results = keeping(1);
+        let mut stop = std::pin::pin!(results.await_last_fetches());
+        assert!(futures::poll!(&mut stop).is_pending());
+        assert!(results.fetch(of(0)).is_ok() && futures::poll!(stop).is_ready());
     }
 }

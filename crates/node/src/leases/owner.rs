@@ -120,16 +120,18 @@ impl Leases {
         if let (Some(outcome), Some(local)) = (&mut outcome, local) {
             self.leave_lines(activation, &local.log, outcome);
         }
+        let mut result = outcome.map(|outcome| result_message(outcome, renewed_us));
+        // Before the run ends in the core, since that may let the node stop.
+        if let Some(large) = result.as_mut().filter(|r| r.body.len() >= LARGE_BYTES && body.max_result_bytes > 0) {
+            large.large_body_bytes = large.body.len() as u32;
+            self.large_results.keep(attempt, std::mem::take(&mut large.body));
+        }
         self.context.step(Input::RunFinished { container, run, end: run_end });
-        let Some(mut result) = outcome.map(|outcome| result_message(outcome, renewed_us)) else {
+        let Some(result) = result else {
             let reply = convert::refusal_message(RunRefusal::NotStarted);
             running.end(&reply, 0);
             return Ok(reply);
         };
-        if result.body.len() >= LARGE_BYTES && body.max_result_bytes > 0 {
-            result.large_body_bytes = result.body.len() as u32;
-            self.large_results.keep(attempt, std::mem::take(&mut result.body));
-        }
         let (bytes, reply) = (result.body.len(), v1::RunReply { end: Some(v1::run_reply::End::Result(result)) });
         running.end(&reply, bytes);
         Ok(reply)

@@ -40,6 +40,7 @@ impl Parts {
         } else {
             self.stop_work(deadline).await;
         }
+        self.leases.large_results.await_last_fetches().await;
         self.replication.flush(&self.context.config().journal).await;
         if self.context.lifecycle().leaving() == Some(Leaving::Asked) {
             self.records.hand_last_records_over().await;

@@ -159,7 +159,12 @@ impl Records {
     async fn place(&self, key: &str, have: &[FolderId], records: &[RecordCopy], pass: &mut Pass) -> Option<FolderId> {
         let mut peers = self.membership.peers().folders(|peer| peer.stays());
         peers.retain(|peer, folder| !have.contains(folder) && !pass.refused.contains_key(peer));
-        for peer in in_order(key, peers.keys()) {
+        let mut order = in_order(key, peers.keys());
+        // An older peer would get a large record without its result.
+        let fits =
+            |peer| records.iter().all(|copy| wire::fits(&copy.record, self.membership.peers().max_message_bytes(peer)));
+        order.sort_by_cached_key(|peer| !fits(peer));
+        for peer in order {
             let folders: Vec<u64> = have.iter().map(|folder| folder.0).collect();
             let max_message_bytes = self.membership.peers().max_message_bytes(peer);
             let message = |copy: &RecordCopy| v1::RecordCopy {

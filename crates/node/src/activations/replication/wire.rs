@@ -138,10 +138,15 @@ pub(super) fn vote(message: &v1::Vote) -> Result<Vote, Status> {
     }
 }
 
+/// Whether a message of that size holds the record's result.
+pub(crate) fn fits(record: &ActivationRecord, max_message_bytes: usize) -> bool {
+    record.response.result_bytes() <= max_message_bytes - BATCH_ROOM_BYTES
+}
+
 /// Encodes a record. A notice replaces what a message of that size can't hold: the result, or the last log lines.
 pub(crate) fn record_json(record: &ActivationRecord, max_message_bytes: usize) -> Vec<u8> {
     let most_bytes = max_message_bytes - BATCH_ROOM_BYTES;
-    if record.response.result_bytes() > most_bytes {
+    if !fits(record, max_message_bytes) {
         let notice = serde_json::value::to_raw_value(&serde_json::json!({ "error": LACKS_RESULT })).ok();
         let response = ActivationResponse::new(ActivationStatus::InternalError, notice);
         return record_json(&ActivationRecord { response, ..record.clone() }, max_message_bytes);
