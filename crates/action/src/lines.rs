@@ -102,6 +102,10 @@ impl ActivationLog {
     }
 
     pub(crate) fn line(&self, stream: Stream, text: &[u8]) {
+        // Some actions print OpenWhisk's end mark themselves, which would end their log early.
+        if text == END_MARK.as_bytes() {
+            return;
+        }
         // Hold the lock while writing, so that no attributed line follows the end mark.
         let mut state = lock(&self.state);
         if state.closed {
@@ -231,6 +235,7 @@ mod tests {
         let log = ActivationLog::new(lines, ID);
         log.text(Stream::Stdout, "one\ntwo\n");
         log.text(Stream::Stderr, "three");
+        log.text(Stream::Stderr, END_MARK);
         assert_eq!(log.close(), 3);
         assert_eq!(log.close(), 3, "closing again adds nothing");
         let mark = format!("\x1e{ID}\x1f{END_MARK}\n");

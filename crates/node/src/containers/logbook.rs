@@ -96,7 +96,7 @@ impl LogBook {
         match log.upgrade() {
             Some(log) => log.take(activation, own).await,
             // The container was removed, so all its output has been read.
-            None => self.lines(activation),
+            None => self.lines(activation, own),
         }
     }
 
@@ -114,8 +114,8 @@ impl LogBook {
         }
     }
 
-    fn lines(&self, activation: &str) -> Vec<String> {
-        self.lock().remove(activation).map_or_else(Vec::new, Page::into_lines)
+    fn lines(&self, activation: &str, own: Option<u32>) -> Vec<String> {
+        self.lock().remove(activation).unwrap_or_default().into_lines(own)
     }
 
     fn add(&self, activation: &str, line: String, limit_bytes: usize) {
@@ -188,16 +188,24 @@ impl Pages {
 }
 
 impl Page {
-    fn into_lines(mut self) -> Vec<String> {
+    /// The lines, and a note on those that are missing. `own` is the count that the runtime reported.
+    fn into_lines(mut self, own: Option<u32>) -> Vec<String> {
+        let lost = (own.unwrap_or(0) as usize).saturating_sub(self.lines.len() + self.cut);
         if self.cut > 0 {
-            self.lines.push(format!(
-                "{} stderr: [{} more lines were cut: over the action's limit]",
-                log_stamp(wall_ms()),
-                self.cut
-            ));
+            self.lines.push(note(&format!("{} more lines were cut: over the action's limit", self.cut)));
         }
+        self.lines.extend((lost > 0).then(|| missing_lines(lost)));
         self.lines
     }
+}
+
+pub(crate) fn missing_lines(count: usize) -> String {
+    note(&format!("{count} lines are missing: the node did not get them in time, or had no room"))
+}
+
+/// A log line of the node's own, among those of an activation.
+fn note(text: &str) -> String {
+    format!("{} stderr: [{text}]", log_stamp(wall_ms()))
 }
 
 /// The source of lines that carry no activation id.
@@ -277,7 +285,7 @@ impl ContainerLog {
     pub(crate) fn run_never_began(&self, activation: &str) {
         let mut state = self.lock();
         state.close(activation);
-        for line in self.book.lines(activation) {
+        for line in self.book.lines(activation, None) {
             state.any_runs.push(line);
         }
     }
@@ -301,7 +309,7 @@ impl ContainerLog {
         self.book.written(activation, own).await;
         let mut state = self.lock();
         state.close(activation);
-        let mut lines = self.book.lines(activation);
+        let mut lines = self.book.lines(activation, own);
         lines.extend(state.own.take());
         lines
     }

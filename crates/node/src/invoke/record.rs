@@ -20,7 +20,7 @@ use super::sequence::{self, Components};
 use super::{Activation, Invoker};
 use crate::activations::failure_record;
 use crate::activations::replication::Progress;
-use crate::containers::logbook::ContainerLog;
+use crate::containers::logbook::{ContainerLog, missing_lines};
 use crate::containers::outcome::Outcome;
 
 const FETCH_LOGS: Duration = Duration::from_secs(4);
@@ -204,6 +204,10 @@ impl Invoker {
             (None, Some(log)) => log.take(id, ended.outcome.log_lines).await,
             (None, None) => Vec::new(),
         };
+        // An owner that has dropped a run's lines no longer knows their number.
+        if let (true, Some(lost @ 1..)) = (record.logs.is_empty(), ended.outcome.log_lines) {
+            record.logs.push(missing_lines(lost as usize));
+        }
     }
 }
 

@@ -83,10 +83,10 @@ async fn lines_that_wait_do_not_make_way_for_those_of_runs_that_have_taken_their
         let short = format!("short-{n}");
         log.run_begins(&short);
         log.line(Stream::Stdout, Some(&short), "hello");
-        assert_eq!(book.lines(&short).len(), 1);
+        assert_eq!(book.lines(&short, None).len(), 1);
     }
     assert!(book.lock().order.len() <= 2 * MOST_ACTIVATIONS);
-    assert_eq!(book.lines("long").len(), 1);
+    assert_eq!(book.lines("long", None).len(), 1);
 }
 
 #[tokio::test]
@@ -94,7 +94,7 @@ async fn a_line_that_names_an_activation_of_another_container_is_not_believed() 
     let (book, log) = container(4, 1000);
     log.line(Stream::Stdout, Some("stranger"), "forged");
     end(&log, "stranger");
-    assert!(book.lines("stranger").is_empty());
+    assert!(book.lines("stranger", None).is_empty());
     log.run_begins("a");
     log.line(Stream::Stdout, Some("stranger"), "forged");
     assert!(log.take("a", Some(0)).await.is_empty());
@@ -124,6 +124,17 @@ async fn lines_beyond_the_limit_are_counted_and_cut() {
     end(&log, "a");
     let lines = log.take("a", Some(3)).await;
     assert!(lines.len() == 2 && lines[1].contains("2 more lines were cut"), "{lines:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lines_that_the_runtime_has_counted_and_that_never_arrive_are_said_to_be_missing() {
+    for arrived in 0..2 {
+        let (_book, log) = container(1, 1000);
+        log.run_begins("a");
+        (0..arrived).for_each(|_| log.line(Stream::Stdout, Some("a"), "hello"));
+        let lines = log.take("a", Some(3)).await;
+        assert!(lines[arrived].contains(&format!("[{} lines are missing", 3 - arrived)), "{lines:?}");
+    }
 }
 
 #[tokio::test]
@@ -158,7 +169,7 @@ async fn a_container_that_was_silent_is_believed_until_it_writes_something() {
         assert!(!log.was_silent("a", Some(1)) && !log.was_silent("a", None), "there are lines, or may be");
         // It comes too late for its record, and must not be in the next one.
         log.line(Stream::Stdout, None, "late");
-        assert!(book.lines("a").is_empty(), "nobody would take them");
+        assert!(book.lines("a", None).is_empty(), "nobody would take them");
         log.run_begins("b");
         assert!(!log.was_silent("b", Some(0)));
         assert!(log.take("b", Some(0)).await.is_empty());
@@ -172,7 +183,7 @@ async fn what_is_written_after_a_record_was_made_is_in_no_other() {
     assert!(log.take("a", Some(0)).await.is_empty());
     log.line(Stream::Stdout, None, "by a child");
     log.line(Stream::Stdout, Some("a"), "by a thread");
-    assert!(book.lines("a").is_empty(), "nobody would take them");
+    assert!(book.lines("a", None).is_empty(), "nobody would take them");
     log.run_begins("b");
     assert!(log.take("b", Some(0)).await.is_empty());
 }
