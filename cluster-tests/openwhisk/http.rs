@@ -1,15 +1,17 @@
 //! The API as an HTTP server, and as proxies see it.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::json;
+use socket2::{Domain, Socket, Type};
 
 use super::fixtures::*;
 use super::web_client::{exchange, request};
 use crate::support::api::blocking;
-use crate::support::{Mesh, Plan};
+use crate::support::{Mesh, Plan, SOON, allow_all_files};
 
 pub(super) fn gzip(plain: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
@@ -93,4 +95,31 @@ fn parameters_are_unpacked_within_the_limit_and_decoded_by_their_charset() {
     for (body, status) in [(&*gzip(&[b' '; 1376]), 413), (&packed[..packed.len() - 1], 400), (b"{}", 400)] {
         assert_eq!(post("Content-Encoding: gzip", body).status, status);
     }
+}
+
+#[test]
+#[ignore = "needs 10,000 open files"]
+fn a_client_that_forgets_its_connections_loses_its_oldest_and_shuts_nobody_out() {
+    allow_all_files();
+    let mesh = Mesh::of(1);
+    let ask = |mut stream: &TcpStream| {
+        stream.write_all(b"HEAD /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        let mut answer = [0; 1024];
+        assert!(stream.read(&mut answer).unwrap() > 0 && answer.starts_with(b"HTTP/1.1 200"));
+    };
+    let answered = |host: u8| {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.bind(&SocketAddr::from(([127, 0, 36, host], 0)).into()).unwrap();
+        socket.connect(&mesh[1].0.into()).unwrap();
+        // Shorter than the time after which the server closes any idle connection.
+        socket.set_read_timeout(Some(SOON / 2)).unwrap();
+        let stream = socket.into();
+        ask(&stream);
+        stream
+    };
+    let neighbour = answered(1);
+    let mut forgotten: Vec<_> = (0..4_200).map(|_| answered(2)).collect();
+    assert_eq!(forgotten[0].read(&mut [0]).unwrap(), 0);
+    ask(&neighbour);
+    answered(3);
 }

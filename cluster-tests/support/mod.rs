@@ -22,6 +22,8 @@ use std::sync::Barrier;
 use std::thread;
 use std::time::Duration;
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
 pub(crate) use agent::{Agent, Start};
 pub(crate) use api::{Answer, Api, Ran, container_path};
 pub(crate) use clients::Clients;
@@ -53,6 +55,12 @@ pub(crate) fn soon<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
 #[track_caller]
 pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
     soon(what, || holds().then_some(()));
+}
+
+/// Lets this process hold thousands of connections.
+pub(crate) fn allow_all_files() {
+    let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files).unwrap();
 }
 
 /// Makes `count` calls at the same moment. Returns their outcomes in order.

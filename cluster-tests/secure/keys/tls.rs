@@ -5,10 +5,10 @@ use std::net::{TcpListener, TcpStream};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::{Site, curl};
 use crate::secure::{Hosts, until};
+use crate::support::allow_all_files;
 
 #[test]
 #[ignore = "needs root"]
@@ -112,8 +112,7 @@ fn the_nodes_certificate_gets_the_configured_names() {
 fn a_user_gets_in_while_more_connections_stall_than_the_server_holds() {
     const STALLED: u64 = 4_200;
     let site = Site::new(1);
-    let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-    setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files).unwrap();
+    allow_all_files();
     let beginnings: [&[u8]; 3] = [b"", b"GET / HT", &[22, 3, 1]];
     let stall = |(_, beginning)| {
         let mut stream = TcpStream::connect(site.node().api_addr()).unwrap();

@@ -19,7 +19,10 @@ pub(crate) async fn serve(node: Backend, listener: UnixListener) {
     loop {
         tokio::select! {
             accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                Ok((stream, _)) => drop(connections.spawn(connection(Connection::new(stream), Client::default(), router.clone()))),
+                Ok((stream, _)) => {
+                    let closing = router.state().closing().child_token();
+                    connections.spawn(connection(Connection::new(stream), Client::default(), router.clone(), closing));
+                }
                 Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
             },
             Some(_) = connections.join_next() => {}

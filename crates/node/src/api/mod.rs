@@ -21,7 +21,7 @@
 //! | `access`, `keys` | what each route demands of an API key; the routes that manage keys |
 //! | `acceptor`, `certificate`, `strangers` | TLS, and the bounds on connections without a key |
 //! | `room` | the bound on the memory of large bodies |
-//! | `server` | connections, their bounds and their end |
+//! | `server`, `crowd` | connections, their bounds and their end |
 //!
 //! In an open mesh every caller is `guest` and may do everything. A loopback listener then rejects requests from web
 //! pages of other sites (see `request::ApiState`), because a local browser can reach the port. Only web actions are
@@ -54,6 +54,7 @@ mod body;
 pub(crate) mod callback;
 mod certificate;
 mod content;
+mod crowd;
 mod entities;
 mod error;
 mod events;

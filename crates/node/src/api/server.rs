@@ -13,11 +13,12 @@ use embermesh_http::Content;
 use embermesh_http::server::Connection;
 use socket2::{SockFilter, SockRef};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::task::{self, JoinSet};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::acceptor::{Acceptor, Client, Peer, is_remote};
+use super::crowd::Crowd;
 use super::request::ApiState;
 use super::room::FREE_BYTES;
 use super::router::Router;
@@ -25,11 +26,13 @@ use super::strangers::Stranger;
 
 /// Further connections wait in the listener's backlog.
 pub(super) const MAX_CONNECTIONS: usize = 4096;
+/// While fewer places than these are free, as many connections are asked to close, once in `LAST_CALLS`.
+const HEADROOM: usize = 256;
 /// Further connections that a secured node keeps for its own host, whose commands may have to revoke a key.
 const HOST_CONNECTIONS: usize = 64;
 /// The timeout from one response until the next request's headers are complete.
 const IDLE: Duration = Duration::from_secs(75);
-/// The grace period at shutdown for requests still in transit. They get a response, even if it is a refusal.
+/// The grace period of a closing connection for a request in transit. It gets a response, even if it is a refusal.
 const LAST_CALLS: Duration = Duration::from_millis(250);
 /// How long shutdown waits for in-flight requests.
 const CLOSING: Duration = Duration::from_secs(5);
@@ -52,7 +55,7 @@ pub(super) async fn run<S: AsRef<ApiState> + Send + Sync + 'static>(
     is_own_container: impl Fn(IpAddr) -> bool + Send + Sync,
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    let mut connections = Connections { acceptor, router, is_own_container, all: JoinSet::new() };
+    let mut connections = Connections { acceptor, router, is_own_container, all: JoinSet::new(), crowd: Crowd::new() };
     tokio::select! {
         () = shutdown => {}
         never = connections.accept(&listener) => match never {},
@@ -74,16 +77,25 @@ struct Connections<S, B> {
     /// Selects the client addresses whose connections are closed without a response.
     is_own_container: B,
     all: JoinSet<()>,
+    crowd: Crowd<task::Id>,
 }
 
 impl<S: AsRef<ApiState> + Send + Sync + 'static, B: Fn(IpAddr) -> bool> Connections<S, B> {
     async fn accept(&mut self, listener: &TcpListener) -> Infallible {
-        let mut fails = false;
+        let (mut fails, mut thin_out_at) = (false, Instant::now());
         let capacity = MAX_CONNECTIONS + self.acceptor.as_ref().map_or(0, |_| HOST_CONNECTIONS);
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept(), if self.all.len() < capacity => accepted,
-                Some(_) = self.all.join_next() => continue,
+                Some(ended) = self.all.join_next_with_id() => {
+                    self.crowd.leave(ended.map_or_else(|failed| failed.id(), |(id, ())| id));
+                    continue;
+                }
+                () = sleep_until(thin_out_at), if self.all.len() + HEADROOM > MAX_CONNECTIONS => {
+                    self.crowd.thin_out(HEADROOM);
+                    thin_out_at = Instant::now() + LAST_CALLS;
+                    continue;
+                }
             };
             match accepted {
                 Ok((stream, from)) => {
@@ -133,16 +145,18 @@ impl<S: AsRef<ApiState> + Send + Sync + 'static, B: Fn(IpAddr) -> bool> Connecti
             acceptor.refusals.evicted.increment(1);
             return;
         }
-        let router = self.router.clone();
-        match &self.acceptor {
+        let (router, closing) = (self.router.clone(), self.router.state().closing().child_token());
+        let task = match &self.acceptor {
             Some(acceptor) => {
-                self.all.spawn(secured(stream, acceptor.strangers.admit(from.ip()), acceptor.clone(), router))
+                let stranger = acceptor.strangers.admit(from.ip());
+                self.all.spawn(secured(stream, stranger, acceptor.clone(), router, closing.clone()))
             }
             None => {
                 let client = Client { peer: Peer { address: Some(from.ip()), has_tls: false }, ..Client::default() };
-                self.all.spawn(connection(Connection::new(stream), client, router))
+                self.all.spawn(connection(Connection::new(stream), client, router, closing.clone()))
             }
         };
+        self.crowd.join(task.id(), from.ip(), closing);
     }
 }
 
@@ -152,15 +166,16 @@ async fn secured<S: AsRef<ApiState>>(
     stranger: Stranger,
     acceptor: Arc<Acceptor>,
     router: Arc<Router<S>>,
+    closing: CancellationToken,
 ) {
     let evicted = stranger.evicted.clone();
     let serve = async {
         let opened = tokio::select! {
             opened = timeout(IDLE, acceptor.open(stream, stranger)) => opened,
-            () = closed(router.state().closing()) => return,
+            () = closed(&closing) => return,
         };
         if let Ok(Ok((opened, client))) = opened {
-            connection(opened, client, router).await;
+            connection(opened, client, router, closing).await;
         }
     };
     if evicted.run_until_cancelled(serve).await.is_none() {
@@ -168,21 +183,20 @@ async fn secured<S: AsRef<ApiState>>(
     }
 }
 
-/// Waits until the server shuts down and the last requests have had their time.
+/// Waits until a connection is asked to close and its last request has had its time.
 async fn closed(closing: &CancellationToken) {
     closing.cancelled().await;
     sleep(LAST_CALLS).await;
 }
 
-/// Answers the requests of one connection. The handler of a client that has left is dropped.
+/// Answers the requests of one connection, up to the first response after `closing`. The handler of a client that has left is dropped.
 pub(super) async fn connection<S: AsRef<ApiState>>(
     mut connection: Connection,
     mut client: Client,
     router: Arc<Router<S>>,
+    closing: CancellationToken,
 ) {
     static REQUESTS: Cohort = Cohort::new();
-    // A token of its own, so that connections share no lock.
-    let closing = router.state().closing().child_token();
     let mut closed = pin!(closed(&closing));
     let mut idle = pin!(sleep(IDLE));
     loop {

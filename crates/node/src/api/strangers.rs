@@ -135,7 +135,7 @@ impl Drop for Stranger {
 }
 
 /// A host with IPv6 can choose any address of its /64.
-fn source_of(address: IpAddr) -> IpAddr {
+pub(super) fn source_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64).into(),
         v4 => v4,
