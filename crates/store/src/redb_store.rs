@@ -110,10 +110,10 @@ impl RedbStore {
         if let Some(found) = found.filter(|found| *found > SCHEMA) {
             return Err(StoreError::NewerSchema { path: path.to_owned(), found, known: SCHEMA });
         }
-        transaction.open_table(ACTIONS).map_err(failed("open its tables"))?;
+        walk(&transaction.open_table(ACTIONS).map_err(failed("open its tables"))?)?;
         transaction.open_table(replica_tables::RECORD_FOLDERS).map_err(failed("open its tables"))?;
         LogWriter::open(&transaction).map_err(failed("open its tables"))?;
-        journal::Tables::open(&transaction)?;
+        journal::Tables::open(&transaction)?.walk()?;
         let must_migrate = migration::is_due(&transaction).map_err(failed("open its tables"))?;
         if found == Some(SCHEMA) && tables()? == tables_before {
             transaction.abort("prepare its tables")?;
@@ -281,6 +281,11 @@ impl Stored {
             unfinished: None,
         }
     }
+}
+
+/// Reads each page of a table that a start loads. redb panics at a damaged one, which only `open` turns into an error.
+fn walk(table: &impl redb::ReadableTableMetadata) -> Result<(), StoreError> {
+    table.stats().map(drop).map_err(failed("check its tables"))
 }
 
 /// A number in the `meta` table; 0 if it was never written.

@@ -45,6 +45,12 @@ impl<'t> Tables<'t> {
         })
     }
 
+    pub(super) fn walk(&self) -> Result<(), StoreError> {
+        super::walk(&self.journal)?;
+        super::walk(&self.started)?;
+        super::walk(&self.replicated)
+    }
+
     fn accept(&mut self, accepted: &AcceptedCall) -> Result<(), StorageError> {
         let row = (
             accepted.namespace.as_str(),
