@@ -63,6 +63,19 @@ fn nothing_that_ships_depends_on_the_simulation() {
     }
 }
 
+/// Otherwise the README's second command compiles much of what its first has built.
+#[test]
+fn the_demos_example_has_the_features_of_the_whole_workspaces_tests() {
+    let libraries = |packages: &str| -> BTreeSet<String> {
+        let tree =
+            ["tree", packages, "--offline", "--edges=no-build,no-proc-macro", "--prefix=none", "--format={p} {f}"];
+        let output = Command::new(env!("CARGO")).args(tree).current_dir(workspace()).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).lines().map(|line| line.replace(" (*)", "")).collect()
+    };
+    assert_eq!(&libraries("--package=embermesh") - &libraries("--workspace"), BTreeSet::new());
+}
+
 #[test]
 fn no_build_has_bugs_on_purpose_unless_it_asks_for_them_by_name() {
     for package in packages() {
