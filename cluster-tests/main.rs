@@ -14,3 +14,4 @@ mod openwhisk;
 mod secure;
 #[allow(dead_code, unused_imports, reason = "the nemesis uses parts of it")]
 mod support;
+mod tenants;

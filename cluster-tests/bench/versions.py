@@ -11,6 +11,7 @@ from typing import Any
 
 from agent import ACTION, ACTIONS, BLOCKING, PATIENCE_S, WAIT, builtin, call, free_port, holder, warm_agent
 
+LIMITS = "/mesh/v1/limits/guest"
 PYTHON = {"kind": "python:3", "code": "def main(args):\n    print('said')\n    return {'twice': 2 * args['n']}\n"}
 LARGE = {"kind": "python:3", "code": "def main(args):\n    return {'x': 'x' * args['bytes']}\n"}
 
@@ -34,6 +35,18 @@ def record(api: HTTPConnection, activation: str) -> Any:
             raise SystemExit(f"error: activation {activation} has no record: {found}")
         time.sleep(0.05)
     return found[1]
+
+
+def check_limits(*nodes: HTTPConnection) -> None:
+    knowing = [api for api in nodes if ask(api, "GET", LIMITS)[0] == 200]
+    for api in knowing:
+        call(api, "POST", LIMITS, {"limits": {"invocations_per_minute": 0}})
+        expect("a limit holds at a node that knows limits", ask(api, "POST", BLOCKING, {"ms": 0})[0], 429)
+        warns = "whose version is older" in str(ask(api, "GET", LIMITS + "/use")[1]["warnings"])
+        expect("that node warns of one that does not", warns, len(knowing) < len(nodes))
+        call(api, "PUT", ACTIONS + "later", {"exec": builtin("echo")})
+        expect("actions still spread", {ask(other, "GET", ACTIONS + "later")[0] for other in nodes}, {200})
+        call(api, "DELETE", ACTIONS + "later", {})
 
 
 def check(owners_program: str, holders_program: str, folder: Path) -> None:
@@ -71,6 +84,7 @@ def check(owners_program: str, holders_program: str, folder: Path) -> None:
         call(owner, "PUT", ACTION + "?overwrite=true", {"exec": builtin("sleep")})
         expect("an update reaches the holder", ask(peer, "GET", ACTION)[1]["exec"]["main"], "sleep")
         call(peer, "POST", BLOCKING, {"ms": 0})
+        check_limits(owner, peer)
         dropped = [ask(api, "GET", "/mesh/v1/status")[1]["gossip_dropped"] for api in (owner, peer)]
         expect("neither drops the other's gossip", dropped, [0, 0])
 

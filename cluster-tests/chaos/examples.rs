@@ -19,10 +19,15 @@ fn the_third_example_of_the_documentation_keeps_its_promises() {
     example(2, &["kill", "engine", "kill", "kill"]);
 }
 
+#[test]
+fn the_fourth_example_of_the_documentation_keeps_its_promises() {
+    example(3, &["kill", "kill", "kill"]);
+}
+
 #[track_caller]
 fn example(n: usize, kinds: &[&str]) {
     let examples: Vec<&str> = DOC.split("```toml\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
-    assert_eq!(examples.len(), 3, "each has a test here");
+    assert_eq!(examples.len(), 4, "each has a test here");
     let tool = Tool::new();
     tool.file("scenario.toml", examples[n]);
     let output = tool.run(&["run", "--scenario", "scenario.toml", "--report", "report"]);

@@ -45,6 +45,15 @@ fn pressure_counts_cold_starts_and_sets_a_resumed_call_beside_a_warm_one() {
 }
 
 #[test]
+fn tenants_refuses_no_call_of_the_quiet_namespace_beside_any_flood() {
+    let output = bench("tenants --duration 300ms --json");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let rows = report["rows"].as_array().unwrap();
+    assert!(rows.len() == 10 && rows.iter().all(|row| row["failed"] == 0 && row["calls"] != 0), "{report}");
+}
+
+#[test]
 fn options_that_a_scenario_would_ignore_are_refused() {
     for (args, advice) in [
         ("reuse --rate 5", "leave out --rate"),

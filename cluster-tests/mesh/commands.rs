@@ -110,7 +110,7 @@ fn a_list_that_goes_on_says_where() {
 #[test]
 fn a_limit_that_would_have_no_effect_is_refused_by_name() {
     let mesh = Mesh::of(1);
-    for limit in ["instances", "memroy"] {
+    for limit in ["gpus", "memroy"] {
         let action = json!({"exec": {"kind": "builtin:1"}, "limits": {limit: 1}});
         assert!(mesh[1].put("/api/v1/namespaces/_/actions/a", &action).refusal(400).contains(limit));
     }

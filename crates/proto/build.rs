@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let files = [
         "embermesh/v1/mesh.proto",
         "embermesh/v1/replication.proto",
+        "embermesh/v1/quota.proto",
         "embermesh/v1/trust.proto",
         "embermesh/v1/operator.proto",
         "embermesh/v1/bench.proto",

@@ -65,3 +65,29 @@ fn an_administrators_binding_lets_a_namespace_invoke_a_package_but_not_read_or_c
     assert!(!site.expect(200, &shop, &format!("DELETE {OWN}/packages/lent?force=true")).contains("s3cret"));
     site.node().ok(&["invoke", "/bank/vault/open"]);
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_team_sees_its_own_limits_and_usage_and_only_an_administrator_sets_them() {
+    let site = Site::new(1);
+    let (bank, shop) = (site.key("bank"), site.key("shop"));
+    site.shell(&site.admin, "embermesh limits set shop --invocations-per-minute 1");
+    for key in [&bank, &shop] {
+        site.shell(key, "embermesh action create echo builtin:echo; embermesh invoke echo");
+    }
+    site.expect(429, &shop, &format!("POST {OWN}/actions/echo"));
+    site.expect(202, &bank, &format!("POST {OWN}/actions/echo"));
+    for request in ["PUT limits/shop", "POST limits/_", "GET limits", "GET limits/bank", "GET limits/bank/use"] {
+        site.expect(403, &shop, &request.replace(' ', " /mesh/v1/"));
+    }
+    for path in ["actions/.limits", "packages/.limits"] {
+        assert_ne!(site.call_at(1, &shop, &format!("DELETE {OWN}/{path}"), &Value::Null).0, 200);
+    }
+    assert!(site.shell(&shop, "embermesh limits show -o json").contains("invocations_per_minute"));
+    for request in ["GET /mesh/v1/usage", "GET /metrics"] {
+        let [own, all] = [&shop, &site.admin].map(|key| site.expect(200, key, request));
+        assert!(own.contains("shop") && !own.contains("bank") && all.contains("bank"), "{own}");
+    }
+    site.shell(&site.admin, "embermesh limits set shop --connections 0; embermesh action delete /shop/echo");
+    site.expect(429, &shop, "GET /no/such/route");
+}

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::ids::{ActionId, NodeId};
+use crate::quota::Limit;
 use crate::time::{Micros, SECOND};
 
 /// Why no container that was already there served a call.
@@ -74,6 +75,14 @@ pub enum Lack {
     Slot,
     /// There was memory, but the engine did not bring a container up.
     Engine,
+    /// A limit of the action or its namespace allowed no further container.
+    Limit { limit: Limit, most: u64 },
+    /// The namespace's home lent no permit, although no limit was known to be reached.
+    Permit,
+    /// No live node has the labels and the memory that the action needs.
+    Placement,
+    /// The action runs only at nodes that see most members.
+    Majority,
 }
 
 /// The limit that a call would have passed by waiting.

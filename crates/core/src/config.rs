@@ -1,5 +1,8 @@
 //! The protocol's numbers. Defaults are for production; tests shrink them.
 
+use std::collections::BTreeSet;
+
+use crate::placement::Dedication;
 use crate::time::{MS, Micros, SECOND};
 
 /// Peers remembered, dead ones included.
@@ -67,6 +70,10 @@ pub struct Config {
     pub advert_interval_us: Micros,
     /// How often a backlog is looked at again.
     pub decide_interval_us: Micros,
+    /// How long a node's permits last after the report that renewed them.
+    pub permit_ttl_us: Micros,
+    pub labels: BTreeSet<String>,
+    pub dedication: Option<Dedication>,
 }
 
 impl Default for Config {
@@ -101,6 +108,9 @@ impl Default for Config {
             adverts_per_peer: 32,
             advert_interval_us: 500 * MS,
             decide_interval_us: 100 * MS,
+            permit_ttl_us: 10 * SECOND,
+            labels: BTreeSet::new(),
+            dedication: None,
         }
     }
 }
@@ -166,6 +176,21 @@ impl Config {
     pub fn rounds_within_us(&self) -> Micros {
         let grace_us = self.pause_grace_us.max(self.concurrent_grace_us);
         4 * self.window_us + 3 * (self.max_hold_us + self.ttl_us + self.grace_us + grace_us) + self.idle_timeout_us / 2
+    }
+
+    /// How long a home counts permits after their report: until they have lapsed by the slowest clock.
+    pub fn permit_kept_us(&self) -> Micros {
+        self.permit_ttl_us + self.permit_ttl_us.saturating_mul(3 * self.clock_rate_ppm) / 1_000_000
+    }
+
+    /// How long a new home waits for a member, which may have renewed its permits before it heard of that home.
+    pub fn wait_out_us(&self) -> Micros {
+        self.permit_kept_us() + self.news_within_us()
+    }
+
+    /// How long an action at a limit waits before a busy container gives way to it, and a home for an answer.
+    pub fn quota_turn_us(&self) -> Micros {
+        10 * self.decide_interval_us
     }
 
     /// How long an idle container stays unpaused.

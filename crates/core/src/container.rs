@@ -18,11 +18,13 @@ use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use crate::aside::Aside;
 use crate::cause::ColdCause;
 use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, Revision, RunId};
 use crate::mutations::{Mutation, on};
 use crate::output::{IntentKind, RunRefusal, Served};
 use crate::time::{Micros, Time};
+use crate::usage::Used;
 
 pub use intent::{Cause, Closing, OpenIntent, Rounds};
 pub use lifecycle::{IllegalMove, Lifecycle};
@@ -69,6 +71,10 @@ pub struct Container {
     pub turn_ends: Time,
     /// Why it was started.
     pub cold_cause: Option<Arc<ColdCause>>,
+    /// It has lost its permit or its place on this node, and retires as soon as it can.
+    pub is_revoked: bool,
+    /// What it has used up to that moment, and since the driver last asked.
+    meter: Aside<(Time, Used)>,
 }
 
 /// A right of a holder to `slots` slots, as its owner keeps it.
@@ -98,6 +104,8 @@ pub struct Run {
     pub overdue: bool,
     /// Set if this run is the first after a start or a resume.
     pub fresh: Option<Served>,
+    /// The peer that it runs for.
+    pub(crate) holder: Aside<Option<NodeId>>,
 }
 
 impl Lease {
@@ -132,7 +140,8 @@ impl Hash for Container {
         } = self;
         let Self { idle_since, runs_started, runs_ended, intent, rounds, fresh, idle_timer, stays, .. } = self;
         (action, revision, slots, memory_mb, state, leases, runs, leased, outside).hash(hasher);
-        (runs_started, runs_ended, intent, rounds, fresh, idle_timer, stays, self.charge_mb).hash(hasher);
+        (runs_started, runs_ended, intent, rounds, fresh, idle_timer, stays, self.charge_mb, self.is_revoked)
+            .hash(hasher);
         (*runs_ended == 0).then_some(created_at).hash(hasher);
         let warm = *state == Lifecycle::Warm;
         ((!warm).then_some(since), (warm && self.unused()).then_some(idle_since)).hash(hasher);
@@ -167,6 +176,8 @@ impl Container {
             value: None,
             turn_ends: now,
             cold_cause: None,
+            is_revoked: false,
+            meter: Aside((now, Used::default())),
         }
     }
 
@@ -206,9 +217,22 @@ impl Container {
         self.state == Lifecycle::Warm && !self.gives_way()
     }
 
-    /// Whether it only finishes its runs, and is then paused for another action.
+    /// Whether it only finishes its runs, and is then paused or removed for another action.
     pub fn gives_way(&self) -> bool {
-        self.intent.as_ref().is_some_and(|intent| intent.cause == Cause::Demand)
+        self.intent.as_ref().is_some_and(|intent| matches!(intent.cause, Cause::Demand | Cause::Limit))
+    }
+
+    /// Whether it will never take another run.
+    pub fn is_ending(&self) -> bool {
+        self.is_revoked || matches!(self.state, Lifecycle::Retiring | Lifecycle::Failed | Lifecycle::Removing)
+    }
+
+    /// Brings its use up to date. Has to precede each change of its runs or its charge.
+    pub fn meter(&mut self, now: Time) -> &mut Used {
+        let (at, used) = &mut self.meter.0;
+        let sum = if self.runs.is_empty() { &mut used.warm_mb_us } else { &mut used.running_mb_us };
+        *sum = sum.saturating_add(self.charge_mb.saturating_mul(now.since(std::mem::replace(at, now))));
+        used
     }
 
     /// The memory that a pause is expected to free, or that a removal frees.
@@ -253,7 +277,7 @@ impl Container {
     pub fn start_own(&mut self, run: RunId, activation: ActivationId, fresh: Option<Served>, now: Time) {
         debug_assert!(self.free() > 0);
         self.outside += 1;
-        self.begin(run, Run { activation, lease: None, started_at: now, overdue: false, fresh });
+        self.begin(run, Run { activation, lease: None, started_at: now, overdue: false, fresh, holder: Aside(None) });
     }
 
     /// Starts a run on a lease: the owner's one check of fence, holder, time and slot.
@@ -285,7 +309,8 @@ impl Container {
         lease.running += 1;
         lease.awaited = lease.awaited.saturating_sub(1);
         self.leased -= lease.shrink(keep);
-        self.begin(run, Run { activation, lease: Some(fence), started_at: now, overdue: false, fresh: None });
+        let holder = Aside(Some(holder.0.clone()));
+        self.begin(run, Run { activation, lease: Some(fence), started_at: now, overdue: false, fresh: None, holder });
         Ok(())
     }
 
@@ -363,6 +388,7 @@ impl Container {
     }
 
     fn take_run(&mut self, run: RunId, now: Time) -> Option<Run> {
+        self.meter(now);
         let ended = self.runs.remove(&run)?;
         match ended.lease.and_then(|fence| self.leases.get_mut(&fence)) {
             Some(lease) => lease.running -= 1,
@@ -431,6 +457,7 @@ impl Container {
     }
 
     fn begin(&mut self, id: RunId, run: Run) {
+        self.meter(run.started_at).calls += 1;
         self.runs_started += 1;
         self.rounds.used();
         self.runs.insert(id, run);

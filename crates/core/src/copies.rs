@@ -56,7 +56,7 @@ pub fn counts_record(own: FolderId, folders: &[FolderId], live: &BTreeSet<Folder
     !folders.iter().take_while(|folder| **folder != own).any(|folder| live.contains(folder))
 }
 
-fn weight(key: &str, node: &NodeId) -> u64 {
+pub(crate) fn weight(key: &str, node: &NodeId) -> u64 {
     let mut hash = Fnv::default();
     hash.add(key.as_bytes());
     hash.add(&[0]);

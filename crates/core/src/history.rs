@@ -12,6 +12,7 @@
 mod invariants;
 mod judge;
 mod ledger;
+mod permits;
 mod table;
 mod turns;
 
@@ -61,6 +62,12 @@ pub struct Premises {
     /// The least length of a container's turn; `None` for a version that knows no turns.
     #[cfg_attr(feature = "serde", serde(default))]
     pub turn_us: Option<Micros>,
+    /// The time in which gossip should show a new node.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub news_within_us: Micros,
+    /// The time in which containers beyond a limit stop serving, once the nodes agree on who lives.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub excess_within_us: Micros,
 }
 
 /// What a history record states. Containers are named by their number where they are the node's own.
@@ -253,7 +260,26 @@ pub enum Fact {
         own_waits: bool,
     },
 
+    // Limits.
+    /// As a namespace's home, this node has answered a report.
+    Lent {
+        namespace: String,
+        to: NodeId,
+    },
+    /// The container starts or resumes with a permit for so much `of` a limit, such as `containers of shop`.
+    Counted {
+        container: u64,
+        of: String,
+        amount: u64,
+        most: u64,
+    },
+
     // Peers.
+    /// This node takes a member for dead.
+    Suspects {
+        peer: NodeId,
+        epoch: Epoch,
+    },
     /// Gossip shows a peer in that epoch.
     Shown {
         peer: NodeId,

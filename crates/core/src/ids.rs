@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use crate::placement::Constraints;
 use crate::time::Micros;
 
 #[cfg(feature = "serde")]
@@ -263,6 +264,7 @@ pub struct ActionSpec {
     pub idempotent: bool,
     /// The key for start and resume estimates.
     pub image: Arc<str>,
+    pub constraints: Constraints,
 }
 
 impl ActionSpec {

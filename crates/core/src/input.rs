@@ -7,6 +7,8 @@ use crate::ids::{
 };
 use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
 use crate::output::{Advert, Denial, IntentKind, IntentNotice, Room, RunRefusal};
+use crate::placement::Profile;
+use crate::quota::{self, Limits, Namespace};
 use crate::time::Micros;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -76,7 +78,26 @@ pub enum Input {
         deadline_us: Micros,
     },
 
+    /// A call of a namespace with limits asks to go on. Answered by `Admission`, and followed by `CallEnded` in any case.
+    CallArrived {
+        namespace: Namespace,
+        call: u64,
+        bytes: u64,
+    },
+    CallEnded {
+        namespace: Namespace,
+        call: u64,
+        /// Its action's memory times its duration.
+        mb_ms: u64,
+    },
+    /// Answered by `Usage`.
+    UsageRequested,
+
     // From the action registry.
+    LimitsChanged {
+        namespace: Namespace,
+        limits: Arc<Limits>,
+    },
     ActionChanged {
         spec: Arc<ActionSpec>,
     },
@@ -86,6 +107,23 @@ pub enum Input {
     },
 
     // From gossip.
+    /// The first input of an agent: the members that its last epoch knew.
+    MembersRecalled {
+        members: Vec<NodeId>,
+    },
+    /// Only peers that take part in limits and placement tell one.
+    PeerProfile {
+        peer: NodeId,
+        epoch: Epoch,
+        profile: Arc<Profile>,
+    },
+    /// A peer has left in that epoch, or an operator has said that a dead one is gone.
+    PeerLeft {
+        peer: NodeId,
+        epoch: Option<Epoch>,
+        /// Otherwise it has only stopped, and stays a member.
+        for_good: bool,
+    },
     PeerUp {
         peer: NodeId,
         epoch: Epoch,
@@ -137,6 +175,7 @@ pub enum Input {
     },
     /// A peer is about to start a container of an action whose home this node may be.
     NoticeReceived(Notice),
+    QuotaReceived(Box<quota::Message>),
 
     // From peers, as holder.
     ReserveGranted {

@@ -17,6 +17,7 @@
 //! | [`estimates`], [`policy`] | measured figures, and the decisions that users may replace |
 //! | [`history`] | what happened, as nodes tell it, and the invariants that judge it |
 //! | [`cause`] | why a call was cold or refused |
+//! | [`quota`], [`placement`], [`usage`] | limits in the whole mesh; labels of nodes; who used what |
 //! | [`api_keys`] | API keys and their rights |
 //! | [`trust`] | members, tokens and replay windows of a secured mesh |
 //! | [`copies`] | which nodes keep what the mesh must not lose |
@@ -39,10 +40,13 @@ pub mod message;
 pub mod mutations;
 pub mod node;
 pub mod output;
+pub mod placement;
 pub mod policy;
+pub mod quota;
 pub mod replication;
 pub mod time;
 pub mod trust;
+pub mod usage;
 
 pub use config::Config;
 pub use ids::{

@@ -64,6 +64,20 @@ pub enum Mutation {
     TokenUsedTwice,
     /// An ejected node counts as a member.
     EjectedServed,
+    /// A new home lends permits before it has heard of those that exist.
+    NewHomeLendsAtOnce,
+    /// Containers go on serving after their permits have lapsed.
+    PermitsNeverLapse,
+    /// A node takes a grant for a report that a newer one has replaced.
+    OldGrantTaken,
+    /// A node keeps the containers beyond a limit after a partition.
+    ExcessStays,
+    /// An action that needs a majority runs without one.
+    MinorityServes,
+    /// A node goes on using the permits for calls that it has given back.
+    SparePermitsKept,
+    /// A home says that a rate is used up without asking for spare permits.
+    RefusesWithoutPoll,
 }
 
 impl Mutation {
@@ -95,6 +109,17 @@ impl Mutation {
         Mutation::CopyAfterVote,
         Mutation::DispatchBeforeCopy,
         Mutation::LoserDropsUncopied,
+    ];
+
+    /// Those in limits, which their model and simulations see.
+    pub const QUOTA: [Mutation; 7] = [
+        Mutation::NewHomeLendsAtOnce,
+        Mutation::PermitsNeverLapse,
+        Mutation::OldGrantTaken,
+        Mutation::ExcessStays,
+        Mutation::MinorityServes,
+        Mutation::SparePermitsKept,
+        Mutation::RefusesWithoutPoll,
     ];
 
     /// Those in the driver, which real nodes have to show (`crates/node/tests/gate`).

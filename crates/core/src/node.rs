@@ -18,6 +18,9 @@
 //! | `reclaim` | which containers are paused or removed to make room |
 //! | `turns` | whose claim goes first, and which backlog gives way |
 //! | `starts` | whether an action may be started here, and its start |
+//! | `permits` | own containers within the limits of the whole mesh |
+//! | `placing` | which nodes may run an action |
+//! | `min_warm` | containers that are started ahead and kept |
 //! | `causes` | why a start was needed, or a call refused |
 //! | `home` | notices against herds of cold starts |
 //! | `peers` | membership, and what peers advertise |
@@ -37,9 +40,12 @@ mod holder;
 mod home;
 mod intents;
 mod memory;
+mod min_warm;
 mod origin;
 mod owner;
 mod peers;
+mod permits;
+mod placing;
 mod reclaim;
 mod request_dedup;
 mod requests;
@@ -65,8 +71,11 @@ use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, 
 use crate::input::Input;
 use crate::mutations::{Mutation, on};
 use crate::output::{Advert, Event, Output};
-use crate::policy::{DemandVeto, GreedyDual, KeepAlive, VetoPolicy};
+use crate::placement::Profile;
+use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, VetoPolicy};
+use crate::quota::Quotas;
 use crate::time::Time;
+use crate::usage::Usage;
 
 use actions::Action;
 use adverts::Published;
@@ -124,6 +133,11 @@ pub struct Node {
     /// Starts announced to this node as their action's home.
     notices: BTreeMap<ActionHash, NoticedStart>,
     claims: Vec<Claim>,
+    /// Claims that wait for memory outside this node's dedicated share.
+    outside_share: Vec<Claim>,
+    quotas: Quotas,
+    /// When the quotas' timer fires.
+    quotas_at: Option<Time>,
     /// The sum of the containers' charges.
     memory_used_mb: u64,
     /// Runs of containers that failed, until each is reported as ended.
@@ -167,6 +181,12 @@ enum Timer {
     Advert(ActionHash),
     Forget(ActionId),
     Drain,
+    Quotas,
+    KeepWarm(ActionId),
+    /// A removal may be stuck by now.
+    Recount(ActionId),
+    /// Gossip has had the time to show the mesh.
+    Joined,
 }
 
 /// What is not protocol state: numbers fixed at start, policies, measured figures, randomness, the outbox.
@@ -176,6 +196,10 @@ struct Env {
     cfg: Arc<Config>,
     veto: Arc<dyn VetoPolicy>,
     keep: Arc<dyn KeepAlive>,
+    profile: Arc<Profile>,
+    /// Some peer has or had a dedicated share.
+    knows_dedicated: bool,
+    usage: Usage,
     estimates: Estimates,
     eviction_clock: u64,
     shortage: Option<Shortage>,
@@ -209,7 +233,11 @@ impl Node {
     /// `seed` feeds the choice between equal peers. The configuration has been validated.
     pub fn new(id: NodeId, epoch: Epoch, cfg: Arc<Config>, seed: u64) -> Self {
         let epoch = if on(Mutation::RestartForgetsEpoch) { Epoch(1) } else { epoch };
+        let profile =
+            Profile { memory_mb: cfg.memory_mb, labels: cfg.labels.clone(), dedication: cfg.dedication.clone() };
         Self {
+            quotas: Quotas::new(id.clone(), epoch, cfg.clone()),
+            quotas_at: None,
             id,
             epoch,
             now: Time::default(),
@@ -236,6 +264,7 @@ impl Node {
             heard: BTreeMap::new(),
             notices: BTreeMap::new(),
             claims: Vec::new(),
+            outside_share: Vec::new(),
             memory_used_mb: 0,
             voided: BTreeMap::new(),
             claims_at: None,
@@ -246,6 +275,9 @@ impl Node {
                 cfg,
                 veto: Arc::new(DemandVeto),
                 keep: Arc::new(GreedyDual),
+                profile: Arc::new(profile),
+                knows_dedicated: false,
+                usage: Usage::default(),
                 estimates: Estimates::default(),
                 eviction_clock: 0,
                 shortage: None,
@@ -268,6 +300,12 @@ impl Node {
         self
     }
 
+    /// Replaces the policy that decides the limits of namespaces.
+    pub fn with_entitlement(mut self, entitlement: Arc<dyn Entitlement>) -> Self {
+        self.quotas.set_policy(entitlement);
+        self
+    }
+
     /// Replaces the measured figures, e.g. by frozen ones.
     pub fn with_estimates(mut self, estimates: Estimates) -> Self {
         self.env.estimates = estimates;
@@ -283,6 +321,7 @@ impl Node {
     /// One step: fires the timers due at `now`, then handles the input. Effects are pushed on `out`.
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         self.now = self.now.max(now);
+        self.quotas.set_now(self.now);
         std::mem::swap(&mut self.env.out, out);
         self.begin_step();
         self.fire_due();
@@ -309,6 +348,10 @@ impl Node {
     /// When it made its last step.
     pub fn now(&self) -> Time {
         self.now
+    }
+
+    pub fn quotas(&self) -> &Quotas {
+        &self.quotas
     }
 
     pub fn estimates(&self) -> &Estimates {
@@ -383,11 +426,22 @@ impl Node {
             Input::HandOverRequested { deadline_us } => self.handle_hand_over(deadline_us),
             Input::ActionChanged { spec } => {
                 // An action that is not in use on this node needs no state beyond the registry.
-                if self.actions.contains_key(&spec.action) {
+                if self.actions.contains_key(&spec.action) || spec.constraints.min_warm > 0 {
                     self.learn_spec(spec);
                 }
             }
             Input::ActionDeleted { action, revision } => self.handle_deleted(&action, &revision),
+            Input::LimitsChanged { namespace, limits } => self.handle_limits(&namespace, limits),
+            Input::CallArrived { namespace, call, bytes } => self.quotas.on_call(&namespace, call, bytes),
+            Input::CallEnded { namespace, call, mb_ms } => self.quotas.on_call_end(&namespace, call, mb_ms),
+            Input::QuotaReceived(message) => self.quotas.on_message(*message),
+            Input::UsageRequested => self.report_usage(),
+            Input::MembersRecalled { members } => {
+                self.quotas.recall(members);
+                self.arm(self.now + self.cfg().news_within_us(), Timer::Joined);
+            }
+            Input::PeerProfile { peer, epoch, profile } => self.on_profile(&peer, epoch, profile),
+            Input::PeerLeft { peer, epoch, for_good } => self.on_peer_left(&peer, epoch, for_good),
             Input::PeerUp { peer, epoch } => self.on_peer_up(peer, epoch),
             Input::PeerDown { peer, epoch } => self.on_peer_down(&peer, epoch),
             Input::PeerFacts { peer, epoch, draining, room } => self.on_peer_facts(&peer, epoch, draining, room),
@@ -439,6 +493,10 @@ impl Node {
                 Timer::Claims => self.claims_due(),
                 Timer::Advert(hash) => self.advert_due(hash),
                 Timer::Drain => self.drain_due(),
+                Timer::Quotas => self.quotas_due(),
+                Timer::KeepWarm(action) => self.keep_warm_due(&action),
+                Timer::Recount(action) => self.recount(&action),
+                Timer::Joined => self.members_changed(),
             }
         }
     }
@@ -465,8 +523,13 @@ impl Node {
 
     /// An action to be served; when there is none left, those whose claims are now met.
     fn next_dirty(&mut self) -> Option<ActionId> {
-        while self.env.dirty.is_empty() && self.env.memory_moved {
-            self.serve_claims();
+        // Quotas come first, so that no run goes to a container that has lost its permit.
+        while self.quotas.has_decisions() || (self.env.dirty.is_empty() && self.env.memory_moved) {
+            if self.quotas.has_decisions() {
+                self.settle_quotas();
+            } else {
+                self.serve_claims();
+            }
         }
         self.env.dirty.pop()
     }
@@ -515,6 +578,8 @@ impl Node {
                     max_wait_us: node.cfg().max_queue_wait_us,
                     max_promise_wait_us: node.cfg().max_promise_wait_us,
                     rounds_within_us: node.cfg().rounds_within_us(),
+                    news_within_us: node.cfg().news_within_us(),
+                    excess_within_us: 2 * node.cfg().permit_kept_us(),
                 })
             });
         }

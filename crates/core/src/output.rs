@@ -9,7 +9,9 @@ use crate::ids::{
     ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision, RunId,
 };
 use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
+use crate::quota::{self, Throttle};
 use crate::time::Micros;
+use crate::usage::Usage;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Output {
@@ -44,7 +46,17 @@ pub enum Output {
         activation: ActivationId,
     },
 
+    /// The call may go on, unless it is throttled.
+    Admission {
+        call: u64,
+        throttle: Option<Throttle>,
+    },
+
     // To peers.
+    SendQuota {
+        to: NodeId,
+        message: Box<quota::Message>,
+    },
     SendReserve(SendReserve),
     SendRelease {
         to: NodeId,
@@ -128,6 +140,8 @@ pub enum Output {
         container: u64,
         answer: Result<IntentId, IntentProblem>,
     },
+    /// Answers `UsageRequested`.
+    Usage(Box<Usage>),
     /// For event subscribers.
     Event(Event),
     /// For the invariant checker. Emitted only after [`Node::with_history`](crate::Node::with_history).
@@ -284,6 +298,8 @@ pub enum Denial {
     NoRoom,
     /// The wait timed out while the awaited container was still coming up.
     StillComing,
+    /// The wait timed out, and a limit allows no further container: the holder should ask again.
+    AtLimit,
     /// The owner's own activations wait for these slots.
     Busy,
     Draining,

@@ -233,6 +233,7 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
         engine,
         check_code,
         store: Arc::new(store),
+        policies: args.policies.clone(),
         net: Arc::new(HostNet),
         datagrams: Arc::new(UdpDatagrams),
         clock,
@@ -256,7 +257,7 @@ fn check_code(kind: Kind, main: &str, code: &[u8]) -> Result<(), String> {
         Kind::ActionLoop => Runtime::ActionLoop,
         Kind::Python => Runtime::Python,
         Kind::NodeJs => Runtime::NodeJs,
-        Kind::Builtin | Kind::Blackbox | Kind::Sequence | Kind::Package => return Ok(()),
+        Kind::Builtin | Kind::Blackbox | Kind::Sequence | Kind::Package | Kind::Limits => return Ok(()),
     };
     proxy::check_code(runtime, main, code)
 }

@@ -7,6 +7,7 @@ pub(crate) mod bench;
 pub(crate) mod chaos;
 mod ignored;
 pub(crate) mod key;
+pub(crate) mod limits;
 mod node;
 pub(crate) mod package;
 mod pairs;
@@ -145,6 +146,7 @@ pub(crate) enum Command {
 
 /// The commands that act as clients of a running node.
 #[derive(Debug, Clone, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process has one")]
 pub(crate) enum OperatorCommand {
     /// Register, change, show and delete actions
     #[command(subcommand)]
@@ -200,10 +202,15 @@ pub(crate) enum OperatorCommand {
     #[command(subcommand)]
     Key(key::KeyCommand),
 
-    /// Write a backup of all actions and packages, with their parameters and code
+    /// Set and show the limits of namespaces
+    #[command(subcommand)]
+    Limits(limits::LimitsCommand),
+    /// Show calls and memory by namespace and action, and what nodes lent to each other
+    Usage(limits::UsageArgs),
+    /// Write a backup of all actions, packages and limits, with their parameters and code
     Export(ExportArgs),
 
-    /// Create the actions and packages of a backup
+    /// Create the actions, packages and limits of a backup
     Import(ImportArgs),
 
     #[command(flatten)]

@@ -32,11 +32,17 @@ mod signals;
 use std::process::ExitCode;
 
 pub use allocator::Allocator;
-use cli::{Cli, Command, DemoArgs, Format};
+use cli::{AgentArgs, Cli, Command, DemoArgs, Format};
+use embermesh_core::policy::Policies;
 use embermesh_engine::docker;
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
+    main_with(Policies::default())
+}
+
+/// Like [`main`], with other policies for the agent. `examples/credits.rs` shows one.
+pub fn main_with(policies: Policies) -> ExitCode {
     allocator::cache_on_this_thread();
     // Child processes, such as actions and interpreter probes, must not inherit our file descriptors.
     close_fds::set_fds_cloexec(3, &[]);
@@ -67,8 +73,11 @@ pub fn main() -> ExitCode {
         eprintln!("note: {remark}");
     }
     match cli.command {
-        Command::Enrol(command) => enrol::run(&command, cli.target.format),
-        Command::Agent(args) => agent::run(args),
+        Command::Enrol(mut command) => {
+            command.launch_mut().agent.policies = policies;
+            enrol::run(&command, cli.target.format)
+        }
+        Command::Agent(args) => agent::run(AgentArgs { policies, ..args }),
         Command::Bench(args) => bench::run(&cli.target, &args),
         Command::Demo(args) => demo::run(DemoArgs { json: args.json || cli.target.format == Format::Json, ..args }),
         Command::Operator(command) => match tokio::runtime::Builder::new_current_thread().enable_all().build() {

@@ -131,6 +131,10 @@ fn given_over(base: &NodeConfig, variables: &[(OsString, OsString)], args: &Agen
     config.node.id = args.node_id.unwrap_or(config.node.id);
     config.node.data_dir = args.data_dir.unwrap_or(config.node.data_dir);
     config.node.cluster = args.cluster.unwrap_or(config.node.cluster);
+    config.node.dedicated = args.dedicated.unwrap_or(config.node.dedicated);
+    if !args.label.is_empty() {
+        config.node.labels = args.label;
+    }
     config.node.threads = args.threads.or(config.node.threads);
     config.node.history = args.history.or(config.node.history);
     config.listen.mesh = args.mesh.unwrap_or(config.listen.mesh);

@@ -7,10 +7,16 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+/// A container's share of a busy processor, in v1's unit. OpenWhisk's default memory gets that of one ordinary process.
+pub(super) fn cpu_shares(memory_mb: u64) -> u64 {
+    memory_mb.saturating_mul(1024 / 256).clamp(2, 262_144)
+}
+
 /// The folders of one process's cgroups.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Placement {
     pub(super) memory_v1: Option<PathBuf>,
+    pub(super) cpu_v1: Option<PathBuf>,
     /// In the v2 hierarchy. Beside v1 it has a freezer, but no memory controller.
     pub(super) unified: Option<PathBuf>,
 }
@@ -23,7 +29,6 @@ impl Placement {
     }
 
     fn parse(groups: &str, mounts: &str) -> Self {
-        let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
         let folder = |is_hierarchy: &dyn Fn(&str) -> bool, is_mount: &dyn Fn(&str, &str) -> bool| {
             let mut groups = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
             let (_, group) = groups.find(|(controllers, _)| is_hierarchy(controllers))?;
@@ -36,8 +41,13 @@ impl Placement {
                 is_mount(source.next()?, source.nth(1)?).then(|| Path::new(point).join(below))
             })
         };
+        let v1 = |controller: &str| {
+            let has_it = |list: &str| list.split(',').any(|name| name == controller);
+            folder(&has_it, &|kind, options| kind == "cgroup" && has_it(options))
+        };
         Self {
-            memory_v1: folder(&has_memory, &|kind, options| kind == "cgroup" && has_memory(options)),
+            memory_v1: v1("memory"),
+            cpu_v1: v1("cpu"),
             unified: folder(&str::is_empty, &|kind, _| kind == "cgroup2"),
         }
     }

@@ -83,7 +83,7 @@ impl From<Kind> for Runtime {
     fn from(kind: Kind) -> Self {
         match kind {
             // Sequences and packages start no container; like built-in actions they need nothing of the host.
-            Kind::Builtin | Kind::Sequence | Kind::Package => Self::Builtin,
+            Kind::Builtin | Kind::Sequence | Kind::Package | Kind::Limits => Self::Builtin,
             Kind::Native => Self::Native,
             Kind::ActionLoop => Self::ActionLoop,
             Kind::Python => Self::Python,
@@ -143,6 +143,11 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Whether this host can run that runtime (e.g. has its interpreter); the error says what is missing.
     fn supports(&self, runtime: Runtime, concurrency: u32) -> Result<(), EngineError>;
+
+    /// A quick guess at [`Engine::supports`], which starts no program.
+    fn offers(&self, runtime: Runtime) -> bool {
+        self.supports(runtime, 1).is_ok()
+    }
 
     /// Creates and starts the container. Returns when its socket accepts connections.
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError>;

@@ -11,6 +11,7 @@ use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_store::CodeError;
 use embermesh_types::action::{ActionEntry, Collection, EntryRevision, Kind};
+use embermesh_types::labels;
 use futures::future::join_all;
 use tokio::time::timeout;
 
@@ -20,6 +21,7 @@ use crate::actions::registry::{ActionChange, CodeRef, Deleted, MAX_SEQUENCE_ACTI
 use crate::context::Context;
 use crate::peers::Client;
 use crate::peers::membership::Membership;
+use crate::tenants::Tenants;
 
 pub(crate) mod catalog;
 mod code_replicas;
@@ -29,6 +31,7 @@ pub(crate) mod parameters;
 pub mod registry;
 pub(crate) mod target;
 mod unused_code;
+mod warnings;
 
 /// The timeout for pushing a change to a peer. Peers that miss the push learn of the change through gossip.
 const PUSH: Duration = Duration::from_secs(1);
@@ -45,6 +48,7 @@ pub type CodeCheck = fn(Kind, &str, &[u8]) -> Result<(), String>;
 
 /// The actions and packages of the mesh, as this node changes and finds them.
 pub(crate) struct Actions {
+    tenants: Arc<Tenants>,
     catalog: Arc<Catalog>,
     engine: Arc<dyn Engine>,
     check_code: CodeCheck,
@@ -63,6 +67,8 @@ pub enum ActionError {
     Unsupported(#[from] EngineError),
     #[error("{0}")]
     BadCode(String),
+    #[error("the action fits no node: {0}")]
+    FitsNoNode(String),
     #[error("the change was aborted: this node is going down")]
     GoingDown,
 }
@@ -75,11 +81,15 @@ impl Actions {
         membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
-        Self { catalog, engine, check_code, membership, context }
+        Self { tenants: Arc::new(Tenants::new(context.clone())), catalog, engine, check_code, membership, context }
     }
 
     pub(crate) fn catalog(&self) -> &Arc<Catalog> {
         &self.catalog
+    }
+
+    pub(crate) fn tenants(&self) -> &Arc<Tenants> {
+        &self.tenants
     }
 
     pub(crate) fn registry(&self) -> &Registry {
@@ -100,7 +110,8 @@ impl Actions {
         overwrite: bool,
     ) -> Result<Arc<ActionEntry>, ActionError> {
         // The entry and the entries it refers to may exist only at peers so far.
-        self.find_action(namespace, name).await;
+        let before = self.find_action(namespace, name).await;
+        self.check_labels(&change, before.as_deref())?;
         let references = change.components.iter().flatten().take(MAX_SEQUENCE_ACTIONS).chain(&change.binding);
         let lookups: Vec<_> = references.map(|other| self.find_action(&other.namespace, &other.name)).collect();
         join_all(lookups).await;
@@ -117,6 +128,7 @@ impl Actions {
                     if !change.skips_code_check {
                         (actions.check_code)(kind, main, &code).map_err(ActionError::BadCode)?;
                     }
+                    change.arch = labels::arch_of(&code).filter(|_| matches!(kind, Kind::Native | Kind::ActionLoop));
                     let archive = is_archive(&code);
                     let hash = catalog.codes().put(&code)?;
                     catalog.registry().release_code(hash.clone());
@@ -124,7 +136,7 @@ impl Actions {
                 }
                 let concurrency = change.limits.concurrency.unwrap_or(1);
                 // Check only without peers: a peer may support a runtime that this host lacks.
-                if actions.membership.peers().live().is_empty() {
+                if actions.membership.peers().live().is_empty() && actions.context.identity().memory_mb() > 0 {
                     actions.engine.supports(kind.into(), concurrency)?;
                 }
                 let now = actions.context.wall_ms();
@@ -204,7 +216,7 @@ impl Actions {
         self.registry().get_in(collection, namespace, name)
     }
 
-    async fn look_up_at_peers(self: &Arc<Self>, namespace: &str, name: &str) {
+    pub(crate) async fn look_up_at_peers(self: &Arc<Self>, namespace: &str, name: &str) {
         if self.context.lifecycle().uptime() < FIRST_PEER && !self.membership.mesh_wait_is_over() {
             timeout(FIRST_PEER.saturating_sub(self.context.lifecycle().uptime()), self.membership.wait_for_mesh())
                 .await
@@ -310,8 +322,16 @@ impl Actions {
         }
     }
 
+    /// Reports the stored entries that the core has to know before any call.
+    pub(crate) fn report_all(&self, which: impl Fn(&ActionEntry) -> bool) {
+        self.registry().all_where(which).iter().for_each(|entry| self.report_revision(entry));
+    }
+
     /// Reports a new revision to the core, which retires the containers of older ones.
     pub(crate) fn report_revision(&self, entry: &Arc<ActionEntry>) {
+        if entry.kind == Kind::Limits {
+            return self.tenants.update(&entry.namespace, || self.registry().limits_of(&entry.namespace));
+        }
         let revision = Revision::from(&entry.revision);
         let action = ActionId::new(&entry.namespace, &entry.name);
         // The core treats an action that was replaced by a sequence or a package as deleted.

@@ -12,6 +12,7 @@ use std::thread;
 
 use embermesh_core::cause::ColdCause;
 use embermesh_core::output::{Output, Refusal, ReserveAnswer, SendReserve, SendRun, Served};
+use embermesh_core::quota::{Namespace, Throttle};
 use embermesh_core::{ActivationId, Input, NodeId, RequestId, RunId, Time};
 use embermesh_host::clock::Clock;
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
@@ -23,6 +24,8 @@ pub(crate) struct Driver {
     core: Mutex<embermesh_core::Node>,
     /// How many times the mutex was locked.
     entered: AtomicU64,
+    /// The number of the next call that asks to be admitted.
+    next_call: AtomicU64,
     pub(crate) clock: Clock,
     /// The timer task's current deadline. A step wakes the task only if it needs an earlier one.
     armed: AtomicU64,
@@ -49,6 +52,7 @@ struct Locked<'a> {
 #[derive(Debug, Default)]
 struct Waiting {
     activations: HashMap<ActivationId, oneshot::Sender<Assignment>>,
+    calls: HashMap<u64, oneshot::Sender<Option<Throttle>>>,
     reserves: HashMap<RequestId, Vec<oneshot::Sender<ReserveAnswer>>>,
 }
 
@@ -83,6 +87,7 @@ impl Driver {
         Self {
             core: Mutex::new(core),
             entered: AtomicU64::new(0),
+            next_call: AtomicU64::new(0),
             clock,
             armed: AtomicU64::new(u64::MAX),
             earlier: Notify::new(),
@@ -163,6 +168,34 @@ impl Driver {
         }
         self.carry_out(outputs);
         gone
+    }
+
+    /// Asks the core to admit a call. Returns the call's number, and its refusal if any or a channel for that.
+    pub(crate) fn step_call(
+        &self,
+        namespace: Namespace,
+        bytes: u64,
+    ) -> (u64, StepOutput<Option<Throttle>, oneshot::Receiver<Option<Throttle>>>) {
+        let mut core = self.lock();
+        let call = self.next_call.fetch_add(1, Ordering::Relaxed);
+        let mut outputs = self.handle(&mut core, Input::CallArrived { namespace, call, bytes });
+        let own =
+            match take_out(&mut outputs, |output| matches!(output, Output::Admission { call: c, .. } if *c == call)) {
+                Some(Output::Admission { throttle, .. }) => StepOutput::Now(throttle),
+                _ => {
+                    let (sender, receiver) = oneshot::channel();
+                    self.waiting().calls.insert(call, sender);
+                    StepOutput::Later(receiver)
+                }
+            };
+        drop(core);
+        self.carry_out(outputs);
+        (call, own)
+    }
+
+    /// A call no longer waits to be admitted.
+    pub(crate) fn forget_call(&self, call: u64) {
+        self.waiting().calls.remove(&call);
     }
 
     /// Handles a peer's Reserve. Returns the response or a channel for it. Duplicate requests get the same response.
@@ -272,6 +305,9 @@ impl Driver {
         for output in outputs {
             match output {
                 Output::AnswerReserve { request, answer } => self.answer_waiting(&request, &answer),
+                Output::Admission { call, throttle } => {
+                    drop(self.waiting().calls.remove(&call).map(|task| task.send(throttle)))
+                }
                 output if assigned_to(&output).is_some() => self.assign(output),
                 // The executor is gone only after the node has stopped and been dropped.
                 output => {

@@ -47,6 +47,7 @@ use crate::invoke::record::Ended;
 use crate::invoke::sequence::Sequences;
 use crate::leases::Leases;
 use crate::peers::membership::Membership;
+use crate::tenants::{Tenant, Ticket};
 
 pub(crate) const LOST: &str = "The node that ran this activation was lost: whether it ran is not known.";
 const GIVEN_UP: &str = "The node that had accepted this activation was drained by force: it did not run.";
@@ -75,6 +76,8 @@ pub(crate) struct Activation {
     pub(crate) durability: Durability,
     /// The sequence that this activation is a component of.
     pub(crate) cause: Option<Arc<Activation>>,
+    /// Set for a call that this node has admitted within its namespace's limits.
+    pub(crate) ticket: Option<Ticket>,
 }
 
 /// An assignment, or the channel on which it will arrive.
@@ -114,8 +117,19 @@ impl Activation {
         call: Call,
         arrived_ms: u64,
         durability: Durability,
+        ticket: Option<Ticket>,
     ) -> Arc<Self> {
-        Arc::new(Self { id, hex: hex(id), entry, call, arrived: Instant::now(), arrived_ms, durability, cause: None })
+        Arc::new(Self {
+            id,
+            hex: hex(id),
+            entry,
+            call,
+            arrived: Instant::now(),
+            arrived_ms,
+            durability,
+            cause: None,
+            ticket,
+        })
     }
 
     /// `namespace/binding`, if the action was called through one.
@@ -161,26 +175,40 @@ impl Invoker {
     pub(crate) fn invoke(self: &Arc<Self>, call: Call, wait: Wait) -> BoxFuture<'_, Result<Invoked, InvokeError>> {
         Box::pin(async move {
             match self.actions.resolve(&call.namespace, &call.name).await {
-                Ok(target) => self.run_call(target, call, wait, None).await,
+                Ok(target) => self.run_call(target, call, wait, None, None).await,
                 Err(_) => Err(InvokeError::NotFound { namespace: call.namespace, name: call.name }),
             }
         })
     }
 
+    /// Asks whether a call is within the limits of its namespace.
+    pub(crate) async fn admit(&self, tenant: Arc<Tenant>, name: &str, bytes: u64) -> Result<Ticket, InvokeError> {
+        tenant.admit(bytes).await.map_err(|refusal| {
+            self.context.telemetry().refused(&refusal.namespace, name, refusal.throttle.limit.name(), &refusal);
+            refusal.into()
+        })
+    }
+
     /// Like `invoke`, for a call whose name is already resolved. `room` is held until the call has ended or is journaled.
+    /// `ticket` is that of a call which was admitted before its body was read.
     pub(crate) async fn run_call(
         self: &Arc<Self>,
         target: Target,
         mut call: Call,
         wait: Wait,
         room: Option<OwnedSemaphorePermit>,
+        mut ticket: Option<Ticket>,
     ) -> Result<Invoked, InvokeError> {
         call.params = aside_if_large(call.params.len(), || match target.protected_in(&call.params) {
             Some(key) => Err(InvokeError::ProtectedParameter { key }),
             None => Ok(target.with_inherited(call.params)),
         })?;
+        if let Some(tenant) = self.actions.tenants().get(&call.namespace).filter(|_| ticket.is_none()) {
+            ticket = Some(self.admit(tenant, &call.name, call.params.len() as u64).await?);
+        }
         let id = self.context.identity().new_activation_id();
-        let activation = Activation::new(id, target.action, call, self.context.wall_ms(), Durability::default());
+        let activation =
+            Activation::new(id, target.action, call, self.context.wall_ms(), Durability::default(), ticket);
         let accepted = || Invoked::Accepted { activation_id: activation.hex.clone() };
         let Wait::For(longest) = wait else {
             self.accept(activation.clone()).await?;

@@ -10,6 +10,7 @@
 //! | `context` | what every part has: identity, tasks, driver and telemetry |
 //! | [`peers`] | the members of the mesh, and connections to them |
 //! | [`security`] | trust between nodes, and the API keys of users |
+//! | [`tenants`] | the namespaces that have limits |
 //! | [`actions`] | actions, packages and their code, known to every node |
 //! | `containers` | this node's containers and their log lines |
 //! | `leases` | leases, intents and vetoes between nodes |
@@ -33,6 +34,7 @@ pub mod operate;
 pub mod peers;
 pub mod security;
 pub mod telemetry;
+pub mod tenants;
 
 pub use actions::ActionError;
 pub use context::Leaving;

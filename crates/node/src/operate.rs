@@ -4,10 +4,12 @@ mod departure;
 mod events;
 pub mod faults;
 mod inject;
+mod limits;
 pub mod own_view;
 pub(crate) mod remote;
 pub(crate) mod service;
 mod status;
+mod usage;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +24,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::timeout;
 
 use self::departure::Departure;
+use self::usage::UsageBook;
 use crate::actions::Actions;
 use crate::activations::records::Records;
 use crate::activations::replication::Replication;
@@ -39,6 +42,7 @@ const INTENT_PATIENCE: Duration = Duration::from_secs(30);
 /// What operators ask of this node, and what it shows them.
 pub(crate) struct Operations {
     departure: Departure,
+    usage: UsageBook,
     faults: Option<Arc<Faults>>,
     actions: Arc<Actions>,
     containers: Arc<Containers>,
@@ -80,6 +84,7 @@ impl Operations {
     ) -> Self {
         Self {
             departure: Departure::default(),
+            usage: UsageBook::new(context.identity().data_dir()),
             faults,
             actions,
             containers,

@@ -12,6 +12,7 @@ pub(crate) mod known_peers;
 pub(crate) mod links;
 pub(crate) mod membership;
 pub mod net;
+pub(crate) mod roster;
 pub(crate) mod run_client;
 pub mod run_frame;
 

@@ -108,6 +108,7 @@ impl Effect {
             }
             Output::SendNotice { to, notice } => Self::Send(to, Input::NoticeReceived(notice)),
             Output::AnswerNotice { to, hash, advice } => Self::Send(to, Input::NoticeAnswered { hash, advice }),
+            Output::SendQuota { to, message } => Self::Send(to, Input::QuotaReceived(message)),
             Output::SendIntent { to, gossip, notice } => Self::Intent { to, gossip, notice },
             Output::PublishAdvert { slot, hash, advert } => Self::Advert { slot, hash, advert },
             Output::PublishList { page } => Self::List { page },
@@ -119,6 +120,7 @@ impl Effect {
             Output::AdoptContainer { .. } | Output::DiscardFound { .. } => return None,
             // Reports to clients, the journal and observers.
             Output::Refuse { .. } | Output::Indeterminate { .. } | Output::CameBack { .. } => return None,
+            Output::Admission { .. } | Output::Usage(_) => return None,
             Output::IntentAnswer { .. } | Output::Event(_) | Output::History(_) | Output::Drained(_) => return None,
         })
     }

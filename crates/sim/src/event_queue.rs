@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+#[derive(Clone)]
 pub(crate) struct EventQueue<E> {
     events: BTreeMap<(u64, u64), E>,
     inserted: u64,

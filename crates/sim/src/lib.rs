@@ -6,6 +6,7 @@
 //! | [`mesh`] | nodes over a network that loses, repeats, delays and reorders: seeded cases |
 //! | [`model`] | a few nodes, in every reachable state: a checked model |
 //! | [`takeover_model`] | an accepted activation whose nodes fail: a checked model |
+//! | [`quota`] | permits within limits: a model of faults, and minutes of calls |
 //! | [`rules`] | fair shares and keepers, each by itself |
 //! | [`scale`] | hundreds of nodes under load, with a model of their gossip |
 //! | [`simulator`] | whole nodes on simulated hosts, from one seed |
@@ -19,6 +20,7 @@ mod event_queue;
 mod host;
 pub mod mesh;
 pub mod model;
+pub mod quota;
 mod rng;
 pub mod rules;
 pub mod scale;

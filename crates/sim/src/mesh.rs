@@ -8,10 +8,12 @@
 //! | `world` | time, clocks, hosts, the order of events, and the judge |
 //! | `network` | calls between nodes: the half of the driver that sends and answers |
 //! | `gossip` | membership, facts and adverts, late and sometimes stale |
+//! | `limits` | cases whose namespaces and actions have limits |
 //! | `engine` | containers and the runs in them |
 
 mod engine;
 mod gossip;
+mod limits;
 mod network;
 pub mod plan;
 mod setup;

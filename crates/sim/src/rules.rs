@@ -61,6 +61,7 @@ fn spec(action: ActionId) -> Arc<ActionSpec> {
         timeout_us: 1_000_000,
         idempotent: false,
         image: "image".into(),
+        constraints: Default::default(),
     })
 }
 

@@ -8,10 +8,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use embermesh_core::mutations::{Mutation, set};
+use embermesh_core::time::{MS, SECOND};
 use embermesh_sim::mesh::{self, plan};
 use embermesh_sim::model::{Mesh, Setting};
-use embermesh_sim::rules;
 use embermesh_sim::takeover_model::Bounds;
+use embermesh_sim::{quota, rules};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
@@ -56,6 +57,13 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         Mutation::BusyTakenBack => &["L8_only_idle_slots_are_taken_back"],
         Mutation::StageStarves => &["Q1_fair_share"],
         Mutation::AllAreSpare => &["one keeper"],
+        Mutation::NewHomeLendsAtOnce
+        | Mutation::PermitsNeverLapse
+        | Mutation::OldGrantTaken
+        | Mutation::ExcessStays => &["P1_containers_within_limits"],
+        Mutation::MinorityServes => &["P2_majority_is_strict"],
+        Mutation::SparePermitsKept => &["P3_calls_within_limits"],
+        Mutation::RefusesWithoutPoll => &["P4_no_throttle_below_limit"],
         Mutation::WitnessVotesTwice | Mutation::CopyAfterVote | Mutation::DispatchBeforeCopy => {
             &["A1_started_at_most_once", "A5_accepted_has_one_outcome"]
         }
@@ -74,11 +82,15 @@ fn each_planted_bug_is_caught_by_name() {
     std::panic::set_hook(Box::new(|_| {}));
     let mut missed = Vec::new();
     println!("| planted bug | model | mesh | rules |\n| --- | --- | --- | --- |");
-    for mutation in Mutation::CORE {
+    for mutation in Mutation::CORE.into_iter().chain(Mutation::QUOTA) {
         set(Some(mutation));
         let counts = |invariant: &str| broken_by(mutation).contains(&invariant);
-        let by_model = if BEYOND_THE_MODEL.contains(&mutation) { None } else { by_model(&counts) };
-        let caught = [by_model, by_mesh(mutation, &counts), by_rules(&counts)];
+        let caught = if Mutation::QUOTA.contains(&mutation) {
+            by_quota(mutation, &counts)
+        } else {
+            let by_model = if BEYOND_THE_MODEL.contains(&mutation) { None } else { by_model(&counts) };
+            [by_model, by_mesh(mutation, plan::plans(), CASES, &counts), by_rules(&counts)]
+        };
         set(None);
         let cells = caught.each_ref().map(|c| c.as_ref().map_or("-".to_owned(), |c| format!("{} ({})", c.by, c.after)));
         println!("| {mutation:?} | {} |", cells.join(" | "));
@@ -119,10 +131,15 @@ fn by_model(counts: Counts<'_>) -> Option<Caught> {
 }
 
 /// Skips cases that also fail without the bug.
-fn by_mesh(mutation: Mutation, counts: Counts<'_>) -> Option<Caught> {
+fn by_mesh(
+    mutation: Mutation,
+    plans: impl Strategy<Value = plan::Plan>,
+    cases: usize,
+    counts: Counts<'_>,
+) -> Option<Caught> {
     let mut runner = TestRunner::deterministic();
-    for case in 1..=CASES {
-        let plan = plan::plans().new_tree(&mut runner).unwrap().current();
+    for case in 1..=cases {
+        let plan = plans.new_tree(&mut runner).unwrap().current();
         let violation = || match catch_unwind(AssertUnwindSafe(|| mesh::run(&plan))) {
             Ok(outcome) => outcome.violation.map(|v| v.invariant.to_owned()),
             Err(_) => Some("the core's own assertions".to_owned()),
@@ -145,4 +162,21 @@ fn by_rules(counts: Counts<'_>) -> Option<Caught> {
     let unfair = unfair.map(|seed| ("Q1_fair_share", format!("seed {seed}")));
     let (by, after) = keeper.into_iter().chain(unfair).find(|(by, _)| counts(by))?;
     Some(Caught { by: by.to_owned(), after })
+}
+
+/// By the model of permits, by mesh cases with limits, and by minutes of calls.
+fn by_quota(mutation: Mutation, counts: Counts<'_>) -> [Option<Caught>; 3] {
+    let caught = |failure: String| {
+        let (by, after) = failure.split_once(": ").filter(|(by, _)| counts(by))?;
+        Some(Caught { by: by.to_owned(), after: after.to_owned() })
+    };
+    if counts("P3_calls_within_limits") || counts("P4_no_throttle_below_limit") {
+        return [None, None, (0..24).find_map(|seed| caught(quota::calls(seed).err()?))];
+    }
+    let by_model = |holds_us| caught(quota::Model { nodes: 4, faults: 1, holds_us }.check().err()?);
+    [
+        [700 * MS, 60 * SECOND].into_iter().find_map(by_model),
+        by_mesh(mutation, plan::limited_plans(), CASES / 2, counts),
+        None,
+    ]
 }

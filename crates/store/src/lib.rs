@@ -21,6 +21,7 @@ mod encoded;
 pub mod journal;
 mod redb_store;
 pub mod replica_rows;
+pub mod usage;
 pub mod writer;
 
 pub use activation::{

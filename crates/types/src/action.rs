@@ -87,6 +87,23 @@ pub struct ActionEntry {
     pub further: Further,
 }
 
+impl ActionEntry {
+    /// One of the `further` fields. It names the code too, since an older node passes it on when it replaces that.
+    const ARCH: &str = "arch";
+
+    /// The label of the processor that the action's executable is built for.
+    pub fn arch(&self) -> Option<&str> {
+        self.further.get(Self::ARCH)?.get(self.code_hash.as_ref()?)?.as_str()
+    }
+
+    pub fn set_arch(&mut self, label: Option<&str>) {
+        match self.code_hash.as_ref().zip(label) {
+            Some((hash, label)) => self.further.insert(Self::ARCH.to_owned(), serde_json::json!({ hash: label })),
+            None => self.further.remove(Self::ARCH),
+        };
+    }
+}
+
 /// Fields that this version does not know.
 pub type Further = BTreeMap<String, serde_json::Value>;
 
@@ -117,9 +134,24 @@ pub struct Limits {
     pub concurrency: u32,
     /// Megabytes of log lines kept for one activation.
     pub logs: u64,
-    /// Limits written by a newer version, passed on unchanged.
+    /// `instances`, `minWarm`, and limits of newer versions. In a sorted map, all versions sign the same text.
     #[serde(flatten)]
     pub further: Further,
+}
+
+impl Limits {
+    pub const INSTANCES: &str = "instances";
+    pub const MIN_WARM: &str = "minWarm";
+
+    /// The most containers in the mesh.
+    pub fn instances(&self) -> Option<u64> {
+        self.further.get(Self::INSTANCES)?.as_u64()
+    }
+
+    /// The fewest.
+    pub fn min_warm(&self) -> Option<u64> {
+        self.further.get(Self::MIN_WARM)?.as_u64()
+    }
 }
 
 impl Default for Limits {
@@ -150,6 +182,9 @@ pub enum Kind {
     /// A package or a binding.
     #[serde(rename = "package")]
     Package,
+    /// The limits of its namespace.
+    #[serde(rename = "limits")]
+    Limits,
 }
 
 /// The collections of the API. Their entries share the names of a namespace.
@@ -158,6 +193,7 @@ pub enum Kind {
 pub enum Collection {
     Actions,
     Packages,
+    Limits,
 }
 
 impl Collection {
@@ -166,6 +202,7 @@ impl Collection {
         match self {
             Self::Actions => "action",
             Self::Packages => "package",
+            Self::Limits => "limits",
         }
     }
 }
@@ -185,16 +222,31 @@ impl Kind {
             Kind::Blackbox => "blackbox",
             Kind::Sequence => "sequence",
             Kind::Package => "package",
+            Kind::Limits => "limits",
         }
     }
 
     /// Whether entries of this kind run in containers. Only such entries are passed to the core.
     pub fn has_containers(self) -> bool {
-        !matches!(self, Kind::Sequence | Kind::Package)
+        !matches!(self, Kind::Sequence | Kind::Package | Kind::Limits)
     }
 
     pub fn collection(self) -> Collection {
-        if self == Kind::Package { Collection::Packages } else { Collection::Actions }
+        match self {
+            Kind::Package => Collection::Packages,
+            Kind::Limits => Collection::Limits,
+            _ => Collection::Actions,
+        }
+    }
+
+    /// The label of the nodes that have what this kind needs, unless all have.
+    pub fn runtime_label(self) -> Option<&'static str> {
+        match self {
+            Kind::Python => Some("runtime=python"),
+            Kind::NodeJs => Some("runtime=nodejs"),
+            Kind::Blackbox => Some("runtime=blackbox"),
+            _ => None,
+        }
     }
 
     /// Other versions that clients name, which the same interpreter serves.

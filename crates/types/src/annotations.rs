@@ -19,6 +19,12 @@ pub const CUSTOM_OPTIONS: &str = "web-custom-options";
 pub const MAX_CONCURRENT: &str = "max-concurrent";
 /// Allows retrying a run whose outcome is unknown.
 pub const IDEMPOTENT: &str = "idempotent";
+/// The action runs only on nodes with all these labels.
+pub const REQUIRE_LABELS: &str = "require-labels";
+/// The action's containers start on the nodes with most of these labels, while those have room.
+pub const PREFER_LABELS: &str = "prefer-labels";
+/// The action is refused at nodes that see at most half of the members.
+pub const NEEDS_MAJORITY: &str = "needs-majority";
 
 impl ActionEntry {
     pub fn annotation(&self, key: &str) -> Option<&Json> {
@@ -33,6 +39,10 @@ impl ActionEntry {
     /// Whether the user allows retrying a run whose outcome is unknown.
     pub fn idempotent(&self) -> bool {
         self.has_flag(IDEMPOTENT)
+    }
+
+    pub fn labels(&self, key: &str) -> Vec<String> {
+        self.annotation(key).and_then(|value| crate::labels::wanted(value).ok()).unwrap_or_default()
     }
 
     pub fn gets_api_key(&self) -> bool {

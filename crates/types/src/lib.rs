@@ -3,8 +3,10 @@
 pub mod action;
 pub mod annotations;
 pub mod json;
+pub mod labels;
 pub mod mesh_api;
 pub mod name;
 pub mod payload;
 pub mod quantity;
+pub mod tenant_api;
 pub mod text;

@@ -34,6 +34,12 @@ pub struct Member {
     /// The node's `node.zone`; empty if unset.
     #[serde(default)]
     pub zone: String,
+    /// Those that its operator gave it, and those that it found itself. An older version has none.
+    #[serde(default)]
+    pub labels: Vec<String>,
+    /// As `node.dedicated` is written; empty if unset.
+    #[serde(default)]
+    pub dedicated: String,
     /// Smoothed gRPC round trip from the answering node; 0 until measured and for itself.
     pub rtt_us: u64,
     /// Whether this is the node that answers.
@@ -162,7 +168,10 @@ pub struct EntityRef {
 
 impl std::fmt::Display for EntityRef {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}/{}", self.collection.noun(), self.namespace, self.name)
+        match self.collection {
+            Collection::Limits => write!(f, "the set of limits of {}", self.namespace),
+            _ => write!(f, "{} {}/{}", self.collection.noun(), self.namespace, self.name),
+        }
     }
 }
 

@@ -34,6 +34,8 @@ pub enum Cause {
     Memory,
     /// A call waits for this memory and has no other choice: the round has the last word, and no window.
     Demand,
+    /// Like `Demand`, for a call that waits within a limit or outside a dedicated share.
+    Limit,
     Operator,
     /// An operator insists: the round has the last word.
     Force,
@@ -42,11 +44,11 @@ pub enum Cause {
 impl Cause {
     /// Whether the round has the last word, whatever vetoes came before.
     pub fn insists(self) -> bool {
-        matches!(self, Self::Demand | Self::Force)
+        matches!(self, Self::Demand | Self::Limit | Self::Force)
     }
 
     pub fn is_urgent(self) -> bool {
-        matches!(self, Self::Memory | Self::Demand)
+        matches!(self, Self::Memory | Self::Demand | Self::Limit)
     }
 }
 

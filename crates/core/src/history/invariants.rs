@@ -23,6 +23,7 @@ mod l8_only_idle_slots_are_taken_back;
 mod m1_memory_within_limit;
 mod o1_no_orphan;
 mod o2_hands_off_others;
+mod p1_containers_within_limits;
 mod q1_fair_share;
 mod r1_nothing_begins_on_a_used_container;
 mod r2_countable_veto_stops_commit;
@@ -111,6 +112,7 @@ pub const INVARIANTS: &[Invariant] = &[
     a5_accepted_has_one_outcome::INVARIANT,
     q1_fair_share::INVARIANT,
     m1_memory_within_limit::INVARIANT,
+    p1_containers_within_limits::INVARIANT,
     o1_no_orphan::INVARIANT,
     o2_hands_off_others::INVARIANT,
     history_is_faithful::INVARIANT,

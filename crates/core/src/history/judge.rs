@@ -149,6 +149,8 @@ mod tests {
             max_wait_us: 1,
             max_promise_wait_us: 1,
             rounds_within_us: 1,
+            news_within_us: 1,
+            excess_within_us: 1,
         };
         let mut judge = Judge::default();
         let records = std::iter::once(Fact::Began(premises)).chain(all).zip(1..).map(|(what, step)| Record {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::permits::Permits;
 use super::table::Container;
 use super::turns::Turns;
 use super::{End, Fact, Heard, Premises, Record};
@@ -32,6 +33,7 @@ pub struct Ledger {
     tells_insides: bool,
     /// By how much a node may do something late.
     pub(super) late_us: Micros,
+    pub(super) permits: Aside<Permits>,
 }
 
 /// An activation accepted with a 202.
@@ -124,6 +126,7 @@ impl Ledger {
     }
 
     pub(super) fn apply(&mut self, record: &Record) {
+        self.permits.0.apply(record, &self.lives);
         let node = &record.node;
         if let Fact::Began(premises) = &record.what {
             return self.begin(record, premises.clone());
@@ -317,6 +320,7 @@ mod tests {
             timeout_us: 1_000_000,
             idempotent: true,
             image: "image".into(),
+            constraints: Default::default(),
         })
     }
 

@@ -48,15 +48,21 @@ impl Node {
     /// Serves one action: queues first, then peers that wait, then looks for more slots.
     pub(super) fn serve(&mut self, name: &ActionId) {
         let is_at_rest = |a: &Action| a.queue.is_empty() && a.waiting.is_empty() && a.saturated_since.is_none();
-        if self.actions.get(name).is_none_or(is_at_rest) {
+        let Some(action) = self.actions.get(name) else { return };
+        let lacks_warmth = self.lacks_warmth(action);
+        if is_at_rest(action) && !lacks_warmth {
             return;
         }
+        self.give_line_its_turn(name);
         self.serve_queue(name);
         self.serve_waiting(name);
         self.shorten_line(name);
         self.acquire(name);
         self.resume_for_waiting(name);
         self.start_for_waiting(name);
+        if lacks_warmth {
+            self.keep_warm(name);
+        }
     }
 
     fn acquire(&mut self, name: &ActionId) {
@@ -79,10 +85,12 @@ impl Node {
         let wait_with = |more| supply.wait_us(queued, supply.reserving + more);
         let (ahead, can_resume) = (supply.under_way + supply.planned, self.has_unclaimed_paused(action));
         // While one claim depends on the end of a run, a second would gain nothing.
-        let may_claim = needed > ahead && self.claims_of(action).all(|c| c.outlook.is_coming());
+        let may_claim =
+            needed > ahead && self.claims_of(action).all(|c| c.outlook.is_coming()) && !self.is_held_back(name);
         let resume = (may_claim && can_resume).then(|| self.resume_cost(action));
         let resume = resume.filter(|cost| *cost < wait_with(supply.coming));
-        let start = (may_claim && !can_resume && self.may_start(name)).then(|| self.start_cost(action));
+        let may_start = || self.may_start(name) && !self.has_all_instances(action) && !self.prefers_peer(action);
+        let start = (may_claim && !can_resume && may_start()).then(|| self.start_cost(action));
         let here = resume.or(start.filter(|cost| *cost < wait_with(ahead)));
         match (needed > 0).then(|| self.best_candidate(name, &supply)).flatten() {
             // Time already lost counts against the lease, so that slow or busy peers can't put a start off for long.
@@ -99,6 +107,9 @@ impl Node {
         let Some(action) = self.actions.get(name) else { return };
         if self.cfg().alone && self.peers.is_empty() && self.is_too_large(name) {
             return self.refuse_queue(name, Refusal::TooLarge { needs_mb: action.spec.memory_mb }, false);
+        }
+        if let Some(refusal) = self.hopeless(action) {
+            return self.refuse_queue(name, refusal, false);
         }
         let at_peers = || !action.reserving.is_empty() || !action.held.is_empty() || self.owners(action).count() > 0;
         if !self.is_unfit(name) || at_peers() || self.worth_waiting(name) {
@@ -150,7 +161,7 @@ impl Node {
                 supply.under_way += container.slots;
             }
         }
-        let asks_home = matches!(action.home, HomeStep::Asked { .. });
+        let asks_home = matches!(action.home, HomeStep::Asked { .. }) || self.expects_permit(&action.spec.action);
         let is_soon = |outlook: Outlook| {
             outlook.is_coming() || outlook.wait_us().is_some_and(|wait_us| wait_us <= self.start_us(action))
         };

@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::min_warm::Warmth;
 use super::reserve::{Ask, Lead};
 use super::{Activation, HomeStep, LeaseKey, Node, Published, Timer};
 use crate::aside::Aside;
@@ -48,6 +49,9 @@ pub(super) struct Action {
     pub(super) unfit_until: Option<Time>,
     /// Its starts failed again and again, and rest while a warm container serves.
     pub(super) starts_rest_until: Option<Time>,
+    pub(super) warmth: Warmth,
+    /// At a limit, the line and the own queue take turns.
+    pub(super) is_lines_turn: bool,
     pub(super) home: HomeStep,
     pub(super) lead: Option<Lead>,
     /// Until when a peer is not asked again for what it denied.
@@ -81,6 +85,8 @@ impl Action {
             starts_away: 0,
             unfit_until: None,
             starts_rest_until: None,
+            warmth: Warmth::default(),
+            is_lines_turn: false,
             home: HomeStep::Unasked,
             lead: None,
             backoff: BTreeMap::new(),
@@ -110,7 +116,10 @@ impl Node {
             None => {
                 let hash = spec.action_hash();
                 self.hashes.entry(hash).or_default().insert(spec.action.clone());
-                self.actions.insert(spec.action.clone(), Action::new(spec, hash));
+                self.actions.insert(spec.action.clone(), Action::new(spec.clone(), hash));
+                if spec.constraints.min_warm > 0 {
+                    self.place_again(&spec.action);
+                }
             }
             Some(action) if action.spec.revision < spec.revision => {
                 let name = spec.action.clone();
@@ -121,6 +130,7 @@ impl Node {
                 (action.starts_failed, action.unfit_until, action.starts_rest_until) = (0, None, None);
                 (action.home, action.lead) = (HomeStep::Unasked, None);
                 action.backoff.clear();
+                action.warmth = Warmth::default();
                 let published = action.published.take();
                 self.forget_hash(old, &name);
                 self.hashes.entry(new).or_default().insert(name.clone());
@@ -136,6 +146,8 @@ impl Node {
                     }
                 }
                 self.withdraw_advert(old, published);
+                self.recount(&name);
+                self.share_out_warmth(&name);
                 self.touch(&name);
             }
             Some(_) => {}
@@ -178,7 +190,7 @@ impl Node {
             && state.held.is_empty()
             && state.reserving.is_empty()
             && state.waiting.is_empty()
-            && state.claims == 0
+            && state.claims == 0 && (state.spec.constraints.min_warm == 0 || state.deleted)
             && state.published.is_none()
             && state.home == HomeStep::Unasked
             // A dispatched activation may still return to the queue.
@@ -197,6 +209,7 @@ impl Node {
             _ => {
                 if let Some(state) = self.actions.remove(action) {
                     self.forget_hash(state.hash, action);
+                    self.drop_claims_of(action);
                 }
             }
         }

@@ -14,7 +14,9 @@ impl Node {
         let charge_mb = paused_mb.map_or(spec.memory_mb, |paused_mb| paused_mb.min(spec.memory_mb));
         let fits = charge_mb <= self.free_mb() && spec.memory_mb <= self.cfg().memory_mb;
         let newest = self.actions.get(&spec.action).is_none_or(|a| !a.deleted && a.spec.revision <= spec.revision);
-        if !fits || !newest || self.drain.is_some() {
+        // The permits of an earlier epoch may have gone to another node.
+        let belongs = self.belongs_here(&spec) && !self.is_limited(&spec);
+        if !fits || !newest || !belongs || self.drain.is_some() {
             return self.emit(Output::DiscardFound { found });
         }
         let name = spec.action.clone();

@@ -7,6 +7,7 @@ use crate::cause::{ColdCause, Lack};
 use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionHash, ActionId, NodeId};
 use crate::output::{IntentKind, IntentNotice, Refusal};
+use crate::quota::Limit;
 use crate::time::{SECOND, Time};
 
 /// Actions whose last eviction is remembered.
@@ -71,7 +72,16 @@ impl Node {
     fn lack_of(&self, action: &Action) -> Lack {
         let (name, needed_mb) = (&action.spec.action, action.spec.memory_mb);
         let is_warm = self.current(action).any(|(_, c)| c.state() == Lifecycle::Warm);
-        if is_warm || !action.held.is_empty() || self.owners(action).any(|(_, advert)| advert.warm > 0) {
+        let instances = action.spec.constraints.instances.filter(|_| self.has_all_instances(action));
+        if let Some(Refusal::NoCapacity { lack, .. }) = self.hopeless(action) {
+            lack
+        } else if let Some((limit, most)) =
+            instances.map(|most| (Limit::Instances, most)).or(self.quotas.obstacle(name))
+        {
+            Lack::Limit { limit, most }
+        } else if self.quotas.wanted_since(name).is_some() {
+            Lack::Permit
+        } else if is_warm || !action.held.is_empty() || self.owners(action).any(|(_, advert)| advert.warm > 0) {
             Lack::Slot
         } else if self.is_too_large(name) && self.serving_peers().all(|(_, peer)| peer.room.total_mb < needed_mb) {
             Lack::LargeNode

@@ -13,6 +13,7 @@ use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::ActionId;
+use crate::quota::Limit;
 use crate::time::{Micros, Time};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -24,6 +25,10 @@ pub(super) struct Claim {
     /// Orders namespaces that hold the same memory: the one served longest ago has the lowest.
     pub(super) turn: u64,
     pub(super) outlook: Outlook,
+    /// Otherwise its permit is only for a resume.
+    pub(super) may_start: bool,
+    /// The limits within which its permit was lent.
+    pub(super) limits: Vec<(Limit, u64)>,
 }
 
 /// When a claim can expect its memory.
@@ -60,19 +65,40 @@ enum Next {
 }
 
 impl Node {
+    /// Makes a claim, or asks for its permit. Returns false if an earlier one is held back.
     pub(super) fn claim(&mut self, name: &ActionId) -> bool {
-        let Some(claim) = self.actions.get(name).map(|action| self.claim_of(action)) else { return false };
-        self.actions.entry(name.clone()).and_modify(|action| action.claims += 1);
-        self.record(|_| Fact::StartQueued { action: name.clone(), memory_mb: claim.memory_mb });
-        self.claims.push(claim);
-        self.serve_claims();
+        let Some(action) = self.actions.get(name).filter(|_| !self.is_held_back(name)) else { return false };
+        let is_limited = self.is_limited(&action.spec);
+        match is_limited.then(|| self.need_of(action)).flatten() {
+            Some(need) if !self.may_want(action, need) => return false,
+            Some(need) => self.quotas.want(name, Some(need)),
+            None => self.add_claim(Claim { may_start: !is_limited, ..self.claim_of(action) }),
+        }
         true
+    }
+
+    pub(super) fn add_claim(&mut self, claim: Claim) {
+        let name = claim.action.clone();
+        if self.open_mb(&name).is_some() {
+            self.outside_share.push(claim);
+        } else {
+            self.queue_claim(claim);
+        }
+        self.recount(&name);
+        self.serve_claims();
+    }
+
+    pub(super) fn queue_claim(&mut self, claim: Claim) {
+        self.actions.entry(claim.action.clone()).and_modify(|action| action.claims += 1);
+        self.record(|_| Fact::StartQueued { action: claim.action.clone(), memory_mb: claim.memory_mb });
+        self.claims.push(Claim { asked_at: self.now, ..claim });
     }
 
     /// Meets the claims that memory and permits allow, and makes room for the others and for those to come.
     pub(super) fn serve_claims(&mut self) {
         self.env.memory_moved = false;
         self.drop_needless_claims();
+        self.serve_outside_share();
         while !self.claims.is_empty() {
             match self.plan() {
                 Next::Meet { at, paused } => self.meet(at, paused),
@@ -186,7 +212,15 @@ impl Node {
         let sibling = self.claims.iter().find(|claim| claim.action.namespace() == action.spec.action.namespace());
         let turn = sibling.map_or_else(|| self.next_turn(), |sibling| sibling.turn);
         let (action, memory_mb) = (action.spec.action.clone(), action.spec.memory_mb);
-        Claim { action, memory_mb, asked_at: self.now, turn, outlook: Outlook::Unknown }
+        Claim {
+            action,
+            memory_mb,
+            asked_at: self.now,
+            turn,
+            outlook: Outlook::Unknown,
+            may_start: true,
+            limits: Vec::new(),
+        }
     }
 
     /// The memory that is spoken for by claims which will soon be met.
@@ -201,7 +235,11 @@ impl Node {
 
     /// The action's paused containers. A peer can't have one whose removal has the last word.
     pub(super) fn resumable<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
-        let stays = |c: &Container| !action.queue.is_empty() || !c.intent.as_ref().is_some_and(|i| i.last_word);
+        // A claim without a backlog is for one more container to keep warm.
+        let is_ahead = action.claims > 0 && self.lacks_warmth(action) && self.backlog(&action.spec.action) == 0;
+        let stays = move |c: &Container| {
+            !is_ahead && (!action.queue.is_empty() || !c.intent.as_ref().is_some_and(|i| i.last_word))
+        };
         self.current(action).filter(move |(_, container)| container.state() == Lifecycle::Paused && stays(container))
     }
 
@@ -211,8 +249,11 @@ impl Node {
         self.had_turn(claim.action.namespace());
         match paused {
             Some(number) => self.resume(number),
-            None => self.begin_start(&claim.action),
+            None if claim.may_start => self.begin_start(&claim.action),
+            // Its paused container has gone. The action asks for another permit.
+            None => return,
         }
+        self.record_permit(&claim, paused);
         self.env.room_for = Some(claim.action);
         self.drop_needless_claims();
     }
@@ -221,20 +262,29 @@ impl Node {
     pub(super) fn is_short_of_slots(&self, action: &Action) -> bool {
         let coming = self.current(action).filter(|(_, container)| self.is_under_way(container));
         action.queue.len() + action.waiting.len() > coming.map(|(_, container)| container.slots as usize).sum()
+            || self.lacks_warmth(action)
+    }
+
+    /// Whether a claim of the action is of use, and can be met.
+    pub(super) fn may_claim(&self, action: &Action) -> bool {
+        self.is_short_of_slots(action)
+            && (self.may_start(&action.spec.action) || self.resumable(action).next().is_some())
     }
 
     pub(super) fn drop_needless_claims(&mut self) {
-        self.drop_claims(|node, claim| {
-            let can_be_met = |action| node.may_start(&claim.action) || node.resumable(action).next().is_some();
-            !node.actions.get(&claim.action).is_some_and(|action| node.is_short_of_slots(action) && can_be_met(action))
-        });
+        self.drop_claims(|node, claim| !node.actions.get(&claim.action).is_some_and(|action| node.may_claim(action)));
     }
 
     pub(super) fn drop_claims_of(&mut self, name: &ActionId) {
+        self.quotas.want(name, None);
         self.drop_claims(|_, claim| claim.action == *name);
     }
 
     fn drop_claims(&mut self, which: impl Fn(&Node, &Claim) -> bool) {
+        while let Some(at) = self.outside_share.iter().position(|claim| which(self, claim)) {
+            let claim = self.outside_share.remove(at);
+            self.recount(&claim.action);
+        }
         for at in (0..self.claims.len()).rev() {
             if which(self, &self.claims[at]) {
                 let claim = self.claims.remove(at);
@@ -250,6 +300,7 @@ impl Node {
             action.claims -= 1;
             self.touch(name);
         }
+        self.recount(name);
     }
 
     /// Gives up the claims that have waited too long, and refuses their activations unless a slot is in sight.
@@ -264,7 +315,13 @@ impl Node {
             let is_coming = has_permit && claim.outlook.is_coming();
             claim.asked_at <= since && !is_coming && !node.awaits_other_namespace(claim, &holdings)
         };
-        let late: Vec<_> = self.claims.iter().filter(|claim| is_late(self, claim)).map(|c| c.action.clone()).collect();
+        let late: Vec<_> = self
+            .claims
+            .iter()
+            .chain(&self.outside_share)
+            .filter(|claim| is_late(self, claim))
+            .map(|c| c.action.clone())
+            .collect();
         self.drop_claims(is_late);
         for name in late {
             let Some(action) = self.actions.get(&name) else { continue };

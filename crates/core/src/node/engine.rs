@@ -30,15 +30,14 @@ impl Node {
         let Some(container) = self.containers.get_mut(&number) else { return };
         container.fresh = Some(Served::Cold);
         let name = container.action.clone();
-        let revision = container.revision.clone();
         let cold_us = now.since(container.created_at);
         let Some(action) = self.actions.get_mut(&name) else { return };
         (action.starts_failed, action.starts_away) = (0, 0);
-        let outdated = action.spec.revision != revision || action.deleted;
+
         let image = action.spec.image.clone();
         self.env.estimates.started(&image, cold_us);
         self.note(Event::ContainerWarm { container: number, action: name.clone(), cold_us });
-        if outdated || self.drains(&name) {
+        if self.is_outdated(number) || self.drains(&name) {
             return self.retire_or_keep(number);
         }
         self.arm_idle(number);
@@ -135,7 +134,7 @@ impl Node {
     }
 
     pub(super) fn handle_remove_ended(&mut self, number: u64) {
-        let Some(container) = self.containers.remove(&number) else { return };
+        let Some(mut container) = self.containers.remove(&number) else { return };
         if container.state() != Lifecycle::Removing {
             // The engine reports a removal that was not requested. Leave the container unchanged.
             self.containers.insert(number, container);
@@ -147,6 +146,8 @@ impl Node {
         if let Some(action) = self.actions.get_mut(&container.action) {
             action.containers.remove(&number);
         }
+        self.env.usage.actions.entry(container.action.clone()).or_default().add(*container.meter(self.now));
+        self.recount(&container.action);
         self.note(Event::ContainerRemoved { container: number, action: container.action.clone() });
         self.touch(&container.action);
         self.resume_commits();
@@ -228,6 +229,7 @@ impl Node {
         let Some(container) = self.containers.get_mut(&number) else { return };
         let name = container.action.clone();
         let intent = container.intent.take();
+        container.meter(self.now);
         let (leases, runs) = container.void();
         // Those over their time-out have been reported.
         let open = runs.into_iter().filter(|(_, run)| !run.overdue);
@@ -259,6 +261,7 @@ impl Node {
     pub(super) fn begin_removal(&mut self, number: u64) {
         if self.moved(number, Lifecycle::Removing) {
             self.emit(Output::RemoveContainer { container: number });
+            self.recount_when_stuck(number);
         }
     }
 
@@ -281,7 +284,7 @@ impl Node {
             // The other armed timer will do the check.
             return;
         }
-        let Some(at) = self.idle_due(number) else { return };
+        let Some(at) = self.idle_due(number).filter(|_| !self.is_kept_warm(number)) else { return };
         if now < at {
             return self.arm_idle(number);
         }
@@ -325,7 +328,9 @@ impl Node {
     pub(super) fn is_outdated(&self, number: u64) -> bool {
         self.containers
             .get(&number)
-            .and_then(|c| self.actions.get(&c.action).map(|a| a.deleted || a.spec.revision != c.revision))
+            .and_then(|c| {
+                self.actions.get(&c.action).map(|a| a.deleted || a.spec.revision != c.revision || c.is_revoked)
+            })
             .unwrap_or(true)
     }
 
@@ -339,7 +344,7 @@ impl Node {
     }
 
     pub(super) fn moved(&mut self, number: u64, to: Lifecycle) -> bool {
-        let (now, turn_us) = (self.now, self.cfg().turn_us);
+        let (now, turn_us, was_kept_warm) = (self.now, self.cfg().turn_us, self.is_kept_warm(number));
         let Some(container) = self.containers.get_mut(&number) else { return false };
         let from = container.state();
         let asked_at = if from == Lifecycle::Initializing { container.created_at } else { container.since };
@@ -354,6 +359,9 @@ impl Node {
         self.env.memory_moved = true;
         self.record(|_| Fact::Moved { container: number, to });
         self.index(number);
+        if was_kept_warm && !self.is_kept_warm(number) {
+            self.warmth_lost(&name);
+        }
         if from.is_copy() != to.is_copy() {
             self.copies_changed(&name);
         }

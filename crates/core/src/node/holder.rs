@@ -19,6 +19,7 @@ use crate::message::{Granted, Recall, Release, Run};
 use crate::mutations::{Mutation, on};
 use crate::output::{Attempt, Denial, Event, Output, RunRefusal, SendReserve, SendRun, Served};
 use crate::time::Time;
+use crate::usage::Used;
 
 /// Recalls kept for a grant that may still be on its way.
 const MOST_EARLY_RECALLS: usize = 16;
@@ -368,6 +369,10 @@ impl Node {
         match end {
             RemoteEnd::Answered { .. } => {
                 self.env.estimates.served(name, now.since(sent_at));
+                if let Some(spec) = self.actions.get(name).map(|action| &action.spec) {
+                    let used = Used::of_run(spec.memory_mb, spec.concurrency, now.since(sent_at));
+                    self.env.usage.borrowed.entry(key.0.clone()).or_default().add(used);
+                }
                 self.answered(id);
             }
             RemoteEnd::Refused(refusal) => {

@@ -14,7 +14,7 @@ use crate::time::{MS, Micros, SECOND, Time};
 /// Limit on remembered intents of peers. They are kept for display and to detect duplicates.
 const MOST_HEARD: usize = 256;
 /// An engine call that takes longer is stuck.
-const STUCK_CALL_US: Micros = 10 * SECOND;
+pub(super) const STUCK_CALL_US: Micros = 10 * SECOND;
 
 /// An intent of a peer that this node heard of.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -81,7 +81,7 @@ impl Node {
     /// A waiting call waits only for vetoes that can come and would count. Gossip is slower than an urgent window.
     fn window_us(&self, kind: IntentKind, cause: Cause, has_askers: bool) -> Micros {
         match (cause, kind) {
-            (Cause::Demand, _) => 0,
+            (Cause::Demand | Cause::Limit, _) => 0,
             (Cause::Memory, _) if !has_askers && (!self.claims.is_empty() || self.live_peers() == 0) => 0,
             (Cause::Memory, IntentKind::Pause) => self.short_window_us(),
             (Cause::Memory, IntentKind::Remove) => self.cfg().urgent_window_us,

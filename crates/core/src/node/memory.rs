@@ -7,7 +7,7 @@ use super::Node;
 use crate::container::{Cause, Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::ActionId;
-use crate::output::{IntentKind, Room};
+use crate::output::{IntentKind, Output, Room};
 use crate::policy::KeepView;
 use crate::time::SECOND;
 
@@ -134,11 +134,12 @@ impl Node {
     pub(super) fn charge(&mut self, number: u64, charge_mb: u64) {
         let Some(container) = self.containers.get_mut(&number).filter(|c| c.charge_mb != charge_mb) else { return };
         self.memory_used_mb = self.memory_used_mb - container.charge_mb + charge_mb;
+        container.meter(self.now);
         container.charge_mb = charge_mb;
         self.record(|_| Fact::Charged { container: number, charge_mb });
     }
 
-    /// Brings `active` and `by_value` up to date with a container's state, intent and value.
+    /// Brings `active`, `by_value` and the quotas up to date with a container's state, intent and value.
     pub(super) fn index(&mut self, number: u64) {
         let paused = self.containers.get(&number).is_some_and(|c| c.state() == Lifecycle::Paused);
         let value = paused.then(|| self.keep_view(number)).flatten().map(|view| self.env.keep.value(&view));
@@ -152,6 +153,16 @@ impl Node {
         } else {
             self.active.insert(number);
         }
+        let name = container.action.clone();
+        self.recount(&name);
+    }
+
+    pub(super) fn report_usage(&mut self) {
+        let mut usage = std::mem::take(&mut self.env.usage);
+        for container in self.containers.values_mut() {
+            usage.actions.entry(container.action.clone()).or_default().add(std::mem::take(container.meter(self.now)));
+        }
+        self.emit(Output::Usage(Box::new(usage)));
     }
 
     /// A copy of the action came or went, here or at a peer. Own paused containers may be spare now, or the last.

@@ -13,6 +13,7 @@ use crate::input::RunEnd;
 use crate::mutations::{Mutation, on};
 use crate::output::{Attempt, Output, Refusal, Served};
 use crate::time::{MS, Micros, SECOND, Time};
+use crate::usage::Used;
 
 /// Times a body may fail to reach its container before the activation is given up.
 const MOST_NEVER_STARTED: u32 = 3;
@@ -111,6 +112,11 @@ impl Node {
             return self.turn_away(id, Refusal::QueueFull { retry_after_us, limit }, attempt);
         }
         if journaled {
+            // A blocking call is refused from its queue, which spares warm calls this look.
+            if let Some(refusal) = self.hopeless(action).filter(|_| !self.kept.contains_key(&id)) {
+                self.touch(&name);
+                return self.turn_away(id, refusal, attempt);
+            }
             self.keep_body(id, body_bytes);
         }
         self.counters.arrival += 1;
@@ -305,6 +311,12 @@ impl Node {
             return self.voided_run_finished(run, end);
         };
         let name = container.action.clone();
+        if let Some(ran) = container.runs().get(&run)
+            && let Some(holder) = ran.holder.0.clone()
+        {
+            let used = Used::of_run(container.memory_mb, container.slots, now.since(ran.started_at));
+            self.env.usage.lent.entry(holder).or_default().add(used);
+        }
         match end {
             RunEnd::Answered | RunEnd::Spoiled => {
                 let Some(ended) = container.end_run(run, now) else { return };

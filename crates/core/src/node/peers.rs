@@ -12,6 +12,7 @@ use crate::history::Fact;
 use crate::ids::{ActionHash, ActionId, Epoch, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::output::{Advert, Event, Fit, Room};
+use crate::placement::Profile;
 
 /// What is assumed of a listed action. The owner resumes its container only if no warm one is idle.
 const LISTED: Advert = Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 };
@@ -22,6 +23,7 @@ pub(super) struct Peer {
     pub(super) live: bool,
     pub(super) draining: bool,
     pub(super) room: Room,
+    pub(super) profile: Option<Arc<Profile>>,
     /// The action in each of its advert slots.
     slots: BTreeMap<usize, ActionHash>,
     /// The pages of its list that are not empty.
@@ -73,9 +75,16 @@ impl Node {
         match self.peers.get_mut(&name) {
             Some(peer) if peer.epoch > epoch && !on(Mutation::OldEpochBelieved) => return,
             Some(peer) if peer.epoch == epoch && peer.live => return,
-            Some(peer) if peer.epoch == epoch => peer.live = true,
+            Some(peer) if peer.epoch == epoch => {
+                peer.live = true;
+                if let Some(profile) = peer.profile.clone() {
+                    self.on_profile(&name, epoch, profile);
+                }
+            }
             Some(peer) => {
                 (peer.epoch, peer.live, peer.draining, peer.room) = (epoch, true, false, Room::default());
+                peer.profile = None;
+                self.quotas.on_silent(&name);
                 self.env.estimates.forget_peer(&name);
                 self.void_held_of(&name, epoch);
                 self.forget_containers_of(&name);
@@ -101,13 +110,28 @@ impl Node {
         peer.live = false;
         self.forget_containers_of(name);
         self.note(Event::PeerDown { peer: name.clone(), epoch });
+        if self.quotas.on_silent(name) {
+            self.record(|_| Fact::Suspects { peer: name.clone(), epoch });
+            self.members_changed();
+        }
         self.backlogs(|_| true).iter().for_each(|action| self.touch(action));
+    }
+
+    pub(super) fn on_peer_left(&mut self, name: &NodeId, epoch: Option<Epoch>, for_good: bool) {
+        let known = self.peers.get(name).filter(|peer| peer.live).map(|peer| peer.epoch);
+        if known.is_none() || known == epoch {
+            self.quotas.on_left(name, for_good);
+            known.into_iter().for_each(|epoch| self.on_peer_down(name, epoch));
+            self.members_changed();
+        }
     }
 
     pub(super) fn on_peer_facts(&mut self, name: &NodeId, epoch: Epoch, draining: bool, room: Room) {
         let Some(peer) = self.peers.get_mut(name).filter(|peer| peer.epoch == epoch) else { return };
-        peer.draining = draining;
         let before = std::mem::replace(&mut peer.room, room);
+        if std::mem::replace(&mut peer.draining, draining) != draining {
+            self.members_changed();
+        }
         if draining || self.activations.is_empty() {
             return;
         }

@@ -66,7 +66,7 @@ impl Node {
 
     /// A container's last run or awaited slot is gone.
     pub(super) fn became_idle(&mut self) {
-        if !self.claims.is_empty() {
+        if !self.claims.is_empty() || !self.outside_share.is_empty() {
             self.env.memory_moved = true;
         } else if let Some((_, rest_us)) = self.watermark() {
             self.arm_claims(self.now + rest_us);
@@ -112,9 +112,12 @@ impl Node {
         let paused = self.by_value.0.iter().filter_map(|(_, number)| Some((*number, self.containers.get(number)?)));
         let candidates = paused.filter(|(_, c)| self.usage(c) == Usage::Paused && self.may_take(c, cause));
         // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.
-        let is_claimed = |c: &Container| self.actions.get(&c.action).is_some_and(|action| action.claims > 0);
-        let unclaimed = candidates.clone().filter(|(_, container)| !is_claimed(container));
-        let behind = candidates.filter(|(n, c)| cause == Cause::Demand && is_claimed(c) && !pinned.contains(n));
+        // So does one that is kept warm.
+        let is_claimed = |n, c: &Container| {
+            self.actions.get(&c.action).is_some_and(|action| action.claims > 0) || self.is_kept_warm(n)
+        };
+        let unclaimed = candidates.clone().filter(|(number, container)| !is_claimed(*number, container));
+        let behind = candidates.filter(|(n, c)| cause == Cause::Demand && is_claimed(*n, c) && !pinned.contains(n));
         let (mut victims, mut freed_mb) = (Vec::new(), 0);
         for (number, container) in unclaimed.chain(behind) {
             victims.push(number);

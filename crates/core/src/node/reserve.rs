@@ -2,6 +2,7 @@
 //! containers and whom to try first. The owner's answer settles the rest.
 
 use super::acquire::{Supply, overdue_after};
+use super::peers::Peer;
 use super::requests::{OutRequest, OutReserve};
 use super::{Action, Activation, Node};
 use crate::cause::ColdCause;
@@ -62,7 +63,7 @@ impl Node {
         let rank = |(peer, advert): (&NodeId, Advert)| {
             let candidate = self.candidate(action, asker?, peer, advert).filter(pays)?;
             let promising = if candidate.ask == Ask::Probe { advert.free_bucket > 0 } else { advert.paused > 0 };
-            Some(((candidate.ask, !promising), candidate))
+            Some(((candidate.ask, !self.is_in_own_zone(peer), !promising), candidate))
         };
         let mut ranked: Vec<_> = self.owners(action).filter_map(rank).collect();
         let Some(best) = ranked.iter().map(|(rank, _)| *rank).min() else {
@@ -80,7 +81,13 @@ impl Node {
         let others =
             self.gossiped_owners(action.hash).filter(move |(peer, _)| lead.is_none_or(|lead| lead.owner != **peer));
         let all = others.chain(lead.map(|lead| (&lead.owner, lead.advert)));
-        all.filter(|(peer, _)| self.is_serving(peer))
+        all.filter(|(name, _)| {
+            self.peers.get(name).is_some_and(|peer| peer.live && !peer.draining && self.may_host(peer, action))
+        })
+    }
+
+    pub(super) fn runs_at_peers(&self, action: &Action) -> bool {
+        self.owners(action).any(|(_, advert)| advert.warm > 0 || advert.starting > 0)
     }
 
     /// The first activation in the queue that may still ask a peer.
@@ -136,16 +143,55 @@ impl Node {
         };
         // Most backlogs are short, and are settled without a look at every peer.
         candidate(&self.id, 0).filter(|_| failed.len() < MOST_STARTERS)?;
-        let waits_for_runs = self.claims_of(action).any(|claim| !claim.outlook.is_coming());
-        let own = if waits_for_runs { Fit::Busy } else { self.own_fit(action) };
+        // The peer would wait for the same permit.
+        if self.has_all_instances(action) || self.quotas.wanted_since(&action.spec.action).is_some() {
+            return None;
+        }
+        let waits =
+            self.claims_of(action).any(|claim| !claim.outlook.is_coming()) || self.is_held_back(&action.spec.action);
+        let own = if waits { Fit::Busy } else { self.own_fit(action) };
         // A busy peer can only offer a turn, which is for actions that run nowhere.
-        let runs = self.owners(action).any(|(_, advert)| advert.warm > 0 || advert.starting > 0);
-        let least = if runs { own.max(Fit::Busy) } else { own };
-        let fits = self.serving_peers().map(|(name, peer)| (peer.room.fit(action.spec.memory_mb), name));
-        let better = fits.filter(|(fit, name)| *fit > least && !failed.contains(*name));
-        let askable = better.filter(|(_, name)| self.may_ask(action, name, Ask::Start));
-        let (_, peer) = askable.max_by_key(|(fit, name)| (*fit, action.hash.weight(name)))?;
+        let least = if self.runs_at_peers(action) { own.max(Fit::Busy) } else { own };
+        let least = (
+            least > Fit::Busy,
+            if least > Fit::Busy { self.profile().preference(self.wishes(&action.spec)) } else { 0 },
+            least,
+        );
+        let ranks = self.serving_peers().map(|(name, peer)| (self.rank(peer, action), name, peer));
+        let better =
+            ranks.filter(|(rank, name, peer)| *rank > least && !failed.contains(*name) && self.may_host(peer, action));
+        let askable = better.filter(|(_, name, _)| self.may_ask(action, name, Ask::Start));
+        let (_, peer, _) = askable.max_by_key(|((has_room, preference, fit), name, peer)| {
+            let has_runtime = peer.profile.as_ref().is_none_or(|profile| profile.has_runtime(&action.spec));
+            (has_runtime, *has_room, *preference, self.is_in_own_zone(name), *fit, action.hash.weight(name))
+        })?;
         candidate(peer, self.env.estimates.rtt(peer))
+    }
+
+    /// Whether a new container would have room at the peer, how much the action then prefers it, and how well it would fit.
+    fn rank(&self, peer: &Peer, action: &Action) -> (bool, usize, Fit) {
+        let fit = peer.room.fit(action.spec.memory_mb);
+        let profile = peer.profile.as_ref().filter(|_| fit > Fit::Busy);
+        (fit > Fit::Busy, profile.map_or(0, |profile| profile.preference(self.wishes(&action.spec))), fit)
+    }
+
+    /// Whether the next container is left to a peer that suits the action better, and has not turned it down.
+    pub(super) fn prefers_peer(&self, action: &Action) -> bool {
+        if action.spec.constraints.prefer.is_empty() && !self.env.knows_dedicated {
+            return false;
+        }
+        let Some(last) = action.queue.values().next_back().and_then(|id| self.activations.get(id)) else {
+            return false;
+        };
+        let own = self.profile().preference(self.wishes(&action.spec));
+        let is_willing = |name: &NodeId| {
+            !last.failed_starters.contains(name)
+                && action.backoff.get(&(name.clone(), Ask::Start)).is_none_or(|until| *until <= self.now)
+                && !self.unanswered(action, name).any(|reserve| reserve.is_overdue(self.now))
+        };
+        let is_better = |peer| self.rank(peer, action).1 > own && self.may_host(peer, action);
+        last.failed_starters.len() < MOST_STARTERS
+            && self.serving_peers().any(|(name, peer)| is_better(peer) && is_willing(name))
     }
 
     /// A peer is left alone during its backoff, while an answer is overdue, and while the queue has a place in its line.
@@ -200,6 +246,9 @@ impl Node {
     pub(super) fn back_off(&mut self, reserve: &OutReserve, denial: Option<Denial>) {
         let (send, now, news_us) = (&reserve.send, self.now, self.cfg().news_within_us());
         let Some(action) = self.actions.get(&send.action).filter(|_| self.is_current(send)) else { return };
+        if denial == Some(Denial::AtLimit) && send.wait_us > 0 {
+            return;
+        }
         let patience_us = overdue_after(self.start_us(action));
         let asker = reserve.run.or_else(|| self.asker(action).map(|(id, _)| id));
         let mut waited_us = 0;

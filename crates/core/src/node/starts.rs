@@ -19,7 +19,7 @@ impl Node {
         let lately = |c: &&Container| self.is_stuck(c) && self.now.since(c.since) < STUCK_LATELY_US;
         let stuck = action.containers.iter().filter_map(|n| self.containers.get(n)).filter(lately);
         let rests = rests || stuck.count() >= MOST_STUCK;
-        !rests && !self.is_too_large(name) && !self.drains(name) && !self.is_unfit(name)
+        !rests && self.belongs_here(&action.spec) && !self.drains(name) && !self.is_unfit(name)
     }
 
     /// Whether the action needs more memory than all containers here may take.

@@ -26,6 +26,7 @@ mod reclaim;
 mod revisions;
 mod shares;
 mod starts;
+mod tenants;
 mod turns;
 mod view;
 
@@ -336,6 +337,7 @@ fn named(namespace: &str, name: &str, concurrency: u32) -> Arc<ActionSpec> {
         timeout_us: 60 * SECOND,
         idempotent: false,
         image: "image".into(),
+        constraints: Default::default(),
     })
 }
 

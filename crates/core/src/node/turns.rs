@@ -13,6 +13,7 @@ use crate::container::{Cause, Container, Lifecycle};
 use crate::ids::ActionId;
 use crate::mutations::{Mutation, on};
 use crate::output::IntentKind;
+use crate::quota::Limit;
 use crate::time::{Micros, Time};
 
 /// The memory of each action's busy containers.
@@ -20,6 +21,8 @@ use crate::time::{Micros, Time};
 pub(super) struct Holdings {
     actions: BTreeMap<ActionId, u64>,
     namespaces: BTreeMap<String, u64>,
+    /// Of the namespaces that have one.
+    weights: BTreeMap<String, u64>,
 }
 
 impl Holdings {
@@ -27,8 +30,10 @@ impl Holdings {
         self.actions.get(name).copied().unwrap_or(0)
     }
 
-    fn of_namespace(&self, name: &ActionId) -> u64 {
-        self.namespaces.get(name.namespace()).copied().unwrap_or(0)
+    /// What the action's namespace would hold with `more_mb`, divided by its weight.
+    fn share(&self, name: &ActionId, more_mb: u64) -> u64 {
+        let held_mb = self.namespaces.get(name.namespace()).copied().unwrap_or(0) + more_mb;
+        held_mb.saturating_mul(1 << 20) / self.weights.get(name.namespace()).map_or(1, |weight| *weight.max(&1))
     }
 
     fn add(&mut self, container: &Container) {
@@ -41,17 +46,19 @@ impl Holdings {
 
     /// Sorts claims into the order in which they are served.
     pub(super) fn place_of(&self, claim: &Claim) -> (u64, u64, u64, Time) {
-        (self.of_namespace(&claim.action), claim.turn, self.of_action(&claim.action), claim.asked_at)
+        (self.share(&claim.action, 0), claim.turn, self.of_action(&claim.action), claim.asked_at)
     }
 
     /// Whether a busy container has to give way to a claim at that time: at once if that evens the shares out, and at the
     /// end of its turn if they only swap and the claim's action has nothing.
     fn owes(&self, container: &Container, claim: &Claim, at: Time) -> bool {
         let between_actions = container.action.namespace() == claim.action.namespace();
-        let held = |name| if between_actions { self.of_action(name) } else { self.of_namespace(name) };
-        let (holder_mb, claimant_mb) = (held(&container.action), held(&claim.action));
-        let rotates = claimant_mb < holder_mb && self.of_action(&claim.action) == 0 && at >= container.turn_ends;
-        claimant_mb + claim.memory_mb < holder_mb || rotates
+        let held =
+            |name, more_mb| if between_actions { self.of_action(name) + more_mb } else { self.share(name, more_mb) };
+        let holder = held(&container.action, 0);
+        let rotates =
+            held(&claim.action, 0) < holder && self.of_action(&claim.action) == 0 && at >= container.turn_ends;
+        held(&claim.action, claim.memory_mb) < holder || rotates
     }
 }
 
@@ -59,6 +66,10 @@ impl Node {
     pub(super) fn holdings(&self) -> Holdings {
         let mut holdings = Holdings::default();
         self.busy().for_each(|(_, container)| holdings.add(container));
+        for name in self.active().map(|(_, container)| &container.action).chain(self.claims.iter().map(|c| &c.action)) {
+            let weight = self.quotas.limits(name.namespace()).and_then(|limits| limits.get(Limit::Weight));
+            holdings.weights.extend(weight.map(|weight| (name.namespace().to_owned(), weight)));
+        }
         holdings
     }
 
@@ -102,7 +113,8 @@ impl Node {
 
     /// Lets containers with several slots take calls again, if they began to give way in vain.
     pub(super) fn withdraw_turns(&mut self) {
-        let giving = self.active().filter(|(_, container)| container.gives_way() && !container.unused());
+        let is_for_claim = |c: &Container| c.intent.as_ref().is_some_and(|intent| intent.cause == Cause::Demand);
+        let giving = self.active().filter(|(_, container)| is_for_claim(container) && !container.unused());
         let in_vain = giving.filter(|(_, container)| self.owed_by(container, &self.holdings()).next().is_none());
         for number in in_vain.map(|(number, _)| number).collect::<Vec<_>>() {
             self.note_use(number);

@@ -37,25 +37,42 @@ impl Node {
 
     /// Grants free slots to peers that wait, in order of arrival, once no own activation does.
     pub(super) fn serve_waiting(&mut self, name: &ActionId) {
-        loop {
-            let Some(action) = self.actions.get(name) else { return };
-            if !action.queue.is_empty() {
-                return;
-            }
-            let Some(request) = action.waiting.values().next().cloned() else { return };
-            let Some(waiting) = self.waiting.get(&request) else { return };
-            if waiting.reserve.revision != action.spec.revision {
-                self.deny_waiting(&request, Denial::StaleRevision);
-            } else if !self.answers.is_open(&request) {
-                // The holder has closed the request or restarted, so it no longer expects a response.
-                self.deny_waiting(&request, Denial::StaleRequest);
-            } else if let Some(number) = self.grantable(name) {
-                let Some(waiting) = self.forget_waiting(&request) else { return };
-                self.grant(number, &waiting.reserve);
-            } else {
-                return;
+        while self.actions.get(name).is_some_and(|action| action.queue.is_empty()) && self.serve_first_in_line(name) {}
+    }
+
+    /// A peer that can't start a container of its own would starve behind the own queue, so the line gets every other slot.
+    pub(super) fn give_line_its_turn(&mut self, name: &ActionId) {
+        let is_contended =
+            |action: &Action| !action.queue.is_empty() && !action.waiting.is_empty() && self.is_capped(action);
+        if self.actions.get(name).is_some_and(is_contended)
+            && self.grantable(name).is_some()
+            && let Some(action) = self.actions.get_mut(name)
+        {
+            action.is_lines_turn = !action.is_lines_turn;
+            if action.is_lines_turn {
+                self.serve_first_in_line(name);
             }
         }
+    }
+
+    /// Returns false if the line is empty, or has to wait.
+    fn serve_first_in_line(&mut self, name: &ActionId) -> bool {
+        let Some(action) = self.actions.get(name) else { return false };
+        let Some(request) = action.waiting.values().next().cloned() else { return false };
+        let Some(waiting) = self.waiting.get(&request) else { return false };
+        if waiting.reserve.revision != action.spec.revision {
+            self.deny_waiting(&request, Denial::StaleRevision);
+        } else if !self.answers.is_open(&request) {
+            // The holder has closed the request or restarted, so it no longer expects a response.
+            self.deny_waiting(&request, Denial::StaleRequest);
+        } else if let Some(number) = self.grantable(name)
+            && let Some(waiting) = self.forget_waiting(&request)
+        {
+            self.grant(number, &waiting.reserve);
+        } else {
+            return false;
+        }
+        true
     }
 
     /// Claims a container for peers that requested a start and find no slot here.
@@ -70,6 +87,11 @@ impl Node {
     /// Whether a peer that asks for a start may expect the memory within its wait, or is owed a turn.
     pub(super) fn has_room_soon(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
+        // The peer is better off in the line of a container that exists.
+        let is_at_limit = self.is_held_back(name) && !self.expects_permit(name) && self.runs_at_peers(action);
+        if is_at_limit || self.has_all_instances(action) {
+            return false;
+        }
         match self.claims_of(action).next().map_or_else(|| self.outlook_for(action), |claim| claim.outlook) {
             Outlook::Coming(_) => true,
             Outlook::AfterRuns(wait_us) if wait_us <= self.cfg().longest_wait_us() => true,
@@ -90,9 +112,19 @@ impl Node {
     pub(super) fn wait_end(&mut self, request: &RequestId) {
         let Some(Waiting { reserve, .. }) = self.waiting.get(request) else { return };
         let name = reserve.action.clone();
+        // A peer that asks again keeps the permit wanted.
+        let awaits_permit = self.quotas.wanted_since(&name).is_some()
+            && self.actions.get(&name).is_some_and(|action| self.starves(action));
         let denial = match self.still_comes(&name) {
+            false if awaits_permit => Denial::AtLimit,
             true => Denial::StillComing,
-            false if reserve.start && self.actions.get(&name).is_some_and(|action| action.claims > 0) => Denial::NoRoom,
+            false
+                if reserve.start
+                    && self.actions.get(&name).is_some_and(|action| action.claims > 0 || self.is_held_back(&name)) =>
+            {
+                Denial::NoRoom
+            }
+            false if self.actions.get(&name).is_some_and(|action| self.is_capped(action)) => Denial::AtLimit,
             false => Denial::NoCapacity,
         };
         self.deny_waiting(request, denial);
@@ -146,7 +178,7 @@ impl Node {
         let resumes_soon = paused > 0 && self.memory_wait_us(action) <= self.start_us(action);
         let coming = supply.coming + if resumes_soon { paused } else { 0 };
         let beside = if supply.slots + coming > 0 { self.slots_sent_away(action, supply.service_us) } else { 0 };
-        waiting <= coming || supply.wait_us(waiting, coming + beside) <= self.start_us(action)
+        waiting <= coming || supply.wait_us(waiting, coming + beside) <= self.start_us(action) || self.is_capped(action)
     }
 
     /// Denies the peers for which a container of their own pays, the last in line first.
@@ -199,6 +231,7 @@ impl Node {
         let mut containers = action.containers.iter().filter_map(|n| self.containers.get(n));
         action.claims > 0
             || matches!(action.home, super::HomeStep::Asked { .. })
+            || self.expects_permit(name)
             || containers.any(|c| {
                 c.revision == action.spec.revision
                     && !c.intent.as_ref().is_some_and(|i| i.last_word)

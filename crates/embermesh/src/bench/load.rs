@@ -44,6 +44,16 @@ pub(super) fn client(address: Address) -> Rc<Client> {
     Rc::new(Client::new(address, usize::MAX, 1 << 20))
 }
 
+impl Measured {
+    /// Adds one of so many turns of equal length.
+    pub(super) fn add(&mut self, turn: Self, turns: u32) {
+        self.latencies.merge(&turn.latencies);
+        self.per_second += turn.per_second / f64::from(turns);
+        self.failed += turn.failed;
+        self.first_failure = self.first_failure.take().or(turn.first_failure);
+    }
+}
+
 impl Target {
     pub(super) async fn call(&self) -> Result<(), String> {
         let answer = self.client.post(&self.path, self.body.clone(), DEADLINE, Connecting::Once).await;
@@ -69,11 +79,7 @@ impl Load {
         for _ in 0..turns {
             for (call, total) in calls.iter().zip(&mut totals) {
                 warm_up.drive(call).await;
-                let measured = turn.drive(call).await;
-                total.latencies.merge(&measured.latencies);
-                total.per_second += measured.per_second / f64::from(turns);
-                total.failed += measured.failed;
-                total.first_failure = total.first_failure.take().or(measured.first_failure);
+                total.add(turn.drive(call).await, turns);
             }
         }
         totals

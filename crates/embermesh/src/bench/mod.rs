@@ -6,6 +6,7 @@ mod load;
 mod pressure;
 mod report;
 mod scenarios;
+mod tenants;
 
 use std::process::ExitCode;
 
@@ -49,6 +50,11 @@ fn mistake(target: &TargetArgs, args: &BenchArgs) -> Option<String> {
     }
     if args.nodes.is_some() || args.memory.is_some() {
         return Some("only `pressure` has a mesh of any size: leave out --nodes and --memory".to_owned());
+    }
+    if args.scenario == Scenario::Tenants && (args.functions.len() > 1 || !args.connections.is_empty()) {
+        return Some(
+            "`tenants` has loads of its own: leave out --connections, and give --functions one number".to_owned(),
+        );
     }
     let shapes_load = args.rate.is_some() || !args.connections.is_empty() || !args.functions.is_empty();
     (args.scenario == Scenario::Reuse && shapes_load).then(|| {

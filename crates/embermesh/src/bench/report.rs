@@ -40,6 +40,15 @@ pub(super) struct Row {
     per_second: Option<f64>,
     latency_us: Quantiles,
     limit: Option<Limit>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    flood: Option<Flood>,
+}
+
+/// The calls of another namespace during a row.
+#[derive(Debug, Serialize)]
+struct Flood {
+    served: u64,
+    refused: u64,
 }
 
 /// What a row can't exceed, and where that comes from.
@@ -48,6 +57,7 @@ pub(super) struct Row {
 pub(super) enum Limit {
     Rate { per_second: f64, of: &'static str },
     Latency { p50_us: f64, of: &'static str },
+    Tail { p99_us: f64, of: &'static str },
 }
 
 impl Row {
@@ -68,6 +78,10 @@ impl Row {
         Self { functions, connections, failed, first_failure, per_second, ..Self::of_calls(name, &latencies, limit) }
     }
 
+    pub(super) fn beside(self, flood: &Measured) -> Self {
+        Self { flood: Some(Flood { served: flood.latencies.len(), refused: flood.failed }), ..self }
+    }
+
     fn cells(&self) -> Vec<String> {
         let Quantiles { p50, p99, p999, .. } = self.latency_us;
         let limit = match self.limit {
@@ -75,6 +89,7 @@ impl Row {
                 format!("{:.0} % of {per_second:.0}/s ({of})", 100.0 * self.per_second.unwrap_or(0.0) / per_second)
             }
             Some(Limit::Latency { p50_us, of }) => format!("{:.2} × {} ({of})", p50 / p50_us, time(p50_us)),
+            Some(Limit::Tail { p99_us, of }) => format!("{:.2} × {} (p99 {of})", p99 / p99_us, time(p99_us)),
             None => String::new(),
         };
         let rate = self.per_second.map(|rate| format!("{rate:.0}")).unwrap_or_default();
@@ -94,7 +109,11 @@ impl Report {
                 row.first_failure.as_ref()?
             ))
         });
-        let notes = self.pool.iter().map(Pool::line).chain(failures);
+        let floods = self.rows.iter().filter_map(|row| {
+            let Flood { served, refused } = row.flood.as_ref()?;
+            Some(format!("\nthe flood of {}: {served} served, {refused} refused", row.name))
+        });
+        let notes = self.pool.iter().map(Pool::line).chain(floods).chain(failures);
         table(&headings, self.rows.iter().map(Row::cells)) + &notes.collect::<String>()
     }
 }

@@ -10,8 +10,8 @@ use tokio::process::Command;
 use tokio::time::Instant;
 
 use super::load::{BLOCKING, Load, Target, client};
-use super::pressure;
 use super::report::{Limit, Report, Row};
+use super::{pressure, tenants};
 use crate::cli::bench::{BenchArgs, Scenario};
 use crate::demo::steps::{cold_sample, warm_samples};
 use crate::local_mesh::{LocalMesh, LocalNode, Setup};
@@ -23,8 +23,10 @@ const TURN: Duration = Duration::from_millis(500);
 
 pub(super) async fn mesh_for(args: &BenchArgs) -> anyhow::Result<LocalMesh> {
     let scenario = args.scenario;
-    if scenario == Scenario::Pressure {
-        return LocalMesh::new(pressure::setup(args)).await;
+    match scenario {
+        Scenario::Pressure => return LocalMesh::new(pressure::setup(args)).await,
+        Scenario::Tenants => return LocalMesh::new(tenants::setup()).await,
+        _ => {}
     }
     let nodes = if matches!(scenario, Scenario::Lease | Scenario::Reuse) { 2 } else { 1 };
     // A built-in function uses far less memory than is booked for it.
@@ -51,6 +53,7 @@ pub(super) async fn run(mesh: &mut LocalMesh, args: &BenchArgs) -> anyhow::Resul
         Scenario::Lease => (0, &[1, 16], &[64]),
         Scenario::Reuse => return reuse(mesh).await.map(report),
         Scenario::Pressure => return pressure::run(mesh, args).await,
+        Scenario::Tenants => return Box::pin(tenants::run(mesh, args)).await,
     };
     let or = |given: &[u32], default: &[u32]| if given.is_empty() { default } else { given }.to_vec();
     let (mut functions, mut rows) = (Functions { owner: &mesh.nodes[0], wait_ms, containers: Vec::new() }, Vec::new());

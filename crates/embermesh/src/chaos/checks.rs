@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use embermesh_core::history::{FromRecords, INVARIANTS};
+use embermesh_core::quota::Limit;
 use embermesh_node::config::EngineKind;
 use embermesh_node::telemetry::history::{self, HistoryError, Judgement};
 use serde::Serialize;
@@ -166,6 +167,7 @@ impl Evidence {
             self.faults_were_made(),
             self.expectations(),
         ];
+        checks.extend(self.rate_is_held().into_iter().flatten());
         checks.extend(self.left_out());
         checks
     }
@@ -327,6 +329,43 @@ impl Evidence {
             violations.add(format!("{} calls were still open long after the traffic stopped", self.run.open_calls));
         }
         violations.check(format!("{} calls", self.requests.len()))
+    }
+
+    /// P3 and P4, if the scenario limits the rate. Calls at a node that was killed are forgotten with it.
+    fn rate_is_held(&self) -> Option<[Check; 2]> {
+        let most = *self.scenario.workload.limits.get(Limit::InvocationsPerMinute.name())?;
+        let mut passed = Violations::new("P3_calls_within_limits", "no minute has more than 105 % of the rate's limit");
+        let mut early = Violations::new("P4_no_throttle_below_limit", "no call is throttled below 90 % of that limit");
+        let was_killed = |r: &Request| {
+            self.faults.iter().any(|f| f.kind == Kind::Kill && f.nodes.contains(&r.node) && r.from_ms <= f.to_ms)
+        };
+        let is_throttled = |r: &&Request| r.said.starts_with("Too many requests in the last minute");
+        let served = |r: &&Request| matches!(r.outcome, Outcome::Answered | Outcome::Accepted) && !was_killed(r);
+        let served: Vec<_> = self.requests.iter().filter(served).collect();
+        let minute_from = |at: usize| {
+            let end_ms = served[at].from_ms + 60_000;
+            served[at..].iter().take_while(|r| r.from_ms < end_ms).filter(|r| r.to_ms < end_ms).count() as u64
+        };
+        let busiest = (0..served.len()).map(minute_from).max().unwrap_or(0);
+        let is_whole = !self
+            .faults
+            .iter()
+            .any(|fault| matches!(fault.kind, Kind::Partition | Kind::Stop | Kind::Loss | Kind::Delay));
+        if is_whole && busiest > most.saturating_add(most / 20) {
+            passed.add(format!("{busiest} calls in one minute; the limit is {most}"));
+        }
+        for request in self.requests.iter().filter(is_throttled) {
+            let before = |ms: u64| self.requests.partition_point(|other| other.from_ms <= ms);
+            let offered = (before(request.to_ms) - before(request.from_ms.saturating_sub(60_000 + SLACK_MS))) as u64;
+            if is_whole && offered < most - most / 10 {
+                early.add(format!("call {} was throttled after {offered} in its minute", request.n));
+            }
+        }
+        let (why_not, seen) = (
+            "a fault may have kept nodes from the namespace's home",
+            format!("at most {busiest} of {most} calls a minute"),
+        );
+        Some([passed, early].map(|violations| violations.unless(is_whole, why_not, seen.clone())))
     }
 
     /// Skipped calls mean that the mesh had less load than the scenario asked for.

@@ -116,7 +116,7 @@ async fn observe(
     let forming = Progress::new(Instant::now());
     forming.doing("starting the agents");
     testbed.start(mesh).await?;
-    traffic::prepare(mesh, &scenario.workload.actions).await?;
+    traffic::prepare(mesh, &scenario.workload).await?;
     drop(forming);
     let began = Instant::now();
     let progress = Progress::new(began);

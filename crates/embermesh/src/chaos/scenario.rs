@@ -1,5 +1,6 @@
 //! The scenario format: the mesh, the workload, the faults and the expectations of a run.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -48,6 +49,9 @@ pub struct Workload {
     pub rate: f64,
     /// The share of blocking calls. The others get a 202, and their records are fetched later.
     pub blocking: f64,
+    /// The limits of the calls' namespace, by their names in JSON.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub limits: BTreeMap<String, u64>,
     pub actions: Vec<Action>,
 }
 
@@ -62,6 +66,8 @@ pub struct Action {
     /// The action's relative frequency.
     #[serde(default = "one")]
     pub weight: u32,
+    /// Its most containers in the mesh.
+    pub instances: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
@@ -180,10 +186,17 @@ impl Default for MeshPlan {
 
 impl Default for Workload {
     fn default() -> Self {
-        let action = |name: &str, concurrency, ms, weight| Action { name: name.to_owned(), concurrency, ms, weight };
+        let action = |name: &str, concurrency, ms, weight| Action {
+            name: name.to_owned(),
+            concurrency,
+            ms,
+            weight,
+            instances: None,
+        };
         Self {
             rate: 30.0,
             blocking: 0.7,
+            limits: BTreeMap::new(),
             actions: vec![
                 action("quick", 1, [2, 20], 3),
                 action("shared", 4, [20, 100], 3),
@@ -237,6 +250,7 @@ impl Scenario {
             concurrent_grace = "2s"
             idle_timeout = "4s"
             drain_deadline = "5s"
+            permit_ttl = "3s"
             [gossip]
             interval = "100ms"
         };

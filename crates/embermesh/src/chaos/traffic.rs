@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::evidence::{Outcome, Record, Request};
-use super::scenario::{Action, Scenario};
+use super::scenario::{Action, Scenario, Workload};
 use crate::client::{Answer, Client, ClientError};
 use crate::harness::eventually;
 use crate::local_mesh::{LocalMesh, LocalNode};
@@ -144,12 +144,15 @@ impl Traffic {
 
 /// Registers the actions and waits until every node knows them. With Docker, each node must also answer a call.
 /// Otherwise a container fault could be due while the image is still being imported.
-pub(super) async fn prepare(mesh: &LocalMesh, actions: &[Action]) -> anyhow::Result<()> {
+pub(super) async fn prepare(mesh: &LocalMesh, Workload { limits, actions, .. }: &Workload) -> anyhow::Result<()> {
     let Some(first) = mesh.nodes.first() else { bail!("the mesh has no node") };
     for action in actions {
-        let limits = json!({"concurrency": action.concurrency, "memory": MEMORY_MB, "timeout": 60_000});
+        let limits = json!({"concurrency": action.concurrency, "memory": MEMORY_MB, "timeout": 60_000, "instances": action.instances});
         first.create_with(&action.name, "note", &limits).await?;
         mesh.await_action(&action.name).await?;
+    }
+    if !limits.is_empty() {
+        first.set_limits("_", &json!(limits)).await?;
     }
     let Some(action) = actions.first().filter(|_| mesh.docker) else { return Ok(()) };
     let path = format!("{}?blocking=true", path(&action.name));
@@ -391,7 +394,9 @@ mod tests {
         // With this flag in `Setup`, the mesh would need a real engine.
         mesh.docker = true;
         mesh.nodes[0].client = server.client(CALL_TIMEOUT);
-        prepare(&mesh, &Workload::default().actions[..1]).await.unwrap();
+        let mut workload = Workload::default();
+        workload.actions.truncate(1);
+        prepare(&mesh, &workload).await.unwrap();
         let calls = server.received().iter().filter(|request| request.line.starts_with("POST")).count();
         assert_eq!(calls, 3);
     }

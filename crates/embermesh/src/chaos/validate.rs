@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use embermesh_core::quota::Limit;
 use embermesh_node::config::{ByteSize, EngineKind};
 
 use super::scenario::{Action, Fault, Kind, Scenario, Span};
@@ -51,6 +52,10 @@ impl Scenario {
         demand(!work.actions.is_empty(), "`workload.actions` is empty: nothing would be called".to_owned());
         let names: BTreeSet<&str> = work.actions.iter().map(|a| a.name.as_str()).collect();
         demand(names.len() == work.actions.len(), "two `workload.actions` have the same name".to_owned());
+        let known = Limit::OF_NAMESPACES.map(Limit::name);
+        for name in work.limits.keys() {
+            demand(known.contains(&name.as_str()), format!("`workload.limits` has `{name}`: use {}", known.join(", ")));
+        }
         problems.extend(work.actions.iter().filter_map(action_problem));
         if let Err(why) = mesh.memory.parse::<ByteSize>() {
             problems.push(format!("`mesh.memory`: {why}"));
@@ -177,7 +182,7 @@ impl Scenario {
 }
 
 fn action_problem(action: &Action) -> Option<String> {
-    let Action { name, concurrency, ms: [least, most], weight } = action;
+    let Action { name, concurrency, ms: [least, most], weight, instances } = action;
     let plain = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
     let why = if !plain {
         "the name may contain only letters, digits, - and _".to_owned()
@@ -185,6 +190,8 @@ fn action_problem(action: &Action) -> Option<String> {
         format!("`concurrency` is {concurrency}: give 1 to 100")
     } else if least > most || *most > LONGEST_RUN_MS {
         format!("`ms` is [{least}, {most}]: give [from, to], up to {LONGEST_RUN_MS}")
+    } else if *instances == Some(0) {
+        "`instances` is 0: give 1 or more".to_owned()
     } else if *weight == 0 {
         "`weight` is 0: leave it out instead".to_owned()
     } else {

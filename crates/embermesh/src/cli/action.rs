@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use embermesh_types::quantity;
 
-use super::values::{self, ActionName};
+use super::values::{self, ActionName, OrNone};
 
 const CREATE_EXAMPLES: &str = "\
 FILE is source code, an executable, or builtin:NAME for an action that ships with Embermesh.
@@ -107,6 +107,18 @@ pub(crate) struct SettingsArgs {
     #[arg(short, long, value_name = "MS", value_parser = quantity::milliseconds)]
     pub(crate) timeout: Option<u64>,
 
+    /// Most containers in the whole mesh, or `none`
+    #[arg(long, value_name = "N", value_parser = values::count_or_none)]
+    pub(crate) instances: Option<OrNone<u64>>,
+    /// Keep so many containers in the mesh, started ahead and spread over its nodes
+    #[arg(long, value_name = "N", value_parser = values::count_or_none)]
+    pub(crate) min_warm: Option<OrNone<u64>>,
+    /// Run only on nodes with all these labels, such as gpu=a10; or `none`
+    #[arg(long, value_name = "LABEL,…", value_delimiter = ',', value_parser = values::label_or_none)]
+    pub(crate) require: Vec<OrNone<String>>,
+    /// Start on nodes with these labels while they have room; or `none`
+    #[arg(long, value_name = "LABEL,…", value_delimiter = ',', value_parser = values::label_or_none)]
+    pub(crate) prefer: Vec<OrNone<String>>,
     /// Make it a sequence: these actions run one after the other, each with the result of the one before
     #[arg(long, value_name = "ACTION,ACTION", value_delimiter = ',')]
     #[arg(conflicts_with_all = ["file", "kind", "image", "main", "param", "param_file", "env"])]

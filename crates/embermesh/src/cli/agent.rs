@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
+use embermesh_core::policy::Policies;
 use embermesh_node::config::{ByteSize, EngineKind};
+use embermesh_types::labels;
 use serde::Deserialize as _;
 
 use super::values;
@@ -53,11 +55,19 @@ pub(crate) struct AgentArgs {
     #[arg(long, value_parser = engine_kind(), ignore_case = true, value_name = "ENGINE")]
     pub(crate) engine: Option<EngineKind>,
 
-    /// Memory that containers may take together, e.g. 4GiB or 512MiB [default: three quarters
+    /// Memory that containers may take together, e.g. 4GiB; with 0 all calls run at peers
+    /// [default: three quarters
     /// of what the host's other agents leave]
     #[arg(long, value_name = "SIZE", value_parser = str::parse::<ByteSize>)]
     pub(crate) memory: Option<ByteSize>,
 
+    /// A label that actions may require or prefer, such as gpu=a10; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = labels::label, value_delimiter = ',')]
+    pub(crate) label: Vec<String>,
+    /// Keep this node, or a share of its memory, for the actions that ask for a label: gpu=a10,
+    /// namespace=shop, or concurrent:50% for those with a --concurrency above 1
+    #[arg(long, value_name = "LABEL[:SHARE]")]
+    pub(crate) dedicated: Option<String>,
     /// Threads that carry activations and messages [default: half of the host's cores; the other
     /// half is for the actions]
     #[arg(long, value_name = "N")]
@@ -104,6 +114,8 @@ pub(crate) struct AgentArgs {
     /// How log lines are written [default: text]
     #[arg(long, value_enum, ignore_case = true, value_name = "FORMAT")]
     pub(crate) log_format: Option<LogFormat>,
+    #[arg(skip)]
+    pub(crate) policies: Policies,
 }
 
 // The options that `init` and `join` share.

@@ -14,7 +14,7 @@ pub(crate) struct BenchArgs {
     #[arg(value_enum, ignore_case = true, default_value_t = Scenario::Noop)]
     pub(crate) scenario: Scenario,
 
-    /// How long each row is measured [default: 3s; for `pressure` 20s]
+    /// How long each row is measured [default: 3s; for `pressure` 20s, for `tenants` 5s]
     #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     pub(crate) duration: Option<Duration>,
 
@@ -60,4 +60,6 @@ pub(crate) enum Scenario {
     Reuse,
     /// 60 Python functions on three agents of 1 GiB, called with a skew at random nodes, 20 times a second
     Pressure,
+    /// A quiet namespace beside five floods of a limited one; warm calls with limits, and in 100 namespaces
+    Tenants,
 }

@@ -64,7 +64,11 @@ fn an_agent_without_options_leaves_all_of_them_to_its_configuration() {
         new_session,
         history,
         log_format,
+        label,
+        dedicated,
+        policies: _,
     } = agent;
+    assert!(label.is_empty() && dedicated.is_none());
     assert!(node_id.is_none() && data_dir.is_none() && mesh.is_none() && api.is_none() && join.is_empty());
     assert!(advertise.is_none() && engine.is_none() && memory.is_none() && config.is_none());
     assert!(history.is_none() && cluster.is_none() && !insecure && !until_stdin_closes && log_format.is_none());

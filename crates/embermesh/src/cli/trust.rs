@@ -32,6 +32,14 @@ impl EnrolCommand {
             Self::Restore(args) => &args.launch,
         }
     }
+
+    pub(crate) fn launch_mut(&mut self) -> &mut LaunchArgs {
+        match self {
+            Self::Init(args) => &mut args.launch,
+            Self::Join(args) => &mut args.launch,
+            Self::Restore(args) => &mut args.launch,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Args)]

@@ -10,7 +10,7 @@ use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser};
 use embermesh_node::config::address::{self, API_PORT, MESH_PORT};
 use embermesh_node::config::path;
 use embermesh_types::json::Json;
-use embermesh_types::quantity;
+use embermesh_types::{labels, quantity};
 
 /// `/NAMESPACE/NAME`, or a name in the user's own namespace, which is written `_`. NAME may be `PACKAGE/ACTION`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,6 +80,25 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         }
         long => Ok(long),
     }
+}
+
+/// A value, or the word `none`. Unlike `Option`, clap gives this name no meaning.
+pub(crate) type OrNone<T> = Option<T>;
+
+pub(crate) fn or_none<T>(text: &str, parse: fn(&str) -> Result<T, String>) -> Result<OrNone<T>, String> {
+    if text.trim().eq_ignore_ascii_case("none") { Ok(None) } else { parse(text).map(Some) }
+}
+
+pub(crate) fn count(text: &str) -> Result<u64, String> {
+    text.trim().replace('_', "").parse().map_err(|_| format!("`{text}` is no whole number: write e.g. 1000, or none"))
+}
+
+pub(crate) fn count_or_none(text: &str) -> Result<OrNone<u64>, String> {
+    or_none(text, count)
+}
+
+pub(crate) fn label_or_none(text: &str) -> Result<OrNone<String>, String> {
+    or_none(text, labels::label)
 }
 
 /// Parses a fraction from 0 to 1, or a percentage.

@@ -1,7 +1,7 @@
 //! `action create|update|get|list|delete`.
 
 use embermesh_types::action::KeyValue;
-use embermesh_types::annotations::{REQUIRE_AUTH, WEB_EXPORT};
+use embermesh_types::annotations::{PREFER_LABELS, REQUIRE_AUTH, REQUIRE_LABELS, WEB_EXPORT};
 use embermesh_types::json::Json;
 use embermesh_types::name::DEFAULT_PACKAGE;
 use hyper::{Method, StatusCode};
@@ -220,15 +220,19 @@ impl Change {
         if let Some(secret) = &settings.web_secure {
             metadata.set_web_secret(secret);
         }
+        metadata.set_labels(REQUIRE_LABELS, &settings.require);
+        metadata.set_labels(PREFER_LABELS, &settings.prefer);
         let components: Vec<_> = settings.sequence.iter().map(|c| format!("/{}/{}", c.namespace, c.name)).collect();
         let limits = [
-            ("concurrency", settings.concurrency.map(u64::from)),
-            ("memory", settings.memory),
-            ("timeout", settings.timeout),
+            ("concurrency", settings.concurrency.map(Value::from)),
+            ("memory", settings.memory.map(Value::from)),
+            ("timeout", settings.timeout.map(Value::from)),
+            ("instances", settings.instances.map(Value::from)),
+            ("minWarm", settings.min_warm.map(Value::from)),
         ];
         Ok(Self {
             exec: (!components.is_empty()).then(|| json!({ "kind": "sequence", "components": components })),
-            limits: limits.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.into()))).collect(),
+            limits: limits.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect(),
             metadata,
         })
     }
@@ -250,9 +254,15 @@ fn show(answer: &Answer, done: &str, settings: &SettingsArgs, output: &mut Outpu
     output.answer(&answer.body, || {
         format!("{done} action {}/{} ({}, version {})", action.namespace, action.name, action.kind(), action.version)
     })?;
-    let SettingsArgs { main, concurrency, memory, timeout, metadata, .. } = settings;
+    action.warnings.iter().for_each(|warning| output.remark(&format!("warning: {warning}")));
+    let SettingsArgs { main, concurrency, memory, timeout, instances, min_warm, require, prefer, metadata, .. } =
+        settings;
     let has_parameters = metadata.param_file.is_some() || !metadata.param.is_empty() || !metadata.env.is_empty();
-    let has_limits = concurrency.is_some() || memory.is_some() || timeout.is_some();
+    let has_limits = concurrency.is_some()
+        || memory.or(*timeout).is_some()
+        || instances.or(*min_warm).is_some()
+        || !require.is_empty()
+        || !prefer.is_empty();
     if action.kind() == "sequence" && (has_parameters || has_limits || main.is_some()) {
         output.remark("note: a sequence ignores parameters, --env, --main and limits: set them on its components");
     }
@@ -278,6 +288,8 @@ struct Action {
     annotations: Vec<KeyValue>,
     #[serde(default)]
     updated: u64,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -293,6 +305,9 @@ struct Limits {
     memory: u64,
     timeout: u64,
     concurrency: u32,
+    instances: Option<u64>,
+    #[serde(rename = "minWarm")]
+    min_warm: Option<u64>,
 }
 
 impl Action {
@@ -331,7 +346,8 @@ fn actions_table(actions: &[Action]) -> String {
 }
 
 fn action_details(action: &Action) -> String {
-    details([
+    let counts = [("instances", action.limits.instances), ("min-warm", action.limits.min_warm)];
+    let always = [
         ("action", format!("{}/{}", action.namespace, action.name)),
         ("version", action.version.clone()),
         ("kind", action.kind().to_owned()),
@@ -342,5 +358,6 @@ fn action_details(action: &Action) -> String {
         ("parameters", metadata::shown(&action.parameters)),
         ("annotations", metadata::shown(&action.annotations)),
         ("updated", utc(action.updated)),
-    ])
+    ];
+    details(always.into_iter().chain(counts.into_iter().filter_map(|(name, count)| Some((name, count?.to_string())))))
 }

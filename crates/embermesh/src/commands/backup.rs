@@ -1,4 +1,4 @@
-//! `export` and `import`: back up and restore the packages and actions of all namespaces through a running node's API.
+//! `export` and `import`: back up and restore the packages, actions and limits of all namespaces through a running node's API.
 
 mod file;
 
@@ -8,7 +8,7 @@ use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use embermesh_node::config::path;
-use embermesh_types::action::KeyValue;
+use embermesh_types::action::{Collection, KeyValue, Limits};
 use embermesh_types::json::Json;
 use embermesh_types::mesh_api::{Entities, EntityRef};
 use embermesh_types::name::EntityName;
@@ -18,7 +18,7 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 
 use super::error::HintOn as _;
-use super::{CommandError, Exit};
+use super::{CommandError, Exit, limits};
 use crate::cli::{ExportArgs, ImportArgs};
 use crate::client::{Client, ClientError, encoded};
 use crate::output::Output;
@@ -171,7 +171,7 @@ async fn restore(client: &Client, id: &EntityRef, body: Body, overwrite: bool) -
     }
 }
 
-/// The update that turns `present` into `wanted`. An update keeps the `main`, code and annotations that it omits.
+/// The update that turns `present` into `wanted`. An update keeps the `main`, code, limits and annotations that it omits.
 fn replacement(present: &Body, code_is_lost: bool, wanted: &Body) -> Body {
     let mut update = wanted.clone();
     if let Some(mut exec) = exec_of(wanted) {
@@ -180,6 +180,11 @@ fn replacement(present: &Body, code_is_lost: bool, wanted: &Body) -> Body {
             exec.entry("code".to_owned()).or_insert_with(|| Json::of(""));
         }
         update.insert("exec".to_owned(), Json::of(&exec));
+        let mut limits: Body = wanted.get("limits").and_then(Json::read).unwrap_or_default();
+        for name in [Limits::INSTANCES, Limits::MIN_WARM] {
+            limits.entry(name.to_owned()).or_insert_with(|| Json::of(&()));
+        }
+        update.insert("limits".to_owned(), Json::of(&limits));
     }
     if let Some(annotations) = present.get("annotations").and_then(Json::read::<Vec<KeyValue>>) {
         let keys: Vec<_> = annotations.into_iter().map(|annotation| annotation.key).collect();
@@ -221,6 +226,9 @@ fn content(body: &Body) -> Body {
 }
 
 fn path_of(id: &EntityRef) -> String {
+    if id.collection == Collection::Limits {
+        return limits::path(&id.namespace);
+    }
     let name: Vec<_> = id.name.split('/').map(encoded).collect();
     format!("/api/v1/namespaces/{}/{}s/{}", encoded(&id.namespace), id.collection.noun(), name.join("/"))
 }

@@ -105,7 +105,7 @@ pub(super) fn veto_list(vetoes: &[VetoView]) -> String {
 
 fn members_table(members: &[Member]) -> String {
     table(
-        &["NODE", "STATE", "MESH", "API", "VERSION", "MEMORY", "RTT", "EPOCH"],
+        &["NODE", "STATE", "MESH", "API", "VERSION", "MEMORY", "RTT", "EPOCH", "DEDICATED", "LABELS"],
         members.iter().map(|m| {
             vec![
                 if m.is_self { format!("{} (self)", m.node_id) } else { m.node_id.clone() },
@@ -116,6 +116,8 @@ fn members_table(members: &[Member]) -> String {
                 human_mb(m.memory_mb),
                 human_us(m.rtt_us),
                 m.epoch.to_string(),
+                or_dash(&m.dedicated),
+                or_dash(&m.labels.join(",")),
             ]
         }),
     )

@@ -69,6 +69,13 @@ impl Metadata {
         self.annotations.push(KeyValue::new(REQUIRE_AUTH, value));
     }
 
+    /// Without labels the annotation stays as it is, and `None` empties it.
+    pub(super) fn set_labels(&mut self, key: &str, given: &[Option<String>]) {
+        if !given.is_empty() {
+            self.annotations.push(KeyValue::new(key, Json::of(&Vec::from_iter(given.iter().flatten()))));
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.parameters.is_none() && self.annotations.is_empty()
     }

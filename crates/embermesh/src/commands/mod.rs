@@ -15,6 +15,7 @@ mod intent;
 mod invoke;
 mod key;
 mod kind;
+mod limits;
 mod mesh;
 mod metadata;
 mod node;
@@ -90,6 +91,8 @@ async fn dispatch(
         OperatorCommand::Release(args) => intent::release(&connect()?, &args, output).await,
         OperatorCommand::Security(command) => trust::run(&connect()?, command, output).await,
         OperatorCommand::Key(command) => key::run(&connect()?, command, output).await,
+        OperatorCommand::Limits(command) => limits::run(&connect()?, command, output).await,
+        OperatorCommand::Usage(args) => limits::usage(&connect()?, &args, output).await,
         OperatorCommand::Export(args) => backup::export(&connect()?, &args, output).await,
         OperatorCommand::Import(args) => backup::import(&connect()?, &args, output).await,
         OperatorCommand::Drain(args) => node::drain(&connect()?, &args, output).await,

@@ -65,6 +65,11 @@ impl LocalNode {
         Ok(())
     }
 
+    pub(crate) async fn set_limits(&self, namespace: &str, limits: &Value) -> anyhow::Result<()> {
+        self.client.post(&format!("/mesh/v1/limits/{namespace}"), &json!({"limits": limits})).await?;
+        Ok(())
+    }
+
     pub(crate) async fn delete(&self, name: &str) -> anyhow::Result<()> {
         let path = format!("/api/v1/namespaces/_/actions/{name}");
         self.client.send(Method::DELETE, &path, None::<&()>, DEADLINE).await?.ok()?;

@@ -8,6 +8,7 @@ use bollard::models::{ContainerCreateBody, HostConfig, HostConfigLogConfig, Moun
 use super::DockerEngineConfig;
 use super::flavour::Flavour;
 use super::labels::Owner;
+use crate::cgroup::cpu_shares;
 use crate::folder::{API_SOCKET, Folder};
 use crate::{ACTION_USER, ContainerSpec, Runtime};
 
@@ -20,9 +21,6 @@ const RELAYED_API_URL: &str = "http://127.0.0.1:3233";
 const PYTHON: &str = "/usr/bin/python3";
 const NODEJS: &str = "/usr/bin/node";
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// OpenWhisk's default memory maps to Docker's default CPU shares. Other sizes scale in proportion.
-const CPU_SHARES_PER_MB: u64 = 1024 / 256;
-const LEAST_CPU_SHARES: u64 = 2;
 
 /// The host user and group that run Embermesh runtimes and own the container's folder. An agent that isn't root can't
 /// change a folder's owner, so it uses its own ids.
@@ -128,7 +126,7 @@ fn limits(config: &DockerEngineConfig, flavour: Flavour, spec: &ContainerSpec) -
         memory: Some(memory),
         // Equal to `memory`, which disables swap.
         memory_swap: Some(memory),
-        cpu_shares: i64::try_from((spec.memory_mb * CPU_SHARES_PER_MB).max(LEAST_CPU_SHARES)).ok(),
+        cpu_shares: i64::try_from(cpu_shares(spec.memory_mb)).ok(),
         pids_limit: i64::try_from(config.max_processes).ok(),
         ulimits: Some(vec![ResourcesUlimits { name: Some("nofile".to_owned()), soft: Some(files), hard: Some(files) }]),
         cap_drop: Some(vec!["ALL".to_owned()]),

@@ -1,7 +1,8 @@
 //! Gives each container a cgroup directly below the agent's own.
 //!
 //! The memory controller is that of v1 or v2, whichever has it. The freezer is always that of v2, which most hosts
-//! mount beside v1. Processes that v1 has frozen can't be killed, so they could outlive their agent.
+//! mount beside v1. Processes that v1 has frozen can't be killed, so they could outlive their agent. The CPU
+//! controller is used where the agent may.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -14,10 +15,12 @@ use nix::sys::signal::Signal;
 use nix::unistd::{AccessFlags, access};
 
 use super::freeze::signal_all;
-use crate::cgroup::{MemoryController, Placement, Version, value_of, write};
+use crate::cgroup::{MemoryController, Placement, Version, cpu_shares, value_of, write};
 
 /// In v2, a cgroup whose children have a memory controller can't hold processes. The agent moves into this child.
 const AGENT: &str = "embermesh-agent";
+/// The highest `cpu.weight`. An ordinary process has 100.
+const MOST_WEIGHT: u64 = 10_000;
 /// How long a cgroup may take to freeze, or to empty.
 const DEADLINE: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_micros(100);
@@ -47,12 +50,14 @@ impl Cgroups {
         let memory = placement.memory().ok_or_else(|| io::Error::other("no cgroup hierarchy is mounted"))?;
         if memory.version == Version::V2 {
             enable_memory_below(&memory.folder)?;
+            enable_cpu_below(&memory.folder).ok();
         }
-        let freezer = placement.unified.filter(|folder| access(folder, AccessFlags::W_OK).is_ok());
+        let [freezer, cpu_v1] = [placement.unified, placement.cpu_v1]
+            .map(|folder| folder.filter(|folder| access(folder, AccessFlags::W_OK).is_ok()));
         let folder = File::open(containers_folder)?;
         let identity = folder.metadata()?;
         let prefix = format!("embermesh-{:x}-{:x}-", identity.dev(), identity.ino());
-        let own = Cgroup { memory, freezer };
+        let own = Cgroup { memory, freezer, cpu_v1 };
         for folder in own.folders() {
             for entry in fs::read_dir(folder)?.flatten() {
                 if entry.file_name().to_string_lossy().starts_with(&prefix) {
@@ -68,6 +73,7 @@ impl Cgroups {
         let cgroup = Cgroup {
             memory: MemoryController { folder: self.own.memory.folder.join(&name), version: self.own.memory.version },
             freezer: self.own.freezer.as_ref().map(|folder| folder.join(&name)),
+            cpu_v1: self.own.cpu_v1.as_ref().map(|folder| folder.join(&name)),
         };
         let made = cgroup.folders().try_for_each(|folder| {
             fs::create_dir(folder)
@@ -77,16 +83,23 @@ impl Cgroups {
             cgroup.remove().ok();
             return Err(error);
         }
+        let shares = cpu_shares(limit_mb);
+        // A v2 cgroup lacks the file where the controller is not delegated.
+        match &cgroup.cpu_v1 {
+            Some(folder) => write(&folder.join("cpu.shares"), shares).ok(),
+            None => write(&cgroup.memory.folder.join("cpu.weight"), (shares * 100 / 1024).clamp(1, MOST_WEIGHT)).ok(),
+        };
         Ok(cgroup)
     }
 }
 
-/// One container's cgroup, in one or two hierarchies.
+/// One container's cgroup, in up to three hierarchies.
 #[derive(Debug, Clone)]
 pub(super) struct Cgroup {
     pub(super) memory: MemoryController,
     /// The folder in the v2 hierarchy.
     freezer: Option<PathBuf>,
+    cpu_v1: Option<PathBuf>,
 }
 
 impl Cgroup {
@@ -127,7 +140,9 @@ impl Cgroup {
     }
 
     fn folders(&self) -> impl Iterator<Item = &PathBuf> {
-        [&self.memory.folder].into_iter().chain(self.freezer.iter().filter(|folder| **folder != self.memory.folder))
+        [&self.memory.folder]
+            .into_iter()
+            .chain(self.freezer.iter().chain(&self.cpu_v1).filter(|folder| **folder != self.memory.folder))
     }
 }
 
@@ -184,6 +199,12 @@ fn enable_memory_below(own: &Path) -> io::Result<()> {
     write(&own.join("cgroup.subtree_control"), "+memory")
 }
 
+/// All threads of the agent then compete as one with each container, so the agent gets the weight of many.
+fn enable_cpu_below(own: &Path) -> io::Result<()> {
+    write(&own.join("cgroup.subtree_control"), "+memory +cpu")?;
+    write(&own.join(AGENT).join("cpu.weight"), MOST_WEIGHT / 10)
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -202,7 +223,10 @@ mod tests {
         ] {
             fs::write(own.path().join(file), text).unwrap();
         }
-        let cgroups = Cgroups::below(Placement { memory_v1: None, unified: Some(own.path().to_owned()) }, own.path());
+        let cgroups = Cgroups::below(
+            Placement { cpu_v1: None, memory_v1: None, unified: Some(own.path().to_owned()) },
+            own.path(),
+        );
         (own, cgroups)
     }
 
@@ -215,7 +239,7 @@ mod tests {
     fn an_agent_alone_in_its_v2_cgroup_moves_to_a_leaf_and_enables_the_controller() {
         let pid = std::process::id().to_string();
         let (own, cgroups) = v2("cpu memory pids\n", &format!("{pid}\n"));
-        assert_eq!(changes(&own), [&pid, "+memory"]);
+        assert_eq!(changes(&own), [&pid, "+memory +cpu"]);
         assert_eq!(cgroups.unwrap().own.entrances(), [own.path().join("cgroup.procs")]);
     }
 
@@ -234,8 +258,12 @@ mod tests {
     #[test]
     fn only_the_cgroups_of_this_agents_earlier_incarnations_are_cleared() {
         let (own, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let open =
-            || Cgroups::below(Placement { memory_v1: Some(own.path().to_owned()), unified: None }, folder.path());
+        let open = || {
+            Cgroups::below(
+                Placement { cpu_v1: None, memory_v1: Some(own.path().to_owned()), unified: None },
+                folder.path(),
+            )
+        };
         let names = [format!("{}n1-1-1", open().unwrap().prefix), "embermesh-0-0-n1-1-1".to_owned()];
         names.iter().for_each(|name| fs::create_dir(own.path().join(name)).unwrap());
         let cgroups = open().unwrap();

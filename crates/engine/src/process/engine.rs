@@ -129,6 +129,10 @@ impl Engine for ProcessEngine {
         self.shared.interpreters.find(runtime).map(|_| ()).map_err(EngineError::Refused)
     }
 
+    fn offers(&self, runtime: Runtime) -> bool {
+        self.shared.interpreters.is_on_path(runtime)
+    }
+
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
         let (caller, started) = oneshot::channel();
         // Room for the code both as received and unpacked.

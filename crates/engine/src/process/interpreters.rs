@@ -71,6 +71,15 @@ impl Interpreters {
         }
     }
 
+    pub(super) fn is_on_path(&self, runtime: Runtime) -> bool {
+        let has = |lookup: &Lookup| lookup.family.candidates(&env::var_os("PATH").unwrap_or_default()).next().is_some();
+        match runtime {
+            Runtime::Python => has(&self.python),
+            Runtime::NodeJs => has(&self.nodejs),
+            other => self.find(other).is_ok(),
+        }
+    }
+
     /// The installed interpreters that code of `runtime` may start. ActionLoop code may be a script for either.
     pub(super) fn used_by(&self, runtime: Runtime) -> Vec<Interpreter> {
         match runtime {
@@ -129,14 +138,19 @@ impl Lookup {
 }
 
 impl Family {
+    fn candidates(&self, path: &std::ffi::OsStr) -> impl Iterator<Item = PathBuf> {
+        self.names
+            .iter()
+            .flat_map(|name| env::split_paths(path).map(move |folder| folder.join(name)))
+            .filter(|file| file.is_file())
+    }
+
     fn search(&self, path: &std::ffi::OsStr) -> Result<Interpreter, String> {
         let mut refused = Vec::new();
-        for name in self.names {
-            for candidate in env::split_paths(path).map(|folder| folder.join(name)).filter(|file| file.is_file()) {
-                match self.ask(&candidate) {
-                    Ok(found) => return Ok(found),
-                    Err(error) => refused.push(format!("{}: {error}", candidate.display())),
-                }
+        for candidate in self.candidates(path) {
+            match self.ask(&candidate) {
+                Ok(found) => return Ok(found),
+                Err(error) => refused.push(format!("{}: {error}", candidate.display())),
             }
         }
         let why = match refused.is_empty() {

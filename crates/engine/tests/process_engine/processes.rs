@@ -52,10 +52,11 @@ pub(crate) fn memory_limit(cgroup: &Path) -> Option<u64> {
     text?.trim().parse().ok()
 }
 
-/// Where the usual mounts would have a process's cgroups for memory and of v2.
+/// Where the usual mounts would have a process's cgroups for memory, for the processor and of v2.
 fn cgroups(process: &str) -> Vec<PathBuf> {
     let list = fs::read_to_string(format!("/proc/{process}/cgroup")).unwrap_or_default();
-    let mounts = [(":memory:", "/memory"), ("0::", "/unified"), ("0::", "")];
+    let mounts =
+        [(":memory:", "/memory"), (":cpu:", "/cpu"), (":cpu,cpuacct:", "/cpu"), ("0::", "/unified"), ("0::", "")];
     let folder = |(mark, mount): (&str, &str)| {
         let (_, path) = list.lines().find_map(|line| line.split_once(mark))?;
         Some(format!("/sys/fs/cgroup{mount}{path}").into())

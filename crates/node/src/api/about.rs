@@ -1,5 +1,6 @@
 //! The routes that describe the API, the namespaces and their limits.
 
+use embermesh_core::quota::{Limit, Limits};
 use embermesh_types::action::Kind;
 use http::StatusCode;
 use serde_json::{Map, Value, json};
@@ -10,8 +11,8 @@ use crate::actions::registry::MAX_SEQUENCE_ACTIONS;
 use crate::config::LimitsSection;
 
 const MEGABYTE: u64 = 1 << 20;
-/// Users are not throttled. OpenWhisk's clients expect a number all the same.
-const NO_THROTTLE: i32 = i32::MAX;
+/// Stands for no limit, where OpenWhisk's clients expect a number.
+const NO_THROTTLE: u64 = i32::MAX as u64;
 
 pub(super) async fn root(front: Shared, _request: Request) -> Answer {
     json(StatusCode::OK, &description(front.node.context.limits()))
@@ -33,8 +34,9 @@ pub(super) async fn namespaces(_front: Shared, request: Request) -> Answer {
     json(StatusCode::OK, &[&request.grant()?.namespace])
 }
 
-pub(super) async fn limits(front: Shared, _request: Request) -> Answer {
-    json(StatusCode::OK, &user_limits(front.node.context.limits()))
+pub(super) async fn limits(front: Shared, request: Request) -> Answer {
+    let own = front.node.actions.registry().limits_of(request.namespace()?);
+    json(StatusCode::OK, &user_limits(front.node.context.limits(), &own))
 }
 
 /// Durations are in milliseconds and sizes in bytes, as on this route in OpenWhisk.
@@ -85,21 +87,21 @@ fn runtimes() -> Value {
 }
 
 /// Memory and logs are in megabytes and times in milliseconds, as in an action's limits.
-fn user_limits(limits: &LimitsSection) -> Value {
+fn user_limits(limits: &LimitsSection, own: &Limits) -> Value {
+    let within = |limit, most: u64| own.get(limit).map_or(most, |own| own.min(most));
     json!({
         "allowedKinds": Kind::ALL,
-        "invocationsPerMinute": NO_THROTTLE,
-        "maxActionInstances": NO_THROTTLE,
-        "concurrentInvocations": NO_THROTTLE,
-        "maxActionInstances": NO_THROTTLE,
+        "invocationsPerMinute": within(Limit::InvocationsPerMinute, NO_THROTTLE),
+        "concurrentInvocations": within(Limit::ConcurrentInvocations, NO_THROTTLE),
+        "maxActionInstances": within(Limit::ConcurrentInvocations, NO_THROTTLE),
         "firesPerMinute": 0,
         "storeActivations": true,
         "minActionMemory": limits.memory_min_mb,
-        "maxActionMemory": limits.memory_max_mb,
+        "maxActionMemory": within(Limit::ActionMemory, limits.memory_max_mb),
         "minActionTimeout": 100,
-        "maxActionTimeout": timeout_max_ms(limits),
+        "maxActionTimeout": within(Limit::ActionTimeout, timeout_max_ms(limits)),
         "minActionConcurrency": 1,
-        "maxActionConcurrency": limits.concurrency_max,
+        "maxActionConcurrency": within(Limit::ActionConcurrency, limits.concurrency_max.into()),
         "minActionLogs": 0,
         "maxActionLogs": 10,
         "maxParameterSize": limits.payload_max.bytes(),
@@ -121,7 +123,7 @@ mod tests {
         assert_eq!(about["limits"]["max_action_memory"], 536_870_912);
         assert_eq!(about["limits"]["max_action_duration"], 300_000);
         assert_eq!(about["runtimes"]["nodejs"][0]["kind"], "nodejs:20");
-        let limits = user_limits(&limits);
+        let limits = user_limits(&limits, &Limits::default());
         assert_eq!(limits["maxActionMemory"], 512);
         assert_eq!(limits["allowedKinds"].as_array().map(Vec::len), Some(Kind::ALL.len()));
     }

@@ -16,6 +16,7 @@ use super::invoke::ACTIVATION_ID;
 use super::strangers::{Stranger, Strangers};
 use crate::security::api_keys::KeyKind;
 use crate::telemetry::metrics::security::ApiRefusals;
+use crate::tenants::Seat;
 
 /// Includes the wait for a turn.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,6 +39,7 @@ pub(super) struct Client {
     pub(super) stranger: Option<Stranger>,
     /// The first valid key that the client showed.
     pub(super) key: Option<KeyKind>,
+    pub(super) seat: Option<Seat>,
 }
 
 /// What a handler learns of its connection.
@@ -89,7 +91,7 @@ impl Acceptor {
             Connection::new(stream)
         };
         let peer = Peer { address: Some(from), has_tls };
-        Ok((connection, Client { is_remote, peer, stranger: Some(stranger), key: None }))
+        Ok((connection, Client { is_remote, peer, stranger: Some(stranger), key: None, seat: None }))
     }
 }
 

@@ -36,6 +36,7 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
         main: exec.main,
         // Set to the code's hash once the code is stored.
         code: None,
+        arch: None,
         skips_code_check: false,
         limits: LimitsChange {
             memory: limits.memory,
@@ -104,6 +105,7 @@ pub fn summary(entry: &ActionEntry) -> Action<'_> {
         parameters: None,
         annotations: annotations(entry),
         updated: entry.updated_ms,
+        warnings: Vec::new(),
     }
 }
 
@@ -121,6 +123,9 @@ pub struct Action<'a> {
     annotations: Vec<Annotation<'a>>,
     /// Unix time, milliseconds.
     updated: u64,
+    /// After a change: what the mesh can't do for the action.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]

@@ -58,10 +58,10 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
         Arc::make_mut(&mut entry).parameters = target.parameters().into_iter().cloned().collect();
     }
     if !with_code || entry.code_hash.is_none() {
-        return show(entry, None).await;
+        return show(entry, None, Vec::new()).await;
     }
     match front.node.actions.code(&entry).await {
-        Some(code) => show(entry, Some(code)).await,
+        Some(code) => show(entry, Some(code), Vec::new()).await,
         None => Err(ApiError::CodeUnavailable { namespace: entry.namespace.clone(), name: entry.name.clone() }),
     }
 }
@@ -85,7 +85,8 @@ pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
     Detached::new(async move {
         let _turn = turn;
         let entry = entities::put(front.clone(), request, change, code).await?;
-        show_changed(&front, entry, with_code).await
+        let warnings = front.node.actions.warnings(&entry);
+        show_changed(&front, entry, with_code, warnings).await
     })
     .await
 }
@@ -95,7 +96,7 @@ pub(super) async fn delete(front: Shared, request: Request) -> Answer {
     let (namespace, name) = (request.namespace()?.to_owned(), request.entity_name()?);
     let node = front.node.clone();
     let entry = Detached::new(async move { node.actions.delete_action(&namespace, &name).await }).await?;
-    show_changed(&front, entry, with_code).await
+    show_changed(&front, entry, with_code, Vec::new()).await
 }
 
 pub(super) async fn resolve(front: &Shared, namespace: &str, name: &str) -> Result<Target, ApiError> {
@@ -104,14 +105,18 @@ pub(super) async fn resolve(front: &Shared, namespace: &str, name: &str) -> Resu
 }
 
 /// The change has already succeeded, so unavailable code is omitted from the response and causes no error.
-async fn show_changed(front: &Shared, entry: Arc<ActionEntry>, with_code: bool) -> Answer {
+async fn show_changed(front: &Shared, entry: Arc<ActionEntry>, with_code: bool, warnings: Vec<String>) -> Answer {
     let code = if with_code { timeout(CODE_WAIT, front.node.actions.code(&entry)).await.ok().flatten() } else { None };
-    show(entry, code).await
+    show(entry, code, warnings).await
 }
 
-async fn show(entry: Arc<ActionEntry>, code: Option<Bytes>) -> Answer {
+async fn show(entry: Arc<ActionEntry>, code: Option<Bytes>, warnings: Vec<String>) -> Answer {
     let about_bytes = code.as_ref().map_or(0, Bytes::len) / 3 * 4 + 1024;
-    let write = move || json_sized(StatusCode::OK, &action_json::whole(&entry, code.as_deref()), about_bytes);
+    let write = move || {
+        let mut action = action_json::whole(&entry, code.as_deref());
+        action.warnings = warnings;
+        json_sized(StatusCode::OK, &action, about_bytes)
+    };
     apart_if(about_bytes >= LARGE_BYTES, write).await
 }
 

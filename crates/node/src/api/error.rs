@@ -5,6 +5,8 @@
 use std::time::Duration;
 
 use embermesh_core::NodeId;
+use embermesh_core::cause::Lack;
+use embermesh_core::quota::Limit;
 use embermesh_http::Response;
 use embermesh_store::{CodeError, StoreError};
 use embermesh_types::action::UnknownKind;
@@ -183,7 +185,11 @@ impl ApiError {
             }
             Self::Precondition { .. } => StatusCode::PRECONDITION_FAILED,
             Self::BodyLate { .. } => StatusCode::REQUEST_TIMEOUT,
-            Self::Invoke(InvokeError::QueueFull { .. }) => StatusCode::TOO_MANY_REQUESTS,
+            Self::Invoke(
+                InvokeError::QueueFull { .. }
+                | InvokeError::Throttled(_)
+                | InvokeError::NoCapacity { lack: Lack::Limit { .. }, .. },
+            ) => StatusCode::TOO_MANY_REQUESTS,
             Self::Invoke(
                 InvokeError::NoCapacity { .. }
                 | InvokeError::Draining
@@ -238,8 +244,12 @@ impl ApiError {
                 | Self::ForeignPage { .. }
                 | Self::ForeignHost { .. }
         );
-        if let Self::Access(error) = self {
-            error.complete(&mut response);
+        match self {
+            Self::Access(error) => error.complete(&mut response),
+            Self::Invoke(InvokeError::Throttled(refusal)) => {
+                response.close = refusal.throttle.limit == Limit::Connections
+            }
+            _ => {}
         }
         response
     }
@@ -260,6 +270,9 @@ impl ApiError {
         match self {
             Self::Invoke(InvokeError::QueueFull { retry_after, .. } | InvokeError::NoCapacity { retry_after, .. }) => {
                 Some(*retry_after)
+            }
+            Self::Invoke(InvokeError::Throttled(refusal)) => {
+                Some(Duration::from_micros(refusal.throttle.retry_after_us))
             }
             Self::Invoke(InvokeError::Draining) => Some(RETRY_AFTER_DRAIN),
             Self::UploadsBusy
@@ -284,7 +297,7 @@ fn action_status(error: &ActionError) -> StatusCode {
         ActionError::Registry(error) => registry_status(error),
         ActionError::Code(CodeError::TooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
         ActionError::Code(_) => StatusCode::INTERNAL_SERVER_ERROR,
-        ActionError::Unsupported(_) | ActionError::BadCode(_) => StatusCode::BAD_REQUEST,
+        ActionError::Unsupported(_) | ActionError::BadCode(_) | ActionError::FitsNoNode(_) => StatusCode::BAD_REQUEST,
         ActionError::GoingDown => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
@@ -306,6 +319,9 @@ fn registry_status(error: &RegistryError) -> StatusCode {
         | RegistryError::UnsupportedAnnotation { .. }
         | RegistryError::OutOfRange { .. }
         | RegistryError::UnsupportedLimit { .. }
+        | RegistryError::BadLimit { .. }
+        | RegistryError::OverLimit { .. }
+        | RegistryError::InstancesOverConcurrency { .. }
         | RegistryError::NotConcurrent { .. }
         | RegistryError::KindMissing
         | RegistryError::CodeMissing { .. }

@@ -35,6 +35,8 @@ pub(super) async fn readyz(front: Shared, request: Request) -> Answer {
     json(StatusCode::OK, &body)
 }
 
-pub(super) async fn metrics(front: Shared, _request: Request) -> Answer {
-    Ok(with_body(StatusCode::OK, PROMETHEUS, front.node.operations.render_metrics()))
+pub(super) async fn metrics(front: Shared, request: Request) -> Answer {
+    let (grant, operations) = (request.grant()?, &front.node.operations);
+    let usage = operations.usage_metrics((!grant.administers()).then_some(&grant.namespace));
+    Ok(with_body(StatusCode::OK, PROMETHEUS, operations.render_metrics() + &usage))
 }

@@ -12,14 +12,18 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::body::{self, Intake};
+use super::error::ApiError;
 use super::request::{Answer, JSON, Request, json, with_body};
 use super::room::Claim;
 use super::{Shared, actions, activations};
 use crate::invoke::invocation::{Call, Invoked, Wait};
+use crate::tenants::Ticket;
 
 pub(super) const ACTIVATION_ID: &str = "x-openwhisk-activation-id";
 /// The maximum and default wait of a blocking invocation.
 pub(super) const MAX_WAIT_MS: u64 = 60_000;
+/// A larger body is refused unread, at the price of its connection.
+const READ_FIRST_BYTES: u64 = 64 << 10;
 const PARAMETERS: &str = "the parameters";
 const ADVICE: &str = "that is `limits.payload_max` with room for base64; raise it, or pass large data by reference";
 
@@ -30,7 +34,19 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
     let wait_ms = query.milliseconds("timeout", 1..=MAX_WAIT_MS)?.unwrap_or(MAX_WAIT_MS);
 
     let intake = Intake::new(PARAMETERS, front.node.context.limits().json_bytes() as u64, ADVICE);
-    let mut claim = Claim::Open(&front.state.rooms);
+    let (ticket, mut claim) = match may_be_refused_unread(&front, &request) {
+        true => {
+            Box::pin(admit_unread(
+                &front,
+                request.namespace()?,
+                &request.entity_name()?,
+                request.announced_bytes(),
+                intake.max_bytes,
+            ))
+            .await?
+        }
+        false => (None, Claim::Open(&front.state.rooms)),
+    };
     let params = request.read_into(&intake, &mut claim).await?;
     let room = claim.into_room(params.len());
     let call = Call {
@@ -42,7 +58,7 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
     };
     let wait = if blocking { Wait::For(Duration::from_millis(wait_ms)) } else { Wait::No };
     let target = actions::resolve(&front, &call.namespace, &call.name).await?;
-    match front.node.invoker.run_call(target, call, wait, room).await? {
+    match front.node.invoker.run_call(target, call, wait, room, ticket).await? {
         Invoked::Ended(mut record) => {
             if !only_result && record.name.contains('/') {
                 activations::strip_package(&mut Arc::make_mut(&mut record).name);
@@ -53,8 +69,32 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
     }
 }
 
+pub(super) fn may_be_refused_unread(front: &Shared, request: &Request) -> bool {
+    front.node.actions.tenants().has_any() && request.announced_bytes().is_none_or(|bytes| bytes >= READ_FIRST_BYTES)
+}
+
+/// Admits a call by the announced size of its body, and says how that body gets room.
+pub(super) async fn admit_unread<'f>(
+    front: &'f Shared,
+    namespace: &str,
+    name: &str,
+    bytes: Option<u64>,
+    max_bytes: u64,
+) -> Result<(Option<Ticket>, Claim<'f>), ApiError> {
+    let open = Claim::Open(&front.state.rooms);
+    Ok(match (front.node.actions.tenants().get(namespace), bytes) {
+        (Some(tenant), Some(bytes)) if bytes <= max_bytes => {
+            (Some(front.node.invoker.admit(tenant, name, bytes).await?), open)
+        }
+        (Some(tenant), None) => {
+            (None, tenant.body_turns().map_or(open, |turns| Claim::InTurn(&front.state.rooms, turns)))
+        }
+        _ => (None, open),
+    })
+}
+
 /// No body means no parameters.
-fn parameters(body: Bytes) -> Result<Bytes, super::error::ApiError> {
+fn parameters(body: Bytes) -> Result<Bytes, ApiError> {
     if body.trim_ascii_start().is_empty() {
         return Ok(Bytes::from_static(b"{}"));
     }

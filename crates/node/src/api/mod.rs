@@ -13,6 +13,7 @@
 //! | `unsupported` | triggers, rules and the API gateway, refused by name |
 //! | `activations`, `unanswered` | records of the whole mesh; which nodes did not answer |
 //! | `about` | namespaces, limits and the API's description |
+//! | `tenants` | the limits of namespaces, and who used what |
 //! | `trust` | tokens, issuers, ejection and rotation |
 //! | `mesh`, `nodes`, `events` | mesh state, operator commands and the event stream |
 //! | `faults` | fault injection |
@@ -72,6 +73,7 @@ mod room;
 mod router;
 mod server;
 mod strangers;
+mod tenants;
 mod trust;
 mod unanswered;
 mod unsupported;
@@ -141,6 +143,7 @@ struct Front {
     node: Backend,
     state: ApiState,
     uploads: Arc<Semaphore>,
+    surveys: tokio::sync::Mutex<()>,
 }
 
 type Shared = Arc<Front>;
@@ -153,7 +156,12 @@ impl Front {
             }
             None => ApiState::new(local_pages_only).with_names(&node.context.config().listen.names),
         };
-        Self { state: state.with_rooms(node.rooms.clone()), node, uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)) }
+        Self {
+            state: state.with_rooms(node.rooms.clone()).with_tenants(node.actions.tenants().clone()),
+            node,
+            uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)),
+            surveys: Default::default(),
+        }
     }
 }
 
@@ -201,6 +209,12 @@ fn mesh_routes() -> Vec<Route<Front>> {
         route(GET, "/mesh/v1/keys", Administer, keys::list),
         route(POST, "/mesh/v1/keys", Administer, keys::create),
         route(DELETE, "/mesh/v1/keys/{id}", Administer, keys::revoke),
+        route(GET, "/mesh/v1/limits", Administer, tenants::list),
+        route(GET, "/mesh/v1/limits/{namespace}", AnyKey, tenants::get),
+        route(PUT, "/mesh/v1/limits/{namespace}", Administer, tenants::set),
+        route(POST, "/mesh/v1/limits/{namespace}", Administer, tenants::set),
+        route(GET, "/mesh/v1/limits/{namespace}/use", AnyKey, tenants::in_use),
+        route(GET, "/mesh/v1/usage", AnyKey, tenants::usage),
         route(GET, "/ca.pem", Public, keys::ca),
         route(PROBE, "/livez", Public, health::livez),
         route(PROBE, "/readyz", Public, health::readyz),

@@ -23,7 +23,9 @@ use super::content;
 use super::error::ApiError;
 use super::query::Query;
 use super::room::{Claim, Rooms};
+use crate::invoke::invocation::InvokeError;
 use crate::security::api_keys::Caller;
+use crate::tenants::{Seat, Tenants};
 
 /// A handler's result.
 pub(super) type Answer = Result<Response, ApiError>;
@@ -32,7 +34,6 @@ const MAX_REQUEST_ID_BYTES: usize = 128;
 pub(super) const JSON: &str = "application/json";
 
 /// The state shared by all requests.
-#[derive(Debug)]
 pub(super) struct ApiState {
     /// The random prefix of generated transaction ids.
     run: u64,
@@ -46,6 +47,7 @@ pub(super) struct ApiState {
     /// `None` in an open mesh.
     pub(super) guard: Option<Guard>,
     pub(super) rooms: Arc<Rooms>,
+    tenants: Option<Arc<Tenants>>,
 }
 
 /// A request with decoded path parameters and an unread body.
@@ -100,11 +102,44 @@ impl ApiState {
         let (_, run) = Uuid::new_v4().as_u64_pair();
         let closing = CancellationToken::new();
         let rooms = Arc::new(Rooms::beside_queue(u64::MAX));
-        Self { run, calls: AtomicU64::new(0), local_pages_only, names: Vec::new(), closing, guard: None, rooms }
+        Self {
+            run,
+            calls: AtomicU64::new(0),
+            local_pages_only,
+            names: Vec::new(),
+            closing,
+            guard: None,
+            rooms,
+            tenants: None,
+        }
     }
 
     pub(super) fn with_rooms(self, rooms: Arc<Rooms>) -> Self {
         Self { rooms, ..self }
+    }
+
+    pub(super) fn with_tenants(self, tenants: Arc<Tenants>) -> Self {
+        Self { tenants: Some(tenants), ..self }
+    }
+
+    pub(super) fn has_tenants(&self) -> bool {
+        self.tenants.as_ref().is_some_and(|tenants| tenants.has_any())
+    }
+
+    /// Counts a connection for a namespace.
+    pub(super) fn seat(&self, namespace: &str, seat: &mut Option<Seat>) -> Result<(), ApiError> {
+        let Some(tenants) = &self.tenants else { return Ok(()) };
+        if !seat.as_ref().is_some_and(|seat| seat.is_of(namespace)) {
+            *seat = tenants.get(namespace).map(|tenant| tenant.seat()).transpose().map_err(InvokeError::from)?;
+        }
+        Ok(())
+    }
+
+    /// Holds back the answer to a namespace that is refused again and again.
+    pub(super) async fn pace(&self, error: &ApiError) {
+        if let (Some(tenants), ApiError::Invoke(InvokeError::Throttled(refusal))) = (&self.tenants, error) {
+            tenants.pace_refusal(&refusal.namespace).await;
+        }
     }
 
     pub(super) fn with_names(self, names: &[String]) -> Self {

@@ -30,7 +30,12 @@ pub(super) enum Claim<'r> {
     /// The route has a bound of its own.
     Needless,
     Open(&'r Rooms),
-    Taken(OwnedSemaphorePermit),
+    /// A limit on bytes can't count a body of unknown size before it is read, so a namespace's large ones are read in turn.
+    InTurn(&'r Rooms, Arc<Semaphore>),
+    Taken {
+        room: OwnedSemaphorePermit,
+        _turn: Option<OwnedSemaphorePermit>,
+    },
 }
 
 impl Rooms {
@@ -57,21 +62,25 @@ async fn take(room: &Arc<Semaphore>, bytes: u64, patience: Duration) -> Option<O
 impl Claim<'_> {
     /// How many of `max_bytes` may be read without [`Claim::take`].
     pub(super) fn allows(&self, max_bytes: u64) -> u64 {
-        if matches!(self, Self::Open(_)) { max_bytes.min(FREE_BYTES) } else { max_bytes }
+        if matches!(self, Self::Open(_) | Self::InTurn(..)) { max_bytes.min(FREE_BYTES) } else { max_bytes }
     }
 
     /// Waits for room, once. `bytes` has to cover all that the body may become. A body that is larger than the room has it alone.
     pub(super) async fn take(&mut self, bytes: u64) -> Result<(), ApiError> {
-        if let Self::Open(rooms) = *self {
-            let room = take(&rooms.calls, bytes.min(rooms.call_bytes), REQUEST_PATIENCE).await;
-            *self = Self::Taken(room.ok_or(ApiError::NoRoom { room_bytes: rooms.call_bytes })?);
-        }
+        let (Self::Open(rooms) | Self::InTurn(rooms, _)) = *self else { return Ok(()) };
+        let no_room = || ApiError::NoRoom { room_bytes: rooms.call_bytes };
+        let _turn = match self {
+            Self::InTurn(_, turns) => Some(take(turns, 1, REQUEST_PATIENCE).await.ok_or_else(no_room)?),
+            _ => None,
+        };
+        let room = take(&rooms.calls, bytes.min(rooms.call_bytes), REQUEST_PATIENCE).await.ok_or_else(no_room)?;
+        *self = Self::Taken { room, _turn };
         Ok(())
     }
 
     /// The room for a call with parameters of `bytes`. Gives back what a body of unknown length has not needed.
     pub(super) fn into_room(self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let Self::Taken(mut room) = self else { return None };
+        let Self::Taken { mut room, .. } = self else { return None };
         room.split(bytes.min(room.num_permits()))
     }
 }
@@ -91,6 +100,15 @@ mod tests {
         assert!(chunked.take(100).await.is_ok() && next.take(1).await.is_err());
         let _room = chunked.into_room(10);
         assert!(next.take(21).await.is_err() && next.take(20).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_limited_namespace_has_room_for_one_body_of_unknown_size_at_a_time() {
+        let (rooms, turns) = (Rooms::beside_queue(80), Arc::new(Semaphore::new(1)));
+        let [mut first, mut next] = [(); 2].map(|()| Claim::InTurn(&rooms, turns.clone()));
+        assert!(first.take(10).await.is_ok() && next.take(10).await.is_err());
+        let _room = first.into_room(10);
+        assert!(next.take(10).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]

@@ -105,7 +105,13 @@ impl<S: AsRef<ApiState>> Router<S> {
         if let (Some(guard), Err(ApiError::Access(error))) = (&self.state().guard, &answer) {
             error.count(&guard.refusals);
         }
-        let mut response = answer.unwrap_or_else(|error| refusal(&error, &transaction));
+        let mut response = match answer {
+            Ok(response) => response,
+            Err(error) => {
+                Box::pin(self.state().pace(&error)).await;
+                refusal(&error, &transaction)
+            }
+        };
         match (&self.state().guard, key, client.key) {
             (Some(guard), Some(key), _) => response.body = guard.until_revoked(key, response.body),
             (Some(guard), None, Some(KeyKind::User(id))) => response.close |= guard.authenticator.is_revoked(id),
@@ -141,9 +147,17 @@ impl<S: AsRef<ApiState>> Router<S> {
             user.refund();
             client.key = caller.as_ref().map(|caller| caller.kind);
         }
+        // An administrator's connection counts only for calls, so that no namespace can lock its operator out.
+        let has_tenants = self.state().has_tenants();
+        if has_tenants && let Some(user) = caller.as_ref().filter(|caller| !caller.grant.administers()) {
+            self.state().seat(&user.grant.namespace, &mut client.seat)?;
+        }
         let (route, path) = self.find(&http)?;
         let request = Request::new(http, path, transaction, caller, client.peer);
         route.access.check(&request)?;
+        if has_tenants && route.access == Access::Invoke {
+            self.state().seat(request.namespace()?, &mut client.seat)?;
+        }
         if matches!(*request.method(), Method::PUT | Method::DELETE)
             && !route.is_cross_site
             && request.headers().get("if-match").is_some_and(|tags| tags != b"*")

@@ -16,7 +16,7 @@ use http::{HeaderMap, Method, StatusCode};
 use super::access::AccessError;
 use super::body::Intake;
 use super::error::ApiError;
-use super::invoke::{MAX_WAIT_MS, of_activation};
+use super::invoke::{MAX_WAIT_MS, admit_unread, may_be_refused_unread, of_activation};
 use super::media_type::MediaType;
 use super::request::{Answer, Request, empty};
 use super::room::Claim;
@@ -58,7 +58,13 @@ pub(super) async fn serve(front: Shared, mut request: Request) -> Answer {
         Ok((url, target)) => (run(&front, &mut request, url, target).await, true),
         Err(error) => (Err(error), true),
     };
-    let mut response = answer.unwrap_or_else(|error| refusal(&error, request.transaction()));
+    let mut response = match answer {
+        Ok(response) => response,
+        Err(error) => {
+            Box::pin(front.state.pace(&error)).await;
+            refusal(&error, request.transaction())
+        }
+    };
     let headers = &mut response.headers;
     if default_cors {
         add_cors(headers, request.headers());
@@ -112,7 +118,10 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
     let limits = front.node.context.limits();
     let max_bytes =
         if class == Class::Json && !is_raw { limits.json_bytes() as u64 } else { limits.payload_max.bytes() };
-    let mut claim = Claim::Open(&front.state.rooms);
+    let (ticket, mut claim) = match may_be_refused_unread(front, request) {
+        true => Box::pin(admit_unread(front, &url.namespace, &url.name, request.announced_bytes(), max_bytes)).await?,
+        false => (None, Claim::Open(&front.state.rooms)),
+    };
     let body = match headers_only {
         true => Bytes::new(),
         false => read_body(max_bytes, request, &mut headers, in_base64, &mut claim).await?,
@@ -148,7 +157,7 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
     };
     let wait_ms = if target.action.limits.timeout <= MAX_WAIT_MS { WAIT_FOR_TIMEOUT_MS } else { MAX_WAIT_MS };
     let wait = Wait::For(Duration::from_millis(wait_ms));
-    let (response, activation_id) = match front.node.invoker.run_call(target, call, wait, room).await? {
+    let (response, activation_id) = match front.node.invoker.run_call(target, call, wait, room, ticket).await? {
         Invoked::Ended(record) => {
             let translate = || response::of(&record.response, url.extension, request);
             (aside_if_large(record.response.result_bytes(), translate), record.activation_id.clone())

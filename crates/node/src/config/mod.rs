@@ -60,6 +60,11 @@ pub struct NodeSection {
     pub cluster: String,
     /// The zone that this node advertises to its peers. Default empty.
     pub zone: String,
+    /// Labels such as `gpu=a10`, which actions may require or prefer. Default none.
+    #[serde(deserialize_with = "values::labels")]
+    pub labels: Vec<String>,
+    /// `LABEL` or `LABEL:50%`: only actions that ask for the label run here, or in that share of the memory. Default none.
+    pub dedicated: String,
     /// Threads that carry activations and messages. Default: half of the host's cores
     /// ([`NodeSection::threads_or_share`]).
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -217,6 +222,9 @@ pub struct ProtocolSection {
     /// The longest an activation waits for memory before it is refused. Default `10s`.
     #[serde(with = "values::duration")]
     pub max_memory_wait: Duration,
+    /// A node's permits within limits lapse this long after their last renewal. Default `10s`.
+    #[serde(with = "values::duration")]
+    pub permit_ttl: Duration,
     /// How long a drain waits for runs to end. Default `30s`.
     #[serde(with = "values::duration")]
     pub drain_deadline: Duration,
@@ -347,6 +355,8 @@ impl Default for NodeSection {
             data_dir: PathBuf::new(),
             cluster: "embermesh".to_owned(),
             zone: String::new(),
+            labels: Vec::new(),
+            dedicated: String::new(),
             threads: None,
             history: None,
         }
@@ -412,6 +422,7 @@ impl Default for ProtocolSection {
             queue_bytes: ByteSize::mib(256),
             wait: Duration::from_secs(1),
             max_memory_wait: Duration::from_secs(10),
+            permit_ttl: Duration::from_secs(10),
             drain_deadline: Duration::from_secs(30),
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use embermesh_gossip::{INTERVALS, MAX_SEEDS};
 use embermesh_store::MAX_CODE_BYTES;
+use embermesh_types::labels;
 use embermesh_types::payload::MAX_SETTING_BYTES;
 
 use super::address::{self, MESH_PORT};
@@ -18,6 +19,7 @@ pub(super) const NAME_MAX: usize = 32;
 const API_NAMES_MAX: usize = 16;
 /// More than the core count of any host.
 const THREADS_MAX: usize = 1024;
+const LABELS_MAX_BYTES: usize = 500;
 /// OpenWhisk's minimum action timeout.
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// Leases do not work with more clock drift than this.
@@ -49,8 +51,8 @@ impl NodeConfig {
         problems.of_limits(&self.limits);
         let memory = self.engine.memory_or_share();
         let least = ByteSize::mib(self.limits.memory_min_mb);
-        problems.unless(memory >= least, || {
-            format!("engine.memory {memory} is less than one container needs ({least}): give at least that")
+        problems.unless(memory >= least || self.engine.memory == Some(ByteSize(0)), || {
+            format!("engine.memory {memory} is less than one container needs ({least}): give at least that, or 0 for a front door")
         });
         problems.at_least("engine.parallel_starts", u64::from(self.engine.parallel_starts), 1);
         problems.of_docker(&self.docker);
@@ -113,6 +115,10 @@ impl Problems {
         if !node.zone.is_empty() {
             self.name("node.zone", &node.zone);
         }
+        let label_bytes: usize = node.labels.iter().map(|label| label.len() + 3).sum();
+        self.unless(label_bytes <= LABELS_MAX_BYTES, || format!("node.labels take {label_bytes} bytes, and gossip has room for {LABELS_MAX_BYTES}: give fewer or shorter ones"));
+        let mistake = labels::dedication(&node.dedicated).err().filter(|_| !node.dedicated.is_empty());
+        self.0.extend(mistake.map(|why| format!("node.dedicated: {why}")));
         self.unless(!node.data_dir.as_os_str().is_empty(), || {
             "node.data_dir is missing: give a folder with --data-dir (it is created)".to_owned()
         });
@@ -182,6 +188,9 @@ impl Problems {
         }
         self.unless(p.ttl > p.margin, || {
             format!("protocol.ttl {:?} leaves nothing after protocol.margin {:?}: raise ttl", p.ttl, p.margin)
+        });
+        self.unless(p.permit_ttl >= Duration::from_secs(1), || {
+            format!("protocol.permit_ttl {:?} leaves no time for a renewal: give at least 1s", p.permit_ttl)
         });
         self.of_clock(p);
         self.unless(p.max_lease_age >= p.ttl, || {

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
-use embermesh_types::quantity;
 use embermesh_types::text::as_truth;
+use embermesh_types::{labels, quantity};
 use ipnet::IpNet;
 use rustls::pki_types::ServerName;
 use serde::de::{self, IntoDeserializer as _, SeqAccess, Visitor};
@@ -129,6 +129,10 @@ pub(super) fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec
         network.map_err(|_| format!("`{text}` is no IP address or network: write e.g. 10.0.0.9 or 10.0.0.0/24"))
     };
     deserializer.deserialize_any(List("a list of networks such as [\"10.0.0.0/24\"]", read))
+}
+
+pub(super) fn labels<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    deserializer.deserialize_any(List("a list of labels such as [\"gpu=a10\"]", labels::label))
 }
 
 pub(super) fn truth<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {

@@ -1,5 +1,7 @@
 //! The request, result and error types of an invocation, shared by the HTTP API and the node.
 
+use crate::tenants::Throttled;
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +51,8 @@ pub enum InvokeError {
     QueueFull { name: String, limit: QueueLimit, retry_after: Duration },
     #[error("no capacity for `{name}` on this node or its peers: {}; try again in {} ms", lack_text(*lack), retry_after.as_millis())]
     NoCapacity { name: String, lack: Lack, retry_after: Duration },
+    #[error(transparent)]
+    Throttled(#[from] Box<Throttled>),
     #[error("this node is draining; use another one")]
     Draining,
     #[error("action `{namespace}/{name}` was deleted while the activation waited")]
@@ -79,6 +83,11 @@ impl InvokeError {
             Self::NoCapacity { lack: Lack::Engine, .. } => "engine",
             Self::QueueFull { limit: QueueLimit::Calls, .. } => "queue_per_action",
             Self::QueueFull { limit: QueueLimit::Bytes, .. } => "queue_bytes",
+            Self::NoCapacity { lack: Lack::Limit { limit, .. }, .. } => limit.name(),
+            Self::NoCapacity { lack: Lack::Permit, .. } => "permit",
+            Self::NoCapacity { lack: Lack::Placement, .. } => "placement",
+            Self::NoCapacity { lack: Lack::Majority, .. } => "minority",
+            Self::Throttled(refusal) => refusal.throttle.limit.name(),
             Self::Draining => "draining",
             _ => "other",
         }
@@ -92,8 +101,18 @@ fn limit_text(limit: QueueLimit) -> &'static str {
     }
 }
 
-fn lack_text(lack: Lack) -> &'static str {
-    match lack {
+fn lack_text(lack: Lack) -> Cow<'static, str> {
+    Cow::Borrowed(match lack {
+        Lack::Limit { limit, most } => {
+            return format!("the limit `{}` of {most} allows no further container", limit.name()).into();
+        }
+        Lack::Permit => "the node that counts its containers lent no permit in time (see `embermesh limits show`)",
+        Lack::Placement => {
+            "no live node has the labels and the processor that it needs, outside dedicated memory (see `embermesh members`)"
+        }
+        Lack::Majority => {
+            "it has `needs-majority`, and this node sees at most half of the members (`embermesh forget` removes dead ones)"
+        }
         Lack::Memory => {
             "running calls held the memory for all of `protocol.max_memory_wait`, as do actions that wait for each other \
              (add memory, or lower the actions' --memory)"
@@ -105,5 +124,5 @@ fn lack_text(lack: Lack) -> &'static str {
             "all its containers stayed busy, as they do if the action calls itself (add memory, or raise the action's --concurrency)"
         }
         Lack::Engine => "the engine brought no container up in time (see `embermesh doctor`)",
-    }
+    })
 }

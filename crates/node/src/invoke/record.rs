@@ -93,6 +93,9 @@ impl Invoker {
         let start_ms = ended.started_ms.saturating_sub(init_ms.unwrap_or(0));
         let waited_ms = waited_ms - init_ms.unwrap_or(0);
         let Limits { concurrency, logs, memory, timeout, .. } = entry.limits;
+        if let Some(ticket) = activation.topmost().ticket.as_ref().filter(|_| ended.components.is_none()) {
+            ticket.charge(memory, ended.outcome.took);
+        }
         let memory = ended.components.as_ref().and_then(|components| components.largest_memory_mb).unwrap_or(memory);
         let mut annotations = Annotations::new(UsualAnnotations {
             path: [entry.namespace.as_str(), &entry.name].join("/"),

@@ -161,7 +161,7 @@ impl Invoker {
             transaction_id: accepted.transaction_id.clone(),
             subject: accepted.subject.clone(),
         };
-        Some(Activation::new(accepted.id, entry, call, accepted.accepted_ms, Durability::promised(attempt)))
+        Some(Activation::new(accepted.id, entry, call, accepted.accepted_ms, Durability::promised(attempt), None))
     }
 
     /// The action's timeout, or the maximum timeout if the action is unknown.

@@ -191,6 +191,7 @@ impl Run<'_> {
             arrived_ms: self.invoker.context.wall_ms(),
             durability: Durability::default(),
             cause: Some(sequence.clone()),
+            ticket: None,
         });
         let record = match component.entry.kind {
             Kind::Sequence => {

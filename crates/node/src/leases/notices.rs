@@ -1,17 +1,18 @@
-//! The messages whose loss the protocol tolerates: releases, recalls, intents, vetoes and notices to an action's home.
+//! The messages whose loss the protocol tolerates: releases, recalls, intents, vetoes, notices and those about permits.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::message::{Notice, Recall, Release};
 use embermesh_core::output::IntentNotice;
-use embermesh_core::{ContainerId, Input, NodeId};
+use embermesh_core::{ContainerId, Input, NodeId, quota};
 use embermesh_proto::v1;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::Leases;
 use crate::peers::{Client, convert};
+use crate::tenants::wire;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for intent and veto messages, which are useless when late.
@@ -57,6 +58,10 @@ impl Leases {
             leases.context.step(Input::NoticeAnswered { hash, advice: convert::advice(&reply) });
             Ok(())
         });
+    }
+
+    pub(crate) fn spawn_quota(&self, to: NodeId, message: quota::Message) {
+        self.spawn_call(to, TIMEOUT, "quota", |mut c| async move { c.quota(wire::encode(message)).await.map(drop) });
     }
 
     /// Sends a best-effort message in the background. The protocol tolerates its loss.

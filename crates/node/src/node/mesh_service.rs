@@ -19,6 +19,7 @@ use crate::activations::records::Pieces;
 use crate::leases::owner::{ReserveReplies, not_answered};
 use crate::peers::convert;
 use crate::security::peer_authorization::{Sender, authorized};
+use crate::tenants;
 
 const CODE_CHUNK_BYTES: u64 = 256 << 10;
 
@@ -92,6 +93,11 @@ impl Mesh for Service {
         Ok(Response::new(convert::advice_message(advice)))
     }
 
+    async fn quota(&self, request: Request<v1::QuotaMessage>) -> Reply<v1::Ack> {
+        self.node.context.step(Input::QuotaReceived(Box::new(tenants::wire::decode(self.authorized(request)?)?)));
+        Ok(Response::new(v1::Ack {}))
+    }
+
     async fn lookup_action(&self, request: Request<v1::LookupActionRequest>) -> Reply<v1::LookupActionReply> {
         let message = request.into_inner();
         let entry = self.node.actions.registry().get_any(&message.namespace, &message.name);
@@ -155,12 +161,19 @@ impl Mesh for Service {
     }
 
     async fn inspect(&self, request: Request<v1::InspectRequest>) -> Reply<v1::InspectReply> {
-        let what = request.into_inner().what;
+        let v1::InspectRequest { what, namespace, since_ms } = request.into_inner();
         let json = match what.as_str() {
             "containers" => serde_json::to_vec(&self.node.operations.own_containers()),
+            "use" => serde_json::to_vec(&self.node.operations.own_use(&namespace)),
+            "usage" => {
+                let usage = self.node.operations.own_usage(since_ms).await;
+                serde_json::to_vec(&usage.map_err(|error| Status::unavailable(error.to_string()))?)
+            }
             "status" => serde_json::to_vec(&self.node.operations.status()),
             _ => {
-                return Err(Status::invalid_argument(format!("`{what}` can't be inspected: use containers or status")));
+                return Err(Status::invalid_argument(format!(
+                    "`{what}` can't be inspected: try containers, status, use or usage"
+                )));
             }
         };
         let json = json.map_err(|e| Status::unknown(e.to_string()))?;

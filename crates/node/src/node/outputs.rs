@@ -15,6 +15,7 @@ impl Executor for Parts {
             Output::SendIntent { to, gossip, notice } => leases.spread_intent(to, gossip, &notice),
             Output::SendVeto { to, container, round, hold_us } => leases.spawn_veto(to, container, round, hold_us),
             Output::SendNotice { to, notice } => leases.spawn_notice(to, &notice),
+            Output::SendQuota { to, message } => leases.spawn_quota(to, *message),
             Output::StartContainer { container, action, revision } => {
                 containers.spawn_start(container, action, revision)
             }
@@ -31,12 +32,14 @@ impl Executor for Parts {
             | Output::SendRun(_)
             | Output::Refuse { .. }
             | Output::Indeterminate { .. }
-            | Output::AnswerReserve { .. } => {}
+            | Output::AnswerReserve { .. }
+            | Output::Admission { .. } => {}
             // The caller of the step consumes these.
             Output::AnswerRun { .. }
             | Output::AnswerNotice { .. }
             | Output::IntentAnswer { .. }
             | Output::CameBack { .. }
+            | Output::Usage(_)
             | Output::AdoptContainer { .. }
             | Output::DiscardFound { .. } => {}
         }

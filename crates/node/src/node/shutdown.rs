@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 
 use super::{Node, Parts};
 use crate::context::Leaving;
-use crate::peers::known_peers;
+use crate::peers::{known_peers, roster};
 
 /// How long the journal and the records may each take to finish writing.
 const LAST_WRITES: Duration = Duration::from_secs(10);
@@ -44,11 +44,13 @@ impl Parts {
         self.replication.flush(&self.context.config().journal).await;
         if self.context.lifecycle().leaving() == Some(Leaving::Asked) {
             self.records.hand_last_records_over().await;
+            self.membership.publish_gone();
         }
         self.membership.leave().await;
         self.context.lifecycle().stop_tasks().await;
         if self.context.lifecycle().leaving() == Some(Leaving::Asked) {
             known_peers::forget(self.context.identity().data_dir());
+            roster::forget(self.context.identity().data_dir());
         }
         if hands_over {
             self.containers.engine().hand_over(&self.idle_containers()).await;

@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use embermesh_core::{Epoch, NodeId};
+use embermesh_core::policy::Policies;
+use embermesh_core::{Epoch, Input, NodeId};
 use embermesh_engine::Engine;
 use embermesh_gossip::{Datagrams, GossipError};
 use embermesh_host::blocking::Blocking;
@@ -12,6 +13,8 @@ use embermesh_host::clock::Clock;
 use embermesh_host::data_dir::{DataDir, DataDirError};
 use embermesh_store::journal::JournalOptions;
 use embermesh_store::{CodeError, CodeStore, Journal, Store, StoreError};
+use embermesh_types::action::Kind;
+use embermesh_types::labels;
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -36,7 +39,7 @@ use crate::peers::duplicate_id::{self, Taken};
 use crate::peers::known_peers::{is_alone, save_periodically};
 use crate::peers::membership::Membership;
 use crate::peers::net::Net;
-use crate::peers::{About, Peers};
+use crate::peers::{About, Peers, roster};
 use crate::security::Security;
 use crate::security::api_keys::host_key::HostKeyError;
 use crate::security::trust::sealed::SealedDatagrams;
@@ -57,6 +60,7 @@ pub struct Dependencies {
     /// The checks of the engine's proxy, which the node applies before it accepts code.
     pub check_code: CodeCheck,
     pub store: Arc<dyn Store>,
+    pub policies: Policies,
     pub net: Arc<dyn Net>,
     pub datagrams: Arc<dyn Datagrams>,
     pub clock: Clock,
@@ -114,12 +118,13 @@ impl Node {
     }
 
     async fn set_up(config: NodeConfig, dependencies: Dependencies) -> Result<Self, StartError> {
-        let protocol = Arc::new(core_config(&config));
+        let protocol = Arc::new(core_config(&config, dependencies.engine.as_ref()));
         protocol.validate()?;
         let Dependencies {
             mut engine,
             check_code,
             store,
+            policies,
             mut net,
             mut datagrams,
             clock,
@@ -164,7 +169,9 @@ impl Node {
         // After the reads: on a full disk the writer's first write closes the store for a moment.
         let writer = Records::start_writer(&config, store, blocking)?;
         let id = NodeId::new(&config.node.id);
-        let mut core = embermesh_core::Node::new(id.clone(), epoch, protocol.clone(), epoch.0);
+        let mut core = embermesh_core::Node::new(id.clone(), epoch, protocol.clone(), epoch.0)
+            .with_policies(policies.veto, policies.keep_alive)
+            .with_entitlement(policies.entitlement);
         let history = match (history, &config.node.history) {
             (Some(sink), _) => Some(sink),
             (None, Some(path)) => Some(Arc::new(HistoryFile::open(path, &id, &clock)?) as Arc<dyn HistorySink>),
@@ -246,6 +253,10 @@ impl Node {
             }
         });
         let lifecycle = parts.context.lifecycle();
+        let (members, context) = (roster::saved(parts.context.identity().data_dir()), parts.context.clone());
+        context.step(Input::MembersRecalled { members: members.iter().cloned().collect() });
+        lifecycle.track(async move { roster::save_periodically(&context, members).await });
+        parts.actions.report_all(|entry| entry.kind == Kind::Limits);
         // Count pending activations against the queue limits before any request can arrive.
         parts.invoker.load_pending(&mut pending, replicated);
         // This task keeps the parts alive until the node stops.
@@ -261,6 +272,7 @@ impl Node {
                 (parts.membership.clone(), parts.actions.catalog().clone(), parts.context.clone());
             lifecycle.until_stopped(Box::pin(Upkeep { membership, entries, trust, datagrams, context }.run()));
         }
+        parts.actions.report_all(|entry| entry.limits.min_warm().is_some());
         parts.invoker.recover(pending);
         Ok(Self(parts))
     }
@@ -308,6 +320,8 @@ impl Parts {
         self.context.lifecycle().track(async move {
             save_periodically(context.identity(), membership.peers(), context.lifecycle()).await;
         });
+        let operations = self.operations.clone();
+        self.context.lifecycle().track(async move { operations.keep_usage().await });
         self.spawn(|parts| async move { parts.actions.restore_copies().await });
         self.spawn(|parts| async move { parts.actions.remove_unused_code().await });
         if self.context.config().journal.copies > 1 {
@@ -326,6 +340,7 @@ impl Parts {
             zone: self.context.config().node.zone.clone(),
             max_message_bytes: crate::peers::MAX_LARGE_MESSAGE_BYTES,
         });
+        self.membership.publish_profile();
         self.publish_status();
         self.membership.publish_adverts();
         self.spawn(|parts| async move {
@@ -350,9 +365,14 @@ impl Parts {
 }
 
 /// The configuration of the protocol core.
-fn core_config(config: &NodeConfig) -> embermesh_core::Config {
+fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Config {
     let us = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
-    let protocol = &config.protocol;
+    let (node, protocol) = (&config.node, &config.protocol);
+    let dedication = labels::dedication(&node.dedicated).ok();
+    let found = [("arch", std::env::consts::ARCH), ("engine", engine.name()), ("node", &node.id), ("zone", &node.zone)];
+    let found = found.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| format!("{key}={value}"));
+    let runtimes = Kind::ALL.into_iter().filter_map(|kind| kind.runtime_label().filter(|_| engine.offers(kind.into())));
+    let given = node.labels.iter().chain(dedication.as_ref().map(|dedication| &dedication.label)).cloned();
     embermesh_core::Config {
         ttl_us: us(protocol.ttl),
         margin_us: us(protocol.margin),
@@ -372,6 +392,10 @@ fn core_config(config: &NodeConfig) -> embermesh_core::Config {
         max_memory_wait_us: us(protocol.max_memory_wait),
         memory_mb: config.engine.memory_or_share().as_mb(),
         alone: is_alone(config),
+        // Permits have to outlast the dozen rounds in which gossip finds a home dead.
+        permit_ttl_us: us(protocol.permit_ttl.max(20 * config.gossip.interval)),
+        labels: found.chain(runtimes.map(str::to_owned)).chain(given).collect(),
+        dedication,
         parallel_starts: config.engine.parallel_starts as usize,
         ..embermesh_core::Config::default()
     }

@@ -46,7 +46,7 @@ impl<'a> Member<'a> {
         // Older versions answer `Inspect`, too.
         let mut client =
             self.operations.membership.peers().client(&self.id).ok_or_else(|| unknown(self.id.as_str()))?;
-        let request = v1::InspectRequest { what: "status".to_owned() };
+        let request = v1::InspectRequest { what: "status".to_owned(), ..Default::default() };
         self.parse(&self.reply(CALL_TIMEOUT, client.inspect(request)).await?.json)
     }
 

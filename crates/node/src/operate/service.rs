@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::NodeId;
 use embermesh_core::trust::Identity;
+use embermesh_core::{Input, NodeId};
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_proto::v1::operate_request::Command;
@@ -96,5 +96,10 @@ pub(super) fn forget(operations: &Operations, dead: &str) -> Result<bool, Operat
             operations.context.id()
         )));
     }
-    Ok(forgotten)
+    // After a restart, only the core knows of a node that has been dead since.
+    let peer = NodeId::new(dead);
+    let was_member =
+        operations.context.driver().look(|core| core.quotas().members().peers().any(|member| *member == peer));
+    operations.context.step(Input::PeerLeft { peer, epoch: None, for_good: true });
+    Ok(forgotten || was_member)
 }

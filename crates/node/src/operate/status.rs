@@ -8,6 +8,7 @@ use embermesh_core::ids::{IntentId, LeaseId};
 use embermesh_proto::v1;
 use embermesh_types::mesh_api;
 use futures::future::join_all;
+use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::Operations;
@@ -29,6 +30,8 @@ impl Operations {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             memory_mb: self.context.identity().memory_mb(),
             zone: self.context.config().node.zone.clone(),
+            labels: Vec::new(),
+            dedicated: String::new(),
             rtt_us: 0,
             is_self: true,
         }];
@@ -48,12 +51,23 @@ impl Operations {
                 version: peer.about.version,
                 memory_mb: peer.about.memory_mb,
                 zone: peer.about.zone,
+                labels: Vec::new(),
+                dedicated: String::new(),
                 rtt_us: self.context.driver().look(|c| c.estimates().measured_rtt(&id)).unwrap_or(0),
                 is_self: false,
                 node_id: id.to_string(),
             });
         }
         members.sort_by(|a, b| a.node_id.cmp(&b.node_id));
+        self.context.driver().look(|core| {
+            for (node, profile) in core.profiles().filter_map(|(node, profile)| Some((node, profile?))) {
+                let Ok(at) = members.binary_search_by(|member| member.node_id.as_str().cmp(node.as_str())) else {
+                    continue;
+                };
+                members[at].labels = profile.labels.iter().cloned().collect();
+                members[at].dedicated = profile.dedication.as_ref().map(ToString::to_string).unwrap_or_default();
+            }
+        });
         mesh_api::Members { members }
     }
 
@@ -61,15 +75,31 @@ impl Operations {
     pub(crate) async fn containers(&self, all_nodes: bool) -> mesh_api::Containers {
         let mut shown = mesh_api::Containers { containers: self.own_containers(), unreachable: Vec::new() };
         if all_nodes {
-            let ask = |(id, client)| async move { (id, containers_of(client).await) };
-            for (id, json) in join_all(self.membership.peers().live().into_iter().map(ask)).await {
-                match json.and_then(|j| serde_json::from_slice::<Vec<mesh_api::Container>>(&j).ok()) {
-                    Some(theirs) => shown.containers.extend(theirs),
-                    None => shown.unreachable.push(NodeId::to_string(&id)),
-                }
-            }
+            let question = v1::InspectRequest { what: "containers".to_owned(), ..Default::default() };
+            let (theirs, unreachable) = self.inspect_peers::<Vec<_>>(question).await;
+            shown.containers.extend(theirs.into_iter().flatten());
+            shown.unreachable = unreachable;
         }
         shown
+    }
+
+    /// Asks all live peers. Returns their answers, and the peers that gave none in time.
+    pub(super) async fn inspect_peers<T: DeserializeOwned>(
+        &self,
+        question: v1::InspectRequest,
+    ) -> (Vec<T>, Vec<String>) {
+        let ask = |(peer, mut client): (NodeId, Client)| {
+            let question = question.clone();
+            async move { (peer, timeout(INSPECT, client.inspect(question)).await) }
+        };
+        let (mut answers, mut unreachable) = (Vec::new(), Vec::new());
+        for (peer, reply) in join_all(self.membership.peers().live().into_iter().map(ask).collect::<Vec<_>>()).await {
+            match reply.ok().and_then(|reply| serde_json::from_slice(&reply.ok()?.into_inner().json).ok()) {
+                Some(answer) => answers.push(answer),
+                None => unreachable.push(peer.to_string()),
+            }
+        }
+        (answers, unreachable)
     }
 
     pub(crate) fn own_containers(&self) -> Vec<mesh_api::Container> {
@@ -240,10 +270,4 @@ impl Operations {
 
 pub(crate) fn veto_views(vetoes: &[(NodeId, u64)]) -> Vec<mesh_api::VetoView> {
     vetoes.iter().map(|(peer, hold)| mesh_api::VetoView { peer: peer.to_string(), hold_ms: hold / 1000 }).collect()
-}
-
-/// Fetches a peer's containers as JSON. Returns `None` on an error or a timeout.
-async fn containers_of(mut client: Client) -> Option<Vec<u8>> {
-    let message = v1::InspectRequest { what: "containers".to_owned() };
-    Some(timeout(INSPECT, client.inspect(message)).await.ok()?.ok()?.into_inner().json)
 }

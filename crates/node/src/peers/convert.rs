@@ -281,6 +281,7 @@ pub(crate) fn denial(message: v1::Denial) -> Denial {
         v1::Denial::NotTaken => Denial::NotTaken,
         v1::Denial::NoRoom => Denial::NoRoom,
         v1::Denial::NoContainer => Denial::NoContainer,
+        v1::Denial::AtLimit => Denial::AtLimit,
         // A newer version may send an unknown reason. The denial is definite regardless of its reason.
         v1::Denial::NoCapacity | v1::Denial::Unspecified => Denial::NoCapacity,
     }
@@ -300,6 +301,7 @@ pub(crate) fn denial_message(denial: Denial) -> v1::Denial {
         Denial::NotTaken => v1::Denial::NotTaken,
         Denial::NoRoom => v1::Denial::NoRoom,
         Denial::NoContainer => v1::Denial::NoContainer,
+        Denial::AtLimit => v1::Denial::AtLimit,
     }
 }
 

@@ -1,4 +1,5 @@
-//! The gossiped keys: `n` for static node metadata, `f` for drain state and room, `a/0` to `a/31` for adverts, `l/0` to
+//! The gossiped keys: `n` for static node metadata, `p` for its labels, `f` for drain state and room,
+//! `a/0` to `a/31` for adverts, `l/0` to
 //! `l/63` for the list of further actions, `i/0` to `i/7` for a ring of intents, `r` for the registry's digest and `t` for
 //! the trust state's. The core's `gossiped` module encodes most values. Malformed ones are dropped and counted.
 
@@ -32,6 +33,17 @@ impl Membership {
     pub(crate) fn publish_about(&self, about: &About) {
         if let Ok(text) = serde_json::to_string(about) {
             self.publish("n", &text);
+        }
+    }
+
+    /// Tells that the node will not come back.
+    pub(crate) fn publish_gone(&self) {
+        self.publish("g", "gone");
+    }
+
+    pub(crate) fn publish_profile(&self) {
+        if let Ok(text) = self.context.driver().look(|core| serde_json::to_string(core.profile())) {
+            self.publish("p", &text);
         }
     }
 
@@ -97,13 +109,15 @@ impl Membership {
         let peer = NodeId::new(node);
         if let Some(epoch) = self.peers().epoch(&peer) {
             tracing::warn!(peer = %peer, "a peer was ejected");
-            self.on_left(peer, epoch);
+            self.on_left(peer, epoch, true);
+        } else {
+            self.context.step(Input::PeerLeft { peer, epoch: None, for_good: true });
         }
     }
 
-    fn on_left(&self, peer: NodeId, epoch: Epoch) {
+    fn on_left(&self, peer: NodeId, epoch: Epoch, for_good: bool) {
         self.peers().change(&peer, epoch, |p| p.goes(true));
-        self.context.step(Input::PeerDown { peer, epoch });
+        self.context.step(Input::PeerLeft { peer, epoch: Some(epoch), for_good });
     }
 
     /// In a secured mesh a duplicate has to show its certificate: the gossip key alone must not stop a node.
@@ -188,6 +202,8 @@ impl Membership {
         } else if key == "n" {
             let about: About = serde_json::from_str(value).ok()?;
             self.peers().change(&peer, epoch, |p| p.about = about);
+        } else if key == "p" {
+            self.context.step(Input::PeerProfile { peer, epoch, profile: serde_json::from_str(value).ok()? });
         } else if key == "f" {
             let (draining, room) = gossiped::facts(value)?;
             self.peers().change(&peer, epoch, |p| p.draining = draining);
@@ -198,7 +214,9 @@ impl Membership {
             let digest = u64::from_str_radix(value, 16).ok()?;
             on_registry(peer, epoch, digest);
         } else if key == STATE_KEY && value == STATE_LEFT {
-            self.on_left(peer, epoch);
+            self.on_left(peer, epoch, false);
+        } else if key == "g" {
+            self.on_left(peer, epoch, true);
         }
         // Ignore unknown keys, which a newer version may send.
         Some(())

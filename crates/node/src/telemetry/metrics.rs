@@ -17,8 +17,26 @@ use histogram::Histogram;
 
 const META: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
 /// The reasons for which a call is refused.
-const CALL_REFUSALS: [&str; 8] =
-    ["memory", "too_large", "all_busy", "engine", "queue_per_action", "queue_bytes", "draining", "other"];
+const CALL_REFUSALS: [&str; 18] = [
+    "memory",
+    "too_large",
+    "all_busy",
+    "engine",
+    "queue_per_action",
+    "queue_bytes",
+    "draining",
+    "invocations_per_minute",
+    "concurrent_invocations",
+    "containers",
+    "memory_mb",
+    "queued_bytes",
+    "connections",
+    "instances",
+    "permit",
+    "placement",
+    "minority",
+    "other",
+];
 
 pub(crate) struct Metrics {
     handle: PrometheusHandle,

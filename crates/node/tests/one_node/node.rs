@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_core::policy::Policies;
 use embermesh_engine::Engine;
 use embermesh_gossip::UdpDatagrams;
 use embermesh_host::blocking::Blocking;
@@ -124,6 +125,7 @@ pub(crate) async fn start_as(
             blocking: Blocking::Threads,
             history: None,
             check_code: |_, _, _| Ok(()),
+            policies: Policies::default(),
             on_core_panic: || {},
         };
         match Node::start(config, dependencies).await {

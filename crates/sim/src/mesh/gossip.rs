@@ -1,5 +1,7 @@
 //! A model of gossip: each node receives its peers' membership, facts and adverts after a delay.
 
+use std::sync::Arc;
+
 use embermesh_core::output::Advert;
 use embermesh_core::time::MS;
 use embermesh_core::{Epoch, Input};
@@ -17,9 +19,14 @@ impl World {
             return;
         }
         let peer = self.hosts[from].id.clone();
-        if self.hosts[from].node.is_some() {
+        if let Some(node) = &self.hosts[from].node {
             let state = self.hosts[from].gossip_state();
-            for input in self.hosts[to].receive_gossip(from, peer, state) {
+            let profile = self.limited.then(|| Input::PeerProfile {
+                peer: peer.clone(),
+                epoch: state.epoch,
+                profile: Arc::new(node.profile().clone()),
+            });
+            for input in self.hosts[to].receive_gossip(from, peer, state).into_iter().chain(profile) {
                 self.deliver(to, input);
             }
         } else if let Some(known) = self.hosts[to].peers.get(&from) {

@@ -18,11 +18,13 @@ pub struct Setting {
     pub always_vetoes: bool,
     /// Nothing is lost, late or broken.
     pub calm: bool,
+    /// Namespaces and actions have limits.
+    pub limited: bool,
 }
 
 impl Setting {
     pub fn calm(seed: u64) -> Self {
-        Self { seed, nodes: 3, rates: [0; 3], wait_ms: 1_000, always_vetoes: false, calm: true }
+        Self { seed, nodes: 3, rates: [0; 3], wait_ms: 1_000, always_vetoes: false, calm: true, limited: false }
     }
 }
 
@@ -70,6 +72,16 @@ pub enum Op {
     Cut {
         a: usize,
         b: usize,
+        ms: u64,
+    },
+    /// A node is cut off from all others, and gossip notices.
+    Split {
+        node: usize,
+        ms: u64,
+    },
+    /// Steady calls, most of them of one action.
+    Traffic {
+        action: usize,
         ms: u64,
     },
     /// Gossip at `observer` declares `peer` dead.
@@ -136,9 +148,35 @@ pub fn plans() -> impl Strategy<Value = Plan> {
     let rate = prop_oneof![Just(-10_000), Just(0), Just(10_000), -10_000..=10_000i64];
     let nodes = prop_oneof![4 => Just(3usize), 1 => Just(4usize)];
     let setting = (any::<u64>(), nodes, [rate.clone(), rate.clone(), rate], prop::bool::weighted(0.2)).prop_map(
-        |(seed, nodes, rates, always_vetoes)| Setting { seed, nodes, rates, wait_ms: 200, always_vetoes, calm: false },
+        |(seed, nodes, rates, always_vetoes)| Setting {
+            seed,
+            nodes,
+            rates,
+            wait_ms: 200,
+            always_vetoes,
+            calm: false,
+            limited: false,
+        },
     );
     (setting, prop::collection::vec(op(), 10..120)).prop_map(|(setting, ops)| Plan { setting, ops })
+}
+
+/// Faults under steady calls. In half of the cases nodes only restart or are split off, and nothing else goes wrong.
+pub fn limited_plans() -> impl Strategy<Value = Plan> {
+    let fault = prop_oneof![
+        (0..4usize, 300..2_500u64).prop_map(|(node, ms)| Op::Split { node, ms }),
+        (0..4usize, 0..1_500u64).prop_map(|(node, down_ms)| Op::Restart { node, down_ms }),
+    ];
+    let rounds = prop::collection::vec((fault, 100..4_000u64), 1..4);
+    (plans(), rounds, 0..ACTIONS, any::<bool>()).prop_map(|(plan, rounds, action, calm)| {
+        let mut others = plan.ops.chunks(30).filter(|_| !calm);
+        let mut ops = vec![Op::Traffic { action, ms: 1_000 }];
+        for (fault, ms) in rounds {
+            ops.extend_from_slice(others.next().unwrap_or_default());
+            ops.extend([fault, Op::Traffic { action, ms }]);
+        }
+        Plan { setting: Setting { calm, limited: true, ..plan.setting }, ops }
+    })
 }
 
 fn op() -> impl Strategy<Value = Op> {

@@ -38,6 +38,7 @@ pub(crate) fn config(setting: &Setting) -> Config {
         adverts_per_peer: 2,
         advert_interval_us: 100 * MS,
         decide_interval_us: 50 * MS,
+        permit_ttl_us: 600 * MS,
         ..Config::default()
     }
 }
@@ -46,7 +47,7 @@ pub(crate) fn config(setting: &Setting) -> Config {
 pub(crate) const ACTIONS: usize = 5;
 
 /// With one slot and run at most once; with two and idempotent; with three; and the same in another size.
-pub(crate) fn spec(n: usize, revision: u64) -> Arc<ActionSpec> {
+pub(crate) fn spec(n: usize, revision: u64, limited: bool) -> Arc<ActionSpec> {
     Arc::new(ActionSpec {
         action: ActionId::new(["red", "green", "red"][n % 3], &format!("a{n}")),
         revision: Revision { counter: revision, node: NodeId::new("n0") },
@@ -55,5 +56,6 @@ pub(crate) fn spec(n: usize, revision: u64) -> Arc<ActionSpec> {
         timeout_us: 400 * MS,
         idempotent: n % 3 == 1,
         image: "image".into(),
+        constraints: if limited { super::limits::constraints(n) } else { Default::default() },
     })
 }

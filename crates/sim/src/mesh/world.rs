@@ -22,6 +22,9 @@ use crate::rng::Rng;
 pub(crate) struct World {
     pub(crate) now: u64,
     pub(crate) calm: bool,
+    pub(crate) limited: bool,
+    /// Gossip shows every partition as it is.
+    judges_majority: bool,
     pub(crate) hosts: Vec<Host<Driver>>,
     /// The actions that each host knows.
     pub(crate) registries: Vec<Vec<Arc<ActionSpec>>>,
@@ -111,8 +114,10 @@ impl World {
         let mut world = Self {
             now: 0,
             calm: setting.calm,
+            limited: setting.limited,
+            judges_majority: setting.limited && setting.calm,
             hosts: (0..setting.nodes).map(host).collect(),
-            registries: vec![(0..ACTIONS).map(|n| spec(n, 1)).collect(); setting.nodes],
+            registries: vec![(0..ACTIONS).map(|n| spec(n, 1, setting.limited)).collect(); setting.nodes],
             events: EventQueue::new(),
             random: Rng::for_gate(setting.seed),
             calls: Vec::new(),
@@ -208,6 +213,8 @@ impl World {
             Op::Drain { node, force } => {
                 self.deliver(node % nodes, Input::DrainRequested { deadline_us: SECOND, force });
             }
+            Op::Split { node, ms } => self.split(node % nodes, ms * MS),
+            Op::Traffic { action, ms } => self.traffic(action, ms),
             Op::Cut { .. } => {}
         }
     }
@@ -328,6 +335,9 @@ impl World {
         if let Err(violation) = self.judge.look(&self.glance(before.as_ref().map(|node| (node, &input, host)))) {
             return self.violated(violation);
         }
+        if self.judges_majority && self.has_two_guards() {
+            return self.violate("P2_majority_is_strict", format!("two containers at {} µs", self.now));
+        }
         self.count(&outputs);
         for output in outputs {
             self.carry_out(host, output);
@@ -439,6 +449,9 @@ impl World {
     fn up(&mut self, host: usize) {
         self.hosts[host].boot(self.random.below(u64::MAX), |node| node);
         self.hosts[host].driver.stalled_until = 0;
+        if self.limited {
+            self.recall_limits(host);
+        }
     }
 
     /// Plays a peer from outside the mesh. Its leases expire like all others.
@@ -487,7 +500,7 @@ impl World {
 
     fn update(&mut self, host: usize, action: usize) {
         self.revision += 1;
-        let newer = spec(action, self.revision);
+        let newer = spec(action, self.revision, self.limited);
         for to in 0..self.hosts.len() {
             let delay = if to == host { 0 } else { self.random.below(100 * MS) };
             let input = Input::ActionChanged { spec: newer.clone() };

@@ -413,6 +413,7 @@ impl Setting {
             timeout_us: 20_000,
             idempotent: self.idempotent,
             image: "image".into(),
+            constraints: Default::default(),
         })
     }
 

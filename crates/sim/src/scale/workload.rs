@@ -191,6 +191,7 @@ fn spec(namespace: &str, rank: usize, concurrency: u32, memory_mb: u64) -> Arc<A
         timeout_us: 60_000_000,
         idempotent: false,
         image: "image".into(),
+        constraints: Default::default(),
     })
 }
 

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{env, fs, io, iter, process};
 
+use embermesh_core::policy::Policies;
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::Clock;
 use embermesh_host::data_dir::DataDir;
@@ -156,6 +157,7 @@ impl Host {
             history: Some(self.observer.clone()),
             // The run goes on, and reports the panic as a violation.
             check_code: |_, _, _| Ok(()),
+            policies: Policies::default(),
             on_core_panic: || {},
         };
         let node = Node::start(config, dependencies).await?;

@@ -350,6 +350,7 @@ fn name_of(error: &InvokeError) -> &'static str {
         InvokeError::ProtectedParameter { .. } => "protected parameter",
         InvokeError::QueueFull { .. } => "queue full",
         InvokeError::NoCapacity { .. } => "no capacity",
+        InvokeError::Throttled { .. } => "throttled",
         InvokeError::Draining => "draining",
         InvokeError::Deleted { .. } => "deleted",
         InvokeError::Cancelled => "cancelled",

@@ -3,6 +3,7 @@
 
 mod mesh;
 mod model;
+mod quota;
 mod scale;
 mod scenarios;
 mod simulation;

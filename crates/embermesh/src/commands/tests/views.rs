@@ -27,6 +27,8 @@ fn member(node_id: &str, is_self: bool) -> Member {
         version: "0.1.0".to_owned(),
         memory_mb: if is_self { 4_096 } else { 65_536 },
         zone: "eu-1".to_owned(),
+        labels: vec!["gpu=a10".to_owned(), "zone=eu-1".to_owned()],
+        dedicated: if is_self { "gpu=a10" } else { "" }.to_owned(),
         rtt_us: if is_self { 0 } else { 230 },
         is_self,
     }
@@ -69,9 +71,9 @@ fn lease(lease_id: &str, owner: &str, holder: &str) -> Lease {
 async fn members_as_table_and_json() {
     let (table, json) = shown("members", &Members { members: vec![member("n1", true), member("n2", false)] }).await;
     insta::assert_snapshot!(table.answers, @r"
-    NODE       STATE     MESH            API             VERSION   MEMORY    RTT             EPOCH
-    n1 (self)  live      127.0.0.1:7411  127.0.0.1:3233    0.1.0  4096 MB      -  1718000000000000
-    n2         draining  127.0.0.1:7411  -                 0.1.0  64.0 GB  230µs  1718000000000000
+    NODE       STATE     MESH            API             VERSION   MEMORY    RTT             EPOCH  DEDICATED  LABELS
+    n1 (self)  live      127.0.0.1:7411  127.0.0.1:3233    0.1.0  4096 MB      -  1718000000000000  gpu=a10    gpu=a10,zone=eu-1
+    n2         draining  127.0.0.1:7411  -                 0.1.0  64.0 GB  230µs  1718000000000000  -          gpu=a10,zone=eu-1
     ");
     insta::assert_snapshot!(json.answers, @r#"
     {
@@ -86,6 +88,11 @@ async fn members_as_table_and_json() {
           "version": "0.1.0",
           "memory_mb": 4096,
           "zone": "eu-1",
+          "labels": [
+            "gpu=a10",
+            "zone=eu-1"
+          ],
+          "dedicated": "gpu=a10",
           "rtt_us": 0,
           "self": true
         },
@@ -99,6 +106,11 @@ async fn members_as_table_and_json() {
           "version": "0.1.0",
           "memory_mb": 65536,
           "zone": "eu-1",
+          "labels": [
+            "gpu=a10",
+            "zone=eu-1"
+          ],
+          "dedicated": "",
           "rtt_us": 230,
           "self": false
         }

@@ -48,6 +48,13 @@ async fn a_paused_container_is_charged_what_it_holds_and_gets_its_limit_back(ben
     for limit in processes::cgroups_of(&bench.id).iter().flat_map(|cgroup| processes::memory_limit(cgroup)) {
         assert!(limit < 128 << 20, "it is capped: {limit}");
     }
+    for (file, half) in [("cpu.shares", "512\n"), ("cpu.weight", "50\n")] {
+        for share in
+            processes::cgroups_of(&bench.id).iter().flat_map(|cgroup| std::fs::read_to_string(cgroup.join(file)))
+        {
+            assert_eq!(share, half, "its share of the processor goes by its limit");
+        }
+    }
     bench.engine.resume(&bench.id).await.unwrap();
     bench.run(json!({"do": "keep", "mb": 60})).await;
     until("it has grown", || used.mb() > Some(80)).await;

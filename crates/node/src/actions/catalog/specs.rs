@@ -1,10 +1,13 @@
 //! Caches the core's view of each action revision, since every warm activation needs it.
 
+use crate::actions::registry::MOST_WARM;
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use embermesh_core::placement::Constraints;
 use embermesh_core::{ActionId, ActionSpec, Revision};
 use embermesh_types::action::ActionEntry;
+use embermesh_types::annotations::{NEEDS_MAJORITY, PREFER_LABELS, REQUIRE_LABELS};
 use foldhash::fast::FixedState;
 
 const MOST_SPECS: usize = 10_000;
@@ -28,6 +31,15 @@ impl Specs {
                 timeout_us: entry.limits.timeout.saturating_mul(1000),
                 idempotent: entry.idempotent(),
                 image: entry.image.as_deref().unwrap_or(entry.kind.as_str()).into(),
+                constraints: Constraints {
+                    instances: entry.limits.instances(),
+                    min_warm: entry.limits.min_warm().unwrap_or(0).min(MOST_WARM) as u32,
+                    needs_majority: entry.has_flag(NEEDS_MAJORITY),
+                    require: entry.labels(REQUIRE_LABELS),
+                    prefer: entry.labels(PREFER_LABELS),
+                    arch: entry.arch().map(str::to_owned),
+                    runtime: entry.kind.runtime_label(),
+                },
             });
             let mut specs = self.0.write().unwrap_or_else(PoisonError::into_inner);
             if specs.len().is_power_of_two() {

@@ -1,8 +1,11 @@
 //! Checks and merges the annotations of a change.
 
 use embermesh_types::action::{KeyValue, Kind};
-use embermesh_types::annotations::{IDEMPOTENT, MAX_CONCURRENT, is_truthy};
+use embermesh_types::annotations::{
+    IDEMPOTENT, MAX_CONCURRENT, NEEDS_MAJORITY, PREFER_LABELS, REQUIRE_LABELS, is_truthy,
+};
 use embermesh_types::json::Json;
+use embermesh_types::labels;
 use embermesh_types::text::{as_truth, shortened};
 
 use super::RegistryError;
@@ -31,13 +34,17 @@ pub(super) fn concurrency_of(annotations: &[KeyValue]) -> Result<Option<u32>, Re
     number.map(Some).ok_or_else(|| bad_annotation(MAX_CONCURRENT, &annotation.value, "a whole number, 1 or more"))
 }
 
-/// Normalises the value of `idempotent` to a JSON boolean, so that all nodes read it the same way.
+/// Normalises flags to JSON booleans and labels to lists, so that all nodes read them the same way.
 fn understood(annotation: KeyValue) -> Result<KeyValue, RegistryError> {
-    if annotation.key != IDEMPOTENT {
-        return Ok(annotation);
+    let among = |keys: [&'static str; 2]| keys.into_iter().find(|key| annotation.key == *key);
+    if let Some(key) = among([REQUIRE_LABELS, PREFER_LABELS]) {
+        let expected = "up to 16 labels, such as [\"gpu=a10\", \"ssd\"]";
+        let wanted = labels::wanted(&annotation.value).map_err(|_| bad_annotation(key, &annotation.value, expected))?;
+        return Ok(KeyValue { value: Json::of(&wanted), ..annotation });
     }
+    let Some(key) = among([IDEMPOTENT, NEEDS_MAJORITY]) else { return Ok(annotation) };
     let word = annotation.value.to_text();
-    let said = as_truth(&word).ok_or_else(|| bad_annotation(IDEMPOTENT, &annotation.value, "true or false"))?;
+    let said = as_truth(&word).ok_or_else(|| bad_annotation(key, &annotation.value, "true or false"))?;
     Ok(KeyValue { value: Json::of(&said), ..annotation })
 }
 

@@ -3,13 +3,14 @@
 use embermesh_store::code::is_hash;
 use embermesh_types::action::{ActionEntry, Collection, EntryRevision, Further, KeyValue, Kind, Limits};
 use embermesh_types::name::EntityName;
-use serde_json::Value;
+use embermesh_types::text::shortened;
 
 use super::references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
-use super::{RegistryError, RegistryLimits, annotation_checks, name_checks};
+use super::{LIMITS_ENTRY, RegistryError, RegistryLimits, annotation_checks, name_checks};
 
 const TIMEOUT_MIN_MS: u64 = 100;
 const LOGS_MAX_MB: u64 = 10;
+pub const MOST_WARM: u64 = 1_000;
 /// Parameters and annotations together, as JSON.
 pub const MAX_METADATA_BYTES: usize = 1 << 20;
 /// `main` is a name, not a place to keep data.
@@ -25,12 +26,14 @@ pub struct ActionChange {
     pub kind: Option<Kind>,
     pub main: Option<String>,
     pub code: Option<CodeRef>,
+    /// The label of the processor that the new code is built for.
+    pub arch: Option<&'static str>,
     /// Takes new code without the checks that earlier versions did not make, so that their backups can be restored.
     pub skips_code_check: bool,
     /// Only for kind `blackbox`.
     pub image: Option<String>,
     pub limits: LimitsChange,
-    /// Limits that this version does not know. A client may only send back what a newer version has stored.
+    /// `instances` and `minWarm`, which `null` removes. Of others a client may only send back what a newer version has stored.
     pub further_limits: Further,
     /// Replaces all parameters.
     pub parameters: Option<Vec<KeyValue>>,
@@ -84,16 +87,12 @@ impl ActionChange {
             (None, _) => None,
         };
         let old = before.map(|b| b.limits.clone()).unwrap_or_default();
-        let is_new = |(name, value): &(&String, &Value)| !value.is_null() && old.further.get(*name) != Some(*value);
-        if let Some((name, _)) = self.further_limits.iter().find(is_new) {
-            return Err(RegistryError::UnsupportedLimit { name: name.chars().take(80).collect() });
-        }
         let limits = Limits {
             memory: self.limits.memory.unwrap_or(old.memory),
             timeout: self.limits.timeout.unwrap_or(old.timeout),
             concurrency: concurrency.unwrap_or(old.concurrency),
             logs: self.limits.logs.unwrap_or(old.logs),
-            further: old.further,
+            further: further_limits(old.further, self.further_limits)?,
         };
         let old_code =
             before.and_then(|b| Some(CodeRef { hash: b.code_hash.clone()?, bytes: b.code_bytes, archive: b.archive }));
@@ -123,7 +122,7 @@ impl ActionChange {
             Some(version) => checked_version(&version)?,
             None => before.map_or_else(|| "0.0.1".to_owned(), |b| next_version(&b.version)),
         };
-        Ok(ActionEntry {
+        let mut entry = ActionEntry {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
             revision,
@@ -143,8 +142,30 @@ impl ActionChange {
             annotations,
             updated_ms: now_ms,
             further: before.map(|b| b.further.clone()).unwrap_or_default(),
-        })
+        };
+        if brings_code {
+            entry.set_arch(self.arch);
+        }
+        Ok(entry)
     }
+}
+
+fn further_limits(mut limits: Further, asked: Further) -> Result<Further, RegistryError> {
+    for (name, value) in asked {
+        match (name.as_str(), value.as_u64()) {
+            (Limits::INSTANCES | Limits::MIN_WARM, _) if value.is_null() => drop(limits.remove(&name)),
+            (Limits::MIN_WARM, Some(0)) => drop(limits.remove(&name)),
+            (Limits::INSTANCES, Some(1..)) | (Limits::MIN_WARM, Some(_)) => drop(limits.insert(name, value)),
+            (Limits::INSTANCES | Limits::MIN_WARM, _) => {
+                let why =
+                    format!("{} is no whole number from 1; null removes the limit", shortened(&value.to_string(), 80));
+                return Err(RegistryError::BadLimit { name, why });
+            }
+            _ if value.is_null() || limits.get(&name) == Some(&value) => {}
+            _ => return Err(RegistryError::UnsupportedLimit { name: name.chars().take(80).collect() }),
+        }
+    }
+    Ok(limits)
 }
 
 /// Validates an entry that a user submitted to this node.
@@ -166,6 +187,11 @@ pub(super) fn check_entry(entry: &ActionEntry, limits: &RegistryLimits) -> Resul
     range("timeout", asked.timeout, TIMEOUT_MIN_MS, limits.timeout_max_ms, "ms")?;
     range("concurrency", asked.concurrency.into(), 1, limits.concurrency_max.into(), "activations")?;
     range("logs", asked.logs, 0, LOGS_MAX_MB, "MB")?;
+    range(Limits::MIN_WARM, asked.min_warm().unwrap_or(0), 0, MOST_WARM, "containers")?;
+    if let Some((least, most)) = asked.min_warm().zip(asked.instances()).filter(|(least, most)| least > most) {
+        let why = format!("{least} is more than `instances`, {most}; change one of them");
+        return Err(RegistryError::BadLimit { name: Limits::MIN_WARM.to_owned(), why });
+    }
     if entry.kind == Kind::ActionLoop && asked.concurrency > 1 {
         return Err(RegistryError::NotConcurrent { kind: entry.kind, concurrency: asked.concurrency });
     }
@@ -208,6 +234,13 @@ pub(super) fn check_shape(entry: &ActionEntry) -> Result<(), RegistryError> {
     match entry.kind.collection() {
         Collection::Actions => name_checks::check_action(&entry.namespace, &entry.name)?,
         Collection::Packages => name_checks::check_package(&entry.namespace, &entry.name)?,
+        Collection::Limits if entry.name == LIMITS_ENTRY => name_checks::check_name("namespace", &entry.namespace)?,
+        Collection::Limits => {
+            return Err(RegistryError::BadName {
+                what: "name of limits",
+                name: shortened(&entry.name, 80).into_owned(),
+            });
+        }
     }
     if entry.components.len() > MAX_SEQUENCE_ACTIONS {
         return Err(ReferenceError::SequenceTooLong.into());

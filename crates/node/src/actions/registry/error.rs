@@ -1,5 +1,6 @@
 //! Why the registry refuses a change. Messages that scripts match on begin with OpenWhisk's text.
 
+use embermesh_core::quota::Limit;
 use embermesh_store::StoreError;
 use embermesh_types::action::{Collection, Kind};
 
@@ -15,8 +16,14 @@ pub enum RegistryError {
     BadName { what: &'static str, name: String },
     #[error("{limit} {value} {unit} is out of range: use {min} to {max} {unit}")]
     OutOfRange { limit: &'static str, value: u64, min: u64, max: u64, unit: &'static str },
-    #[error("the limit `{}` is not supported: leave it out, and use memory, timeout, concurrency or logs", .name.escape_debug())]
+    #[error("the limit `{}` is not supported: leave it out, and use memory, timeout, concurrency, logs, instances or minWarm", .name.escape_debug())]
     UnsupportedLimit { name: String },
+    #[error("the limit `{}` can't be set: {why}", .name.escape_debug())]
+    BadLimit { name: String, why: String },
+    #[error("the change needs {asked} of the limit `{}` of namespace `{namespace}`, which is {most}: take less, or ask an operator to raise it", limit.name())]
+    OverLimit { namespace: String, limit: Limit, most: u64, asked: u64 },
+    #[error("Max action instance concurrency must not exceed your namespace concurrency of {most}. Lower `instances`.")]
+    InstancesOverConcurrency { most: u64 },
     #[error(
         "kind {kind} runs one activation at a time, and concurrency {concurrency} was asked for: use 1, or a kind that allows more (native:1, python:3, nodejs:20)"
     )]

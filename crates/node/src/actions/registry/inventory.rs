@@ -8,11 +8,10 @@ use embermesh_types::action::{ActionEntry, Kind};
 use super::{MAX_SEQUENCE_ACTIONS, Registry};
 
 impl Registry {
-    /// Packages, bindings, then actions, each sequence after its components.
+    /// Packages, bindings, then actions, each sequence after its components. Limits come last, since actions may be older than them.
     pub fn in_creation_order(&self) -> Vec<Arc<ActionEntry>> {
-        let mut all: Vec<_> =
-            self.summary().iter().filter_map(|(namespace, name, _)| self.get(namespace, name)).collect();
-        all.sort_by_cached_key(|entry| (entry.kind != Kind::Package, entry.binding.is_some(), key(entry)));
+        let mut all: Vec<_> = self.all_where(|entry| entry.kind != Kind::Limits || !entry.annotations.is_empty());
+        all.sort_by_key(|entry| (entry.kind == Kind::Limits, entry.kind != Kind::Package, entry.binding.is_some()));
         let (mut seen, mut ordered) = (BTreeSet::new(), Vec::new());
         for entry in all {
             self.add_after_components(entry, 0, &mut seen, &mut ordered);

@@ -20,16 +20,19 @@ mod error;
 mod inventory;
 mod known;
 mod name_checks;
+mod namespace_limits;
 mod references;
 pub(crate) mod wire;
 
-use embermesh_types::action::{ActionEntry, Collection, EntryRevision};
+use embermesh_types::action::{ActionEntry, Collection, EntryRevision, Kind};
 use embermesh_types::name::EntityName;
 use known::Known;
 
-pub use change::{ActionChange, BUILTINS, CodeRef, LimitsChange, MAX_METADATA_BYTES};
+pub use change::{ActionChange, BUILTINS, CodeRef, LimitsChange, MAX_METADATA_BYTES, MOST_WARM};
 pub use error::RegistryError;
 pub use name_checks::check_name;
+pub use namespace_limits::LIMITS_ENTRY;
+pub(crate) use namespace_limits::check_limit;
 pub use references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
 
 /// A node that misses more deletions than this may bring the oldest of them back. It is no setting, because nodes that
@@ -149,6 +152,13 @@ impl Registry {
         self.select(namespace, |entry| name::split(&entry.name).0 == Some(package))
     }
 
+    /// The chosen live entries of all namespaces, by name.
+    pub fn all_where(&self, wanted: impl Fn(&ActionEntry) -> bool) -> Vec<Arc<ActionEntry>> {
+        let mut all: Vec<_> = self.read().all().filter(|entry| !entry.deleted && wanted(entry)).cloned().collect();
+        all.sort_unstable_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
+        all
+    }
+
     /// One page of a namespace's actions.
     pub fn list(&self, namespace: &str, skip: usize, limit: usize) -> Vec<Arc<ActionEntry>> {
         self.collection(Collection::Actions, namespace).into_iter().skip(skip).take(limit).collect()
@@ -251,7 +261,8 @@ impl Registry {
             if before.map_or_else(is_too_old, |before| before.revision >= entry.revision) {
                 continue;
             }
-            if !entry.deleted && before.is_none_or(|before| before.deleted) && known.size >= self.limits.actions_max {
+            let is_new = !entry.deleted && entry.kind != Kind::Limits && before.is_none_or(|before| before.deleted);
+            if is_new && known.size >= self.limits.actions_max {
                 merged.refused.push(RegistryError::Full { entries: known.size });
                 continue;
             }
@@ -360,19 +371,23 @@ impl Registry {
         serial: &Serial<'_>,
         (namespace, name): (&str, &str),
         before: Option<Arc<ActionEntry>>,
-        change: ActionChange,
+        mut change: ActionChange,
         now_ms: u64,
     ) -> Result<Arc<ActionEntry>, RegistryError> {
         let revision = self.revision_after(before.as_deref())?;
         let live = before.as_deref().filter(|before| !before.deleted);
-        if let Some(live) = live {
-            check_collection(live, change.collection())?;
+        let of_namespace = self.limits_of(namespace);
+        match live {
+            Some(live) => check_collection(live, change.collection())?,
+            None => namespace_limits::fit_defaults(&mut change, &of_namespace),
         }
         let entry = self.signed(change.apply((namespace, name), live, revision, now_ms)?)?;
         change::check_entry(&entry, &self.limits)?;
         self.check_references(&entry, live)?;
+        self.check_within(&of_namespace, &entry, live)?;
         let entries = self.read().size;
-        if live.is_none() && entries >= self.limits.actions_max {
+        // An operator can still limit the namespace that has filled the registry.
+        if live.is_none() && entry.kind != Kind::Limits && entries >= self.limits.actions_max {
             return Err(RegistryError::Full { entries });
         }
         self.write(serial, std::slice::from_ref(&entry))?;

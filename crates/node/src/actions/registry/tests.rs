@@ -302,13 +302,13 @@ fn all_nodes_forget_the_same_old_tombstones_and_the_name_can_be_used_again() {
 #[test]
 fn an_unknown_limit_is_refused_unless_a_newer_version_has_stored_it() {
     let registry = registry_of("n1");
-    let limited = |instances| ActionChange { further_limits: [("instances".to_owned(), instances)].into(), ..echo() };
+    let limited = |gpus| ActionChange { further_limits: [("gpus".to_owned(), gpus)].into(), ..echo() };
     let mut newer = (*create(limited(Value::Null)).unwrap()).clone();
-    newer.limits.further.insert("instances".to_owned(), json!(2));
+    newer.limits.further.insert("gpus".to_owned(), json!(2));
     take(&registry, &Arc::new(newer));
     registry.update("guest", "a", limited(json!(2)), false, 2).unwrap();
     let refused = registry.update("guest", "a", limited(json!(3)), false, 3).unwrap_err();
-    assert!(refused.to_string().contains("`instances`"), "{refused}");
+    assert!(refused.to_string().contains("`gpus`"), "{refused}");
 }
 
 #[test]

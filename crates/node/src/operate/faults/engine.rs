@@ -75,6 +75,10 @@ impl Engine for FaultyEngine {
         self.inner.trouble()
     }
 
+    fn offers(&self, runtime: Runtime) -> bool {
+        self.inner.offers(runtime)
+    }
+
     fn slow(&self) -> Option<String> {
         self.inner.slow()
     }

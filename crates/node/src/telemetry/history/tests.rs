@@ -16,6 +16,7 @@ fn play(file: &HistoryFile, epoch: u64) {
         timeout_us: 1_000,
         idempotent: false,
         image: "image".into(),
+        constraints: Default::default(),
     });
     let mut node = Node::new(NodeId::new("n1"), Epoch(epoch), Arc::new(Config::default()), 1).with_history();
     let activation = ActivationId(u128::MAX - u128::from(epoch));

@@ -1,0 +1,87 @@
+//! Keeps an action's `min_warm` containers. Every node deals them out to the same nodes, so none has to ask another.
+
+use std::cmp::Reverse;
+
+use super::{Action, Node, Timer};
+use crate::container::Container;
+use crate::ids::ActionId;
+use crate::time::{Micros, SECOND, Time};
+
+/// The pause before a lost container is replaced doubles up to this, so that failing code or a full node costs little.
+const LONGEST_REST_US: Micros = 60 * SECOND;
+
+/// This node's part in keeping an action warm.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(super) struct Warmth {
+    share: u32,
+    /// The end of the last pause, and its length.
+    rest: Option<(Time, Micros)>,
+    is_armed: bool,
+}
+
+impl Node {
+    /// Deals the containers out in turn: to the nodes that the action prefers first, and then in rendezvous order.
+    pub(super) fn share_out_warmth(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name) else { return };
+        let (wanted, wishes) = (action.spec.constraints.min_warm, self.wishes(&action.spec));
+        let mut nodes = Vec::new();
+        if wanted > 0 && !self.quotas.is_joining() {
+            let serving = self.profiles().filter(|(node, _)| **node == self.id || self.is_serving(node));
+            let profiles = serving.filter_map(|(node, profile)| Some((node, profile?)));
+            nodes.extend(profiles.filter(|(_, profile)| profile.fits(wishes) && profile.has_runtime(&action.spec)));
+            nodes.sort_by_key(|(node, profile)| Reverse((profile.preference(wishes), action.hash.weight(node))));
+        }
+        let place = nodes.iter().position(|(node, _)| **node == self.id);
+        let share = place.map_or(0, |place| (place..wanted as usize).step_by(nodes.len()).count() as u32);
+        if share != action.warmth.share {
+            let containers = action.containers.clone();
+            self.actions.entry(name.clone()).and_modify(|action| action.warmth.share = share);
+            containers.into_iter().for_each(|number| self.arm_idle(number));
+        }
+    }
+
+    /// The own containers of the newest revision that are not ending, oldest first.
+    pub(super) fn staying<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
+        self.current(action).filter(|(_, container)| !container.is_ending())
+    }
+
+    /// Such a container never idles out, and is the last to be removed for memory.
+    pub(super) fn is_kept_warm(&self, number: u64) -> bool {
+        let action = self.containers.get(&number).and_then(|container| self.actions.get(&container.action));
+        action.is_some_and(|a| {
+            a.warmth.share > 0 && self.staying(a).take(a.warmth.share as usize).any(|(n, _)| n == number)
+        })
+    }
+
+    pub(super) fn lacks_warmth(&self, action: &Action) -> bool {
+        action.warmth.share > 0 && !action.deleted && self.staying(action).count() < action.warmth.share as usize
+    }
+
+    /// Claims one of the containers that this node's share lacks, and looks again later.
+    pub(super) fn keep_warm(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name).filter(|action| self.lacks_warmth(action)) else { return };
+        let rests_until = action.warmth.rest.map(|(until, _)| until).filter(|until| self.now < *until);
+        if rests_until.is_none() && action.claims == 0 && self.may_start(name) && !self.has_all_instances(action) {
+            self.claim(name);
+        }
+        if self.actions.get_mut(name).is_some_and(|action| !std::mem::replace(&mut action.warmth.is_armed, true)) {
+            self.arm(rests_until.unwrap_or(self.now + SECOND), Timer::KeepWarm(name.clone()));
+        }
+    }
+
+    pub(super) fn keep_warm_due(&mut self, name: &ActionId) {
+        self.actions.entry(name.clone()).and_modify(|action| action.warmth.is_armed = false);
+        self.touch(name);
+    }
+
+    /// One of the containers that are kept warm begins to end.
+    pub(super) fn warmth_lost(&mut self, name: &ActionId) {
+        let (now, first_us) = (self.now, self.cfg().decide_interval_us);
+        let Some(Action { warmth, .. }) = self.actions.get_mut(name) else { return };
+        let recent = warmth.rest.filter(|(until, _)| now.since(*until) < LONGEST_REST_US);
+        if recent.is_none_or(|(until, _)| until <= now) {
+            let rest_us = recent.map_or(first_us, |(_, rest_us)| (2 * rest_us).min(LONGEST_REST_US));
+            warmth.rest = Some((now + rest_us, rest_us));
+        }
+    }
+}

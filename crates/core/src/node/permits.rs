@@ -1,0 +1,308 @@
+//! Keeps own containers within the limits of their actions and namespaces. A claim that a limit counts needs a permit of the
+//! namespace's home first; see [`crate::quota`].
+
+use std::sync::Arc;
+
+use super::claims::Claim;
+use super::intents::STUCK_CALL_US;
+use super::memory::Usage;
+use super::{Action, Node, Timer};
+use crate::container::{Cause, Container, Lifecycle};
+use crate::history::Fact;
+use crate::ids::{ActionId, ActionSpec};
+use crate::output::{IntentKind, Output};
+use crate::quota::{Amount, Body, Decision, Holding, Limit, Limits, Need, Offers, Resource};
+use crate::time::Micros;
+
+impl Node {
+    pub(super) fn handle_limits(&mut self, namespace: &str, limits: Arc<Limits>) {
+        self.quotas.set_limits(namespace, limits);
+        for name in self.actions_of(namespace) {
+            self.quotas.want(&name, None);
+            self.recount(&name);
+            self.place_again(&name);
+        }
+    }
+
+    /// Carries out what the quotas have decided.
+    pub(super) fn settle_quotas(&mut self) {
+        while let Some(decision) = self.quotas.decide() {
+            match decision {
+                Decision::Send { to, message } => {
+                    if matches!(message.body, Body::Grant(_)) {
+                        self.record(|_| Fact::Lent { namespace: message.namespace.to_string(), to: to.clone() });
+                    }
+                    if to == self.id {
+                        self.quotas.on_message(message);
+                    } else {
+                        self.emit(Output::SendQuota { to, message: Box::new(message) });
+                    }
+                }
+                Decision::Admission { call, throttle } => self.emit(Output::Admission { call, throttle }),
+                Decision::Report { namespace } => self.report(&namespace),
+                Decision::Permit { action, need, limits } => self.use_permit(&action, need, limits),
+                Decision::Shed { namespace, resource, cap } => self.shed(&namespace, &resource, cap),
+                Decision::GiveWay { namespace, order } => {
+                    let kind = if order.resource == Resource::Memory { IntentKind::Pause } else { IntentKind::Remove };
+                    let victim = self.victim(kind, |container| container.action.namespace() == &*namespace);
+                    self.give_way(victim, kind, order.least_idle_us);
+                }
+                Decision::Lapsed { namespace } => self.lapse(&namespace),
+            }
+        }
+        if let Some(at) = self.quotas.next_deadline().filter(|at| self.quotas_at.is_none_or(|armed| *at < armed)) {
+            self.quotas_at = Some(at);
+            self.arm(at, Timer::Quotas);
+        }
+    }
+
+    pub(super) fn quotas_due(&mut self) {
+        self.quotas_at.take_if(|at| *at <= self.now);
+        self.quotas.fire_due();
+        self.settle_quotas();
+    }
+
+    /// Whether any limit counts the action's containers.
+    pub(super) fn is_limited(&self, spec: &ActionSpec) -> bool {
+        self.counts_containers(spec) || self.counts_memory(spec)
+    }
+
+    fn counts_containers(&self, spec: &ActionSpec) -> bool {
+        let of_namespace = || self.quotas.most(spec.action.namespace(), &Resource::Containers);
+        spec.constraints.instances.or_else(of_namespace).is_some()
+    }
+
+    fn counts_memory(&self, spec: &ActionSpec) -> bool {
+        self.quotas.most(spec.action.namespace(), &Resource::Memory).is_some()
+    }
+
+    /// The permit that the action's next claim needs, if any.
+    pub(super) fn need_of(&self, action: &Action) -> Option<Need> {
+        let starts = self.backlog(&action.spec.action) == 0 || !self.has_unclaimed_paused(action);
+        let (memory_mb, instances) = (action.spec.memory_mb, action.spec.constraints.instances);
+        (self.counts_memory(&action.spec) || (starts && self.counts_containers(&action.spec))).then(|| Need {
+            memory_mb,
+            starts,
+            starves: self.starves(action),
+            instances,
+        })
+    }
+
+    pub(super) fn may_want(&self, action: &Action, need: Need) -> bool {
+        let may_start = || self.may_start(&action.spec.action) && !self.has_all_instances(action);
+        self.may_claim(action) && (!need.starts || may_start())
+    }
+
+    /// Whether calls wait for an action of which no container is known to serve.
+    pub(super) fn starves(&self, action: &Action) -> bool {
+        let serves = |c: &Container| c.takes_work() || (self.is_under_way(c) && c.state() != Lifecycle::Pausing);
+        let here = action.claims > 0 || self.current(action).any(|(_, container)| serves(container));
+        self.backlog(&action.spec.action) > 0 && !here && !self.runs_at_peers(action)
+    }
+
+    /// Whether a claim of the action waits for a permit, or for memory outside a dedicated share.
+    pub(super) fn is_held_back(&self, name: &ActionId) -> bool {
+        self.quotas.wanted_since(name).is_some() || self.outside_share.iter().any(|claim| claim.action == *name)
+    }
+
+    /// Whether a permit was asked for so lately that it can be expected.
+    pub(super) fn expects_permit(&self, name: &ActionId) -> bool {
+        let is_recent = |since| self.now.since(since) < self.cfg().decide_interval_us;
+        self.quotas.wanted_since(name).is_some_and(is_recent) && self.quotas.obstacle(name).is_none()
+    }
+
+    /// Whether the action has all its `instances`, as far as gossip shows. That spares the home a question.
+    pub(super) fn has_all_instances(&self, action: &Action) -> bool {
+        action.spec.constraints.instances.is_some_and(|most| {
+            let at_peers = self.owners(action).flat_map(|(_, advert)| [advert.warm, advert.paused, advert.starting]);
+            self.staying(action).count() as u64 + at_peers.map(u64::from).sum::<u64>() >= most
+        })
+    }
+
+    /// Whether peers have to share this node's containers of the action, because a limit allows no more.
+    pub(super) fn is_capped(&self, action: &Action) -> bool {
+        (self.has_all_instances(action) || self.quotas.obstacle(&action.spec.action).is_some())
+            && self.staying(action).next().is_some()
+    }
+
+    /// A limit of the namespace that allows not even one container of the action.
+    pub(super) fn forbidding_limit(&self, action: &Action) -> Option<(Limit, u64)> {
+        [(Resource::Containers, 1), (Resource::Memory, action.spec.memory_mb)].into_iter().find_map(
+            |(resource, needed)| {
+                let most = self.quotas.most(action.spec.action.namespace(), &resource)?;
+                (most < needed).then(|| (resource.limit(), most))
+            },
+        )
+    }
+
+    /// Tells the quotas what the action's containers and claims take. Has to follow each change of them.
+    pub(super) fn recount(&mut self, name: &ActionId) {
+        let mut holding = Holding::default();
+        if let Some(action) = self.actions.get(name).filter(|action| self.is_limited(&action.spec)) {
+            let own = || action.containers.iter().filter_map(|number| self.containers.get(number));
+            let claims = || self.claims.iter().chain(&self.outside_share).filter(|claim| claim.action == *name);
+            if self.counts_containers(&action.spec) {
+                let claimed = Amount::in_use(claims().filter(|claim| claim.may_start).count() as u64);
+                holding.containers = own().map(|c| self.amount_of(c, IntentKind::Remove)).fold(claimed, Amount::plus);
+            }
+            if self.counts_memory(&action.spec) {
+                let claimed = Amount::in_use(claims().map(|claim| claim.memory_mb).sum());
+                holding.memory = own().map(|c| self.amount_of(c, IntentKind::Pause)).fold(claimed, Amount::plus);
+            }
+            holding.instances = action.spec.constraints.instances;
+        }
+        self.quotas.hold(name, holding);
+    }
+
+    /// One hung engine must not keep a permit from all other nodes.
+    pub(super) fn recount_when_stuck(&mut self, number: u64) {
+        let name = &self.containers[&number].action;
+        if self.actions.get(name).is_some_and(|action| self.is_limited(&action.spec)) {
+            self.arm(self.now + STUCK_CALL_US, Timer::Recount(name.clone()));
+        }
+    }
+
+    /// What a pause or a removal of the container would free: its running memory, or its place.
+    pub(super) fn amount_of(&self, container: &Container, freed_by: IntentKind) -> Amount {
+        let is_memory = freed_by == IntentKind::Pause;
+        let held = match container.state() {
+            _ if self.is_stuck(container) => 0,
+            _ if !is_memory => 1,
+            Lifecycle::Paused => 0,
+            _ => container.charge_mb,
+        };
+        let gives_way =
+            container.gives_way() && container.intent.as_ref().is_some_and(|intent| intent.kind >= freed_by);
+        if container.is_ending() || gives_way || (is_memory && container.state() == Lifecycle::Pausing) {
+            Amount { held, kept: 0, leaving: if container.unused() { held } else { 0 } }
+        } else {
+            Amount::in_use(held)
+        }
+    }
+
+    fn report(&mut self, namespace: &str) {
+        for name in self.quotas.wanting(namespace) {
+            let need = self
+                .actions
+                .get(&name)
+                .and_then(|action| self.need_of(action).filter(|need| self.may_want(action, *need)));
+            self.quotas.want(&name, need);
+            if need.is_none() {
+                self.touch(&name);
+            }
+        }
+        let offer = |resource, kind| {
+            self.quotas.most(namespace, &resource)?;
+            self.victim(kind, |container| container.action.namespace() == namespace).map(|(idle_us, _)| idle_us)
+        };
+        let offers = Offers {
+            remove: offer(Resource::Containers, IntentKind::Remove),
+            pause: offer(Resource::Memory, IntentKind::Pause),
+        };
+        self.quotas.report(namespace, offers);
+    }
+
+    fn use_permit(&mut self, name: &ActionId, need: Need, limits: Vec<(Resource, u64)>) {
+        self.touch(name);
+        if let Some(action) = self.actions.get(name).filter(|action| self.may_claim(action)) {
+            let limits = limits.into_iter().map(|(resource, most)| (resource.limit(), most)).collect();
+            self.add_claim(Claim { may_start: need.starts, limits, ..self.claim_of(action) });
+        }
+    }
+
+    /// A claim was met with that paused container, or else with the newest.
+    pub(super) fn record_permit(&mut self, claim: &Claim, resumed: Option<u64>) {
+        for (limit, most) in claim.limits.iter().filter(|(limit, _)| resumed.is_none() || *limit == Limit::Memory) {
+            self.record(|node| Fact::Counted {
+                container: resumed.unwrap_or(node.counters.container),
+                of: match limit {
+                    Limit::Instances => format!("instances of {}", claim.action),
+                    _ => format!("{} of {}", limit.name(), claim.action.namespace()),
+                },
+                amount: if *limit == Limit::Memory { claim.memory_mb } else { 1 },
+                most: *most,
+            });
+        }
+    }
+
+    /// The container that should give way next, and how long it has been idle: 0 if it is busy or wanted.
+    pub(super) fn victim(&self, kind: IntentKind, among: impl Fn(&Container) -> bool) -> Option<(Micros, u64)> {
+        let offer = |(number, container): (u64, &Container)| {
+            let is_free = container.intent.as_ref().is_none_or(|intent| intent.cause == Cause::Idle);
+            if !is_free || !among(container) {
+                return None;
+            }
+            let is_wanted =
+                self.backlog(&container.action) > 0 || (kind == IntentKind::Remove && self.is_kept_warm(number));
+            match self.usage(container) {
+                Usage::Idle | Usage::Paused if !is_wanted => Some((self.now.since(container.idle_since) + 1, number)),
+                _ => (self.now >= container.turn_ends).then_some((0, number)),
+            }
+        };
+        let paused = self.by_value.0.iter().take_while(|_| kind == IntentKind::Remove);
+        let paused = paused.filter_map(|(_, number)| Some((*number, self.containers.get(number)?))).filter_map(offer);
+        let warm = self.active().filter(|(_, container)| container.state() == Lifecycle::Warm).filter_map(offer);
+        let oldest_turn = |number: &u64| std::cmp::Reverse(self.containers[number].turn_ends);
+        (paused.clone().find(|(idle_us, _)| *idle_us > 0))
+            .or_else(|| warm.chain(paused).max_by_key(|(idle_us, number)| (*idle_us, oldest_turn(number))))
+    }
+
+    pub(super) fn give_way(&mut self, victim: Option<(Micros, u64)>, kind: IntentKind, least_idle_us: Micros) {
+        if let Some((_, number)) = victim.filter(|(idle_us, _)| *idle_us >= least_idle_us) {
+            // Its action's claims go to the back, or they would take the memory again.
+            let own = self.outside_share.iter_mut().filter(|claim| claim.action == self.containers[&number].action);
+            own.for_each(|claim| claim.asked_at = self.now);
+            self.env.room_for = None;
+            self.open_urgent(number, kind, Cause::Limit);
+        }
+    }
+
+    /// Gives up claims, and then containers, until no more than `cap` is kept. Busy containers go last.
+    fn shed(&mut self, namespace: &str, resource: &Resource, cap: u64) {
+        let names = match resource {
+            Resource::Instances(name) => vec![ActionId::new(namespace, name)],
+            _ => self.actions_of(namespace),
+        };
+        names.iter().for_each(|name| self.drop_claims_of(name));
+        let kind = if *resource == Resource::Memory { IntentKind::Pause } else { IntentKind::Remove };
+        let own = names.iter().filter_map(|name| self.actions.get(name)).flat_map(|action| &action.containers);
+        let own = own.filter_map(|number| Some((self.containers.get(number)?, *number)));
+        let mut own: Vec<_> = own.map(|(c, n)| (!c.unused(), c.idle_since, n, self.amount_of(c, kind).kept)).collect();
+        own.sort_unstable();
+        let mut excess = self.quotas.kept(namespace, resource).saturating_sub(cap);
+        for (.., number, kept) in own {
+            if excess > 0 && kept > 0 {
+                excess = excess.saturating_sub(kept);
+                self.revoke(number);
+            }
+        }
+    }
+
+    fn lapse(&mut self, namespace: &str) {
+        for name in self.actions_of(namespace) {
+            let Some(action) = self.actions.get(&name).filter(|action| self.is_limited(&action.spec)) else { continue };
+            let paused_too = self.counts_containers(&action.spec);
+            self.revoke_all(&name, |container| paused_too || container.state() != Lifecycle::Paused);
+        }
+    }
+
+    /// Drops the action's claims, and retires the chosen containers.
+    pub(super) fn revoke_all(&mut self, name: &ActionId, which: impl Fn(&Container) -> bool) {
+        self.drop_claims_of(name);
+        let own = self.actions.get(name).into_iter().flat_map(|action| &action.containers).copied();
+        for number in own.filter(|number| self.containers.get(number).is_some_and(&which)).collect::<Vec<_>>() {
+            self.revoke(number);
+        }
+    }
+
+    /// Retires a container now, or as soon as the engine is done with it.
+    fn revoke(&mut self, number: u64) {
+        self.containers.entry(number).and_modify(|container| container.is_revoked = true);
+        self.retire(number);
+        self.index(number);
+    }
+
+    fn actions_of(&self, namespace: &str) -> Vec<ActionId> {
+        self.actions.keys().filter(|name| name.namespace() == namespace).cloned().collect()
+    }
+}

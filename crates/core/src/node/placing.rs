@@ -1,0 +1,143 @@
+//! Which nodes may run an action, and which of them it prefers; see [`crate::placement`].
+
+use std::sync::Arc;
+
+use super::peers::Peer;
+use super::{Action, Node};
+use crate::cause::Lack;
+use crate::container::Container;
+use crate::ids::{ActionId, ActionSpec, Epoch, NodeId};
+use crate::mutations::{Mutation, on};
+use crate::output::{Denial, IntentKind, Refusal};
+use crate::placement::{Profile, Wishes};
+use crate::quota::{Amount, least_idle_us};
+use crate::time::SECOND;
+
+impl Node {
+    pub fn profile(&self) -> &Profile {
+        &self.env.profile
+    }
+
+    /// The profiles of this node and of the live peers. A peer of an older version has none.
+    pub fn profiles(&self) -> impl Iterator<Item = (&NodeId, Option<&Profile>)> {
+        let live = self.peers.iter().filter(|(_, peer)| peer.live);
+        live.map(|(name, peer)| (name, peer.profile.as_deref())).chain([(&self.id, Some(self.profile()))])
+    }
+
+    pub fn wishes<'a>(&'a self, spec: &'a ActionSpec) -> Wishes<'a> {
+        Wishes { spec, of_namespace: self.quotas.limits(spec.action.namespace()).map_or(&[], |limits| &limits.require) }
+    }
+
+    pub(super) fn on_profile(&mut self, name: &NodeId, epoch: Epoch, profile: Arc<Profile>) {
+        let Some(peer) = self.peers.get_mut(name).filter(|peer| peer.epoch == epoch) else { return };
+        self.env.knows_dedicated |= profile.dedication.is_some();
+        peer.profile = Some(profile);
+        if peer.live {
+            self.quotas.on_live(name, epoch);
+            self.members_changed();
+        }
+    }
+
+    /// Looks again at the actions whose place depends on the other nodes.
+    pub(super) fn members_changed(&mut self) {
+        let depends = |action: &Action| action.spec.constraints.needs_majority || action.spec.constraints.min_warm > 0;
+        let names: Vec<_> = self.actions.iter().filter(|(_, action)| depends(action)).map(|(n, _)| n.clone()).collect();
+        names.iter().for_each(|name| self.place_again(name));
+    }
+
+    /// Retires the action's containers if it may no longer run here, and finds out how many this node keeps warm.
+    pub(super) fn place_again(&mut self, name: &ActionId) {
+        if self.actions.get(name).is_some_and(|action| !self.belongs_here(&action.spec)) {
+            self.revoke_all(name, |_| true);
+            self.deny_all_waiting(name, Denial::NoCapacity);
+        }
+        self.share_out_warmth(name);
+        self.touch(name);
+    }
+
+    pub(super) fn belongs_here(&self, spec: &ActionSpec) -> bool {
+        self.profile().fits(self.wishes(spec)) && !self.lacks_majority(spec)
+    }
+
+    fn lacks_majority(&self, spec: &ActionSpec) -> bool {
+        spec.constraints.needs_majority && !self.quotas.members().has_majority() && !on(Mutation::MinorityServes)
+    }
+
+    /// A peer of an older version knows neither labels nor limits, and gets no action that has any.
+    pub(super) fn may_host(&self, peer: &Peer, action: &Action) -> bool {
+        let wishes = self.wishes(&action.spec);
+        match &peer.profile {
+            Some(profile) => profile.fits(wishes),
+            None => wishes.required().next().is_none() && !self.is_limited(&action.spec),
+        }
+    }
+
+    pub(super) fn is_in_own_zone(&self, name: &NodeId) -> bool {
+        let theirs = || self.peers.get(name)?.profile.as_ref()?.zone();
+        self.profile().zone().is_some_and(|own| Some(own) == theirs())
+    }
+
+    /// Why no wait would get a call of the action a slot.
+    pub(super) fn hopeless(&self, action: &Action) -> Option<Refusal> {
+        let lack = match self.forbidding_limit(action) {
+            Some((limit, most)) => Lack::Limit { limit, most },
+            None if self.quotas.is_joining() || self.belongs_here(&action.spec) => return None,
+            None if self.lacks_majority(&action.spec) => Lack::Majority,
+            None => self.lack_of_nodes(action)?,
+        };
+        Some(Refusal::NoCapacity { retry_after_us: SECOND, lack })
+    }
+
+    fn lack_of_nodes(&self, action: &Action) -> Option<Lack> {
+        if self.peers.values().any(|peer| peer.live && self.may_host(peer, action)) {
+            return None;
+        }
+        if self.wishes(&action.spec).required().next().is_some() || !self.is_too_large(&action.spec.action) {
+            return Some(Lack::Placement);
+        }
+        // A node without the memory is a front door, whose calls wait for the nodes behind it to come back.
+        let may_come = self.peers.is_empty()
+            || self.peers.values().any(|peer| self.may_host(peer, action))
+            || self.quotas.members().peers().any(|member| !self.peers.contains_key(member));
+        let is_too_small =
+            |peer: &Peer| peer.profile.as_ref().is_some_and(|profile| profile.memory_mb < action.spec.memory_mb);
+        (!may_come).then(|| if self.peers.values().all(is_too_small) { Lack::LargeNode } else { Lack::Placement })
+    }
+
+    /// Lets the claims go on that fit into the memory outside this node's dedicated share, and makes room there for the next.
+    pub(super) fn serve_outside_share(&mut self) {
+        let is_outside = |node: &Node, name: &ActionId| node.open_mb(name).is_some();
+        loop {
+            let starves = |name| self.actions.get(name).is_some_and(|action| self.starves(action));
+            let line = self.outside_share.iter().enumerate();
+            let Some((at, claim)) = line.min_by_key(|(_, claim)| (!starves(&claim.action), claim.asked_at)) else {
+                return;
+            };
+            let claimed_mb = self.claims.iter().filter(|c| is_outside(self, &c.action)).map(|c| c.memory_mb).sum();
+            let running = self.active().filter(|(_, container)| is_outside(self, &container.action));
+            let used = running
+                .map(|(_, c)| self.amount_of(c, IntentKind::Pause))
+                .fold(Amount::in_use(claimed_mb), Amount::plus);
+            let short_mb =
+                (used.held + claim.memory_mb).saturating_sub(self.open_mb(&claim.action).unwrap_or(u64::MAX));
+            if short_mb == 0 {
+                let claim = self.outside_share.remove(at);
+                self.queue_claim(claim);
+                continue;
+            }
+            if short_mb > used.leaving {
+                let least_idle_us = least_idle_us(starves(&claim.action), self.now.since(claim.asked_at), self.cfg());
+                let least_idle_us = least_idle_us.max((short_mb <= used.held - used.kept).into());
+                let victim =
+                    self.victim(IntentKind::Pause, |container: &Container| is_outside(self, &container.action));
+                self.give_way(victim, IntentKind::Pause, least_idle_us);
+            }
+            return self.arm_claims(self.now + self.cfg().decide_interval_us);
+        }
+    }
+
+    pub(super) fn open_mb(&self, name: &ActionId) -> Option<u64> {
+        self.profile().dedication.as_ref()?;
+        self.profile().open_mb(self.wishes(&self.actions.get(name)?.spec))
+    }
+}

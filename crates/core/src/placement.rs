@@ -1,0 +1,109 @@
+//! What a node offers, and what an action asks of the nodes that run it.
+//!
+//! A *label* is `key=value` or a bare key. An action that asks for a bare key accepts any value.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::ids::ActionSpec;
+
+/// The label that all actions with several slots ask for, and no others.
+pub const CONCURRENT: &str = "concurrent";
+/// Begins the label that all actions of one namespace ask for, and no others.
+pub const NAMESPACE: &str = "namespace=";
+
+/// How many containers an action has, and where.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct Constraints {
+    /// The most containers in the mesh.
+    pub instances: Option<u64>,
+    /// The fewest.
+    pub min_warm: u32,
+    /// The action runs only at nodes that see most members.
+    pub needs_majority: bool,
+    pub require: Vec<String>,
+    pub prefer: Vec<String>,
+    /// The label of the processor that its executable is built for.
+    pub arch: Option<String>,
+    /// The label of its interpreter. Nodes without it are tried last, since it may have been installed after their start.
+    pub runtime: Option<&'static str>,
+}
+
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct Profile {
+    pub memory_mb: u64,
+    pub labels: BTreeSet<String>,
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub dedication: Option<Dedication>,
+}
+
+/// A share of a node's memory in which only actions run that ask for the label.
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Dedication {
+    pub label: String,
+    pub percent: u8,
+}
+
+/// An action, with the labels that its namespace requires.
+#[derive(Debug, Clone, Copy)]
+pub struct Wishes<'a> {
+    pub spec: &'a ActionSpec,
+    pub of_namespace: &'a [String],
+}
+
+impl Profile {
+    pub fn has(&self, wanted: &str) -> bool {
+        self.labels.iter().any(|label| matches(wanted, label))
+    }
+
+    pub fn zone(&self) -> Option<&str> {
+        self.labels.iter().find_map(|label| label.strip_prefix("zone="))
+    }
+
+    pub fn fits(&self, wishes: Wishes<'_>) -> bool {
+        wishes.spec.memory_mb <= self.open_mb(wishes).unwrap_or(self.memory_mb)
+            && wishes.required().chain(&wishes.spec.constraints.arch).all(|wanted| self.has(wanted))
+    }
+
+    pub fn has_runtime(&self, spec: &ActionSpec) -> bool {
+        spec.constraints.runtime.is_none_or(|label| self.has(label))
+    }
+
+    /// The memory outside the dedicated share, if the action has to stay within it.
+    pub fn open_mb(&self, wishes: Wishes<'_>) -> Option<u64> {
+        let dedication = self.dedication.as_ref().filter(|dedication| !wishes.asks_for(&dedication.label))?;
+        Some(self.memory_mb.saturating_mul(100_u64.saturating_sub(dedication.percent.into())) / 100)
+    }
+
+    /// The higher, the better the node suits the action.
+    pub fn preference(&self, wishes: Wishes<'_>) -> usize {
+        let is_for_it = self.dedication.as_ref().is_some_and(|dedication| wishes.asks_for(&dedication.label));
+        wishes.spec.constraints.prefer.iter().filter(|wanted| self.has(wanted)).count() + usize::from(is_for_it)
+    }
+}
+
+impl fmt::Display for Dedication {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.percent == 100 { f.write_str(&self.label) } else { write!(f, "{}:{}%", self.label, self.percent) }
+    }
+}
+
+impl<'a> Wishes<'a> {
+    pub fn required(self) -> impl Iterator<Item = &'a String> {
+        self.spec.constraints.require.iter().chain(self.of_namespace)
+    }
+
+    fn asks_for(self, label: &str) -> bool {
+        match label.strip_prefix(NAMESPACE) {
+            Some(namespace) => namespace == self.spec.action.namespace(),
+            None if label == CONCURRENT => self.spec.concurrency > 1,
+            None => self.required().chain(&self.spec.constraints.prefer).any(|wanted| matches(wanted, label)),
+        }
+    }
+}
+
+fn matches(wanted: &str, label: &str) -> bool {
+    label.strip_prefix(wanted).is_some_and(|rest| rest.is_empty() || rest.starts_with('='))
+}

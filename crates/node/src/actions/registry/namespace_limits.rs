@@ -1,0 +1,126 @@
+//! The limits of a namespace are the annotations of one entry, so they are stored, signed and spread like actions. This file
+//! reads and checks that entry, and checks actions against it.
+
+use embermesh_core::quota::{Limit, Limits};
+use embermesh_types::action::{self, ActionEntry, KeyValue, Kind};
+use embermesh_types::labels;
+use embermesh_types::tenant_api::{CUSTOM, REQUIRE};
+use embermesh_types::text::shortened;
+
+use super::{ActionChange, Registry, RegistryError, is_live_action};
+use crate::config::nearest;
+
+/// No action or package can have this name.
+pub const LIMITS_ENTRY: &str = ".limits";
+const MOST_WEIGHT: u64 = 1_000;
+
+impl Registry {
+    pub fn limits_of(&self, namespace: &str) -> Limits {
+        let Some(entry) = self.get(namespace, LIMITS_ENTRY) else { return Limits::default() };
+        Limits {
+            numbers: entry
+                .annotations
+                .iter()
+                .filter_map(|limit| Some((limit.key.clone(), limit.value.read()?)))
+                .collect(),
+            require: entry.labels(REQUIRE),
+        }
+    }
+
+    /// What a namespace's entries take of its limits.
+    pub fn use_of(&self, namespace: &str) -> [(Limit, u64); 5] {
+        let known = self.read();
+        let largest = |of: fn(&action::Limits) -> u64| {
+            known.live(namespace).filter(|entry| entry.kind.has_containers()).map(|entry| of(&entry.limits)).max()
+        };
+        [
+            (Limit::Actions, known.live(namespace).filter(|entry| entry.kind != Kind::Limits).count() as u64),
+            (
+                Limit::Code,
+                known.live(namespace).filter(|entry| is_live_action(entry)).map(|entry| entry.code_bytes).sum(),
+            ),
+            (Limit::ActionMemory, largest(|limits| limits.memory).unwrap_or(0)),
+            (Limit::ActionTimeout, largest(|limits| limits.timeout).unwrap_or(0)),
+            (Limit::ActionConcurrency, largest(|limits| limits.concurrency.into()).unwrap_or(0)),
+        ]
+    }
+
+    /// A change that takes no more than the entry had before always passes, so that a lowered limit blocks no mend.
+    pub(super) fn check_within(
+        &self,
+        limits: &Limits,
+        entry: &ActionEntry,
+        before: Option<&ActionEntry>,
+    ) -> Result<(), RegistryError> {
+        if limits.is_empty() || entry.kind == Kind::Limits {
+            return Ok(());
+        }
+        let [(_, entries), (_, code_bytes), ..] = self.use_of(&entry.namespace);
+        let other_bytes = code_bytes.saturating_sub(before.map_or(0, |before| before.code_bytes));
+        let other_entries = entries.saturating_sub(before.is_some().into());
+        let kept_warm = |changed: &ActionEntry, size: fn(&action::Limits) -> u64| {
+            let (known, of) =
+                (self.read(), |limits: &action::Limits| Some(limits.min_warm()?.saturating_mul(size(limits))));
+            let others = known.live(&changed.namespace).filter(|other| other.name != changed.name);
+            Some(others.filter_map(|other| of(&other.limits)).fold(of(&changed.limits)?, u64::saturating_add))
+        };
+        let takes = |entry: &ActionEntry| {
+            let own = Some(&entry.limits).filter(|_| entry.kind.has_containers());
+            [
+                (Limit::Actions, Some(other_entries + 1)),
+                (Limit::Code, Some(other_bytes + entry.code_bytes)),
+                (Limit::ActionMemory, own.map(|own| own.memory)),
+                (Limit::Memory, own.map(|own| own.memory)),
+                (Limit::ActionTimeout, own.map(|own| own.timeout)),
+                (Limit::ActionConcurrency, own.map(|own| own.concurrency.into())),
+                (Limit::Containers, kept_warm(entry, |_| 1)),
+                (Limit::Memory, kept_warm(entry, |limits| limits.memory)),
+                (Limit::ConcurrentInvocations, own.and_then(action::Limits::instances)),
+            ]
+        };
+        let taken = before.map(takes);
+        for (at, (limit, asked)) in takes(entry).into_iter().enumerate() {
+            let grown = asked.filter(|_| taken.is_none_or(|taken| taken[at].1 < asked));
+            if let Some((asked, most)) = grown.zip(limits.get(limit)).filter(|(asked, most)| asked > most) {
+                return Err(match limit {
+                    Limit::ConcurrentInvocations => RegistryError::InstancesOverConcurrency { most },
+                    _ => RegistryError::OverLimit { namespace: entry.namespace.clone(), limit, most, asked },
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Lowers the defaults of a new action to what its namespace allows.
+pub(super) fn fit_defaults(change: &mut ActionChange, limits: &Limits) {
+    let usual = action::Limits::default();
+    let lowered = |limit, usual: u64| limits.get(limit).filter(|most| *most < usual);
+    change.limits.memory = change.limits.memory.or(lowered(Limit::ActionMemory, usual.memory));
+    change.limits.timeout = change.limits.timeout.or(lowered(Limit::ActionTimeout, usual.timeout));
+}
+
+/// Checks a limit that an operator sets or removes.
+pub(crate) fn check_limit(KeyValue { key, value, .. }: &KeyValue) -> Result<(), RegistryError> {
+    let names = || Limit::OF_NAMESPACES.into_iter().map(Limit::name).chain([REQUIRE]);
+    let range = if key == Limit::Weight.name() { 1..=MOST_WEIGHT } else { 0..=u64::MAX };
+    let why = if !names().any(|name| name == key)
+        && key.strip_prefix(CUSTOM).is_none_or(|own| labels::label(own).is_err())
+    {
+        let all = || format!("use {}", names().collect::<Vec<_>>().join(", "));
+        Some(format!(
+            "there is no such limit; {}",
+            nearest(key, names()).map_or_else(all, |near| format!("use {near}"))
+        ))
+    } else if value.get() == "null" {
+        None
+    } else if key == REQUIRE {
+        labels::wanted(value).err()
+    } else {
+        let most =
+            Some(range.end()).filter(|most| **most < u64::MAX).map(|most| format!(" to {most}")).unwrap_or_default();
+        let expected = || format!("{} is no whole number from {}{most}", shortened(value.get(), 80), range.start());
+        value.read().is_none_or(|number| !range.contains(&number)).then(expected)
+    };
+    why.map_or(Ok(()), |why| Err(RegistryError::BadLimit { name: shortened(key, 80).into_owned(), why }))
+}

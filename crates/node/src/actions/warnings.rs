@@ -1,0 +1,86 @@
+//! Tells the user who makes a change what the mesh can't do for it.
+
+use std::sync::Arc;
+
+use embermesh_core::placement::{Profile, Wishes};
+use embermesh_types::action::ActionEntry;
+use embermesh_types::annotations::REQUIRE_LABELS;
+use embermesh_types::labels;
+
+use super::registry::ActionChange;
+use super::{ActionError, Actions};
+
+/// A message names at most this many nodes.
+const MOST_NAMED: usize = 8;
+
+impl Actions {
+    /// Refuses to require labels that no live node has. A slip of the pen would take the action down.
+    pub(super) fn check_labels(&self, change: &ActionChange, before: Option<&ActionEntry>) -> Result<(), ActionError> {
+        let set = change.annotations.iter().flatten().rfind(|annotation| annotation.key == REQUIRE_LABELS);
+        let wanted = set.and_then(|annotation| labels::wanted(&annotation.value).ok()).unwrap_or_default();
+        let is_new = !change.skips_code_check && before.is_none_or(|before| before.labels(REQUIRE_LABELS) != wanted);
+        match self.lacks_labels(&wanted).filter(|_| is_new) {
+            Some(why) => Err(ActionError::FitsNoNode(why)),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn lacks_labels(&self, wanted: &[String]) -> Option<String> {
+        let has_all = |profile: &Profile| wanted.iter().all(|label| profile.has(label));
+        let is_met = wanted.is_empty()
+            || self.context.driver().look(|core| core.profiles().any(|(_, p)| p.is_some_and(has_all)));
+        (!is_met).then(|| {
+            format!("no live node has {}: see `embermesh members`, or start one with --label", wanted.join(" and "))
+        })
+    }
+
+    pub(crate) fn warnings(&self, entry: &Arc<ActionEntry>) -> Vec<String> {
+        if !entry.kind.has_containers() {
+            return Vec::new();
+        }
+        let spec = self.catalog().spec(entry);
+        let misfits = self.context.driver().look(|core| {
+            let why = core
+                .profiles()
+                .map(|(node, profile)| Some(format!("{node} {}", misfit(profile?, core.wishes(&spec))?)));
+            why.collect::<Option<Vec<_>>>()
+        });
+        let fits_nowhere = misfits.map(|why| format!("the action fits no live node: {}", first_few(why)));
+        let asks = &spec.constraints;
+        let is_bound = asks.instances.is_some() || asks.min_warm > 0 || asks.needs_majority || !asks.require.is_empty();
+        fits_nowhere.into_iter().chain(self.older_nodes().filter(|_| is_bound)).collect()
+    }
+
+    /// A warning if live nodes take no part in limits and placement.
+    pub(crate) fn older_nodes(&self) -> Option<String> {
+        let older: Vec<_> = self.context.driver().look(|core| {
+            core.profiles().filter(|(_, profile)| profile.is_none()).map(|(node, _)| node.to_string()).collect()
+        });
+        (!older.is_empty()).then(|| {
+            format!(
+                "limits and labels do not hold for the calls and changes that arrive at {}, whose version is older: upgrade them, or send users to other nodes",
+                first_few(older)
+            )
+        })
+    }
+}
+
+fn misfit(profile: &Profile, wishes: Wishes<'_>) -> Option<String> {
+    let (asks, needed_mb) = (&wishes.spec.constraints, wishes.spec.memory_mb);
+    let mut wanted = wishes.required().chain(&asks.arch).map(String::as_str).chain(asks.runtime);
+    match (wanted.find(|label| !profile.has(label)), &profile.dedication) {
+        (Some(label), _) => Some(format!("lacks {label}")),
+        _ if profile.fits(wishes) => None,
+        (_, Some(dedication)) if needed_mb <= profile.memory_mb => {
+            Some(format!("is dedicated to {}", dedication.label))
+        }
+        _ => Some(format!("has {} of the {needed_mb} MB", profile.memory_mb)),
+    }
+}
+
+fn first_few(all: Vec<String>) -> String {
+    match all.len().saturating_sub(MOST_NAMED) {
+        0 => all.join(", "),
+        more => format!("{} and {more} more", all[..MOST_NAMED].join(", ")),
+    }
+}

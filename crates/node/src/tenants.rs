@@ -1,0 +1,211 @@
+//! The namespaces that have limits. The core admits their calls; this part waits for its answer, and counts their connections.
+
+pub(crate) mod wire;
+
+use std::collections::HashMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
+
+use embermesh_core::Input;
+use embermesh_core::quota::{Limit, Limits, Namespace, Throttle};
+use embermesh_core::time::SECOND;
+use foldhash::fast::FixedState;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
+
+use crate::context::Context;
+use crate::driver::StepOutput;
+
+/// A node sends a namespace one refusal in this time, so that clients which retry at once cost it little.
+const REFUSAL_GAP: Duration = Duration::from_millis(10);
+/// How long a refusal is held back at most, and how much of a quiet time is saved up for a burst of them.
+const LONGEST_DELAY: Duration = Duration::from_secs(1);
+
+pub(crate) struct Tenants {
+    /// Spares a mesh without limits the look-up.
+    has_any: AtomicBool,
+    by_name: RwLock<HashMap<Namespace, Arc<Tenant>, FixedState>>,
+    /// Held from reading a namespace's limits until the core has them.
+    changing: Mutex<()>,
+    context: Arc<Context>,
+}
+
+pub(crate) struct Tenant {
+    namespace: Namespace,
+    most_connections: AtomicU64,
+    connections: AtomicU64,
+    next_refusal: Mutex<Instant>,
+    limits_bytes: AtomicBool,
+    body_turns: Arc<Semaphore>,
+    context: Arc<Context>,
+}
+
+/// A call counts against its namespace's limits until this is dropped.
+pub(crate) struct Ticket {
+    tenant: Arc<Tenant>,
+    call: u64,
+    is_waiting: bool,
+    mb_ms: AtomicU64,
+}
+
+/// A connection counts against a namespace's limit until this is dropped.
+pub(crate) struct Seat(Arc<Tenant>);
+
+/// A request that a limit of its namespace has refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.message())]
+pub struct Throttled {
+    pub namespace: Namespace,
+    pub throttle: Throttle,
+}
+
+impl Tenants {
+    pub(crate) fn new(context: Arc<Context>) -> Self {
+        Self { has_any: AtomicBool::new(false), by_name: RwLock::default(), changing: Mutex::default(), context }
+    }
+
+    pub(crate) fn has_any(&self) -> bool {
+        self.has_any.load(Relaxed)
+    }
+
+    pub(crate) fn get(&self, namespace: &str) -> Option<Arc<Tenant>> {
+        self.has_any().then(|| self.by_name.read().unwrap_or_else(PoisonError::into_inner).get(namespace).cloned())?
+    }
+
+    /// Takes a namespace's limits from `newest`. Changes may be reported in any order.
+    pub(crate) fn update(&self, namespace: &str, newest: impl FnOnce() -> Limits) {
+        let _in_order = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let (namespace, limits) = (Namespace::from(namespace), Arc::new(newest()));
+        self.context.step(Input::LimitsChanged { namespace: namespace.clone(), limits: limits.clone() });
+        let mut by_name = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
+        if limits.is_empty() {
+            by_name.remove(&namespace);
+        } else {
+            let tenant = by_name.entry(namespace.clone()).or_insert_with(|| {
+                let ((most_connections, connections), next_refusal) = (Default::default(), Mutex::new(Instant::now()));
+                Arc::new(Tenant {
+                    namespace,
+                    most_connections,
+                    connections,
+                    next_refusal,
+                    limits_bytes: AtomicBool::new(false),
+                    body_turns: Arc::new(Semaphore::new(1)),
+                    context: self.context.clone(),
+                })
+            });
+            tenant.limits_bytes.store(limits.get(Limit::QueuedBytes).is_some(), Relaxed);
+            tenant.most_connections.store(limits.get(Limit::Connections).unwrap_or(u64::MAX), Relaxed);
+        }
+        self.has_any.store(!by_name.is_empty(), Relaxed);
+    }
+
+    /// Holds a refusal back until it has its turn.
+    pub(crate) async fn pace_refusal(&self, namespace: &str) {
+        let Some(tenant) = self.get(namespace) else { return };
+        let backlog = {
+            let (mut next, now) = (tenant.next_refusal.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+            *next = (*next + REFUSAL_GAP).clamp(now, now + 2 * LONGEST_DELAY);
+            *next - now
+        };
+        sleep(backlog.saturating_sub(LONGEST_DELAY)).await;
+    }
+}
+
+impl Tenant {
+    /// Asks the core whether a call with parameters of that size may go on.
+    pub(crate) async fn admit(self: Arc<Self>, bytes: u64) -> Result<Ticket, Box<Throttled>> {
+        let (call, answer) = self.context.driver().step_call(self.namespace.clone(), bytes);
+        let is_waiting = matches!(answer, StepOutput::Later(_));
+        let mut ticket = Ticket { tenant: self, call, is_waiting, mb_ms: AtomicU64::new(0) };
+        let throttle = match answer {
+            StepOutput::Now(throttle) => throttle,
+            // The core answers every call in time, and the ticket keeps the sender's driver alive.
+            StepOutput::Later(mailbox) => mailbox.await.unwrap_or_default(),
+        };
+        ticket.is_waiting = false;
+        match throttle {
+            Some(throttle) => Err(Box::new(Throttled { namespace: ticket.tenant.namespace.clone(), throttle })),
+            None => Ok(ticket),
+        }
+    }
+
+    pub(crate) fn seat(self: Arc<Self>) -> Result<Seat, Box<Throttled>> {
+        let most = self.most_connections.load(Relaxed);
+        let Err(used) = self.connections.fetch_update(Relaxed, Relaxed, |used| (used < most).then_some(used + 1))
+        else {
+            return Ok(Seat(self));
+        };
+        let throttle = Throttle { limit: Limit::Connections, most, used, retry_after_us: SECOND, reason: None };
+        let refusal = Throttled { namespace: self.namespace.clone(), throttle };
+        self.context.telemetry().refused(&self.namespace, "", Limit::Connections.name(), &refusal);
+        Err(Box::new(refusal))
+    }
+
+    /// The turns of its large bodies of unknown size, if it has a limit on bytes.
+    pub(crate) fn body_turns(&self) -> Option<Arc<Semaphore>> {
+        self.limits_bytes.load(Relaxed).then(|| self.body_turns.clone())
+    }
+
+    pub(crate) fn connections(&self) -> u64 {
+        self.connections.load(Relaxed)
+    }
+}
+
+impl Ticket {
+    /// Adds a run, for a policy that goes by memory and time.
+    pub(crate) fn charge(&self, memory_mb: u64, took: Duration) {
+        self.mb_ms.fetch_add(memory_mb.saturating_mul(took.as_micros() as u64).div_ceil(1000), Relaxed);
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        let Tenant { namespace, context, .. } = &*self.tenant;
+        context.step(Input::CallEnded { namespace: namespace.clone(), call: self.call, mb_ms: *self.mb_ms.get_mut() });
+        if self.is_waiting {
+            context.driver().forget_call(self.call);
+        }
+    }
+}
+
+impl Seat {
+    pub(crate) fn is_of(&self, namespace: &str) -> bool {
+        *self.0.namespace == *namespace
+    }
+}
+
+impl std::fmt::Debug for Seat {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Seat").field(&self.0.namespace).finish()
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.0.connections.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Throttled {
+    /// Begins with OpenWhisk's words, where it has some.
+    fn message(&self) -> String {
+        let Throttle { limit, most, used, retry_after_us, reason } = &self.throttle;
+        let (namespace, name, seconds) = (&self.namespace, limit.name(), retry_after_us.div_ceil(SECOND).max(1));
+        if let Some(reason) = reason {
+            return format!(
+                "Calls of namespace `{namespace}` are throttled by its limit `{name}` of {most}: {reason}; try again in {seconds} s."
+            );
+        }
+        let (what, count, advice) = match limit {
+            Limit::InvocationsPerMinute => ("requests in the last minute", used.saturating_add(1), ""),
+            Limit::QueuedBytes => ("bytes of parameters at this node", *used, "send less, or "),
+            Limit::Connections => ("connections to this node", *used, "close idle ones, and "),
+            _ => ("concurrent requests in flight", *used, ""),
+        };
+        format!(
+            "Too many {what} (count: {count}, allowed: {most}). That is the limit `{name}` of namespace `{namespace}`: {advice}try again in {seconds} s."
+        )
+    }
+}
