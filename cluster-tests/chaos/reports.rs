@@ -11,6 +11,7 @@ const SCENARIO: &str = "
 duration = '8s'
 [mesh]
 nodes = 3
+settings.journal.copies = 2
 [workload]
 blocking = 0.5
 [[faults]]
@@ -44,6 +45,9 @@ fn a_report_is_judged_by_what_is_in_it_and_refused_if_it_was_damaged() {
     let id = accepted["activation_id"].as_str().unwrap();
     let without: String = records.lines().filter(|line| !line.contains(id)).map(|line| format!("{line}\n")).collect();
     violated(&tool, "records.jsonl", &without, "A5_accepted_has_one_outcome", id);
+    let mut rival = lines(&records).into_iter().find(|record| record["activation_id"] == id).unwrap();
+    rival["end_ms"] = 1.into();
+    violated(&tool, "records.jsonl", &format!("{records}{rival}\n"), "A5_accepted_has_one_outcome", "two records");
     let notes = fs::read_to_string(report.join("notes.jsonl")).unwrap();
     let twice = format!("{notes}{}\n", notes.lines().next().unwrap());
     violated(&tool, "notes.jsonl", &twice, "A1_started_at_most_once", "ran in");

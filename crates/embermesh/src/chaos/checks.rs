@@ -182,7 +182,7 @@ impl Evidence {
         self.scenario.mesh.engine == EngineKind::Process
     }
 
-    /// A5: each 202 ends in one record at its node, which never changes.
+    /// A5: each 202 ends in one record, which never changes. Only a replicated one may be at other nodes than the call's.
     fn accepted_end_once(&self) -> Check {
         let mut violations = Violations::new(
             "A5_accepted_has_one_outcome",
@@ -194,19 +194,19 @@ impl Evidence {
         }
         let told = |r: &&Request| r.outcome == Outcome::Accepted && !self.run.silent.contains(&r.node);
         let accepted: Vec<&Request> = self.requests.iter().filter(told).collect();
+        let is_replicated = self.scenario.agent_config().is_ok_and(|config| config.journal.copies > 1);
         for request in &accepted {
             let id = request.activation_id.as_deref().unwrap_or_default();
-            match kept.get(id).map(Vec::as_slice).unwrap_or_default() {
-                [] => violations.add(format!("{id}, accepted by {}, has no record", request.node)),
-                [one] if one.node != request.node => {
-                    violations.add(format!("{id}, accepted by {}, has its record at {}", request.node, one.node));
-                }
-                [one] => {
-                    if let Some(first) = request.seen.as_ref().filter(|first| first != one) {
-                        violations.add(format!("the record of {id} was {first:?} and is {one:?}"));
-                    }
-                }
-                several => violations.add(format!("{id} has {} records", several.len())),
+            let copies = kept.get(id).map(Vec::as_slice).unwrap_or_default();
+            let Some(one) = copies.first() else {
+                violations.add(format!("{id}, accepted by {}, has no record", request.node));
+                continue;
+            };
+            if let Some(stray) = copies.iter().find(|copy| !is_replicated && copy.node != request.node) {
+                violations.add(format!("{id}, accepted by {}, has a record at {}", request.node, stray.node));
+            }
+            if let Some(other) = copies.iter().copied().chain(&request.seen).find(|other| !other.is_copy_of(one)) {
+                violations.add(format!("{id} has had two records: {other:?} and {one:?}"));
             }
         }
         violations.unless(

@@ -151,6 +151,12 @@ pub(super) struct Record {
     pub(super) end_ms: u64,
 }
 
+impl Record {
+    pub(super) fn is_copy_of(&self, other: &Self) -> bool {
+        *other == Self { node: other.node.clone(), ..self.clone() }
+    }
+}
+
 /// The line that an action writes when a run begins or ends.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Note {
