@@ -45,6 +45,8 @@ pub(super) struct Gate {
     spent: Option<(Time, Throttle)>,
     /// The first and the last of such answers that have followed each other closely.
     shortage: Option<(Time, Time)>,
+    /// When a waiting call was refused last.
+    refused_at: Option<Time>,
 }
 
 /// The permits of one limit.
@@ -158,9 +160,8 @@ impl Gate {
         let Some(retry_after_us) = allowance.exhausted_for_us else { return };
         let Allowance { most, total: used, reason, .. } = allowance.clone();
         let throttle = Throttle { limit: resource.limit(), most, used, retry_after_us, reason };
-        let interval_us = shared.cfg().decide_interval_us;
+        let (now, interval_us, turn_us) = (shared.now, shared.cfg().decide_interval_us, shared.cfg().quota_turn_us());
         if *resource == Resource::Rate {
-            let (now, turn_us) = (shared.now, shared.cfg().quota_turn_us());
             let first = self.shortage.filter(|(_, last)| now.since(*last) < turn_us).map_or(now, |(first, _)| first);
             self.shortage = Some((first, now));
             // A burst that had to wait a minute ago leaves the minute late, so calls sit out a short shortage.
@@ -170,8 +171,9 @@ impl Gate {
             self.refuse_until(sent_at, &throttle, shared);
             self.spent = Some((shared.now + interval_us.min(retry_after_us), throttle));
         } else {
-            // The home adds up reports of different moments, so one answer does not show that the limit was reached.
-            self.refuse_until(sent_at - interval_us / 2, &throttle, shared);
+            // The home adds up reports of different moments, so only a long wait shows that the limit is reached.
+            let is_shown = self.refused_at.is_some_and(|at| now.since(at) < turn_us);
+            self.refuse_until(sent_at - if is_shown { interval_us / 2 } else { turn_us }, &throttle, shared);
         }
     }
 
@@ -211,6 +213,7 @@ impl Gate {
             && let Some((call, (bytes, _))) = self.waiting.pop_first()
         {
             self.bytes -= bytes;
+            self.refused_at = Some(shared.now);
             shared.decisions.push_back(Decision::Admission { call, throttle: Some(throttle.clone()) });
         }
     }

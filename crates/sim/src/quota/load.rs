@@ -42,7 +42,7 @@ pub fn calls(seed: u64) -> Result<(), String> {
     let is_held = most * 100 <= rate * 105 && mean * 100 >= rate * 95;
     expect(is_held, format!("P3_calls_within_limits: {mean} calls a minute and at most {most}, instead of {rate}"))?;
 
-    let clients = |count| vec![(0, 0); count as usize];
+    let clients = |count| vec![(MS, 0); count as usize];
     let below = run(Limit::ConcurrentInvocations, concurrency, clients(concurrency * 9 / 10), &mut rng);
     expect(
         below.refused == 0,

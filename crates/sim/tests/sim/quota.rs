@@ -21,7 +21,7 @@ fn no_schedule_of_faults_gives_two_nodes_the_one_permit_or_loses_it() {
 
 #[test]
 fn calls_reach_their_limits_and_no_more_and_none_is_throttled_below_them() {
-    (0..24).try_for_each(calls).unwrap();
+    (0..48).try_for_each(calls).unwrap();
 }
 
 proptest! {
@@ -49,6 +49,6 @@ mod long {
     #[ignore = "takes minutes: see CONTRIBUTING.md"]
     fn more_faults_and_seeds_break_no_limit() {
         super::check(3, 2);
-        (24..500).try_for_each(super::calls).unwrap();
+        (48..500).try_for_each(super::calls).unwrap();
     }
 }
