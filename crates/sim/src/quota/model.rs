@@ -82,7 +82,8 @@ impl Model {
             node.hold(&action, Holding::default());
             node.want(&action, Some(NEED));
         };
-        if is_muted && matches!(event, Event::Message(_)) {
+        // A muted node keeps its container until its permit lapses.
+        if is_muted && matches!(event, Event::Message(_) | Event::Own(Want)) {
             return Ok(());
         }
         if let Some((node, Want)) = state.cluster.deliver(at, event) {
