@@ -136,9 +136,9 @@ impl ApiState {
     }
 
     /// Holds back the answer to a namespace that is refused again and again.
-    pub(super) async fn pace(&self, error: &ApiError) {
+    pub(super) async fn pace(&self, error: &ApiError, body_bytes: Option<u64>) {
         if let (Some(tenants), ApiError::Invoke(InvokeError::Throttled(refusal))) = (&self.tenants, error) {
-            tenants.pace_refusal(&refusal.namespace).await;
+            tenants.pace_refusal(&refusal.namespace, body_bytes.unwrap_or(0)).await;
         }
     }
 

@@ -94,6 +94,7 @@ impl<S: AsRef<ApiState>> Router<S> {
     pub(super) async fn answer(&self, http: server::Request, client: &mut Client) -> Response {
         let transaction = self.state().transaction(&http.headers);
         let options = if http.method == Method::OPTIONS { self.options(&http) } else { None };
+        let body_bytes = http.body.announced_bytes();
         let (answer, key, is_cross_site) = match self.admit(http, client, transaction.clone()) {
             Ok((route, request)) => {
                 let key = request.caller.as_ref().map(|caller| caller.kind);
@@ -108,7 +109,7 @@ impl<S: AsRef<ApiState>> Router<S> {
         let mut response = match answer {
             Ok(response) => response,
             Err(error) => {
-                Box::pin(self.state().pace(&error)).await;
+                Box::pin(self.state().pace(&error, body_bytes)).await;
                 refusal(&error, &transaction)
             }
         };

@@ -61,7 +61,7 @@ pub(super) async fn serve(front: Shared, mut request: Request) -> Answer {
     let mut response = match answer {
         Ok(response) => response,
         Err(error) => {
-            Box::pin(front.state.pace(&error)).await;
+            Box::pin(front.state.pace(&error, request.announced_bytes())).await;
             refusal(&error, request.transaction())
         }
     };

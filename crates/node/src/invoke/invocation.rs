@@ -1,6 +1,5 @@
 //! The request, result and error types of an invocation, shared by the HTTP API and the node.
 
-use crate::tenants::Throttled;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_core::cause::{Lack, QueueLimit};
 use embermesh_store::ActivationRecord;
+
+use crate::tenants::Throttled;
 
 /// A user's call of an action.
 #[derive(Debug, Clone)]

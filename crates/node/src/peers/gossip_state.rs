@@ -1,7 +1,5 @@
-//! The gossiped keys: `n` for static node metadata, `p` for its labels, `f` for drain state and room,
-//! `a/0` to `a/31` for adverts, `l/0` to
-//! `l/63` for the list of further actions, `i/0` to `i/7` for a ring of intents, `r` for the registry's digest and `t` for
-//! the trust state's. The core's `gossiped` module encodes most values. Malformed ones are dropped and counted.
+//! Reads and writes the gossiped keys, which docs/protocol.md lists. The core's `gossiped` module encodes most values.
+//! Malformed ones are dropped and counted.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};

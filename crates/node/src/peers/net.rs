@@ -11,9 +11,13 @@ use bytes::Bytes;
 use embermesh_core::NodeId;
 use embermesh_core::trust::Presented;
 use embermesh_http::turn;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::server::Connected;
+
+/// With the default of 128, one client's burst of connections makes the kernel drop others' for a second.
+const API_BACKLOG: i32 = 4096;
 
 /// A byte stream between two nodes.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -27,7 +31,9 @@ pub trait Net: Send + Sync + std::fmt::Debug + 'static {
 
     /// Binds the HTTP API's listener. Returns `None` if the node serves no API, as in a simulation.
     async fn listen_api(&self, at: SocketAddr) -> io::Result<Option<TcpListener>> {
-        TcpListener::bind(at).await.map(Some)
+        let listener = TcpListener::bind(at).await?;
+        SockRef::from(&listener).listen(API_BACKLOG)?;
+        Ok(Some(listener))
     }
 }
 
