@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
-use embermesh_node::operate::faults::Rng;
+use embermesh_host::rng::Rng;
 use serde_json::json;
 
 use super::expect_it_serves;

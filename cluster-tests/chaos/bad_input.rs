@@ -37,7 +37,11 @@ fn an_impossible_scenario_is_refused_with_every_reason_before_anything_starts() 
     let fault = |rest: &str| format!("duration='10s'\n[mesh]\nnodes=3\n[[faults]]\nat='2s'\nfor='2s'\n{rest}\n");
     for (text, reason) in [
         (fault("kind='kill'\nnodes=['n4']"), "there is no node `n4`: the mesh has n1 to n3"),
-        (fault("kind='kill'\nnodes=['n1','n2','n3']"), "no node would be left"),
+        (fault("kind='wipe'\nnodes=['n1','n2','n3']"), "no node would be left"),
+        (fault("kind='message'"), "give `how` as one of drop, drop-reply"),
+        (fault("kind='message'\nhow='throttle'"), "`bandwidth`"),
+        (fault("kind='disk'\nnodes=['n1']\non='grant'"), "`on` does not apply"),
+        (fault("kind='kill'\nnodes=['n1']\nhow='power'"), "--simulate"),
         (fault("kind='partition'\nnodes=['n1','n2','n3']"), "no node is left for the other end of the links"),
         (fault("kind='kill'\nnodes=['n1']\nppm=5"), "`ppm` does not apply to this kind"),
         (fault("kind='clock'\nnodes=['n1']"), "give `ppm`"),

@@ -60,7 +60,7 @@ fn an_agent_that_dies_by_itself_is_told_with_all_that_was_seen() {
     let tool = Tool::new();
     let scenario = "duration = '5s'\n[mesh]\nnodes = 3\n";
     // This closes the run's standard error, which must not end the run.
-    let mut run = until_it_says(&tool, scenario, "healed", |_| {});
+    let mut run = until_it_says(&tool, scenario, "calls begin", |_| {});
     let agent = agents(&tool).into_iter().find(|agent| agent.args.contains(" --node-id n3 ")).unwrap();
     kill(Pid::from_raw(agent.pid), Signal::SIGKILL).unwrap();
     assert_eq!(run.wait().unwrap().code(), Some(1));

@@ -1,43 +1,85 @@
-//! Runs the scenarios of docs/chaos.md verbatim.
+//! Shipped scenarios on real agents. The simulator's tests play all of them.
 
-use super::tool::{Tool, verdicts};
+use std::fs;
 
-const DOC: &str = include_str!("../../docs/chaos.md");
+use embermesh_chaos::examples;
+use embermesh_chaos::report::Findings;
+use serde_json::Value;
+
+use super::tool::Tool;
+use crate::support::expect_words;
 
 #[test]
-fn the_first_example_of_the_documentation_keeps_its_promises() {
-    example(0, &["partition"]);
+fn a_clock_beyond_its_bound_breaks_l1b_and_l3_which_histories_of_several_hosts_can_not_tell() {
+    let (tool, _, said) = example("slow-clock");
+    expect_words(
+        &said,
+        &["n2 gets a fault: clock", "n1 grants n2 lease", "o<---|", "n1 lets lease", "n2 breaks the promise"],
+    );
+    let page = fs::read_to_string(tool.path("report/timeline.html")).unwrap();
+    assert!(["class=story", "cold_starts", "Latency", "Containers"].map(|part| page.find(part).unwrap()).is_sorted());
+
+    let history = |id: &str| fs::read_to_string(tool.path(&format!("report/history/{id}.history"))).unwrap();
+    let on_own_host = |id: &str, text: String| tool.file(id, &text.replace("\"boot\":\"", &format!("\"boot\":\"{id}")));
+    ["n1", "n2", "n3"].into_iter().for_each(|id| drop(on_own_host(id, history(id))));
+    let said = tool.says(0, "check n1 n2 n3");
+    let line = |name| said.lines().find(|line| line.starts_with(name)).unwrap();
+    assert!(line("L3_").contains("no common clock") && line("L1_").contains("held"), "{said}");
+    on_own_host("n4", history("n1").replace("\"n1", "\"n4"));
+    expect_words(&tool.says(1, "check n1 n2 n3 n4"), &["A1_started_at_most_once: ", " ran at n"]);
 }
 
 #[test]
-fn the_second_example_of_the_documentation_keeps_its_promises() {
-    example(1, &["delay", "loss", "clock"]);
+fn a_window_shorter_than_the_delay_loses_warmth() {
+    expect_words(&example("late-veto").2, &["n2 vetoes round", "as committed"]);
 }
 
 #[test]
-fn the_third_example_of_the_documentation_keeps_its_promises() {
-    example(2, &["kill", "engine", "kill", "kill"]);
+fn a_lost_disk_with_one_copy_loses_202s() {
+    expect_words(&example("lost-disk").2, &["with a 202", "lose the data folder", "has no record"]);
 }
 
 #[test]
-fn the_fourth_example_of_the_documentation_keeps_its_promises() {
-    example(3, &["kill", "kill", "kill"]);
-}
-
-#[track_caller]
-fn example(n: usize, kinds: &[&str]) {
-    let examples: Vec<&str> = DOC.split("```toml\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
-    assert_eq!(examples.len(), 4, "each has a test here");
-    let tool = Tool::new();
-    tool.file("scenario.toml", examples[n]);
-    let output = tool.run(&["run", "--scenario", "scenario.toml", "--report", "report"]);
-    let said = format!("{}{}", String::from_utf8_lossy(&output.stderr), String::from_utf8_lossy(&output.stdout));
-    assert_eq!(output.status.code(), Some(0), "{said}");
-    assert!(verdicts(&tool.path("report")).iter().any(|(_, verdict)| verdict == "held"));
-    let faults = std::fs::read_to_string(tool.path("report").join("faults.jsonl")).unwrap();
-    for kind in kinds {
-        let made = faults.matches(&format!("\"kind\":\"{kind}\"")).count();
-        assert_eq!(made, kinds.iter().filter(|k| *k == kind).count(), "{kind}: {faults}");
+fn requests_that_come_twice_or_lose_their_replies_run_once() {
+    let (_, findings, _) = example("lost-replies");
+    for situation in ["a granted request came again", "a run's request came again"] {
+        assert!(findings.checks.iter().any(|check| check.met.get(situation) > Some(&0)), "{situation}");
     }
+}
+
+#[test]
+fn an_owner_that_is_killed_at_a_grant_has_not_replied() {
+    let (tool, findings, _) = example("moments");
+    assert!(findings.evidence.faults.iter().all(|fault| !fault.nodes.is_empty()), "{:?}", findings.evidence.faults);
+    let [owner, holders @ ..] =
+        ["n1", "n2", "n3"].map(|id| fs::read_to_string(tool.path(&format!("report/history/{id}.history"))).unwrap());
+    let before = owner.lines().take_while(|line| !line.contains("is killed between a grant"));
+    let grant: Value =
+        serde_json::from_str(before.filter(|line| line.contains("\"granted\"")).last().unwrap()).unwrap();
+    let fence = &grant["what"]["granted"]["fence"];
+    let is_known =
+        |text: &String| text.contains(&format!("{{\"epoch\":{},\"counter\":{}}}", fence["epoch"], fence["counter"]));
+    assert!(is_known(&owner) && !holders.iter().any(is_known), "{grant}");
+}
+
+#[test]
+fn limits_hold_while_their_home_is_killed() {
+    let (_, findings, _) = example("limits");
+    assert!(findings.checks.iter().any(|check| check.name.starts_with("P1_") && check.word() == "held"));
+}
+
+/// Runs it, and expects exactly the violations that it names.
+#[track_caller]
+fn example(name: &str) -> (Tool, Findings, String) {
+    let (tool, breaks) = (Tool::new(), examples::breaks(examples::named(name).unwrap()));
+    tool.says(0, &format!("example {name} scenario.toml"));
+    let said = tool.says(i32::from(!breaks.is_empty()), "run --scenario scenario.toml --report report");
+    let findings = Findings::of(&tool.path("report")).unwrap();
+    assert_eq!(
+        Vec::from_iter(findings.checks.iter().filter(|check| check.is_violated()).map(|check| &check.name)),
+        breaks,
+        "{said}"
+    );
     tool.expect_nothing_left();
+    (tool, findings, said)
 }

@@ -3,6 +3,8 @@
 mod bad_input;
 mod endings;
 mod examples;
+mod experiments;
+mod own_things;
 mod reports;
 mod runs;
 mod tool;

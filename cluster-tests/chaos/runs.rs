@@ -1,29 +1,27 @@
 //! Runs generated from a seed.
 
-use super::tool::{Tool, verdicts, without_occasion};
+use embermesh_chaos::report::Findings;
 
-/// Invariants that can't be checked from histories or from a run's observations.
-const NOT_TOLD: [&str; 3] =
-    ["L1b_beliefs_within_slots", "L3_holder_stops_before_owner_frees", "the history is faithful"];
+use super::tool::{Tool, verdicts};
 
 #[test]
 fn five_agents_under_all_faults_keep_every_promise_and_heal() {
     let tool = Tool::new();
     let report = tool.path("report");
-    let output = tool.run(&["run", "--duration", "50s", "--report", "report"]);
+    let output = tool.run(&["run", "--duration", "50s", "--seed", "7", "--report", "report"]);
     let said = String::from_utf8_lossy(&output.stderr);
     let told = String::from_utf8_lossy(&output.stdout);
     eprintln!("{said}{told}");
     assert_eq!(output.status.code(), Some(0), "{said}{told}");
     let root = nix::unistd::geteuid().is_root();
     let verdicts = verdicts(&report);
-    // Some events may not occur in a run, such as a returned lease or an adoption.
-    let without_occasion = without_occasion(&report);
-    assert!(without_occasion.len() < 7, "{without_occasion:?}");
-    for (name, verdict) in &verdicts {
-        let left_out = name == "fault disk" || without_occasion.contains(name);
-        let expected = if left_out || NOT_TOLD.contains(&name.as_str()) { "not_judged" } else { "held" };
-        assert_eq!(verdict, expected, "{name}");
+    for check in Findings::of(&report).unwrap().checks {
+        let is_untold = ["fault disk", "the history is faithful"].contains(&check.name.as_str());
+        assert_eq!(check.word() == "not judged", is_untold, "{check:?}");
+        assert!(
+            check.word() == "held" || !["L1b", "L3", "L8", "G2"].iter().any(|name| check.name.starts_with(name)),
+            "{check:?}"
+        );
     }
     assert_eq!(verdicts.iter().any(|(name, _)| name == "fault disk"), !root);
     let faults = std::fs::read_to_string(report.join("faults.jsonl")).unwrap();
@@ -56,7 +54,7 @@ fn containers_killed_and_paused_behind_their_agents_backs_and_a_docker_that_hang
     // Docker containers write no notes, so the checks that need notes are not judged.
     let verdicts = verdicts(&tool.path("report"));
     let of = |name: &str| verdicts.iter().filter(|(n, _)| n == name).map(|(_, v)| v.as_str()).collect::<Vec<_>>();
-    assert_eq!(of("A1_started_at_most_once"), ["not_judged", "held"]);
+    assert_eq!(of("L0_runs_within_slots"), ["not_judged", "held"]);
     assert_eq!(of("A2_A3_outcomes_are_true"), ["not_judged"]);
     let faults = std::fs::read_to_string(tool.path("report").join("faults.jsonl")).unwrap();
     let held = faults.lines().filter(|line| line.contains(" bytes had to wait") && !line.contains(" 0 bytes")).count();

@@ -60,6 +60,15 @@ impl Tool {
         self.command(args).output().unwrap()
     }
 
+    /// Runs a command that must end with `code`, and returns all that it printed.
+    #[track_caller]
+    pub(crate) fn says(&self, code: i32, line: &str) -> String {
+        let output = self.run(&Vec::from_iter(line.split(' ')));
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}: {said}");
+        said
+    }
+
     /// Returns the exit code and the standard error.
     pub(crate) fn refused(&self, args: &[&str]) -> (Option<i32>, String) {
         let output = self.run(args);
@@ -90,12 +99,6 @@ pub(crate) fn expect_exit((code, said): (Option<i32>, String), expected: i32, wo
 /// The verdicts of `checks.json`, by name.
 pub(crate) fn verdicts(report: &Path) -> Vec<(String, String)> {
     checks(report).iter().map(|check| (text(check, "name"), text(check, "verdict"))).collect()
-}
-
-/// The promises that no event of the run applied to.
-pub(crate) fn without_occasion(report: &Path) -> Vec<String> {
-    let checks = checks(report);
-    checks.iter().filter(|check| text(check, "seen").starts_with("nothing happened")).map(|c| text(c, "name")).collect()
 }
 
 fn checks(report: &Path) -> Vec<Value> {

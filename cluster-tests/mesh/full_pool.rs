@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use embermesh_node::operate::faults::Rng;
+use embermesh_host::rng::Rng;
 use serde_json::{Value, json};
 
 use crate::support::api::action_path;

@@ -4,12 +4,12 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use embermesh::chaos::scenario::How;
 use embermesh::chaos::{Effect, Hold};
 use embermesh::harness::eventually;
 use embermesh::harness::processes::{processes_of, state};
 use embermesh::local_mesh::LocalMesh;
-use embermesh_node::operate::faults::Rng;
+use embermesh_chaos::fault::How;
+use embermesh_host::rng::Rng;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

@@ -12,7 +12,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use embermesh_node::operate::faults::Rng;
+use embermesh_host::rng::Rng;
 use nfq::{Message, Queue, Verdict};
 use nix::sched::{CloneFlags, setns};
 

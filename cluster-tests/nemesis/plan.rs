@@ -1,9 +1,10 @@
 //! Narrows the faults of `embermesh chaos run` to those with a measurable effect, and adds reordering.
 
-use embermesh::chaos::generate::{FaultTiming, random_fault, schedule};
-use embermesh::chaos::scenario::{Fault, How, Kind, Scenario, Span, Way};
+use embermesh_chaos::fault::{Fault, How, Kind, Way};
+use embermesh_chaos::generate::{FaultTiming, random_fault, schedule};
+use embermesh_chaos::scenario::{Scenario, Span};
+use embermesh_host::rng::Rng;
 use embermesh_node::config::EngineKind;
-use embermesh_node::operate::faults::Rng;
 
 use crate::NODES;
 use crate::packets::{HELD_MS, Impairment};

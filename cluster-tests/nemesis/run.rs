@@ -7,8 +7,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use embermesh::chaos::scenario::{Expect, MeshPlan, Scenario, Span, Workload};
-use embermesh::chaos::{Check, Report, Verdict, run_scenario};
+use embermesh::chaos::run_scenario;
+use embermesh_chaos::checks::{Check, Verdict};
+use embermesh_chaos::report::Report;
+use embermesh_chaos::scenario::{Expect, MeshPlan, Scenario, Span, Workload};
 use embermesh_node::config::EngineKind;
 
 use crate::NODES;
@@ -53,7 +55,7 @@ pub(crate) fn run(engine: EngineKind) {
         // The worker inherits the testbed's network namespace. It keeps the traffic going while `iptables` blocks.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         runtime.block_on(run_scenario(scenario, BTreeMap::new(), &mut testbed, report.folder(), pending())).unwrap();
-        expect_all_held(&report.judge().unwrap(), docker);
+        expect_all_held(&report.judge().unwrap().checks, docker);
         testbed.expect_clean_end();
     }));
     if let Some(kept) = report.keep_if(outcome.is_err()) {

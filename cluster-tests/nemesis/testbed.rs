@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use embermesh::chaos::scenario::{Fault, Kind};
 use embermesh::chaos::{Effect, Hold, Testbed, TrafficHandle};
 use embermesh::harness::eventually;
 use embermesh::harness::processes::processes_of;
 use embermesh::local_mesh::{LocalMesh, LocalNode};
+use embermesh_chaos::fault::{Fault, Kind};
+use embermesh_host::rng::Rng;
 use embermesh_node::config::EngineKind;
-use embermesh_node::operate::faults::Rng;
 
 use crate::engine::Docker;
 use crate::packets::{Impairment, Packets};
@@ -163,7 +163,7 @@ impl Testbed for Namespaces {
                 (active.effect, active.hold) = containers::disturb(mesh, fault.how.unwrap(), &mut self.rng).await?;
             }
             // The nemesis verifies faults on Docker. A drift is measured at its end.
-            Kind::Engine | Kind::Clock => {}
+            _ => {}
         }
         self.active.insert(n, active);
         Ok(())

@@ -7,6 +7,7 @@ use std::ops::Deref;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ pub(super) const TIMES: [(&str, &str); 4] = [
 /// A running agent. Killed when dropped, if it still runs.
 #[derive(Debug)]
 pub(crate) struct Agent {
+    pub(crate) has_wrong_clock: AtomicBool,
     pub(crate) settings: Settings,
     api: Api,
     pub(crate) process: AgentProcess,
@@ -71,7 +73,12 @@ impl Start for Settings {
     }
 
     fn spawn(&self) -> Agent {
-        Agent { settings: self.clone(), api: Api(self.api), process: AgentProcess::spawn(self).unwrap() }
+        Agent {
+            settings: self.clone(),
+            has_wrong_clock: false.into(),
+            api: Api(self.api),
+            process: AgentProcess::spawn(self).unwrap(),
+        }
     }
 
     #[track_caller]

@@ -1,5 +1,7 @@
 //! Faults that agents with `--enable-fault-injection` apply themselves.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use serde_json::{Value, json};
 
 use super::closed_loop::ClosedLoop;
@@ -14,6 +16,7 @@ pub(crate) fn cut(at: &Agent, peer: &str, send: bool, receive: bool) {
 
 #[track_caller]
 pub(crate) fn faults(at: &Agent, change: &Value) {
+    at.has_wrong_clock.fetch_or(change["clock_drift_ppm"].as_i64().is_some_and(|ppm| ppm.abs() > 10_000), Relaxed);
     at.post("/mesh/v1/faults", change).expect(200);
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Index;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -209,10 +210,13 @@ impl Mesh {
         if let Some(agent) = self.agents.iter().find(cut_off) {
             panic!("the history of {} lacks its end, and it was not killed", agent.id());
         }
-        let violations: Vec<String> =
-            judgement.violation.iter().chain(&judgement.further).map(ToString::to_string).collect();
+        // Tests stop or bend clocks far beyond the bound that these two assume.
+        let is_excused = |name: &str| name.starts_with("L1b_") || name.starts_with("L3_");
+        let has_wrong_clock = self.agents.iter().any(|agent| agent.has_wrong_clock.load(Relaxed));
+        let violations = judgement.violations.iter().filter(|(_, v)| !(has_wrong_clock && is_excused(v.invariant)));
+        let violations: Vec<String> = violations.map(|(_, violation)| violation.to_string()).collect();
         assert!(violations.is_empty(), "{}", violations.join("\n"));
-        assert!(judgement.records > 0, "the nodes have told nothing");
+        assert!(!judgement.records.is_empty(), "the nodes have told nothing");
     }
 }
 

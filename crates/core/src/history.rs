@@ -9,6 +9,7 @@
 //! The same ones judge the property test, the model, and whatever an agent has recorded. Where the nodes themselves
 //! are at hand, as in a simulation, a [`Glance`] at them is judged as well.
 
+mod beliefs;
 mod invariants;
 mod judge;
 mod ledger;
@@ -22,7 +23,7 @@ use crate::input::{Input, RemoteEnd, RunEnd};
 use crate::output::{Attempt, Denial, Event, IntentEnd, IntentKind, Output, ReserveAnswer, RunRefusal};
 use crate::time::{Micros, Time};
 
-pub use invariants::{FromRecords, INVARIANTS, Invariant, believes};
+pub use invariants::{FromRecords, INVARIANTS, Invariant, Situation, believes};
 pub use judge::{Glance, Judge, Violation};
 pub use ledger::Ledger;
 
@@ -110,6 +111,21 @@ pub enum Fact {
         owner_epoch: Epoch,
     },
 
+    // Own leases and vetoes at peers.
+    /// Until then, by its own clock, this node relies on that many slots of a lease. With none, the lease is over.
+    Believes {
+        container: ContainerId,
+        fence: Fence,
+        slots: u32,
+        until: Time,
+    },
+    IntentHeard {
+        intent: IntentId,
+    },
+    VetoSent {
+        intent: IntentId,
+    },
+
     // Asynchronous activations (202), recorded by the journal.
     /// The activation is on disk, and its caller is about to get the 202.
     Promised {
@@ -179,6 +195,21 @@ pub enum Fact {
         slots: u32,
         action: ActionId,
         revision: Revision,
+    },
+    Denied {
+        holder: NodeId,
+        action: ActionId,
+        denial: Denial,
+    },
+    RunRefused {
+        holder: NodeId,
+        container: u64,
+        fence: Fence,
+        refusal: RunRefusal,
+    },
+    Recalled {
+        holder: NodeId,
+        fence: Fence,
     },
     /// A copy of a request got the answer that the first one had.
     GrantRepeated {
@@ -295,6 +326,12 @@ pub enum Fact {
         peer: NodeId,
         epoch: Epoch,
     },
+
+    /// An injected fault has hit this node, or its message to a peer.
+    Injected {
+        peer: Option<NodeId>,
+        effect: String,
+    },
 }
 
 /// The lease that a run shows.
@@ -389,6 +426,7 @@ impl Fact {
             Output::AnswerReserve { request, answer: ReserveAnswer::Granted { granted, first: false, .. } } => {
                 Some(Fact::GrantRepeated { request: request.clone(), fence: granted.fence })
             }
+            Output::SendRecall { to, recall } => Some(Fact::Recalled { holder: to.clone(), fence: recall.fence }),
             Output::Event(event) => Fact::of_event(event),
             _ => None,
         }
@@ -400,6 +438,10 @@ impl Fact {
             Event::LeaseExpired { container, fence, .. } => {
                 Some(Fact::Expired { container: *container, fence: *fence })
             }
+            Event::LeaseDenied { holder, action, denial } => {
+                Some(Fact::Denied { holder: holder.clone(), action: action.clone(), denial: *denial })
+            }
+            Event::VetoSent { intent, .. } => Some(Fact::VetoSent { intent: intent.clone() }),
             Event::ContainerRemoved { container, .. } => Some(Fact::Gone { container: *container }),
             _ => None,
         }

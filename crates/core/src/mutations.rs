@@ -140,6 +140,15 @@ mod switch {
         ON.store(mutation.map_or(0, |m| m as u8), Ordering::SeqCst);
     }
 
+    /// Switches on the bug of that name.
+    pub fn plant(name: &str) -> Result<(), String> {
+        let all = [&Mutation::CORE[..], &Mutation::REPLICATION, &Mutation::QUOTA, &Mutation::DRIVER].concat();
+        let known = all.iter().find(|mutation| format!("{mutation:?}") == name);
+        known
+            .map(|mutation| set(Some(*mutation)))
+            .ok_or_else(|| format!("no bug is called `{name}`: there are {all:?}"))
+    }
+
     /// Whether the bug is there.
     pub fn on(mutation: Mutation) -> bool {
         ON.load(Ordering::Relaxed) == mutation as u8
@@ -147,7 +156,7 @@ mod switch {
 }
 
 #[cfg(feature = "mutations")]
-pub use switch::{on, set};
+pub use switch::{on, plant, set};
 
 /// Whether the bug is there: never, in this build.
 #[cfg(not(feature = "mutations"))]

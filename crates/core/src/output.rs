@@ -281,6 +281,7 @@ pub enum RunAnswer {
 }
 
 /// Why a Reserve is denied. Each is certain: nothing was granted and nothing will be for this request.
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Denial {
     /// Meant for another epoch of the owner.
@@ -308,6 +309,7 @@ pub enum Denial {
 }
 
 /// Why a run on a lease is refused. Each is certain: it did not start and will not.
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RunRefusal {
     WrongEpoch,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 pub use entitlement::{Configured, Entitled, Entitlement, TenantView};
 pub use keep_alive::{GreedyDual, KeepAlive, KeepView};
-pub use veto::{DemandVeto, VetoPolicy, VetoView};
+pub use veto::{DemandVeto, NoVeto, VetoPolicy, VetoView};
 
 /// All policies of a node.
 #[derive(Debug, Clone)]

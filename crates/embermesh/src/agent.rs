@@ -22,7 +22,9 @@ use embermesh_node::peers::net::HostNet;
 use embermesh_node::security::trust::TrustError;
 use embermesh_node::{Dependencies, Leaving, Node, StartError};
 use embermesh_types::action::Kind;
+use embermesh_types::fault_api::Halt;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::{Signal, raise};
 
 use crate::cli::{AgentArgs, LogFormat};
 use crate::open_store::open_store;
@@ -286,12 +288,20 @@ fn clock_and_faults(args: &AgentArgs, id: &str) -> (Clock, Option<Arc<Faults>>) 
     let seed = args.fault_seed.unwrap_or_else(wall_us);
     tracing::warn!(
         seed,
-        "FAULT INJECTION IS ENABLED: any API client can partition this node, skew its clock and stall its engine"
+        "FAULT INJECTION IS ENABLED: any API client can kill or partition this node, skew its clock and stall its engine"
     );
     let clock = Clock::adjustable();
     // All agents of a run get the same seed. The node id gives each its own random sequence.
     let own = id.bytes().fold(seed, |seed, byte| seed.wrapping_mul(31).wrapping_add(byte.into()));
-    (clock.clone(), Some(Faults::new(clock, own)))
+    (clock.clone(), Some(Faults::new(clock, own, halt)))
+}
+
+fn halt(how: Halt) {
+    match how {
+        Halt::Kill => drop(raise(Signal::SIGKILL)),
+        Halt::Stop => drop(raise(Signal::SIGSTOP)),
+        Halt::Cut => {}
+    }
 }
 
 fn process_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<ProcessEngine> {

@@ -77,6 +77,12 @@ impl Client {
         Self { base, http, authorization: credentials.authorization, deadline }
     }
 
+    /// A client for another node of the mesh. Only TLS proves who listens there, so the key needs it.
+    pub(crate) fn of_peer(&self, api: SocketAddr) -> Self {
+        let authorization = self.authorization.clone().filter(|_| self.base.has_tls());
+        Self { base: self.base.clone().with_address(api), authorization, ..self.clone() }
+    }
+
     /// The URL of a path at this node.
     pub(crate) fn url(&self, path: &str) -> String {
         format!("{}{path}", self.base.0)

@@ -2,6 +2,7 @@
 //! temporary folder.
 
 pub(crate) mod requests;
+mod secured;
 
 use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -57,6 +58,8 @@ pub(crate) struct Setup {
 pub struct LocalMesh {
     pub nodes: Vec<LocalNode>,
     pub(crate) docker: bool,
+    /// Whether `start` enrols the nodes first.
+    pub(crate) secured: bool,
     pub cluster: String,
     program: PathBuf,
     path: PathBuf,
@@ -108,11 +111,14 @@ impl LocalMesh {
             nodes.push(LocalNode { settings, client: client_of(api)?, process: None });
         }
         let path = folder.path().to_owned();
-        Ok(Self { nodes, docker: setup.docker, cluster, program, path, folder: Some(folder) })
+        Ok(Self { nodes, docker: setup.docker, secured: false, cluster, program, path, folder: Some(folder) })
     }
 
     /// Starts all agents and waits until every one knows every other.
     pub(crate) async fn start(&mut self) -> anyhow::Result<()> {
+        if self.secured {
+            return Box::pin(self.start_secured()).await;
+        }
         for at in 0..self.nodes.len() {
             self.start_agent(at)?;
         }

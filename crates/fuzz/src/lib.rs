@@ -31,7 +31,7 @@ pub const TARGETS: [Target; 6] = [
 mod tests {
     use std::panic::catch_unwind;
 
-    use embermesh_node::operate::faults::Rng;
+    use embermesh_host::rng::Rng;
 
     use super::*;
 

@@ -79,7 +79,13 @@ impl Clock {
         if let Some(bent) = &self.bent {
             let mut bend = bent.write().unwrap_or_else(PoisonError::into_inner);
             let now = Instant::now();
-            *bend = Bend { since: now, shown_us: bend.shown_at(now), drift_ppm, still: bend.still };
+            // A frozen clock must still jump by all the time since it stopped.
+            *bend = Bend {
+                since: if bend.still { bend.since } else { now },
+                shown_us: bend.shown_at(now),
+                drift_ppm,
+                still: bend.still,
+            };
         }
     }
 

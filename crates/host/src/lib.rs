@@ -8,4 +8,5 @@ pub mod detached;
 pub mod local_nodes;
 pub mod pace;
 pub mod remove_tree;
+pub mod rng;
 pub mod write_batching;

@@ -2,6 +2,7 @@
 //!
 //! Messages travel by gRPC. Runs on held leases have a faster way, as frames (`run_server`).
 
+pub(crate) mod faults;
 mod holder;
 mod large_results;
 mod notices;
@@ -12,6 +13,7 @@ mod runs_for_peers;
 
 use std::sync::Arc;
 
+use self::faults::MessageFaults;
 use self::large_results::LargeResults;
 use self::runs_for_peers::RunsForPeers;
 use crate::actions::Actions;
@@ -28,6 +30,7 @@ pub(crate) struct Leases {
     actions: Arc<Actions>,
     containers: Arc<Containers>,
     keyring: Option<Arc<Keyring>>,
+    faults: Option<Arc<MessageFaults>>,
     context: Arc<Context>,
 }
 
@@ -37,9 +40,10 @@ impl Leases {
         actions: Arc<Actions>,
         containers: Arc<Containers>,
         keyring: Option<Arc<Keyring>>,
+        faults: Option<Arc<MessageFaults>>,
         context: Arc<Context>,
     ) -> Self {
         let (runs_for_peers, large_results) = Default::default();
-        Self { runs_for_peers, large_results, membership, actions, containers, keyring, context }
+        Self { runs_for_peers, large_results, membership, actions, containers, keyring, faults, context }
     }
 }

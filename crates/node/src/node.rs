@@ -17,10 +17,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use embermesh_core::output::IntentKind;
 use embermesh_core::{Epoch, NodeId, Time};
 use embermesh_engine::CallbackApi;
 use embermesh_store::{ActivationFilter, ActivationRecord, ActivationSummary, Journal, StoreError};
 use embermesh_types::action::ActionEntry;
+use embermesh_types::fault_api::FaultsRequest;
 use embermesh_types::mesh_api;
 use futures::future::BoxFuture;
 use tokio::net::UnixListener;
@@ -197,6 +199,14 @@ impl Node {
         force: bool,
     ) -> BoxFuture<'_, Result<mesh_api::DrainOutcome, OperatorError>> {
         Box::pin(self.0.operations.drain(deadline, force))
+    }
+
+    pub fn pause<'a>(&'a self, container: &'a str) -> BoxFuture<'a, Result<mesh_api::IntentOutcome, OperatorError>> {
+        Box::pin(self.0.operations.open_intent(container, IntentKind::Pause, false))
+    }
+
+    pub fn change_faults(&self, request: FaultsRequest) -> Result<(), OperatorError> {
+        self.0.operations.change_faults(request)
     }
 
     pub fn leave(&self, force: bool) {

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
-use embermesh_sim::simulator::{Campaign, Mode, Outcome, Summary, run_plan};
+use embermesh_sim::simulator::{Campaign, Mode, Outcome, Summary, play, run_plan};
 
 /// Stop after this many failures: further ones tend to be duplicates.
 const MOST_FAILURES: usize = 20;
@@ -17,7 +17,7 @@ const MOST_FAILURES: usize = 20;
 /// everything that happens; the same seed in the same build always plays the same.
 #[derive(Debug, Parser)]
 #[command(name = "embermesh-sim", version)]
-#[command(group = clap::ArgGroup::new("what").required(true).multiple(true).args(["seed", "seeds", "minutes"]))]
+#[command(group = clap::ArgGroup::new("what").required(true).multiple(true).args(["seed", "seeds", "minutes", "play"]))]
 struct Args {
     /// Play this seed, print its plan, and shrink the plan if it fails.
     #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "minutes"])]
@@ -28,6 +28,10 @@ struct Args {
     /// Time limit in minutes, such as 60 or 0.5. If no seeds are given, the first is derived from the current time.
     #[arg(long, value_name = "M", value_parser = parse_minutes)]
     minutes: Option<Duration>,
+    /// Play this folder's scenario.toml and write the evidence beside it, for `embermesh chaos run --simulate`.
+    #[arg(long, value_name = "DIR", exclusive = true)]
+    play: Option<PathBuf>,
+
     /// What to check: safety only, or also that all work finishes after the faults end.
     #[arg(long, value_enum, default_value = "safety")]
     mode: Mode,
@@ -75,6 +79,9 @@ fn main() -> ExitCode {
 /// Returns whether all seeds passed.
 fn run(args: &Args) -> Result<bool, String> {
     plant(args.mutation.as_deref())?;
+    if let Some(folder) = &args.play {
+        return play(folder).map(|()| true).map_err(|error| error.to_string());
+    }
     // Check this first: the first timeline may be written only hours later.
     if !args.out.is_dir() {
         return Err(format!("--out {}: there is no such folder, make it first", args.out.display()));
@@ -236,13 +243,7 @@ fn parse_numbers(text: &str) -> Result<Numbers, String> {
 
 #[cfg(feature = "mutations")]
 fn plant(name: Option<&str>) -> Result<(), String> {
-    use embermesh_core::mutations::{Mutation, set};
-    let Some(name) = name else { return Ok(()) };
-    let all: Vec<Mutation> = Mutation::CORE.into_iter().chain(Mutation::REPLICATION).chain(Mutation::DRIVER).collect();
-    let known = all.iter().find(|mutation| format!("{mutation:?}") == name);
-    let mutation = *known.ok_or_else(|| format!("no bug is called `{name}`: there are {all:?}"))?;
-    set(Some(mutation));
-    Ok(())
+    name.map_or(Ok(()), embermesh_core::mutations::plant)
 }
 
 #[cfg(not(feature = "mutations"))]

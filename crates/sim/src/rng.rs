@@ -3,11 +3,11 @@
 //! The mutation gate's cases and the published figures depend on the exact sequences, so each simulation keeps its
 //! source. New code uses [`Rng::new`].
 
-use embermesh_node::operate::faults;
+use embermesh_host::rng;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Rng {
-    SplitMix(faults::Rng),
+    SplitMix(rng::Rng),
     Xorshift(u64),
     XorshiftStar(u64),
 }
@@ -15,7 +15,7 @@ pub(crate) enum Rng {
 impl Rng {
     /// Each name under a seed has an independent stream.
     pub(crate) fn new(seed: u64, stream: &str) -> Self {
-        let seeded = |seed| Self::SplitMix(faults::Rng::new(seed));
+        let seeded = |seed| Self::SplitMix(rng::Rng::new(seed));
         stream.bytes().fold(seeded(seed), |mut rng, byte| seeded(rng.next() ^ u64::from(byte)))
     }
 

@@ -5,6 +5,8 @@
 //! | --- | --- |
 //! | `plan` | the plan drawn from a seed: nodes, clocks, calls, faults |
 //! | `runner` | executes a plan and runs the final checks |
+//! | `scenario` | plays a chaos scenario instead, and leaves a report's evidence |
+//! | `nemesis` | injects the faults of both |
 //! | `world` | the hosts, time, and the network |
 //! | `host`, `enrol`, `net`, `engine`, `store` | a node's simulated parts |
 //! | `observer` | the trace and the invariant checks |
@@ -17,10 +19,12 @@ mod engine;
 mod enrol;
 mod host;
 mod libc_overrides;
+mod nemesis;
 mod net;
 mod observer;
 mod plan;
 mod runner;
+mod scenario;
 mod store;
 mod world;
 
@@ -32,10 +36,11 @@ pub use campaign::{Campaign, Failure, Summary};
 pub use engine::{Answered, EngineMode, Fate, Parameters, SimulatedEngine};
 pub use host::{Loses, name_of};
 pub use libc_overrides::on_a_thread_of_the_seed;
-pub use net::{DatagramFaults, SimulatedNet};
+pub use net::SimulatedNet;
 pub use observer::Observer;
-pub use plan::{ActionSetting, Cuts, Event, Mode, NodeSetting, Op, Options, Plan, Setting, Waiting};
+pub use plan::{ActionSetting, Event, Mode, NodeSetting, Op, Options, Plan, Setting, Waiting};
 pub use runner::{NAMESPACE, run_plan};
+pub use scenario::play;
 pub use world::{Missed, Pending, World};
 
 /// The result of one plan.

@@ -2,6 +2,7 @@
 
 pub mod action;
 pub mod annotations;
+pub mod fault_api;
 pub mod json;
 pub mod labels;
 pub mod mesh_api;

@@ -3,8 +3,6 @@
 //! These are stable: a field is added, never renamed or given another unit. Times ending in `_ms` are
 //! durations counted by the answering node, except `at_ms` (Unix time, milliseconds).
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
 use crate::action::Collection;
@@ -356,72 +354,4 @@ pub struct EventView {
     pub peer: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
-}
-
-/// `GET /mesh/v1/faults`: the faults injected at this node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct FaultsView {
-    pub links: Vec<LinkFaultView>,
-    pub engine_stalled: bool,
-    /// Parts per million that the node's clock runs fast.
-    pub clock_drift_ppm: i64,
-}
-
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct LinkFaultView {
-    /// A node id, or a mesh address `ip:port`.
-    pub peer: String,
-    #[serde(default)]
-    pub send: Direction,
-    #[serde(default)]
-    pub receive: Direction,
-}
-
-/// `POST /mesh/v1/faults`. Omitted settings are unchanged. A link listed without faults is restored.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct FaultsRequest {
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub links: Vec<LinkFaultView>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub engine_stalled: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub clock_drift_ppm: Option<i64>,
-}
-
-/// Longest delay of a link.
-const MAX_DELAY: Duration = Duration::from_secs(60);
-
-/// One direction of a link.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Direction {
-    /// Connections hang and datagrams are lost.
-    pub cut: bool,
-    /// The added latency, at most a minute.
-    pub delay_ms: u64,
-    /// Share of datagrams that are lost, 0 to 1.
-    pub loss: f64,
-    /// Share of datagrams that are duplicated, 0 to 1.
-    pub duplicate: f64,
-}
-
-impl Direction {
-    /// Validates the shares and the delay.
-    pub fn check(&self) -> Result<(), String> {
-        for (name, share) in [("loss", self.loss), ("duplicate", self.duplicate)] {
-            if !(0.0..=1.0).contains(&share) {
-                return Err(format!("`{name}` {share} is not a fraction: give 0 to 1"));
-            }
-        }
-        if self.delay() > MAX_DELAY {
-            return Err(format!("`delay_ms` {} is over a minute: cut the link instead", self.delay_ms));
-        }
-        Ok(())
-    }
-
-    pub fn delay(&self) -> Duration {
-        Duration::from_millis(self.delay_ms)
-    }
 }

@@ -5,7 +5,6 @@ mod a2_indeterminate_iff_unknown;
 mod a3_success_is_that_runs_result;
 mod a4_every_request_answered;
 mod a5_accepted_has_one_outcome;
-mod beliefs;
 mod g1_advert_is_hint_only;
 mod g2_epoch_never_regresses;
 mod g3_views_converge;
@@ -37,7 +36,8 @@ mod s1_container_never_rebound;
 
 pub use g3_views_converge::believes;
 
-use super::{Fact, Glance, Ledger, Record};
+use super::{Glance, Ledger, Record};
+use crate::ids::LeaseId;
 
 type Checked = Result<(), String>;
 
@@ -50,6 +50,9 @@ pub enum FromRecords {
     Nothing(&'static str),
 }
 
+/// What puts an invariant to the test, in words, and whether a record shows it.
+pub type Situation = (&'static str, fn(&Ledger, &Record) -> bool);
+
 /// One invariant. Each check gets the ledger so far and reports a violation.
 #[derive(Debug, Clone, Copy)]
 pub struct Invariant {
@@ -58,8 +61,12 @@ pub struct Invariant {
     pub says: &'static str,
     /// How much of the invariant can be checked from records alone.
     pub told: FromRecords,
-    /// Whether a record exercises the invariant. A history without such records has not tested it.
-    pub about: fn(&Fact) -> bool,
+    /// A history without any of these has not exercised the invariant.
+    pub guards: &'static [Situation],
+    /// Whether its check rests on the order of different nodes' records.
+    pub needs_order: bool,
+    /// The leases with which a record breaks the invariant, if the record does not name them.
+    pub(super) leases: fn(&Ledger, &Record) -> Vec<LeaseId>,
     pub(super) observe: fn(&Ledger, &Record) -> Checked,
     /// Runs after each step, if the nodes' state is accessible.
     pub(super) look: fn(&Ledger, &Glance<'_>) -> Checked,
@@ -73,7 +80,9 @@ impl Invariant {
             name,
             says,
             told: FromRecords::All,
-            about: |_| true,
+            guards: &[],
+            needs_order: false,
+            leases: |_, _| Vec::new(),
             observe: |_, _| Ok(()),
             look: |_, _| Ok(()),
             at_rest: |_, _| Ok(()),

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use super::{INVARIANTS, Ledger, Record};
-use crate::ids::NodeId;
+use crate::ids::{LeaseId, NodeId};
 use crate::input::Input;
 use crate::node::Node;
 use crate::time::{Micros, Time};
@@ -20,6 +20,8 @@ pub struct Violation {
     pub what: String,
     /// What happened last, oldest first; empty unless the judge keeps stories.
     pub story: Vec<Record>,
+    /// The leases concerned, if the last record does not name them.
+    pub leases: Vec<LeaseId>,
 }
 
 impl fmt::Display for Violation {
@@ -85,7 +87,7 @@ impl Judge {
         self.add_to_story(record);
         let broken = INVARIANTS.iter().filter_map(|invariant| {
             let what = (invariant.observe)(&self.ledger, record).err()?;
-            Some(self.violation(invariant.name, what))
+            Some(Violation { leases: (invariant.leases)(&self.ledger, record), ..self.violation(invariant.name, what) })
         });
         let broken = broken.collect();
         self.ledger.apply(record);
@@ -124,7 +126,7 @@ impl Judge {
     }
 
     fn violation(&self, invariant: &'static str, what: String) -> Violation {
-        Violation { invariant, what, story: self.story.iter().cloned().collect() }
+        Violation { invariant, what, story: self.story.iter().cloned().collect(), leases: Vec::new() }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::beliefs::Beliefs;
 use super::permits::Permits;
 use super::table::Container;
 use super::turns::Turns;
@@ -34,6 +35,7 @@ pub struct Ledger {
     /// By how much a node may do something late.
     pub(super) late_us: Micros,
     pub(super) permits: Aside<Permits>,
+    pub(super) beliefs: Aside<Beliefs>,
 }
 
 /// An activation accepted with a 202.
@@ -112,6 +114,11 @@ impl Ledger {
         self.life(record)?.containers.get(&number)
     }
 
+    /// Whether the record's node has such a container.
+    pub(super) fn has(&self, record: &Record, is_such: impl Fn(&Container) -> bool) -> bool {
+        self.life(record).is_some_and(|life| life.containers.values().any(is_such))
+    }
+
     /// Containers of the node as its last step left them, if this record is of a later one.
     pub(super) fn after_last_step(&self, record: &Record) -> Option<&Life> {
         self.life(record).filter(|life| life.last.0.0 < record.step)
@@ -127,6 +134,7 @@ impl Ledger {
 
     pub(super) fn apply(&mut self, record: &Record) {
         self.permits.0.apply(record, &self.lives);
+        self.beliefs.0.apply(record);
         let node = &record.node;
         if let Fact::Began(premises) = &record.what {
             return self.begin(record, premises.clone());

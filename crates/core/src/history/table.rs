@@ -58,6 +58,7 @@ pub(super) struct Run {
 pub(super) struct Round {
     pub(super) number: u32,
     pub(super) closes_at: Time,
+    pub(super) window_us: Aside<u64>,
     pub(super) last_word: bool,
     pub(super) awaits_permit: bool,
     /// Vetoes that count, each with its hold.
@@ -168,6 +169,7 @@ impl Life {
                 container.round = Some(Round {
                     number: intent.round,
                     closes_at: at + *window_us,
+                    window_us: Aside(*window_us),
                     last_word: *last_word,
                     awaits_permit: false,
                     vetoes: BTreeMap::new(),

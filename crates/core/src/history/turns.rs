@@ -48,6 +48,13 @@ impl Life {
         }
     }
 
+    /// The action of a container whose run this record ends, and an action that starves beside it.
+    pub(super) fn rivals(&self, record: &Record) -> Option<(&ActionId, &ActionId)> {
+        let Fact::RunEnded { container, .. } = &record.what else { return None };
+        let holder = self.containers.get(container)?;
+        Some((&holder.action, self.starved_beside(holder)?))
+    }
+
     fn has_had_turn(&self, holder: &Container, record: &Record) -> bool {
         let (asked_at, warm_at) = holder.woke.0;
         let is_over = |turn_us| record.at >= warm_at + warm_at.since(asked_at).max(turn_us);

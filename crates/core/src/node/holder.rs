@@ -72,6 +72,17 @@ impl Node {
         }
     }
 
+    /// Tells the history of a change of the lease's slots or end.
+    fn record_belief(&mut self, key: &LeaseKey) {
+        if self.env.step.is_some()
+            && let Some(lease) = self.held.get(key)
+        {
+            let (container, slots) = (lease.container.clone(), if lease.lost { 0 } else { lease.slots });
+            let belief = Fact::Believes { container, fence: key.1, slots, until: lease.expires_at };
+            self.record(|_| belief);
+        }
+    }
+
     /// Whether runs may still be sent on a lease: of the newest revision, not recalled, not expired, and its owner
     /// not silent. Gossip's verdict ends no lease; it only makes another slot the better choice.
     pub(super) fn serves(&self, key: &LeaseKey, action: &super::Action) -> bool {
@@ -198,6 +209,7 @@ impl Node {
             cold: Aside(cold),
         };
         self.held.insert(key.clone(), lease);
+        self.record_belief(&key);
         self.index_room(&key);
         self.serve_queue(&name);
         if recalled {
@@ -363,6 +375,7 @@ impl Node {
                     let at = lease.expires_at;
                     self.arm(at, Timer::HeldEnd(key.0.clone(), key.1));
                 }
+                self.record_belief(key);
             }
         }
         self.index_room(key);
@@ -459,6 +472,7 @@ impl Node {
             lease.slots = lease.running;
             let (container, keep) = (lease.container.clone(), lease.running);
             let release = Release { holder: self.id.clone(), holder_epoch: self.epoch, container, fence: key.1, keep };
+            self.record_belief(key);
             self.emit(Output::SendRelease { to: key.0.clone(), release });
             self.index_room(key);
         }
@@ -487,6 +501,7 @@ impl Node {
         let now = self.now;
         let Some(lease) = self.held.get_mut(key) else { return };
         (lease.expires_at, lease.lost) = (now, true);
+        self.record_belief(key);
         self.note(Event::LeaseLost { owner: key.0.clone(), fence: key.1 });
     }
 
@@ -496,6 +511,10 @@ impl Node {
         {
             action.held.remove(key);
             action.held_with_room.remove(key);
+            if lease.slots > 0 && !lease.lost {
+                let (container, until) = (lease.container, lease.expires_at);
+                self.record(|_| Fact::Believes { container, fence: key.1, slots: 0, until });
+            }
             let name = lease.action;
             self.touch(&name);
         }

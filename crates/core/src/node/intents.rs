@@ -322,6 +322,9 @@ impl Node {
             self.heard.insert(notice.container.clone(), Heard { notice: notice.clone(), until });
         }
         self.note_removal(&notice);
+        self.record(|_| Fact::IntentHeard {
+            intent: IntentId { container: notice.container.clone(), round: notice.round },
+        });
         let view = self.veto_view(&notice);
         if let Some(hold_us) = self.env.veto.hold(&view).filter(|_| notice.window_us > 0) {
             self.send_veto(&notice.container, notice.round, hold_us.min(self.cfg().max_hold_us));

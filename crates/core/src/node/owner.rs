@@ -127,6 +127,8 @@ impl Node {
             }
             Err(refusal) => {
                 self.answers.keep(&request, Answer::RunRefused(refusal));
+                let (container, fence) = (run.container.number, run.fence);
+                self.record(|_| Fact::RunRefused { holder: request.holder.clone(), container, fence, refusal });
                 self.note(Event::RunRefused { holder: request.holder.clone(), refusal });
                 self.answer_run(&request, RunAnswer::Refused(refusal));
             }

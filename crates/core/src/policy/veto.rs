@@ -47,6 +47,16 @@ impl VetoPolicy for DemandVeto {
     }
 }
 
+/// Never objects. It shows what vetoes are worth.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct NoVeto;
+
+impl VetoPolicy for NoVeto {
+    fn hold(&self, _: &VetoView) -> Option<Micros> {
+        None
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use embermesh_engine::http::Address;
-use embermesh_node::operate::faults::Rng;
+use embermesh_host::rng::Rng;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until};

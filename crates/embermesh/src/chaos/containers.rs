@@ -7,10 +7,9 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use bollard::query_parameters::{KillContainerOptions, ListContainersOptionsBuilder};
 use bollard::{API_DEFAULT_VERSION, Docker};
-use embermesh_node::operate::faults::Rng;
+use embermesh_chaos::fault::How;
+use embermesh_host::rng::Rng;
 use tokio::time::{Instant, sleep};
-
-use super::scenario::How;
 
 /// All containers may be paused for a moment, or the agent may pause the chosen one first.
 const RETRY_FOR: Duration = Duration::from_secs(5);

@@ -1,14 +1,17 @@
-//! The `disk` fault: small in-memory file systems for data folders, and a file that fills them.
+//! The faults on data folders: small in-memory file systems, a file that fills them, and their loss.
 
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, bail};
+use embermesh_chaos::fault::Kind;
+use embermesh_chaos::scenario::Scenario;
+use embermesh_host::data_dir::clear_host;
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::geteuid;
 
-use super::scenario::{Kind, Scenario};
+use crate::harness::AgentSettings;
 
 /// The room for an agent's data without activation records.
 const SMALL_DISK_MB: u64 = 32;
@@ -94,6 +97,17 @@ pub(super) async fn fill(path: &Path) -> anyhow::Result<()> {
         Err(error) => Err(error).context("the disk can't be filled"),
         Ok(bytes) => bail!("the disk still has room after {bytes} bytes"),
     }
+}
+
+/// Empties a node's data folder, which may be a mount point.
+pub(super) fn wipe(node: &AgentSettings) -> anyhow::Result<()> {
+    clear_host(&node.data_dir, &node.id, &node.cluster);
+    for entry in node.data_dir.read_dir()? {
+        let path = entry?.path();
+        let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
+        removed.with_context(|| format!("{} can't be removed", path.display()))?;
+    }
+    Ok(())
 }
 
 fn run_mount(program: &str, args: &[&str]) -> anyhow::Result<()> {

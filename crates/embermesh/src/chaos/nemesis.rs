@@ -1,20 +1,25 @@
 //! Injects and reverts the scenario's faults on schedule. Agents apply the faults on links, clocks and the process
 //! engine themselves. Each agent gets its complete fault table after every change, and after a restart or a stop.
 
+mod moments;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use embermesh_chaos::evidence::InjectedFault;
+use embermesh_chaos::fault::{Fault, Kind};
+use embermesh_chaos::scenario::Span;
+use embermesh_chaos::table;
+use embermesh_host::rng::Rng;
 use embermesh_node::config::DockerSection;
-use embermesh_node::operate::faults::Rng;
-use embermesh_types::mesh_api::{Direction, FaultsRequest, LinkFaultView};
+use embermesh_types::fault_api::FaultsRequest;
+use futures::future::try_join_all;
 use hyper::Method;
 use tokio::time::Instant;
 
-use super::evidence::InjectedFault;
 use super::hold::Hold;
-use super::scenario::{Fault, Kind, Span};
 use super::testbed::Testbed;
 use super::traffic::TrafficHandle;
 use super::{containers, disk};
@@ -55,6 +60,9 @@ struct Active {
     owner: Option<String>,
     /// The agents that have applied their part of the fault.
     applied_by: BTreeSet<usize>,
+    /// For a fault at a moment: the nodes whose moment has come, and whether it is too late for the others.
+    hit: Vec<String>,
+    is_disarmed: bool,
     held: Vec<Hold>,
     ballast: Vec<PathBuf>,
 }
@@ -70,6 +78,12 @@ struct NodeState {
     stopped: bool,
     /// Set until a restarted agent answers: the index of its kill in `injected`.
     restarting: Option<usize>,
+}
+
+impl NodeState {
+    fn is_away(&self) -> bool {
+        self.down || self.stopped || self.restarting.is_some()
+    }
 }
 
 impl Nemesis {
@@ -151,7 +165,8 @@ impl Nemesis {
         }
         let (external, says) = (testbed.injects(&fault), testbed.describe(n, &fault));
         let mut active = Active { external, from_ms: self.now_ms(), says, ..Active::default() };
-        let mut begun = if external { Ok(()) } else { self.inject(mesh, &fault, &mut active).await };
+        let mut begun =
+            if external || fault.on.is_some() { Ok(()) } else { self.inject(mesh, traffic, &fault, &mut active).await };
         self.active.insert(n, active);
         self.sync_agents(mesh).await;
         if T::VERIFIES_EFFECTS {
@@ -168,7 +183,13 @@ impl Nemesis {
         }
     }
 
-    async fn inject(&mut self, mesh: &mut LocalMesh, fault: &Fault, active: &mut Active) -> anyhow::Result<()> {
+    async fn inject(
+        &mut self,
+        mesh: &mut LocalMesh,
+        traffic: &TrafficHandle,
+        fault: &Fault,
+        active: &mut Active,
+    ) -> anyhow::Result<()> {
         if fault.is_container_fault() {
             // Skip killed agents: their containers serve no calls, so the fault would test nothing.
             let up = |id: &&String| self.nodes.iter().any(|node| node.id == **id && !node.down);
@@ -180,12 +201,19 @@ impl Nemesis {
             active.owner = Some(owner);
             return Ok(());
         }
+        let doomed = mesh.nodes.iter_mut().filter(|node| fault.kind.ends_agent() && fault.nodes.contains(&node.id));
+        try_join_all(doomed.map(|node| node.kill())).await?;
         for at in self.indices(&fault.nodes) {
             match fault.kind {
-                Kind::Kill => {
-                    self.nodes[at].down = true;
-                    mesh.nodes[at].kill().await?;
+                Kind::Kill | Kind::Wipe => self.nodes[at].down = true,
+                Kind::Update | Kind::Intent if self.nodes[at].is_away() => active.says += ": the node was away",
+                // Another fault, such as a full disk, may rightly make the node refuse.
+                Kind::Update => {
+                    if let Err(error) = traffic.update(at, fault.action.as_deref()).await {
+                        active.says = format!("{}: refused: {error}", active.says);
+                    }
                 }
+                Kind::Intent => active.says += &format!(": {} containers", traffic.propose_pauses(at).await?),
                 Kind::Stop => {
                     let pid = mesh.nodes[at].pid().context("the agent is not running")?;
                     active.held.push(Hold::new(mesh, pid)?);
@@ -197,16 +225,17 @@ impl Nemesis {
                     disk::fill(&ballast).await?;
                 }
                 Kind::Engine => _ = self.relays.get(at).map(Relay::stall),
-                Kind::Partition | Kind::Delay | Kind::Loss | Kind::Clock => {}
+                Kind::Partition | Kind::Delay | Kind::Loss | Kind::Clock | Kind::Message | Kind::Memory => {}
             }
         }
         Ok(())
     }
 
     async fn end(&mut self, mesh: &mut LocalMesh, testbed: &mut impl Testbed, n: usize, log: &impl Fn(&str)) {
+        self.disarm(mesh, n).await;
         let Some(active) = self.active.remove(&n) else { return };
-        let fault = self.faults[n].clone();
-        let Active { external, from_ms, mut says, mut failed, mut owner, applied_by, held, ballast } = active;
+        let mut fault = self.faults[n].clone();
+        let Active { external, from_ms, mut says, mut failed, mut owner, applied_by, held, ballast, hit, .. } = active;
         match testbed.end(n, mesh).await {
             Ok(effect) => {
                 says.extend(effect.observed.map(|observed| format!(": {observed}")));
@@ -223,6 +252,9 @@ impl Nemesis {
                 false => says = format!("{says}: {said}"),
             }
         }
+        if fault.on.is_some() {
+            (says, fault.nodes) = (format!("{says}: {}", Fault::describe_hits(&hit)), hit);
+        }
         for held in held {
             held.release().await;
         }
@@ -234,8 +266,9 @@ impl Nemesis {
         for at in self.indices(&fault.nodes) {
             match fault.kind {
                 _ if external => {}
-                Kind::Kill => {
-                    if let Err(error) = mesh.start_agent(at) {
+                Kind::Kill | Kind::Wipe => {
+                    let wiped = if fault.kind == Kind::Wipe { disk::wipe(&mesh.nodes[at]) } else { Ok(()) };
+                    if let Err(error) = wiped.and(mesh.start_agent(at)) {
                         failed.get_or_insert(format!("{error:#}"));
                     }
                     let node = &mut self.nodes[at];
@@ -268,10 +301,12 @@ impl Nemesis {
     /// Sends changed fault tables to the agents, and restarts agents that have crashed.
     async fn sync_agents(&mut self, mesh: &mut LocalMesh) {
         for at in 0..self.nodes.len() {
+            let exit = mesh.nodes[at].exit_status();
+            self.notice_moment(mesh, at, exit).await;
             if self.nodes[at].down || self.nodes[at].stopped {
                 continue;
             }
-            if let Some(status) = mesh.nodes[at].exit_status() {
+            if let Some(status) = exit {
                 if !self.may_not_start(at) {
                     let id = &self.nodes[at].id;
                     self.crashes.push(format!("{id} exited unexpectedly at {} ms: {status}", self.now_ms()));
@@ -290,8 +325,9 @@ impl Nemesis {
             if answer.and_then(|answer| answer.ok()).is_ok() {
                 let now = self.now_ms();
                 self.mark_applied(at);
+                let is_calm = wanted == self.table(at, &[]);
                 let node = &mut self.nodes[at];
-                node.applied = (wanted != without_faults(&wanted)).then_some(wanted);
+                node.applied = (!is_calm).then_some(wanted);
                 if let Some(injected) = node.restarting.take() {
                     self.injected[injected].to_ms = now;
                 }
@@ -318,7 +354,7 @@ impl Nemesis {
         let wanted = self.wanted(at);
         match &self.nodes[at].applied {
             Some(applied) => *applied == wanted,
-            None => wanted == without_faults(&wanted) && self.nodes[at].restarting.is_none(),
+            None => wanted == self.table(at, &[]) && self.nodes[at].restarting.is_none(),
         }
     }
 
@@ -344,7 +380,7 @@ impl Nemesis {
     fn must_apply(&self, at: usize, fault: &Fault) -> bool {
         let me = &self.nodes[at].id;
         match fault.kind {
-            Kind::Clock => fault.nodes.contains(me),
+            kind if matches!(kind, Kind::Clock | Kind::Message) || fault.on.is_some() => fault.nodes.contains(me),
             Kind::Engine => self.relays.is_empty() && self.stalls_engine_of(fault, at),
             kind => self.nodes.iter().any(|peer| {
                 fault.affects_link(me, &peer.id) || (kind == Kind::Partition && fault.affects_link(&peer.id, me))
@@ -354,38 +390,18 @@ impl Nemesis {
 
     /// The current fault table of a node. It lists every link, so that ended faults are cleared.
     fn wanted(&self, at: usize) -> FaultsRequest {
-        let me = &self.nodes[at].id;
-        let others = self.nodes.iter().filter(|node| node.id != *me);
-        let mut links: BTreeMap<&str, LinkFaultView> = others
-            .map(|node| {
-                let (send, receive) = (Direction::default(), Direction::default());
-                (node.id.as_str(), LinkFaultView { peer: node.address.clone(), send, receive })
-            })
-            .collect();
-        let (mut stalled, mut ppm) = (false, 0);
-        for fault in self.active.iter().filter(|(_, active)| !active.external).map(|(n, _)| &self.faults[*n]) {
-            let here = fault.nodes.contains(me);
-            match fault.kind {
-                // With Docker, the relay stalls the engine instead.
-                Kind::Engine if self.relays.is_empty() => stalled |= here && fault.stalls_engine(),
-                Kind::Clock if here => ppm = fault.ppm.unwrap_or(0),
-                _ => {}
-            }
-            for (peer, link) in &mut links {
-                if fault.affects_link(me, peer) {
-                    worsen(&mut link.send, fault);
-                }
-                if fault.affects_link(peer, me) {
-                    // Only the sender delays or duplicates.
-                    link.receive.cut |= fault.kind == Kind::Partition;
-                }
-            }
-        }
-        FaultsRequest {
-            links: links.into_values().collect(),
-            engine_stalled: Some(stalled),
-            clock_drift_ppm: Some(ppm),
-        }
+        let active = self
+            .active
+            .iter()
+            .filter(|(_, active)| !active.external)
+            .flat_map(|(n, active)| active.in_effect(&self.faults[*n]));
+        // With Docker, the relay stalls the engine instead.
+        self.table(at, &Vec::from_iter(active.filter(|fault| self.relays.is_empty() || fault.kind != Kind::Engine)))
+    }
+
+    fn table(&self, at: usize, active: &[Fault]) -> FaultsRequest {
+        let nodes: Vec<_> = self.nodes.iter().map(|node| (node.id.clone(), node.address.clone())).collect();
+        table::of(&self.nodes[at].id, &nodes, active)
     }
 
     fn stalls_engine_of(&self, fault: &Fault, at: usize) -> bool {
@@ -402,23 +418,6 @@ impl Nemesis {
         let place = |id: &String| self.nodes.iter().position(|node| node.id == *id);
         ids.iter().filter_map(place).collect()
     }
-}
-
-/// The same links without faults.
-fn without_faults(request: &FaultsRequest) -> FaultsRequest {
-    let links = request.links.iter().map(|link| LinkFaultView {
-        peer: link.peer.clone(),
-        send: Direction::default(),
-        receive: Direction::default(),
-    });
-    FaultsRequest { links: links.collect(), engine_stalled: Some(false), clock_drift_ppm: Some(0) }
-}
-
-fn worsen(direction: &mut Direction, fault: &Fault) {
-    direction.cut |= fault.kind == Kind::Partition;
-    direction.delay_ms = direction.delay_ms.max(fault.delay.map_or(0, Span::as_ms));
-    direction.loss = direction.loss.max(fault.loss.unwrap_or(0.0));
-    direction.duplicate = direction.duplicate.max(fault.duplicate.unwrap_or(0.0));
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! Executes a scenario: starts the mesh, runs traffic and faults, waits for the mesh to heal, and collects the
-//! evidence. `checks` judges the evidence later.
+//! evidence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -7,6 +7,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use embermesh_chaos::evidence::{self, Evidence, Run, Stage};
+use embermesh_chaos::fault::Kind;
+use embermesh_chaos::load;
+use embermesh_chaos::scenario::Scenario;
 use embermesh_host::clock::wall_ms;
 use embermesh_node::config::{DockerSection, EngineKind};
 use embermesh_types::mesh_api::{Containers, Leases, Members, Status};
@@ -14,10 +18,8 @@ use futures::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::evidence::{self, Evidence, Run};
 use super::nemesis::Nemesis;
 use super::progress::Progress;
-use super::scenario::{Kind, Scenario};
 use super::testbed::Testbed;
 use super::traffic::{self, CALL_TIMEOUT, Traffic, TrafficHandle};
 use super::{disk, leftovers};
@@ -27,7 +29,7 @@ use crate::local_mesh::{LEAVE_TIMEOUT, LocalMesh, LocalNode, Setup};
 /// The run waits at least this long for the mesh to heal. The scenario sets the limit for the verdict.
 const HEALS_WITHIN: Duration = Duration::from_secs(60);
 const AT_REST_WITHIN: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The report quotes at most this many panics of each agent.
 const MAX_PANICS: usize = 20;
@@ -72,6 +74,7 @@ pub async fn run_scenario(
         program: testbed.program(),
     })
     .await?;
+    mesh.secured = scenario.mesh.secured;
     let mut mounted = Vec::new();
     let done = {
         let work = async {
@@ -79,13 +82,14 @@ pub async fn run_scenario(
                 mounted.push(disk::mount_small_disk(&node.data_dir, disk_mb, mesh.docker)?);
             }
             let relays = if mesh.docker { start_relays(&mut mesh)? } else { Vec::new() };
-            Box::pin(observe(&mut mesh, testbed, scenario, left_out, relays, folder)).await
+            Box::pin(observe(&mut mesh, testbed, scenario.clone(), left_out, relays, folder)).await
         };
         tokio::select! {
             done = work => done,
             error = cancelled => Err(error),
         }
     };
+    testbed.restore(&scenario).await;
     if done.is_err() {
         mesh.abort().await;
         leftovers::kill_processes(&mesh).await;
@@ -105,9 +109,9 @@ fn start_relays(mesh: &mut LocalMesh) -> anyhow::Result<Vec<Relay>> {
     relays.collect()
 }
 
-async fn observe(
+async fn observe<T: Testbed>(
     mesh: &mut LocalMesh,
-    testbed: &mut impl Testbed,
+    testbed: &mut T,
     scenario: Scenario,
     left_out: BTreeMap<Kind, String>,
     relays: Vec<Relay>,
@@ -116,19 +120,21 @@ async fn observe(
     let forming = Progress::new(Instant::now());
     forming.doing("starting the agents");
     testbed.start(mesh).await?;
-    traffic::prepare(mesh, &scenario.workload).await?;
+    traffic::prepare(mesh, &scenario).await?;
     drop(forming);
     let began = Instant::now();
     let progress = Progress::new(began);
     progress.say("the mesh has formed; calls begin");
     let mut run = Run {
+        stage: T::STAGE,
         began_unix_ms: wall_ms(),
         nodes: scenario.node_ids(),
         again: testbed.repeat_command(),
         left_out,
         ..Run::default()
     };
-    let mut traffic = Traffic::new(mesh, &scenario, folder.join(evidence::NOTES), began);
+    let notes = T::STAGE.lacks_notes(&scenario).is_none().then(|| folder.join(evidence::NOTES));
+    let mut traffic = Traffic::new(mesh, &scenario, notes, began)?;
     let caller = traffic.handle();
     // Dropping a `JoinSet` aborts its tasks, also when the run is cancelled.
     let mut background = JoinSet::new();
@@ -142,10 +148,18 @@ async fn observe(
     let nodes = mesh.nodes.iter().map(|node| (node.id.clone(), node.mesh.to_string())).collect();
     let mut nemesis = Nemesis::new(began, scenario.faults.clone(), nodes, relays, scenario.seed);
     nemesis.run(mesh, testbed, &caller, &|line: &str| progress.say(line)).await;
+    sleep(scenario.faults_end().0.saturating_sub(began.elapsed())).await;
     run.faults_ended_ms = since(began);
     let unserved = Mutex::new(BTreeSet::new());
     let patience = HEALS_WITHIN.max(scenario.expect.healed_within.0);
-    match timeout(patience, heal(mesh, &mut nemesis, &caller, &unserved)).await {
+    let healing = async {
+        while !nemesis.is_over(mesh).await || !unhealthy_nodes(mesh).await.is_empty() {
+            sleep(POLL_INTERVAL).await;
+        }
+        run.converged_ms = Some(since(began));
+        serve_all(&scenario, &caller, &unserved).await;
+    };
+    match timeout(patience, healing).await {
         Ok(()) => {
             run.healed_ms = Some(since(began));
             progress.say(&format!("healed {} ms after the last fault", since(began) - run.faults_ended_ms));
@@ -169,7 +183,7 @@ async fn observe(
     run.calls_ended_ms = since(began);
     let rested = Instant::now();
     loop {
-        run.not_at_rest = busy(mesh).await;
+        run.not_at_rest = busy(mesh, T::STAGE, &scenario).await;
         if run.not_at_rest.is_empty() {
             run.at_rest_ms = Some(since(began));
             break;
@@ -181,7 +195,7 @@ async fn observe(
     }
     let mut records = Vec::new();
     for node in &mesh.nodes {
-        match traffic::records(node).await {
+        match traffic::records(node, &scenario).await {
             Ok(mut of_node) => records.append(&mut of_node),
             // The node's other evidence can still be judged.
             Err(error) => {
@@ -190,7 +204,8 @@ async fn observe(
             }
         }
     }
-    progress.say("stopping the agents");
+    run.agent_failures.extend(testbed.collect(folder).await);
+    progress.say("cleaning up");
     let stopped = mesh.stop_agents(LEAVE_TIMEOUT).await;
     run.left_behind = testbed.leftovers(mesh).await;
     let removed = mesh.clean_up().await;
@@ -215,19 +230,10 @@ async fn observe(
     Ok(())
 }
 
-/// Waits until every agent is ready, sees all others and serves every action. `unserved` holds the pairs of node and
-/// action that have not succeeded yet.
-async fn heal(
-    mesh: &mut LocalMesh,
-    nemesis: &mut Nemesis,
-    caller: &TrafficHandle,
-    unserved: &Mutex<BTreeSet<(usize, usize)>>,
-) {
+/// Waits until every node has served every action. `unserved` holds the pairs of them that have not succeeded yet.
+async fn serve_all(scenario: &Scenario, caller: &TrafficHandle, unserved: &Mutex<BTreeSet<(usize, usize)>>) {
     let unserved = || unserved.lock().unwrap_or_else(PoisonError::into_inner);
-    while !nemesis.is_over(mesh).await || !unhealthy_nodes(mesh).await.is_empty() {
-        sleep(POLL_INTERVAL).await;
-    }
-    unserved().extend((0..mesh.nodes.len()).flat_map(|at| (0..caller.actions()).map(move |action| (at, action))));
+    unserved().extend(load::probes(scenario));
     let probes: Vec<(usize, usize)> = unserved().iter().copied().collect();
     let served = probes.into_iter().map(async |(at, action)| {
         while !caller.probe(at, action).await {
@@ -255,10 +261,12 @@ async fn unhealthy_nodes(mesh: &LocalMesh) -> Vec<String> {
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Lists the remaining leases, runs and waiting calls.
-async fn busy(mesh: &mut LocalMesh) -> Vec<String> {
+/// Lists the remaining leases, runs and waiting calls. A running mesh may have other people's too.
+async fn busy(mesh: &mut LocalMesh, stage: Stage, scenario: &Scenario) -> Vec<String> {
+    let (actions, is_shared) = (scenario.actions(), stage == Stage::RunningMesh);
+    let is_own = |namespace: &str| actions.iter().any(|action| action.namespace() == namespace);
     // Skip agents that have exited.
-    let there = mesh.nodes.iter_mut().filter_map(|node| node.is_running().then_some(&*node));
+    let there = mesh.nodes.iter_mut().filter_map(|node| node.exit_status().is_none().then_some(&*node));
     let asked = there.map(|node| async move {
         let looked = async {
             let status: Status = query(node, "/mesh/v1/status").await?;
@@ -266,13 +274,13 @@ async fn busy(mesh: &mut LocalMesh) -> Vec<String> {
             let containers: Containers = query(node, "/mesh/v1/containers").await?;
             let mut found = Vec::new();
             for (what, count) in [("waiting", status.queued), ("running", status.running), ("owed", status.owed)] {
-                if count > 0 {
+                if count > 0 && !is_shared {
                     found.push(format!("{count} {what} at {}", node.id));
                 }
             }
-            let leases = leases.granted.iter().chain(&leases.held);
+            let leases = leases.granted.iter().chain(&leases.held).filter(|lease| is_own(&lease.namespace));
             found.extend(leases.map(|lease| format!("lease {} at {}", lease.lease_id, node.id)));
-            let taken = containers.containers.iter().filter(|c| c.busy + c.leased > 0);
+            let taken = containers.containers.iter().filter(|c| c.busy + c.leased > 0 && is_own(&c.namespace));
             found.extend(taken.map(|c| format!("{} with {} busy and {} leased", c.container_id, c.busy, c.leased)));
             anyhow::Ok(found)
         };
@@ -289,7 +297,7 @@ async fn query<T: serde::de::DeserializeOwned>(node: &LocalNode, path: &str) -> 
 /// The lines of the agents' logs that report a panic.
 fn logged_panics(mesh: &LocalMesh) -> anyhow::Result<Vec<String>> {
     let mut panics = Vec::new();
-    for node in &mesh.nodes {
+    for node in mesh.nodes.iter().filter(|node| node.log_file().exists()) {
         let text = std::fs::read(node.log_file()).context("an agent's log can't be read")?;
         let text = String::from_utf8_lossy(&text);
         let panicked = text.lines().filter(|line| line.contains("panicked at"));

@@ -1,11 +1,14 @@
 //! The seam between a chaos run and the environment of its agents.
 //!
-//! `embermesh chaos run` uses `Loopback`. The `nemesis` cluster test brings network namespaces, injects link faults
+//! `embermesh chaos run` uses `Loopback` or `Running`. The `nemesis` cluster test brings network namespaces, injects link faults
 //! into real packets, and verifies the effect of each fault.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use super::scenario::Fault;
+use embermesh_chaos::evidence::Stage;
+use embermesh_chaos::fault::Fault;
+use embermesh_chaos::scenario::Scenario;
+
 use super::traffic::TrafficHandle;
 use crate::local_mesh::LocalMesh;
 
@@ -15,6 +18,7 @@ pub trait Testbed {
     /// Whether each fault must be observable, even if that delays the schedule. A fault then waits for its agents,
     /// and lasts its full length after a late beginning.
     const VERIFIES_EFFECTS: bool = false;
+    const STAGE: Stage = Stage::OwnAgents;
 
     /// The `embermesh` binary, if it is not the running program.
     fn program(&self) -> Option<PathBuf> {
@@ -49,6 +53,14 @@ pub trait Testbed {
     async fn end(&mut self, _n: usize, _mesh: &LocalMesh) -> anyhow::Result<Effect> {
         Ok(Effect::default())
     }
+
+    /// Brings the histories into the report's folder, unless the agents write them there. Returns the failures.
+    async fn collect(&mut self, _folder: &Path) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Takes back what the run has changed in a mesh that outlives it, however the run has ended.
+    async fn restore(&mut self, _scenario: &Scenario) {}
 
     /// Lists what the agents left behind. Called after they have exited and before the run cleans up.
     async fn leftovers(&mut self, _mesh: &LocalMesh) -> Vec<String> {

@@ -7,20 +7,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
-use embermesh_node::config::EngineKind;
-use embermesh_node::operate::faults::Rng;
+use anyhow::{Context as _, bail, ensure};
+use embermesh_chaos::evidence::{Outcome, Record, Request};
+use embermesh_chaos::load::{self, Call, Calls};
+use embermesh_chaos::scenario::{Action, Scenario};
+use embermesh_types::mesh_api::Containers;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::evidence::{Outcome, Record, Request};
-use super::scenario::{Action, Scenario, Workload};
-use crate::client::{Answer, Client, ClientError};
+use crate::client::{Answer, Client, ClientError, encoded};
+use crate::commands::exec_of;
 use crate::harness::eventually;
-use crate::local_mesh::{LocalMesh, LocalNode};
+use crate::local_mesh::{DEADLINE, LocalMesh, LocalNode};
 
 /// Longer than any call may take: an activation waits for at most 65 s in its queue, and its node may be stopped for 30.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(100);
@@ -30,15 +31,11 @@ const MAX_OPEN: usize = 1_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time for Docker to import the image and start the first container.
 const SERVED_WITHIN: Duration = Duration::from_secs(180);
-/// The memory limit of each container.
-const MEMORY_MB: u64 = 128;
 
 pub(super) struct Traffic {
     shared: Arc<Shared>,
     stop: watch::Sender<bool>,
-    rate: f64,
-    blocking: f64,
-    rng: Rng,
+    calls: Calls,
     /// Calls under way.
     open: JoinSet<()>,
 }
@@ -48,7 +45,7 @@ struct Shared {
     began: Instant,
     nodes: Vec<(String, Client)>,
     actions: Vec<Action>,
-    /// The file for the actions' notes. Docker containers can't reach one.
+    /// The file for the actions' notes, if they can reach it.
     notes: Option<PathBuf>,
     next: AtomicU64,
     skipped_calls: AtomicU64,
@@ -68,13 +65,18 @@ pub(super) struct Counts {
 }
 
 impl Traffic {
-    pub(super) fn new(mesh: &LocalMesh, scenario: &Scenario, notes: PathBuf, began: Instant) -> Self {
+    pub(super) fn new(
+        mesh: &LocalMesh,
+        scenario: &Scenario,
+        notes: Option<PathBuf>,
+        began: Instant,
+    ) -> anyhow::Result<Self> {
         let (stop, stopped) = watch::channel(false);
         let shared = Shared {
             began,
             nodes: mesh.nodes.iter().map(|node| (node.id.clone(), node.client.clone())).collect(),
-            actions: scenario.workload.actions.clone(),
-            notes: (scenario.mesh.engine == EngineKind::Process).then_some(notes),
+            actions: scenario.actions(),
+            notes,
             next: AtomicU64::new(1),
             skipped_calls: AtomicU64::new(0),
             permits: Arc::new(Semaphore::new(MAX_OPEN)),
@@ -82,54 +84,32 @@ impl Traffic {
             counts: Counts::default(),
             stopped,
         };
-        Self {
-            shared: Arc::new(shared),
-            stop,
-            rate: scenario.workload.rate,
-            blocking: scenario.workload.blocking,
-            rng: Rng::new(scenario.seed ^ 0x7aff_1c00),
-            open: JoinSet::new(),
-        }
+        let calls = load::calls(scenario).map_err(anyhow::Error::msg)?;
+        Ok(Self { shared: Arc::new(shared), stop, calls, open: JoinSet::new() })
     }
 
     /// Makes calls until [`TrafficHandle::stop`] is called.
     pub(super) async fn run(&mut self) {
-        let mut due = Instant::now();
         let mut stopped = self.shared.stopped.clone();
-        while !*stopped.borrow() {
-            // Exponential gaps model many independent callers.
-            due += Duration::from_secs_f64(-(1.0 - self.rng.fraction()).ln() / self.rate);
+        while !*stopped.borrow()
+            && let Some(call) = self.calls.next()
+        {
             tokio::select! {
-                () = sleep_until(due) => {}
+                () = sleep_until(self.shared.began + call.at) => {}
                 _ = stopped.changed() => break,
             }
-            let node = self.rng.below(self.shared.nodes.len());
-            let action = self.action();
-            let [least, most] = self.shared.actions[action].ms;
-            let (ms, blocking) = (self.rng.between(least, most), self.rng.fraction() < self.blocking);
+
             let Ok(permit) = self.shared.permits.clone().try_acquire_owned() else {
                 self.shared.skipped_calls.fetch_add(1, Ordering::Relaxed);
                 continue;
             };
             let shared = self.shared.clone();
             self.open.spawn(async move {
-                shared.call(node, action, ms, blocking).await;
+                shared.call(call).await;
                 drop(permit);
             });
             while self.open.try_join_next().is_some() {}
         }
-    }
-
-    fn action(&mut self) -> usize {
-        let weights: u64 = self.shared.actions.iter().map(|a| u64::from(a.weight)).sum();
-        let mut left = self.rng.between(1, weights.max(1));
-        for (n, action) in self.shared.actions.iter().enumerate() {
-            match left.checked_sub(u64::from(action.weight)) {
-                Some(rest) if rest > 0 => left = rest,
-                _ => return n,
-            }
-        }
-        0
     }
 
     pub(super) fn handle(&self) -> TrafficHandle {
@@ -144,27 +124,41 @@ impl Traffic {
 
 /// Registers the actions and waits until every node knows them. With Docker, each node must also answer a call.
 /// Otherwise a container fault could be due while the image is still being imported.
-pub(super) async fn prepare(mesh: &LocalMesh, Workload { limits, actions, .. }: &Workload) -> anyhow::Result<()> {
+pub(super) async fn prepare(mesh: &LocalMesh, scenario: &Scenario) -> anyhow::Result<()> {
+    let (actions, limits) = (scenario.actions(), &scenario.workload.limits);
     let Some(first) = mesh.nodes.first() else { bail!("the mesh has no node") };
-    for action in actions {
-        let limits = json!({"concurrency": action.concurrency, "memory": MEMORY_MB, "timeout": 60_000, "instances": action.instances});
-        first.create_with(&action.name, "note", &limits).await?;
-        mesh.await_action(&action.name).await?;
+    for action in &actions {
+        put(&first.client, action).await.with_context(|| format!("action `{}`", action.name))?;
+        for node in &mesh.nodes {
+            let known =
+                eventually(DEADLINE, async || node.client.get(&(path(action) + "?code=false")).await.is_ok()).await;
+            ensure!(known, "{} did not receive the action {} within {DEADLINE:?}", node.id, action.name);
+        }
     }
     if !limits.is_empty() {
-        first.set_limits("_", &json!(limits)).await?;
+        first.set_limits(&encoded(&scenario.workload.namespace), &json!(limits)).await?;
     }
     let Some(action) = actions.first().filter(|_| mesh.docker) else { return Ok(()) };
-    let path = format!("{}?blocking=true", path(&action.name));
+    let path = format!("{}?blocking=true", path(action));
     for node in &mesh.nodes {
-        let served = eventually(SERVED_WITHIN, async || answers(&node.client, &path).await).await;
+        let served = eventually(SERVED_WITHIN, async || answers(&node.client, &path, action).await).await;
         ensure!(served, "no call of {} succeeded at {} within {SERVED_WITHIN:?}", action.name, node.id);
     }
     Ok(())
 }
 
-async fn answers(client: &Client, path: &str) -> bool {
-    let answer = client.send(Method::POST, path, Some(&json!({})), CALL_TIMEOUT).await;
+async fn put(client: &Client, action: &Action) -> anyhow::Result<()> {
+    let exec = action.file.as_deref().map_or(Ok(json!({"kind": "builtin:1", "main": "note"})), exec_of)?;
+    let Action { concurrency, memory_mb, timeout, instances, .. } = action;
+    let limits =
+        json!({"concurrency": concurrency, "memory": memory_mb, "timeout": timeout.as_ms(), "instances": instances});
+    let body = json!({"exec": exec, "limits": limits, "annotations": action.all_annotations()});
+    client.send(Method::PUT, &(path(action) + "?overwrite=true"), Some(&body), DEADLINE).await?.ok()?;
+    Ok(())
+}
+
+async fn answers(client: &Client, path: &str, action: &Action) -> bool {
+    let answer = client.send(Method::POST, path, Some(&action.params), CALL_TIMEOUT).await;
     answer.is_ok_and(|answer| answer.status == StatusCode::OK)
 }
 
@@ -182,21 +176,40 @@ impl TrafficHandle {
 
     /// Makes one extra blocking call. Returns whether it succeeded.
     pub(super) async fn probe(&self, node: usize, action: usize) -> bool {
-        self.shared.call(node, action, 1, true).await == Outcome::Answered
+        self.shared.call(Call::probe(node, action)).await
     }
 
     /// Makes one non-blocking call of the slowest action, padded by `bytes`. Returns the error if the node refuses it.
     pub async fn send_padded(&self, node: usize, bytes: usize) -> Option<String> {
         let (action, ms) =
             self.shared.actions.iter().map(|action| action.ms[1]).enumerate().max_by_key(|(_, ms)| *ms)?;
-        let request = self.shared.send(node, action, json!({"ms": ms, "pad": "x".repeat(bytes)}), false).await;
+        let request = self
+            .shared
+            .send(Call { ms, blocking: false, ..Call::probe(node, action) }, json!({"pad": "x".repeat(bytes)}))
+            .await;
         let refusal = (request.outcome == Outcome::Refused).then(|| request.said.clone());
         self.shared.done.lock().unwrap_or_else(PoisonError::into_inner).push(request);
         refusal
     }
 
-    pub(super) fn actions(&self) -> usize {
-        self.shared.actions.len()
+    /// Opens a round on each warm container of the scenario's actions at a node, and returns their number.
+    pub(super) async fn propose_pauses(&self, node: usize) -> anyhow::Result<usize> {
+        let (Shared { actions, .. }, client) = (&*self.shared, &self.shared.nodes[node].1);
+        let Containers { mut containers, .. } = client.get("/mesh/v1/containers").await?.parse()?;
+        containers.retain(|c| c.state == "warm" && actions.iter().any(|action| action.namespace() == c.namespace));
+        for container in &containers {
+            let (client, path) = (client.clone(), format!("/mesh/v1/containers/{}/pause", container.container_id));
+            // The answer comes at the round's end, which the history tells.
+            tokio::spawn(async move { client.post(&path, &json!({})).await });
+        }
+        Ok(containers.len())
+    }
+
+    /// Gives an action a new revision.
+    pub(super) async fn update(&self, node: usize, name: Option<&str>) -> anyhow::Result<()> {
+        let action =
+            self.shared.actions.iter().find(|action| name == Some(&action.name)).context("there is no such action")?;
+        put(&self.shared.nodes[node].1, action).await
     }
 
     pub(super) fn counts(&self) -> &Counts {
@@ -220,41 +233,32 @@ impl TrafficHandle {
 }
 
 impl Shared {
-    async fn call(&self, node: usize, action: usize, ms: u64, blocking: bool) -> Outcome {
-        let mut request = self.send(node, action, json!({"ms": ms}), blocking).await;
-        let ((id, client), outcome) = (&self.nodes[node], request.outcome);
-        if let (Outcome::Accepted, Some(activation)) = (outcome, &request.activation_id) {
-            request.seen = self.first_record(id, client, activation).await;
+    /// Returns whether the call was served.
+    async fn call(&self, call: Call) -> bool {
+        let mut request = self.send(call, json!(self.actions[call.action].params)).await;
+        let is_served = request.is_served();
+        if let (Outcome::Accepted, Some(activation)) = (request.outcome, &request.activation_id) {
+            request.seen = self.first_record(call, activation).await;
         }
         self.done.lock().unwrap_or_else(PoisonError::into_inner).push(request);
-        outcome
+        is_served
     }
 
-    async fn send(&self, node: usize, action: usize, mut params: Value, blocking: bool) -> Request {
+    async fn send(&self, call: Call, mut params: Value) -> Request {
         let n = self.next.fetch_add(1, Ordering::Relaxed);
-        let (id, client) = &self.nodes[node];
-        let name = &self.actions[action].name;
+        let ((id, client), action) = (&self.nodes[call.node], &self.actions[call.action]);
         self.counts.made.fetch_add(1, Ordering::Relaxed);
-        let mut request = Request {
-            n,
-            node: id.clone(),
-            action: name.clone(),
-            blocking,
-            from_ms: self.now_ms(),
-            to_ms: 0,
-            outcome: Outcome::Silent,
-            activation_id: None,
-            said: String::new(),
-            seen: None,
-        };
-        params["n"] = n.into();
-        if let Some(notes) = &self.notes {
+        let mut request = Request::new(n, call, id, &action.name, self.now_ms());
+        if action.file.is_none() {
+            (params["n"], params["ms"]) = (n.into(), call.ms.into());
+        }
+        if let Some(notes) = self.notes.as_ref().filter(|_| action.is_traceable()) {
             params["file"] = json!(notes);
         }
-        let path = format!("{}?blocking={blocking}", path(name));
+        let path = format!("{}?blocking={}", path(action), call.blocking);
         let answer = client.send(Method::POST, &path, Some(&params), CALL_TIMEOUT).await;
         request.to_ms = self.now_ms();
-        classify(&mut request, answer);
+        classify(&mut request, action, answer);
         let count = match request.outcome {
             Outcome::Answered | Outcome::Accepted => &self.counts.succeeded,
             Outcome::Refused | Outcome::Unreached => &self.counts.refused,
@@ -265,9 +269,10 @@ impl Shared {
     }
 
     /// Polls for a record until it exists or the traffic stops. The run lists all records afterwards.
-    async fn first_record(&self, node: &str, client: &Client, activation: &str) -> Option<Record> {
+    async fn first_record(&self, call: Call, activation: &str) -> Option<Record> {
+        let ((node, client), namespace) = (&self.nodes[call.node], encoded(self.actions[call.action].namespace()));
         let mut stopped = self.stopped.clone();
-        let path = format!("/api/v1/namespaces/_/activations/{activation}?all_nodes=false");
+        let path = format!("/api/v1/namespaces/{namespace}/activations/{activation}?all_nodes=false");
         while !*stopped.borrow() {
             if let Ok(answer) = client.get(&path).await
                 && let Ok(record) = answer.parse::<Value>()
@@ -288,15 +293,17 @@ impl Shared {
 }
 
 /// Lists the records of all activations that a node accepted.
-pub(super) async fn records(node: &LocalNode) -> Result<Vec<Record>, ClientError> {
+pub(super) async fn records(node: &LocalNode, scenario: &Scenario) -> Result<Vec<Record>, ClientError> {
     const PAGE: usize = 200;
     let mut all = Vec::new();
-    for skip in (0..).step_by(PAGE) {
-        let path = format!("/api/v1/namespaces/_/activations?all_nodes=false&limit={PAGE}&skip={skip}");
-        let page: Vec<Value> = node.client.get(&path).await?.parse()?;
-        all.extend(page.iter().filter_map(|record| record_of(&node.id, record)));
-        if page.len() < PAGE {
-            break;
+    for namespace in scenario.actions().iter().map(|action| encoded(action.namespace())).collect::<BTreeSet<_>>() {
+        for skip in (0..).step_by(PAGE) {
+            let path = format!("/api/v1/namespaces/{namespace}/activations?all_nodes=false&limit={PAGE}&skip={skip}");
+            let page: Vec<Value> = node.client.get(&path).await?.parse()?;
+            all.extend(page.iter().filter_map(|record| record_of(&node.id, record)));
+            if page.len() < PAGE {
+                break;
+            }
         }
     }
     // A new record shifts the pages, so a record can appear twice.
@@ -329,7 +336,7 @@ fn is_indeterminate(record: &Value) -> bool {
     annotations.is_some_and(|all| all.iter().any(|a| a["key"] == "indeterminate" && a["value"] == true))
 }
 
-fn classify(request: &mut Request, answer: Result<Answer, ClientError>) {
+fn classify(request: &mut Request, action: &Action, answer: Result<Answer, ClientError>) {
     let answer = match answer {
         Ok(answer) => answer,
         Err(error) => {
@@ -350,13 +357,17 @@ fn classify(request: &mut Request, answer: Result<Answer, ClientError>) {
     error.clone_into(&mut request.said);
     request.outcome = match answer.status {
         StatusCode::OK => {
-            if result["n"] != request.n || result["activation_id"].as_str() != request.activation_id.as_deref() {
+            let is_own =
+                result["n"] == request.n && result["activation_id"].as_str() == request.activation_id.as_deref();
+            if action.file.is_none() && !is_own {
                 request.said = format!("the answer belongs to another call: {result}");
             }
             Outcome::Answered
         }
         StatusCode::ACCEPTED if request.activation_id.is_some() => Outcome::Accepted,
-        StatusCode::SERVICE_UNAVAILABLE if error.contains("has not ended") => Outcome::Unpromised,
+        StatusCode::SERVICE_UNAVAILABLE if error.contains("has not ended") || error.contains("may still run") => {
+            Outcome::Unpromised
+        }
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS | StatusCode::NOT_FOUND => Outcome::Refused,
         StatusCode::INTERNAL_SERVER_ERROR if is_indeterminate(&body) => Outcome::Indeterminate,
         StatusCode::INTERNAL_SERVER_ERROR if request.activation_id.is_some() => Outcome::Refused,
@@ -368,15 +379,16 @@ fn classify(request: &mut Request, answer: Result<Answer, ClientError>) {
     };
 }
 
-fn path(action: &str) -> String {
-    format!("/api/v1/namespaces/_/actions/{action}")
+pub(super) fn path(action: &Action) -> String {
+    format!("/api/v1/namespaces/{}/actions/{}", encoded(action.namespace()), action.name)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use super::super::scenario::Workload;
+    use embermesh_chaos::scenario::Span;
+
     use super::*;
     use crate::client::test_server::{Reply, TestServer};
     use crate::local_mesh::Setup;
@@ -394,9 +406,9 @@ mod tests {
         // With this flag in `Setup`, the mesh would need a real engine.
         mesh.docker = true;
         mesh.nodes[0].client = server.client(CALL_TIMEOUT);
-        let mut workload = Workload::default();
-        workload.actions.truncate(1);
-        prepare(&mesh, &workload).await.unwrap();
+        let mut scenario = Scenario::calm(Span::ms(1), 0);
+        scenario.workload.actions.truncate(1);
+        prepare(&mesh, &scenario).await.unwrap();
         let calls = server.received().iter().filter(|request| request.line.starts_with("POST")).count();
         assert_eq!(calls, 3);
     }

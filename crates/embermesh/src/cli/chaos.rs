@@ -3,12 +3,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::{Args, Subcommand, ValueEnum as _};
+use embermesh_chaos::evidence::Stage;
+use embermesh_chaos::examples;
+use embermesh_chaos::fault::{Kind, Way};
 use embermesh_node::config::EngineKind;
 
 use super::agent::engine_kind;
 use super::values;
-use crate::chaos::scenario::{Kind, Way};
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ChaosCommand {
@@ -23,6 +26,34 @@ pub(crate) enum ChaosCommand {
     /// Judge the report of a run, or histories that agents wrote with --history
     #[command(after_help = CHECK_EXAMPLES)]
     Check(CheckArgs),
+    /// Print a commented scenario to start from
+    #[command(
+        after_help = "Examples:\n  embermesh chaos example > mine.toml\n  embermesh chaos example slow-clock slow-clock.toml"
+    )]
+    Example {
+        /// Which one
+        #[arg(default_value = "starter", value_parser = example())]
+        name: String,
+        /// A new file to write it to
+        #[arg(value_parser = values::path())]
+        file: Option<PathBuf>,
+    },
+    /// Run a scenario over values of its settings and over seeds, and plot the figures
+    #[command(after_help = SWEEP_EXAMPLES)]
+    Sweep(SweepArgs),
+    /// Set the verdicts and figures of two reports side by side
+    #[command(after_help = "Examples:\n  embermesh chaos compare ./before ./after")]
+    Compare {
+        /// A report's folder
+        #[arg(value_parser = values::path())]
+        first: PathBuf,
+        /// Another one
+        #[arg(value_parser = values::path())]
+        second: PathBuf,
+    },
+    /// Find the faults that a broken promise needs
+    #[command(after_help = "Examples:\n  embermesh chaos shrink ./report")]
+    Shrink(ShrinkArgs),
 }
 
 const RUN_EXAMPLES: &str = "\
@@ -41,6 +72,69 @@ Examples:
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ChaosRunArgs {
+    #[command(flatten)]
+    pub(crate) what: ScenarioArgs,
+
+    /// Use the mesh of the node at --api, whose agents all have --enable-fault-injection and --history
+    #[arg(long, conflicts_with_all = ["simulate", "nodes", "engine"])]
+    pub(crate) running: bool,
+
+    /// For the runs of `sweep` and `shrink`
+    #[arg(long, hide = true)]
+    pub(crate) ends_with_parent: bool,
+
+    /// A new folder for the evidence, the verdicts, the figures and the time line
+    #[arg(long, value_name = "DIR", value_parser = values::path())]
+    pub(crate) report: Option<PathBuf>,
+}
+
+const SWEEP_EXAMPLES: &str = "\
+Exits 1 when a run violates a promise. Keys are as for --set.
+
+Examples:
+  embermesh chaos sweep --scenario lease-time.toml protocol.ttl=200ms,1s,5s
+  embermesh chaos sweep --scenario mine.toml --simulate --seeds 1000
+  embermesh chaos sweep --faults all --seeds 20 journal.copies=1,2";
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct SweepArgs {
+    /// The values to try; several keys give all combinations
+    #[arg(value_name = "KEY=VALUE,VALUE", value_parser = assignment)]
+    pub(crate) values: Vec<(String, String)>,
+
+    /// How many seeds for each combination, counted from --seed
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub(crate) seeds: u32,
+
+    /// Runs at a time [default: 1, or the number of cores with --simulate]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+    pub(crate) jobs: Option<u8>,
+
+    /// A new folder for the table, the plots and some of the reports
+    #[arg(long, value_name = "DIR", default_value = "sweep", value_parser = values::path())]
+    pub(crate) report: PathBuf,
+
+    #[command(flatten)]
+    pub(crate) what: ScenarioArgs,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ShrinkArgs {
+    /// The report of a run that violated a promise
+    #[arg(value_name = "REPORT", value_parser = values::path())]
+    pub(crate) broken: PathBuf,
+
+    /// How often real agents must keep the promise without a fault, before that fault counts as needed
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
+    pub(crate) repeat: u8,
+
+    /// A new folder for the smaller scenario and its reports
+    #[arg(long, value_name = "DIR", default_value = "shrunk", value_parser = values::path())]
+    pub(crate) report: PathBuf,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ScenarioArgs {
     /// How many nodes [default: 5]
     #[arg(long, value_name = "N", conflicts_with = "scenario")]
     pub(crate) nodes: Option<u32>,
@@ -49,16 +143,14 @@ pub(crate) struct ChaosRunArgs {
     #[arg(long, value_name = "DURATION", value_parser = values::duration, conflicts_with = "scenario")]
     pub(crate) duration: Option<Duration>,
 
-    /// Kinds of faults, with commas [default: all of them]
-    #[arg(
-        long,
-        value_enum,
+    /// Kinds of faults, with commas [default: the first eight]
+    #[arg(long, value_parser = kind_or_all(),
         ignore_case = true,
         value_name = "KINDS",
         value_delimiter = ',',
         conflicts_with = "scenario"
     )]
-    pub(crate) faults: Vec<Kind>,
+    pub(crate) faults: Vec<Option<Kind>>,
 
     /// The same seed makes the same faults and calls at the same times [default: any]
     #[arg(long, value_name = "N")]
@@ -68,18 +160,45 @@ pub(crate) struct ChaosRunArgs {
     #[arg(long, value_parser = engine_kind(), ignore_case = true, value_name = "ENGINE")]
     pub(crate) engine: Option<EngineKind>,
 
-    /// A new folder for the evidence, the verdicts and the time line
-    #[arg(long, value_name = "DIR", value_parser = values::path())]
-    pub(crate) report: Option<PathBuf>,
-
     /// A scenario file (TOML), instead of faults generated from the seed
     #[arg(long, value_name = "FILE", value_parser = values::path())]
     pub(crate) scenario: Option<PathBuf>,
+
+    /// Change a key of the scenario (workload.rate, faults.1.for) or a setting of its agents (protocol.ttl)
+    #[arg(long, value_name = "KEY=VALUE", value_parser = assignment)]
+    pub(crate) set: Vec<(String, String)>,
+
+    /// Run in the deterministic simulator, where a seed replays exactly
+    #[arg(long)]
+    pub(crate) simulate: bool,
+}
+
+impl ScenarioArgs {
+    pub(crate) fn stage(&self) -> Stage {
+        if self.simulate { Stage::Simulator } else { Stage::OwnAgents }
+    }
+}
+
+fn assignment(text: &str) -> Result<(String, String), String> {
+    let (key, value) =
+        text.split_once('=').ok_or("write KEY=VALUE, such as protocol.ttl=1s; a file follows --scenario")?;
+    Ok((key.trim().to_owned(), value.trim().to_owned()))
+}
+
+fn kind_or_all() -> impl TypedValueParser<Value = Option<Kind>> {
+    let all = PossibleValue::new("all").help("Every kind, also at moments of the protocol and at all nodes at once");
+    PossibleValuesParser::new(Kind::value_variants().iter().filter_map(Kind::to_possible_value).chain([all]))
+        .map(|name| Kind::from_str(&name, true).ok())
+}
+
+fn example() -> PossibleValuesParser {
+    let purpose = |text: &'static str| text.lines().next().unwrap_or_default().trim_matches(['#', ' ', '.']);
+    PossibleValuesParser::new(examples::ALL.iter().map(|(name, text)| PossibleValue::new(name).help(purpose(text))))
 }
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CheckArgs {
-    /// A report's folder, or the histories of a mesh whose nodes all ran on one host
+    /// A report's folder, or the histories of a mesh's nodes
     #[arg(value_name = "DIR|FILE", required = true, value_parser = values::path())]
     pub(crate) files: Vec<PathBuf>,
 

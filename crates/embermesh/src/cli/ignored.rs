@@ -46,10 +46,18 @@ impl Cli {
             }
             // It refuses --api itself.
             Command::Bench(_) => note(&[&of_client[..], &node[1..]].concat(), own_mesh),
-            Command::Demo(_) | Command::Operator(OperatorCommand::Chaos(ChaosCommand::Run(_))) => {
+            Command::Operator(OperatorCommand::Chaos(ChaosCommand::Run(args))) => {
+                if !args.running {
+                    note(&[&of_client[..], &node[..]].concat(), &format!("without --running {own_mesh}"));
+                }
+            }
+            Command::Demo(_)
+            | Command::Operator(OperatorCommand::Chaos(ChaosCommand::Sweep(_) | ChaosCommand::Shrink(_))) => {
                 note(&[&of_client[..], &node[..]].concat(), own_mesh);
             }
-            Command::Operator(OperatorCommand::Chaos(ChaosCommand::Check(_))) => {
+            Command::Operator(OperatorCommand::Chaos(
+                ChaosCommand::Check(_) | ChaosCommand::Compare { .. } | ChaosCommand::Example { .. },
+            )) => {
                 note(&[&of_client[..], &node[..1]].concat(), "this command reads files, and calls no node");
             }
             Command::Operator(OperatorCommand::Chaos(ChaosCommand::Inject(args))) => {

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use embermesh_types::mesh_api::{Direction, FaultsRequest, FaultsView, LinkFaultView};
+use embermesh_chaos::fault::{Way, word};
+use embermesh_types::fault_api::{Direction, FaultsRequest, FaultsView, LinkFaultView};
 use hyper::{Method, StatusCode};
 
 use super::error::HintOn;
 use super::intent::confirm;
 use super::{CommandError, Exit};
-use crate::chaos::scenario::Way;
+use crate::chaos::{command, shrink, sweep};
 use crate::cli::{ChaosCommand, Fault, InjectArgs};
 use crate::client::{Answer, Client};
 use crate::output::{Output, human_duration, table};
@@ -22,7 +23,14 @@ pub(super) async fn run(
 ) -> Result<Exit, CommandError> {
     match command {
         ChaosCommand::Inject(args) => inject(&connect()?, args, output).await,
-        ChaosCommand::Run(args) => crate::chaos::run(args, output).await,
+        ChaosCommand::Run(args) => {
+            let client = args.running.then(connect).transpose()?;
+            command::run(args, client, output).await
+        }
+        ChaosCommand::Example { name, file } => command::example(&name, file.as_deref(), output),
+        ChaosCommand::Sweep(args) => sweep::run(args, output).await,
+        ChaosCommand::Compare { first, second } => command::compare(&[first, second], output),
+        ChaosCommand::Shrink(args) => shrink::run(&args, output),
         ChaosCommand::Check(args) => super::check::run(&args, output),
     }
 }
@@ -87,6 +95,13 @@ fn faults_table(view: &FaultsView) -> String {
             }
         }
     }
+    for fault in &view.messages {
+        rows.push(vec![
+            format!("{} to {}", word(fault.message), fault.peer),
+            format!("{} {:.0}%", word(fault.how), fault.share * 100.0),
+        ]);
+    }
+    rows.extend(view.traps.iter().map(|trap| vec![trap.on.says().to_owned(), word(trap.then)]));
     if view.engine_stalled {
         rows.push(vec!["engine".to_owned(), "stands still".to_owned()]);
     }
@@ -97,9 +112,15 @@ fn faults_table(view: &FaultsView) -> String {
 }
 
 fn direction_words(direction: Direction) -> String {
-    let Direction { cut, delay_ms, loss, duplicate } = direction;
+    let Direction { cut, delay_ms, loss, duplicate, jitter_ms } = direction;
     let share = |name: &str, share: f64| (share > 0.0).then(|| format!("{name} {}%", (share * 100.0).round()));
-    let delay = (delay_ms > 0).then(|| format!("delay {}", human_duration(Duration::from_millis(delay_ms))));
-    let words = [cut.then(|| "cut".to_owned()), delay, share("loss", loss), share("twice", duplicate)];
+    let time = |name: &str, ms| (ms > 0).then(|| format!("{name} {}", human_duration(Duration::from_millis(ms))));
+    let words = [
+        cut.then(|| "cut".to_owned()),
+        time("delay", delay_ms),
+        time("jitter", jitter_ms),
+        share("loss", loss),
+        share("twice", duplicate),
+    ];
     words.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }

@@ -1,9 +1,10 @@
 //! `chaos check`: checks a run's report or the agents' history files offline.
 
+use embermesh_chaos::checks;
 use embermesh_node::telemetry::history;
 
 use super::{CommandError, Exit};
-use crate::chaos;
+use crate::chaos::command;
 use crate::cli::CheckArgs;
 use crate::output::Output;
 
@@ -14,7 +15,7 @@ pub(super) fn run(args: &CheckArgs, output: &mut Output<'_>) -> Result<Exit, Com
             let said = "a report already records which agents were killed: leave --unfinished out";
             return Err(CommandError::Usage(said.to_owned()));
         }
-        [folder] if folder.is_dir() => return chaos::check(folder, timeline.as_deref(), output),
+        [folder] if folder.is_dir() => return command::check(folder, timeline.as_deref(), output),
         _ => {}
     }
     if timeline.is_some() {
@@ -35,8 +36,17 @@ pub(super) fn run(args: &CheckArgs, output: &mut Output<'_>) -> Result<Exit, Com
         }
         output.remark(&said);
     }
-    output.remark(&format!("{} records of {} files", judgement.records, files.len()));
-    chaos::print_verdicts(&chaos::of_histories(&judgement), output)
+    output.remark(&format!("{} records of {} files", judgement.records.len(), files.len()));
+
+    if !judgement.has_one_clock {
+        output.remark("the histories have no common clock, so each is judged alone");
+    }
+    let exit = command::print_verdicts(&checks::of_histories(&judgement), output)?;
+    if judgement.records.is_empty() {
+        output.remark("error: nothing could be judged: the input has no records");
+        return Ok(Exit::Failure);
+    }
+    Ok(exit)
 }
 
 #[cfg(test)]
@@ -98,7 +108,7 @@ mod tests {
         std::fs::write(&file, format!("{HEADER}\n{END}\n")).unwrap();
         let (exit, text) = check(&[file], false).unwrap();
         assert!(exit == Exit::Failure && text.contains("nothing could be judged"), "{text}");
-        assert!(text.contains("not judged") && !text.contains("held"), "{text}");
+        assert!(text.contains("0 promises held"), "{text}");
     }
 
     #[test]
@@ -115,18 +125,18 @@ mod tests {
         let (exit, text) = check(&[file], false).unwrap();
         assert_eq!(exit, Exit::Ok, "{text}");
         let line = |name: &str| text.lines().find(|line| line.starts_with(name)).unwrap().to_owned();
-        for name in ["L0_runs_within_slots", "L1b_beliefs_within_slots", "L3_holder_stops", "the history is faithful"] {
-            assert!(line(name).contains("not judged"), "{text}");
-        }
-        for name in ["A1_started_at_most_once", "L2_fence_monotonic", "R7_veto_bounded", "M1_memory_within_limit"] {
+        assert!(line("the history is faithful").contains("not judged"), "{text}");
+        for name in
+            ["A1_started_at_most_once", "L3_holder_stops", "Q1_fair_share", "R7_veto_bounded", "M1_memory_within_limit"]
+        {
             let line = line(name);
-            assert!(line.contains("not judged") && line.contains("nothing happened that it applies to"), "{text}");
+            assert!(line.contains("not exercised") && line.contains("0 × "), "{text}");
         }
         assert!(
-            line("A4_every_request_answered").contains("they don't tell that each activation has an end"),
+            line("A4_every_request_answered").contains("records don't tell that each activation has an end"),
             "{text}"
         );
-        assert!(text.contains("3 promises held"), "of the node's life, and of the activation's end: {text}");
+        assert!(text.contains("1 promise held"), "of the activation's end: {text}");
     }
 
     #[test]
@@ -154,7 +164,7 @@ mod tests {
         ] {
             std::fs::write(&file, &text).unwrap();
             let (exit, said) = check(std::slice::from_ref(&file), false).unwrap();
-            assert!(exit == Exit::Ok && said.contains("1 promise held"), "{text:?}: {said}");
+            assert!(exit == Exit::Ok && said.contains("1 records"), "{text:?}: {said}");
         }
     }
 

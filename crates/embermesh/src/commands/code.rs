@@ -50,6 +50,11 @@ impl<'a> Source<'a> {
     }
 }
 
+/// The `exec` object of a file or folder that tells its kind.
+pub(crate) fn exec_of(path: &Path) -> Result<Value, CommandError> {
+    exec(None, Source::read(&path.to_string_lossy())?, None, None)
+}
+
 /// Builds an action's `exec` object. The previous kind, `before`, is kept unless `kind` or the file indicates another.
 pub(super) fn exec(
     before: Option<&str>,

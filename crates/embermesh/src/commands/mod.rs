@@ -35,6 +35,7 @@ use crate::cli::{DrainArgs, OperatorCommand, TargetArgs};
 use crate::client::Client;
 use crate::output::Output;
 
+pub(crate) use code::exec_of;
 use connect::{Environment, client};
 pub(crate) use error::{CommandError, Exit};
 

@@ -197,6 +197,7 @@ fn mesh_routes() -> Vec<Route<Front>> {
         route(GET, "/mesh/v1/faults", Administer, faults::shown),
         route(POST, "/mesh/v1/faults", Administer, faults::change),
         route(DELETE, "/mesh/v1/faults", Administer, faults::heal),
+        route(GET, "/mesh/v1/faults/history", Administer, faults::history),
         route(GET, "/mesh/v1/trust", Administer, trust::view),
         route(POST, "/mesh/v1/trust/rotate", Administer, trust::rotate),
         route(POST, "/mesh/v1/trust/seal", Administer, trust::seal),

@@ -203,6 +203,8 @@ pub struct ProtocolSection {
     /// The longest a veto can hold a container. Default `30s`.
     #[serde(with = "values::duration")]
     pub max_hold: Duration,
+    /// Whether the node vetoes its peers' intents by itself. Default `true`.
+    pub vetoes: bool,
     /// Idle for this long, a container is proposed for a pause even if there is room. Default `10s`.
     #[serde(with = "values::duration")]
     pub pause_grace: Duration,
@@ -415,6 +417,7 @@ impl Default for ProtocolSection {
             window: Duration::from_secs(1),
             urgent_window: Duration::from_millis(100),
             max_hold: Duration::from_secs(30),
+            vetoes: true,
             pause_grace: Duration::from_secs(10),
             concurrent_grace: Duration::from_secs(60),
             idle_timeout: Duration::from_secs(600),

@@ -10,6 +10,7 @@ use embermesh_core::{Input, NodeId, RequestId};
 use embermesh_host::blocking::{LARGE_BYTES, aside_if_large};
 use embermesh_host::boxed::boxed;
 use embermesh_proto::v1;
+use embermesh_types::fault_api::Message;
 use tokio::time::timeout;
 use tonic::Request;
 
@@ -52,6 +53,9 @@ impl Leases {
         bytes: usize,
     ) -> Result<Answered, RemoteEnd> {
         let longest = self.run_patience(Duration::from_micros(send.timeout_us));
+        if self.faults.is_some() && boxed(|| self.loses_run(&send.to, convert::run_message(send, run()))).await {
+            return Err(RemoteEnd::Unknown);
+        }
         let reply = if bytes < LARGE_BYTES {
             let owner = self.membership.peers().run_client(&send.to).ok_or(RemoteEnd::NeverSent)?;
             owner.run(send, run, longest).await?
@@ -67,6 +71,18 @@ impl Leases {
             self.actions.spawn_exchange(send.to.clone());
         }
         end
+    }
+
+    async fn loses_run(&self, to: &NodeId, message: v1::RunRequest) -> bool {
+        self.disturb(Message::Run, to, &message, |mut client, message| async move { client.run(message).await })
+            .loses()
+            .await
+    }
+
+    async fn loses_reserve(&self, to: &NodeId, message: &v1::ReserveRequest) -> bool {
+        self.disturb(Message::Reserve, to, message, |mut client, message| async move { client.reserve(message).await })
+            .loses()
+            .await
     }
 
     /// How a run ended. Fetches its result if the reply has left that out.
@@ -102,6 +118,9 @@ impl Leases {
         let mut granted = false;
         let stale = |input: &Input| matches!(input, Input::ReserveDenied { denial: Denial::StaleRevision, .. });
         let conversation = async {
+            if self.loses_reserve(&send.to, &message).await {
+                return Err(Input::ReserveFailed { request: request.clone(), never_sent: false });
+            }
             let mut replies = match client.reserve(Request::new(message)).await {
                 Ok(replies) => replies.into_inner(),
                 Err(status) => {
@@ -158,6 +177,9 @@ impl Leases {
         let mut client = self.membership.peers().client(&send.to).ok_or(true)?;
         let message = convert::reserve_message(send, None);
         let answer = async {
+            if self.loses_reserve(&send.to, &message).await {
+                return Err(false);
+            }
             let mut replies = client.reserve(Request::new(message)).await.map_err(|s| never_sent(&s))?.into_inner();
             let first = replies.message().await.map_err(|_| false)?.ok_or(false)?;
             reserve_input(&send.request, first).ok_or(false)

@@ -7,6 +7,7 @@ use embermesh_core::message::{Notice, Recall, Release};
 use embermesh_core::output::IntentNotice;
 use embermesh_core::{ContainerId, Input, NodeId, quota};
 use embermesh_proto::v1;
+use embermesh_types::fault_api::Message;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -19,67 +20,76 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const PROMPT: Duration = Duration::from_secs(1);
 
 impl Leases {
-    pub(crate) fn spawn_release(&self, to: NodeId, release: &Release) {
+    pub(crate) fn spawn_release(self: &Arc<Self>, to: NodeId, release: &Release) {
         let message = convert::release_message(release);
-        self.spawn_call(to, TIMEOUT, "release", |mut c| async move { c.release(message).await.map(drop) });
+        self.spawn_call(Message::Release, to, message, |mut c, m| async move { c.release(m).await.map(|_| None) });
     }
 
-    pub(crate) fn spawn_recall(&self, to: NodeId, recall: &Recall) {
+    pub(crate) fn spawn_recall(self: &Arc<Self>, to: NodeId, recall: &Recall) {
         let message = convert::recall_message(recall);
-        self.spawn_call(to, TIMEOUT, "recall", |mut c| async move { c.recall(message).await.map(drop) });
+        self.spawn_call(Message::Recall, to, message, |mut c, m| async move { c.recall(m).await.map(|_| None) });
     }
 
     /// Sends an intent directly to the peers in `to`. With `gossip`, also publishes it in the ring.
-    pub(crate) fn spread_intent(&self, to: Vec<NodeId>, gossip: bool, notice: &IntentNotice) {
+    pub(crate) fn spread_intent(self: &Arc<Self>, to: Vec<NodeId>, gossip: bool, notice: &IntentNotice) {
         for peer in to {
             let message = convert::intent_message(notice);
-            self.spawn_call(peer, PROMPT, "intent", |mut c| async move { c.intent(message).await.map(drop) });
+            self.spawn_call(Message::Intent, peer, message, |mut c, m| async move { c.intent(m).await.map(|_| None) });
         }
         if gossip {
             self.membership.publish_intent(notice);
         }
     }
 
-    pub(crate) fn spawn_veto(&self, to: NodeId, container: ContainerId, round: u32, hold_us: u64) {
+    pub(crate) fn spawn_veto(self: &Arc<Self>, to: NodeId, container: ContainerId, round: u32, hold_us: u64) {
         let message = v1::VetoRequest {
             from: self.context.id().to_string(),
             container: Some(convert::container_message(&container)),
             round,
             hold_us,
         };
-        self.spawn_call(to, PROMPT, "veto", |mut c| async move { c.veto(message).await.map(drop) });
+        self.spawn_call(Message::Veto, to, message, |mut c, m| async move { c.veto(m).await.map(|_| None) });
     }
 
     pub(crate) fn spawn_notice(self: &Arc<Self>, to: NodeId, notice: &Notice) {
         let (message, hash) = (convert::notice_message(notice), notice.hash);
-        let leases = self.clone();
-        self.spawn_call(to, TIMEOUT, "notice", move |mut c| async move {
-            let reply = c.notice(message).await?.into_inner();
-            leases.context.step(Input::NoticeAnswered { hash, advice: convert::advice(&reply) });
-            Ok(())
+        self.spawn_call(Message::Notice, to, message, move |mut c, m| async move {
+            Ok(Some(Input::NoticeAnswered { hash, advice: convert::advice(c.notice(m).await?.get_ref()) }))
         });
     }
 
-    pub(crate) fn spawn_quota(&self, to: NodeId, message: quota::Message) {
-        self.spawn_call(to, TIMEOUT, "quota", |mut c| async move { c.quota(wire::encode(message)).await.map(drop) });
+    pub(crate) fn spawn_quota(self: &Arc<Self>, to: NodeId, message: quota::Message) {
+        let message = wire::encode(message);
+        self.spawn_call(Message::Quota, to, message, |mut c, m| async move { c.quota(m).await.map(|_| None) });
     }
 
-    /// Sends a best-effort message in the background. The protocol tolerates its loss.
-    fn spawn_call<F>(
-        &self,
+    /// Sends a message in the background, and passes to the core what `send` makes of the reply.
+    fn spawn_call<M, F>(
+        self: &Arc<Self>,
+        what: Message,
         to: NodeId,
-        longest: Duration,
-        what: &'static str,
-        call: impl FnOnce(Client) -> F + Send + 'static,
+        message: M,
+        send: impl Fn(Client, M) -> F + Copy + Send + 'static,
     ) where
-        F: Future<Output = Result<(), Status>> + Send,
+        M: prost::Message + Clone + 'static,
+        F: Future<Output = Result<Option<Input>, Status>> + Send + 'static,
     {
         let Some(client) = self.membership.peers().client(&to) else { return };
+        let longest = if matches!(what, Message::Intent | Message::Veto) { PROMPT } else { TIMEOUT };
+        // Weak, so that a slow peer does not keep a stopped node's data folder locked.
+        let (fate, leases) = (self.disturb(what, &to, &message, send), Arc::downgrade(self));
         tokio::spawn(async move {
-            match timeout(longest, call(client)).await {
-                Ok(Ok(())) => {}
-                Ok(Err(status)) => tracing::debug!(peer = %to, what, %status, "a peer did not take a message"),
-                Err(_) => tracing::debug!(peer = %to, what, "a peer did not answer in time"),
+            if fate.loses().await {
+                return;
+            }
+            match timeout(longest, send(client, message)).await {
+                Ok(Ok(input)) => {
+                    if let Some((input, leases)) = input.zip(leases.upgrade()) {
+                        leases.context.step(input);
+                    }
+                }
+                Ok(Err(status)) => tracing::debug!(peer = %to, ?what, %status, "a peer did not take a message"),
+                Err(_) => tracing::debug!(peer = %to, ?what, "a peer did not answer in time"),
             }
         });
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use embermesh_core::policy::Policies;
+use embermesh_core::policy::{NoVeto, Policies};
 use embermesh_core::{Epoch, Input, NodeId};
 use embermesh_engine::Engine;
 use embermesh_gossip::{Datagrams, GossipError};
@@ -118,6 +118,10 @@ impl Node {
     }
 
     async fn set_up(config: NodeConfig, dependencies: Dependencies) -> Result<Self, StartError> {
+        #[cfg(feature = "mutations")]
+        if let Ok(name) = std::env::var("PLANTED_BUG") {
+            embermesh_core::mutations::plant(&name).map_err(std::io::Error::other)?;
+        }
         let protocol = Arc::new(core_config(&config, dependencies.engine.as_ref()));
         protocol.validate()?;
         let Dependencies {
@@ -169,14 +173,16 @@ impl Node {
         // After the reads: on a full disk the writer's first write closes the store for a moment.
         let writer = Records::start_writer(&config, store, blocking)?;
         let id = NodeId::new(&config.node.id);
+        let veto = if config.protocol.vetoes { policies.veto } else { Arc::new(NoVeto) };
         let mut core = embermesh_core::Node::new(id.clone(), epoch, protocol.clone(), epoch.0)
-            .with_policies(policies.veto, policies.keep_alive)
+            .with_policies(veto, policies.keep_alive)
             .with_entitlement(policies.entitlement);
         let history = match (history, &config.node.history) {
             (Some(sink), _) => Some(sink),
             (None, Some(path)) => Some(Arc::new(HistoryFile::open(path, &id, &clock)?) as Arc<dyn HistorySink>),
             (None, None) => None,
         };
+        let history = faults.as_ref().map(|faults| faults.history(history.clone())).or(history);
         if history.is_some() {
             core = core.with_history();
         }
@@ -203,6 +209,7 @@ impl Node {
                 actions.clone(),
                 containers.clone(),
                 keyring.clone(),
+                faults.as_ref().map(|faults| faults.messages.clone()),
                 context.clone(),
             ));
             let records = Arc::new(Records::new(writer, journal.clone(), catalog, membership.clone(), context.clone()));

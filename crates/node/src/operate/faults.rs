@@ -1,7 +1,7 @@
 //! Fault injection for chaos tests. It exists only in agents started with `--enable-fault-injection`.
 //!
 //! [`Faults`] is this node's fault table. Wrappers around the node's seams read it: `net` (TCP), `datagrams` (gossip),
-//! `engine`, and the adjustable [`Clock`].
+//! `engine`, `traps` (the history), and the adjustable [`Clock`]. The sender of a message applies the faults on its kind.
 //!
 //! A link fault affects datagrams and the connections that this node opened. The peer's connections need a fault at the
 //! peer. To cut a link one way, cut `send` at one end and `receive` at the other. To cut it completely, cut both at
@@ -10,7 +10,7 @@
 mod datagrams;
 mod engine;
 mod net;
-mod rng;
+mod traps;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,12 +21,12 @@ use std::time::Duration;
 use embermesh_engine::Engine;
 use embermesh_gossip::Datagrams;
 use embermesh_host::clock::Clock;
-use embermesh_types::mesh_api::Direction;
+use embermesh_host::rng::Rng;
+use embermesh_types::fault_api::{Direction, Halt};
 use serde::{Deserialize, Serialize};
 
+use crate::leases::faults::MessageFaults;
 use crate::peers::net::Net;
-
-pub use rng::Rng;
 
 /// How often a blocked operation checks whether its fault has ended.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
@@ -38,6 +38,9 @@ pub struct Faults {
     engine_stalled: AtomicBool,
     clock: Clock,
     rng: Mutex<Rng>,
+    pub(crate) messages: Arc<MessageFaults>,
+    traps: Mutex<traps::Traps>,
+    halt: fn(Halt),
 }
 
 /// The faults between this node and one peer.
@@ -64,12 +67,16 @@ struct Fate {
 
 impl Faults {
     /// A table without faults. `clock` is the node's, made by [`Clock::adjustable`]; `seed` decides what is lost.
-    pub fn new(clock: Clock, seed: u64) -> Arc<Self> {
+    /// `halt` kills or stops the process when a trap springs.
+    pub fn new(clock: Clock, seed: u64, halt: fn(Halt)) -> Arc<Self> {
         Arc::new(Self {
             links: Mutex::default(),
             engine_stalled: AtomicBool::new(false),
             clock,
             rng: Mutex::new(Rng::new(seed)),
+            messages: Arc::new(MessageFaults::new(!seed)),
+            traps: Mutex::default(),
+            halt,
         })
     }
 
@@ -105,6 +112,8 @@ impl Faults {
     /// Clears all faults, including the clock's drift.
     pub(crate) fn heal(&self) {
         self.links().clear();
+        self.messages.set(Vec::new());
+        self.set_traps(Vec::new());
         self.stall_engine(false);
         self.set_drift(0);
     }
@@ -122,6 +131,9 @@ impl Faults {
     }
 
     fn direction(&self, peer: SocketAddr, way: Way) -> Direction {
+        if self.sprung().is_some_and(|trap| trap.then == Halt::Cut) {
+            return Direction { cut: true, ..Direction::default() };
+        }
         let link = self.links().get(&peer).copied().unwrap_or_default();
         match way {
             Way::Send => link.send,
@@ -133,7 +145,12 @@ impl Faults {
         let direction = self.direction(peer, way);
         let lost = direction.cut || self.happens(direction.loss);
         let copies = if lost { 0 } else { 1 + usize::from(self.happens(direction.duplicate)) };
-        Fate { copies, delay: direction.delay() }
+        Fate { copies, delay: self.delay(direction) }
+    }
+
+    fn delay(&self, Direction { delay_ms, jitter_ms, .. }: Direction) -> Duration {
+        let jitter = || self.rng.lock().unwrap_or_else(PoisonError::into_inner).between(0, jitter_ms);
+        Duration::from_millis(delay_ms + if jitter_ms > 0 { jitter() } else { 0 })
     }
 
     fn happens(&self, share: f64) -> bool {
@@ -154,7 +171,7 @@ mod tests {
     }
 
     fn faults(fault: LinkFault) -> Arc<Faults> {
-        let faults = Faults::new(Clock::adjustable(), 7);
+        let faults = Faults::new(Clock::adjustable(), 7, drop);
         faults.set_link(peer(), fault);
         faults
     }
@@ -183,7 +200,7 @@ mod tests {
     #[tokio::test]
     async fn the_same_seed_loses_the_same_datagrams_and_another_one_others() {
         let fates = |seed: u64| {
-            let faults = Faults::new(Clock::adjustable(), seed);
+            let faults = Faults::new(Clock::adjustable(), seed, drop);
             let worse = Direction { loss: 0.5, ..Direction::default() };
             faults.set_link(peer(), LinkFault { send: worse, ..LinkFault::default() });
             (0..64).map(|_| faults.fate(peer(), Way::Send).copies).collect::<Vec<_>>()

@@ -1,10 +1,12 @@
 //! The commands that show, change and heal injected faults.
 
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use embermesh_types::mesh_api;
+use embermesh_types::fault_api;
 
 use super::faults::{Faults, LinkFault};
 use super::{Operations, OperatorError};
@@ -12,31 +14,36 @@ use super::{Operations, OperatorError};
 /// Injected drift ranges from a clock that stands still to one that is half as fast again.
 const DRIFT_PPM: RangeInclusive<i64> = -1_000_000..=500_000;
 
+const HISTORY_PIECE_BYTES: u64 = 4 << 20;
+
 impl Operations {
     /// The faults currently injected at this node.
-    pub(crate) fn injected_faults(&self) -> Result<mesh_api::FaultsView, OperatorError> {
+    pub(crate) fn injected_faults(&self) -> Result<fault_api::FaultsView, OperatorError> {
         let faults = self.fault_injection()?;
-        let links = faults.link_faults().into_iter().map(|(peer, fault)| mesh_api::LinkFaultView {
+        let links = faults.link_faults().into_iter().map(|(peer, fault)| fault_api::LinkFaultView {
             peer: peer.to_string(),
             send: fault.send,
             receive: fault.receive,
         });
-        Ok(mesh_api::FaultsView {
+        Ok(fault_api::FaultsView {
             links: links.collect(),
             engine_stalled: faults.engine_stalled(),
             clock_drift_ppm: faults.drift_ppm(),
+            messages: faults.messages.all(),
+            traps: faults.traps(),
+            sprung: faults.sprung(),
         })
     }
 
     /// Injects all requested faults, or none if any of them is invalid.
-    pub(crate) fn change_faults(&self, request: mesh_api::FaultsRequest) -> Result<(), OperatorError> {
+    pub(crate) fn change_faults(&self, request: fault_api::FaultsRequest) -> Result<(), OperatorError> {
         let faults = self.fault_injection()?;
         let mut links = Vec::new();
         for link in request.links {
             for direction in [link.send, link.receive] {
                 direction.check().map_err(OperatorError::BadRequest)?;
             }
-            if link.receive.delay_ms > 0 || link.receive.duplicate > 0.0 {
+            if link.receive.delay_ms + link.receive.jitter_ms > 0 || link.receive.duplicate > 0.0 {
                 let said = "`receive` takes `cut` and `loss`: set delay and duplication in the sender's `send`";
                 return Err(OperatorError::BadRequest(said.to_owned()));
             }
@@ -49,8 +56,17 @@ impl Operations {
                 DRIFT_PPM.end()
             )));
         }
+        for fault in request.messages.iter().flatten() {
+            fault.check().map_err(OperatorError::BadRequest)?;
+        }
         for (peer, fault) in links {
             faults.set_link(peer, fault);
+        }
+        if let Some(messages) = request.messages {
+            faults.messages.set(messages);
+        }
+        if let Some(traps) = request.traps {
+            faults.set_traps(traps);
         }
         if let Some(stalled) = request.engine_stalled {
             faults.stall_engine(stalled);
@@ -68,6 +84,22 @@ impl Operations {
         self.context.driver().clock_changed();
         tracing::warn!("all injected faults are healed");
         Ok(())
+    }
+
+    /// A piece of the node's history file, which is empty at its end.
+    pub(crate) async fn history_from(&self, offset: u64) -> Result<Vec<u8>, OperatorError> {
+        self.fault_injection()?;
+        let missing = |why: String| OperatorError::NotFound(format!("{} has no history: {why}", self.context.id()));
+        let path = self.context.config().node.history.clone();
+        let path = path
+            .filter(|path| path.is_file())
+            .ok_or_else(|| missing("start its agent with --history FILE".to_owned()))?;
+        let read = tokio::task::spawn_blocking(move || {
+            let (mut file, mut piece) = (File::open(path)?, Vec::new());
+            file.seek(SeekFrom::Start(offset))?;
+            file.take(HISTORY_PIECE_BYTES).read_to_end(&mut piece).map(|_| piece)
+        });
+        read.await.map_err(io::Error::other).flatten().map_err(|error| missing(error.to_string()))
     }
 
     /// Heals all faults, if this node has any.

@@ -4,31 +4,27 @@
 //! node's clock to the host's. Records follow, with periodic headers because the clocks drift apart. The last header
 //! marks a clean shutdown. If it is missing, records may be missing too.
 //!
-//! Steps of different tasks may be written out of order, so readers sort by timestamp and `step`. Files from different
-//! hosts are merged by wall clock, so cross-node checks are reliable only on a single host. There, changes to the wall
-//! clock don't affect them.
+//! Steps of different tasks may be written out of order, so readers sort by timestamp and `step`.
 
+mod judgement;
 mod read;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use embermesh_core::history::{Fact, INVARIANTS, Invariant, Judge, Record, Violation};
-use embermesh_core::time::SECOND;
-use embermesh_core::{Epoch, Micros, NodeId, Time};
+use embermesh_core::history::Record;
+use embermesh_core::{Micros, NodeId, Time};
 use embermesh_host::clock::{Clock, wall_us};
 use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-use self::read::{Boots, read};
+pub use self::judgement::{Judgement, judge, judge_since};
 
 const VERSION: u32 = 1;
-/// How late a real node may act, because its machine is busy or its process was suspended.
-const LATE_US: Micros = 30 * SECOND;
+
 /// The interval between headers. The node's clock is assumed to run at a constant rate between two.
 const TIE_EVERY_US: u64 = 200_000;
 /// How many times the clocks are sampled. The fastest sample is used, since the thread may be preempted between
@@ -96,6 +92,8 @@ struct Lines {
     file: BufWriter<File>,
     /// The node's time at the last header.
     tied: Time,
+    /// The clock's injected drift at that time.
+    drift_ppm: i64,
     /// Records so far.
     written: u64,
     boot: String,
@@ -132,22 +130,6 @@ pub enum HistoryError {
     Foreign { path: PathBuf, node: NodeId, why: String },
 }
 
-/// The result of checking histories.
-#[derive(Debug)]
-pub struct Judgement {
-    pub records: usize,
-    /// The earliest violation.
-    pub violation: Option<Violation>,
-    /// The first violation of each other invariant.
-    pub further: Vec<Violation>,
-    /// Files without a final header: the node was killed or still runs, or the file was truncated.
-    pub unfinished: Vec<PathBuf>,
-    /// Whether the histories record runs entering and leaving containers, which invariant L0 needs.
-    pub has_container_runs: bool,
-    /// The number of relevant records for each invariant, by name.
-    pub judged: BTreeMap<&'static str, usize>,
-}
-
 impl HistoryFile {
     /// Creates the file, or appends to an existing history of this node.
     pub(crate) fn open(path: &Path, node: &NodeId, clock: &Clock) -> Result<Self, HistoryError> {
@@ -161,7 +143,7 @@ impl HistoryFile {
         if unfinished {
             lines.write_all(b"\n").map_err(failed)?;
         }
-        let mut lines = Lines { file: lines, tied: Time::default(), written: 0, boot: boot() };
+        let mut lines = Lines { file: lines, tied: Time::default(), drift_ppm: 0, written: 0, boot: boot() };
         lines.tie(node, clock, false).and_then(|()| lines.file.flush()).map_err(failed)?;
         let (node, clock) = (node.clone(), clock.clone());
         Ok(Self { path: path.to_owned(), node, clock, lines: Mutex::new(Some(lines)) })
@@ -171,8 +153,8 @@ impl HistoryFile {
         let mut open = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(lines) = open.as_mut() else { return };
         // Flush each record to the kernel, so that it survives if the agent is killed.
-        let written =
-            if record.at.since(lines.tied) < TIE_EVERY_US { Ok(()) } else { lines.tie(&self.node, &self.clock, false) };
+        let is_tied = record.at.since(lines.tied) < TIE_EVERY_US && lines.drift_ppm == self.clock.drift_ppm();
+        let written = if is_tied { Ok(()) } else { lines.tie(&self.node, &self.clock, false) };
         lines.written += 1;
         if let Err(error) = written.and_then(|()| lines.write(record)).and_then(|()| lines.file.flush()) {
             tracing::error!(path = %self.path.display(), %error, "could not write the history; recording stops");
@@ -203,7 +185,7 @@ impl Lines {
         };
         let quickest = (0..LOOKS).map(|_| look()).min_by_key(|(took, ..)| *took);
         let Some((took, before, wall_us, at)) = quickest else { return Ok(()) };
-        self.tied = at;
+        (self.tied, self.drift_ppm) = (at, clock.drift_ppm());
         let (node, boot) = (node.clone(), self.boot.clone());
         let (steady_us, written) = (before + took / 2, self.written);
         self.write(&Header { embermesh_history: VERSION, node, wall_us, at, steady_us, boot, written, ended })
@@ -250,55 +232,30 @@ fn is_unfinished(file: &mut File) -> io::Result<bool> {
     Ok(last != [b'\n'])
 }
 
-/// Merges the histories of one mesh's nodes and checks the invariants.
-pub fn judge(paths: &[PathBuf]) -> Result<Judgement, HistoryError> {
-    let (mut files, mut unfinished, mut boots) = (Vec::new(), Vec::new(), Boots::default());
-    let mut incarnations: BTreeMap<(NodeId, Epoch), &Path> = BTreeMap::new();
-    for path in paths {
-        let (records, ended) = read(path, &mut boots)?;
-        let began = records.iter().filter(|(_, record)| matches!(record.what, Fact::Began(_)));
-        let begun: BTreeSet<_> = began.map(|(_, record)| (record.node.clone(), record.epoch)).collect();
-        for incarnation in begun {
-            if let Some(other) = incarnations.insert(incarnation.clone(), path) {
-                let ((node, Epoch(epoch)), other) = (incarnation, other.to_owned());
-                return Err(HistoryError::Twice { path: path.clone(), other, node, epoch });
-            }
+/// The history file of records whose times on a common clock are known, as in a simulation.
+pub fn encode<'a>(records: impl Iterator<Item = &'a (Micros, Record)>) -> serde_json::Result<Vec<u8>> {
+    let (mut text, mut last) = (String::new(), None::<Header>);
+    for &(us, ref record) in records {
+        if last.as_ref().is_none_or(|header| (header.wall_us, header.at) != (us, record.at)) {
+            let (node, at, boot) = (record.node.clone(), record.at, String::new());
+            let header = Header {
+                embermesh_history: VERSION,
+                node,
+                wall_us: us,
+                at,
+                steady_us: us,
+                boot,
+                written: 0,
+                ended: false,
+            };
+            text += &(serde_json::to_string(last.insert(header))? + "\n");
         }
-        files.push(records);
-        if !ended {
-            unfinished.push(path.clone());
-        }
+        text += &(serde_json::to_string(record)? + "\n");
     }
-    let mut all = Vec::new();
-    for records in files {
-        // Keep each node's timestamps monotonic, even if a step was written late.
-        let mut latest = 0;
-        all.extend(records.into_iter().map(|(moment, record)| {
-            latest = latest.max(boots.unix_us(moment));
-            (latest, record)
-        }));
+    if let Some(header) = last {
+        text += &(serde_json::to_string(&Header { ended: true, ..header })? + "\n");
     }
-    // The stable sort preserves the order of each node's records.
-    all.sort_by_key(|(wall_us, _)| *wall_us);
-    let mut judge = Judge::with_story().allowing(LATE_US);
-    let mut violations: Vec<Violation> = Vec::new();
-    for (_, record) in &all {
-        for violation in judge.observe_all(record) {
-            if violations.iter().all(|known| known.invariant != violation.invariant) {
-                violations.push(violation);
-            }
-        }
-    }
-    let mut violations = violations.into_iter();
-    let about = |invariant: &Invariant| all.iter().filter(|(_, record)| (invariant.about)(&record.what)).count();
-    Ok(Judgement {
-        records: all.len(),
-        violation: violations.next(),
-        further: violations.collect(),
-        unfinished,
-        has_container_runs: all.iter().any(|(_, record)| matches!(record.what, Fact::Entered { .. })),
-        judged: INVARIANTS.iter().map(|invariant| (invariant.name, about(invariant))).collect(),
-    })
+    Ok(text.into_bytes())
 }
 
 /// Identifies the clock that [`steady_us`] reads.

@@ -576,7 +576,7 @@ impl World {
     }
 
     fn violate(&mut self, invariant: &'static str, what: String) {
-        self.violated(Violation { invariant, what, story: Vec::new() });
+        self.violated(Violation { invariant, what, story: Vec::new(), leases: Vec::new() });
     }
 
     fn violated(&mut self, violation: Violation) {

@@ -180,7 +180,12 @@ impl State {
         }
         if self.now > HORIZON {
             let what = "the mesh is still active at the time horizon".to_owned();
-            return Some(Violation { invariant: "the mesh comes to rest", what, story: Vec::new() });
+            return Some(Violation {
+                invariant: "the mesh comes to rest",
+                what,
+                story: Vec::new(),
+                leases: Vec::new(),
+            });
         }
         if self.is_quiescent() {
             return self.judge.at_rest(&self.glance(None)).err();
@@ -189,7 +194,7 @@ impl State {
         self.moves(&mut moves);
         moves.is_empty().then(|| {
             let what = "deadlock: work is pending, but no move is enabled".to_owned();
-            Violation { invariant: "the mesh comes to rest", what, story: Vec::new() }
+            Violation { invariant: "the mesh comes to rest", what, story: Vec::new(), leases: Vec::new() }
         })
     }
 
@@ -202,7 +207,7 @@ impl State {
     }
 
     pub(super) fn violated(&mut self, invariant: &'static str, what: String) {
-        self.violation.get_or_insert(Violation { invariant, what, story: Vec::new() });
+        self.violation.get_or_insert(Violation { invariant, what, story: Vec::new(), leases: Vec::new() });
     }
 
     pub(super) fn fingerprint(&self) -> u64 {

@@ -9,6 +9,8 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use embermesh_chaos::shrink::shrink;
+
 use super::{Mode, Options, Outcome, Plan};
 
 /// The most runs spent on shrinking a failing plan.
@@ -138,28 +140,13 @@ impl Campaign {
     /// Shrinks a failing plan by removing ever smaller chunks of events, in at most `MOST_TRIES` runs.
     pub fn minimise(&self, seed: u64, violation: &str) -> io::Result<Failure> {
         let all: Vec<usize> = self.plan(seed, None).events.iter().map(|(number, _)| *number).collect();
-        let mut failure = Failure { seed, violation: violation.to_owned(), only: all.clone(), of: all.len(), tries: 0 };
-        let mut part = all.len().div_ceil(2);
-        while part > 0 && failure.tries < MOST_TRIES {
-            let mut at = 0;
-            let mut smaller = false;
-            while at < failure.only.len() && failure.tries < MOST_TRIES {
-                let end = (at + part).min(failure.only.len());
-                let rest: Vec<usize> = failure.only[..at].iter().chain(&failure.only[end..]).copied().collect();
-                failure.tries += 1;
-                match self.run_seed(seed, Some(&rest), None)?.violation {
-                    Some(again) if kind_of(&again) == kind_of(violation) => {
-                        (failure.violation, failure.only, smaller) = (again, rest, true);
-                    }
-                    _ => at = end,
-                }
-            }
-            if part == 1 && !smaller {
-                break;
-            }
-            part = if smaller { part.min(failure.only.len().div_ceil(2)) } else { part / 2 };
-        }
-        Ok(failure)
+        let (of, mut violation) = (all.len(), violation.to_owned());
+        let (only, tries) = shrink(all, MOST_TRIES, |rest| {
+            let again =
+                self.run_seed(seed, Some(rest), None)?.violation.filter(|again| kind_of(again) == kind_of(&violation));
+            io::Result::Ok(again.map(|again| violation = again).is_some())
+        })?;
+        Ok(Failure { seed, violation, only, of, tries })
     }
 }
 

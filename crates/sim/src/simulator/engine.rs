@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use embermesh_chaos::evidence::Note;
 use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -101,6 +102,18 @@ struct RunBody {
     value: Parameters,
 }
 
+impl RunBody {
+    fn note(&self, event: &str, container: &str, running: usize) -> Note {
+        Note {
+            n: self.value.call,
+            event: event.to_owned(),
+            activation_id: self.activation_id.clone(),
+            container: container.to_owned(),
+            running: running as u64,
+        }
+    }
+}
+
 /// The parameters of a call in the simulated workload.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Parameters {
@@ -174,6 +187,7 @@ impl SimulatedEngine {
             }
             let running = container.runs.len();
             for run in container.runs.extract_if(.., |run| run.ends_at <= now) {
+                self.observer.add_note(run.body.note("end", id, running));
                 if let Some(caller) = run.caller {
                     caller.send(Ok(answer(id, running, &run.body))).ok();
                 }
@@ -253,6 +267,7 @@ impl SimulatedEngine {
         let (activation, called) = (body.activation_id.clone(), body.value.clone());
         let ends_at = now + Duration::from_millis(called.work_ms);
         let caller = (called.fate != Fate::Breaks).then_some(caller);
+        self.observer.add_note(body.note("begin", id, container.runs.len() + 1));
         container.runs.push(Run { ends_at, body, caller });
         let running = container.runs.len();
         let violation = match container {

@@ -13,8 +13,10 @@ use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::Clock;
 use embermesh_host::data_dir::DataDir;
 use embermesh_node::config::{ByteSize, EngineSection, GossipSection, ListenSection, NodeConfig, NodeSection};
+use embermesh_node::operate::faults::Faults;
 use embermesh_node::security::trust::enrol::Enrolment;
 use embermesh_node::{Dependencies, Node};
+use embermesh_types::fault_api::FaultsRequest;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
 
@@ -55,12 +57,15 @@ struct State {
     /// Data folders so far.
     folders: u32,
     random: Rng,
+    /// The faults that the node applies itself, also after a restart.
+    table: FaultsRequest,
 }
 
 #[derive(Debug)]
 struct Running {
     node: Node,
     clock: Clock,
+    faults: Arc<Faults>,
     jobs: mpsc::Sender<Job>,
 }
 
@@ -100,11 +105,12 @@ impl Host {
             gossip: GossipSection { interval: setting.gossip },
             protocol: setting.protocol.clone(),
             journal: setting.journal.clone(),
+            limits: setting.limits.clone(),
             ..NodeConfig::default()
         };
-        let datagrams = SimulatedDatagrams::new(Rng::new(random.next(), "air"), observer.clone());
+        let datagrams = SimulatedDatagrams::default();
         let store = SimulatedStore::new(Rng::new(random.next(), "disk"));
-        let state = State { setting: own, store, running: None, folders: 0, random };
+        let state = State { setting: own, store, running: None, folders: 0, random, table: FaultsRequest::default() };
         let (state, stop) = (Mutex::new(state), Notify::new());
         Arc::new(Self { name, engine, datagrams, config, operator, observer, state, stop })
     }
@@ -145,6 +151,8 @@ impl Host {
                 .enrol(Enrolment { config: &config, folder: &data_dir, now_ms: clock.wall_us() / 1000 }, lost_disk)
                 .await?;
         }
+        // The nemesis looks for sprung traps after each step.
+        let faults = Faults::new(clock.clone(), self.state().random.next(), drop);
         let dependencies = Dependencies {
             engine: Arc::new(self.engine.clone()),
             store,
@@ -152,20 +160,22 @@ impl Host {
             datagrams: Arc::new(self.datagrams.clone()),
             clock: clock.clone(),
             data_dir,
-            faults: None,
+            faults: Some(faults.clone()),
             blocking: Blocking::Inline,
             history: Some(self.observer.clone()),
-            // The run goes on, and reports the panic as a violation.
+
             check_code: |_, _, _| Ok(()),
             policies: Policies::default(),
+            // The run goes on, and reports the panic as a violation.
             on_core_panic: || {},
         };
         let node = Node::start(config, dependencies).await?;
         if let Some(operator) = &self.operator {
             operator.back_up(&node);
         }
+        node.change_faults(self.state().table.clone())?;
         let (jobs, queue) = mpsc::channel(MOST_JOBS);
-        self.state().running = Some(Running { node: node.clone(), clock, jobs });
+        self.state().running = Some(Running { node: node.clone(), clock, faults, jobs });
         Ok((node, queue))
     }
 
@@ -223,6 +233,27 @@ impl Host {
             running.clock.stand_still(paused);
             running.node.clock_changed();
         }
+    }
+
+    /// Without a fault on it, the clock has its host's own drift.
+    pub(super) fn set_table(&self, mut table: FaultsRequest) {
+        table.clock_drift_ppm = table.clock_drift_ppm.filter(|ppm| *ppm != 0).or(Some(self.state().setting.drift_ppm));
+        if std::mem::replace(&mut self.state().table, table.clone()) != table {
+            let observer = self.observer.clone();
+            self.send(Box::new(|node| {
+                Box::pin(
+                    async move { node.change_faults(table).unwrap_or_else(|error| observer.fail(error.to_string())) },
+                )
+            }));
+        }
+    }
+
+    pub(super) fn has_sprung_trap(&self) -> bool {
+        self.state().running.as_ref().is_some_and(|running| running.faults.sprung().is_some())
+    }
+
+    pub(super) fn mesh_addr(&self) -> SocketAddr {
+        self.config.listen.advertised()
     }
 
     pub(super) fn shift_wall_clock(&self, seconds: i64) {

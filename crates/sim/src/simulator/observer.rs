@@ -6,10 +6,11 @@ use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use embermesh_chaos::evidence::Note;
 use embermesh_core::history::{Fact, Glance, Judge, Record, Violation};
 use embermesh_core::output::IntentEnd;
 use embermesh_core::time::SECOND;
-use embermesh_core::{ActivationId, Micros, Node as Core, Time};
+use embermesh_core::{ActivationId, Epoch, Micros, Node as Core, NodeId, Time};
 use embermesh_node::invoke::invocation::{InvokeError, Invoked};
 use embermesh_node::telemetry::history::HistorySink;
 use embermesh_store::{ActivationRecord, ActivationStatus};
@@ -42,6 +43,17 @@ struct State {
     refused_once: BTreeSet<u64>,
     /// Accepted asynchronous activations, each with its call and node.
     promised: BTreeMap<ActivationId, (u64, usize)>,
+    /// Nodes that stand still, and since when.
+    paused: BTreeMap<String, Duration>,
+    collected: Option<Collected>,
+}
+
+/// What a scenario's report is judged by afterwards.
+#[derive(Debug, Default)]
+pub(super) struct Collected {
+    pub(super) records: Vec<(Micros, Record)>,
+    pub(super) notes: Vec<Note>,
+    clocks: BTreeMap<(NodeId, Epoch), Time>,
 }
 
 #[derive(Debug, Default)]
@@ -75,11 +87,33 @@ impl Observer {
             runs: BTreeMap::new(),
             refused_once: BTreeSet::new(),
             promised: BTreeMap::new(),
+            paused: BTreeMap::new(),
+            collected: None,
         })))
     }
 
     pub(super) fn set_now(&self, now: Duration) {
         self.state().now = now;
+    }
+
+    pub(super) fn set_paused(&self, node: &str, is_paused: bool) {
+        let State { paused, now, .. } = &mut *self.state();
+        if is_paused {
+            paused.insert(node.to_owned(), *now)
+        } else {
+            paused.remove(node)
+        };
+    }
+
+    /// Returns what was collected so far. From the first call on, events are collected instead of judged.
+    pub(super) fn collect(&self) -> Collected {
+        self.state().collected.replace(Collected::default()).unwrap_or_default()
+    }
+
+    pub(super) fn add_note(&self, note: Note) {
+        if let Some(collected) = &mut self.state().collected {
+            collected.notes.push(note);
+        }
     }
 
     /// Traces an event from outside the nodes: a fault, a call, or a container event.
@@ -170,14 +204,7 @@ impl Observer {
             }
             Err(error) => {
                 state.count(&format!("refused: {}", name_of(error)));
-                // An asynchronous activation may be on disk even though accepting it failed.
-                let certain = match error {
-                    InvokeError::NotDurable { .. }
-                    | InvokeError::Unconfirmed { .. }
-                    | InvokeError::NotPromised { .. } => false,
-                    InvokeError::Draining => waited,
-                    _ => true,
-                };
+                let certain = !may_still_run(error, waited);
                 let called = state.calls.entry(call).or_default();
                 called.refused = certain;
                 if certain && called.runs > 0 {
@@ -254,6 +281,16 @@ impl Observer {
 impl HistorySink for Observer {
     fn write(&self, record: &Record) {
         let mut state = self.state();
+        // What a paused node still does belongs to the moment at which its clock stopped.
+        let (paused_at, now) = (state.paused.get(record.node.as_str()).copied(), state.now);
+        if let Some(collected) = &mut state.collected {
+            // That clock is stopped from outside its host, where it seems a step behind.
+            let latest = collected.clocks.entry((record.node.clone(), record.epoch)).or_default();
+            *latest = record.at.max(*latest);
+            return collected
+                .records
+                .push((paused_at.unwrap_or(now).as_micros() as Micros, Record { at: *latest, ..record.clone() }));
+        }
         state.records += 1;
         let mut line = String::with_capacity(160);
         write!(line, "{} {:?} step {}: {:?}", record.node, record.at, record.step, record.what).ok();
@@ -261,8 +298,10 @@ impl HistorySink for Observer {
         if let Some(name) = counter_of(&record.what) {
             state.count(name);
         }
-        let observed = state.judge.observe(record);
-        state.judged(observed);
+        let mut violations = state.judge.observe_all(record).into_iter();
+        state.judged(
+            violations.find(|violation| paused_at.is_none() || violation.leases.is_empty()).map_or(Ok(()), Err),
+        );
     }
 }
 
@@ -292,7 +331,7 @@ impl State {
 
     /// Records only the first violation, since later ones may follow from it.
     fn fail(&mut self, what: String) {
-        if self.violation.is_none() {
+        if self.violation.is_none() && self.collected.is_none() {
             self.violated(&what);
             self.violation = Some(what);
         }
@@ -337,11 +376,21 @@ fn counter_of(what: &Fact) -> Option<&'static str> {
         Fact::Closed { end: IntentEnd::Used, .. } => "round cancelled by use",
         Fact::Closed { end: IntentEnd::Late, .. } => "round late",
         Fact::TakenOver { .. } => "activation taken over",
+        Fact::Injected { .. } => "message hit",
         Fact::Began(_) => "life of a node",
         Fact::RunBegan { lease: Some(_), .. } => "run on a lease",
         Fact::RunBegan { lease: None, .. } => "run without a lease",
         _ => return None,
     })
+}
+
+/// An asynchronous activation may be on disk even though accepting it failed.
+pub(super) fn may_still_run(error: &InvokeError, waited: bool) -> bool {
+    match error {
+        InvokeError::NotDurable { .. } | InvokeError::Unconfirmed { .. } | InvokeError::NotPromised { .. } => true,
+        InvokeError::Draining => !waited,
+        _ => false,
+    }
 }
 
 fn name_of(error: &InvokeError) -> &'static str {

@@ -5,11 +5,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use embermesh_node::config::{JournalSection, ProtocolSection};
+use embermesh_chaos::fault::{Fault, How, Kind, Way};
+use embermesh_chaos::generate;
+use embermesh_chaos::scenario::Span;
+use embermesh_host::rng;
+use embermesh_node::config::{JournalSection, LimitsSection, ProtocolSection};
 
-use super::engine::{EngineMode, Fate};
-use super::host::{Loses, name_of};
-use super::net::DatagramFaults;
+use super::engine::Fate;
+use super::host::name_of;
 use crate::azure::Shape;
 use crate::rng::Rng;
 
@@ -54,6 +57,7 @@ pub struct Plan {
 pub struct Setting {
     pub protocol: ProtocolSection,
     pub journal: JournalSection,
+    pub limits: LimitsSection,
     /// Between two rounds of gossip.
     pub gossip: Duration,
     pub nodes: Vec<NodeSetting>,
@@ -92,89 +96,10 @@ pub struct Event {
     pub what: Op,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub enum Op {
-    Call {
-        node: usize,
-        action: usize,
-        wait: Waiting,
-        work_ms: u64,
-        fate: Fate,
-    },
-    /// Messages from `from` to `to` are lost.
-    Cut {
-        from: usize,
-        to: usize,
-        ms: u64,
-        part_of: Cuts,
-    },
-    /// Messages are held back for a while, then all delivered.
-    Hold {
-        a: usize,
-        b: usize,
-        ms: u64,
-    },
-    /// Messages between two are slow.
-    Slow {
-        a: usize,
-        b: usize,
-        latency_ms: u64,
-        ms: u64,
-    },
-    Gossip {
-        faults: DatagramFaults,
-        ms: u64,
-    },
-    Crash {
-        node: usize,
-        loses: Loses,
-        down_ms: u64,
-    },
-    /// The node is asked to shut down, as by a service manager or an operator.
-    Stop {
-        node: usize,
-        leaves: bool,
-        down_ms: u64,
-    },
-    Pause {
-        node: usize,
-        ms: u64,
-    },
-    Engine {
-        node: usize,
-        mode: EngineMode,
-        ms: u64,
-    },
-    KillContainer {
-        node: usize,
-        nth: usize,
-    },
-    DiskFull {
-        node: usize,
-        ms: u64,
-    },
-    Drain {
-        node: usize,
-        force: bool,
-        down_ms: u64,
-    },
-    Update {
-        node: usize,
-        action: usize,
-    },
-}
-
-/// The kind of partition that a cut belongs to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cuts {
-    OneWay,
-    BothWays,
-    /// One node can't receive (`Deaf`), can't send (`Mute`), or can do neither (`Alone`).
-    Deaf,
-    Mute,
-    Alone,
-    /// Links are cut one after another, and restored in a different order.
-    Swizzled,
+    Call { node: usize, action: usize, wait: Waiting, work_ms: u64, fate: Fate },
+    Fault(Box<Fault>),
 }
 
 /// How long a caller waits.
@@ -215,6 +140,7 @@ impl Setting {
         let frozen = (options.mode == Mode::Liveness && nodes > 2 && random.chance(50)).then(|| two(random, nodes));
         Self {
             protocol: protocol(),
+            limits: LimitsSection::default(),
             journal: JournalSection {
                 copies: 1 + u32::from(options.seed % 2 == 1),
                 takeover_after: Duration::from_secs(1),
@@ -334,7 +260,6 @@ fn call(random: &mut Rng, setting: &Setting, node: usize, action: usize) -> Op {
 }
 
 fn faults(random: &mut Rng, setting: &Setting, length_ms: u64) -> Vec<Event> {
-    let nodes = setting.nodes.len();
     let mut events = Vec::new();
     // The fault rate varies by seed.
     let mean_gap_ms = [400.0, 1_000.0, 2_500.0][random.index(3)];
@@ -344,86 +269,72 @@ fn faults(random: &mut Rng, setting: &Setting, length_ms: u64) -> Vec<Event> {
         if at_ms >= length_ms {
             return events;
         }
-        let what = fault(random, nodes, setting.actions.len());
-        events.extend(what.into_iter().map(|(later_ms, what)| Event { at_ms: at_ms + later_ms, what }));
+        let drawn = fault(random, setting, at_ms).into_iter();
+        events.extend(drawn.map(|fault| Event { at_ms: fault.at.as_ms(), what: Op::Fault(fault.into()) }));
     }
 }
 
-/// One fault, as the events that make it: a whole partition is many cuts.
-fn fault(random: &mut Rng, nodes: usize, actions: usize) -> Vec<(u64, Op)> {
-    let node = random.index(nodes);
+/// One fault, or several that belong together. Unlike a scenario's, these may overlap in any way.
+fn fault(random: &mut Rng, setting: &Setting, at_ms: u64) -> Vec<Fault> {
+    let (count, all) = (setting.nodes.len(), (0..setting.nodes.len()).map(name_of));
+    let (node, peer) = two(random, count);
     let ms = [random.within(50, 400), random.within(400, 2_000), random.within(2_000, 5_000)][random.index(3)];
     let down_ms = random.within(20, 2_500);
-    let now = |what| vec![(0, what)];
-    match random.below(100) {
-        0..8 => {
-            let (from, to) = two(random, nodes);
-            now(Op::Cut { from, to, ms, part_of: Cuts::OneWay })
+    let new = |kind, how, ms| Fault { how, ..Fault::new(kind, Span::ms(at_ms), Span::ms(ms), vec![name_of(node)]) };
+    let link = |kind, way| Fault { from: vec![name_of(peer)], way: Some(way), ..new(kind, None, ms) };
+    let one_of = |random: &mut Rng, hows: &[How]| Some(hows[random.index(hows.len())]);
+    let one = match random.below(115) {
+        0..8 => link(Kind::Partition, Way::Send),
+        8..16 => link(Kind::Partition, Way::Both),
+        16..26 => Fault {
+            from: Vec::new(),
+            ..link(Kind::Partition, [Way::Receive, Way::Send, Way::Both, Way::Both][random.index(4)])
+        },
+        26..34 => {
+            return (0..random.within(2, 5))
+                .map(|_| swizzled(random, count, link(Kind::Partition, Way::Send)))
+                .collect();
         }
-        8..16 => {
-            let (a, b) = two(random, nodes);
-            let cut = |from, to| (0, Op::Cut { from, to, ms, part_of: Cuts::BothWays });
-            vec![cut(a, b), cut(b, a)]
-        }
-        16..26 => isolated(random, node, nodes, ms),
-        26..34 => swizzled(random, nodes, ms),
-        34..42 => {
-            let (a, b) = two(random, nodes);
-            now(Op::Hold { a, b, ms: ms.min(3_000) })
-        }
-        42..47 => {
-            let (a, b) = two(random, nodes);
-            now(Op::Slow { a, b, latency_ms: random.within(20, 300), ms })
-        }
+        34..42 => Fault { how: Some(How::Hold), lasts: Span::ms(ms.min(3_000)), ..link(Kind::Partition, Way::Both) },
+        42..47 => Fault { jitter: Some(Span::ms(random.within(20, 300))), ..link(Kind::Delay, Way::Both) },
         47..54 => {
-            let faults = DatagramFaults { loss: random.below(60), twice: random.below(60), late_ms: random.below(400) };
-            now(Op::Gossip { faults, ms })
+            let [loss, duplicate] = [(); 2].map(|()| Some(random.below(60) as f64 / 100.0));
+            return all
+                .map(|id| Fault { nodes: vec![id], way: Some(Way::Send), loss, duplicate, ..new(Kind::Loss, None, ms) })
+                .collect();
         }
-        54..66 => {
-            let loses = match random.below(10) {
-                0..5 => Loses::Nothing,
-                5..9 => Loses::LastWrites,
-                _ => Loses::Everything,
-            };
-            now(Op::Crash { node, loses, down_ms })
-        }
-        66..70 => now(Op::Stop { node, leaves: random.chance(30), down_ms }),
-        70..76 => now(Op::Pause { node, ms: random.within(300, 4_000) }),
-        76..84 => {
-            let mode = [EngineMode::Stalled, EngineMode::Slow, EngineMode::Failing, EngineMode::Indeterminate]
-                [random.index(4)];
-            now(Op::Engine { node, mode, ms })
-        }
-        84..90 => now(Op::KillContainer { node, nth: random.index(8) }),
-        90..95 => now(Op::DiskFull { node, ms }),
-        95..97 => now(Op::Drain { node, force: random.chance(50), down_ms }),
-        _ => now(Op::Update { node, action: random.index(actions) }),
-    }
+        54..60 => new(Kind::Kill, None, down_ms),
+        60..65 => new(Kind::Kill, Some(How::Power), down_ms),
+        65 => new(Kind::Wipe, None, down_ms),
+        // These allow time for the shutdown.
+        66..70 => new(
+            Kind::Kill,
+            one_of(random, &[How::Term, How::Term, How::Leave]),
+            Span(setting.protocol.drain_deadline).as_ms() + 2_000 + down_ms,
+        ),
+        70..76 => new(Kind::Stop, None, random.within(300, 4_000)),
+        76..84 => new(Kind::Engine, one_of(random, &[How::Stall, How::Slow, How::Fail, How::Doubt]), ms),
+        84..90 => new(Kind::Engine, Some(How::Kill), 1),
+        90..95 => new(Kind::Disk, None, ms),
+        95..97 => new(Kind::Kill, one_of(random, &[How::Drain, How::Force]), down_ms),
+        97..100 => Fault {
+            action: setting.actions.get(random.index(setting.actions.len())).map(|action| action.name.clone()),
+            ..new(Kind::Update, None, 1)
+        },
+        _ => generate::on_messages(
+            &mut rng::Rng::new(random.next()),
+            Fault { nodes: all.collect(), ..new(Kind::Message, None, ms) },
+        ),
+    };
+    vec![one]
 }
 
-/// Isolates one node: cuts its outgoing traffic, its incoming traffic, or both.
-fn isolated(random: &mut Rng, node: usize, nodes: usize, ms: u64) -> Vec<(u64, Op)> {
-    let part_of = [Cuts::Deaf, Cuts::Mute, Cuts::Alone, Cuts::Alone][random.index(4)];
-    let mut cuts = Vec::new();
-    for other in (0..nodes).filter(|other| *other != node) {
-        if part_of != Cuts::Deaf {
-            cuts.push((0, Op::Cut { from: node, to: other, ms, part_of }));
-        }
-        if part_of != Cuts::Mute {
-            cuts.push((0, Op::Cut { from: other, to: node, ms, part_of }));
-        }
-    }
-    cuts
-}
-
-fn swizzled(random: &mut Rng, nodes: usize, ms: u64) -> Vec<(u64, Op)> {
-    let mut cuts = Vec::new();
-    for _ in 0..random.within(2, 5) {
-        let (from, to) = two(random, nodes);
-        let ms = random.within(100, ms + 200);
-        cuts.push((random.below(800), Op::Cut { from, to, ms, part_of: Cuts::Swizzled }));
-    }
-    cuts
+/// One of several cuts that begin one after another, and end in a different order.
+fn swizzled(random: &mut Rng, nodes: usize, cut: Fault) -> Fault {
+    let (from, to) = two(random, nodes);
+    let (at, lasts) =
+        (Span::ms(cut.at.as_ms() + random.below(800)), Span::ms(random.within(100, cut.lasts.as_ms() + 200)));
+    Fault { nodes: vec![name_of(from)], from: vec![name_of(to)], at, lasts, ..cut }
 }
 
 fn two(random: &mut Rng, nodes: usize) -> (usize, usize) {

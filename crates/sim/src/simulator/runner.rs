@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use embermesh_chaos::fault::{Fault, word};
+use embermesh_node::Node;
 use embermesh_node::actions::registry::{ActionChange, LimitsChange};
 use embermesh_node::invoke::invocation::{Call, Wait};
 use embermesh_store::ActivationRecord;
@@ -11,10 +13,10 @@ use embermesh_types::action::{KeyValue, Kind};
 use serde_json::json;
 
 use super::adverts::Adverts;
-use super::engine::{EngineMode, Fate, Parameters};
-use super::host::{Loses, name_of};
-use super::net::DatagramFaults;
-use super::plan::{ActionSetting, Cuts, Mode, NodeSetting, Op, Plan, Setting, Waiting};
+use super::engine::{Fate, Parameters};
+use super::host::name_of;
+use super::nemesis::Nemesis;
+use super::plan::{ActionSetting, Mode, NodeSetting, Op, Plan, Setting, Waiting};
 use super::world::{Missed, World};
 use super::{Outcome, libc_overrides};
 
@@ -30,27 +32,13 @@ const NEXT_TRY: Duration = Duration::from_secs(30);
 /// How often to check whether the mesh has settled.
 const SETTLED_EVERY: Duration = Duration::from_millis(100);
 
-/// Scheduled work by due time. The number orders entries with the same time.
-type Agenda = BTreeMap<(Duration, usize), Due>;
-
-#[derive(Debug)]
-enum Due {
-    Event(Op),
-    Heal(Op),
-}
-
 struct Runner {
     world: World,
     plan: Plan,
-    agenda: Agenda,
-    /// The next number for the agenda.
+    nemesis: Nemesis,
+    /// The first number that no event or call has.
     next: usize,
     calls: u64,
-    /// Nodes that are down until somebody starts them.
-    down: Vec<bool>,
-    engine_faults: Vec<u32>,
-    disk_faults: Vec<u32>,
-    gossip_faults: u32,
 }
 
 /// Runs a plan on a thread of its own.
@@ -68,17 +56,12 @@ pub fn run_plan(plan: &Plan, keeps_trace: bool) -> Outcome {
 
 impl Runner {
     fn new(world: World, plan: Plan) -> Self {
-        let nodes = world.nodes();
         Self {
+            nemesis: Nemesis::new(&world, Vec::new()),
+            next: plan.events.last().map_or(0, |(number, _)| number + 1),
             world,
             plan,
-            agenda: Agenda::new(),
-            next: 0,
             calls: 0,
-            down: vec![false; nodes],
-            engine_faults: vec![0; nodes],
-            disk_faults: vec![0; nodes],
-            gossip_faults: 0,
         }
     }
 
@@ -102,20 +85,24 @@ impl Runner {
 
     fn execute(&mut self) -> Result<(), Missed> {
         self.trace_settings();
-        let all: Vec<usize> = (0..self.world.nodes()).collect();
-        self.world.until("all nodes run", READY, |world| world.running() == all)?;
-        self.world.until("all see all", READY, |world| world.agree_on_live(&all))?;
-        self.create_actions()?;
+        let actions = self
+            .plan
+            .setting
+            .actions
+            .iter()
+            .map(|action| (NAMESPACE.to_owned(), action.name.clone(), change_of(action)));
+        prepare(&mut self.world, actions.collect())?;
+        self.nemesis = Nemesis::new(&self.world, vec![NAMESPACE.to_owned()]);
         let ready = self.world.elapsed();
         self.world.observer().trace("the mesh is ready");
-        for (number, event) in std::mem::take(&mut self.plan.events) {
-            let at = ready + Duration::from_millis(event.at_ms);
-            self.agenda.insert((at, number), Due::Event(event.what));
-            self.next = self.next.max(number + 1);
-        }
+        let mut events = std::mem::take(&mut self.plan.events).into_iter().peekable();
         let mut next_check = ready;
         while self.world.elapsed() < ready + self.plan.length {
-            self.do_what_is_due();
+            self.nemesis.advance(&mut self.world);
+            let now_ms = (self.world.elapsed() - ready).as_millis() as u64;
+            while let Some((number, event)) = events.next_if(|(_, event)| event.at_ms <= now_ms) {
+                self.event(number, event.what);
+            }
             self.world.step()?;
             if self.world.elapsed() >= next_check {
                 next_check += CHECK_EVERY;
@@ -143,226 +130,26 @@ impl Runner {
         }
     }
 
-    fn create_actions(&mut self) -> Result<(), Missed> {
-        for (n, action) in self.plan.setting.actions.clone().into_iter().enumerate() {
-            let at = n % self.world.nodes();
-            let (name, change) = (action.name.clone(), change_of(&action));
-            let made = self.world.begin(at, move |node| async move {
-                node.put_action(NAMESPACE, &name, change, None, false).await.map(drop)
-            });
-            let made = self.world.end("an action is made", READY, made)?;
-            made.map_err(|error| format!("an action can't be made: {error}"))?;
-        }
-        let names = self.plan.setting.actions.len();
-        let everywhere = |world: &World| {
-            (0..world.nodes()).all(|n| world.node(n).is_some_and(|node| node.action_count(NAMESPACE) >= names))
-        };
-        self.world.until("all nodes know all actions", READY, everywhere).map(drop)
-    }
-
-    fn do_what_is_due(&mut self) {
-        let now = self.world.elapsed();
-        while let Some(entry) = self.agenda.first_entry()
-            && entry.key().0 <= now
-        {
-            let ((_, number), due) = entry.remove_entry();
-            match due {
-                Due::Event(op) => self.event(number, op),
-                Due::Heal(op) => self.heal(&op),
-            }
-        }
-    }
-
-    /// Executes an event and schedules its end.
     fn event(&mut self, number: usize, op: Op) {
-        if let Op::Call { node, action, wait, work_ms, fate } = op {
-            let parameters = Parameters {
-                call: number as u64 + 1,
-                action: self.plan.setting.actions[action].name.clone(),
-                work_ms,
-                fate,
-            };
-            return self.call(node, action, wait, parameters);
-        }
-        self.world.observer().trace(&format!("FAULT {number}: {op:?}"));
-        self.world.observer().note(&format!("fault: {}", self.name_of(&op)));
-        if let Some(ms) = self.begin(&op) {
-            let at = self.world.elapsed() + Duration::from_millis(ms);
-            self.agenda.insert((at, self.next), Due::Heal(op));
-            self.next += 1;
-        }
-    }
-
-    fn name_of(&self, op: &Op) -> &'static str {
-        let ttl_ms = self.plan.setting.protocol.ttl.as_millis();
         match op {
-            Op::Call { .. } => "none",
-            Op::Cut { part_of: Cuts::OneWay, .. } => "cut one way",
-            Op::Cut { part_of: Cuts::BothWays, .. } => "cut both ways",
-            Op::Cut { part_of: Cuts::Deaf, .. } => "node hears nobody",
-            Op::Cut { part_of: Cuts::Mute, .. } => "nobody hears a node",
-            Op::Cut { part_of: Cuts::Alone, .. } => "node alone",
-            Op::Cut { part_of: Cuts::Swizzled, .. } => "cuts one after another",
-            Op::Hold { .. } => "hold",
-            Op::Slow { .. } => "slow link",
-            Op::Gossip { .. } => "bad gossip",
-            Op::Crash { loses: Loses::Nothing, .. } => "crash",
-            Op::Crash { loses: Loses::LastWrites, .. } => "crash without the last writes",
-            Op::Crash { loses: Loses::Everything, .. } => "crash without any data",
-            Op::Stop { leaves: true, .. } => "leave",
-            Op::Stop { leaves: false, .. } => "stop",
-            Op::Pause { ms, .. } if u128::from(*ms) > ttl_ms => "pause longer than a lease",
-            Op::Pause { .. } => "pause shorter than a lease",
-            Op::Engine { mode: EngineMode::Stalled, .. } => "engine stalled",
-            Op::Engine { mode: EngineMode::Slow, .. } => "engine slow",
-            Op::Engine { mode: EngineMode::Failing, .. } => "engine failing",
-            Op::Engine { .. } => "engine indeterminate",
-            Op::KillContainer { .. } => "container killed",
-            Op::DiskFull { .. } => "disk full",
-            Op::Drain { force: true, .. } => "drain by force",
-            Op::Drain { .. } => "drain",
-            Op::Update { .. } => "action updated",
-        }
-    }
-
-    /// Starts an operation and returns its duration. `None` if it is already over or was not possible.
-    fn begin(&mut self, op: &Op) -> Option<u64> {
-        match *op {
-            Op::Call { .. } => None,
-            Op::Cut { from, to, ms, .. } => {
-                self.world.cut(from, to, true);
-                Some(ms)
+            Op::Call { node, action, wait, work_ms, fate } => {
+                let name = self.plan.setting.actions[action].name.clone();
+                self.call(node, action, wait, Parameters { call: number as u64 + 1, action: name, work_ms, fate });
             }
-            Op::Hold { a, b, ms } => {
-                self.world.hold(a, b, true);
-                Some(ms)
-            }
-            Op::Slow { a, b, latency_ms, ms } => {
-                self.world.set_latency(a, b, Duration::from_millis(latency_ms));
-                Some(ms)
-            }
-            Op::Gossip { faults, ms } => {
-                self.gossip_faults += 1;
-                self.world.set_datagram_faults(faults);
-                Some(ms)
-            }
-            Op::Crash { node, loses, down_ms } => {
-                if self.down[node] {
-                    return None;
-                }
-                self.down[node] = true;
-                self.world.crash(node, loses);
+            Op::Fault(fault) => {
+                let Fault { kind, how, way, .. } = *fault;
+                self.world.observer().trace(&format!("FAULT {number}: {fault}"));
+                self.world
+                    .observer()
+                    .note(format!("fault: {} {}", kind.name(), how.map_or(word(way), word)).trim_end());
+                self.nemesis.begin(&mut self.world, *fault);
                 self.check_promises();
-                Some(down_ms)
-            }
-            Op::Stop { node, leaves, down_ms } => {
-                if self.is_away(node) {
-                    return None;
-                }
-                self.down[node] = true;
-                if leaves {
-                    self.world.begin(node, |node| async move { node.leave(true) });
-                } else {
-                    self.world.host(node).stop();
-                }
-                // Allow time for the shutdown. The restart kills the node if it is still running.
-                let drain = self.plan.setting.protocol.drain_deadline;
-                Some(u64::try_from(drain.as_millis()).unwrap_or(0) + 2_000 + down_ms)
-            }
-            Op::Pause { node, ms } => {
-                if self.is_away(node) {
-                    return None;
-                }
-                self.world.pause(node, true);
-                Some(ms)
-            }
-            Op::Engine { node, mode, ms } => {
-                self.engine_faults[node] += 1;
-                self.world.engine(node).set_mode(mode);
-                Some(ms)
-            }
-            Op::KillContainer { node, nth } => {
-                self.world.engine(node).kill(nth);
-                None
-            }
-            Op::DiskFull { node, ms } => {
-                self.disk_faults[node] += 1;
-                self.world.fill_disk(node, true);
-                Some(ms)
-            }
-            Op::Drain { node, force, down_ms } => {
-                if self.is_away(node) {
-                    return None;
-                }
-                self.world.begin(node, move |node| async move { node.drain(None, force).await.map(drop).ok() });
-                Some(down_ms)
-            }
-            Op::Update { node, action } => {
-                if !self.is_away(node) {
-                    self.update(node, action);
-                }
-                None
             }
         }
-    }
-
-    fn heal(&mut self, op: &Op) {
-        self.world.observer().trace(&format!("over: {op:?}"));
-        match *op {
-            Op::Call { .. } | Op::KillContainer { .. } | Op::Update { .. } => {}
-            Op::Cut { from, to, .. } => self.world.cut(from, to, false),
-            Op::Hold { a, b, .. } => self.world.hold(a, b, false),
-            Op::Slow { a, b, .. } => {
-                let usual = Duration::from_millis(self.plan.setting.latency_ms);
-                self.world.set_latency(a, b, usual);
-            }
-            Op::Gossip { .. } => {
-                self.gossip_faults -= 1;
-                if self.gossip_faults == 0 {
-                    self.world.set_datagram_faults(DatagramFaults::default());
-                }
-            }
-            Op::Crash { node, .. } | Op::Stop { node, .. } => self.start_again(node),
-            // A drained node serves again after a restart.
-            Op::Drain { node, .. } => {
-                if !self.down[node] {
-                    self.world.crash(node, Loses::Nothing);
-                    self.check_promises();
-                    self.start_again(node);
-                }
-            }
-            Op::Pause { node, .. } => self.world.pause(node, false),
-            Op::Engine { node, .. } => {
-                self.engine_faults[node] -= 1;
-                if self.engine_faults[node] == 0 {
-                    self.world.engine(node).set_mode(EngineMode::Healthy);
-                }
-            }
-            Op::DiskFull { node, .. } => {
-                self.disk_faults[node] -= 1;
-                if self.disk_faults[node] == 0 {
-                    self.world.fill_disk(node, false);
-                }
-            }
-        }
-    }
-
-    fn start_again(&mut self, node: usize) {
-        self.down[node] = false;
-        // Kill the node in case it did not shut down in time.
-        self.world.crash(node, Loses::Nothing);
-        if self.disk_faults[node] > 0 {
-            self.world.fill_disk(node, true);
-        }
-        self.world.restart(node);
-    }
-
-    fn is_away(&self, node: usize) -> bool {
-        self.down[node] || self.world.is_paused(node) || self.world.node(node).is_none()
     }
 
     fn call(&mut self, node: usize, action: usize, wait: Waiting, parameters: Parameters) {
-        if self.is_away(node) {
+        if self.nemesis.is_away(&self.world, node) {
             self.world.observer().note("call to a node that is away");
             return;
         }
@@ -406,14 +193,6 @@ impl Runner {
         });
     }
 
-    fn update(&mut self, node: usize, action: usize) {
-        let action = &self.plan.setting.actions[action];
-        let (name, change) = (action.name.clone(), change_of(action));
-        self.world.begin(node, move |node| async move {
-            node.put_action(NAMESPACE, &name, change, None, true).await.map(drop).ok()
-        });
-    }
-
     fn check(&mut self) -> Result<(), Missed> {
         self.world.observer().check(&self.world.cores());
         self.check_promises();
@@ -445,11 +224,7 @@ impl Runner {
     /// Heals all faults except the permanent one and calls each node once more. All work must then finish.
     fn settle(&mut self) -> Result<(), Missed> {
         self.world.observer().trace("all heals");
-        for (_, due) in std::mem::take(&mut self.agenda) {
-            if let Due::Heal(op) = due {
-                self.heal(&op);
-            }
-        }
+        self.nemesis.end(&mut self.world, Duration::MAX);
         if let Some((from, to)) = self.plan.setting.frozen {
             self.world.cut(from, to, true);
             self.world.observer().trace(&format!("what {} sends to {} stays lost", name_of(from), name_of(to)));
@@ -487,7 +262,7 @@ impl Runner {
 
     /// Makes an ordinary call as soon as the node is up. The call may be refused, but must get a response.
     fn call_again(&mut self, node: usize) -> bool {
-        if self.is_away(node) {
+        if self.nemesis.is_away(&self.world, node) {
             return false;
         }
         if let Some(action) = node.checked_rem(self.plan.setting.actions.len()) {
@@ -531,6 +306,27 @@ impl Runner {
         }
         Ok(())
     }
+}
+
+/// Waits for the mesh to form, and until all nodes have these entries, each with its namespace and name.
+pub(super) fn prepare(world: &mut World, entries: Vec<(String, String, ActionChange)>) -> Result<(), Missed> {
+    let all: Vec<usize> = (0..world.nodes()).collect();
+    world.until("all nodes run", READY, |world| world.running() == all)?;
+    world.until("all see all", READY, |world| world.agree_on_live(&all))?;
+    let mut counts = BTreeMap::<_, usize>::new();
+    for (n, (namespace, name, change)) in entries.into_iter().enumerate() {
+        *counts.entry(namespace.clone()).or_default() += usize::from(change.kind != Some(Kind::Limits));
+        let made = world.begin(n % all.len(), async move |node| {
+            node.put_action(&namespace, &name, change, None, false)
+                .await
+                .map_err(|error| format!("`{name}` can't be made: {error}"))
+        });
+        world.end("an action is made", READY, made)??;
+    }
+    let has_all = |node: Node| counts.iter().all(|(namespace, count)| node.action_count(namespace) >= *count);
+    world
+        .until("all nodes know all actions", READY, |world| all.iter().all(|n| world.node(*n).is_some_and(has_all)))
+        .map(drop)
 }
 
 /// The time allowed to settle after the last fault. In sequence: votes time out, failed operations are retried, a full

@@ -72,6 +72,10 @@ impl SimulatedStore {
             || disk.records.keys().any(|(_, known)| *known == hex)
     }
 
+    pub(super) fn records(&self) -> Vec<Arc<ActivationRecord>> {
+        self.disk().records.values().cloned().collect()
+    }
+
     /// Whether any activation is pending.
     pub(super) fn owes(&self) -> bool {
         let disk = self.disk();

@@ -20,7 +20,6 @@ use super::engine::SimulatedEngine;
 use super::enrol::Operator;
 use super::host::{self, Host, Job, Loses, name_of};
 use super::libc_overrides;
-use super::net::DatagramFaults;
 use super::observer::Observer;
 use super::plan::Setting;
 use super::runner::NAMESPACE;
@@ -50,6 +49,17 @@ struct Link {
 /// The future result of a job.
 #[derive(Debug)]
 pub struct Pending<T>(Arc<Mutex<Option<T>>>);
+
+impl<T> Pending<T> {
+    pub(super) fn take(&self) -> Option<T> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    /// Whether the job has ended, or was lost with its host.
+    pub(super) fn is_over(&self) -> bool {
+        Arc::strong_count(&self.0) == 1
+    }
+}
 
 /// The reason why a wait failed.
 pub type Missed = String;
@@ -158,7 +168,7 @@ impl World {
         let Some(pending) = pending else { return Err(format!("{what}: the node is down")) };
         let mut brought = None;
         self.until(what, within, |_| {
-            brought = pending.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+            brought = pending.take();
             brought.is_some()
         })?;
         brought.ok_or_else(|| what.to_owned())
@@ -244,16 +254,6 @@ impl World {
         }
     }
 
-    pub(super) fn set_latency(&self, a: usize, b: usize, longest: Duration) {
-        self.sim.set_link_max_message_latency(name_of(a), name_of(b), longest);
-    }
-
-    pub(super) fn set_datagram_faults(&self, faults: DatagramFaults) {
-        for host in &self.hosts {
-            host.datagrams.set(faults);
-        }
-    }
-
     /// Breaks or repairs the node's gossip sockets.
     pub fn break_gossip(&self, node: usize, broken: bool) {
         self.hosts[node].datagrams.break_down(broken);
@@ -271,6 +271,7 @@ impl World {
         }
         self.paused[node] = paused;
         self.hosts[node].set_paused(paused);
+        self.observer.set_paused(&self.hosts[node].name, paused);
         for other in (0..self.hosts.len()).filter(|other| *other != node) {
             self.hold(node, other, paused);
         }

@@ -1,6 +1,7 @@
 //! The property test, the model and the simulations, in one binary.
 #![allow(clippy::unwrap_used)]
 
+mod chaos;
 mod mesh;
 mod model;
 mod quota;

@@ -5,7 +5,11 @@ use crate::history::{Fact, Ledger, Record};
 use crate::output::Attempt;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::RunBegan { .. }),
+    guards: &[
+        ("a run's request came again", |_, record| matches!(record.what, Fact::RunJoined { .. })),
+        ("an activation was submitted again", is_submitted_again),
+        ("a run was refused", |_, record| matches!(record.what, Fact::RunRefused { .. })),
+    ],
     observe,
     ..Invariant::named(
         "A1_started_at_most_once",
@@ -47,4 +51,9 @@ fn enters_once(before: &Ledger, entering: Attempt) -> Checked {
         return Err(format!("{id} was taken over, and enters a container for the second time"));
     }
     Ok(())
+}
+
+fn is_submitted_again(before: &Ledger, record: &Record) -> bool {
+    let Fact::Invoked { activation, .. } = &record.what else { return false };
+    before.activations.contains_key(activation)
 }

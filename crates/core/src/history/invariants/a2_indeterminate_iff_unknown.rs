@@ -4,7 +4,10 @@ use super::{Checked, Invariant};
 use crate::history::{End, Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Ended { .. }),
+    guards: &[
+        ("an outcome stayed unknown", |_, record| matches!(record.what, Fact::Ended { end: End::Indeterminate, .. })),
+        ("an activation was refused", |_, record| matches!(record.what, Fact::Ended { end: End::Refused, .. })),
+    ],
     observe,
     ..Invariant::named(
         "A2_indeterminate_iff_unknown",

@@ -5,7 +5,7 @@ use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::AllBut("which run's result a caller received"),
-    about: |what| matches!(what, Fact::RunJoined { .. }),
+    guards: &[("a run's request came again", |_, record| matches!(record.what, Fact::RunJoined { .. }))],
     observe,
     ..Invariant::named(
         "A3_success_is_that_runs_result",

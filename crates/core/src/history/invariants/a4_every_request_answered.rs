@@ -7,7 +7,7 @@ use crate::time::MS;
 
 pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::AllBut("that each activation has an end at all"),
-    about: |what| matches!(what, Fact::Ended { .. }),
+    guards: &[("an activation ended", |_, record| matches!(record.what, Fact::Ended { .. }))],
     observe,
     at_rest,
     ..Invariant::named(

@@ -6,7 +6,13 @@ use crate::history::{Fact, Glance, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::AllBut("that activations still pending at the end get their records later"),
-    about: |what| matches!(what, Fact::Promised { .. } | Fact::Recorded { .. }),
+    guards: &[
+        (
+            "a node restarted with open 202s",
+            |_, record| matches!(&record.what, Fact::Owes { activations, .. } if !activations.is_empty()),
+        ),
+        ("a backup took a 202 over", |_, record| matches!(record.what, Fact::TakenOver { .. })),
+    ],
     observe,
     at_rest,
     ..Invariant::named(

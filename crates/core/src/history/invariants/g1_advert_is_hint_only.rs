@@ -5,7 +5,7 @@ use crate::container::Lifecycle;
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Granted { .. } | Fact::RunBegan { .. }),
+    guards: &[("a peer asked for a container that was not warm", finds_nothing_warm)],
     observe,
     ..Invariant::named(
         "G1_advert_is_hint_only",
@@ -25,4 +25,9 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         Some(Lifecycle::Warm) => Ok(()),
         state => Err(format!("container {number} is {state:?}: {:?}", record.what)),
     }
+}
+
+fn finds_nothing_warm(before: &Ledger, record: &Record) -> bool {
+    let Fact::Denied { action, .. } = &record.what else { return false };
+    !before.has(record, |there| there.action == *action && there.state == Lifecycle::Warm)
 }

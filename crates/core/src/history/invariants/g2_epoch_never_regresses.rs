@@ -4,7 +4,7 @@ use super::{Checked, Invariant};
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Began(_) | Fact::PeerUp { .. } | Fact::Asked { .. }),
+    guards: &[("a node restarted", restarts)],
     observe,
     ..Invariant::named(
         "G2_epoch_never_regresses",
@@ -31,4 +31,9 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         Some(shown) if epoch < shown => Err(format!("the known epoch of {peer} becomes {} after {}", epoch.0, shown.0)),
         _ => Ok(()),
     }
+}
+
+fn restarts(before: &Ledger, record: &Record) -> bool {
+    let Fact::Began(_) = &record.what else { return false };
+    before.lives.contains_key(&record.node)
 }

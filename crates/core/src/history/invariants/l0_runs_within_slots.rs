@@ -4,7 +4,7 @@ use super::{Checked, Invariant};
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Entered { .. }),
+    guards: &[("a run filled its container", fills)],
     observe,
     ..Invariant::named(
         "L0_runs_within_slots",
@@ -20,4 +20,9 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         }
         _ => Ok(()),
     }
+}
+
+fn fills(before: &Ledger, record: &Record) -> bool {
+    let Fact::Entered { container, .. } = &record.what else { return false };
+    before.container(record, *container).is_some_and(|there| there.inside.len() + 1 == there.slots as usize)
 }

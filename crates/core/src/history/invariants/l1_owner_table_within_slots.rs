@@ -4,7 +4,7 @@ use super::{Checked, Invariant};
 use crate::history::{Fact, Glance, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Granted { .. } | Fact::RunBegan { lease: None, .. }),
+    guards: &[("a container's last slot was given", takes_last_slot)],
     observe,
     look,
     ..Invariant::named(
@@ -40,4 +40,11 @@ fn look(_: &Ledger, glance: &Glance<'_>) -> Checked {
         }
     }
     Ok(())
+}
+
+fn takes_last_slot(before: &Ledger, record: &Record) -> bool {
+    let (Fact::Granted { container, .. } | Fact::RunBegan { container, lease: None, .. }) = &record.what else {
+        return false;
+    };
+    before.container(record, *container).is_some_and(|there| there.taken() + 1 == there.slots)
 }

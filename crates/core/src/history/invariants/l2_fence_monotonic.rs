@@ -4,7 +4,7 @@ use super::{Checked, Invariant};
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Granted { .. }),
+    guards: &[("a grant followed another", follows_grant), ("a grant followed a restart", follows_restart)],
     observe,
     ..Invariant::named(
         "L2_fence_monotonic",
@@ -21,4 +21,14 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         Some(last) if last >= fence => Err(format!("{fence:?} after {last:?}")),
         _ => Ok(()),
     }
+}
+
+fn follows_grant(before: &Ledger, record: &Record) -> bool {
+    let Fact::Granted { .. } = &record.what else { return false };
+    before.fences.contains_key(&record.node)
+}
+
+fn follows_restart(before: &Ledger, record: &Record) -> bool {
+    let Fact::Granted { .. } = &record.what else { return false };
+    before.fences.get(&record.node).is_some_and(|last| last.epoch != record.epoch)
 }

@@ -4,7 +4,7 @@ use super::{Checked, Invariant};
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Granted { .. }),
+    guards: &[("a granted request came again", |_, record| matches!(record.what, Fact::GrantRepeated { .. }))],
     observe,
     ..Invariant::named(
         "L4_one_grant_per_request_id",

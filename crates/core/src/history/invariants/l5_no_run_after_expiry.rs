@@ -2,9 +2,10 @@
 
 use super::{Checked, Invariant};
 use crate::history::{Fact, Ledger, Record};
+use crate::output::RunRefusal;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::RunBegan { lease: Some(_), .. }),
+    guards: &[("a run came after its lease's end", comes_late)],
     observe,
     ..Invariant::named(
         "L5_no_run_after_expiry",
@@ -28,4 +29,11 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         return Err(format!("a run begins on {:?}, which expired at {:?}", shown.fence, lease.expires_at));
     }
     Ok(())
+}
+
+fn comes_late(before: &Ledger, record: &Record) -> bool {
+    let Fact::RunRefused { container, fence, refusal: RunRefusal::UnknownLease, .. } = &record.what else {
+        return false;
+    };
+    before.container(record, *container).is_some_and(|there| !there.taken_back.0.contains_key(fence))
 }

@@ -8,7 +8,7 @@ use crate::input::Input;
 use crate::message::Release;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Released { .. }),
+    guards: &[("a holder gave slots back", |_, record| matches!(record.what, Fact::Released { .. }))],
     observe,
     look,
     ..Invariant::named(

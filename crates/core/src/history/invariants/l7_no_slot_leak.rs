@@ -5,7 +5,10 @@ use crate::history::{Fact, Glance, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::AllBut("that all slots are free in the end"),
-    about: |what| matches!(what, Fact::Granted { .. }),
+    guards: &[
+        ("a lease expired", |_, record| matches!(record.what, Fact::Expired { .. })),
+        ("a lease expired whose grant was lost", ends_unknown_lease),
+    ],
     observe,
     look,
     at_rest,
@@ -51,4 +54,9 @@ fn at_rest(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
         }
     }
     Ok(())
+}
+
+fn ends_unknown_lease(before: &Ledger, record: &Record) -> bool {
+    let Fact::Expired { fence, .. } = &record.what else { return false };
+    before.beliefs.0.is_unheard(&record.node, *fence)
 }

@@ -4,7 +4,10 @@ use super::{Checked, Invariant};
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::TakenBack { .. }),
+    guards: &[
+        ("a slot was taken back", |_, record| matches!(record.what, Fact::TakenBack { .. })),
+        ("a run crossed a recall", crosses_recall),
+    ],
     observe,
     ..Invariant::named(
         "L8_only_idle_slots_are_taken_back",
@@ -18,4 +21,9 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         Some(lease) if (lease.running..lease.slots).contains(slots) => Ok(()),
         lease => Err(format!("{fence:?} is left with {slots} slots, but the lease was {lease:?}")),
     }
+}
+
+fn crosses_recall(before: &Ledger, record: &Record) -> bool {
+    let Fact::RunRefused { container, fence, .. } = &record.what else { return false };
+    before.container(record, *container).is_some_and(|there| there.taken_back.0.contains_key(fence))
 }

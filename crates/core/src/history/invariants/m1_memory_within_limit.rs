@@ -5,7 +5,7 @@ use crate::container::Lifecycle;
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Made { .. } | Fact::Charged { .. }),
+    guards: &[("a claim found too little memory", lacks_memory)],
     observe,
     ..Invariant::named(
         "M1_memory_within_limit",
@@ -37,4 +37,11 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
     } else {
         Ok(())
     }
+}
+
+fn lacks_memory(before: &Ledger, record: &Record) -> bool {
+    let Fact::StartQueued { memory_mb, .. } = &record.what else { return false };
+    before.life(record).is_some_and(|life| {
+        life.containers.values().map(|c| c.charge_mb).sum::<u64>() + memory_mb > life.premises.memory_mb
+    })
 }

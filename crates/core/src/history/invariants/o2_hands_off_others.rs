@@ -5,7 +5,7 @@ use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::AllBut("which other containers are on the host"),
-    about: |what| matches!(what, Fact::Found { .. } | Fact::Settled { .. }),
+    guards: &[("a restarted node found a container", |_, record| matches!(record.what, Fact::Found { .. }))],
     observe,
     ..Invariant::named(
         "O2_hands_off_others",

@@ -5,7 +5,8 @@ use crate::history::{Fact, Ledger, Record};
 use crate::ids::ContainerId;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Counted { .. }),
+    guards: &[("a container counted against a limit", |_, record| matches!(record.what, Fact::Counted { .. }))],
+    needs_order: true,
     observe,
     ..Invariant::named(
         "P1_containers_within_limits",

@@ -4,7 +4,14 @@ use super::{Checked, Invariant};
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::StartQueued { .. }),
+    guards: &[
+        ("a run ended while another namespace starved", |before, record| {
+            is_within_namespace(before, record) == Some(false)
+        }),
+        ("a run ended while an action of its namespace starved", |before, record| {
+            is_within_namespace(before, record) == Some(true)
+        }),
+    ],
     observe,
     ..Invariant::named(
         "Q1_fair_share",
@@ -19,4 +26,9 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         Some(starved) => Err(format!("container {container} of {action} begins another run while {starved} starves")),
         None => Ok(()),
     }
+}
+
+fn is_within_namespace(before: &Ledger, record: &Record) -> Option<bool> {
+    let (holder, starved) = before.life(record)?.rivals(record)?;
+    Some(holder.namespace() == starved.namespace())
 }

@@ -3,9 +3,15 @@
 use super::{Checked, Invariant};
 use crate::container::Lifecycle;
 use crate::history::{Fact, Ledger, Record};
+use crate::output::IntentEnd;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Moved { to: Lifecycle::Pausing | Lifecycle::Removing, .. }),
+    guards: &[
+        ("a container was used during a round", |_, record| {
+            matches!(record.what, Fact::Closed { end: IntentEnd::Used, .. })
+        }),
+        ("a container retired while in use", retires_in_use),
+    ],
     observe,
     ..Invariant::named(
         "R1_nothing_begins_on_a_used_container",
@@ -24,4 +30,9 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         return Err(format!("container {container} goes to {to} with {:?} and {:?}", there.leases, there.runs));
     }
     Ok(())
+}
+
+fn retires_in_use(before: &Ledger, record: &Record) -> bool {
+    let Fact::Moved { container, to: Lifecycle::Retiring } = &record.what else { return false };
+    before.container(record, *container).is_some_and(|there| there.taken() > 0)
 }

@@ -6,7 +6,10 @@ use crate::ids::ContainerId;
 use crate::output::IntentEnd;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Opened { .. } | Fact::Veto { .. }),
+    guards: &[
+        ("a veto came in time", |_, record| matches!(record.what, Fact::Veto { counted: true, .. })),
+        ("a veto came in the window's last tenth", comes_at_edge),
+    ],
     observe,
     ..Invariant::named(
         "R2_countable_veto_stops_commit",
@@ -44,4 +47,10 @@ pub(super) fn is_countable(before: &Ledger, record: &Record, container: &Contain
     let own = container.owner == record.node && container.epoch == record.epoch;
     let open = before.container(record, container.number).filter(|_| own).and_then(|c| c.round.as_ref());
     open.is_some_and(|r| r.number == round && !r.last_word && !r.awaits_permit && record.at < r.closes_at)
+}
+
+fn comes_at_edge(before: &Ledger, record: &Record) -> bool {
+    let Fact::Veto { container, counted: true, .. } = &record.what else { return false };
+    let round = before.container(record, container.number).and_then(|there| there.round.as_ref());
+    round.is_some_and(|round| round.closes_at.since(record.at) <= round.window_us.0 / 10)
 }

@@ -8,7 +8,7 @@ use crate::output::IntentEnd;
 use std::collections::BTreeMap;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Veto { .. }),
+    guards: &[("a veto could not count", |_, record| matches!(record.what, Fact::Veto { counted: false, .. }))],
     observe,
     look,
     ..Invariant::named(

@@ -2,9 +2,15 @@
 
 use super::{Checked, Invariant};
 use crate::history::{Fact, Glance, Ledger, Record};
+use crate::output::IntentEnd;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Opened { .. }),
+    guards: &[
+        ("a window ran out", |_, record| {
+            matches!(record.what, Fact::AwaitsPermit { .. } | Fact::Closed { end: IntentEnd::Vetoed { .. }, .. })
+        }),
+        ("an owner noticed that late", |_, record| matches!(record.what, Fact::Closed { end: IntentEnd::Late, .. })),
+    ],
     observe,
     look,
     ..Invariant::named(

@@ -5,7 +5,7 @@ use crate::history::{Fact, Ledger, Record};
 use crate::output::IntentEnd;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Closed { .. }),
+    guards: &[("a round stayed unopposed", |_, record| matches!(record.what, Fact::AwaitsPermit { .. }))],
     observe,
     ..Invariant::named(
         "R5_unopposed_intent_commits",

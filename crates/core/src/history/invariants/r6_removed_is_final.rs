@@ -4,9 +4,15 @@ use super::{Checked, Invariant};
 use crate::container::Lifecycle;
 use crate::history::{Fact, Glance, Ledger, Record};
 use crate::ids::ContainerId;
+use crate::output::RunRefusal;
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Moved { to: Lifecycle::Removing, .. }),
+    guards: &[
+        ("a container was wanted during its removal", wants_leaving),
+        ("a run named a removed container", |_, record| {
+            matches!(record.what, Fact::RunRefused { refusal: RunRefusal::UnknownContainer, .. })
+        }),
+    ],
     observe,
     look,
     ..Invariant::named(
@@ -34,4 +40,9 @@ fn look(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
         }
     }
     Ok(())
+}
+
+fn wants_leaving(before: &Ledger, record: &Record) -> bool {
+    let (Fact::Denied { action, .. } | Fact::StartQueued { action, .. }) = &record.what else { return false };
+    before.has(record, |there| there.action == *action && there.state == Lifecycle::Removing)
 }

@@ -7,7 +7,7 @@ use crate::time::MS;
 
 pub(super) const INVARIANT: Invariant = Invariant {
     told: FromRecords::AllBut("that an unused container is eventually removed"),
-    about: |what| matches!(what, Fact::Opened { .. }),
+    guards: &[("a fourth round in a row opened", is_fourth)],
     observe,
     at_rest,
     ..Invariant::named(
@@ -58,4 +58,9 @@ fn at_rest(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
         Some(view) => Err(format!("{} is still {}", view.id, view.container.state())),
         None => Ok(()),
     }
+}
+
+fn is_fourth(before: &Ledger, record: &Record) -> bool {
+    let Fact::Opened { intent, .. } = &record.what else { return false };
+    before.container(record, intent.container.number).is_some_and(|there| there.cancelled >= MOST_IN_VAIN)
 }

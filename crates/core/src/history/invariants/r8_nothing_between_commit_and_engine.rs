@@ -5,7 +5,7 @@ use crate::container::Lifecycle;
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Moved { to: Lifecycle::Pausing | Lifecycle::Removing, .. }),
+    guards: &[("a container was wanted while the engine had it", wants_committed)],
     observe,
     ..Invariant::named(
         "R8_nothing_between_commit_and_engine",
@@ -24,4 +24,10 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         }
         _ => Ok(()),
     }
+}
+
+fn wants_committed(before: &Ledger, record: &Record) -> bool {
+    let (Fact::Denied { action, .. } | Fact::StartQueued { action, .. }) = &record.what else { return false };
+    before
+        .has(record, |there| there.action == *action && matches!(there.state, Lifecycle::Pausing | Lifecycle::Removing))
 }

@@ -4,7 +4,7 @@ use super::{Checked, Invariant};
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
-    about: |what| matches!(what, Fact::Granted { .. } | Fact::RunBegan { .. }),
+    guards: &[("a run began beside a container of other code", has_neighbour)],
     observe,
     ..Invariant::named(
         "S1_container_never_rebound",
@@ -26,4 +26,9 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         )),
         _ => Ok(()),
     }
+}
+
+fn has_neighbour(before: &Ledger, record: &Record) -> bool {
+    let Fact::RunBegan { action, revision, .. } = &record.what else { return false };
+    before.has(record, |there| (&there.action, &there.revision) != (action, revision))
 }

@@ -1,7 +1,8 @@
 #![allow(clippy::unwrap_used)]
+use embermesh_chaos::scenario::Scenario;
+use embermesh_types::fault_api::Direction;
 use tokio::io::AsyncWriteExt as _;
 
-use super::super::scenario::Scenario;
 use super::super::testbed::Loopback;
 use super::*;
 use crate::client::Client;
@@ -28,7 +29,7 @@ async fn a_link_is_cut_one_way_by_both_of_its_ends() {
     let cut = Direction { cut: true, ..Direction::default() };
     assert_eq!(link(&nemesis.wanted(0), "n2"), (cut, Direction::default()));
     assert_eq!(link(&nemesis.wanted(1), "n1"), (Direction::default(), cut));
-    assert_eq!(nemesis.wanted(2), without_faults(&nemesis.wanted(2)));
+    assert_eq!(nemesis.wanted(2), nemesis.table(2, &[]));
 }
 
 #[tokio::test]

@@ -79,7 +79,7 @@ impl Held {
                 }
             }
             let direction = self.faults.direction(self.peer, self.way);
-            let wait = if direction.cut { LOOK_AGAIN } else { direction.delay() };
+            let wait = if direction.cut { LOOK_AGAIN } else { self.faults.delay(direction) };
             if wait.is_zero() {
                 return Poll::Ready(());
             }

@@ -13,7 +13,7 @@ use super::{Header, HistoryError, Line, MARK, VERSION};
 /// A time on a host's monotonic clock, in microseconds since the given boot.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Moment {
-    boot: usize,
+    pub(super) boot: usize,
     us: u64,
 }
 
@@ -70,7 +70,8 @@ pub(super) fn read(path: &Path, boots: &mut Boots) -> Result<(Vec<(Moment, Recor
         if text.is_empty() {
             continue;
         }
-        let line = match serde_json::from_slice(text) {
+        // Trying the usual kind first spares serde a copy of the line.
+        let line = match serde_json::from_slice(text).map(Line::Record).or_else(|_| serde_json::from_slice(text)) {
             Ok(line) => line,
             // A torn line from a killed node. The next line belongs to a new incarnation.
             Err(error) if error.is_eof() && whole => {
@@ -119,8 +120,17 @@ pub(super) fn read(path: &Path, boots: &mut Boots) -> Result<(Vec<(Moment, Recor
     if records.is_empty() && behind > 0 {
         return Err(HistoryError::Missing { path: path.to_owned(), line: 1 });
     }
-    // Sort by time before step, because container observations are recorded outside the node's steps.
-    records.sort_by_key(|(_, record)| (record.epoch, record.at, record.step));
+    // A record from outside the steps goes by its time, and at an equal time stays behind the steps written before it.
+    let mut latest = (Epoch(0), 0);
+    let mut keyed: Vec<_> = records
+        .into_iter()
+        .map(|(moment, record)| {
+            latest = latest.max((record.epoch, record.step));
+            ((record.epoch, record.at, if record.step > 0 { record.step } else { latest.1 }), (moment, record))
+        })
+        .collect();
+    keyed.sort_by_key(|(key, _)| *key);
+    let records = keyed.into_iter().map(|(_, timed)| timed).collect();
     Ok((records, whole && last.ended))
 }
 
@@ -130,7 +140,8 @@ fn headless(records: &[(Moment, Record)]) -> Option<(NodeId, Epoch)> {
     let incarnation = |record: &Record| (record.node.clone(), record.epoch);
     let began = records.iter().filter(|(_, record)| matches!(record.what, Fact::Began(_)));
     let began: BTreeSet<_> = began.map(|(_, record)| incarnation(record)).collect();
-    records.iter().map(|(_, record)| incarnation(record)).find(|incarnation| !began.contains(incarnation))
+    let stepped = records.iter().filter(|(_, record)| record.step > 0 || began.is_empty());
+    stepped.map(|(_, record)| incarnation(record)).find(|incarnation| !began.contains(incarnation))
 }
 
 /// Corrects the records between two headers of one incarnation for the drift of the node's clock.

@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
+use embermesh_core::history::Fact;
+use embermesh_core::time::SECOND;
 use embermesh_core::{ActionId, ActionSpec, ActivationId, Config, Epoch, Input, Node, Output, Revision, RunId};
 
+use super::read::{Boots, read};
 use super::*;
 
 /// A node that accepts one activation and starts a container for it.
@@ -53,8 +56,8 @@ fn a_history_that_was_written_is_read_and_judged_with_all_its_lives() {
     next.end();
     assert!(is_whole(&path), "another life went on behind it");
     let judgement = judge(&[path]).unwrap();
-    assert!(judgement.records > 10, "{judgement:?}");
-    assert_eq!(judgement.violation, None);
+    assert!(judgement.records.len() > 10, "{judgement:?}");
+    assert_eq!(judgement.violations, []);
 }
 
 #[test]
@@ -85,11 +88,11 @@ fn what_containers_saw_is_judged_between_the_steps_around_it() {
     };
     // Before the container was made nothing is known of its slots.
     enters(1_999_999, 7);
-    assert!(judge(std::slice::from_ref(&path)).unwrap().has_container_runs);
-    assert_eq!(judge(std::slice::from_ref(&path)).unwrap().violation, None);
+
+    assert_eq!(judge(std::slice::from_ref(&path)).unwrap().violations, []);
     enters(3_000_000, 8);
     enters(3_000_001, 9);
-    let violation = judge(&[path]).unwrap().violation.unwrap();
+    let violation = judge(&[path]).unwrap().violations.remove(0).1;
     assert_eq!(violation.invariant, "L0_runs_within_slots");
 }
 
@@ -199,7 +202,7 @@ fn a_history_in_which_an_epoch_comes_again_is_flagged_by_name() {
     play(&HistoryFile::open(&path, &NodeId::new("n1"), &Clock::default()).unwrap(), 7);
     let twice = fs::read_to_string(&path).unwrap();
     fs::write(&path, twice.clone() + &twice).unwrap();
-    let violation = judge(&[path]).unwrap().violation.unwrap();
+    let violation = judge(&[path]).unwrap().violations.remove(0).1;
     assert_eq!(violation.invariant, "G2_epoch_never_regresses");
 }
 

@@ -298,6 +298,7 @@ fn with_journal<const N: usize>(
         let all: Vec<usize> = (0..N).collect();
         let node = |(drift_ppm, memory_mb)| NodeSetting { drift_ppm, wall_off_s: 0, memory_mb };
         let setting = Setting {
+            limits: Default::default(),
             protocol: ProtocolSection::default(),
             journal,
             gossip: Duration::from_millis(250),

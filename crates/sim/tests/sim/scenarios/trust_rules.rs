@@ -107,6 +107,7 @@ fn demand(holds: bool, otherwise: &str) -> Verdict {
 pub(crate) fn secured(nodes: usize, story: impl FnOnce(&mut World) -> Verdict + Send + 'static) -> Verdict {
     let node = |n: usize| NodeSetting { drift_ppm: 0, wall_off_s: [0, -86_400, 86_400][n % 3], memory_mb: 1024 };
     let setting = Setting {
+        limits: Default::default(),
         protocol: ProtocolSection::default(),
         journal: JournalSection { copies: 2, ..JournalSection::default() },
         gossip: Duration::from_millis(250),

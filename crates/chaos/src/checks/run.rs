@@ -1,134 +1,53 @@
-//! Judges the evidence of a run and gives each promise a verdict. The checks read only the report's folder, so a report
-//! always gets the same verdicts.
+//! The verdicts by what callers, actions and the host have seen.
+
+mod accepted;
+mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
 
-use embermesh_core::history::{FromRecords, INVARIANTS};
-use embermesh_core::quota::Limit;
-use embermesh_node::config::EngineKind;
-use embermesh_node::telemetry::history::{self, HistoryError, Judgement};
-use serde::Serialize;
+use embermesh_core::ContainerId;
+use embermesh_core::history::Fact;
+use embermesh_core::ids::IntentId;
 
-use super::evidence::{Evidence, InjectedFault, Note, Outcome, Record, ReportError, Request};
-use super::scenario::Kind;
+use super::{By, Check, Verdict};
+use crate::counterexample::{Step, Story};
+use crate::evidence::{Evidence, InjectedFault, Note, Outcome, Record, Request, Stage};
+use crate::fault::Kind;
+use crate::load::BALLAST;
 
 /// The tolerance for comparing the time of a call with the time of a fault.
 const SLACK_MS: u64 = 2_000;
 /// A check lists at most this many violations.
 const EXAMPLES: usize = 5;
 const AT_REST_WITHIN_MS: u64 = 30_000;
-const RUNS_NOT_RECORDED: &str = "the histories do not record the runs inside containers";
-const NOT_EXERCISED: &str = "nothing happened that it applies to";
-
-#[derive(Debug, Clone, Serialize)]
-pub struct Check {
-    pub name: String,
-    pub(crate) by: By,
-    pub(crate) says: String,
-    pub verdict: Verdict,
-    pub seen: String,
-}
-
-/// The source of a verdict.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum By {
-    /// The run's own observations: responses, records, the actions' notes and the host.
-    Run,
-    /// The history files of the nodes.
-    Histories,
-}
-
-impl By {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            By::Run => "run",
-            By::Histories => "histories",
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Verdict {
-    Held,
-    Violated,
-    /// There was no evidence. This is not a pass.
-    NotJudged,
-}
-
-/// Why nothing could be judged.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum JudgeError {
-    #[error(transparent)]
-    Report(#[from] ReportError),
-    #[error(transparent)]
-    History(#[from] HistoryError),
-    #[error(
-        "{path} lacks its end, but its agent was not killed: the file was cut off when it was written; make a new run"
-    )]
-    CutOff { path: PathBuf },
-}
-
-/// Judges a report's folder.
-pub(super) fn judge(folder: &Path) -> Result<(Evidence, Vec<Check>), JudgeError> {
-    let evidence = Evidence::read(folder)?;
-    let histories = evidence.histories(folder);
-    let judgement = history::judge(&histories)?;
-    for (id, path) in evidence.run.nodes.iter().zip(histories) {
-        if judgement.unfinished.contains(&path) && !evidence.may_have_been_killed(id) {
-            return Err(JudgeError::CutOff { path });
-        }
-    }
-    let mut checks = evidence.checks();
-    let by_run: BTreeSet<String> = checks.iter().map(|check| check.name.clone()).collect();
-    let by_histories = of_histories(&judgement).into_iter();
-    // Leave out a `not judged` of the histories if the run has its own verdict.
-    checks.extend(by_histories.filter(|c| c.verdict != Verdict::NotJudged || !by_run.contains(&c.name)));
-    Ok((evidence, checks))
-}
-
-/// Gives each invariant of the protocol a verdict from the histories.
-pub(crate) fn of_histories(judgement: &Judgement) -> Vec<Check> {
-    let violated: BTreeMap<&str, String> =
-        judgement.violation.iter().chain(&judgement.further).map(|v| (v.invariant, v.to_string())).collect();
-    let checks = INVARIANTS.iter().map(|invariant| {
-        let inside = invariant.name == "L0_runs_within_slots" && !judgement.has_container_runs;
-        let told = if inside { FromRecords::Nothing(RUNS_NOT_RECORDED) } else { invariant.told };
-        let records = judgement.judged.get(invariant.name).copied().unwrap_or_default();
-        let (verdict, seen) = match (violated.get(invariant.name), told) {
-            (Some(what), _) => (Verdict::Violated, what.clone()),
-            (None, FromRecords::Nothing(why)) => (Verdict::NotJudged, format!("records can't tell: {why}")),
-            (None, _) if records == 0 => (Verdict::NotJudged, NOT_EXERCISED.to_owned()),
-            (None, FromRecords::All) => (Verdict::Held, format!("{records} records")),
-            (None, FromRecords::AllBut(rest)) => (Verdict::Held, format!("{records} records; they don't tell {rest}")),
-        };
-        let (name, says) = (invariant.name.to_owned(), invariant.says.to_owned());
-        Check { name, by: By::Histories, says, verdict, seen }
-    });
-    checks.collect()
-}
 
 /// Collects the violations of one promise.
 struct Violations {
     name: &'static str,
     says: &'static str,
     found: Vec<String>,
+    counterexample: Vec<Step>,
 }
 
 impl Violations {
     fn new(name: &'static str, says: &'static str) -> Self {
-        Self { name, says, found: Vec::new() }
+        Self { name, says, found: Vec::new(), counterexample: Vec::new() }
     }
 
     fn add(&mut self, what: String) {
         self.found.push(what);
     }
 
+    fn add_of(&mut self, activation: &str, story: &Story<'_>, what: String) {
+        if self.found.is_empty() {
+            self.counterexample = story.of_activation(activation, &what);
+        }
+        self.add(what);
+    }
+
     /// `seen` summarizes the evidence, and is shown if the promise held.
     fn check(self, seen: String) -> Check {
-        let Self { name, says, found } = self;
+        let Self { name, says, found, counterexample } = self;
         let (verdict, seen) = match found.len() {
             0 => (Verdict::Held, seen),
             count => {
@@ -137,7 +56,21 @@ impl Violations {
                 (Verdict::Violated, format!("{examples}{more}"))
             }
         };
-        Check { name: name.to_owned(), by: By::Run, says: says.to_owned(), verdict, seen }
+        Check {
+            name: name.to_owned(),
+            by: By::Run,
+            says: says.to_owned(),
+            verdict,
+            seen,
+            met: BTreeMap::new(),
+            counterexample,
+        }
+    }
+
+    /// Like `check`, but a pass becomes `not exercised` if the situation never came.
+    fn resting_on(self, times: usize, situation: &str) -> Check {
+        let seen = format!("{times} × {situation}");
+        Check { met: [(situation.to_owned(), times as u64)].into(), ..self.unless(times > 0, &seen, seen.clone()) }
     }
 
     /// Like `check`, but a pass becomes `not judged` if `judged` is false. A violation always counts.
@@ -151,87 +84,79 @@ impl Violations {
 }
 
 impl Evidence {
-    fn checks(&self) -> Vec<Check> {
+    pub(crate) fn checks(&self, story: &Story<'_>, lost_warmth: &[IntentId]) -> Vec<Check> {
         let runs = NotedRuns::of(&self.notes);
         let mut checks = vec![
-            self.accepted_end_once(),
-            self.nothing_runs_twice(&runs),
+            self.accepted_end_once(story),
+            self.nothing_runs_twice(&runs, story),
             self.outcomes_are_true(&runs),
             self.within_slots(&runs),
             self.every_call_is_answered(),
             self.calls_came_when_due(),
-            self.healed(),
+            self.views_converge(),
+            self.actions_are_served(),
             self.at_rest(),
-            self.nothing_left_behind(),
+            self.nothing_left_behind(story),
             self.agents_stay(),
-            self.faults_were_made(),
+            self.faults_were_made(story),
             self.expectations(),
         ];
+        checks.extend(self.majority_is_needed());
         checks.extend(self.rate_is_held().into_iter().flatten());
+        checks.extend(self.warmth_is_kept(story, lost_warmth));
+        checks.extend(self.accepted_are_kept(story));
         checks.extend(self.left_out());
         checks
     }
 
     /// The history of a killed or crashed agent may lack its last line.
-    fn may_have_been_killed(&self, id: &str) -> bool {
-        let killed = |made: &InjectedFault| made.kind == Kind::Kill && made.nodes.iter().any(|node| node == id);
-        self.faults.iter().any(killed) || !self.run.agent_failures.is_empty()
+    pub(crate) fn may_have_been_killed(&self, id: &str) -> bool {
+        let killed = |made: &InjectedFault| made.kind.ends_agent() && made.nodes.iter().any(|node| node == id);
+        self.faults.iter().any(killed) || !self.run.agent_failures.is_empty() || self.run.stage == Stage::RunningMesh
     }
 
-    fn takes_notes(&self) -> bool {
-        self.scenario.mesh.engine == EngineKind::Process
+    fn by_notes(&self, violations: Violations, seen: String) -> Check {
+        let why_not = self.run.stage.lacks_notes(&self.scenario);
+        violations.unless(why_not.is_none(), why_not.unwrap_or_default(), seen)
     }
 
-    /// A5: each 202 ends in one record, which never changes. Only a replicated one may be at other nodes than the call's.
-    fn accepted_end_once(&self) -> Check {
+    fn is_noted(&self, request: &Request) -> bool {
+        let mut actions = self.scenario.workload.actions.iter();
+        self.run.stage.lacks_notes(&self.scenario).is_none()
+            && actions.any(|action| action.name == request.action && action.is_traceable())
+    }
+
+    fn warmth_is_kept(&self, story: &Story<'_>, lost: &[IntentId]) -> Option<Check> {
+        let most = self.scenario.expect.lost_warmth?;
         let mut violations = Violations::new(
-            "A5_accepted_has_one_outcome",
-            "each 202 ends in exactly one record, which never changes: none is lost",
+            "warmth is kept",
+            "no more rounds commit against a late or lost veto than the scenario allows",
         );
-        let mut kept: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
-        for record in &self.records {
-            kept.entry(&record.activation_id).or_default().push(record);
+
+        if let Some(first) = lost.first().filter(|_| lost.len() as u64 > most) {
+            violations.counterexample = story.of_round(first);
+            violations.add(format!("lost warmth: {} rounds committed although a peer had sent a veto", lost.len()));
         }
-        let told = |r: &&Request| r.outcome == Outcome::Accepted && !self.run.silent.contains(&r.node);
-        let accepted: Vec<&Request> = self.requests.iter().filter(told).collect();
-        let is_replicated = self.scenario.agent_config().is_ok_and(|config| config.journal.copies > 1);
-        for request in &accepted {
-            let id = request.activation_id.as_deref().unwrap_or_default();
-            let copies = kept.get(id).map(Vec::as_slice).unwrap_or_default();
-            let Some(one) = copies.first() else {
-                violations.add(format!("{id}, accepted by {}, has no record", request.node));
-                continue;
-            };
-            if let Some(stray) = copies.iter().find(|copy| !is_replicated && copy.node != request.node) {
-                violations.add(format!("{id}, accepted by {}, has a record at {}", request.node, stray.node));
-            }
-            if let Some(other) = copies.iter().copied().chain(&request.seen).find(|other| !other.is_copy_of(one)) {
-                violations.add(format!("{id} has had two records: {other:?} and {one:?}"));
-            }
-        }
-        violations.unless(
-            !accepted.is_empty(),
-            "no call was accepted with a 202",
-            format!("{} accepted", accepted.len()),
-        )
+        let vetoes = story.judgement.records.iter().filter(|(_, record)| matches!(record.what, Fact::VetoSent { .. }));
+        Some(violations.resting_on(vetoes.count(), "a veto was sent"))
     }
 
     /// A1, judged by the actions' notes.
-    fn nothing_runs_twice(&self, runs: &NotedRuns<'_>) -> Check {
+    fn nothing_runs_twice(&self, runs: &NotedRuns<'_>, story: &Story<'_>) -> Check {
         let mut violations =
             Violations::new("A1_started_at_most_once", "no call ran twice, according to the actions' notes");
         for (n, notes) in &runs.by_call {
             if notes.len() > 1 {
                 let places: Vec<String> =
                     notes.iter().map(|note| format!("{} as {}", note.container, note.activation_id)).collect();
-                violations.add(format!("call {n} ran in {}", places.join(" and in ")));
+                violations.add_of(
+                    &notes[0].activation_id,
+                    story,
+                    format!("call {n} ran in {}", places.join(" and in ")),
+                );
             }
         }
-        violations.unless(
-            self.takes_notes(),
-            "Docker containers can't write notes",
-            format!("{} runs", runs.by_call.len()),
-        )
+        self.by_notes(violations, format!("{} runs", runs.by_call.len()))
     }
 
     /// A2 and A3, judged by the actions' notes: a successful call has run, and a refused call has not.
@@ -260,7 +185,7 @@ impl Evidence {
             if request.outcome == Outcome::Answered && !request.said.is_empty() {
                 violations.add(format!("call {}: {}", request.n, request.said));
             }
-            if !self.takes_notes() {
+            if !self.is_noted(request) {
                 continue;
             }
             if must && (ran.is_none() || !runs.ended.contains(&request.n)) {
@@ -273,8 +198,7 @@ impl Evidence {
                 ));
             }
         }
-        let why_not = "Docker containers can't write notes; each response matched its call";
-        violations.unless(self.takes_notes(), why_not, format!("{} calls", self.requests.len()))
+        self.by_notes(violations, format!("{} calls", self.requests.len()))
     }
 
     /// L0, judged by the containers' own counts.
@@ -303,7 +227,7 @@ impl Evidence {
             violations.add(format!("call {} exceeded the slots of its container: {}", request.n, request.said));
         }
         let seen = format!("{} runs in {} containers", runs.by_call.len(), inside.len());
-        violations.unless(self.takes_notes(), "Docker containers can't write notes", seen)
+        self.by_notes(violations, seen)
     }
 
     /// A4: only a killed node may leave a call unanswered.
@@ -331,43 +255,6 @@ impl Evidence {
         violations.check(format!("{} calls", self.requests.len()))
     }
 
-    /// P3 and P4, if the scenario limits the rate. Calls at a node that was killed are forgotten with it.
-    fn rate_is_held(&self) -> Option<[Check; 2]> {
-        let most = *self.scenario.workload.limits.get(Limit::InvocationsPerMinute.name())?;
-        let mut passed = Violations::new("P3_calls_within_limits", "no minute has more than 105 % of the rate's limit");
-        let mut early = Violations::new("P4_no_throttle_below_limit", "no call is throttled below 90 % of that limit");
-        let was_killed = |r: &Request| {
-            self.faults.iter().any(|f| f.kind == Kind::Kill && f.nodes.contains(&r.node) && r.from_ms <= f.to_ms)
-        };
-        let is_throttled = |r: &&Request| r.said.starts_with("Too many requests in the last minute");
-        let served = |r: &&Request| matches!(r.outcome, Outcome::Answered | Outcome::Accepted) && !was_killed(r);
-        let served: Vec<_> = self.requests.iter().filter(served).collect();
-        let minute_from = |at: usize| {
-            let end_ms = served[at].from_ms + 60_000;
-            served[at..].iter().take_while(|r| r.from_ms < end_ms).filter(|r| r.to_ms < end_ms).count() as u64
-        };
-        let busiest = (0..served.len()).map(minute_from).max().unwrap_or(0);
-        let is_whole = !self
-            .faults
-            .iter()
-            .any(|fault| matches!(fault.kind, Kind::Partition | Kind::Stop | Kind::Loss | Kind::Delay));
-        if is_whole && busiest > most.saturating_add(most / 20) {
-            passed.add(format!("{busiest} calls in one minute; the limit is {most}"));
-        }
-        for request in self.requests.iter().filter(is_throttled) {
-            let before = |ms: u64| self.requests.partition_point(|other| other.from_ms <= ms);
-            let offered = (before(request.to_ms) - before(request.from_ms.saturating_sub(60_000 + SLACK_MS))) as u64;
-            if is_whole && offered < most - most / 10 {
-                early.add(format!("call {} was throttled after {offered} in its minute", request.n));
-            }
-        }
-        let (why_not, seen) = (
-            "a fault may have kept nodes from the namespace's home",
-            format!("at most {busiest} of {most} calls a minute"),
-        );
-        Some([passed, early].map(|violations| violations.unless(is_whole, why_not, seen.clone())))
-    }
-
     /// Skipped calls mean that the mesh had less load than the scenario asked for.
     fn calls_came_when_due(&self) -> Check {
         let name = "calls came when due";
@@ -380,20 +267,33 @@ impl Evidence {
     /// Whether the call's node was killed while the call was open.
     fn was_killed(&self, request: &Request) -> bool {
         self.faults.iter().any(|made: &InjectedFault| {
-            made.kind == Kind::Kill
+            made.kind.ends_agent()
                 && made.nodes.contains(&request.node)
                 && made.from_ms <= request.to_ms + SLACK_MS
                 && request.from_ms <= made.to_ms + SLACK_MS
         })
     }
 
-    fn healed(&self) -> Check {
-        let within = self.scenario.expect.healed_within;
-        let mut violations = Violations::new(
+    fn views_converge(&self) -> Check {
+        let violations = Violations::new(
             "G3_views_converge",
-            "after the last fault, every node soon knows every other and serves every action",
+            "after the last fault, every node is soon ready and knows every other",
         );
-        let took = self.run.healed_ms.map(|at| at.saturating_sub(self.run.faults_ended_ms));
+        self.in_time(violations, self.run.converged_ms.or(self.run.healed_ms))
+    }
+
+    fn actions_are_served(&self) -> Check {
+        let violations =
+            Violations::new("no action starves", "after the last fault, every node soon serves every action");
+        if self.views_converge().is_violated() {
+            return violations.unless(false, "the views did not converge in time", String::new());
+        }
+        self.in_time(violations, self.run.healed_ms)
+    }
+
+    fn in_time(&self, mut violations: Violations, reached_ms: Option<u64>) -> Check {
+        let within = self.scenario.expect.healed_within;
+        let took = reached_ms.map(|at| at.saturating_sub(self.run.faults_ended_ms));
         match took {
             None => violations.add(format!("the mesh never healed: {}", self.run.not_healed.join("; "))),
             Some(took) if took > within.as_ms() => {
@@ -416,10 +316,29 @@ impl Evidence {
         violations.check(format!("idle {} ms after the last call", took.unwrap_or_default()))
     }
 
-    fn nothing_left_behind(&self) -> Check {
-        let mut violations = Violations::new("O1_no_orphan", "no process and no container outlives the mesh");
+    fn nothing_left_behind(&self, story: &Story<'_>) -> Check {
+        let mut violations = Violations::new(
+            "O1_no_orphan",
+            "no process and no container outlives the mesh, or is forgotten at a restart",
+        );
+        let mut found = BTreeSet::<&ContainerId>::new();
+        for (_, record) in &story.judgement.records {
+            match &record.what {
+                Fact::Began(_) => found.retain(|container| container.owner != record.node),
+                Fact::Found { container } => _ = found.insert(container),
+                Fact::Settled { container } => _ = found.remove(container),
+                _ => {}
+            }
+        }
+        found
+            .iter()
+            .for_each(|container| violations.add(format!("{container} was found, and neither adopted nor removed")));
         self.run.left_behind.iter().for_each(|left| violations.add(left.clone()));
-        violations.check("nothing was left".to_owned())
+        violations.unless(
+            self.run.stage == Stage::OwnAgents,
+            "the run does not stop these nodes",
+            "nothing was left".to_owned(),
+        )
     }
 
     fn agents_stay(&self) -> Check {
@@ -429,7 +348,7 @@ impl Evidence {
         violations.check(format!("{} agents", self.run.nodes.len()))
     }
 
-    fn faults_were_made(&self) -> Check {
+    fn faults_were_made(&self, story: &Story<'_>) -> Check {
         let mut violations =
             Violations::new("faults were made", "each fault of the scenario was injected and reverted");
         for made in &self.faults {
@@ -437,21 +356,36 @@ impl Evidence {
                 violations.add(format!("{}: {why}", made.says));
             }
         }
-        let planned = self.scenario.faults.iter().filter(|f| !self.run.left_out.contains_key(&f.kind)).count();
+        let planned = self.scenario.faults.len();
         if self.faults.len() != planned {
             violations.add(format!("{planned} faults were planned, {} were injected", self.faults.len()));
         }
-        violations.check(format!("{} faults", self.faults.len()))
+        let hits = story
+            .judgement
+            .records
+            .iter()
+            .filter(|(_, record)| matches!(record.what, Fact::Injected { peer: Some(_), .. }));
+        let hits: BTreeSet<_> = hits.map(|(us, _)| self.ms_at(*us) as u64).collect();
+        let is_idle = |f: &&InjectedFault| {
+            f.nodes.is_empty()
+                || f.kind == Kind::Message && hits.range(f.from_ms..).next().is_none_or(|at| *at > f.to_ms)
+        };
+        violations.check(format!(
+            "{} faults, of which {} hit nothing",
+            self.faults.len(),
+            self.faults.iter().filter(is_idle).count()
+        ))
     }
 
     /// A requested fault that this host can't inject must not count as passed.
     fn left_out(&self) -> impl Iterator<Item = Check> {
         self.run.left_out.iter().map(|(kind, why)| Check {
             name: format!("fault {}", kind.name()),
-            by: By::Run,
-            says: "the mesh tolerates this fault".to_owned(),
-            verdict: Verdict::NotJudged,
-            seen: format!("left out: {why}"),
+            ..Violations::new("", "the mesh tolerates this fault").unless(
+                false,
+                &format!("left out: {why}"),
+                String::new(),
+            )
         })
     }
 
@@ -459,7 +393,7 @@ impl Evidence {
         let expect = &self.scenario.expect;
         let mut violations = Violations::new("expectations", "calls succeed as the scenario expects");
         let succeeded = self.successes();
-        let made = self.requests.len() as u64;
+        let made = self.calls().count() as u64;
         if succeeded < expect.successes {
             violations.add(format!("{succeeded} of {made} calls succeeded, the scenario expects {}", expect.successes));
         }
@@ -471,11 +405,21 @@ impl Evidence {
         violations.check(format!("{succeeded} of {made} calls succeeded"))
     }
 
+    /// The workload's calls.
+    pub(crate) fn calls(&self) -> impl Iterator<Item = &Request> {
+        self.requests.iter().filter(|request| !request.is_probe && !request.action.starts_with(BALLAST))
+    }
+
     /// Counts the calls whose response or record is a success.
-    pub(super) fn successes(&self) -> u64 {
-        let successful: BTreeSet<&str> =
-            self.records.iter().filter(|r| r.status == 0).map(|r| r.activation_id.as_str()).collect();
-        let succeeded = self.requests.iter().filter(|r| match r.outcome {
+    pub fn successes(&self) -> u64 {
+        let successful: BTreeSet<&str> = self
+            .records
+            .iter()
+            .chain(self.calls().flat_map(|r| &r.seen))
+            .filter(|r| r.status == 0)
+            .map(|r| r.activation_id.as_str())
+            .collect();
+        let succeeded = self.calls().filter(|r| match r.outcome {
             Outcome::Answered => true,
             Outcome::Accepted => r.activation_id.as_deref().is_some_and(|id| successful.contains(id)),
             _ => false,

@@ -8,114 +8,182 @@
 //! | `notes.jsonl` | what the actions wrote down when they began and ended |
 //! | `history/n1.history` … | each node's own event history |
 //! | `logs/n1.log` … | each agent's log |
-//! | `checks.json`, `timeline.html` | the verdicts and the time line |
+//!
+//! [`crate::report`] adds what follows from these.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use embermesh_node::config::EngineKind;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::scenario::{Kind, Scenario};
+use crate::fault::Kind;
+use crate::load::Call;
+use crate::scenario::{Action, Scenario};
 
-pub(super) const VERSION: u32 = 1;
+pub const VERSION: u32 = 1;
 const RUN: &str = "run.json";
-const SCENARIO: &str = "scenario.toml";
+pub const SCENARIO: &str = "scenario.toml";
 const FAULTS: &str = "faults.jsonl";
 const REQUESTS: &str = "requests.jsonl";
 const RECORDS: &str = "records.jsonl";
-pub(super) const NOTES: &str = "notes.jsonl";
-pub(super) const HISTORIES: &str = "history";
-pub(super) const LOGS: &str = "logs";
-const CHECKS: &str = "checks.json";
-const TIMELINE: &str = "timeline.html";
+pub const NOTES: &str = "notes.jsonl";
+pub const HISTORIES: &str = "history";
+pub const LOGS: &str = "logs";
 
 /// The contents of `run.json`. Times are milliseconds since the traffic began.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Run {
+pub struct Run {
     /// The version of this folder's format.
-    pub(super) embermesh_chaos: u32,
-    pub(super) began_unix_ms: u64,
-    pub(super) nodes: Vec<String>,
+    pub embermesh_chaos: u32,
+    #[serde(default)]
+    pub stage: Stage,
+    pub began_unix_ms: u64,
+    pub nodes: Vec<String>,
     /// The command that repeats the run, if the scenario alone does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) again: Option<String>,
+    pub again: Option<String>,
     /// The requested fault kinds that were left out, each with its reason.
-    pub(super) left_out: BTreeMap<Kind, String>,
+    pub left_out: BTreeMap<Kind, String>,
     /// When the last fault had ended.
-    pub(super) faults_ended_ms: u64,
+    pub faults_ended_ms: u64,
+    /// When every node was ready and knew every other.
+    #[serde(default)]
+    pub converged_ms: Option<u64>,
     /// When every node served every action again and knew every other.
-    pub(super) healed_ms: Option<u64>,
+    pub healed_ms: Option<u64>,
     /// The remaining problems, if the mesh did not heal.
-    pub(super) not_healed: Vec<String>,
-    pub(super) calls_ended_ms: u64,
+    pub not_healed: Vec<String>,
+    pub calls_ended_ms: u64,
     /// Calls that were still open long after the traffic stopped.
     #[serde(default, rename = "unended")]
-    pub(super) open_calls: u64,
+    pub open_calls: u64,
     /// Calls that were skipped because too many others were open.
     #[serde(rename = "held_back")]
-    pub(super) skipped_calls: u64,
+    pub skipped_calls: u64,
     /// Leases, runs and waiting calls that were there long after the last call.
-    pub(super) not_at_rest: Vec<String>,
+    pub not_at_rest: Vec<String>,
     /// When the mesh became idle.
-    pub(super) at_rest_ms: Option<u64>,
+    pub at_rest_ms: Option<u64>,
     /// Agents that exited unexpectedly, did not respond, or did not shut down on request.
     #[serde(rename = "agents_astray")]
-    pub(super) agent_failures: Vec<String>,
+    pub agent_failures: Vec<String>,
     /// Nodes that did not return their records.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) silent: Vec<String>,
+    pub silent: Vec<String>,
     /// Processes and containers that outlived the mesh.
-    pub(super) left_behind: Vec<String>,
+    pub left_behind: Vec<String>,
     /// Lines of logs in which an agent panicked.
-    pub(super) panics: Vec<String>,
+    pub panics: Vec<String>,
     /// The size of each other file, in bytes.
-    pub(super) files: BTreeMap<String, u64>,
+    pub files: BTreeMap<String, u64>,
+}
+
+/// What a scenario runs on.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    #[default]
+    OwnAgents,
+    RunningMesh,
+    Simulator,
+}
+
+impl Stage {
+    /// Why the actions can't write notes of their runs.
+    pub fn lacks_notes(self, scenario: &Scenario) -> Option<&'static str> {
+        match self {
+            Self::RunningMesh => Some("containers on other hosts can't write notes"),
+            Self::OwnAgents if scenario.mesh.engine == EngineKind::Docker => {
+                Some("Docker containers can't write notes")
+            }
+            Self::OwnAgents if scenario.mesh.secured => Some("confined containers can't write notes"),
+            _ if !scenario.workload.actions.iter().any(Action::is_traceable) => {
+                Some("none of the actions writes notes")
+            }
+            _ => None,
+        }
+    }
 }
 
 /// One line of `faults.jsonl`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct InjectedFault {
-    pub(super) kind: Kind,
-    pub(super) nodes: Vec<String>,
-    pub(super) says: String,
-    pub(super) from_ms: u64,
+pub struct InjectedFault {
+    pub kind: Kind,
+    pub nodes: Vec<String>,
+    pub says: String,
+    pub from_ms: u64,
     /// A kill lasts until the restarted agent answers.
-    pub(super) to_ms: u64,
+    pub to_ms: u64,
     /// Why the fault could not be injected or reverted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) failed: Option<String>,
+    pub failed: Option<String>,
 }
 
 /// One call.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Request {
+pub struct Request {
     /// The call's number, which the action writes into its notes.
-    pub(super) n: u64,
-    pub(super) node: String,
-    pub(super) action: String,
-    pub(super) blocking: bool,
-    pub(super) from_ms: u64,
-    pub(super) to_ms: u64,
-    pub(super) outcome: Outcome,
+    pub n: u64,
+    pub node: String,
+    pub action: String,
+    pub blocking: bool,
+    /// The run time that it asked for.
+    #[serde(default)]
+    pub ms: u64,
+    #[serde(default)]
+    pub is_probe: bool,
+    pub from_ms: u64,
+    pub to_ms: u64,
+    pub outcome: Outcome,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) activation_id: Option<String>,
+    pub activation_id: Option<String>,
     /// The error message. For a success, the mismatch between the call and its result, if any.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(super) said: String,
+    pub said: String,
     /// For a 202, the record as the caller first saw it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) seen: Option<Record>,
+    pub seen: Option<Record>,
+}
+
+impl Request {
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.said.starts_with("Too many requests in the last minute")
+    }
+
+    /// Whether the node has done all that it may for the call.
+    pub fn is_served(&self) -> bool {
+        self.outcome == Outcome::Answered || self.is_throttled()
+    }
+
+    /// A call that has no answer yet.
+    pub fn new(n: u64, call: Call, node: &str, action: &str, from_ms: u64) -> Self {
+        Self {
+            n,
+            node: node.to_owned(),
+            action: action.to_owned(),
+            blocking: call.blocking,
+            ms: call.ms,
+            is_probe: call.is_probe,
+            from_ms,
+            to_ms: from_ms,
+            outcome: Outcome::Silent,
+            activation_id: None,
+            said: String::new(),
+            seen: None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Outcome {
+pub enum Outcome {
     /// 200, with the result.
     Answered,
     /// 202.
@@ -126,7 +194,7 @@ pub(super) enum Outcome {
     Failed,
     /// The record says that the activation may or may not have run.
     Indeterminate,
-    /// The blocking wait ended, and the node could not journal the activation.
+    /// The node could not journal the activation, or confirm its copy. It may still run.
     Unpromised,
     /// The connection failed, so the request was never sent.
     Unreached,
@@ -141,45 +209,46 @@ pub(super) enum Outcome {
 /// An activation record of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Record {
-    pub(super) node: String,
-    pub(super) activation_id: String,
+pub struct Record {
+    pub node: String,
+    pub activation_id: String,
     /// OpenWhisk's status code: 0 is a success, 1 and 2 are action errors, 3 is an internal error.
-    pub(super) status: u8,
-    pub(super) indeterminate: bool,
-    pub(super) start_ms: u64,
-    pub(super) end_ms: u64,
+    pub status: u8,
+    pub indeterminate: bool,
+    pub start_ms: u64,
+    pub end_ms: u64,
 }
 
 impl Record {
-    pub(super) fn is_copy_of(&self, other: &Self) -> bool {
+    pub fn is_copy_of(&self, other: &Self) -> bool {
         *other == Self { node: other.node.clone(), ..self.clone() }
     }
 }
 
 /// The line that an action writes when a run begins or ends.
-#[derive(Debug, Clone, Deserialize)]
-pub(super) struct Note {
-    pub(super) n: u64,
-    pub(super) event: String,
-    pub(super) activation_id: String,
-    pub(super) container: String,
-    pub(super) running: u64,
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Note {
+    pub n: u64,
+    pub event: String,
+    pub activation_id: String,
+    pub container: String,
+    pub running: u64,
 }
 
 /// Everything but the histories.
-pub(super) struct Evidence {
-    pub(super) run: Run,
-    pub(super) scenario: Scenario,
-    pub(super) faults: Vec<InjectedFault>,
-    pub(super) requests: Vec<Request>,
-    pub(super) records: Vec<Record>,
-    pub(super) notes: Vec<Note>,
+#[derive(Debug)]
+pub struct Evidence {
+    pub run: Run,
+    pub scenario: Scenario,
+    pub faults: Vec<InjectedFault>,
+    pub requests: Vec<Request>,
+    pub records: Vec<Record>,
+    pub notes: Vec<Note>,
 }
 
 /// Why a folder can't be written or judged.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ReportError {
+pub enum ReportError {
     #[error("{path} can't be written: {source}")]
     Write { path: PathBuf, source: io::Error },
     #[error("{path} can't be read: {source}")]
@@ -196,7 +265,7 @@ pub(crate) enum ReportError {
 
 impl Evidence {
     /// Writes everything into a folder that has the histories, notes and logs already.
-    pub(super) fn write(&mut self, folder: &Path) -> Result<(), ReportError> {
+    pub fn write(&mut self, folder: &Path) -> Result<(), ReportError> {
         let scenario = self.scenario.to_toml().map_err(|e| malformed(&folder.join(SCENARIO), e))?;
         write(&folder.join(SCENARIO), scenario.as_bytes())?;
         write_lines(&folder.join(FAULTS), &self.faults)?;
@@ -207,7 +276,7 @@ impl Evidence {
         write_json(&folder.join(RUN), &self.run)
     }
 
-    pub(super) fn read(folder: &Path) -> Result<Self, ReportError> {
+    pub fn read(folder: &Path) -> Result<Self, ReportError> {
         let path = folder.join(RUN);
         if !path.is_file() {
             return Err(ReportError::NoReport { path: folder.to_owned() });
@@ -237,14 +306,14 @@ impl Evidence {
         })
     }
 
-    pub(super) fn histories(&self, folder: &Path) -> Vec<PathBuf> {
+    /// The run's time at a Unix time.
+    pub(crate) fn ms_at(&self, unix_us: u64) -> f64 {
+        (unix_us as f64 - self.run.began_unix_ms as f64 * 1000.0) / 1000.0
+    }
+
+    pub fn histories(&self, folder: &Path) -> Vec<PathBuf> {
         self.run.nodes.iter().map(|id| folder.join(HISTORIES).join(format!("{id}.history"))).collect()
     }
-}
-
-pub(super) fn write_judgement(folder: &Path, checks: &impl Serialize, timeline: &str) -> Result<(), ReportError> {
-    write_json(&folder.join(CHECKS), checks)?;
-    write(&folder.join(TIMELINE), timeline.as_bytes())
 }
 
 /// The sizes of all files so far.
@@ -256,7 +325,7 @@ fn sizes(folder: &Path) -> Result<BTreeMap<String, u64>, ReportError> {
         for entry in fs::read_dir(&path).map_err(failed)? {
             let entry = entry.map_err(failed)?;
             let metadata = entry.metadata().map_err(failed)?;
-            if metadata.is_file() {
+            if metadata.is_file() && entry.file_name() != RUN {
                 let name = Path::new(below).join(entry.file_name());
                 sizes.insert(name.to_string_lossy().into_owned(), metadata.len());
             }
@@ -265,19 +334,25 @@ fn sizes(folder: &Path) -> Result<BTreeMap<String, u64>, ReportError> {
     Ok(sizes)
 }
 
-fn write_json(path: &Path, value: &impl Serialize) -> Result<(), ReportError> {
+pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), ReportError> {
     let mut text = serde_json::to_vec_pretty(value).map_err(|e| malformed(path, e))?;
     text.push(b'\n');
     write(path, &text)
 }
 
-fn write_lines<T: Serialize>(path: &Path, lines: &[T]) -> Result<(), ReportError> {
+pub fn write_lines<T: Serialize>(path: &Path, lines: &[T]) -> Result<(), ReportError> {
     let mut text = Vec::new();
     for line in lines {
         serde_json::to_writer(&mut text, line).map_err(|e| malformed(path, e))?;
         text.push(b'\n');
     }
     write(path, &text)
+}
+
+pub(crate) fn write_csv<T: Serialize>(path: &Path, rows: impl IntoIterator<Item = T>) -> Result<(), ReportError> {
+    let mut table = csv::Writer::from_writer(Vec::new());
+    rows.into_iter().try_for_each(|row| table.serialize(row)).map_err(|e| malformed(path, e))?;
+    write(path, &table.into_inner().map_err(|e| malformed(path, e))?)
 }
 
 fn read_lines<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>, ReportError> {
@@ -288,7 +363,7 @@ fn read_lines<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>, ReportError> {
         .collect()
 }
 
-fn write(path: &Path, bytes: &[u8]) -> Result<(), ReportError> {
+pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<(), ReportError> {
     fs::write(path, bytes).map_err(|source| ReportError::Write { path: path.to_owned(), source })
 }
 

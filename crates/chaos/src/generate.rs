@@ -4,10 +4,17 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use embermesh_node::config::EngineKind;
-use embermesh_node::operate::faults::Rng;
+use embermesh_host::rng::Rng;
+use embermesh_node::config::{ByteSize, EngineKind};
+use embermesh_types::fault_api::{Message, Moment};
 
-use super::scenario::{Expect, Fault, How, Kind, MeshPlan, Scenario, Span, Way, Workload};
+use crate::fault::{Fault, How, Kind, Way};
+use crate::scenario::{Scenario, Span};
+use crate::validate::RELEARNS_WITHIN;
+
+/// The kinds of a run that names none. A longer list would change what each seed means.
+pub const DEFAULT_KINDS: [Kind; 8] =
+    [Kind::Kill, Kind::Stop, Kind::Partition, Kind::Delay, Kind::Loss, Kind::Engine, Kind::Clock, Kind::Disk];
 
 const TIMING: FaultTiming = FaultTiming { warm_up_ms: 3_000, gap_ms: [1_500, 5_000], postpones: false };
 /// The time after the last fault.
@@ -33,38 +40,39 @@ pub struct FaultTiming {
     pub postpones: bool,
 }
 
-pub(crate) struct Options {
-    pub(crate) nodes: u32,
-    pub(crate) duration: Span,
-    pub(crate) kinds: Vec<Kind>,
-    pub(crate) seed: u64,
-    pub(crate) engine: EngineKind,
-}
-
-impl Options {
-    pub(crate) fn without_faults(&self) -> Scenario {
-        Scenario {
-            duration: self.duration,
-            seed: self.seed,
-            mesh: MeshPlan { nodes: self.nodes, engine: self.engine, ..MeshPlan::default() },
-            workload: Workload::default(),
-            expect: Expect::default(),
-            faults: Vec::new(),
-        }
-    }
+#[derive(Clone, Copy)]
+enum Sort {
+    Plain,
+    AtMoment,
+    Everywhere,
 }
 
 /// A fresh seed that is short enough to type.
-pub(super) fn random_seed() -> u64 {
+pub fn random_seed() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::from(since.subsec_nanos() ^ std::process::id()) % 1_000_000
 }
 
-/// The same options give the same scenario.
-pub(crate) fn scenario(options: &Options) -> Scenario {
-    let calm = options.without_faults();
-    let (_, faults) = schedule(&calm, &options.kinds, &TIMING, |rng, kind, at, earlier| {
-        Some(random_fault(rng, kind, at, &calm)).filter(|new| fits(earlier, new, options.nodes as usize))
+/// Adds faults of these kinds. With `all_sorts`, some of them come at a moment, and some kill every node.
+pub fn scenario(calm: Scenario, kinds: &[Kind], all_sorts: bool) -> Scenario {
+    let further = [
+        (Kind::Kill, Sort::AtMoment),
+        (Kind::Stop, Sort::AtMoment),
+        (Kind::Partition, Sort::AtMoment),
+        (Kind::Kill, Sort::Everywhere),
+        (Kind::Message, Sort::Everywhere),
+    ];
+    let further = further.into_iter().filter(|(kind, _)| all_sorts && kinds.contains(kind));
+    let sorts: Vec<_> = kinds.iter().map(|kind| (*kind, Sort::Plain)).chain(further).collect();
+    let timing = FaultTiming { postpones: all_sorts, ..TIMING };
+    let (_, faults) = schedule(&calm, &sorts, &timing, |rng, (kind, sort), at, earlier| {
+        let plain = random_fault(rng, kind, at, &calm);
+        let fault = match sort {
+            Sort::Plain => plain,
+            Sort::AtMoment => Fault { on: rng.pick(&Moment::ALL).copied(), from: Vec::new(), way: None, ..plain },
+            Sort::Everywhere => Fault { nodes: calm.node_ids(), ..plain },
+        };
+        fits(earlier, &fault, calm.mesh.nodes as usize).then_some(fault)
     });
     Scenario { faults, ..calm }
 }
@@ -102,12 +110,14 @@ pub fn schedule<K: Copy>(
 /// gets no fault that it must apply itself.
 fn fits(faults: &[Fault], new: &Fault, nodes: usize) -> bool {
     let conflicts = |f: &Fault| f.excludes(new) && f.overlaps(new) && f.nodes.iter().any(|n| new.nodes.contains(n));
-    if faults.iter().any(conflicts) {
+    let is_relearning = |f: &Fault| f.kind == Kind::Wipe && new.at.0 < f.ends().0 + RELEARNS_WITHIN.0;
+    if faults.iter().any(conflicts) || new.kind == Kind::Wipe && faults.iter().any(is_relearning) {
         return false;
     }
-    if !new.is_exclusive() {
-        let away = |f: &&Fault| f.makes_unavailable() && new.at.as_ms() < f.ends().as_ms() + RECOVERY_MS;
-        return !faults.iter().filter(away).any(|f| f.nodes.iter().any(|node| new.involves(node)));
+    let away = |f: &&Fault| f.makes_unavailable() && new.at.as_ms() < f.ends().as_ms() + RECOVERY_MS;
+    let is_applied_by_agent = !new.is_exclusive() || new.on.is_some();
+    if is_applied_by_agent && faults.iter().filter(away).any(|f| f.nodes.iter().any(|node| new.involves(node))) {
+        return false;
     }
     let away = faults.iter().filter(|f| f.makes_unavailable() && f.overlaps(new)).count();
     !new.makes_unavailable() || away < nodes.div_ceil(2).max(2) - 1
@@ -147,9 +157,25 @@ pub fn random_fault(rng: &mut Rng, kind: Kind, at: u64, scenario: &Scenario) -> 
                 fault.nodes = ids;
             }
         }
-        Kind::Kill | Kind::Stop | Kind::Partition | Kind::Disk => {}
+        Kind::Message => return on_messages(rng, fault),
+        Kind::Memory => fault.memory = Some(ByteSize::mib(128 * rng.between(4, 8))),
+        Kind::Update => fault.action = rng.pick(&scenario.workload.actions).map(|action| action.name.clone()),
+        Kind::Kill | Kind::Stop | Kind::Partition | Kind::Disk | Kind::Wipe | Kind::Intent => {}
     }
     fault
+}
+
+/// Draws what a `message` fault does.
+pub fn on_messages(rng: &mut Rng, fault: Fault) -> Fault {
+    let (how, share) = (rng.pick(Kind::Message.variants()).copied(), Some(rng.between(20, 100) as f64 / 100.0));
+    let fault =
+        Fault { how, share, messages: Message::ALL.into_iter().filter(|_| rng.fraction() < 0.6).collect(), ..fault };
+    match how {
+        Some(How::Throttle) => Fault { bandwidth: format!("{}KiB", rng.between(1, 4)).parse().ok(), ..fault },
+        _ => {
+            Fault { delay: Some(Span::ms(rng.between(1, 500))), jitter: Some(Span::ms(rng.between(0, 1_000))), ..fault }
+        }
+    }
 }
 
 #[cfg(test)]
@@ -159,20 +185,38 @@ mod tests {
 
     use super::*;
 
-    fn options(seed: u64) -> Options {
-        let kinds = Kind::value_variants().to_vec();
-        Options { nodes: 5, duration: Span::ms(120_000), kinds, seed, engine: EngineKind::Process }
+    fn drawn(seed: u64) -> Scenario {
+        scenario(Scenario::calm(Span::ms(120_000), seed), &DEFAULT_KINDS, false)
+    }
+
+    #[test]
+    fn with_all_sorts_every_seed_is_possible_has_every_kind_and_is_read_as_it_was_written() {
+        for seed in 0..100 {
+            let all = scenario(Scenario::calm(Span::ms(120_000), seed), Kind::value_variants(), true);
+            assert_eq!(all.problems(), [""; 0], "seed {seed}");
+            assert!(
+                Kind::value_variants().iter().all(|kind| all.faults.iter().any(|f| f.kind == *kind)),
+                "seed {seed}"
+            );
+            assert!(
+                all.faults.iter().any(|f| f.on.is_some())
+                    && all.faults.iter().any(|f| f.kind == Kind::Kill && f.nodes.len() == 5)
+            );
+            assert_eq!(Scenario::parse(&all.to_toml().unwrap()).unwrap(), all);
+        }
     }
 
     #[test]
     fn the_same_seed_makes_the_same_faults_and_another_seed_other_faults() {
-        assert_eq!(scenario(&options(7)), scenario(&options(7)));
-        assert_ne!(scenario(&options(7)).faults, scenario(&options(8)).faults);
+        assert_eq!(drawn(7), drawn(7));
+        assert_ne!(drawn(7).faults, drawn(8).faults);
     }
 
     #[test]
     fn a_seed_makes_the_same_faults_in_every_release() {
-        let faults = scenario(&Options { nodes: 3, duration: Span::ms(20_000), ..options(7) }).faults;
+        let faults =
+            scenario(Scenario::calm(Span::ms(20_000), 7).with("mesh.nodes", "3").unwrap(), &DEFAULT_KINDS, false)
+                .faults;
         let summary = |f: &Fault| format!("{} {} at {} for {}", f.kind.name(), f.nodes.join(","), f.at, f.lasts);
         assert_eq!(
             faults.iter().map(summary).collect::<Vec<_>>(),
@@ -190,9 +234,9 @@ mod tests {
     #[test]
     fn every_seed_makes_a_scenario_that_is_possible_and_has_every_kind() {
         for seed in 0..200 {
-            let scenario = scenario(&options(seed));
+            let scenario = drawn(seed);
             assert_eq!(scenario.problems(), Vec::<String>::new(), "seed {seed}");
-            for kind in Kind::value_variants() {
+            for kind in &DEFAULT_KINDS {
                 assert!(scenario.faults.iter().any(|f| f.kind == *kind), "seed {seed} has no {}", kind.name());
             }
             assert!(scenario.faults.len() >= 25, "seed {seed} has {}", scenario.faults.len());
@@ -202,7 +246,7 @@ mod tests {
     #[test]
     fn no_seed_plans_a_fault_that_an_agent_is_to_make_while_it_is_away() {
         for seed in 0..200 {
-            let faults = scenario(&options(seed)).faults;
+            let faults = drawn(seed).faults;
             let away = |node: &String, at: Span| {
                 let away = faults.iter().filter(|f| f.makes_unavailable() && f.nodes.contains(node));
                 away.into_iter().any(|f| f.at <= at && at < f.ends())
@@ -216,22 +260,19 @@ mod tests {
 
     #[test]
     fn with_docker_seeds_also_kill_and_pause_containers_and_with_processes_none_does() {
-        let of =
-            |engine| -> Vec<Scenario> { (0..20).map(|seed| scenario(&Options { engine, ..options(seed) })).collect() };
+        let of = |engine| -> Vec<Scenario> {
+            (0..20)
+                .map(|seed| scenario(drawn(seed).with("mesh.engine", engine).unwrap(), &DEFAULT_KINDS, false))
+                .collect()
+        };
         let does = |scenarios: &[Scenario], how: How| {
             scenarios.iter().flat_map(|scenario| &scenario.faults).any(|fault| fault.how == Some(how))
         };
-        let (docker, process) = (of(EngineKind::Docker), of(EngineKind::Process));
+        let (docker, process) = (of("docker"), of("process"));
         for scenario in &docker {
             assert_eq!(scenario.problems(), Vec::<String>::new(), "seed {}", scenario.seed);
         }
         assert!(does(&docker, How::Stall) && does(&docker, How::Kill) && does(&docker, How::Pause));
         assert!(does(&process, How::Stall) && !does(&process, How::Kill) && !does(&process, How::Pause));
-    }
-
-    #[test]
-    fn a_scenario_is_read_as_it_was_written() {
-        let scenario = scenario(&options(3));
-        assert_eq!(Scenario::parse(&scenario.to_toml().unwrap()).unwrap(), scenario);
     }
 }

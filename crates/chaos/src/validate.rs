@@ -3,21 +3,25 @@
 use std::collections::BTreeSet;
 
 use embermesh_core::quota::Limit;
-use embermesh_node::config::{ByteSize, EngineKind};
+use embermesh_node::config::ByteSize;
 
-use super::scenario::{Action, Fault, Kind, Scenario, Span};
+use crate::fault::{Fault, How, Kind, word};
+use crate::load::BALLAST;
+use crate::scenario::{Action, MEMORY_MB, Scenario, Span};
 
 const MAX_NODES: u32 = 16;
 const LONGEST: Span = Span::ms(24 * 3600 * 1000);
 const MAX_RATE: f64 = 2_000.0;
-const LONGEST_RUN_MS: u64 = 20_000;
+pub(crate) const LONGEST_RUN_MS: u64 = 20_000;
 const LONGEST_DELAY: Span = Span::ms(60_000);
 /// A stop must stay below the callers' timeout and the lateness that the checks allow.
 const LONGEST_STOP: Span = Span::ms(30_000);
+/// The time in which a node with an empty data folder gets the actions again.
+pub(crate) const RELEARNS_WITHIN: Span = Span::ms(5_000);
 const MAX_DRIFT_PPM: u64 = 500_000;
 
 /// Checks the number of nodes and the duration.
-pub(super) fn out_of_bounds(nodes: u32, duration: Span) -> Vec<String> {
+pub fn out_of_bounds(nodes: u32, duration: Span) -> Vec<String> {
     let mut problems = Vec::new();
     if !(2..=MAX_NODES).contains(&nodes) {
         problems.push(format!("`mesh.nodes` is {nodes}: give 2 to {MAX_NODES}"));
@@ -30,7 +34,7 @@ pub(super) fn out_of_bounds(nodes: u32, duration: Span) -> Vec<String> {
 
 impl Scenario {
     /// Lists all problems of the scenario. If its size is out of bounds, lists only that.
-    pub(crate) fn problems(&self) -> Vec<String> {
+    pub fn problems(&self) -> Vec<String> {
         let mut problems = out_of_bounds(self.mesh.nodes, self.duration);
         if !problems.is_empty() {
             // The other checks would take too long on a huge scenario.
@@ -52,11 +56,21 @@ impl Scenario {
         demand(!work.actions.is_empty(), "`workload.actions` is empty: nothing would be called".to_owned());
         let names: BTreeSet<&str> = work.actions.iter().map(|a| a.name.as_str()).collect();
         demand(names.len() == work.actions.len(), "two `workload.actions` have the same name".to_owned());
+        for namespace in work.actions.iter().flat_map(|action| &action.namespace).chain([&work.namespace]) {
+            demand(
+                is_plain(namespace) && namespace != "_",
+                format!("`{namespace}` is no namespace: use letters, digits, -, _ and ."),
+            );
+        }
         let known = Limit::OF_NAMESPACES.map(Limit::name);
         for name in work.limits.keys() {
             demand(known.contains(&name.as_str()), format!("`workload.limits` has `{name}`: use {}", known.join(", ")));
         }
+        demand(self.node_ids().len() == mesh.nodes as usize, format!("`mesh.ids` must name {} nodes", mesh.nodes));
         problems.extend(work.actions.iter().filter_map(action_problem));
+        problems.extend(
+            self.unknown(work.actions.iter().flat_map(|action| action.called_at.iter().chain(&action.runs_at))),
+        );
         if let Err(why) = mesh.memory.parse::<ByteSize>() {
             problems.push(format!("`mesh.memory`: {why}"));
         }
@@ -74,25 +88,27 @@ impl Scenario {
         problems
     }
 
+    fn unknown<'a>(&self, named: impl Iterator<Item = &'a String>) -> Vec<String> {
+        let ids = self.node_ids();
+        let all = if self.mesh.ids.is_empty() { format!("n1 to n{}", ids.len()) } else { ids.join(", ") };
+        named.filter(|id| !ids.contains(id)).map(|id| format!("there is no node `{id}`: the mesh has {all}")).collect()
+    }
+
     fn fault_problems(&self, fault: &Fault) -> Vec<String> {
         let mut problems = Vec::new();
         let ids = self.node_ids();
         if fault.nodes.is_empty() {
             problems.push("`nodes` is empty: name at least one".to_owned());
         }
-        for id in fault.nodes.iter().chain(&fault.from) {
-            if !ids.contains(id) {
-                problems.push(format!("there is no node `{id}`: the mesh has n1 to n{}", self.mesh.nodes));
-            }
-        }
+        problems.extend(self.unknown(fault.nodes.iter().chain(&fault.from).chain(&fault.to)));
         let nodes: BTreeSet<&String> = fault.nodes.iter().collect();
         if nodes.len() < fault.nodes.len() {
             problems.push("a node is named twice".to_owned());
         }
-        if fault.lasts.0.is_zero() {
+        if fault.lasts.as_ms() == 0 {
             problems.push("`for` is zero: give a duration".to_owned());
         }
-        if fault.kind == Kind::Stop && fault.lasts > LONGEST_STOP {
+        if matches!(fault.kind, Kind::Stop | Kind::Memory) && fault.lasts > LONGEST_STOP {
             problems.push(format!("`for` is {}: give up to {LONGEST_STOP}", fault.lasts));
         }
         if fault.at.0 + fault.lasts.0 > self.duration.0 {
@@ -106,7 +122,7 @@ impl Scenario {
             if fault.from.iter().any(|id| nodes.contains(id)) {
                 problems.push("a node is in `nodes` and in `from`: a link has two ends".to_owned());
             }
-            if fault.from.is_empty() && nodes.len() == ids.len() {
+            if fault.from.is_empty() && nodes.len() == ids.len() && fault.on.is_none() {
                 problems.push("all nodes are in `nodes`: no node is left for the other end of the links".to_owned());
             }
         }
@@ -118,22 +134,40 @@ impl Scenario {
     fn key_problems(&self, fault: &Fault) -> Vec<String> {
         let kind = fault.kind;
         let mut problems = Vec::new();
+        let has_ends = kind.is_link_fault() && fault.on.is_none();
+        let (is_message, throttles) = (kind == Kind::Message, fault.how == Some(How::Throttle));
+        let delays = kind == Kind::Delay || is_message && !throttles;
         let given = [
-            ("from", !fault.from.is_empty(), kind.is_link_fault()),
-            ("way", fault.way.is_some(), kind.is_link_fault()),
-            ("delay", fault.delay.is_some(), kind == Kind::Delay),
+            ("from", !fault.from.is_empty(), has_ends),
+            ("way", fault.way.is_some(), has_ends),
+            ("delay", fault.delay.is_some(), delays),
+            ("jitter", fault.jitter.is_some(), delays),
+            ("on", fault.on.is_some(), fault.trap().is_some()),
+            ("messages", !fault.messages.is_empty(), is_message),
+            ("to", !fault.to.is_empty(), is_message),
+            ("share", fault.share.is_some(), is_message),
+            ("bandwidth", fault.bandwidth.is_some(), throttles),
+            ("memory", fault.memory.is_some(), kind == Kind::Memory),
+            ("action", fault.action.is_some(), kind == Kind::Update),
             ("loss", fault.loss.is_some(), kind == Kind::Loss),
             ("duplicate", fault.duplicate.is_some(), kind == Kind::Loss),
             ("ppm", fault.ppm.is_some(), kind == Kind::Clock),
-            ("how", fault.how.is_some(), kind == Kind::Engine),
+            ("how", fault.how.is_some(), !kind.variants().is_empty()),
         ];
         for (key, _, _) in given.iter().filter(|(_, given, fits)| *given && !fits) {
             problems.push(format!("`{key}` does not apply to this kind"));
         }
+        if !kind.variants().is_empty() && fault.how.map_or(is_message, |how| !kind.variants().contains(&how)) {
+            problems.push(format!(
+                "give `how` as one of {}",
+                kind.variants().iter().map(word).collect::<Vec<_>>().join(", ")
+            ));
+        }
+        let longest = fault.delay.max(fault.jitter).unwrap_or_default();
+        if longest > LONGEST_DELAY || longest.as_ms() == 0 && (kind == Kind::Delay || fault.how == Some(How::Delay)) {
+            problems.push(format!("give a `delay` of up to {LONGEST_DELAY}"));
+        }
         match kind {
-            Kind::Delay if fault.delay.is_none_or(|d| d.0.is_zero() || d > LONGEST_DELAY) => {
-                problems.push(format!("give a `delay` of up to {LONGEST_DELAY}"));
-            }
             Kind::Loss => {
                 let shares = [fault.loss, fault.duplicate].map(|share| share.unwrap_or(0.0));
                 if !shares.iter().all(|share| (0.0..=1.0).contains(share)) || shares == [0.0, 0.0] {
@@ -143,11 +177,17 @@ impl Scenario {
             Kind::Clock if fault.ppm.is_none_or(|ppm| ppm == 0 || ppm.unsigned_abs() > MAX_DRIFT_PPM) => {
                 problems.push(format!("give `ppm`, parts per million from -{MAX_DRIFT_PPM} to {MAX_DRIFT_PPM}"));
             }
-            Kind::Engine if fault.is_container_fault() && self.mesh.engine != EngineKind::Docker => {
-                problems.push(
-                    "containers can be killed or paused only if `mesh.engine` is \"docker\": use `how = \"stall\"`"
-                        .to_owned(),
-                );
+            Kind::Message if fault.share.is_some_and(|share| !(0.0..=1.0).contains(&share)) => {
+                problems.push("give a `share` from 0 to 1".to_owned())
+            }
+            Kind::Message if throttles && fault.bandwidth.is_none_or(|size| size.bytes() == 0) => {
+                problems.push("give the `bandwidth` of a second, such as \"2KiB\"".to_owned())
+            }
+            Kind::Memory if fault.memory.is_none_or(|size| !(MEMORY_MB..=256 * MEMORY_MB).contains(&size.as_mb())) => {
+                problems.push("give the `memory` to hold, from \"128MiB\" to \"32GiB\"".to_owned())
+            }
+            Kind::Update if !self.workload.actions.iter().any(|action| fault.action.as_ref() == Some(&action.name)) => {
+                problems.push("give an `action` of the workload".to_owned())
             }
             _ => {}
         }
@@ -167,14 +207,12 @@ impl Scenario {
                     ));
                 }
             }
-            let down: BTreeSet<&String> = self
+            let wiped = self
                 .faults
                 .iter()
-                .filter(|f| f.makes_unavailable() && f.is_active_at(one.at))
-                .flat_map(|f| &f.nodes)
-                .collect();
-            if one.makes_unavailable() && down.len() >= self.mesh.nodes as usize {
-                problems.push(format!("at {} no node would be left", one.at));
+                .filter(|f| f.kind == Kind::Wipe && f.at <= one.at && one.at.0 < f.ends().0 + RELEARNS_WITHIN.0);
+            if wiped.flat_map(|f| &f.nodes).collect::<BTreeSet<_>>().len() >= self.mesh.nodes as usize {
+                problems.push(format!("at {} no node would be left that knows the actions", one.at));
             }
         }
         problems
@@ -182,10 +220,14 @@ impl Scenario {
 }
 
 fn action_problem(action: &Action) -> Option<String> {
-    let Action { name, concurrency, ms: [least, most], weight, instances } = action;
-    let plain = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
-    let why = if !plain {
-        "the name may contain only letters, digits, - and _".to_owned()
+    let Action { name, concurrency, ms: [least, most], weight, instances, timeout, .. } = action;
+
+    let why = if !is_plain(name) {
+        "give a `name` of letters, digits, -, _ and .".to_owned()
+    } else if name.starts_with(BALLAST) {
+        format!("the run keeps names with `{BALLAST}` for itself")
+    } else if *timeout > LONGEST_DELAY {
+        format!("`timeout` is {timeout}: give up to {LONGEST_DELAY}")
     } else if *concurrency == 0 || *concurrency > 100 {
         format!("`concurrency` is {concurrency}: give 1 to 100")
     } else if least > most || *most > LONGEST_RUN_MS {
@@ -198,4 +240,8 @@ fn action_problem(action: &Action) -> Option<String> {
         return None;
     };
     Some(format!("action `{name}`: {why}"))
+}
+
+fn is_plain(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }

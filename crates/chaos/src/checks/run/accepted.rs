@@ -1,0 +1,96 @@
+//! The verdicts on calls that were accepted with a 202.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Violations;
+use crate::checks::Check;
+use crate::counterexample::Story;
+use crate::evidence::{Evidence, InjectedFault, Outcome, Record, Request, Stage};
+use crate::fault::Kind;
+
+/// The time in which a lost second copy should be there again.
+const RESTORED_WITHIN_MS: u64 = 20_000;
+
+impl Evidence {
+    /// A5: each 202 ends in one record, which never changes. Only a replicated one may be at other nodes than the call's.
+    pub(super) fn accepted_end_once(&self, story: &Story<'_>) -> Check {
+        let mut violations = Violations::new(
+            "A5_accepted_has_one_outcome",
+            "each 202 ends in exactly one record, which never changes, as long as its data folder survives",
+        );
+        let mut kept: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
+        for record in &self.records {
+            kept.entry(&record.activation_id).or_default().push(record);
+        }
+        let told = |r: &&Request| r.outcome == Outcome::Accepted && !self.run.silent.contains(&r.node);
+        let accepted: Vec<&Request> = self.requests.iter().filter(told).collect();
+        let is_replicated = self.is_replicated();
+        for request in &accepted {
+            let id = request.activation_id.as_deref().unwrap_or_default();
+            let copies = kept.get(id).map(Vec::as_slice).unwrap_or_default();
+            let Some(one) = copies.first() else {
+                if !self.may_be_lost(request) {
+                    violations.add_of(id, story, format!("{id}, accepted by {}, has no record", request.node));
+                }
+                continue;
+            };
+            if let Some(stray) = copies.iter().find(|copy| !is_replicated && copy.node != request.node) {
+                violations.add(format!("{id}, accepted by {}, has a record at {}", request.node, stray.node));
+            }
+            if let Some(other) = copies.iter().copied().chain(&request.seen).find(|other| !other.is_copy_of(one)) {
+                violations.add_of(id, story, format!("{id} has had two records: {other:?} and {one:?}"));
+            }
+        }
+        violations.unless(
+            !accepted.is_empty(),
+            "no call was accepted with a 202",
+            format!("{} accepted, {} lost with a data folder", accepted.len(), self.lost_202s().len()),
+        )
+    }
+
+    fn is_replicated(&self) -> bool {
+        self.run.stage == Stage::RunningMesh
+            || self.scenario.agent_config().is_ok_and(|config| config.journal.copies > 1)
+    }
+
+    /// Whether a data folder was lost that may have had the call.
+    fn was_wiped(&self, request: &Request) -> bool {
+        let mut later = self.faults.iter().filter(|fault| fault.kind == Kind::Wipe && request.from_ms <= fault.to_ms);
+        later.any(|fault| fault.nodes.contains(&request.node) || self.is_replicated())
+    }
+
+    /// Two copies bear one failure at a time.
+    fn may_be_lost(&self, request: &Request) -> bool {
+        let mut wipes = self.faults.iter().filter(|fault| fault.kind == Kind::Wipe && request.from_ms <= fault.to_ms);
+        let is_one_too_many = |wipe: &InjectedFault| {
+            let is_recent = |ms: u64| wipe.from_ms <= ms + RESTORED_WITHIN_MS;
+            let near = self.faults.iter().filter(|fault| fault.from_ms <= wipe.to_ms && is_recent(fault.to_ms));
+            near.filter(|fault| fault.kind == Kind::Wipe || is_recent(request.to_ms))
+                .flat_map(|fault| &fault.nodes)
+                .count()
+                > 1
+        };
+        self.was_wiped(request) && (!self.is_replicated() || wipes.any(is_one_too_many))
+    }
+
+    /// The 202s that went with a data folder before their callers saw a record.
+    pub(crate) fn lost_202s(&self) -> Vec<&Request> {
+        let kept: BTreeSet<_> = self.records.iter().map(|record| Some(&record.activation_id)).collect();
+        let unseen =
+            self.requests.iter().filter(|request| request.outcome == Outcome::Accepted && request.seen.is_none());
+        unseen.filter(|request| !kept.contains(&request.activation_id.as_ref()) && self.was_wiped(request)).collect()
+    }
+
+    pub(super) fn accepted_are_kept(&self, story: &Story<'_>) -> Option<Check> {
+        let (most, lost) = (self.scenario.expect.lost_202s?, self.lost_202s());
+        let mut violations =
+            Violations::new("202s are kept", "no more 202s are lost with a data folder than the scenario allows");
+        if let Some(last) = lost.last().filter(|_| lost.len() as u64 > most) {
+            let id = last.activation_id.as_deref().unwrap_or_default();
+            violations.counterexample = story.of_activation(id, "has no record of the activation");
+            violations.add(format!("{} lost 202s, such as {id} at {}", lost.len(), last.node));
+        }
+        let wipes = self.faults.iter().filter(|fault| fault.kind == Kind::Wipe).flat_map(|fault| &fault.nodes).count();
+        Some(violations.resting_on(wipes, "a data folder was lost"))
+    }
+}

@@ -1,0 +1,96 @@
+//! The verdicts on a namespace's limits that histories can't give.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use embermesh_core::quota::Limit;
+use embermesh_types::annotations::NEEDS_MAJORITY;
+
+use super::{SLACK_MS, Violations};
+use crate::checks::Check;
+use crate::evidence::{Evidence, Outcome, Request};
+use crate::fault::{Fault, How, Kind};
+use crate::scenario::Span;
+
+/// With no more delay on their messages, nodes still count as reaching their home.
+const SHORT_DELAY: Span = Span::ms(100);
+
+impl Evidence {
+    /// P2, if an action asks for it. A container counts from its first run to its last.
+    pub(super) fn majority_is_needed(&self) -> Option<Check> {
+        let guarded = self
+            .scenario
+            .workload
+            .actions
+            .iter()
+            .filter(|action| action.annotations.get(NEEDS_MAJORITY) == Some(&true.into()));
+        let guarded: Vec<_> = guarded.filter_map(|action| Some((&action.name, action.instances?))).collect();
+        let mut violations = Violations::new(
+            "P2_majority_keeps_instances",
+            "an action that needs a majority stays within `instances` in a partition too",
+        );
+        for (name, most) in &guarded {
+            let calls: BTreeSet<_> = self.calls().filter(|call| call.action == **name).map(|call| call.n).collect();
+            let mut spans = BTreeMap::new();
+            for (at, note) in
+                self.notes.iter().filter(|note| note.event == "begin" && calls.contains(&note.n)).enumerate()
+            {
+                spans.entry(&note.container).or_insert(at..at).end = at + 1;
+            }
+            let at_once = spans
+                .values()
+                .map(|own| spans.values().filter(|other| other.contains(&own.start)).count() as u64)
+                .max();
+            if let Some(count) = at_once.filter(|count| count > most) {
+                violations.add(format!("{count} containers of {name} took runs at once; the limit is {most}"));
+            }
+        }
+        let partitions = self.faults.iter().filter(|fault| fault.kind == Kind::Partition).count();
+        (!guarded.is_empty()).then(|| self.by_notes(violations, format!("{partitions} partitions")))
+    }
+
+    /// P3 and P4, if the scenario limits the rate. Calls at a node that was killed are forgotten with it.
+    pub(super) fn rate_is_held(&self) -> Option<[Check; 2]> {
+        let most = *self.scenario.workload.limits.get(Limit::InvocationsPerMinute.name())?;
+        let mut passed = Violations::new("P3_calls_within_limits", "no minute has more than 105 % of the rate's limit");
+        let mut early = Violations::new("P4_no_throttle_below_limit", "no call is throttled below 90 % of that limit");
+        let was_killed = |r: &Request| {
+            self.faults.iter().any(|f| f.kind.ends_agent() && f.nodes.contains(&r.node) && r.from_ms <= f.to_ms)
+        };
+        let is_throttled = |r: &&Request| r.is_throttled();
+        let served = |r: &&Request| matches!(r.outcome, Outcome::Answered | Outcome::Accepted) && !was_killed(r);
+        let is_limited = |r: &&Request| {
+            self.scenario.workload.actions.iter().any(|a| {
+                a.name == r.action && a.namespace.as_ref().is_none_or(|own| *own == self.scenario.workload.namespace)
+            })
+        };
+        let served: Vec<_> = self.requests.iter().filter(is_limited).filter(served).collect();
+        let minute_from = |at: usize| {
+            let end_ms = served[at].from_ms + 60_000;
+            served[at..].iter().take_while(|r| r.from_ms < end_ms).filter(|r| r.to_ms < end_ms).count() as u64
+        };
+        let busiest = (0..served.len()).map(minute_from).max().unwrap_or(0);
+        let is_short_delay =
+            |fault: &Fault| fault.how == Some(How::Delay) && fault.delay.max(fault.jitter) <= Some(SHORT_DELAY);
+        let may_split = |fault: &Fault| {
+            fault.kind.is_link_fault() || matches!(fault.kind, Kind::Stop | Kind::Message) && !is_short_delay(fault)
+        };
+        let is_whole = !self.scenario.faults.iter().any(may_split);
+        if is_whole && busiest > most.saturating_add(most / 20) {
+            passed.add(format!("{busiest} calls in one minute; the limit is {most}"));
+        }
+        for request in self.requests.iter().filter(is_throttled) {
+            let before = |ms: u64| self.requests.partition_point(|other| other.from_ms <= ms);
+            let offered = (before(request.to_ms) - before(request.from_ms.saturating_sub(60_000 + SLACK_MS))) as u64;
+            if is_whole && offered < most - most / 10 {
+                early.add(format!("call {} was throttled after {offered} in its minute", request.n));
+            }
+        }
+        let (why_not, seen) = (
+            "a fault may have kept nodes from the namespace's home",
+            format!("at most {busiest} of {most} calls a minute"),
+        );
+        let throttled = self.requests.iter().filter(is_throttled).count();
+        let why_not = if is_whole { "no call reached the limit" } else { why_not };
+        Some([passed.unless(is_whole && throttled > 0, why_not, seen.clone()), early.unless(is_whole, why_not, seen)])
+    }
+}

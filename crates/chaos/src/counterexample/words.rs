@@ -1,0 +1,82 @@
+//! A history's records as sentences about their node.
+
+use embermesh_core::history::{Fact, Record};
+use embermesh_core::ids::IntentId;
+use embermesh_core::output::IntentEnd;
+use embermesh_core::{ActivationId, NodeId};
+
+use crate::fault::word;
+
+/// The peer whose message has caused the record.
+pub(super) fn sender(fact: &Fact) -> Option<&NodeId> {
+    match fact {
+        Fact::Granted { request, .. } | Fact::GrantRepeated { request, .. } => Some(&request.holder),
+        Fact::RunBegan { lease: Some(shown), .. } => Some(&shown.request.holder),
+        Fact::Released { holder, .. } | Fact::RunRefused { holder, .. } | Fact::Denied { holder, .. } => Some(holder),
+        Fact::Believes { container, slots: 1.., .. } => Some(&container.owner),
+        Fact::IntentHeard { intent } => Some(&intent.container.owner),
+        Fact::Veto { from, .. } => Some(from),
+        _ => None,
+    }
+}
+
+pub(super) fn of(record: &Record) -> String {
+    let call = |id: &ActivationId| format!("activation …{:06x}", id.0 >> 16 & 0xff_ffff);
+    let round = |intent: &IntentId| format!("round {} of container {}", intent.round, intent.container.number);
+    let count = |slots: &u32| format!("{slots} slot{}", if *slots == 1 { "" } else { "s" });
+    match &record.what {
+        Fact::Began(_) => "starts".to_owned(),
+        Fact::Invoked { activation, .. } => format!("takes {}", call(activation)),
+        Fact::Promised { activation } => format!("accepts {} with a 202", call(activation)),
+        Fact::Recorded { activation } => format!("stores the record of {}", call(activation)),
+        Fact::TakenOver { activation } => format!("learns that a backup has {}", call(activation)),
+        Fact::BodySent { attempt, .. } => format!("sends {} to an owner", call(&attempt.activation)),
+        Fact::Ended { activation, end } => format!("ends {} as {}", call(activation), word(end)),
+        Fact::Granted { request, container, fence, slots, .. } => {
+            format!("grants {} lease L{} on {} of container {container}", request.holder, fence.counter, count(slots))
+        }
+        Fact::GrantRepeated { fence, .. } => format!("repeats its grant of lease L{}", fence.counter),
+        Fact::Denied { holder, denial, .. } => format!("denies {holder} a lease: {}", word(denial)),
+        Fact::Believes { fence, slots: 0, .. } => format!("stops relying on lease L{}", fence.counter),
+        Fact::Believes { fence, until, .. } => format!(
+            "relies on lease L{} for {} ms more, by its own clock",
+            fence.counter,
+            until.since(record.at) / 1000
+        ),
+        Fact::RunBegan { container, attempt, lease, .. } => {
+            let on = lease
+                .as_ref()
+                .map(|l| format!(", {} lease L{}", if l.renewed { "which renews" } else { "on" }, l.fence.counter));
+            format!("runs {} in container {container}{}", call(&attempt.activation), on.unwrap_or_default())
+        }
+        Fact::RunJoined { attempt, .. } => {
+            format!("joins a second request to the run of {}", call(&attempt.activation))
+        }
+        Fact::RunRefused { fence, refusal, .. } => {
+            format!("refuses a run on lease L{}: {}", fence.counter, word(refusal))
+        }
+        Fact::Entered { container, run } => format!("hands run {} to container {container}", run.0),
+        Fact::RunEnded { container, run, end } => {
+            format!("ends run {} in container {container} as {}", run.0, word(end))
+        }
+        Fact::Released { fence, slots, .. } => format!("gets lease L{} back, but for {}", fence.counter, count(slots)),
+        Fact::TakenBack { fence, .. } => format!("takes a slot of lease L{} back", fence.counter),
+        Fact::Expired { fence, .. } => format!("lets lease L{} expire", fence.counter),
+        Fact::Made { container, action, .. } => format!("starts container {container} of {action}"),
+        Fact::Moved { container, to } => format!("has container {container} {to}"),
+        Fact::Gone { container } => format!("has removed container {container}"),
+        Fact::Opened { intent, kind, window_us, .. } => {
+            format!("opens {}, to {} it in {} ms", round(intent), word(kind), window_us / 1000)
+        }
+        Fact::IntentHeard { intent } => format!("hears of {}", round(intent)),
+        Fact::VetoSent { intent } => format!("vetoes {}", round(intent)),
+        Fact::Veto { from, round, counted, .. } => {
+            format!("{} {from}'s veto of round {round}", if *counted { "counts" } else { "does not count" })
+        }
+        Fact::Closed { intent, end: IntentEnd::Vetoed { .. }, .. } => format!("closes {} as vetoed", round(intent)),
+        Fact::Closed { intent, end, .. } => format!("closes {} as {}", round(intent), word(end)),
+        Fact::Injected { peer: None, effect } => effect.clone(),
+        Fact::Injected { effect, .. } => format!("is hit: {effect}"),
+        other => format!("records {other:?}"),
+    }
+}

@@ -1,0 +1,31 @@
+//! What chaos runs on real agents and in the simulator share: one description before a run, and one report after it.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | [`scenario`], [`fault`] | the description of a run |
+//! | [`validate`], [`generate`], [`examples`] | its problems; one from a seed; those that ship |
+//! | [`load`] | its calls, drawn or from a trace |
+//! | [`table`] | the part of its faults that a node applies itself |
+//! | [`evidence`] | what a run leaves in its folder |
+//! | [`checks`], [`counterexample`] | the verdicts, and the events behind a violation |
+//! | [`figures`], `lanes` | what the run measured, and each container's life |
+//! | [`report`], `timeline`, `page` | all of that as files and as a page |
+//! | [`experiment`], [`shrink`] | many runs side by side; the faults that a failure needs |
+
+pub mod checks;
+pub mod counterexample;
+pub mod evidence;
+pub mod examples;
+pub mod experiment;
+pub mod fault;
+pub mod figures;
+pub mod generate;
+mod lanes;
+pub mod load;
+mod page;
+pub mod report;
+pub mod scenario;
+pub mod shrink;
+pub mod table;
+mod timeline;
+pub mod validate;

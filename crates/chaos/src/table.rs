@@ -1,0 +1,61 @@
+//! The part of the active faults that a node applies itself.
+
+use embermesh_node::config::ByteSize;
+use embermesh_types::fault_api::{Direction, FaultsRequest, LinkFaultView, Message, MessageFault, Mishap};
+
+use crate::fault::{Fault, Kind};
+use crate::scenario::Span;
+
+/// How long a sender needs to notice that a message or its reply is lost, unless the fault says.
+const NOTICED_AFTER: Span = Span::ms(500);
+
+/// The whole fault table of node `me`, which replaces any earlier one. `nodes` has each id with its mesh address.
+pub fn of(me: &str, nodes: &[(String, String)], active: &[Fault]) -> FaultsRequest {
+    let peers = || nodes.iter().filter(|(id, _)| id != me);
+    let own = || active.iter().filter(|fault| fault.nodes.iter().any(|id| id == me));
+    let link = |(peer, address): &(String, String)| {
+        let (mut send, mut receive) = <(Direction, Direction)>::default();
+        for fault in active.iter().filter(|fault| fault.on.is_none()) {
+            if fault.affects_link(me, peer) {
+                worsen(&mut send, fault);
+            }
+            // Only the sender delays or duplicates.
+            receive.cut |= fault.kind == Kind::Partition && fault.affects_link(peer, me);
+        }
+        LinkFaultView { peer: address.clone(), send, receive }
+    };
+    FaultsRequest {
+        links: peers().map(link).collect(),
+        engine_stalled: Some(own().any(Fault::stalls_engine)),
+        clock_drift_ppm: Some(own().find_map(|fault| fault.ppm).unwrap_or(0)),
+        messages: Some(own().flat_map(|fault| peers().flat_map(|(peer, _)| on_messages(fault, peer))).collect()),
+        traps: Some(own().filter_map(Fault::trap).collect()),
+    }
+}
+
+fn worsen(direction: &mut Direction, fault: &Fault) {
+    direction.cut |= fault.kind == Kind::Partition;
+    direction.delay_ms = direction.delay_ms.max(fault.delay.map_or(0, Span::as_ms));
+    direction.jitter_ms = direction.jitter_ms.max(fault.jitter.map_or(0, Span::as_ms));
+    direction.loss = direction.loss.max(fault.loss.unwrap_or(0.0));
+    direction.duplicate = direction.duplicate.max(fault.duplicate.unwrap_or(0.0));
+}
+
+/// What a `message` fault does to the messages for one peer.
+pub fn on_messages(fault: &Fault, peer: &String) -> Vec<MessageFault> {
+    let Some(how) = fault.mishap().filter(|_| fault.to.is_empty() || fault.to.contains(peer)) else {
+        return Vec::new();
+    };
+    let delay = fault.delay.or(matches!(how, Mishap::Drop | Mishap::DropReply).then_some(NOTICED_AFTER));
+    let kinds = Message::ALL.into_iter().filter(|kind| fault.messages.is_empty() || fault.messages.contains(kind));
+    let on = |message| MessageFault {
+        peer: peer.clone(),
+        message,
+        how,
+        share: fault.share.unwrap_or(1.0),
+        delay_ms: delay.map_or(0, Span::as_ms),
+        jitter_ms: fault.jitter.map_or(0, Span::as_ms),
+        bytes_per_second: fault.bandwidth.map_or(0, ByteSize::bytes),
+    };
+    kinds.map(on).collect()
+}

@@ -1,0 +1,179 @@
+//! Injected faults on single messages, which their sender applies.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use embermesh_core::NodeId;
+use embermesh_core::history::Fact;
+use embermesh_host::rng::Rng;
+use embermesh_types::fault_api::{Message, MessageFault, Mishap};
+use futures::future::{BoxFuture, FutureExt as _};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Leases;
+use crate::peers::Client;
+
+/// A throttled message is lost if it would have to wait longer for its turn.
+const LONGEST_QUEUE: Duration = Duration::from_secs(10);
+/// Nobody waits for the reply to a stray copy. The owner goes on with a run whose caller has left.
+const STRAY_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(crate) struct MessageFaults(Mutex<Table>);
+
+#[derive(Debug)]
+struct Table {
+    /// Each with the time at which its throttled messages will have left.
+    faults: Vec<(MessageFault, Instant)>,
+    rng: Rng,
+}
+
+/// What becomes of one message.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Fate {
+    /// How long the sender waits, before it sends or gives up.
+    wait: Duration,
+    is_lost: bool,
+    /// The delays of copies whose replies nobody gets.
+    strays: Vec<Duration>,
+    effects: Vec<String>,
+}
+
+impl MessageFaults {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(Mutex::new(Table { faults: Vec::new(), rng: Rng::new(seed) }))
+    }
+
+    pub(crate) fn set(&self, faults: Vec<MessageFault>) {
+        let mut table = self.table();
+        let free_at = |new: &MessageFault| {
+            table.faults.iter().find(|(old, _)| old == new).map_or_else(Instant::now, |(_, at)| *at)
+        };
+        table.faults = faults.iter().map(|fault| (fault.clone(), free_at(fault))).collect();
+    }
+
+    pub(crate) fn all(&self) -> Vec<MessageFault> {
+        self.table().faults.iter().map(|(fault, _)| fault.clone()).collect()
+    }
+
+    fn fate(&self, message: Message, to: &NodeId, bytes: usize) -> Fate {
+        let (Table { faults, rng }, mut fate) = (&mut *self.table(), Fate::default());
+        for (fault, free_at) in faults.iter_mut().filter(|(f, _)| f.message == message && f.peer == to.as_str()) {
+            if fate.is_lost || rng.fraction() >= fault.share {
+                continue;
+            }
+            let delay = Duration::from_millis(fault.delay_ms + rng.between(0, fault.jitter_ms));
+            let queue = free_at.saturating_duration_since(Instant::now());
+            let (wait, is_lost, stray, effect) = match fault.how {
+                Mishap::Drop => (delay, true, None, "is dropped".to_owned()),
+                Mishap::DropReply => (delay, true, Some(Duration::ZERO), "loses its reply".to_owned()),
+                Mishap::Reset => (Duration::ZERO, true, (rng.fraction() < 0.5).then_some(delay), "is reset".to_owned()),
+                Mishap::Duplicate => (Duration::ZERO, false, Some(delay), "is sent twice".to_owned()),
+                Mishap::Delay => (delay, false, None, format!("is delayed by {} ms", delay.as_millis())),
+                Mishap::Throttle if queue > LONGEST_QUEUE => {
+                    (LONGEST_QUEUE, true, None, "finds the link full".to_owned())
+                }
+                Mishap::Throttle => {
+                    let wait = queue
+                        + Duration::from_secs_f64(bytes as f64 / fault.bytes_per_second as f64).min(LONGEST_QUEUE);
+                    *free_at = Instant::now() + wait;
+                    (wait, false, None, format!("is throttled for {} ms", wait.as_millis()))
+                }
+            };
+            fate.strays.extend(stray.map(|delay| fate.wait + delay));
+            (fate.wait, fate.is_lost) = (fate.wait + wait, is_lost);
+            fate.effects.push(format!("its {message:?} to {to} {effect}"));
+        }
+        fate
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Leases {
+    /// Draws the fate of a message that is about to leave, and sends its stray copies.
+    pub(super) fn disturb<M: prost::Message + Clone, F: Future + Send + 'static>(
+        &self,
+        kind: Message,
+        to: &NodeId,
+        message: &M,
+        send: impl Fn(Client, M) -> F,
+    ) -> Fate {
+        let Some(faults) = &self.faults else { return Fate::default() };
+        let mut fate = faults.fate(kind, to, message.encoded_len());
+        for effect in fate.effects.drain(..) {
+            self.context.record_history(Fact::Injected { peer: Some(to.clone()), effect });
+        }
+        for delay in fate.strays.drain(..) {
+            let Some(client) = self.client_for(to, message.encoded_len()) else { continue };
+            let sent = send(client, message.clone()).map(drop).boxed();
+            spawn_stray(delay, sent);
+        }
+        fate
+    }
+}
+
+impl Fate {
+    /// If this returns `true`, the caller must not send the message, and must take its outcome for unknown.
+    pub(super) async fn loses(self) -> bool {
+        if !self.wait.is_zero() {
+            sleep(self.wait).await;
+        }
+        self.is_lost
+    }
+}
+
+fn spawn_stray(delay: Duration, sent: BoxFuture<'static, ()>) {
+    tokio::spawn(async move {
+        sleep(delay).await;
+        timeout(STRAY_TIMEOUT, sent).await.ok();
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn table(how: Mishap) -> MessageFaults {
+        let (faults, peer) = (MessageFaults::new(1), "n2".to_owned());
+        faults.set(vec![MessageFault {
+            peer,
+            message: Message::Run,
+            how,
+            share: 1.0,
+            delay_ms: 7,
+            jitter_ms: 0,
+            bytes_per_second: 1000,
+        }]);
+        faults
+    }
+
+    #[test]
+    fn a_fault_hits_only_its_kind_of_message_to_its_peer() {
+        for (how, expected) in [
+            (Mishap::Drop, (7 * MS, true, vec![])),
+            (Mishap::DropReply, (7 * MS, true, vec![Duration::ZERO])),
+            (Mishap::Delay, (7 * MS, false, vec![])),
+            (Mishap::Duplicate, (Duration::ZERO, false, vec![7 * MS])),
+        ] {
+            let fate = |message, to| table(how).fate(message, &NodeId::new(to), 1);
+            let Fate { wait, is_lost, strays, .. } = fate(Message::Run, "n2");
+            assert_eq!((wait, is_lost, strays), expected, "{how:?}");
+            assert_eq!([fate(Message::Veto, "n2"), fate(Message::Run, "n3")], [Fate::default(), Fate::default()]);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn throttled_messages_queue_up_to_a_bound() {
+        let faults = table(Mishap::Throttle);
+        let fates = [(); 4].map(|()| faults.fate(Message::Run, &NodeId::new("n2"), 4000));
+        assert_eq!(
+            fates.map(|fate| (fate.wait.as_secs(), fate.is_lost)),
+            [(4, false), (8, false), (12, false), (10, true)]
+        );
+    }
+}

@@ -1,0 +1,191 @@
+//! Injects faults into the simulated world, and ends them. As in a real run, nodes apply some faults themselves.
+
+use std::time::Duration;
+
+use embermesh_chaos::evidence::InjectedFault;
+use embermesh_chaos::fault::{Fault, How, Kind};
+use embermesh_chaos::table;
+use embermesh_node::actions::registry::ActionChange;
+
+use super::engine::EngineMode;
+use super::host::{Loses, name_of};
+use super::world::World;
+
+pub(super) struct Nemesis {
+    /// The moment from which faults count their times.
+    began: Duration,
+    namespaces: Vec<String>,
+    active: Vec<Active>,
+    /// Nodes that are down until a fault's end starts them.
+    down: Vec<bool>,
+    pub(super) ended: Vec<InjectedFault>,
+}
+
+struct Active {
+    fault: Fault,
+    from: Duration,
+    hit: Vec<usize>,
+}
+
+impl Nemesis {
+    /// Updates look for their actions in `namespaces`.
+    pub(super) fn new(world: &World, namespaces: Vec<String>) -> Self {
+        Self {
+            began: world.elapsed(),
+            namespaces,
+            active: Vec::new(),
+            down: vec![false; world.nodes()],
+            ended: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.active.is_empty()
+    }
+
+    pub(super) fn is_away(&self, world: &World, node: usize) -> bool {
+        self.down[node] || world.is_paused(node) || world.node(node).is_none()
+    }
+
+    pub(super) fn begin(&mut self, world: &mut World, fault: Fault) {
+        let mut active = Active { from: world.elapsed(), hit: Vec::new(), fault };
+        if active.fault.on.is_none() {
+            let mut nodes = numbers(world, &active.fault);
+            if active.fault.is_container_fault() {
+                nodes = Vec::from_iter(nodes.into_iter().find(|node| !world.engine(*node).containers().is_empty()));
+            }
+            active.hit = nodes.into_iter().filter(|node| self.hit(world, &active.fault, *node)).collect();
+            cut(world, &active.fault, true);
+        }
+        self.active.push(active);
+        self.apply(world);
+    }
+
+    /// Call this after each step. Ends the faults that are due, and completes those whose traps have sprung.
+    pub(super) fn advance(&mut self, world: &mut World) {
+        self.end(world, world.elapsed() - self.began);
+        for n in 0..self.active.len() {
+            let Active { fault, hit, .. } = &self.active[n];
+            let armed = fault.on.map(|_| numbers(world, fault)).unwrap_or_default().into_iter();
+            for node in Vec::from_iter(armed.filter(|node| !hit.contains(node) && world.host(*node).has_sprung_trap()))
+            {
+                let plain = self.active[n].fault.sprung_at(&name_of(node));
+                if plain.kind.ends_agent() {
+                    // The node has finished its step. What it sent in that step is still on its way, and is lost here.
+                    world.isolate(node, true);
+                    world.isolate(node, false);
+                }
+                self.hit(world, &plain, node);
+                cut(world, &plain, true);
+                let Active { from, hit, .. } = &mut self.active[n];
+                *from = if hit.is_empty() { world.elapsed() } else { *from };
+                hit.push(node);
+                self.apply(world);
+            }
+        }
+    }
+
+    /// Ends the faults that last until `by` at most.
+    pub(super) fn end(&mut self, world: &mut World, by: Duration) {
+        while let Some(n) = self.active.iter().position(|active| active.fault.ends().0 <= by) {
+            let Active { from, fault, hit } = self.active.remove(n);
+            let (nodes, mut says) = (Vec::from_iter(hit.iter().copied().map(name_of)), fault.to_string());
+            world.observer().trace(&format!("over: {fault}"));
+            if fault.on.is_some() {
+                says = format!("{says}: {}", Fault::describe_hits(&nodes));
+                nodes.iter().for_each(|id| cut(world, &fault.sprung_at(id), false));
+            } else {
+                cut(world, &fault, false);
+            }
+            for node in hit {
+                let has_drained = matches!(fault.how, Some(How::Drain | How::Force));
+                if fault.kind == Kind::Stop {
+                    world.pause(node, false);
+                } else if fault.kind.ends_agent() && !(has_drained && self.down[node]) {
+                    // The node may have only drained, or not have shut down in time.
+                    world.crash(node, Loses::Nothing);
+                    world.restart(node);
+                    self.down[node] = false;
+                }
+            }
+            self.apply(world);
+            let [from_ms, to_ms] = [from, world.elapsed()].map(|at| (at - self.began).as_millis() as u64);
+            self.ended.push(InjectedFault { kind: fault.kind, nodes, says, from_ms, to_ms, failed: None });
+        }
+    }
+
+    /// Returns whether the node was there to be hit.
+    fn hit(&mut self, world: &mut World, fault: &Fault, node: usize) -> bool {
+        match (fault.kind, fault.how) {
+            (Kind::Kill | Kind::Wipe, _) if self.down[node] => return false,
+            (Kind::Wipe, _) => world.crash(node, Loses::Everything),
+            (Kind::Kill, None) => world.crash(node, Loses::Nothing),
+            (Kind::Kill, Some(How::Power)) => world.crash(node, Loses::LastWrites),
+            (Kind::Kill | Kind::Stop | Kind::Update | Kind::Intent, _) if self.is_away(world, node) => return false,
+            (Kind::Kill, Some(How::Term)) => world.host(node).stop(),
+            (Kind::Kill, Some(How::Leave)) => drop(world.begin(node, async |node| node.leave(true))),
+            (Kind::Kill, how) => {
+                return world
+                    .begin(node, async move |node| node.drain(None, how == Some(How::Force)).await.is_ok())
+                    .is_some();
+            }
+            (Kind::Stop, _) => world.pause(node, true),
+            (Kind::Engine, Some(How::Kill)) => world.engine(node).kill(fault.at.as_ms() as usize),
+            (Kind::Intent, _) => {
+                for container in world.engine(node).containers() {
+                    world.begin(node, async move |node| node.pause(&container).await.is_ok());
+                }
+            }
+            (Kind::Update, _) => {
+                for namespace in self.namespaces.clone() {
+                    let name = fault.action.clone().unwrap_or_default();
+                    world.begin(node, async move |node| {
+                        node.put_action(&namespace, &name, ActionChange::default(), None, true).await.is_ok()
+                    });
+                }
+            }
+            _ => {}
+        }
+        self.down[node] |= fault.kind.ends_agent();
+        true
+    }
+
+    /// Gives each host the state that follows from the active faults.
+    fn apply(&self, world: &World) {
+        let nodes: Vec<_> =
+            (0..world.nodes()).map(|node| (name_of(node), world.host(node).mesh_addr().to_string())).collect();
+        for (node, (id, _)) in nodes.iter().enumerate() {
+            let is_for_table = |Active { fault, hit, .. }: &&Active| match fault.on {
+                Some(_) => !hit.contains(&node),
+                None => !matches!(fault.kind, Kind::Partition | Kind::Engine),
+            };
+            world.host(node).set_table(table::of(
+                id,
+                &nodes,
+                &Vec::from_iter(self.active.iter().filter(is_for_table).map(|active| active.fault.clone())),
+            ));
+            let own = |kind| self.active.iter().map(|active| &active.fault).rfind(|f| f.kind == kind && f.involves(id));
+            world.fill_disk(node, own(Kind::Disk).is_some());
+            world.engine(node).set_mode(match own(Kind::Engine).map(|fault| fault.how) {
+                None => EngineMode::Healthy,
+                Some(Some(How::Slow)) => EngineMode::Slow,
+                Some(Some(How::Fail)) => EngineMode::Failing,
+                Some(Some(How::Doubt)) => EngineMode::Indeterminate,
+                Some(_) => EngineMode::Stalled,
+            });
+        }
+    }
+}
+
+fn numbers(world: &World, fault: &Fault) -> Vec<usize> {
+    (0..world.nodes()).filter(|node| fault.nodes.contains(&world.host(*node).name)).collect()
+}
+
+fn cut(world: &mut World, fault: &Fault, begins: bool) {
+    let count = world.nodes();
+    for (from, to) in (0..count).flat_map(|from| (0..count).map(move |to| (from, to))) {
+        if fault.kind == Kind::Partition && fault.affects_link(&name_of(from), &name_of(to)) {
+            if fault.how == Some(How::Hold) { world.hold(from, to, begins) } else { world.cut(from, to, begins) }
+        }
+    }
+}

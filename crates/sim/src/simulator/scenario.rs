@@ -1,0 +1,207 @@
+//! Plays a chaos scenario, and writes the same evidence as a run on real agents.
+
+mod callers;
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use embermesh_chaos::evidence::{self, Evidence, Run, Stage};
+use embermesh_chaos::load::{self, Call, Calls};
+use embermesh_chaos::scenario::{Action, Scenario};
+use embermesh_node::actions::registry::{ActionChange, LIMITS_ENTRY, LimitsChange};
+use embermesh_node::config::{ByteSize, EngineKind};
+use embermesh_node::telemetry::history;
+use embermesh_types::action::{KeyValue, Kind};
+use serde_json::json;
+
+use self::callers::Callers;
+use super::libc_overrides::on_a_thread_of_the_seed;
+use super::nemesis::Nemesis;
+use super::observer::Collected;
+use super::plan::{NodeSetting, Setting};
+use super::runner::prepare;
+use super::world::{Missed, World};
+
+/// How long the run waits at least for the mesh to heal, and then for it to rest.
+const PATIENCE: Duration = Duration::from_secs(60);
+const LOOK_EVERY_MS: u64 = 50;
+
+struct Player {
+    world: World,
+    nemesis: Nemesis,
+    callers: Callers,
+    run: Run,
+}
+
+/// Plays the scenario that is in a report's folder.
+pub fn play(folder: &Path) -> Result<(), Box<dyn Error>> {
+    let scenario = Scenario::read(&folder.join(evidence::SCENARIO))?.complete()?;
+    if let Some(problem) = scenario.problems().pop() {
+        return Err(problem.into());
+    }
+    let (mut evidence, Collected { records, mut notes, .. }) =
+        on_a_thread_of_the_seed(scenario.seed, move || simulate(scenario))?;
+    for below in [evidence::HISTORIES, evidence::LOGS] {
+        fs::create_dir(folder.join(below))?;
+    }
+    for (id, path) in evidence.run.nodes.iter().zip(evidence.histories(folder)) {
+        fs::write(path, history::encode(records.iter().filter(|(_, record)| record.node.as_str() == id))?)?;
+    }
+    notes.retain(|note| note.n > 0);
+    evidence::write_lines(&folder.join(evidence::NOTES), &notes)?;
+    Ok(evidence.write(folder)?)
+}
+
+fn simulate(scenario: Scenario) -> Result<(Evidence, Collected), Missed> {
+    let mut world = World::start(scenario.seed, &setting(&scenario)?, false).map_err(|error| error.to_string())?;
+    world.observer().collect();
+    let entries = entries(&scenario);
+    let namespaces = entries.iter().map(|(namespace, ..)| namespace.clone()).collect::<BTreeSet<_>>();
+    prepare(&mut world, entries)?;
+    let run = Run {
+        stage: Stage::Simulator,
+        began_unix_ms: world.elapsed().as_millis() as u64,
+        nodes: scenario.node_ids(),
+        ..Run::default()
+    };
+    let (nemesis, callers) =
+        (Nemesis::new(&world, Vec::from_iter(namespaces)), Callers::new(scenario.actions(), world.elapsed()));
+    let mut player = Player { world, nemesis, callers, run };
+    let ended = player.disturb_and_heal(&scenario, load::calls(&scenario)?).and_then(|()| player.come_to_rest());
+    let Player { world, nemesis: Nemesis { ended: mut faults, .. }, callers, mut run } = player;
+    if let Err(panic) = ended {
+        (run.panics, run.calls_ended_ms) = (vec![panic], callers.now_ms(&world));
+    }
+    faults.sort_by_key(|fault| fault.from_ms);
+    let (requests, records) = callers.finish(&world);
+    Ok((Evidence { run, scenario, faults, requests, records, notes: Vec::new() }, world.observer().collect()))
+}
+
+impl Player {
+    fn disturb_and_heal(&mut self, scenario: &Scenario, calls: Calls) -> Result<(), Missed> {
+        let Self { world, nemesis, callers, run } = self;
+        let mut faults = scenario.faults.clone();
+        faults.sort_by_key(|fault| fault.at);
+        run.faults_ended_ms = scenario.faults_end().as_ms();
+        let gives_up_ms = run.faults_ended_ms + PATIENCE.max(scenario.expect.healed_within.0).as_millis() as u64;
+        let (mut faults, mut calls, all) =
+            (faults.into_iter().peekable(), calls.peekable(), Vec::from_iter(0..world.nodes()));
+        callers.unserved = load::probes(scenario);
+        loop {
+            let now_ms = callers.now_ms(world);
+            nemesis.advance(world);
+            while let Some(fault) = faults.next_if(|fault| fault.at.as_ms() <= now_ms) {
+                nemesis.begin(world, fault);
+            }
+            while let Some(call) = calls.next_if(|call| call.at.as_millis() as u64 <= now_ms) {
+                callers.call(world, call);
+            }
+            callers.advance(world);
+            if now_ms.checked_sub(run.faults_ended_ms).is_some_and(|since| since.is_multiple_of(LOOK_EVERY_MS))
+                && nemesis.is_over()
+            {
+                let is_ready = |node: &usize| world.node(*node).is_some_and(|node| node.not_ready().is_empty());
+                run.converged_ms = run
+                    .converged_ms
+                    .or_else(|| (all.iter().all(is_ready) && world.agree_on_live(&all)).then_some(now_ms));
+                for (node, action) in callers.unprobed().into_iter().filter(|_| run.converged_ms.is_some()) {
+                    callers.call(world, Call::probe(node, action));
+                }
+            }
+            run.healed_ms = run.healed_ms.or(callers.unserved.is_empty().then_some(now_ms));
+            if now_ms >= scenario.duration.as_ms() && (run.healed_ms.is_some() || now_ms >= gives_up_ms) {
+                break;
+            }
+            world.step()?;
+        }
+        let starved = |&(node, action): &(usize, usize)| {
+            format!("no call of {} succeeds at {}", scenario.workload.actions[action].name, run.nodes[node])
+        };
+        run.not_healed = if run.converged_ms.is_some() {
+            callers.unserved.iter().map(starved).collect()
+        } else {
+            vec![world.describe()]
+        };
+        Ok(())
+    }
+
+    fn come_to_rest(&mut self) -> Result<(), Missed> {
+        let Self { world, callers, run, .. } = self;
+        while callers.has_open() {
+            world.step()?;
+            callers.advance(world);
+        }
+        run.calls_ended_ms = callers.now_ms(world);
+        while callers.now_ms(world) < run.calls_ended_ms + PATIENCE.as_millis() as u64 {
+            run.not_at_rest = (0..world.nodes()).filter_map(|node| work_at(world, node)).collect();
+            if run.not_at_rest.is_empty() {
+                run.at_rest_ms = Some(callers.now_ms(world));
+                break;
+            }
+            world.pass(Duration::from_millis(LOOK_EVERY_MS))?;
+        }
+        Ok(())
+    }
+}
+
+fn work_at(world: &World, node: usize) -> Option<String> {
+    let (owes, node) = (world.host(node).store().owes(), world.node(node)?);
+    // A run that has timed out keeps its slot until its container has gone.
+    let (calls, leases) = node.look(|core, _| {
+        (
+            core.queued() + core.running().max(core.containers().map(|view| view.container.runs().len()).sum()),
+            core.granted_leases().chain(core.held_leases()).count(),
+        )
+    });
+    (owes || calls > 0 || leases > 0).then(|| {
+        format!("{calls} calls and {leases} leases at {}{}", node.id(), if owes { ", and open 202s" } else { "" })
+    })
+}
+
+fn setting(scenario: &Scenario) -> Result<Setting, String> {
+    let (config, mesh) = (scenario.agent_config()?, &scenario.mesh);
+    let memory_mb = mesh.memory.parse::<ByteSize>().map_err(|why| why.to_string())?.as_mb();
+    Ok(Setting {
+        protocol: config.protocol,
+        journal: config.journal,
+        limits: config.limits,
+        gossip: config.gossip.interval,
+        nodes: vec![NodeSetting { drift_ppm: 0, wall_off_s: 0, memory_mb }; mesh.nodes as usize],
+        actions: Vec::new(),
+        latency_ms: 2,
+        adopts: mesh.engine == EngineKind::Docker,
+        secured: mesh.secured,
+        frozen: None,
+    })
+}
+
+/// The limits come first, so that the wait for the actions gives them time to spread.
+fn entries(scenario: &Scenario) -> Vec<(String, String, ActionChange)> {
+    let work = &scenario.workload;
+    let annotations = Some(work.limits.iter().map(|(name, most)| KeyValue::new(name, json!(most))).collect());
+    let limits = (
+        work.namespace.clone(),
+        LIMITS_ENTRY.to_owned(),
+        ActionChange { kind: Some(Kind::Limits), annotations, ..ActionChange::default() },
+    );
+    let entry = |action: Action| {
+        let change = ActionChange {
+            kind: Some(Kind::Builtin),
+            main: Some("echo".to_owned()),
+            limits: LimitsChange {
+                memory: Some(action.memory_mb),
+                timeout: Some(action.timeout.as_ms()),
+                concurrency: Some(action.concurrency),
+                logs: None,
+            },
+            further_limits: action.instances.map(|most| ("instances".to_owned(), json!(most))).into_iter().collect(),
+            annotations: Some(action.all_annotations()),
+            ..ActionChange::default()
+        };
+        (action.namespace().to_owned(), action.name, change)
+    };
+    (!work.limits.is_empty()).then_some(limits).into_iter().chain(scenario.actions().into_iter().map(entry)).collect()
+}

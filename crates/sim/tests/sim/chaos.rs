@@ -1,0 +1,121 @@
+//! The scenarios that ship with `embermesh chaos`, in the simulator.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+
+use embermesh_chaos::checks::Check;
+use embermesh_chaos::evidence::SCENARIO;
+use embermesh_chaos::examples;
+use embermesh_chaos::report::{Findings, Report};
+use embermesh_chaos::scenario::Scenario;
+
+#[test]
+fn each_example_breaks_what_it_says_with_a_short_counterexample_and_together_they_meet_every_situation() {
+    let (mut guarded, mut met) = (BTreeSet::new(), BTreeSet::new());
+    for (name, text) in examples::ALL {
+        let (_, findings) = play(name, &[]);
+        let broken: Vec<_> = findings.checks.iter().filter(|check| check.is_violated()).collect();
+        assert_eq!(
+            Vec::from_iter(broken.iter().map(|check| &check.name)),
+            examples::breaks(text),
+            "{name}: {broken:?}"
+        );
+        for Check { counterexample: steps, .. } in broken {
+            assert!((4..=14).contains(&steps.len()) && steps.is_sorted_by_key(|step| step.at_ms), "{name}: {steps:#?}");
+            assert!(steps.iter().any(|step| step.says.starts_with("gets a fault")), "{name}: {steps:#?}");
+        }
+        for (situation, times) in findings.checks.into_iter().flat_map(|check| check.met) {
+            met.extend((times > 0).then(|| situation.clone()));
+            guarded.insert(situation);
+        }
+    }
+    assert_eq!(&guarded - &met, BTreeSet::new());
+}
+
+#[test]
+fn within_the_protocols_assumptions_those_examples_break_nothing() {
+    for (name, key, value) in [
+        ("slow-clock", "faults.1.ppm", "-10000"),
+        ("late-veto", "protocol.window", "600ms"),
+        ("lost-disk", "journal.copies", "2"),
+    ] {
+        let (_, findings) = play(name, &[(key, value)]);
+        assert!(!findings.checks[0].is_violated(), "{name}: {:?}", findings.checks[0]);
+    }
+}
+
+#[test]
+fn a_seed_replays_byte_for_byte() {
+    let [first, again, other] = ["1", "1", "2"].map(|seed| {
+        let (report, _) = play("starter", &[("seed", seed)]);
+        ["history/n2.history", "requests.jsonl", "figures.csv"]
+            .map(|file| fs::read(report.folder().join(file)).unwrap())
+    });
+    assert!(first == again && first != other);
+}
+
+#[test]
+fn an_action_that_fits_no_node_starves_although_the_views_converge() {
+    let (_, findings) = play(
+        "lease-time",
+        &[("mesh.memory", "256MiB"), ("workload.rate", "1"), ("workload.actions.1.memory_mb", "512")],
+    );
+    let word = |name| findings.checks.iter().find(|check| check.name == name).unwrap().word();
+    assert_eq!(
+        ["no action starves", "G3_views_converge", "Q1_fair_share"].map(word),
+        ["VIOLATED", "held", "not exercised"]
+    );
+}
+
+#[test]
+fn the_figures_of_a_trace_of_three_calls_are_those_that_the_settings_give() {
+    let trace = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&trace, "at_ms,action,ms,node,blocking\n0,a1,0,n2,true\n1000,a1,2000,n1,true\n5000,a1,0,n2,true")
+        .unwrap();
+    let path = trace.path().to_str().unwrap();
+    let changes = [
+        ("workload.trace", path),
+        ("protocol.vetoes", "false"),
+        ("protocol.pause_grace", "1200ms"),
+        ("faults.1.for", "4100ms"),
+        ("duration", "6s"),
+    ];
+    let (_, Findings { figures, .. }) = play("late-veto", &changes);
+    // The fourth run is the probe, which finds the third one's lease.
+    for (name, value) in [
+        ("calls", 3.0),
+        ("cold_starts", 1.0),
+        ("intents_committed", 1.0),
+        ("intents_vetoed", 0.0),
+        ("cold_share", 0.25),
+        ("local_share", 0.25),
+        ("resumed_share", 0.25),
+        ("leased_share", 0.25),
+    ] {
+        assert_eq!(figures.get(name), Some(value), "{name}");
+    }
+    // It is paused for half a second.
+    assert!(
+        (115.0..120.0).contains(&figures.get("memory_mb").unwrap())
+            && (2000.0..2010.0).contains(&figures.get("p99_ms").unwrap()),
+        "{figures:?}"
+    );
+}
+
+fn play(name: &str, changes: &[(&str, &str)]) -> (Report, Findings) {
+    let example = Scenario::parse(examples::named(name).unwrap()).unwrap();
+    let scenario = changes.iter().fold(example, |scenario, (key, value)| scenario.with(key, value).unwrap());
+    let report = Report::create(None).unwrap();
+    fs::write(report.folder().join(SCENARIO), scenario.to_toml().unwrap()).unwrap();
+    assert!(
+        Command::new(env!("CARGO_BIN_EXE_embermesh-sim"))
+            .arg("--play")
+            .arg(report.folder())
+            .status()
+            .unwrap()
+            .success()
+    );
+    let findings = report.judge().unwrap();
+    (report, findings)
+}
