@@ -100,6 +100,10 @@ impl Beliefs {
         }
     }
 
+    pub(super) fn forget(&mut self, holder: &NodeId) {
+        self.leases.retain(|_, lease| lease.holder.0 != *holder);
+    }
+
     fn change(&mut self, owner: &NodeId, fence: Fence, change: impl FnOnce(&mut Believed)) {
         let key = (owner.clone(), fence);
         let Some(lease) = self.leases.get_mut(&key) else { return };

@@ -100,6 +100,11 @@ impl Judge {
         self.ledger.forget_asker(node);
     }
 
+    /// Stops judging L1b and L3 by records for the leases that the node holds now.
+    pub fn forget_beliefs_of(&mut self, holder: &NodeId) {
+        self.ledger.beliefs.0.forget(holder);
+    }
+
     /// Looks at the nodes themselves.
     pub fn look(&self, glance: &Glance<'_>) -> Result<(), Violation> {
         for invariant in INVARIANTS {

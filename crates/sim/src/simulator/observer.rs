@@ -298,10 +298,12 @@ impl HistorySink for Observer {
         if let Some(name) = counter_of(&record.what) {
             state.count(name);
         }
-        let mut violations = state.judge.observe_all(record).into_iter();
-        state.judged(
-            violations.find(|violation| paused_at.is_none() || violation.leases.is_empty()).map_or(Ok(()), Err),
-        );
+        // The judge would take a stopped clock for proof that the node still relies on its leases.
+        if paused_at.is_some() {
+            state.judge.forget_beliefs_of(&record.node);
+        }
+        let observed = state.judge.observe(record);
+        state.judged(observed);
     }
 }
 

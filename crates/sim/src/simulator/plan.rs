@@ -189,7 +189,7 @@ pub(super) fn protocol() -> ProtocolSection {
         idle_timeout: ms(2_000),
         queue_per_action: 12,
         wait: ms(300),
-        max_memory_wait: ms(2_000),
+        max_memory_wait: ms(800),
         drain_deadline: ms(3_000),
         ..ProtocolSection::default()
     }
