@@ -31,7 +31,12 @@ fn python_and_javascript_get_the_calls_of_a_trace_in_a_secured_mesh() {
     tool.file("mine/a.js", "function main() { return {} }");
     tool.says(0, run);
     let requests = Findings::of(&tool.path("report")).unwrap().evidence.requests;
-    let calls: Vec<_> = requests.iter().take(6).map(|call| format!("{} {}", call.action, call.node)).collect();
+    let calls: Vec<_> = requests
+        .iter()
+        .filter(|call| !call.is_probe)
+        .take(6)
+        .map(|call| format!("{} {}", call.action, call.node))
+        .collect();
     assert_eq!(calls, ["py n1", "ballast.n1 n1", "ballast.n1 n1", "js n2", "py n2", "other n1"]);
     tool.expect_nothing_left();
 }
@@ -63,7 +68,7 @@ fn a_running_mesh_is_judged_and_left_as_it_was() {
         &["left out: kill", "over: partition", "× an activation ended"],
     );
     until("the run's containers are gone", || mesh.agents.iter().all(|agent| agent.containers().is_empty()));
-    assert_eq!(mesh[1].get("/mesh/v1/limits").json(), json!({}));
+    until("the run's limits are gone", || mesh[1].get("/mesh/v1/limits").json() == json!({}));
     assert_eq!(mesh[1].get("/api/v1/namespaces/_/actions/quick").json()["exec"]["main"], "echo");
     drop(mesh);
     let unwilling = Plan::nodes(1).start();

@@ -173,7 +173,7 @@ impl Experiment {
 }
 
 impl Variant {
-    pub fn label(&self) -> String {
+    fn label(&self) -> String {
         self.values.join(", ")
     }
 

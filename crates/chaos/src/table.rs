@@ -42,7 +42,7 @@ fn worsen(direction: &mut Direction, fault: &Fault) {
 }
 
 /// What a `message` fault does to the messages for one peer.
-pub fn on_messages(fault: &Fault, peer: &String) -> Vec<MessageFault> {
+fn on_messages(fault: &Fault, peer: &String) -> Vec<MessageFault> {
     let Some(how) = fault.mishap().filter(|_| fault.to.is_empty() || fault.to.contains(peer)) else {
         return Vec::new();
     };

@@ -47,6 +47,14 @@ impl Beliefs {
         self.leases.values().filter(|lease| lease.is_proven_by(record))
     }
 
+    pub(super) fn slots_by_container(&self) -> BTreeMap<&ContainerId, u32> {
+        let mut slots = BTreeMap::new();
+        for lease in self.leases.values() {
+            *slots.entry(&lease.container).or_default() += lease.slots;
+        }
+        slots
+    }
+
     /// The other leases of its container that holders relied on at one moment together with `own`, with most slots.
     pub(super) fn beside<'a>(&'a self, own: &'a Believed) -> Vec<&'a Believed> {
         let others =

@@ -1,6 +1,6 @@
 //! Injected faults on single messages, which their sender applies.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use embermesh_core::NodeId;
@@ -8,6 +8,7 @@ use embermesh_core::history::Fact;
 use embermesh_host::rng::Rng;
 use embermesh_types::fault_api::{Message, MessageFault, Mishap};
 use futures::future::{BoxFuture, FutureExt as _};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Leases;
@@ -15,6 +16,8 @@ use crate::peers::Client;
 
 /// A throttled message is lost if it would have to wait longer for its turn.
 const LONGEST_QUEUE: Duration = Duration::from_secs(10);
+/// While so many messages wait or have stray copies, the next such message is lost.
+const MAX_HELD: usize = 4096;
 /// Nobody waits for the reply to a stray copy. The owner goes on with a run whose caller has left.
 const STRAY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -26,10 +29,11 @@ struct Table {
     /// Each with the time at which its throttled messages will have left.
     faults: Vec<(MessageFault, Instant)>,
     rng: Rng,
+    places: Arc<Semaphore>,
 }
 
 /// What becomes of one message.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default)]
 pub(super) struct Fate {
     /// How long the sender waits, before it sends or gives up.
     wait: Duration,
@@ -37,11 +41,13 @@ pub(super) struct Fate {
     /// The delays of copies whose replies nobody gets.
     strays: Vec<Duration>,
     effects: Vec<String>,
+    /// Shared with the stray copies.
+    place: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 impl MessageFaults {
     pub(crate) fn new(seed: u64) -> Self {
-        Self(Mutex::new(Table { faults: Vec::new(), rng: Rng::new(seed) }))
+        Self(Mutex::new(Table { faults: Vec::new(), rng: Rng::new(seed), places: Arc::new(Semaphore::new(MAX_HELD)) }))
     }
 
     pub(crate) fn set(&self, faults: Vec<MessageFault>) {
@@ -57,7 +63,7 @@ impl MessageFaults {
     }
 
     fn fate(&self, message: Message, to: &NodeId, bytes: usize) -> Fate {
-        let (Table { faults, rng }, mut fate) = (&mut *self.table(), Fate::default());
+        let (Table { faults, rng, places }, mut fate) = (&mut *self.table(), Fate::default());
         for (fault, free_at) in faults.iter_mut().filter(|(f, _)| f.message == message && f.peer == to.as_str()) {
             if fate.is_lost || rng.fraction() >= fault.share {
                 continue;
@@ -84,6 +90,13 @@ impl MessageFaults {
             (fate.wait, fate.is_lost) = (fate.wait + wait, is_lost);
             fate.effects.push(format!("its {message:?} to {to} {effect}"));
         }
+        if !fate.wait.is_zero() || !fate.strays.is_empty() {
+            let Ok(place) = Arc::clone(places).try_acquire_owned() else {
+                let effects = vec![format!("its {message:?} to {to} finds the link full")];
+                return Fate { is_lost: true, effects, ..Fate::default() };
+            };
+            fate.place = Some(Arc::new(place));
+        }
         fate
     }
 
@@ -108,7 +121,8 @@ impl Leases {
         }
         for delay in fate.strays.drain(..) {
             let Some(client) = self.client_for(to, message.encoded_len()) else { continue };
-            let sent = send(client, message.clone()).map(drop).boxed();
+            let place = fate.place.clone();
+            let sent = send(client, message.clone()).map(move |_| drop(place)).boxed();
             spawn_stray(delay, sent);
         }
         fate
@@ -163,7 +177,20 @@ mod tests {
             let fate = |message, to| table(how).fate(message, &NodeId::new(to), 1);
             let Fate { wait, is_lost, strays, .. } = fate(Message::Run, "n2");
             assert_eq!((wait, is_lost, strays), expected, "{how:?}");
-            assert_eq!([fate(Message::Veto, "n2"), fate(Message::Run, "n3")], [Fate::default(), Fate::default()]);
+            for Fate { wait, is_lost, strays, effects, .. } in [fate(Message::Veto, "n2"), fate(Message::Run, "n3")] {
+                assert_eq!((wait, is_lost, strays, effects), (Duration::ZERO, false, vec![], vec![]), "{how:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_message_is_lost_while_too_many_are_held_back() {
+        for faults in [Mishap::Delay, Mishap::Duplicate].map(table) {
+            let next = || faults.fate(Message::Run, &NodeId::new("n2"), 1);
+            let mut held: Vec<_> = std::iter::repeat_with(next).take(MAX_HELD).collect();
+            assert!(held.iter().all(|fate| !fate.is_lost) && next().is_lost);
+            held.pop();
+            assert!(!next().is_lost);
         }
     }
 

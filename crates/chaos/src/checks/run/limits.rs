@@ -45,7 +45,10 @@ impl Evidence {
             }
         }
         let partitions = self.faults.iter().filter(|fault| fault.kind == Kind::Partition).count();
-        (!guarded.is_empty()).then(|| self.by_notes(violations, format!("{partitions} partitions")))
+        (!guarded.is_empty()).then(|| match self.run.stage.lacks_notes(&self.scenario) {
+            Some(why_not) => violations.unless(false, why_not, String::new()),
+            None => violations.resting_on(partitions, "the mesh was partitioned"),
+        })
     }
 
     /// P3 and P4, if the scenario limits the rate. Calls at a node that was killed are forgotten with it.

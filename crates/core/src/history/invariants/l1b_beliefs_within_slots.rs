@@ -5,6 +5,7 @@ use crate::container::Lifecycle;
 use crate::history::beliefs::{Believed, beliefs};
 use crate::history::{Fact, Glance, Ledger, Record};
 use crate::ids::LeaseId;
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 pub(super) const INVARIANT: Invariant = Invariant {
@@ -29,8 +30,13 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
 }
 
 fn leases(before: &Ledger, record: &Record) -> Vec<LeaseId> {
+    let in_all = LazyCell::new(|| before.beliefs.0.slots_by_container());
     let too_many = before.beliefs.0.proven_by(record).find_map(|own| {
         let container = before.lives.get(&own.container.owner)?.containers.get(&own.container.number)?;
+        // The search for a common moment is quadratic, and needless if all leases fit at once.
+        if in_all[&own.container] <= container.slots {
+            return None;
+        }
         let others = before.beliefs.0.beside(own);
         let slots = own.slots + others.iter().map(|other| other.slots).sum::<u32>();
         (slots > container.slots).then(|| others.into_iter().chain([own]).map(Believed::id).collect())
