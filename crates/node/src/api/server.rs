@@ -85,8 +85,9 @@ impl<S: AsRef<ApiState> + Send + Sync + 'static, B: Fn(IpAddr) -> bool> Connecti
         let (mut fails, mut thin_out_at) = (false, Instant::now());
         let capacity = MAX_CONNECTIONS + self.acceptor.as_ref().map_or(0, |_| HOST_CONNECTIONS);
         loop {
+            let is_making_room = self.acceptor.as_ref().is_some_and(|acceptor| acceptor.strangers.is_making_room());
             let accepted = tokio::select! {
-                accepted = listener.accept(), if self.all.len() < capacity => accepted,
+                biased; // A connection that has ended must not count against a new one.
                 Some(ended) = self.all.join_next_with_id() => {
                     self.crowd.leave(ended.map_or_else(|failed| failed.id(), |(id, ())| id));
                     continue;
@@ -96,6 +97,7 @@ impl<S: AsRef<ApiState> + Send + Sync + 'static, B: Fn(IpAddr) -> bool> Connecti
                     thin_out_at = Instant::now() + LAST_CALLS;
                     continue;
                 }
+                accepted = listener.accept(), if self.all.len() < capacity && !is_making_room => accepted,
             };
             match accepted {
                 Ok((stream, from)) => {

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 /// Strangers together get one handshake or request in this time, after a burst.
 const TURN: Duration = Duration::from_millis(4);
 const BURST: u32 = 256;
+const MOST_LEAVING: usize = 64;
 
 /// Tokio's mutex serves its waiters in order.
 type Queue = tokio::sync::Mutex<()>;
@@ -31,6 +32,8 @@ pub(super) struct Strangers {
 struct Table {
     sources: HashMap<IpAddr, Source>,
     connections: usize,
+    /// Evicted connections that are still open.
+    leaving: usize,
     last_number: u64,
     /// When the turns taken so far are paid off.
     paid_at: Instant,
@@ -56,7 +59,8 @@ pub(super) struct Stranger {
 
 impl Strangers {
     pub(super) fn new(capacity: usize) -> Arc<Self> {
-        let table = Table { sources: HashMap::new(), connections: 0, last_number: 0, paid_at: Instant::now() };
+        let table =
+            Table { sources: HashMap::new(), connections: 0, leaving: 0, last_number: 0, paid_at: Instant::now() };
         Arc::new(Self { capacity, table: Mutex::new(table), queue: Queue::default() })
     }
 
@@ -66,6 +70,7 @@ impl Strangers {
             && let Some(evicted) = table.remove_greediest()
         {
             evicted.cancel();
+            table.leaving += 1;
         }
         table.connections += 1;
         table.last_number += 1;
@@ -73,6 +78,11 @@ impl Strangers {
         let own = table.sources.entry(source).or_default();
         own.connections.insert(number, evicted.clone());
         Stranger { all: self.clone(), source, number, queue: own.queue.clone(), is_charged: false, evicted }
+    }
+
+    /// Whether newcomers should wait until evicted connections have closed. Otherwise these would fill the server in a burst.
+    pub(super) fn is_making_room(&self) -> bool {
+        self.lock().leaving >= MOST_LEAVING
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
@@ -130,7 +140,10 @@ impl Stranger {
 
 impl Drop for Stranger {
     fn drop(&mut self) {
-        self.all.lock().remove(self.source, self.number);
+        let mut table = self.all.lock();
+        if table.remove(self.source, self.number).is_none() {
+            table.leaving -= 1;
+        }
     }
 }
 
@@ -161,6 +174,16 @@ mod tests {
         drop(all);
         let table = strangers.lock();
         assert_eq!((table.connections, table.sources.len()), (0, 0));
+    }
+
+    #[test]
+    fn a_burst_waits_for_the_connections_that_it_has_evicted() {
+        let strangers = Strangers::new(4);
+        let mut open = Vec::from_iter((0..4 + MOST_LEAVING).map(|_| strangers.admit(USER.into())));
+        open.pop();
+        assert!(strangers.is_making_room());
+        open.remove(0);
+        assert!(!strangers.is_making_room());
     }
 
     #[tokio::test(start_paused = true)]
