@@ -16,6 +16,7 @@
 //! | `members` | who lives, and which node is a home |
 //! | `account` | a node's permits in one namespace |
 //! | `gate`, `minute` | the calls that these permits admit |
+//! | `pace` | how long a refusal is held back |
 //! | `table` | the home's side |
 
 mod account;
@@ -24,6 +25,7 @@ mod limits;
 mod members;
 mod message;
 mod minute;
+mod pace;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -42,6 +44,7 @@ pub use gate::{CallsInUse, Throttle};
 pub use limits::{Limit, Limits, Resource};
 pub use members::Members;
 pub use message::{Allowance, Amount, Body, GiveWay, Grant, Line, Message, Need, Report, TableId, Want};
+pub use pace::Pace;
 
 pub type Namespace = Arc<str>;
 

@@ -9,23 +9,14 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use embermesh_core::Input;
-use embermesh_core::quota::{Limit, Limits, Namespace, Throttle};
+use embermesh_core::quota::{Limit, Limits, Namespace, Pace, Throttle};
 use embermesh_core::time::SECOND;
 use foldhash::fast::FixedState;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
-use uuid::Uuid;
+use tokio::time::sleep;
 
 use crate::context::Context;
 use crate::driver::StepOutput;
-
-/// A node sends a namespace one refusal in this time, so that clients which retry at once cost it little.
-const REFUSAL_GAP: Duration = Duration::from_millis(10);
-/// A refused body is still read to its end, so each such part of it counts as a further refusal.
-const BYTES_PER_GAP: u64 = 64 << 10;
-/// How much of a quiet time is saved up for a burst of refusals.
-const BURST: Duration = Duration::from_secs(1);
-const LONGEST_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) struct Tenants {
     /// Spares a mesh without limits the look-up.
@@ -40,7 +31,7 @@ pub(crate) struct Tenant {
     namespace: Namespace,
     most_connections: AtomicU64,
     connections: AtomicU64,
-    next_refusal: Mutex<Instant>,
+    refusals: Mutex<Pace>,
     limits_bytes: AtomicBool,
     body_turns: Arc<Semaphore>,
     context: Arc<Context>,
@@ -88,12 +79,12 @@ impl Tenants {
             by_name.remove(&namespace);
         } else {
             let tenant = by_name.entry(namespace.clone()).or_insert_with(|| {
-                let ((most_connections, connections), next_refusal) = (Default::default(), Mutex::new(Instant::now()));
+                let (most_connections, connections, refusals) = Default::default();
                 Arc::new(Tenant {
                     namespace,
                     most_connections,
                     connections,
-                    next_refusal,
+                    refusals,
                     limits_bytes: AtomicBool::new(false),
                     body_turns: Arc::new(Semaphore::new(1)),
                     context: self.context.clone(),
@@ -108,8 +99,9 @@ impl Tenants {
     /// Holds a refusal back until it has its turn.
     pub(crate) async fn pace_refusal(&self, namespace: &str, body_bytes: u64) {
         let Some(tenant) = self.get(namespace) else { return };
-        let delay = refusal_delay(&mut tenant.next_refusal.lock().unwrap_or_else(PoisonError::into_inner), body_bytes);
-        sleep(delay).await;
+        let now = self.context.driver().clock.now();
+        let delay_us = tenant.refusals.lock().unwrap_or_else(PoisonError::into_inner).delay_us(now, body_bytes);
+        sleep(Duration::from_micros(delay_us)).await;
     }
 }
 
@@ -207,31 +199,5 @@ impl Throttled {
         format!(
             "Too many {what} (count: {count}, allowed: {most}). That is the limit `{name}` of namespace `{namespace}`: {advice}try again in {seconds} s."
         )
-    }
-}
-
-fn refusal_delay(next: &mut Instant, body_bytes: u64) -> Duration {
-    let (now, gaps) = (Instant::now(), u32::try_from(1 + body_bytes / BYTES_PER_GAP).unwrap_or(u32::MAX));
-    let delay = next.saturating_duration_since(now + BURST);
-    if delay >= LONGEST_DELAY / 2 {
-        // With equal delays, a crowd of clients would come back all at once.
-        return LONGEST_DELAY.mul_f64(0.25 + 0.75 * f64::from(Uuid::new_v4().as_bytes()[0]) / 255.0);
-    }
-    *next = now.max(*next) + (REFUSAL_GAP * gaps).min(BURST);
-    delay
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn large_refusals_wait_sooner_and_a_crowd_is_spread_out() {
-        for (bytes, prompt) in [(0, 101), (4 << 20, 2), (u64::MAX, 2)] {
-            let mut next = Instant::now();
-            let delays: Vec<_> = (0..1000).map(|_| refusal_delay(&mut next, bytes)).collect();
-            assert_eq!(delays.iter().filter(|delay| delay.is_zero()).count(), prompt);
-            assert!(delays.iter().all(|delay| *delay <= LONGEST_DELAY) && !delays[900..].is_sorted());
-        }
     }
 }

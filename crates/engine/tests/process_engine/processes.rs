@@ -46,6 +46,16 @@ pub(crate) fn cgroups_of(container: &str) -> Vec<PathBuf> {
     below.filter(|entry| entry.file_name().to_string_lossy().contains(container)).map(|entry| entry.path()).collect()
 }
 
+/// Whether this process may make cgroups that have a share of the processor.
+pub(crate) fn may_share_processor() -> bool {
+    let has_cpu = |own: &Path| {
+        own.join("cpu.shares").exists()
+            || fs::read_to_string(own.join("cgroup.subtree_control"))
+                .is_ok_and(|all| all.split_whitespace().any(|one| one == "cpu"))
+    };
+    cgroups("self").iter().any(|own| has_cpu(own) && nix::unistd::access(own, nix::unistd::AccessFlags::W_OK).is_ok())
+}
+
 pub(crate) fn memory_limit(cgroup: &Path) -> Option<u64> {
     let text =
         ["memory.limit_in_bytes", "memory.max"].iter().find_map(|file| fs::read_to_string(cgroup.join(file)).ok());

@@ -48,12 +48,15 @@ async fn a_paused_container_is_charged_what_it_holds_and_gets_its_limit_back(ben
     for limit in processes::cgroups_of(&bench.id).iter().flat_map(|cgroup| processes::memory_limit(cgroup)) {
         assert!(limit < 128 << 20, "it is capped: {limit}");
     }
-    for (file, half) in [("cpu.shares", "512\n"), ("cpu.weight", "50\n")] {
-        for share in
-            processes::cgroups_of(&bench.id).iter().flat_map(|cgroup| std::fs::read_to_string(cgroup.join(file)))
-        {
-            assert_eq!(share, half, "its share of the processor goes by its limit");
-        }
+    let cgroups = processes::cgroups_of(&bench.id);
+    let share = |file| cgroups.iter().find_map(|cgroup| std::fs::read_to_string(cgroup.join(file)).ok());
+    match (share("cpu.shares"), share("cpu.weight")) {
+        (Some(shares), _) => assert_eq!(shares, "512\n"),
+        (_, Some(weight)) => assert_eq!(weight, "50\n"),
+        _ => assert!(
+            cgroups.is_empty() || !processes::may_share_processor(),
+            "{cgroups:?} have no share of the processor"
+        ),
     }
     bench.engine.resume(&bench.id).await.unwrap();
     bench.run(json!({"do": "keep", "mb": 60})).await;
