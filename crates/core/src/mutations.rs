@@ -149,6 +149,10 @@ mod switch {
             .ok_or_else(|| format!("no bug is called `{name}`: there are {all:?}"))
     }
 
+    pub(crate) fn is_any_on() -> bool {
+        ON.load(Ordering::Relaxed) != 0
+    }
+
     /// Whether the bug is there.
     pub fn on(mutation: Mutation) -> bool {
         ON.load(Ordering::Relaxed) == mutation as u8
@@ -156,10 +160,17 @@ mod switch {
 }
 
 #[cfg(feature = "mutations")]
+pub(crate) use switch::is_any_on;
+#[cfg(feature = "mutations")]
 pub use switch::{on, plant, set};
 
 /// Whether the bug is there: never, in this build.
 #[cfg(not(feature = "mutations"))]
 pub const fn on(_: Mutation) -> bool {
+    false
+}
+
+#[cfg(not(feature = "mutations"))]
+pub(crate) const fn is_any_on() -> bool {
     false
 }

@@ -69,7 +69,7 @@ use crate::estimates::Estimates;
 use crate::history::{Fact, Premises, Record};
 use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, RunId};
 use crate::input::Input;
-use crate::mutations::{Mutation, on};
+use crate::mutations::{Mutation, is_any_on, on};
 use crate::output::{Advert, Event, Output};
 use crate::placement::Profile;
 use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, VetoPolicy};
@@ -329,7 +329,7 @@ impl Node {
         self.settle();
         std::mem::swap(&mut self.env.out, out);
         // A planted bug is left for the checkers to find.
-        debug_assert!(cfg!(feature = "mutations") || self.check() == Ok(()), "{:?}", self.check());
+        debug_assert!(is_any_on() || self.check() == Ok(()), "{:?}", self.check());
     }
 
     /// When to call [`Node::handle`] at the latest, with [`Input::Tick`] if nothing else.

@@ -21,14 +21,8 @@ const CASES: usize = 300;
 /// How many of the model's small configurations are used. The rest are the largest and catch nothing more.
 const CONFIGURATIONS: usize = 12;
 /// Bugs that no configuration catches. Searching all configurations for them would dominate the run time.
-const BEYOND_THE_MODEL: [Mutation; 6] = [
-    Mutation::ReleaseIgnoresFence,
-    Mutation::FenceUnchecked,
-    Mutation::BusyLeaked,
-    Mutation::BusyTakenBack,
-    Mutation::StageStarves,
-    Mutation::AllAreSpare,
-];
+const BEYOND_THE_MODEL: [Mutation; 4] =
+    [Mutation::ReleaseIgnoresFence, Mutation::FenceUnchecked, Mutation::BusyLeaked, Mutation::BusyTakenBack];
 /// The time limit for one configuration.
 const LIMIT: Duration = Duration::from_secs(600);
 
@@ -81,21 +75,22 @@ fn each_planted_bug_is_caught_by_name() {
     // Planted bugs also make nodes panic. Such cases are ignored.
     std::panic::set_hook(Box::new(|_| {}));
     let mut missed = Vec::new();
-    println!("| planted bug | model | mesh | rules |\n| --- | --- | --- | --- |");
+    println!("| planted bug | breaks | first seen |\n| --- | --- | --- |");
     for mutation in Mutation::CORE.into_iter().chain(Mutation::QUOTA) {
         set(Some(mutation));
         let counts = |invariant: &str| broken_by(mutation).contains(&invariant);
         let caught = if Mutation::QUOTA.contains(&mutation) {
             by_quota(mutation, &counts)
+        } else if [Mutation::StageStarves, Mutation::AllAreSpare].contains(&mutation) {
+            by_rules(&counts)
         } else {
             let by_model = if BEYOND_THE_MODEL.contains(&mutation) { None } else { by_model(&counts) };
-            [by_model, by_mesh(mutation, plan::plans(), CASES, &counts), by_rules(&counts)]
+            by_model.or_else(|| by_mesh(mutation, plan::plans(), CASES, &counts))
         };
         set(None);
-        let cells = caught.each_ref().map(|c| c.as_ref().map_or("-".to_owned(), |c| format!("{} ({})", c.by, c.after)));
-        println!("| {mutation:?} | {} |", cells.join(" | "));
-        if caught.iter().all(Option::is_none) {
-            missed.push(mutation);
+        match caught {
+            Some(Caught { by, after }) => println!("| {mutation:?} | {by} | {after} |"),
+            None => missed.push(mutation),
         }
     }
     for mutation in Mutation::REPLICATION {
@@ -104,7 +99,7 @@ fn each_planted_bug_is_caught_by_name() {
         set(None);
         match report.violation.filter(|(invariant, _)| broken_by(mutation).contains(invariant)) {
             Some((invariant, _)) => {
-                println!("| {mutation:?} | {invariant} ({} states, takeover) | - | - |", report.states)
+                println!("| {mutation:?} | {invariant} | {} states, takeover |", report.states)
             }
             None => missed.push(mutation),
         }
@@ -149,7 +144,7 @@ fn by_mesh(
             let without_bug = violation();
             set(Some(mutation));
             if without_bug.is_none() {
-                return Some(Caught { by, after: format!("case {case}") });
+                return Some(Caught { by, after: format!("mesh case {case}") });
             }
         }
     }
@@ -165,18 +160,17 @@ fn by_rules(counts: Counts<'_>) -> Option<Caught> {
 }
 
 /// By the model of permits, by mesh cases with limits, and by minutes of calls.
-fn by_quota(mutation: Mutation, counts: Counts<'_>) -> [Option<Caught>; 3] {
+fn by_quota(mutation: Mutation, counts: Counts<'_>) -> Option<Caught> {
     let caught = |failure: String| {
         let (by, after) = failure.split_once(": ").filter(|(by, _)| counts(by))?;
         Some(Caught { by: by.to_owned(), after: after.to_owned() })
     };
     if counts("P3_calls_within_limits") || counts("P4_no_throttle_below_limit") {
-        return [None, None, (0..24).find_map(|seed| caught(quota::calls(seed).err()?))];
+        return (0..24).find_map(|seed| caught(quota::calls(seed).err()?));
     }
     let by_model = |holds_us| caught(quota::Model { nodes: 4, faults: 1, holds_us }.check().err()?);
-    [
-        [700 * MS, 60 * SECOND].into_iter().find_map(by_model),
-        by_mesh(mutation, plan::limited_plans(), CASES / 2, counts),
-        None,
-    ]
+    [700 * MS, 60 * SECOND]
+        .into_iter()
+        .find_map(by_model)
+        .or_else(|| by_mesh(mutation, plan::limited_plans(), CASES / 2, counts))
 }
