@@ -4,7 +4,8 @@
     cargo build --features embermesh-node/mutations --target-dir target/planted
     cluster-tests/bench/planted.py target/planted/debug/embermesh
 
-It needs Docker, and some minutes. The other planted bugs are left to the gates of the simulations.
+It needs Docker, and some minutes. Further arguments name the bugs to plant. The same run must pass without its bug.
+The other planted bugs are left to the gates of the simulations.
 """
 
 import json
@@ -31,13 +32,14 @@ CATCHES = {
 }
 
 
-def broken(scenario: str, seed: int, bug: str) -> list[str]:
+def broken(scenario: str, seed: int, bug: str | None) -> list[str]:
     """The invariants that one run breaks, without missed expectations."""
     with tempfile.TemporaryDirectory() as folder:
         chaos, file = [sys.argv[1], "--output", "json", "chaos"], f"{folder}/scenario.toml"
         subprocess.run([*chaos, "example", scenario, file], check=True)
         run = [*chaos, "run", "--scenario", file, "--seed", str(seed), "--report", f"{folder}/report"]
-        ended = subprocess.run(run, env={**os.environ, "PLANTED_BUG": bug}, capture_output=True, check=False)
+        planted = {"PLANTED_BUG": bug} if bug else {}
+        ended = subprocess.run(run, env=os.environ | planted, capture_output=True, check=False)
     checks = json.loads(ended.stdout or "[]")
     return sorted({c["name"].split("_")[0] for c in checks if c["verdict"] == "violated" and "_" in c["name"]})
 
@@ -45,6 +47,9 @@ def broken(scenario: str, seed: int, bug: str) -> list[str]:
 def is_caught(scenario: str, bug: str) -> bool:
     for seed in range(SEEDS):
         if names := broken(scenario, seed, bug):
+            if anyway := broken(scenario, seed, None):
+                print(f"{scenario} with seed {seed} breaks {', '.join(anyway)} WITHOUT A BUG", flush=True)
+                return False
             print(f"{bug}: {scenario} with seed {seed} breaks {', '.join(names)}", flush=True)
             return True
     print(f"{bug}: NOT CAUGHT by {scenario} in {SEEDS} seeds", flush=True)
@@ -52,6 +57,7 @@ def is_caught(scenario: str, bug: str) -> bool:
 
 
 if __name__ == "__main__":
+    cases = [(scenario, bug) for scenario, bugs in CATCHES.items() for bug in bugs.split()]
     with ThreadPoolExecutor(3) as pool:
-        results = [pool.submit(is_caught, scenario, bug) for scenario, bugs in CATCHES.items() for bug in bugs.split()]
-    sys.exit(not all(result.result() for result in results))
+        results = [pool.submit(is_caught, scenario, bug) for scenario, bug in cases if bug in (sys.argv[2:] or [bug])]
+    sys.exit(not results or not all(result.result() for result in results))

@@ -40,6 +40,11 @@ fn a_lost_disk_with_one_copy_loses_202s() {
 }
 
 #[test]
+fn a_bad_network_and_a_fast_clock_fail_no_call() {
+    assert_eq!(example("bad-network").1.evidence.faults.len(), 3);
+}
+
+#[test]
 fn requests_that_come_twice_or_lose_their_replies_run_once() {
     let (_, findings, _) = example("lost-replies");
     for situation in ["a granted request came again", "a run's request came again"] {

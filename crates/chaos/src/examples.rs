@@ -12,6 +12,7 @@ pub const ALL: &[(&str, &str)] = scenarios!(
     "lost-disk",
     "lease-time",
     "vetoes",
+    "bad-network",
     "lost-replies",
     "late-messages",
     "tight-margins",

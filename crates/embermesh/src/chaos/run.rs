@@ -133,8 +133,7 @@ async fn observe<T: Testbed>(
         left_out,
         ..Run::default()
     };
-    let notes = T::STAGE.lacks_notes(&scenario).is_none().then(|| folder.join(evidence::NOTES));
-    let mut traffic = Traffic::new(mesh, &scenario, notes, began)?;
+    let mut traffic = Traffic::new(mesh, &scenario, T::STAGE, folder, began)?;
     let caller = traffic.handle();
     // Dropping a `JoinSet` aborts its tasks, also when the run is cancelled.
     let mut background = JoinSet::new();

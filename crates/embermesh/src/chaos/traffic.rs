@@ -2,13 +2,13 @@
 //! is recorded, and each action writes notes of its runs.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use embermesh_chaos::evidence::{Outcome, Record, Request};
+use embermesh_chaos::evidence::{NOTES, Outcome, Record, Request, Stage};
 use embermesh_chaos::load::{self, Call, Calls};
 use embermesh_chaos::scenario::{Action, Scenario};
 use embermesh_types::mesh_api::Containers;
@@ -47,6 +47,8 @@ struct Shared {
     actions: Vec<Action>,
     /// The file for the actions' notes, if they can reach it.
     notes: Option<PathBuf>,
+    /// How long after its call a record is awaited, even if the traffic has stopped.
+    record_patience: Duration,
     next: AtomicU64,
     skipped_calls: AtomicU64,
     permits: Arc<Semaphore>,
@@ -68,7 +70,8 @@ impl Traffic {
     pub(super) fn new(
         mesh: &LocalMesh,
         scenario: &Scenario,
-        notes: Option<PathBuf>,
+        stage: Stage,
+        folder: &Path,
         began: Instant,
     ) -> anyhow::Result<Self> {
         let (stop, stopped) = watch::channel(false);
@@ -76,7 +79,9 @@ impl Traffic {
             began,
             nodes: mesh.nodes.iter().map(|node| (node.id.clone(), node.client.clone())).collect(),
             actions: scenario.actions(),
-            notes,
+            notes: stage.lacks_notes(scenario).is_none().then(|| folder.join(NOTES)),
+            // A running mesh has other people's calls too, so its queues can't tell when ours have ended.
+            record_patience: if stage == Stage::RunningMesh { CALL_TIMEOUT } else { Duration::ZERO },
             next: AtomicU64::new(1),
             skipped_calls: AtomicU64::new(0),
             permits: Arc::new(Semaphore::new(MAX_OPEN)),
@@ -273,7 +278,8 @@ impl Shared {
         let ((node, client), namespace) = (&self.nodes[call.node], encoded(self.actions[call.action].namespace()));
         let mut stopped = self.stopped.clone();
         let path = format!("/api/v1/namespaces/{namespace}/activations/{activation}?all_nodes=false");
-        while !*stopped.borrow() {
+        let accepted = Instant::now();
+        while !*stopped.borrow() || accepted.elapsed() < self.record_patience {
             if let Ok(answer) = client.get(&path).await
                 && let Ok(record) = answer.parse::<Value>()
             {
@@ -281,7 +287,7 @@ impl Shared {
             }
             tokio::select! {
                 () = sleep(POLL_INTERVAL) => {}
-                _ = stopped.changed() => {}
+                Ok(()) = stopped.changed() => {}
             }
         }
         None
@@ -392,6 +398,21 @@ mod tests {
     use super::*;
     use crate::client::test_server::{Reply, TestServer};
     use crate::local_mesh::Setup;
+
+    #[tokio::test]
+    async fn in_a_running_mesh_a_202_is_awaited_after_the_traffic_has_stopped() {
+        let record = r#"{"activationId": "a", "statusCode": 0, "start": 1, "end": 2}"#;
+        let server = TestServer::start(|_, before| Reply::Json([202, 404, 200][before], record.to_owned())).await;
+        let setup = Setup { name: "await-test", nodes: 1, memory: "1GiB".to_owned(), ..Setup::default() };
+        let mut mesh = LocalMesh::new(setup).await.unwrap();
+        mesh.nodes[0].client = server.client(CALL_TIMEOUT);
+        let scenario = Scenario::calm(Span::ms(1), 0);
+        let traffic =
+            Traffic::new(&mesh, &scenario, Stage::RunningMesh, mesh.folder(), Instant::now()).unwrap().handle();
+        traffic.stop();
+        traffic.probe(0, 0).await;
+        assert!(traffic.take_done()[0].seen.is_some());
+    }
 
     #[tokio::test]
     async fn with_docker_nothing_begins_before_each_node_has_answered_a_call() {

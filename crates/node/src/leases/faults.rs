@@ -9,6 +9,7 @@ use embermesh_host::rng::Rng;
 use embermesh_types::fault_api::{Message, MessageFault, Mishap};
 use futures::future::{BoxFuture, FutureExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Leases;
@@ -20,6 +21,8 @@ const LONGEST_QUEUE: Duration = Duration::from_secs(10);
 const MAX_HELD: usize = 4096;
 /// Nobody waits for the reply to a stray copy. The owner goes on with a run whose caller has left.
 const STRAY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Lets the sender of a delayed message wake before its stand-in.
+const STAND_IN_LAG: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(crate) struct MessageFaults(Mutex<Table>);
@@ -33,7 +36,7 @@ struct Table {
 }
 
 /// What becomes of one message.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Fate {
     /// How long the sender waits, before it sends or gives up.
     wait: Duration,
@@ -43,6 +46,8 @@ pub(super) struct Fate {
     effects: Vec<String>,
     /// Shared with the stray copies.
     place: Option<Arc<OwnedSemaphorePermit>>,
+    /// A copy that arrives in place of a delayed message, if the sender gives up during its wait.
+    stand_in: Option<AbortHandle>,
 }
 
 impl MessageFaults {
@@ -119,11 +124,15 @@ impl Leases {
         for effect in fate.effects.drain(..) {
             self.context.record_history(Fact::Injected { peer: Some(to.clone()), effect });
         }
+        let stray = |delay| {
+            let (client, place) = (self.client_for(to, message.encoded_len())?, fate.place.clone());
+            Some(spawn_stray(delay, send(client, message.clone()).map(move |_| drop(place)).boxed()))
+        };
         for delay in fate.strays.drain(..) {
-            let Some(client) = self.client_for(to, message.encoded_len()) else { continue };
-            let place = fate.place.clone();
-            let sent = send(client, message.clone()).map(move |_| drop(place)).boxed();
-            spawn_stray(delay, sent);
+            stray(delay);
+        }
+        if !fate.is_lost && !fate.wait.is_zero() {
+            fate.stand_in = stray(fate.wait + STAND_IN_LAG);
         }
         fate
     }
@@ -135,15 +144,17 @@ impl Fate {
         if !self.wait.is_zero() {
             sleep(self.wait).await;
         }
+        self.stand_in.inspect(AbortHandle::abort);
         self.is_lost
     }
 }
 
-fn spawn_stray(delay: Duration, sent: BoxFuture<'static, ()>) {
+fn spawn_stray(delay: Duration, sent: BoxFuture<'static, ()>) -> AbortHandle {
     tokio::spawn(async move {
         sleep(delay).await;
         timeout(STRAY_TIMEOUT, sent).await.ok();
-    });
+    })
+    .abort_handle()
 }
 
 #[cfg(test)]
@@ -191,6 +202,16 @@ mod tests {
             assert!(held.iter().all(|fate| !fate.is_lost) && next().is_lost);
             held.pop();
             assert!(!next().is_lost);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delayed_message_has_a_stand_in_only_if_its_sender_gives_up() {
+        for (patience, stands_in) in [(5 * MS, true), (9 * MS, false)] {
+            let (arrive, arrived) = tokio::sync::oneshot::channel();
+            let stand_in = Some(spawn_stray(7 * MS + STAND_IN_LAG, async { arrive.send(()).unwrap_or(()) }.boxed()));
+            timeout(patience, Fate { wait: 7 * MS, stand_in, ..Fate::default() }.loses()).await.ok();
+            assert_eq!(arrived.await.is_ok(), stands_in);
         }
     }
 

@@ -242,7 +242,7 @@ impl Host {
             let observer = self.observer.clone();
             self.send(Box::new(|node| {
                 Box::pin(
-                    async move { node.change_faults(table).unwrap_or_else(|error| observer.fail(error.to_string())) },
+                    async move { node.change_faults(table).unwrap_or_else(|error| observer.abort(error.to_string())) },
                 )
             }));
         }

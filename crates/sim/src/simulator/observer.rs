@@ -129,6 +129,11 @@ impl Observer {
         self.state().fail(what);
     }
 
+    /// Ends the run with an error of the simulator itself, also while events are only collected.
+    pub(super) fn abort(&self, why: String) {
+        self.state().violation.get_or_insert(why);
+    }
+
     /// Writes the run's violation to the trace.
     pub(super) fn trace_violation(&self, what: &str) {
         self.state().violated(what);

@@ -296,7 +296,13 @@ fn fault(random: &mut Rng, setting: &Setting, at_ms: u64) -> Vec<Fault> {
                 .collect();
         }
         34..42 => Fault { how: Some(How::Hold), lasts: Span::ms(ms.min(3_000)), ..link(Kind::Partition, Way::Both) },
-        42..47 => Fault { jitter: Some(Span::ms(random.within(20, 300))), ..link(Kind::Delay, Way::Both) },
+        42..45 => Fault { jitter: Some(Span::ms(random.within(20, 300))), ..link(Kind::Delay, Way::Both) },
+        45..47 => {
+            let jitter = Some(Span::ms(random.within(20, 300)));
+            return all
+                .map(|id| Fault { nodes: vec![id], way: Some(Way::Send), jitter, ..new(Kind::Delay, None, ms) })
+                .collect();
+        }
         47..54 => {
             let [loss, duplicate] = [(); 2].map(|()| Some(random.below(60) as f64 / 100.0));
             return all

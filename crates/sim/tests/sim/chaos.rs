@@ -46,6 +46,14 @@ fn within_the_protocols_assumptions_those_examples_break_nothing() {
 }
 
 #[test]
+fn a_limit_that_is_never_put_to_the_test_is_not_exercised() {
+    let changes = [("faults", "[]"), ("duration", "2s"), ("workload.limits.invocations_per_minute", "1000")];
+    let (_, Findings { checks, .. }) = play("split-limits", &changes);
+    let word = |name| checks.iter().find(|check| check.name.starts_with(name)).unwrap().word();
+    assert_eq!(["P2_", "P3_", "P4_"].map(word), ["not exercised"; 3]);
+}
+
+#[test]
 fn a_seed_replays_byte_for_byte() {
     let [first, again, other] = ["1", "1", "2"].map(|seed| {
         let (report, _) = play("starter", &[("seed", seed)]);

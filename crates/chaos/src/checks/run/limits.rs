@@ -88,12 +88,15 @@ impl Evidence {
                 early.add(format!("call {} was throttled after {offered} in its minute", request.n));
             }
         }
-        let (why_not, seen) = (
-            "a fault may have kept nodes from the namespace's home",
-            format!("at most {busiest} of {most} calls a minute"),
-        );
+        if !is_whole {
+            let why_not = "a fault may have kept nodes from the namespace's home";
+            return Some([passed, early].map(|check| check.unless(false, why_not, String::new())));
+        }
         let throttled = self.requests.iter().filter(is_throttled).count();
-        let why_not = if is_whole { "no call reached the limit" } else { why_not };
-        Some([passed.unless(is_whole && throttled > 0, why_not, seen.clone()), early.unless(is_whole, why_not, seen)])
+        let near = busiest.saturating_sub(most - most / 5) as usize;
+        Some([
+            passed.resting_on(throttled, "a call was throttled"),
+            early.resting_on(near, "a call was served beyond 80 % of the rate"),
+        ])
     }
 }
