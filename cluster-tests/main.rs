@@ -10,6 +10,7 @@ mod docker;
 mod docs;
 mod faults;
 mod mesh;
+mod observe;
 mod openwhisk;
 mod secure;
 #[allow(dead_code, unused_imports, reason = "the nemesis uses parts of it")]

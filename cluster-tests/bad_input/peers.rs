@@ -353,6 +353,7 @@ fn run(holder_epoch: u64, number: u64, owner_epoch: u64, container_epoch: u64, c
             attempt: 1,
             body: b"{\"forged\": true}".as_slice().into(),
             transaction_id: "forged".into(),
+            traceparent: String::new(),
             max_result_bytes: 0,
         }),
         mandate: String::new(),

@@ -73,6 +73,7 @@ fn an_owner_killed_in_mid_run_leaves_its_caller_in_doubt_and_its_next_life_refus
                 attempt: 1,
                 body: b"{}".as_slice().into(),
                 transaction_id: "old".into(),
+                traceparent: String::new(),
                 max_result_bytes: 0,
             }),
             mandate: String::new(),

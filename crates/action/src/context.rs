@@ -18,9 +18,9 @@ pub struct Context(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// Activation id, namespace, action name, version and transaction id in one allocation, and where each begins.
+    /// Activation id, namespace, action name, version, transaction id and traceparent in one allocation, and where each begins.
     texts: String,
-    starts: [usize; 6],
+    starts: [usize; 7],
     deadline_ms: u64,
     env: Arc<BTreeMap<String, String>>,
     gate: Arc<Gate>,
@@ -39,8 +39,10 @@ impl Context {
             .as_str()
             .parse()
             .unwrap_or_else(|_| u64::try_from((since_epoch() + DEFAULT_TIMEOUT).as_millis()).unwrap_or(u64::MAX));
-        let RunRequest { activation_id, namespace, action_name, action_version, transaction_id, .. } = request;
-        let texts = [activation_id, namespace, action_name, action_version, transaction_id].map(Text::as_str);
+        let RunRequest { activation_id, namespace, action_name, action_version, transaction_id, traceparent, .. } =
+            request;
+        let texts =
+            [activation_id, namespace, action_name, action_version, transaction_id, traceparent].map(Text::as_str);
         let starts = std::array::from_fn(|index| texts[..index].iter().map(|text| text.len()).sum());
         Self(Arc::new(Inner { texts: texts.concat(), starts, deadline_ms, env, gate, log }))
     }
@@ -70,6 +72,11 @@ impl Context {
 
     pub fn transaction_id(&self) -> &str {
         self.text(4)
+    }
+
+    /// The header `traceparent` for requests that belong to this call's trace, if it has one.
+    pub fn traceparent(&self) -> Option<&str> {
+        Some(self.text(5)).filter(|text| !text.is_empty())
     }
 
     /// When the run should be over, in Unix milliseconds. 60 s from its start if the caller gave none.

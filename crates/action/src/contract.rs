@@ -123,6 +123,8 @@ pub(crate) struct RunRequest<'a> {
     #[serde(borrow)]
     pub(crate) transaction_id: Text<'a>,
     #[serde(borrow)]
+    pub(crate) traceparent: Text<'a>,
+    #[serde(borrow)]
     pub(crate) deadline: Text<'a>,
 }
 

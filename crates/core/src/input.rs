@@ -41,6 +41,11 @@ pub enum Input {
     InvokeCancelled {
         activation: ActivationId,
     },
+    /// A user ends calls of a namespace. Answered by `Output::Aborted`.
+    AbortRequested {
+        namespace: Arc<str>,
+        calls: Calls,
+    },
     /// An operator opens an intent. With `force`, a removal retires the container without a round, and a pause opens a
     /// round that ignores vetoes.
     IntentRequested {
@@ -310,4 +315,13 @@ pub enum Advice {
         peer: NodeId,
         epoch: Epoch,
     },
+}
+
+/// The calls that a user ends.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Calls {
+    /// It may wait or run.
+    One(ActivationId),
+    /// Those of the action with this name that wait.
+    Backlog(String),
 }

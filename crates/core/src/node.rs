@@ -416,6 +416,7 @@ impl Node {
             }
             Input::BodyKept { activation, action, bytes } => self.handle_body_kept(activation, action, bytes),
             Input::BodyDropped { activation } => self.drop_body(activation),
+            Input::AbortRequested { namespace, calls } => self.handle_abort(&namespace, &calls),
             Input::InvokeCancelled { activation } => self.handle_cancel(activation),
             Input::IntentRequested { container, kind, force } => self.handle_intent_request(container, kind, force),
             Input::VetoRequested { container, round, hold_us } => self.handle_veto_request(container, round, hold_us),

@@ -140,6 +140,11 @@ pub enum Output {
         container: u64,
         answer: Result<IntentId, IntentProblem>,
     },
+    /// So many waiting calls were refused. The driver ends these runs, by container, as if their time were up.
+    Aborted {
+        waiting: u64,
+        runs: Vec<(u64, RunId)>,
+    },
     /// Answers `UsageRequested`.
     Usage(Box<Usage>),
     /// For event subscribers.
@@ -245,6 +250,8 @@ pub enum Refusal {
     Deleted,
     /// The caller disconnected and a peer refused the activation, so it is not retried.
     Cancelled,
+    /// A user has cancelled it.
+    Aborted,
     /// Its container could not be started.
     StartFailed,
     /// It needs more memory than this node has for containers, and there never was a peer to ask.

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_node::config::address::{self, API_PORT};
+use embermesh_types::trace::TraceParent;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER};
@@ -50,6 +51,7 @@ pub(crate) struct Client {
     base: BaseUrl,
     http: legacy::Client<Connector, Full<Bytes>>,
     authorization: Option<HeaderValue>,
+    trace: Option<TraceParent>,
     deadline: Duration,
 }
 
@@ -74,13 +76,19 @@ impl Client {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(idle)
             .build(Connector { tcp: connector, tls: credentials.tls.into() });
-        Self { base, http, authorization: credentials.authorization, deadline }
+        Self { base, http, authorization: credentials.authorization, trace: None, deadline }
     }
 
     /// A client for another node of the mesh. Only TLS proves who listens there, so the key needs it.
     pub(crate) fn of_peer(&self, api: SocketAddr) -> Self {
         let authorization = self.authorization.clone().filter(|_| self.base.has_tls());
         Self { base: self.base.clone().with_address(api), authorization, ..self.clone() }
+    }
+
+    /// Its requests belong to a new trace.
+    pub(crate) fn with_trace(self, is_sampled: bool) -> Self {
+        let trace_id = uuid::Uuid::new_v4().as_u128();
+        Self { trace: is_sampled.then_some(TraceParent { trace_id, span_id: trace_id as u64, is_sampled }), ..self }
     }
 
     /// The URL of a path at this node.
@@ -153,6 +161,9 @@ impl Client {
             Request::builder().method(method.clone()).uri(format!("{}{path}", self.base)).header(ACCEPT, accept);
         if let Some(key) = &self.authorization {
             builder = builder.header(AUTHORIZATION, key);
+        }
+        if let Some(trace) = self.trace {
+            builder = builder.header("traceparent", trace.to_string());
         }
         let body = match body {
             Some(body) => {

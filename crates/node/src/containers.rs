@@ -15,10 +15,12 @@ use embermesh_core::input::{RunEnd, StartFailure};
 use embermesh_core::{ActionId, ContainerId, Input, NodeId, Revision, RunId};
 use embermesh_engine::{CallbackApi, ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
 use embermesh_host::blocking::{Blocking, aside_if_large};
+use embermesh_proto::v1::ContainerStart;
 use embermesh_store::ActivationStatus;
 use embermesh_types::action::{ActionEntry, Collection, Kind};
 use embermesh_types::name;
 use foldhash::fast::FixedState;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::actions::Actions;
@@ -38,6 +40,7 @@ const MOST_START_ERRORS: usize = 1000;
 /// How long the lines that a container printed may arrive after its `/init` failed, and how many bytes of them are kept.
 const START_LOGS_DELAY: Duration = Duration::from_millis(100);
 const MOST_START_LOG_BYTES: usize = 64 << 10;
+const ABORTED: &str = "The activation was cancelled while it ran.";
 const SHUTTING_DOWN: &str =
     "The action's runtime answered 503: it is shutting down, and so was each that was tried after it.";
 
@@ -47,8 +50,18 @@ pub(crate) struct LocalContainer {
     id: Arc<str>,
     entry: Arc<ActionEntry>,
     pub(crate) log: Arc<ContainerLog>,
-    pub(crate) init_ms: OnceLock<u64>,
+
     pub(crate) memory_use: Arc<MemoryUse>,
+    /// The runs that users have cancelled. The container takes no further run after such a one.
+    pub(crate) aborted: watch::Sender<Vec<RunId>>,
+    /// When its start began, when its initialisation began, and when that ended.
+    start: OnceLock<[Instant; 3]>,
+}
+
+impl LocalContainer {
+    pub(crate) fn init_ms(&self) -> Option<u64> {
+        self.start.get().map(|[_, began, ended]| (*ended - *began).as_millis() as u64)
+    }
 }
 
 /// A run that the core has bound to a local container.
@@ -59,6 +72,8 @@ pub(crate) struct Job<'a> {
     pub(crate) activation: &'a str,
     pub(crate) params: &'a Bytes,
     pub(crate) transaction_id: &'a str,
+    /// May be empty.
+    pub(crate) traceparent: &'a str,
     pub(crate) result_limit: ResultLimit,
     /// When the run began, by both clocks.
     pub(crate) began: Instant,
@@ -248,7 +263,7 @@ impl Containers {
             }
             return Err((StartFailure::Engine, format!("revision {revision} is no longer the newest")));
         };
-        let spec = self.register_container(container, &entry);
+        let (asked, spec) = (Instant::now(), self.register_container(container, &entry));
         let id = spec.id.clone();
         let code = match &entry.code_hash {
             None => None,
@@ -292,7 +307,7 @@ impl Containers {
             return Err((StartFailure::Init, init_error(&reply, entry.limits.memory)));
         }
         if let Some(local) = self.get(container) {
-            local.init_ms.get_or_init(|| u64::try_from(began.elapsed().as_millis()).unwrap_or(0));
+            local.start.get_or_init(|| [asked, began, Instant::now()]);
         }
         Ok(())
     }
@@ -330,7 +345,8 @@ impl Containers {
             id: id.clone(),
             entry: entry.clone(),
             log: log.clone(),
-            init_ms: OnceLock::new(),
+            aborted: watch::Sender::default(),
+            start: OnceLock::new(),
             memory_use: memory_use.clone(),
         };
         self.write().insert(container, Arc::new(local));
@@ -396,14 +412,23 @@ impl Containers {
                 with_defaults(&local.entry.parameters, job.params).as_ref().unwrap_or(job.params),
                 job.activation,
                 job.transaction_id,
+                job.traceparent,
                 key.as_ref().map(|key| &*key.text),
                 job.started_ms.saturating_add(timeout_ms),
             )
         });
         self.context.record_history(Fact::Entered { container: job.container, run: job.run });
-        let answer = self.engine().run(&local.id, body, Duration::from_millis(timeout_ms)).await;
+        let mut aborted = local.aborted.subscribe();
+        let answer = tokio::select! {
+            biased;
+            answer = self.engine().run(&local.id, body, Duration::from_millis(timeout_ms)) => answer,
+            _ = aborted.wait_for(|runs| runs.contains(&job.run)) => {
+                let outcome = Outcome::failed(ActivationStatus::ApplicationError, ABORTED);
+                return (Some(Outcome { took: job.began.elapsed(), ..outcome }), RunEnd::TimedOut);
+            }
+        };
         let (took, limit) = (job.began.elapsed(), job.result_limit);
-        let (outcome, end) = match answer {
+        let (mut outcome, end) = match answer {
             Ok(reply) if is_shutting_down(local.entry.kind, &reply) => {
                 self.note_start_error(&local.entry.namespace, &local.entry.name, SHUTTING_DOWN.to_owned(), Vec::new());
                 (None, RunEnd::NeverStarted)
@@ -428,6 +453,12 @@ impl Containers {
                 (Some(Outcome::of_error(&error, &local.entry.limits, limit, took)), end)
             }
         };
+        if !job.traceparent.is_empty()
+            && let (Some(outcome), Some(moments)) = (&mut outcome, local.start.get())
+        {
+            let [start_us, init_us, warm_us] = moments.map(|at| (job.began - at).as_micros() as u64);
+            outcome.start = Some(Box::new(ContainerStart { start_us, init_us, warm_us }));
+        }
         if matches!(end, RunEnd::NeverStarted) {
             local.log.run_never_began(job.activation);
         }

@@ -11,6 +11,7 @@ pub mod invocation;
 mod record;
 mod recovery;
 mod sequence;
+mod trace;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -207,6 +208,9 @@ impl Invoker {
             ticket = Some(self.admit(tenant, &call.name, call.params.len() as u64).await?);
         }
         let id = self.context.identity().new_activation_id();
+        if call.trace.is_none() {
+            call.trace = self.sample(id);
+        }
         let activation =
             Activation::new(id, target.action, call, self.context.wall_ms(), Durability::default(), ticket);
         let accepted = || Invoked::Accepted { activation_id: activation.hex.clone() };
@@ -357,13 +361,24 @@ impl Invoker {
         let (began, started_ms) = (Instant::now(), self.context.wall_ms());
         let waited = began - activation.arrived;
         let (hex, result_limit) = (&activation.hex, ResultLimit::own(self.context.limits()));
-        let job = Job { container, run, activation: hex, params, transaction_id, result_limit, began, started_ms };
+        let traceparent = &self.traceparent(activation);
+        let job = Job {
+            container,
+            run,
+            activation: hex,
+            params,
+            transaction_id,
+            traceparent,
+            result_limit,
+            began,
+            started_ms,
+        };
         let (outcome, end) = self.containers.run_in(local.as_deref(), &job).await;
         let input = Input::RunFinished { container, run, end };
         // No outcome means that the run never started, so the activation returns to the queue.
         let Some(outcome) = outcome else { return self.not_run(activation, input) };
         self.context.step(input);
-        let init_ms = local.as_ref().and_then(|local| local.init_ms.get().copied()).filter(|_| served == Served::Cold);
+        let init_ms = local.as_ref().filter(|_| served == Served::Cold).and_then(|local| local.init_ms());
         Step::Ended(Ended {
             outcome,
             served: Some(served),
@@ -426,6 +441,7 @@ impl Invoker {
             attempt,
             body: activation.call.params.clone(),
             transaction_id: activation.call.transaction_id.clone(),
+            traceparent: self.traceparent(activation),
             max_result_bytes: self.context.limits().json_bytes() as u32,
         }
     }
@@ -453,6 +469,9 @@ impl Invoker {
             Refusal::Draining => return Err(InvokeError::Draining),
             Refusal::Cancelled => return Err(InvokeError::Cancelled),
             Refusal::Deleted => return Err(InvokeError::Deleted { namespace, name }),
+            Refusal::Aborted => {
+                Outcome::failed(ActivationStatus::ApplicationError, "The activation was cancelled before it ran.")
+            }
             Refusal::GivenUp => Outcome::failed(ActivationStatus::InternalError, GIVEN_UP),
             Refusal::InitFailed => {
                 self.containers.start_failure(&activation.entry, ActivationStatus::DeveloperError, asked)

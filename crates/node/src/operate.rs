@@ -1,5 +1,6 @@
 //! Operator commands: intents, vetoes, releases, drain and leave. The core receives them as ordinary inputs.
 
+mod calls;
 mod departure;
 mod events;
 pub mod faults;

@@ -4,6 +4,7 @@ pub(crate) mod event_view;
 pub mod history;
 mod log_pace;
 pub(crate) mod metrics;
+pub(crate) mod otlp;
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ pub(crate) struct Telemetry {
     core_events: broadcast::Sender<Event>,
     history: Option<Arc<dyn HistorySink>>,
     log_pace: LogPace,
+    traces: otlp::Batch,
 }
 
 impl Telemetry {
@@ -42,6 +44,7 @@ impl Telemetry {
             core_events: broadcast::channel(EVENT_BACKLOG).0,
             history,
             log_pace: LogPace::default(),
+            traces: otlp::Batch::default(),
         }
     }
 

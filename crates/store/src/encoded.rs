@@ -22,6 +22,7 @@ pub struct EncodedRecord {
     /// Where each of the first three ends.
     ends: [usize; 3],
     pub(super) start_ms: u64,
+    pub(super) failed: bool,
 }
 
 impl EncodedRecord {
@@ -68,7 +69,7 @@ impl ActivationRecord {
             let bytes = if is_large { std::mem::take(buffer).into() } else { copy_to_slab(buffer) };
             buffer.clear();
             buffer.shrink_to(KEPT_BUFFER_BYTES);
-            EncodedRecord { bytes, ends, start_ms: self.start_ms }
+            EncodedRecord { bytes, ends, start_ms: self.start_ms, failed: !self.response.success }
         })
     }
 

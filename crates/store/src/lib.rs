@@ -90,6 +90,8 @@ pub const MAX_LIST_BYTES: usize = 64 << 20;
 pub struct ActivationFilter {
     /// Only activations of this action.
     pub name: Option<String>,
+    /// Only those that did not succeed.
+    pub failed: bool,
     /// Started at or after.
     pub since_ms: Option<u64>,
     /// Started at or before.
@@ -102,7 +104,7 @@ pub struct ActivationFilter {
 
 impl Default for ActivationFilter {
     fn default() -> Self {
-        Self { name: None, since_ms: None, upto_ms: None, limit: 30, skip: 0, descending: true }
+        Self { name: None, failed: false, since_ms: None, upto_ms: None, limit: 30, skip: 0, descending: true }
     }
 }
 

@@ -11,3 +11,4 @@ pub mod payload;
 pub mod quantity;
 pub mod tenant_api;
 pub mod text;
+pub mod trace;

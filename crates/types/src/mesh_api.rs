@@ -355,3 +355,22 @@ pub struct EventView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }
+
+/// Answer to `POST /mesh/v1/namespaces/{namespace}/cancel`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cancelled {
+    pub waiting: u64,
+    pub running: u64,
+    /// One for each node whose calls may go on.
+    pub errors: Vec<String>,
+}
+
+/// `GET /mesh/v1/namespaces/{namespace}/logs/{id}`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogTail {
+    pub logs: Vec<String>,
+    /// The activation has its record, and these lines are its last.
+    pub ended: bool,
+    /// The node at which it runs now.
+    pub runs_at: Option<String>,
+}

@@ -9,6 +9,7 @@ use crate::aside::Aside;
 use crate::cause::{ColdCause, QueueLimit};
 use crate::history::{End, Fact};
 use crate::ids::{ActionId, ActionSpec, ActivationId, NodeId, RunId};
+use crate::input::Calls;
 use crate::input::RunEnd;
 use crate::mutations::{Mutation, on};
 use crate::output::{Attempt, Output, Refusal, Served};
@@ -45,7 +46,7 @@ pub(super) struct Activation {
     /// While queued: when the activation is refused or, if journaled, asks peers again.
     gives_up_at: Option<Time>,
     /// The caller has left.
-    cancelled: bool,
+    cancelled: Option<Refusal>,
 }
 
 /// Bookkeeping for a journaled body.
@@ -135,7 +136,7 @@ impl Node {
             attempt,
             never_started: 0,
             gives_up_at: None,
-            cancelled: false,
+            cancelled: None,
         };
         self.activations.insert(id, Box::new(activation));
         self.await_kept(id, None);
@@ -241,7 +242,7 @@ impl Node {
 
     pub(super) fn handle_cancel(&mut self, id: ActivationId) {
         let Some(activation) = self.activations.get_mut(&id) else { return };
-        activation.cancelled = true;
+        activation.cancelled = Some(Refusal::Cancelled);
         if activation.is_queued() && activation.maybe_ran {
             self.refuse(id, Refusal::Cancelled);
         } else if activation.is_queued() {
@@ -249,6 +250,28 @@ impl Node {
             self.activations.remove(&id);
             self.record(|_| Fact::Ended { activation: id, end: End::Dropped });
         }
+    }
+
+    /// Refuses the chosen activations that wait. One that is on its way is refused if it comes back.
+    pub(super) fn handle_abort(&mut self, namespace: &str, calls: &Calls) {
+        let is_chosen = |id: ActivationId, action: &ActionId| {
+            action.namespace() == namespace
+                && match calls {
+                    Calls::One(one) => id == *one,
+                    Calls::Backlog(name) => action.name() == name,
+                }
+        };
+        let mut waiting = Vec::new();
+        for (id, activation) in self.activations.iter_mut().filter(|(id, a)| is_chosen(**id, &a.action)) {
+            activation.cancelled = Some(Refusal::Aborted);
+            waiting.extend(activation.is_queued().then_some(*id));
+        }
+        waiting.iter().for_each(|id| self.refuse(*id, Refusal::Aborted));
+        let runs = match calls {
+            Calls::One(id) => self.runs_of(namespace, *id).collect(),
+            Calls::Backlog(_) => Vec::new(),
+        };
+        self.emit(Output::Aborted { waiting: waiting.len() as u64, runs });
     }
 
     /// Ends an own activation that got a response, successful or not. Returns `None` for a peer's activation.
@@ -390,8 +413,8 @@ impl Node {
     /// Returns an activation to its old queue position, or refuses it if it may wait no longer.
     pub(super) fn requeue(&mut self, id: ActivationId) {
         let Some(activation) = self.activations.get(&id) else { return };
-        if activation.cancelled {
-            self.refuse(id, Refusal::Cancelled);
+        if let Some(refusal) = activation.cancelled {
+            self.refuse(id, refusal);
         } else if self.now.since(activation.waits_since) >= self.patience_us(id) {
             self.refuse_for_lack(id);
         } else if self.drain.is_some() && !self.finishes(id) {

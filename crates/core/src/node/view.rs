@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use super::Node;
 use crate::container::Container;
-use crate::ids::{ActionId, ActivationId, ContainerId, Fence, NodeId};
+use crate::ids::{ActionId, ActivationId, ContainerId, Fence, NodeId, RunId};
 use crate::output::IntentNotice;
 use crate::time::{Micros, Time};
 
@@ -145,6 +145,18 @@ impl Node {
             UnfinishedView { id, action: action.clone(), runs_at: runs_at.filter(|_| is_bound).cloned() }
         };
         chosen.into_iter().map(view).collect()
+    }
+
+    /// The runs of an activation in this node's containers of that namespace, whichever node has taken the call.
+    pub fn runs_of(&self, namespace: &str, id: ActivationId) -> impl Iterator<Item = (u64, RunId)> {
+        let own = self.active().filter(move |(_, container)| container.action.namespace() == namespace);
+        own.flat_map(move |(number, container)| {
+            container
+                .runs()
+                .iter()
+                .filter(move |(_, run)| run.activation == id && !run.overdue)
+                .map(move |(run, _)| (number, *run))
+        })
     }
 
     /// Own activations that wait.

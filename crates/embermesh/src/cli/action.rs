@@ -234,6 +234,14 @@ pub(crate) struct InvokeArgs {
     #[arg(short, long, conflicts_with = "no_wait")]
     pub(crate) result: bool,
 
+    /// Print the action's log lines on standard error, as they come
+    #[arg(long, conflicts_with = "no_wait")]
+    pub(crate) logs: bool,
+
+    /// Print the call's time line on standard error: queue, lease, start, init and run
+    #[arg(long, conflicts_with = "no_wait")]
+    pub(crate) trace: bool,
+
     /// Do not wait: print the activation's id at once
     #[arg(long = "async", id = "no_wait")]
     pub(crate) no_wait: bool,
@@ -258,7 +266,18 @@ pub(crate) enum ActivationCommand {
     Poll(PollArgs),
 
     /// Print what an activation wrote on standard output and standard error
-    Logs(ActivationArgs),
+    Logs {
+        #[command(flatten)]
+        args: ActivationArgs,
+
+        /// Print the lines as they come, until the activation has ended
+        #[arg(short, long)]
+        follow: bool,
+    },
+
+    /// End one activation that waits or runs, or all that wait for an action
+    #[command(after_help = "Example:\n  embermesh activation cancel --name resize")]
+    Cancel(CancelArgs),
 
     /// Print what an activation answered
     Result(ActivationArgs),
@@ -300,4 +319,23 @@ pub(crate) struct ActivationListArgs {
     /// Show only activations of this action
     #[arg(short, long)]
     pub(crate) name: Option<ActionName>,
+
+    /// Show only activations that failed
+    #[arg(long)]
+    pub(crate) failed: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+#[command(group(clap::ArgGroup::new("calls").required(true)))]
+pub(crate) struct CancelArgs {
+    /// The activation's id. If it runs, its container is removed as after a timeout
+    #[arg(value_name = "ID", value_parser = values::activation_id, group = "calls")]
+    pub(crate) activation_id: Option<String>,
+
+    /// Cancel this action's waiting calls at all nodes; those that run go on
+    #[arg(short, long, group = "calls")]
+    pub(crate) name: Option<ActionName>,
+
+    #[command(flatten)]
+    pub(crate) place: NamespaceArgs,
 }

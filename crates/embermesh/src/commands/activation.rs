@@ -2,17 +2,18 @@
 
 use embermesh_types::json::{Json, compact};
 use embermesh_types::text;
+use embermesh_types::trace::{Span, Trace};
 use hyper::StatusCode;
 use serde::Deserialize;
 
 use super::error::HintOn;
 use super::page::tell_the_rest;
-use super::{CommandError, Exit, poll};
+use super::{CommandError, Exit, in_hand, poll};
 use crate::cli::ActivationCommand;
 use crate::cli::action::{ActivationArgs, ActivationListArgs, NamespaceArgs};
 use crate::cli::values::ActionName;
 use crate::client::{Answer, Client, encoded};
-use crate::output::{Output, details, human_ms, pretty, table, utc};
+use crate::output::{Output, details, human_ms, human_us, pretty, table, utc};
 
 /// Longest result in a record's table; `activation result` shows all of it.
 const MAX_RESULT_CHARS: usize = 300;
@@ -32,7 +33,12 @@ pub(super) async fn run(
         }
         ActivationCommand::List(args) => list(client, &args, output).await?,
         ActivationCommand::Poll(args) => return poll::run(client, &args, output).await,
-        ActivationCommand::Logs(args) => {
+        ActivationCommand::Cancel(args) => return in_hand::cancel(client, &args, output).await,
+        ActivationCommand::Logs { args, follow: true } => {
+            let print = |line: &str| output.answer_lines(Json::of(&line).get().as_bytes(), &[line.to_owned()]);
+            in_hand::follow(client, &args.place.namespace, &args.activation_id, print).await?;
+        }
+        ActivationCommand::Logs { args, follow: false } => {
             let answer = fetch(client, &args, "/logs").await?;
             let logs: Logs = answer.parse()?;
             if logs.logs.is_empty() {
@@ -80,9 +86,13 @@ async fn fetch(client: &Client, args: &ActivationArgs, part: &str) -> Result<Ans
 
 async fn list(client: &Client, args: &ActivationListArgs, output: &mut Output<'_>) -> Result<(), CommandError> {
     let page = &args.page;
-    let path = |limit, skip| format!("{}&unfinished=true", list_path(&page.place, args.name.as_ref(), limit, skip));
+    let which = if args.failed { "failed" } else { "unfinished" };
+    let path = |limit, skip| format!("{}&{which}=true", list_path(&page.place, args.name.as_ref(), limit, skip));
     let answer = client.get(&path(page.limit, page.skip)).await?;
     let summaries: Vec<Summary> = answer.parse()?;
+    if args.failed && summaries.iter().any(|summary| summary.status_code == Some(0)) {
+        return Err(CommandError::Conflict("this node is too old for --failed: ask a newer one".to_owned()));
+    }
     output.answer(&answer.body, || summaries_table(&summaries))?;
     tell_the_rest(client, (page, summaries.len()), path, "there are no activations to list", output).await;
     if let Some(nodes) = &answer.unanswered {
@@ -93,11 +103,14 @@ async fn list(client: &Client, args: &ActivationListArgs, output: &mut Output<'_
 
 /// The API path that lists activations, optionally filtered by action.
 pub(super) fn list_path(place: &NamespaceArgs, name: Option<&ActionName>, limit: u32, skip: u32) -> String {
-    // The namespace in `/NAMESPACE/NAME` overrides `--namespace`.
-    let named = name.map(|name| name.namespace.as_str()).filter(|namespace| *namespace != "_");
-    let namespace = encoded(named.unwrap_or(&place.namespace));
+    let namespace = encoded(namespace_of(place, name));
     let of = name.map_or_else(String::new, |action| format!("&name={}", encoded(&action.name)));
     format!("/api/v1/namespaces/{namespace}/activations?limit={limit}&skip={skip}{of}")
+}
+
+/// The namespace in `/NAMESPACE/NAME` overrides `--namespace`.
+pub(super) fn namespace_of<'a>(place: &'a NamespaceArgs, name: Option<&'a ActionName>) -> &'a str {
+    name.map(|name| name.namespace.as_str()).filter(|namespace| *namespace != "_").unwrap_or(&place.namespace)
 }
 
 pub(super) fn missing(nodes: &str) -> String {
@@ -180,6 +193,19 @@ impl Record {
         self.annotations.iter().find(|annotation| annotation.key == "node")?.value.text()
     }
 
+    /// The spans as bars, if the call was traced.
+    pub(super) fn time_line(&self) -> Option<String> {
+        const WIDTH: u64 = 40;
+        let Trace { id, spans } = self.annotations.iter().find(|annotation| annotation.key == "trace")?.value.read()?;
+        let end_us = spans.first()?.to_us.max(1);
+        let rows = spans.into_iter().map(|Span { name, node, from_us, to_us }| {
+            let [from, to] = [from_us, to_us].map(|us| (us.min(end_us - 1) * WIDTH / end_us) as usize);
+            let bar = (0..WIDTH as usize).map(|at| if (from..=to).contains(&at) { '█' } else { '·' }).collect();
+            vec![name, node, human_us(from_us), human_us(to_us.saturating_sub(from_us)), bar]
+        });
+        Some(table(&["SPAN", "NODE", "FROM", "TOOK", &format!("TRACE {id}")], rows))
+    }
+
     /// Whether the activation has log lines or reached a container.
     pub(super) fn ran(&self) -> bool {
         !self.logs.is_empty() || self.node().is_some()
@@ -187,7 +213,7 @@ impl Record {
 }
 
 /// Annotations that are not specific to the activation, or that have their own row.
-const NOT_SHOWN: [&str; 7] = ["limits", "memoryUsed", "path", "kind", "timeout", "initTime", "waitTime"];
+const NOT_SHOWN: [&str; 8] = ["trace", "limits", "memoryUsed", "path", "kind", "timeout", "initTime", "waitTime"];
 
 pub(super) fn record_details(record: &Record) -> String {
     let unpackaged = || format!("{}/{}", record.namespace, record.name);

@@ -5,18 +5,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::activation::{self, Record};
 use super::error::HintOn;
 use super::parameters::Parameters;
-use super::{CommandError, Exit, action};
+use super::{CommandError, Exit, action, in_hand};
 use crate::cli::{Format, InvokeArgs};
 use crate::client::{Answer, Client, ClientError};
-use crate::output::{Output, human_duration};
+use crate::output::{Output, human_duration, visible};
 
 /// The longest that a node keeps a blocking call open.
 const MAX_BLOCKING: Duration = Duration::from_secs(60);
+/// A call tells its id only with its answer, so `--logs` asks for a 202 after this time.
+const BEFORE_FOLLOWING: Duration = Duration::from_millis(500);
 const FIRST_POLL: Duration = Duration::from_millis(100);
 const SLOWEST_POLL: Duration = Duration::from_secs(2);
 
@@ -38,14 +40,31 @@ pub(super) async fn run(client: &Client, args: InvokeArgs, output: &mut Output<'
     }
 
     let until = Instant::now() + args.deadline;
-    let blocking = args.deadline.min(MAX_BLOCKING);
+    let blocking = args.deadline.min(if args.logs { BEFORE_FOLLOWING } else { MAX_BLOCKING });
+    let client = &client.clone().with_trace(args.trace);
     let path = format!("{path}?blocking=true&result=false&timeout={}", blocking.as_millis().max(1));
     let answer = client.send(Method::POST, &path, Some(&parameters), blocking + client.deadline()).await?;
-    match outcome(answer).hint_on(StatusCode::NOT_FOUND, action::no_action_hint)? {
-        Outcome::Ended(record, body) => show(&args, &record, &body, output),
+    let outcome = outcome(answer).hint_on(StatusCode::NOT_FOUND, action::no_action_hint)?;
+    let (id, logs_until) = match &outcome {
+        Outcome::Ended(record, _) => (&record.activation_id, Instant::now() + client.deadline()),
         Outcome::Running(id) => {
             // Print the id now, so that a user who interrupts the wait can fetch the record later.
             output.remark(&format!("activation {id} has not ended yet; waiting for it to end"));
+            (id, until)
+        }
+    };
+    let print = |line: &str| {
+        output.remark(&visible(line));
+        Ok(())
+    };
+    if args.logs
+        && let Ok(Err(error)) = timeout_at(logs_until, in_hand::follow(client, namespace, id, print)).await
+    {
+        output.remark(&format!("note: the log can't be followed: {error}"));
+    }
+    match outcome {
+        Outcome::Ended(record, body) => show(&args, &record, &body, output),
+        Outcome::Running(id) => {
             if let Some((record, body)) = poll(client, namespace, &id, until).await? {
                 return show(&args, &record, &body, output);
             }
@@ -117,6 +136,11 @@ fn show(args: &InvokeArgs, record: &Record, body: &Bytes, output: &mut Output<'_
     } else {
         output.answer(body, || activation::record_details(record))?;
     }
+    if args.trace {
+        output.remark(
+            record.time_line().as_deref().unwrap_or("note: there is no trace: the node is older, or has restarted"),
+        );
+    }
     if record.response.success {
         return Ok(Exit::Ok);
     }
@@ -125,7 +149,7 @@ fn show(args: &InvokeArgs, record: &Record, body: &Bytes, output: &mut Output<'_
         let at = record.node().map(|node| format!(" (on node {node})")).unwrap_or_default();
         output.remark(&format!("error: activation {id} failed: {}{at}", record.response.status));
     }
-    if record.ran() {
+    if record.ran() && !args.logs {
         let logs = activation::command("logs", &args.name.namespace, id);
         output.remark(&format!("hint: {logs} shows the activation's log"));
     }

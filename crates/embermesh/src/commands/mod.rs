@@ -11,6 +11,7 @@ mod connect;
 mod doctor;
 mod error;
 mod folder;
+mod in_hand;
 mod intent;
 mod invoke;
 mod key;

@@ -176,6 +176,8 @@ mod tests {
                 {
                     &[AnyKey]
                 }
+                "/mesh/v1/namespaces/{namespace}/cancel" => &[Write],
+                "/mesh/v1/namespaces/{namespace}/logs/{id}" => &[AnyKey],
                 path if path.starts_with("/mesh/") => &[Administer, Host],
                 _ if route.methods == [Method::GET, Method::HEAD] => &[AnyKey, Write],
                 _ if route.methods == [Method::POST] => &[Invoke],

@@ -85,7 +85,7 @@ async fn find(front: &Shared, request: Request) -> Result<Arc<ActivationRecord>,
     }
 }
 
-fn activation_id(text: &str) -> Result<ActivationId, ApiError> {
+pub(super) fn activation_id(text: &str) -> Result<ActivationId, ApiError> {
     let digits = text.len() == ID_DIGITS && text.bytes().all(|b| b.is_ascii_hexdigit());
     let number = digits.then(|| u128::from_str_radix(text, 16).ok()).flatten();
     number.map(ActivationId).ok_or_else(|| ApiError::BadActivationId { id: text.chars().take(100).collect() })
@@ -122,6 +122,7 @@ fn filter(query: Query<'_>) -> Result<ActivationFilter, ApiError> {
     let page = query.page()?;
     Ok(ActivationFilter {
         name: query.text("name")?.filter(|name| !name.is_empty()).map(Into::into),
+        failed: query.flag("failed", false)?,
         since_ms: query.number("since", 0..=u64::MAX)?,
         upto_ms: query.number("upto", 0..=u64::MAX)?,
         limit: page.limit,
@@ -143,6 +144,7 @@ mod tests {
         assert_eq!(what(query).unwrap(), Listing::Records);
         let expected = ActivationFilter {
             name: Some("a b".to_owned()),
+            failed: false,
             since_ms: Some(1_000),
             upto_ms: Some(2_000),
             limit: 200,

@@ -54,6 +54,7 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
         name: request.entity_name()?,
         params: aside_if_large(params.len(), || parameters(params))?,
         transaction_id: request.transaction().to_owned(),
+        trace: request.trace(),
         subject: request.grant()?.namespace.clone(),
     };
     let wait = if blocking { Wait::For(Duration::from_millis(wait_ms)) } else { Wait::No };

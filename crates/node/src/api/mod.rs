@@ -12,6 +12,7 @@
 //! | `web` | web actions: an HTTP request as the argument, the result as the response |
 //! | `unsupported` | triggers, rules and the API gateway, refused by name |
 //! | `activations`, `unanswered` | records of the whole mesh; which nodes did not answer |
+//! | `calls` | cancelling calls, and their logs while they run |
 //! | `about` | namespaces, limits and the API's description |
 //! | `tenants` | the limits of namespaces, and who used what |
 //! | `trust` | tokens, issuers, ejection and rotation |
@@ -53,6 +54,7 @@ mod actions;
 mod activations;
 mod body;
 pub(crate) mod callback;
+mod calls;
 mod certificate;
 mod content;
 mod crowd;
@@ -216,6 +218,8 @@ fn mesh_routes() -> Vec<Route<Front>> {
         route(POST, "/mesh/v1/limits/{namespace}", Administer, tenants::set),
         route(GET, "/mesh/v1/limits/{namespace}/use", AnyKey, tenants::in_use),
         route(GET, "/mesh/v1/usage", AnyKey, tenants::usage),
+        route(POST, "/mesh/v1/namespaces/{namespace}/cancel", Write, calls::cancel),
+        route(GET, "/mesh/v1/namespaces/{namespace}/logs/{id}", AnyKey, calls::logs),
         route(GET, "/ca.pem", Public, keys::ca),
         route(PROBE, "/livez", Public, health::livez),
         route(PROBE, "/readyz", Public, health::readyz),

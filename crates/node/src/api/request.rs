@@ -9,6 +9,7 @@ use bytes::Bytes;
 use embermesh_core::api_keys::Grant;
 use embermesh_host::blocking::{LARGE_BYTES, aside_if_large};
 use embermesh_http::{Headers, Response, server};
+use embermesh_types::trace::TraceParent;
 use http::{Method, StatusCode, Uri};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
@@ -224,6 +225,10 @@ impl Request {
 
     pub(super) fn transaction(&self) -> &str {
         &self.transaction
+    }
+
+    pub(super) fn trace(&self) -> Option<Box<TraceParent>> {
+        TraceParent::parse(self.headers().text("traceparent")?).map(Box::new)
     }
 
     /// The path parameter of that name.

@@ -83,10 +83,13 @@ pub(super) async fn usage(front: Shared, request: Request) -> Answer {
 }
 
 /// A survey keeps every node busy, so those of users take turns.
-async fn survey_turn<'f>(front: &'f Shared, request: &Request) -> Result<Option<MutexGuard<'f, ()>>, ApiError> {
+pub(super) async fn survey_turn<'f>(
+    front: &'f Shared,
+    request: &Request,
+) -> Result<Option<MutexGuard<'f, ()>>, ApiError> {
     if request.grant()?.administers() {
         return Ok(None);
     }
-    let busy = |_| OperatorError::Unavailable("too many users ask for their usage: try again later".to_owned());
+    let busy = |_| OperatorError::Unavailable("too many users ask all nodes at once: try again later".to_owned());
     Ok(Some(timeout(SURVEY_PATIENCE, front.surveys.lock()).await.map_err(busy)?))
 }

@@ -153,6 +153,7 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
         namespace: url.namespace,
         name: url.name,
         transaction_id: request.transaction().to_owned(),
+        trace: request.trace(),
         subject: user.unwrap_or_else(|| GUEST.to_owned()),
     };
     let wait_ms = if target.action.limits.timeout <= MAX_WAIT_MS { WAIT_FOR_TIMEOUT_MS } else { MAX_WAIT_MS };

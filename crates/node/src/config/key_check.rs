@@ -6,7 +6,7 @@ use serde::forward_to_deserialize_any;
 
 use super::{
     DockerSection, EngineSection, GossipSection, JournalSection, LimitsSection, ListenSection, NodeConfig, NodeSection,
-    ProtocolSection, StoreSection,
+    ProtocolSection, StoreSection, TracingSection,
 };
 
 /// The section names and top-level keys.
@@ -25,6 +25,7 @@ pub(super) fn of_section(name: &str) -> Option<&'static [&'static str]> {
         "gossip" => fields::<GossipSection>(),
         "limits" => fields::<LimitsSection>(),
         "store" => fields::<StoreSection>(),
+        "tracing" => fields::<TracingSection>(),
         "journal" => fields::<JournalSection>(),
         _ => return None,
     })

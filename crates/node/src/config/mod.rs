@@ -45,6 +45,17 @@ pub struct NodeConfig {
     pub limits: LimitsSection,
     pub store: StoreSection,
     pub journal: JournalSection,
+    pub tracing: TracingSection,
+}
+
+/// Where the spans of calls go.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TracingSection {
+    /// The URL of a collector that takes OTLP over gRPC. Default none.
+    pub endpoint: String,
+    /// The share of calls without a `traceparent` that are traced. Default 0.
+    pub sample: f64,
 }
 
 /// The node's identity and general settings.

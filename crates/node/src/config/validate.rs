@@ -11,7 +11,7 @@ use embermesh_types::payload::MAX_SETTING_BYTES;
 use super::address::{self, MESH_PORT};
 use super::{
     ByteSize, ConfigError, DockerSection, EngineKind, JournalSection, LimitsSection, ListenSection, NodeConfig,
-    NodeSection, ProtocolSection,
+    NodeSection, ProtocolSection, TracingSection,
 };
 
 pub(super) const NAME_MAX: usize = 32;
@@ -30,6 +30,7 @@ impl NodeConfig {
     pub fn validate(&self) -> Result<(), ConfigError> {
         let mut problems = Problems(Vec::new());
         problems.of_node(&self.node);
+        problems.of_tracing(&self.tracing);
         problems.of_listen(&self.listen, embermesh_host::data_dir::is_secured(&self.node.data_dir));
         for address in &self.join {
             problems.unless(address::host_and_port(address, MESH_PORT).as_ref() == Ok(address), || {
@@ -87,6 +88,16 @@ impl Problems {
 
     fn positive(&mut self, key: &str, value: Duration) {
         self.unless(!value.is_zero(), || format!("{key} is 0: give a time such as \"1s\""));
+    }
+
+    fn of_tracing(&mut self, TracingSection { endpoint, sample }: &TracingSection) {
+        let is_url = endpoint
+            .parse::<http::Uri>()
+            .is_ok_and(|url| url.scheme_str() == Some("http") && url.port().is_some() && url.path() == "/");
+        self.unless(endpoint.is_empty() || is_url, || {
+            format!("tracing.endpoint `{endpoint}` is not http://HOST:PORT: name a collector's gRPC port, usually 4317")
+        });
+        self.unless((0.0..=1.0).contains(sample), || format!("tracing.sample is {sample}: give a share from 0 to 1"));
     }
 
     fn of_journal(&mut self, &JournalSection { copies, takeover_after, abandon_after }: &JournalSection) {

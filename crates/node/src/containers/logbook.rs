@@ -22,6 +22,7 @@ use tokio::time::Instant;
 const MOST_ACTIVATIONS: usize = 10_000;
 /// The maximum size of all buffered lines.
 const MOST_TOTAL_BYTES: usize = 64 << 20;
+const MOST_PEEKED_BYTES: usize = 256 << 10;
 /// The maximum number of lines in each of a container's two buffers of unattributed lines.
 const MOST_UNCLAIMED: usize = 200;
 /// How many of the lines left out of all records are logged, and how many characters of each.
@@ -98,6 +99,17 @@ impl LogBook {
             // The container was removed, so all its output has been read.
             None => self.lines(activation, own),
         }
+    }
+
+    /// Copies the next lines of a run that goes on, up to about `MOST_PEEKED_BYTES`.
+    pub(crate) fn peek(&self, activation: &str, skip: usize) -> Vec<String> {
+        let (pages, mut bytes) = (self.lock(), 0);
+        let lines = pages.by_activation.get(activation).and_then(|page| page.lines.get(skip..)).unwrap_or_default();
+        let fits = |line: &&String| {
+            bytes += line.len();
+            bytes - line.len() < MOST_PEEKED_BYTES
+        };
+        lines.iter().take_while(fits).cloned().collect()
     }
 
     /// Waits for an activation's end marks, or for a timeout. `own` is the line count that the runtime reported. If it

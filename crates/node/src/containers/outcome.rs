@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_engine::{EngineError, Reply};
+use embermesh_proto::v1::ContainerStart;
 use embermesh_store::ActivationStatus;
 use embermesh_types::action::Limits;
 use embermesh_types::json::{self, Json};
@@ -67,6 +68,8 @@ pub(crate) struct Outcome {
     pub(crate) memory_used_mb: Option<u32>,
     /// What a container printed before its start failed.
     pub(crate) start_logs: Vec<String>,
+    /// Only for a traced call.
+    pub(crate) start: Option<Box<ContainerStart>>,
 }
 
 impl Outcome {
@@ -80,6 +83,7 @@ impl Outcome {
             timed_out: false,
             memory_used_mb: None,
             start_logs: Vec::new(),
+            start: None,
         }
     }
 
@@ -142,6 +146,7 @@ impl Outcome {
             timed_out: false,
             memory_used_mb: None,
             start_logs: Vec::new(),
+            start: None,
         }
     }
 
@@ -166,6 +171,7 @@ impl Outcome {
                 timed_out: false,
                 memory_used_mb: None,
                 start_logs: Vec::new(),
+                start: None,
             },
             Err(why) => {
                 let why = why.map(|why| format!(" ({why})")).unwrap_or_default();

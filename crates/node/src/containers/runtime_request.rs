@@ -91,6 +91,7 @@ pub(crate) fn run_body(
     params: &[u8],
     activation_id: &str,
     transaction_id: &str,
+    traceparent: &str,
     api_key: Option<&str>,
     deadline_ms: u64,
 ) -> Bytes {
@@ -101,13 +102,16 @@ pub(crate) fn run_body(
         action_version: &'a str,
         activation_id: &'a str,
         transaction_id: &'a str,
+        #[serde(skip_serializing_if = "str::is_empty")]
+        traceparent: &'a str,
         deadline: fmt::Arguments<'a>,
         #[serde(skip_serializing_if = "Option::is_none")]
         api_key: Option<&'a str>,
     }
     let ActionEntry { namespace, name, version: action_version, .. } = action;
     let (action_name, deadline) = (format_args!("/{namespace}/{name}"), format_args!("{deadline_ms}"));
-    let run = Run { namespace, action_name, action_version, activation_id, transaction_id, deadline, api_key };
+    let run =
+        Run { namespace, action_name, action_version, activation_id, transaction_id, traceparent, deadline, api_key };
     let mut body = Vec::with_capacity(params.len() + 320);
     // Texts can't fail to serialize. The parameters take the place of the closing brace.
     serde_json::to_writer(&mut body, &run).ok();

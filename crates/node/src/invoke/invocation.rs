@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_core::cause::{Lack, QueueLimit};
 use embermesh_store::ActivationRecord;
+use embermesh_types::trace::TraceParent;
 
 use crate::tenants::Throttled;
 
@@ -19,6 +20,8 @@ pub struct Call {
     /// The caller's parameters: one JSON object, validated by the API. The node adds the action's own parameters.
     pub params: Bytes,
     pub transaction_id: String,
+    /// The journal does not keep it.
+    pub trace: Option<Box<TraceParent>>,
     /// The caller's identity.
     pub subject: String,
 }

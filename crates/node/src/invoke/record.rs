@@ -112,6 +112,9 @@ impl Invoker {
             annotations.add("coldStart", cause.name());
             annotations.add("coldStartDetail", cause.seen_by(&activation.call.namespace).to_string());
         }
+        if let Some(trace) = self.trace(activation, &ended) {
+            annotations.add("trace", trace);
+        }
         if ended.indeterminate {
             annotations.add("indeterminate", true);
         }

@@ -159,6 +159,7 @@ impl Invoker {
             name: accepted.name.clone(),
             params: accepted.params.clone(),
             transaction_id: accepted.transaction_id.clone(),
+            trace: None,
             subject: accepted.subject.clone(),
         };
         Some(Activation::new(accepted.id, entry, call, accepted.accepted_ms, Durability::promised(attempt), None))

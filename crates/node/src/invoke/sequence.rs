@@ -185,7 +185,13 @@ impl Run<'_> {
         let component = Arc::new(Activation {
             id,
             hex: id.to_string(),
-            call: Call { namespace, name, params, ..sequence.call.clone() },
+            call: Call {
+                namespace,
+                name,
+                params,
+                trace: self.invoker.parent_within(sequence).map(Box::new),
+                ..sequence.call.clone()
+            },
             entry: target.action,
             arrived: Instant::now(),
             arrived_ms: self.invoker.context.wall_ms(),

@@ -115,7 +115,17 @@ impl Leases {
         let (activation, params, transaction_id) = (&hex(attempt.activation), &body.body, &body.transaction_id);
         let (began, started_ms) = (Instant::now(), self.context.wall_ms());
         let result_limit = ResultLimit::own(self.context.limits()).for_peer(body.max_result_bytes);
-        let job = Job { container, run, activation, params, transaction_id, result_limit, began, started_ms };
+        let job = Job {
+            container,
+            run,
+            activation,
+            params,
+            transaction_id,
+            traceparent: &body.traceparent,
+            result_limit,
+            began,
+            started_ms,
+        };
         let (mut outcome, run_end) = self.containers.run_in(local.as_deref(), &job).await;
         if let (Some(outcome), Some(local)) = (&mut outcome, local) {
             self.leave_lines(activation, &local.log, outcome);
@@ -180,6 +190,7 @@ fn result_message(mut outcome: Outcome, renewed_us: u64) -> v1::RunResult {
         renewed_us,
         log_lines: outcome.log_lines_message(),
         timed_out: outcome.timed_out,
+        start: outcome.start.map(|start| *start),
         memory_used_mb: outcome.memory_used_mb.unwrap_or(0),
     }
 }

@@ -61,6 +61,7 @@ impl Leases {
                 attempt: started.attempt,
                 body: accepted.params.clone(),
                 transaction_id: accepted.transaction_id.clone(),
+                traceparent: String::new(),
                 max_result_bytes: self.context.limits().json_bytes() as u32,
             };
             let attempt = Attempt { activation: accepted.id, attempt: started.attempt };

@@ -40,6 +40,7 @@ impl Executor for Parts {
             | Output::IntentAnswer { .. }
             | Output::CameBack { .. }
             | Output::Usage(_)
+            | Output::Aborted { .. }
             | Output::AdoptContainer { .. }
             | Output::DiscardFound { .. } => {}
         }

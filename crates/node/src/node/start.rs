@@ -329,6 +329,12 @@ impl Parts {
         });
         let operations = self.operations.clone();
         self.context.lifecycle().track(async move { operations.keep_usage().await });
+        if let Ok(endpoint) = self.context.config().tracing.endpoint.parse() {
+            let context = self.context.clone();
+            self.context
+                .lifecycle()
+                .track(async move { context.telemetry().send_traces(endpoint, context.lifecycle().stopped()).await });
+        }
         self.spawn(|parts| async move { parts.actions.restore_copies().await });
         self.spawn(|parts| async move { parts.actions.remove_unused_code().await });
         if self.context.config().journal.copies > 1 {

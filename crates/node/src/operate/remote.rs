@@ -16,7 +16,7 @@ use tonic::{Code, Response, Status};
 use super::{INTENT_PATIENCE, Operations, OperatorError, events, service};
 use crate::peers::channel::Channel;
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The wait for a peer that drains by its own deadline.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const CALLS_AT_ONCE: usize = 64;
@@ -76,7 +76,7 @@ impl<'a> Member<'a> {
         Ok(events.boxed())
     }
 
-    async fn run<T: DeserializeOwned>(&self, command: Command, wait: Duration) -> Result<T, OperatorError> {
+    pub(super) async fn run<T: DeserializeOwned>(&self, command: Command, wait: Duration) -> Result<T, OperatorError> {
         let Some(mut client) = self.client.clone() else {
             return self.parse(&service::run(self.operations, command).await?);
         };
@@ -96,7 +96,7 @@ impl<'a> Member<'a> {
             Code::NotFound => OperatorError::NotFound(format!("node {id}: {}", status.message())),
             Code::FailedPrecondition => OperatorError::Conflict(format!("node {id} refuses: {}", status.message())),
             Code::Unimplemented => OperatorError::Conflict(format!(
-                "node {id} runs an older version that takes no commands from peers: give the command on its host"
+                "node {id} runs an older version that does not take this command from peers: upgrade it, or try on its host"
             )),
             _ => OperatorError::Unavailable(format!(
                 "node {id} did not answer ({}): see `embermesh members`; it is safe to repeat the command",
@@ -118,21 +118,24 @@ impl<'a> Member<'a> {
 /// Removes a dead node from the members of this node and of all live peers.
 pub(crate) async fn forget_everywhere(operations: &Arc<Operations>, dead: &str) -> Result<Forgotten, OperatorError> {
     let mut was_known = service::forget(operations, dead)?;
-    let ask = |peer: NodeId| async move {
-        let asked = async {
-            Member::find(operations, peer.as_str())?.run(Command::Forget(dead.to_owned()), CALL_TIMEOUT).await
-        };
-        asked.await
-    };
-    let peers: Vec<NodeId> = operations.membership.peers().live().into_iter().map(|(id, _)| id).collect();
-    let answers: Vec<Result<bool, OperatorError>> =
-        stream::iter(peers).map(ask).buffered(CALLS_AT_ONCE).collect().await;
+    let answers = run_at_peers(operations, Command::Forget(dead.to_owned())).await;
     was_known |= answers.contains(&Ok(true));
     let errors: Vec<_> = answers.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
     if !was_known && errors.is_empty() {
         return Err(unknown(dead));
     }
     Ok(Forgotten { node_id: dead.to_owned(), errors })
+}
+
+pub(super) async fn run_at_peers<T: DeserializeOwned>(
+    operations: &Arc<Operations>,
+    command: Command,
+) -> Vec<Result<T, OperatorError>> {
+    let command = &command;
+    let ask =
+        |peer: NodeId| async move { Member::find(operations, peer.as_str())?.run(command.clone(), CALL_TIMEOUT).await };
+    let peers: Vec<NodeId> = operations.membership.peers().live().into_iter().map(|(id, _)| id).collect();
+    stream::iter(peers).map(ask).buffered(CALLS_AT_ONCE).collect().await
 }
 
 fn unknown(name: &str) -> OperatorError {

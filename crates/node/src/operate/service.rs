@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_core::input::Calls;
 use embermesh_core::trust::Identity;
 use embermesh_core::{Input, NodeId};
 use embermesh_host::detached::Detached;
@@ -14,6 +15,7 @@ use serde_json::json;
 use tonic::{Request, Response, Status};
 
 use super::{Operations, OperatorError, events};
+use crate::peers::convert;
 use crate::security::peer_authorization::{Sender, authorized};
 
 const MAX_REQUEST_BYTES: usize = 33 << 10;
@@ -36,7 +38,9 @@ impl Operator for Service {
             return Err(Status::not_found(format!("node {node_id} is gone, and node {own} now has its address")));
         }
         let command = command.ok_or_else(|| Status::unimplemented("this version does not know the command"))?;
-        tracing::info!(?command, "a peer passed on an operator's command");
+        if !matches!(command, Command::Tail(_)) {
+            tracing::info!(?command, "a peer passed on an operator's command");
+        }
         match run(&self.operations, command).await {
             Ok(json) => Ok(Response::new(v1::OperateReply { json })),
             Err(OperatorError::Conflict(why)) => Err(Status::failed_precondition(why)),
@@ -68,6 +72,8 @@ impl Sender for v1::ProbeRequest {
 
 /// Runs a command at this node. Returns its outcome as JSON.
 pub(super) async fn run(operations: &Arc<Operations>, command: Command) -> Result<Vec<u8>, OperatorError> {
+    let id_of =
+        |id: &[u8]| convert::activation_id(id).map_err(|why| OperatorError::BadRequest(why.message().to_owned()));
     let outcome = match command {
         Command::Drain(v1::DrainCommand { deadline_ms, force }) => {
             let (operations, deadline) = (operations.clone(), deadline_ms.map(Duration::from_millis));
@@ -81,6 +87,14 @@ pub(super) async fn run(operations: &Arc<Operations>, command: Command) -> Resul
         Command::Leave(v1::LeaveCommand { force }) => {
             operations.leave(force);
             json!(null)
+        }
+        Command::Cancel(v1::CancelCommand { namespace, activation_id, action }) => {
+            let calls =
+                if activation_id.is_empty() { Calls::Backlog(action) } else { Calls::One(id_of(&activation_id)?) };
+            json!(operations.cancel_here(&namespace, calls))
+        }
+        Command::Tail(v1::TailCommand { namespace, activation_id, skip }) => {
+            json!(operations.tail_here(&namespace, id_of(&activation_id)?, skip as usize))
         }
         Command::Forget(dead) => json!(forget(operations, &dead)?),
     };

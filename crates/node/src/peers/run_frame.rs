@@ -86,6 +86,7 @@ pub(super) mod tests {
             attempt: number as u32 % 3,
             body: format!("[{number}]").into(),
             transaction_id: format!("t{number}"),
+            traceparent: format!("p{number}"),
             max_result_bytes: number as u32,
         };
         let run = Run {

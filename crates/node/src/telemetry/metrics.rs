@@ -47,6 +47,7 @@ pub(crate) struct Metrics {
     cold_causes: ByReason,
     refusals: ByReason,
     evictions: Counter,
+    pub(super) traces_dropped: Counter,
     leases_granted: Both,
     leases_denied: Both,
     leases_expired: Both,
@@ -145,6 +146,7 @@ impl Metrics {
             cold_causes: ByReason::new(r, "embermesh_cold_start_reasons_total", &ColdCause::NAMES),
             refusals: ByReason::new(r, "embermesh_refusals_total", &CALL_REFUSALS),
             evictions: r.register_counter(&key("embermesh_evictions_total", "", ""), &META),
+            traces_dropped: r.register_counter(&key("embermesh_traces_dropped_total", "", ""), &META),
             leases_granted: counter(r, "embermesh_leases_total", "outcome", "granted"),
             leases_denied: counter(r, "embermesh_leases_total", "outcome", "denied"),
             leases_expired: counter(r, "embermesh_leases_total", "outcome", "expired"),
@@ -275,7 +277,8 @@ fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static st
     Both { exported: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
 }
 
-const COUNTERS: [(&str, &str); 20] = [
+const COUNTERS: [(&str, &str); 21] = [
+    ("embermesh_traces_dropped_total", "Traced calls whose spans did not reach the collector."),
     ("embermesh_api_refusals_total", "Requests and connections that a secured API refused."),
     ("embermesh_activations_total", "Activations accepted here, by how each was served."),
     ("embermesh_cold_starts_total", "Containers started that became warm."),

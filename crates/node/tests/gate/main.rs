@@ -128,6 +128,7 @@ async fn copies(round: usize) -> Verdict {
             body: br#"{"held": true}"#.to_vec().into(),
             transaction_id: "t".to_owned(),
             max_result_bytes: 0,
+            traceparent: String::new(),
         }),
         mandate: String::new(),
     };

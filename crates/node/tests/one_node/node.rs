@@ -54,6 +54,7 @@ pub(crate) fn call_with(params: &serde_json::Value) -> Call {
         name: ACTION.to_owned(),
         params: Bytes::from(params.to_string()),
         transaction_id: "t".to_owned(),
+        trace: None,
         subject: "guest".to_owned(),
     }
 }

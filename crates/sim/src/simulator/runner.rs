@@ -169,6 +169,7 @@ impl Runner {
             name,
             params: Bytes::from(json!(parameters).to_string()),
             transaction_id: format!("call-{number}"),
+            trace: None,
             subject: NAMESPACE.to_owned(),
         };
         let waits = match wait {

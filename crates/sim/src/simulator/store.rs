@@ -152,6 +152,7 @@ impl Disk {
         let fits = |record: &&Arc<ActivationRecord>| {
             record.namespace == namespace
                 && filter.name.as_ref().is_none_or(|name| *name == record.name)
+                && !(filter.failed && record.response.success)
                 && filter.since_ms.is_none_or(|since| record.start_ms >= since)
                 && filter.upto_ms.is_none_or(|upto| record.start_ms <= upto)
         };

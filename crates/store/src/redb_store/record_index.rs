@@ -15,6 +15,9 @@ const START_ENTRY_BYTES: usize = 1 + 8 + 8 + 2;
 /// Period of 256 spans -> the namespaces and actions that have records in it, ordered. A list skips all other periods.
 const PERIODS: TableDefinition<'_, u64, Vec<u64>> = TableDefinition::new("periods");
 
+/// A failed record has a second entry in `BY_START`, with these bits of its names flipped. Older versions pass it over.
+const FAILED: u64 = u64::MAX;
+
 const SPAN_BITS: u32 = 8;
 const PERIOD_BITS: u32 = 16;
 /// The bits in which the ids of one span differ.
@@ -27,6 +30,7 @@ pub(super) struct Keys {
     pub(super) namespace: u64,
     pub(super) action: u64,
     pub(super) start_ms: u64,
+    pub(super) failed: bool,
 }
 
 /// Which rows a block has in the two indexes.
@@ -38,7 +42,19 @@ pub(super) struct Rows {
 
 impl Keys {
     pub(super) fn new(id: &[u8], namespace: &[u8], action: &[u8], start_ms: u64) -> Self {
-        Self { id: id_key(id), namespace: hash(namespace), action: action_key(namespace, action), start_ms }
+        Self {
+            id: id_key(id),
+            namespace: hash(namespace),
+            action: action_key(namespace, action),
+            start_ms,
+            failed: false,
+        }
+    }
+
+    /// The pairs of namespace and action under which the record is listed.
+    fn names(&self) -> impl Iterator<Item = [u64; 2]> {
+        let names = [self.namespace, self.action];
+        std::iter::once(names).chain(self.failed.then(|| names.map(|name| name ^ FAILED)))
     }
 }
 
@@ -93,15 +109,17 @@ impl<'t> IndexWriter<'t> {
         for span in placed.chunk_by(|(a, _), (b, _)| a.start_ms >> SPAN_BITS == b.start_ms >> SPAN_BITS) {
             row.clear();
             for (keys, place) in span {
-                row.put_u8(keys.start_ms as u8);
-                row.put_u64(keys.namespace);
-                row.put_u64(keys.action);
-                row.put_u16(*place);
+                for [namespace, action] in keys.names() {
+                    row.put_u8(keys.start_ms as u8);
+                    row.put_u64(namespace);
+                    row.put_u64(action);
+                    row.put_u16(*place);
+                }
             }
             let start_ms = span[0].0.start_ms;
             self.by_start.insert((start_ms >> SPAN_BITS, block), &row[..])?;
             rows.spans.push(start_ms >> SPAN_BITS);
-            self.add_names(start_ms >> PERIOD_BITS, span.iter().flat_map(|(keys, _)| [keys.namespace, keys.action]))?;
+            self.add_names(start_ms >> PERIOD_BITS, span.iter().flat_map(|(keys, _)| keys.names().flatten()))?;
         }
         Ok(rows)
     }
@@ -178,8 +196,9 @@ pub(super) fn for_each_match(
     if since > upto {
         return Ok(());
     }
-    let action = filter.name.as_ref().map(|action| action_key(namespace.as_bytes(), action.as_bytes()));
-    let namespace = hash(namespace.as_bytes());
+    let mark = if filter.failed { FAILED } else { 0 };
+    let action = filter.name.as_ref().map(|action| action_key(namespace.as_bytes(), action.as_bytes()) ^ mark);
+    let namespace = hash(namespace.as_bytes()) ^ mark;
     let (periods, by_start) = (transaction.open_table(PERIODS)?, transaction.open_table(BY_START)?);
     let (mut to_skip, mut matches) = (filter.skip, Vec::new());
     for period in directed(periods.range(since >> PERIOD_BITS..=upto >> PERIOD_BITS)?, filter) {

@@ -211,7 +211,7 @@ fn keys_of(records: &[EncodedRecord]) -> Vec<Keys> {
             None => Keys::new(record.id(), record.namespace(), record.name(), record.start_ms),
         };
         last = Some((record, keys));
-        all.push(keys);
+        all.push(Keys { failed: record.failed, ..keys });
     }
     all
 }

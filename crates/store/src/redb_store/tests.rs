@@ -17,14 +17,21 @@ fn time() -> impl Strategy<Value = u64> {
 fn any_record() -> impl Strategy<Value = Arc<ActivationRecord>> {
     ("[ab]", "[xy]", time(), 0..3u128, time()).prop_map(|(namespace, name, made_ms, counter, start_ms)| {
         let activation_id = format!("{:032x}", u128::from(made_ms) << 80 | counter);
-        Arc::new(ActivationRecord { activation_id, ..record(&namespace, &name, 0, start_ms) })
+        let status =
+            if start_ms % 3 == 0 { crate::ActivationStatus::DeveloperError } else { crate::ActivationStatus::Success };
+        Arc::new(ActivationRecord {
+            activation_id,
+            response: crate::ActivationResponse::new(status, None),
+            ..record(&namespace, &name, 0, start_ms)
+        })
     })
 }
 
 fn any_filter() -> impl Strategy<Value = ActivationFilter> {
     use prop::option::of;
-    (of("[xy]"), of(time()), of(time()), 0..20usize, 0..4usize, any::<bool>()).prop_map(
-        |(name, since_ms, upto_ms, limit, skip, descending)| ActivationFilter {
+    (of("[xy]"), of(time()), of(time()), 0..20usize, 0..4usize, any::<[bool; 2]>()).prop_map(
+        |(name, since_ms, upto_ms, limit, skip, [descending, failed])| ActivationFilter {
+            failed,
             name,
             since_ms,
             upto_ms,
@@ -71,6 +78,7 @@ proptest! {
             let mut chosen: Vec<_> = list.iter().map(|record| record.summary()).collect();
             chosen.retain(|r| r.namespace == "a" && times.contains(&r.start_ms));
             chosen.retain(|r| filter.name.as_ref().is_none_or(|name| *name == r.name));
+            chosen.retain(|r| !filter.failed || r.status_code != Some(0));
             chosen.sort_by_key(|record| record.start_ms);
             if filter.descending {
                 chosen.reverse();

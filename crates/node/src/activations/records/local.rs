@@ -81,7 +81,9 @@ impl Records {
     fn unfinished(&self, namespace: &str, filter: &ActivationFilter) -> Vec<ActivationSummary> {
         let ids = made_between(filter.since_ms.unwrap_or(0), filter.upto_ms.unwrap_or(u64::MAX));
         let wanted = |action: &ActionId| {
-            action.namespace() == namespace && filter.name.as_ref().is_none_or(|name| name == action.name())
+            !filter.failed
+                && action.namespace() == namespace
+                && filter.name.as_ref().is_none_or(|name| name == action.name())
         };
         let now_ms = self.context.driver().clock.wall_ms();
         let views = self.context.driver().look(|core| core.unfinished(ids, filter.limit, wanted));

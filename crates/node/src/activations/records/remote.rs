@@ -98,18 +98,20 @@ fn message(wanted: Wanted) -> Message {
     };
     match wanted {
         Wanted::Record(id) => Message::ActivationId(id.0.to_be_bytes().to_vec()),
+        Wanted::Count(counted) if counted.failed => Message::FailedCount(filter(&counted)),
         Wanted::Count(counted) => Message::Count(filter(&counted)),
-        Wanted::Page { filter: page, unfinished } => Message::Page(v1::RecordsPage {
-            filter: Some(filter(&page)),
-            skip: page.skip as u64,
-            limit: u32::try_from(page.limit).unwrap_or(u32::MAX),
-            unfinished,
-        }),
+        Wanted::Page { filter: asked, unfinished } => {
+            let (skip, limit) = (asked.skip as u64, u32::try_from(asked.limit).unwrap_or(u32::MAX));
+            let page = v1::RecordsPage { filter: Some(filter(&asked)), skip, limit, unfinished };
+            if asked.failed { Message::FailedPage(page) } else { Message::Page(page) }
+        }
     }
 }
 
 fn wanted(message: Message) -> Result<Wanted, Status> {
+    let failed = matches!(message, Message::FailedPage(_) | Message::FailedCount(_));
     let filter = |filter: v1::RecordsFilter, skip: u64, limit: usize| ActivationFilter {
+        failed,
         name: Some(filter.name).filter(|name| !name.is_empty()),
         since_ms: filter.since_ms,
         upto_ms: filter.upto_ms,
@@ -119,8 +121,8 @@ fn wanted(message: Message) -> Result<Wanted, Status> {
     };
     Ok(match message {
         Message::ActivationId(id) => Wanted::Record(convert::activation_id(&id)?),
-        Message::Count(counted) => Wanted::Count(filter(counted, 0, 0)),
-        Message::Page(page) => {
+        Message::Count(counted) | Message::FailedCount(counted) => Wanted::Count(filter(counted, 0, 0)),
+        Message::Page(page) | Message::FailedPage(page) => {
             let limit = page.limit as usize;
             // Reject instead of truncating: the caller would take a short page for the end of the list.
             if limit > MOST_PAGE {
@@ -144,6 +146,7 @@ mod tests {
     fn what_is_wanted_comes_over_the_wire_as_it_was_asked() {
         let filter = ActivationFilter {
             name: Some("hello".to_owned()),
+            failed: true,
             since_ms: Some(0),
             upto_ms: Some(u64::MAX),
             limit: 1_000,

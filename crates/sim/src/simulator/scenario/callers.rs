@@ -127,6 +127,7 @@ fn send(world: &World, call: Call, action: &Action, n: u64) -> Option<Pending<Re
         name: action.name.clone(),
         params: json!(parameters).to_string().into(),
         transaction_id: format!("call-{n}"),
+        trace: None,
     };
     world.begin(call.node, async move |node| {
         node.invoke(invocation, if call.blocking { Wait::For(BLOCKS_FOR) } else { Wait::No }).await

@@ -376,6 +376,7 @@ fn call_of(action: &str, hold_ms: u64) -> Call {
         name: action.to_owned(),
         params: Bytes::from(json!(parameters).to_string()),
         transaction_id: "simulated".to_owned(),
+        trace: None,
         subject: "guest".to_owned(),
     }
 }

@@ -1,0 +1,56 @@
+//! `/mesh/v1/namespaces`: what a user can do with calls that have not ended.
+
+use embermesh_core::input::Calls;
+use embermesh_types::mesh_api::LogTail;
+use http::StatusCode;
+
+use super::activations::activation_id;
+use super::error::ApiError;
+use super::request::{Answer, Request, json, json_large};
+use super::tenants::survey_turn;
+use super::{Shared, actions, mesh};
+use crate::activations::records::{Gathered, Scope, Sought};
+use crate::operate::OperatorError;
+
+#[derive(Default, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Cancel {
+    activation: Option<String>,
+    action: Option<String>,
+}
+
+pub(super) async fn cancel(front: Shared, mut request: Request) -> Answer {
+    let (Cancel { activation, action }, namespace) = (mesh::body(&mut request).await?, request.namespace()?);
+    let refuse = |why: String| Err(OperatorError::BadRequest(why).into());
+    let calls = match (activation, action) {
+        (Some(id), None) => Calls::One(activation_id(&id)?),
+        (None, Some(name)) => {
+            let action = actions::resolve(&front, namespace, &name).await?.action;
+            if !action.kind.has_containers() || action.namespace != namespace || action.name != name {
+                return refuse(format!(
+                    "`{name}` is a sequence or bound, and has no queue of its own: name the action that it calls"
+                ));
+            }
+            Calls::Backlog(name)
+        }
+        _ => return refuse("give either `activation`, an id, or `action`, a name".to_owned()),
+    };
+    let _turn = survey_turn(&front, &request).await?;
+    json(StatusCode::OK, &front.node.operations.cancel(namespace, calls).await)
+}
+
+pub(super) async fn logs(front: Shared, request: Request) -> Answer {
+    let (namespace, id) = (request.namespace()?, activation_id(request.path("id")?)?);
+    let skip = request.query().number("skip", 0..=u32::MAX.into())?.unwrap_or(0);
+    let Gathered { found, unanswered } =
+        front.node.records.find_record(Scope { namespace, all_nodes: true }, id).await?;
+    let tail = match found {
+        Sought::Record(record) => {
+            LogTail { logs: record.logs.get(skip as usize..).unwrap_or_default().to_vec(), ended: true, runs_at: None }
+        }
+        Sought::Unfinished { at } => front.node.operations.tail(&at, namespace, id, skip).await?,
+        Sought::Unknown => return Err(ApiError::NoActivation { id: id.to_string(), unanswered }),
+    };
+    let bytes = tail.logs.iter().map(String::len).sum();
+    json_large(StatusCode::OK, tail, bytes).await
+}
