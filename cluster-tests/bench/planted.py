@@ -28,6 +28,8 @@ CATCHES = {
     "split-limits": "ExcessStays MinorityServes",
     "rate": "RefusesWithoutPoll",
     "takeover": "WitnessVotesTwice DispatchBeforeCopy",
+    "new-backup": "LoserDropsUncopied",
+    "spare-permits": "SparePermitsKept",
     "orphans": "RemovalForgotten",
 }
 

@@ -23,7 +23,9 @@ pub const ALL: &[(&str, &str)] = scenarios!(
     "rate",
     "split-limits",
     "lost-permits",
+    "spare-permits",
     "takeover",
+    "new-backup",
     "long-runs",
     "orphans"
 );

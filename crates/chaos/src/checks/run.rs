@@ -101,7 +101,7 @@ impl Evidence {
             self.faults_were_made(story),
             self.expectations(),
         ];
-        checks.extend(self.majority_is_needed());
+        checks.extend(self.majority_is_needed().into_iter().chain(self.concurrency_is_held()));
         checks.extend(self.rate_is_held().into_iter().flatten());
         checks.extend(self.warmth_is_kept(story, lost_warmth));
         checks.extend(self.accepted_are_kept(story));

@@ -13,6 +13,7 @@ use crate::scenario::Span;
 
 /// With no more delay on their messages, nodes still count as reaching their home.
 const SHORT_DELAY: Span = Span::ms(100);
+const HOME_UNREACHED: &str = "a fault may have kept nodes from the namespace's home";
 
 impl Evidence {
     /// P2, if an action asks for it. A container counts from its first run to its last.
@@ -61,23 +62,13 @@ impl Evidence {
         };
         let is_throttled = |r: &&Request| r.is_throttled();
         let served = |r: &&Request| matches!(r.outcome, Outcome::Answered | Outcome::Accepted) && !was_killed(r);
-        let is_limited = |r: &&Request| {
-            self.scenario.workload.actions.iter().any(|a| {
-                a.name == r.action && a.namespace.as_ref().is_none_or(|own| *own == self.scenario.workload.namespace)
-            })
-        };
-        let served: Vec<_> = self.requests.iter().filter(is_limited).filter(served).collect();
+        let served: Vec<_> = self.requests.iter().filter(|r| self.is_limited(r)).filter(served).collect();
         let minute_from = |at: usize| {
             let end_ms = served[at].from_ms + 60_000;
             served[at..].iter().take_while(|r| r.from_ms < end_ms).filter(|r| r.to_ms < end_ms).count() as u64
         };
         let busiest = (0..served.len()).map(minute_from).max().unwrap_or(0);
-        let is_short_delay =
-            |fault: &Fault| fault.how == Some(How::Delay) && fault.delay.max(fault.jitter) <= Some(SHORT_DELAY);
-        let may_split = |fault: &Fault| {
-            fault.kind.is_link_fault() || matches!(fault.kind, Kind::Stop | Kind::Message) && !is_short_delay(fault)
-        };
-        let is_whole = !self.scenario.faults.iter().any(may_split);
+        let is_whole = self.homes_were_reached();
         if is_whole && busiest > most.saturating_add(most / 20) {
             passed.add(format!("{busiest} calls in one minute; the limit is {most}"));
         }
@@ -89,8 +80,7 @@ impl Evidence {
             }
         }
         if !is_whole {
-            let why_not = "a fault may have kept nodes from the namespace's home";
-            return Some([passed, early].map(|check| check.unless(false, why_not, String::new())));
+            return Some([passed, early].map(|check| check.unless(false, HOME_UNREACHED, String::new())));
         }
         let throttled = self.requests.iter().filter(is_throttled).count();
         let near = busiest.saturating_sub(most - most / 5) as usize;
@@ -98,5 +88,47 @@ impl Evidence {
             passed.resting_on(throttled, "a call was throttled"),
             early.resting_on(near, "a call was served beyond 80 % of the rate"),
         ])
+    }
+
+    /// P3 for calls at once, if the scenario limits them. A run of an answered call lies within that call.
+    pub(super) fn concurrency_is_held(&self) -> Option<Check> {
+        let most = *self.scenario.workload.limits.get(Limit::ConcurrentInvocations.name())?;
+        let mut violations =
+            Violations::new("P3_concurrent_calls_within_limit", "no more calls run at once than the namespace's limit");
+        let unreached = (!self.homes_were_reached()).then_some(HOME_UNREACHED);
+        if let Some(why_not) = self.run.stage.lacks_notes(&self.scenario).or(unreached) {
+            return Some(violations.unless(false, why_not, String::new()));
+        }
+        let answered = self.requests.iter().filter(|r| r.outcome == Outcome::Answered && self.is_limited(r));
+        let (answered, mut running, mut at_limit) = (BTreeSet::from_iter(answered.map(|r| r.n)), BTreeSet::new(), 0);
+        for note in self.notes.iter().filter(|note| answered.contains(&note.n)) {
+            if note.event != "begin" {
+                running.remove(&note.n);
+                continue;
+            }
+            running.insert(note.n);
+            at_limit += usize::from(running.len() as u64 == most);
+            if running.len() as u64 > most {
+                violations.add(format!("call {} was one of {} at once; the limit is {most}", note.n, running.len()));
+            }
+        }
+        Some(violations.resting_on(at_limit, "the calls at once reached their limit"))
+    }
+
+    fn is_limited(&self, request: &Request) -> bool {
+        let workload = &self.scenario.workload;
+        workload
+            .actions
+            .iter()
+            .any(|a| a.name == request.action && a.namespace.as_ref().is_none_or(|own| *own == workload.namespace))
+    }
+
+    fn homes_were_reached(&self) -> bool {
+        let is_short_delay =
+            |fault: &Fault| fault.how == Some(How::Delay) && fault.delay.max(fault.jitter) <= Some(SHORT_DELAY);
+        let may_split = |fault: &Fault| {
+            fault.kind.is_link_fault() || matches!(fault.kind, Kind::Stop | Kind::Message) && !is_short_delay(fault)
+        };
+        !self.scenario.faults.iter().any(may_split)
     }
 }
