@@ -48,6 +48,23 @@ fn a_backlog_is_cancelled_at_all_nodes_and_a_leased_run_only_by_its_id_and_names
 }
 
 #[test]
+fn a_backlog_with_two_copies_is_cancelled_whole_after_a_restart() {
+    let mut mesh =
+        with_front_door().set("EMBERMESH_JOURNAL_COPIES", "2").set("EMBERMESH_PROTOCOL_QUEUE_PER_ACTION", "8").start();
+    create(&mesh, "slow", builtin("sleep"));
+    let running = accept(&mesh[1], "slow", json!({"ms": 59_000}));
+    until("it runs", || mesh[1].status()["running"] == 1);
+    // A Reserve does not carry so large a body, so none is in doubt after the restart.
+    let waiting = [(); 7].map(|()| accept(&mesh[2], "slow", json!({"pad": "x".repeat(100_000)})));
+    mesh.agent(2).kill_and_restart();
+    mesh.await_all_live();
+    until("the first are queued again", || mesh.agents.iter().any(|agent| agent.status()["queued"] == 2));
+    expect_words(&says(&mesh[2], 0, "activation cancel --name slow"), &["7 waiting"]);
+    waiting.iter().for_each(|id| expect_words(&mesh[2].record(id).to_string(), &["cancelled before it ran"]));
+    says(&mesh[2], 0, &format!("activation cancel {running}"));
+}
+
+#[test]
 #[ignore = "needs Python and Node.js"]
 fn the_lines_of_a_leased_run_are_read_while_it_runs_and_printed_once() {
     let mesh = with_front_door().start();

@@ -1,6 +1,9 @@
 //! What users see of a mesh, and do with calls in hand.
 
 mod calls;
+mod overview;
+mod page;
+mod prometheus;
 mod traces;
 
 use serde_json::{Value, json};

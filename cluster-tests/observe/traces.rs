@@ -54,8 +54,13 @@ fn each_action_of_a_sequence_gets_its_run_span_and_a_lost_collector_fails_no_cal
         tonic::transport::Server::builder()
             .serve_with_incoming(TraceServiceServer::new(collector.clone()), TcpListenerStream::new(listener)),
     );
-    let mesh =
-        with_front_door().set("EMBERMESH_TRACING_ENDPOINT", &endpoint).set("EMBERMESH_TRACING_SAMPLE", "1").start();
+    let mesh = with_front_door()
+        .set("EMBERMESH_TRACING_ENDPOINT", &endpoint)
+        .each(|mut node| {
+            node.env.push(("EMBERMESH_TRACING_SAMPLE", if node.id == "n2" { "1" } else { "0" }.into()));
+            node
+        })
+        .start();
     create(
         &mesh,
         "py",
@@ -81,9 +86,10 @@ fn each_action_of_a_sequence_gets_its_run_span_and_a_lost_collector_fails_no_cal
         }
         assert_eq!(ancestors, ["run", &format!("guest/{action}"), "run", "guest/both"]);
     }
+    assert_eq!(mesh[1].run("both", &json!({})).result, json!({"py": null}), "a later call without a trace");
     drop(runtime);
-    mesh[1].run("py", &json!({}));
+    mesh[2].run("py", &json!({}));
     until("the loss is counted", || {
-        String::from_utf8_lossy(&mesh[1].get("/metrics").body).contains("embermesh_traces_dropped_total 1")
+        String::from_utf8_lossy(&mesh[2].get("/metrics").body).contains("embermesh_traces_dropped_total 1")
     });
 }

@@ -2,6 +2,7 @@
 
 mod actions;
 mod namespaces;
+mod page;
 mod tls;
 
 use std::fs;

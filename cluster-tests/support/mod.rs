@@ -5,6 +5,8 @@
 
 pub(crate) mod agent;
 pub(crate) mod api;
+mod background;
+mod browser;
 pub(crate) mod clients;
 pub(crate) mod closed_loop;
 pub(crate) mod disk;
@@ -26,6 +28,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 pub(crate) use agent::{Agent, Start};
 pub(crate) use api::{Answer, Api, Ran, container_path};
+pub(crate) use background::Background;
+pub(crate) use browser::Browser;
 pub(crate) use clients::Clients;
 pub(crate) use embermesh::harness::processes::state;
 pub(crate) use embermesh::harness::{AgentSettings as Settings, POLL_INTERVAL, poll};

@@ -57,6 +57,8 @@ pub struct Container {
     pub runs_ended: u64,
     pub intent: Option<OpenIntent>,
     pub rounds: Rounds,
+    /// The peers that vetoed its last vetoed round.
+    pub(crate) vetoed_by: Aside<Vec<NodeId>>,
     /// Set by a start or a resume, taken by the first run after it.
     pub fresh: Option<Served>,
     /// When the armed idle timer fires. Prevents duplicate timers.
@@ -169,6 +171,7 @@ impl Container {
             runs_ended: 0,
             intent: None,
             rounds: Rounds::default(),
+            vetoed_by: Aside::default(),
             fresh: None,
             idle_timer: None,
             stays: false,

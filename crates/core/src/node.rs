@@ -51,6 +51,7 @@ mod request_dedup;
 mod requests;
 mod reserve;
 mod starts;
+mod stay;
 mod turns;
 mod view;
 mod waiting;

@@ -140,9 +140,13 @@ pub enum Output {
         container: u64,
         answer: Result<IntentId, IntentProblem>,
     },
-    /// So many waiting calls were refused. The driver ends these runs, by container, as if their time were up.
+    /// Answers `AbortRequested`.
     Aborted {
+        /// So many calls were refused.
         waiting: u64,
+        /// The action of each kept body that will be refused if the driver submits it.
+        awaited: Vec<ActionId>,
+        /// By container. The driver ends them as if their time were up.
         runs: Vec<(u64, RunId)>,
     },
     /// Answers `UsageRequested`.

@@ -21,6 +21,7 @@ use std::time::Duration;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use embermesh_core::ContainerId;
 use embermesh_core::ids::{IntentId, LeaseId};
+use embermesh_types::overview::SORTS;
 
 pub(crate) use action::{ActionCommand, ActivationCommand, InvokeArgs};
 pub(crate) use agent::{AgentArgs, DemoArgs, LaunchArgs, LogFormat};
@@ -165,6 +166,12 @@ pub(crate) enum OperatorCommand {
 
     /// Show whether the node is ready, what it holds and what it has done
     Status(NodesArgs),
+
+    /// Open the mesh's live page in a browser, signed in with your key, until Ctrl-C
+    Ui(UiArgs),
+
+    /// Show functions, nodes and namespaces live; without a terminal, print the functions once
+    Top(TopArgs),
 
     /// Check ports, clocks, engine, rights, MTU and disk, and show the mend for what is wrong
     Doctor(DoctorArgs),
@@ -332,6 +339,33 @@ pub(crate) struct DrainArgs {
     /// Kill this node's remaining runs at the deadline; accepted activations that have not started fail
     #[arg(long)]
     pub(crate) force: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct UiArgs {
+    /// The port on loopback, e.g. for an SSH tunnel [default: any free one]
+    #[arg(long)]
+    pub(crate) port: Option<u16>,
+
+    /// Only print the address
+    #[arg(long)]
+    pub(crate) no_browser: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "Example:\n  embermesh top --sort p99 --filter shop/")]
+pub(crate) struct TopArgs {
+    /// What comes first
+    #[arg(long, value_name = "FIGURE", default_value = SORTS[0], value_parser = SORTS)]
+    pub(crate) sort: String,
+
+    /// Show only names that contain this
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    pub(crate) filter: String,
+
+    /// How far back the figures go, 1 to 10
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=10))]
+    pub(crate) minutes: u64,
 }
 
 #[cfg(test)]

@@ -85,10 +85,8 @@ impl Client {
         Self { base: self.base.clone().with_address(api), authorization, ..self.clone() }
     }
 
-    /// Its requests belong to a new trace.
-    pub(crate) fn with_trace(self, is_sampled: bool) -> Self {
-        let trace_id = uuid::Uuid::new_v4().as_u128();
-        Self { trace: is_sampled.then_some(TraceParent { trace_id, span_id: trace_id as u64, is_sampled }), ..self }
+    pub(crate) fn with_trace(self, trace: Option<TraceParent>) -> Self {
+        Self { trace, ..self }
     }
 
     /// The URL of a path at this node.

@@ -59,6 +59,11 @@ pub(crate) struct LocalContainer {
 }
 
 impl LocalContainer {
+    /// Other runtimes than ours keep a run's values in their environment, so they get an empty one too.
+    fn traceparent<'t>(&self, of_call: &'t str) -> Option<&'t str> {
+        (!of_call.is_empty() || matches!(self.entry.kind, Kind::Blackbox | Kind::Native)).then_some(of_call)
+    }
+
     pub(crate) fn init_ms(&self) -> Option<u64> {
         self.start.get().map(|[_, began, ended]| (*ended - *began).as_millis() as u64)
     }
@@ -412,7 +417,7 @@ impl Containers {
                 with_defaults(&local.entry.parameters, job.params).as_ref().unwrap_or(job.params),
                 job.activation,
                 job.transaction_id,
-                job.traceparent,
+                local.traceparent(job.traceparent),
                 key.as_ref().map(|key| &*key.text),
                 job.started_ms.saturating_add(timeout_ms),
             )
@@ -421,11 +426,11 @@ impl Containers {
         let mut aborted = local.aborted.subscribe();
         let answer = tokio::select! {
             biased;
-            answer = self.engine().run(&local.id, body, Duration::from_millis(timeout_ms)) => answer,
             _ = aborted.wait_for(|runs| runs.contains(&job.run)) => {
                 let outcome = Outcome::failed(ActivationStatus::ApplicationError, ABORTED);
                 return (Some(Outcome { took: job.began.elapsed(), ..outcome }), RunEnd::TimedOut);
             }
+            answer = self.engine().run(&local.id, body, Duration::from_millis(timeout_ms)) => answer,
         };
         let (took, limit) = (job.began.elapsed(), job.result_limit);
         let (mut outcome, end) = match answer {

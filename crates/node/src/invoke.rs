@@ -185,6 +185,8 @@ impl Invoker {
     /// Asks whether a call is within the limits of its namespace.
     pub(crate) async fn admit(&self, tenant: Arc<Tenant>, name: &str, bytes: u64) -> Result<Ticket, InvokeError> {
         tenant.admit(bytes).await.map_err(|refusal| {
+            // A large call is refused before its name is looked up.
+            let name = self.actions.registry().get_called(&refusal.namespace, name).map_or("", |_| name);
             self.context.telemetry().refused(&refusal.namespace, name, refusal.throttle.limit.name(), &refusal);
             refusal.into()
         })
@@ -274,11 +276,7 @@ impl Invoker {
             }
         };
         tracing::debug!(parent: &span, status = ?ended.outcome.status, served = ?ended.served, "activation ended");
-        self.context.metrics().invoke_seconds.record(activation.arrived.elapsed());
-        if let Some(served) = ended.served {
-            self.context.metrics().served(served);
-            self.context.metrics().wait_seconds.record(ended.waited);
-        }
+        self.count(activation, &ended);
         Ok(self.record(activation, ended))
     }
 

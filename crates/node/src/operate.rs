@@ -6,6 +6,7 @@ mod events;
 pub mod faults;
 mod inject;
 mod limits;
+pub(crate) mod overview;
 pub mod own_view;
 pub(crate) mod remote;
 pub(crate) mod service;
@@ -184,6 +185,26 @@ impl Operations {
             }
         }
         Ok(())
+    }
+
+    /// Vetoes a local container's open round, or its next one. A window is too short for a person.
+    async fn veto_next(&self, container: &str) -> Result<(), OperatorError> {
+        let (id, mut events): (ContainerId, _) = (parse(container)?, self.context.telemetry().core_events());
+        let opened = async {
+            loop {
+                let (is_here, intents) = self.context.driver().look_now(|core| (core.owns(&id), core.intents()));
+                match intents.into_iter().find(|intent| intent.notice.container == id) {
+                    _ if !is_here => return Err(OperatorError::NotFound(format!("container {id} is not here"))),
+                    Some(open) => return Ok(IntentId { container: id.clone(), round: open.notice.round }),
+                    None => {}
+                }
+                let is_other = |event| !matches!(event, Event::IntentOpened { intent, .. } if intent.container == id);
+                while events.recv().await.is_ok_and(is_other) {}
+            }
+        };
+        let none =
+            |_| OperatorError::Conflict(format!("nobody proposed to pause or remove {id} within {INTENT_PATIENCE:?}"));
+        self.veto(&timeout(INTENT_PATIENCE, opened).await.map_err(none)??.to_string(), None).await
     }
 
     /// Releases a held lease. Runs in progress on it continue.

@@ -1,16 +1,18 @@
 //! What a node reports about itself: metrics, causes in the log, events for subscribers, and the history for checkers.
 
+pub(crate) mod call_book;
 pub(crate) mod event_view;
 pub mod history;
 mod log_pace;
 pub(crate) mod metrics;
 pub(crate) mod otlp;
 
+use std::collections::VecDeque;
 use std::fmt::Display;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use embermesh_core::history::{Fact, Record};
-use embermesh_core::output::Event;
+use embermesh_core::output::{Event, IntentEnd};
 use embermesh_core::{Epoch, NodeId};
 use embermesh_host::clock::Clock;
 use embermesh_types::mesh_api;
@@ -19,11 +21,13 @@ use tokio::time::Instant;
 
 use crate::telemetry::history::HistorySink;
 use crate::telemetry::metrics::Metrics;
+use call_book::CallBook;
 use event_view::Source;
 use log_pace::LogPace;
 
 /// How many events a slow subscriber may lag behind.
 const EVENT_BACKLOG: usize = 1024;
+pub(crate) const MOST_NOTABLE: usize = 12;
 
 pub(crate) struct Telemetry {
     source: Source,
@@ -32,6 +36,9 @@ pub(crate) struct Telemetry {
     core_events: broadcast::Sender<Event>,
     history: Option<Arc<dyn HistorySink>>,
     log_pace: LogPace,
+    calls: CallBook,
+    /// Newest first.
+    notable: Mutex<VecDeque<mesh_api::EventView>>,
     traces: otlp::Batch,
 }
 
@@ -44,12 +51,23 @@ impl Telemetry {
             core_events: broadcast::channel(EVENT_BACKLOG).0,
             history,
             log_pace: LogPace::default(),
+            calls: CallBook::new(),
+            notable: Mutex::default(),
             traces: otlp::Batch::default(),
         }
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {
         &self.metrics
+    }
+
+    pub(crate) fn calls(&self) -> &CallBook {
+        &self.calls
+    }
+
+    /// The latest events that leave nothing behind for an overview to see.
+    pub(crate) fn notable_events(&self) -> Vec<mesh_api::EventView> {
+        self.notable.lock().unwrap_or_else(PoisonError::into_inner).clone().into()
     }
 
     /// Subscribes to this node's events.
@@ -64,6 +82,15 @@ impl Telemetry {
     pub(crate) fn publish_event(&self, event: Event) {
         self.metrics.event(&event);
         self.log(&event);
+        if let Event::IntentClosed { end: IntentEnd::Vetoed { .. }, .. }
+        | Event::Evicted { .. }
+        | Event::ContainerDied { .. }
+        | Event::ContainerFailed { .. } = event
+        {
+            let mut notable = self.notable.lock().unwrap_or_else(PoisonError::into_inner);
+            notable.push_front(event_view::of(&self.source, event.clone()));
+            notable.truncate(MOST_NOTABLE);
+        }
         if self.core_events.receiver_count() > 0 {
             self.core_events.send(event.clone()).ok();
         }
@@ -72,8 +99,15 @@ impl Telemetry {
         }
     }
 
+    /// `name` is empty if the request is for no known action.
     pub(crate) fn refused(&self, namespace: &str, name: &str, reason: &'static str, error: &dyn Display) {
         self.metrics.refused(reason);
+        if !name.is_empty() {
+            self.calls.count(namespace, name, |calls| {
+                calls.refused += 1;
+                *calls.refusal_reasons.entry(reason.to_owned()).or_default() += 1;
+            });
+        }
         if let Some(left_out) = self.log_pace.admit("refusal", reason, Instant::now()) {
             tracing::warn!(action = %format_args!("{namespace}/{name}"), reason, left_out, "a call was refused: {error}");
         }

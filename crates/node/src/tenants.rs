@@ -69,6 +69,10 @@ impl Tenants {
         self.has_any().then(|| self.by_name.read().unwrap_or_else(PoisonError::into_inner).get(namespace).cloned())?
     }
 
+    pub(crate) fn names(&self) -> Vec<Namespace> {
+        self.by_name.read().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect()
+    }
+
     /// Takes a namespace's limits from `newest`. Changes may be reported in any order.
     pub(crate) fn update(&self, namespace: &str, newest: impl FnOnce() -> Limits) {
         let _in_order = self.changing.lock().unwrap_or_else(PoisonError::into_inner);

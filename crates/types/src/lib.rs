@@ -2,11 +2,13 @@
 
 pub mod action;
 pub mod annotations;
+pub mod calls;
 pub mod fault_api;
 pub mod json;
 pub mod labels;
 pub mod mesh_api;
 pub mod name;
+pub mod overview;
 pub mod payload;
 pub mod quantity;
 pub mod tenant_api;

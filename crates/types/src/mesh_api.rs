@@ -76,6 +76,12 @@ pub struct Container {
     /// The latest sample of what the container holds, if its engine can measure it.
     #[serde(default)]
     pub memory_used_mb: Option<u32>,
+    /// What counts against its node's memory.
+    #[serde(default)]
+    pub charged_mb: u64,
+    /// Why it is still here, in words.
+    #[serde(default)]
+    pub why: String,
     /// Total runs started in the container.
     pub runs: u64,
     /// The open intent's id, if there is one.
@@ -125,6 +131,8 @@ pub struct Intent {
     pub urgent: bool,
     pub round: u32,
     pub closes_in_ms: u64,
+    #[serde(default)]
+    pub window_ms: u64,
     /// Vetoes that the owner has counted in this round.
     pub vetoes: Vec<VetoView>,
 }

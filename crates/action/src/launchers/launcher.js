@@ -415,7 +415,10 @@ async function onInit(id, request) {
 /** @type {(id: number, request: RunRequest) => void} */
 function onRun(id, request) {
   const call = new Call(id, request);
-  if (concurrency === 1) Object.assign(realEnv, call.env);
+  if (concurrency === 1) {
+    delete realEnv.__OW_TRACEPARENT;
+    Object.assign(realEnv, call.env);
+  }
   calls.run(call, async () => call.answer(await outcome(request.value ?? {})));
 }
 

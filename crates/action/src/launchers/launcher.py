@@ -499,6 +499,7 @@ class Launcher:
     def __init__(self, channel: _socket.socket) -> None:
         self.channel = channel
         self.concurrency = 1
+        self.was_traced = False
         self.max_result_bytes = 0
         # The start of a message whose end has not arrived.
         self.parts: List[bytes] = []
@@ -685,6 +686,9 @@ class Launcher:
         current.set(call)
         if self.concurrency == 1:
             os.environ.update(call.env)
+            if self.was_traced and "__OW_TRACEPARENT" not in call.env:
+                os.environ.pop("__OW_TRACEPARENT", None)
+            self.was_traced = "__OW_TRACEPARENT" in call.env
         return call
 
     def succeed(self, number: int, call: Call, result: Any) -> None:

@@ -309,7 +309,7 @@ impl Node {
     }
 
     /// When an intent for its idleness is due; none while it is used or one is open.
-    fn idle_due(&self, number: u64) -> Option<crate::time::Time> {
+    pub(super) fn idle_due(&self, number: u64) -> Option<crate::time::Time> {
         let container = self.containers.get(&number)?;
         if container.intent.is_some() || !container.unused() || self.hands_over() {
             return None;

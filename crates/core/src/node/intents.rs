@@ -192,6 +192,7 @@ impl Node {
                 self.commit(number);
             }
             Closing::Vetoed => {
+                container.vetoed_by.0 = by.iter().map(|(peer, _)| peer.clone()).collect();
                 self.end_round(number, IntentEnd::Vetoed { by }, |c, now| c.rounds.cancelled(now + hold));
             }
             Closing::Late => {

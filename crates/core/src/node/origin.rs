@@ -45,7 +45,7 @@ pub(super) struct Activation {
     pub(super) maybe_ran: bool,
     /// While queued: when the activation is refused or, if journaled, asks peers again.
     gives_up_at: Option<Time>,
-    /// The caller has left.
+    /// The caller has left, or a user has cancelled the call.
     cancelled: Option<Refusal>,
 }
 
@@ -57,6 +57,8 @@ pub(super) struct Kept {
     pub(super) handed: Option<(NodeId, u64)>,
     /// Set while the activation is journaled but not in progress. The driver will submit it later.
     awaited: Option<ActionId>,
+    /// A user has cancelled it, so it is refused when it is submitted again.
+    is_aborted: bool,
 }
 
 impl Kept {
@@ -91,6 +93,9 @@ impl Node {
         attempt: u32,
         journaled: bool,
     ) {
+        if journaled && self.kept.get(&id).is_some_and(|kept| kept.is_aborted) {
+            return self.turn_away(id, Refusal::Aborted, attempt);
+        }
         if self.drain.is_some() && !self.finishes(id) {
             let refusal = self.drain_refusal(id);
             return self.turn_away(id, refusal, attempt);
@@ -182,7 +187,9 @@ impl Node {
         let maybe_ran = attempt > 0;
         match refusal {
             // These refusals are permanent, so a retry can't help.
-            Refusal::Deleted | Refusal::GivenUp if maybe_ran => self.emit(Output::Indeterminate { activation: id }),
+            Refusal::Deleted | Refusal::GivenUp | Refusal::Aborted if maybe_ran => {
+                self.emit(Output::Indeterminate { activation: id })
+            }
             refusal => self.emit_refusal(id, refusal, maybe_ran, Vec::new()),
         }
     }
@@ -261,7 +268,14 @@ impl Node {
                     Calls::Backlog(name) => action.name() == name,
                 }
         };
-        let mut waiting = Vec::new();
+        let (mut waiting, mut awaited) = (Vec::new(), Vec::new());
+        for (id, kept) in &mut self.kept {
+            let action = kept.awaited.as_ref().or(self.activations.get(id).map(|activation| &activation.action));
+            if action.is_some_and(|action| is_chosen(*id, action)) {
+                kept.is_aborted = true;
+                awaited.extend(kept.awaited.clone());
+            }
+        }
         for (id, activation) in self.activations.iter_mut().filter(|(id, a)| is_chosen(**id, &a.action)) {
             activation.cancelled = Some(Refusal::Aborted);
             waiting.extend(activation.is_queued().then_some(*id));
@@ -271,7 +285,7 @@ impl Node {
             Calls::One(id) => self.runs_of(namespace, *id).collect(),
             Calls::Backlog(_) => Vec::new(),
         };
-        self.emit(Output::Aborted { waiting: waiting.len() as u64, runs });
+        self.emit(Output::Aborted { waiting: waiting.len() as u64, awaited, runs });
     }
 
     /// Ends an own activation that got a response, successful or not. Returns `None` for a peer's activation.

@@ -152,6 +152,7 @@ measures it, and leaves nothing running. Exits 1 when a step did not really happ
 
 Examples:
   embermesh demo
+  embermesh demo --ui
   embermesh demo --docker
   embermesh demo --json
   embermesh demo --keep")]
@@ -168,6 +169,10 @@ pub(crate) struct DemoArgs {
     /// Leave the mesh up and print how to talk to it
     #[arg(long)]
     pub(crate) keep: bool,
+
+    /// Keep a mesh under load until Ctrl-C instead, and print the address of its live page
+    #[arg(long, conflicts_with_all = ["keep", "replay", "json"])]
+    pub(crate) ui: bool,
 
     /// How many nodes, 3 to 16
     #[arg(long, value_name = "N", default_value_t = 3)]

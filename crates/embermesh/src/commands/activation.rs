@@ -93,7 +93,7 @@ async fn list(client: &Client, args: &ActivationListArgs, output: &mut Output<'_
     if args.failed && summaries.iter().any(|summary| summary.status_code == Some(0)) {
         return Err(CommandError::Conflict("this node is too old for --failed: ask a newer one".to_owned()));
     }
-    output.answer(&answer.body, || summaries_table(&summaries))?;
+    output.answer(&answer.body, || table(&HEADINGS, summaries.iter().map(row)))?;
     tell_the_rest(client, (page, summaries.len()), path, "there are no activations to list", output).await;
     if let Some(nodes) = &answer.unanswered {
         output.remark(&missing(nodes));
@@ -161,7 +161,7 @@ struct Logs {
 }
 
 #[derive(Debug, Deserialize)]
-struct Summary {
+pub(super) struct Summary {
     #[serde(rename = "activationId")]
     activation_id: String,
     name: String,
@@ -263,29 +263,27 @@ fn action_path(annotations: &[KeyValue]) -> Option<String> {
     annotations.iter().find(|annotation| annotation.key == "path")?.value.text()
 }
 
-fn summaries_table(summaries: &[Summary]) -> String {
-    table(
-        &["ACTIVATION", "ACTION", "VERSION", "STATUS", "START", "DURATION", "BEGAN", "NODE"],
-        summaries.iter().map(|s| {
-            let unfinished = s.unfinished.as_ref();
-            let ran_at = s.annotations.iter().find(|a| a.key == "node").map(|a| plain(&a.value));
-            vec![
-                s.activation_id.clone(),
-                action_path(&s.annotations)
-                    .as_ref()
-                    .and_then(|path| path.split_once('/'))
-                    .map_or(&*s.name, |(_, name)| name)
-                    .to_owned(),
-                s.version.clone(),
-                unfinished.map_or_else(|| s.status_code.map_or("-", status_words), |u| &u.state).to_owned(),
-                start(&s.annotations),
-                // For an unfinished activation, show the elapsed time.
-                unfinished.map(|u| u.age).or(s.duration).map_or_else(|| "-".to_owned(), human_ms),
-                utc(s.start),
-                unfinished.map(|u| u.node.clone()).or(ran_at).unwrap_or_else(|| "-".to_owned()),
-            ]
-        }),
-    )
+pub(super) const HEADINGS: [&str; 8] =
+    ["ACTIVATION", "ACTION", "VERSION", "STATUS", "START", "DURATION", "BEGAN", "NODE"];
+
+pub(super) fn row(s: &Summary) -> Vec<String> {
+    let unfinished = s.unfinished.as_ref();
+    let ran_at = s.annotations.iter().find(|a| a.key == "node").map(|a| plain(&a.value));
+    vec![
+        s.activation_id.clone(),
+        action_path(&s.annotations)
+            .as_ref()
+            .and_then(|path| path.split_once('/'))
+            .map_or(&*s.name, |(_, name)| name)
+            .to_owned(),
+        s.version.clone(),
+        unfinished.map_or_else(|| s.status_code.map_or("-", status_words), |u| &u.state).to_owned(),
+        start(&s.annotations),
+        // For an unfinished activation, show the elapsed time.
+        unfinished.map(|u| u.age).or(s.duration).map_or_else(|| "-".to_owned(), human_ms),
+        utc(s.start),
+        unfinished.map(|u| u.node.clone()).or(ran_at).unwrap_or_else(|| "-".to_owned()),
+    ]
 }
 
 pub(super) fn status_words(code: u8) -> &'static str {

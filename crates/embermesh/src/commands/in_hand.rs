@@ -31,10 +31,8 @@ pub(super) async fn cancel(client: &Client, args: &CancelArgs, output: &mut Outp
         }));
     }
     output.answer(&answer.body, || format!("cancelled: {waiting} waiting, {running} running"))?;
-    if args.activation_id.is_some() && waiting + running > 0 {
-        return Ok(Exit::Ok);
-    }
-    errors.iter().for_each(|error| output.remark(&format!("error: {error}")));
+
+    errors.iter().for_each(|error| output.remark(&format!("error: calls may go on: {error}")));
     Ok(if errors.is_empty() { Exit::Ok } else { Exit::Unavailable })
 }
 

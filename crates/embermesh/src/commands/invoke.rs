@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_types::trace::TraceParent;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -41,7 +42,12 @@ pub(super) async fn run(client: &Client, args: InvokeArgs, output: &mut Output<'
 
     let until = Instant::now() + args.deadline;
     let blocking = args.deadline.min(if args.logs { BEFORE_FOLLOWING } else { MAX_BLOCKING });
-    let client = &client.clone().with_trace(args.trace);
+    let trace_id = uuid::Uuid::new_v4().as_u128();
+    let client = &client.clone().with_trace(args.trace.then_some(TraceParent {
+        trace_id,
+        span_id: trace_id as u64,
+        is_sampled: true,
+    }));
     let path = format!("{path}?blocking=true&result=false&timeout={}", blocking.as_millis().max(1));
     let answer = client.send(Method::POST, &path, Some(&parameters), blocking + client.deadline()).await?;
     let outcome = outcome(answer).hint_on(StatusCode::NOT_FOUND, action::no_action_hint)?;

@@ -26,7 +26,9 @@ mod parameters;
 mod poll;
 #[cfg(test)]
 mod tests;
+mod top;
 mod trust;
+mod ui;
 mod watch;
 
 use std::io;
@@ -82,6 +84,8 @@ async fn dispatch(
         OperatorCommand::Invoke(args) => invoke::run(&connect()?, args, output).await,
         OperatorCommand::Activation(command) => activation::run(&connect()?, command, output).await,
         OperatorCommand::Status(nodes) => mesh::status(&connect()?, &nodes, output).await,
+        OperatorCommand::Ui(args) => ui::run(connect()?, &args, output).await,
+        OperatorCommand::Top(args) => top::run(&connect()?, args, output).await,
         OperatorCommand::Members => mesh::members(&connect()?, output).await,
         OperatorCommand::Containers(args) => mesh::containers(&connect()?, &args, output).await,
         OperatorCommand::Leases => mesh::leases(&connect()?, output).await,

@@ -2,6 +2,7 @@
 
 pub(crate) mod echo;
 mod figures;
+mod live;
 mod replay;
 pub(crate) mod steps;
 
@@ -35,6 +36,9 @@ pub(crate) fn run(args: DemoArgs) -> ExitCode {
 async fn show(args: &DemoArgs) -> anyhow::Result<()> {
     if let Some(file) = &args.replay {
         return replay::show(args, file).await;
+    }
+    if args.ui {
+        return live::show(args).await;
     }
     let began = Instant::now();
     let took_ms = || u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);

@@ -170,14 +170,16 @@ mod tests {
         use Access::*;
         for route in openwhisk_routes().into_iter().chain(mesh_routes()) {
             let allowed: &[Access] = match route.pattern {
-                "/" | "/api/v1" | "/api/v1/web/{*path}" | "/livez" | "/readyz" | "/ca.pem" => &[Public],
+                "/" | "/api/v1" | "/api/v1/web/{*path}" | "/livez" | "/readyz" | "/ca.pem" | "/ui" | "/ui/{file}" => {
+                    &[Public]
+                }
                 "/mesh/v1/limits/{namespace}" | "/mesh/v1/limits/{namespace}/use" | "/mesh/v1/usage"
                     if route.methods == [Method::GET, Method::HEAD] =>
                 {
                     &[AnyKey]
                 }
                 "/mesh/v1/namespaces/{namespace}/cancel" => &[Write],
-                "/mesh/v1/namespaces/{namespace}/logs/{id}" => &[AnyKey],
+                "/mesh/v1/namespaces/{namespace}/logs/{id}" | "/mesh/v1/overview" => &[AnyKey],
                 path if path.starts_with("/mesh/") => &[Administer, Host],
                 _ if route.methods == [Method::GET, Method::HEAD] => &[AnyKey, Write],
                 _ if route.methods == [Method::POST] => &[Invoke],

@@ -7,7 +7,6 @@ use http::StatusCode;
 use super::activations::activation_id;
 use super::error::ApiError;
 use super::request::{Answer, Request, json, json_large};
-use super::tenants::survey_turn;
 use super::{Shared, actions, mesh};
 use crate::activations::records::{Gathered, Scope, Sought};
 use crate::operate::OperatorError;
@@ -35,7 +34,7 @@ pub(super) async fn cancel(front: Shared, mut request: Request) -> Answer {
         }
         _ => return refuse("give either `activation`, an id, or `action`, a name".to_owned()),
     };
-    let _turn = survey_turn(&front, &request).await?;
+    let _turn = front.surveys.turn(request.grant()?).await?;
     json(StatusCode::OK, &front.node.operations.cancel(namespace, calls).await)
 }
 
@@ -48,7 +47,8 @@ pub(super) async fn logs(front: Shared, request: Request) -> Answer {
         Sought::Record(record) => {
             LogTail { logs: record.logs.get(skip as usize..).unwrap_or_default().to_vec(), ended: true, runs_at: None }
         }
-        Sought::Unfinished { at } => front.node.operations.tail(&at, namespace, id, skip).await?,
+        // If a node is silent or older, the lines come with the record.
+        Sought::Unfinished { at } => front.node.operations.tail(&at, namespace, id, skip).await.unwrap_or_default(),
         Sought::Unknown => return Err(ApiError::NoActivation { id: id.to_string(), unanswered }),
     };
     let bytes = tail.logs.iter().map(String::len).sum();

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::Shared;
 use super::error::ApiError;
-use super::request::{Answer, Request, empty, json, with_body};
+use super::request::{Answer, Request, apart_if, empty, json, with_body};
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -36,7 +36,12 @@ pub(super) async fn readyz(front: Shared, request: Request) -> Answer {
 }
 
 pub(super) async fn metrics(front: Shared, request: Request) -> Answer {
-    let (grant, operations) = (request.grant()?, &front.node.operations);
-    let usage = operations.usage_metrics((!grant.administers()).then_some(&grant.namespace));
-    Ok(with_body(StatusCode::OK, PROMETHEUS, operations.render_metrics() + &usage))
+    let grant = request.grant()?;
+    let only = (!grant.administers()).then(|| grant.namespace.clone());
+    let (operations, context) = (&front.node.operations, front.node.context.clone());
+    let text = operations.render_metrics() + &operations.usage_metrics(only.as_deref());
+    apart_if(true, move || {
+        Ok(with_body(StatusCode::OK, PROMETHEUS, text + &context.telemetry().calls().metrics(only.as_deref())))
+    })
+    .await
 }

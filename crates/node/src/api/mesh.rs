@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use super::Shared;
 use super::body::{self, Intake};
 use super::error::ApiError;
+use super::nodes::member;
 use super::request::{Answer, Request, apart_if, empty, json};
 use crate::peers::known_peers::is_alone;
 
@@ -59,6 +60,18 @@ pub(super) async fn remove(front: Shared, request: Request) -> Answer {
 pub(super) async fn veto(front: Shared, mut request: Request) -> Answer {
     let options: VetoRequest = body(&mut request).await?;
     front.node.operations.veto(request.path("id")?, options.hold_ms.map(Duration::from_millis)).await?;
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn pause_at(front: Shared, mut request: Request) -> Answer {
+    nothing(&mut request).await?;
+    let outcome = member(&front, &request)?.pause(request.path("id")?).await?;
+    json(intent_status(&outcome), &outcome)
+}
+
+pub(super) async fn veto_at(front: Shared, mut request: Request) -> Answer {
+    nothing(&mut request).await?;
+    member(&front, &request)?.veto(request.path("id")?).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 

@@ -17,11 +17,13 @@
 //! | `tenants` | the limits of namespaces, and who used what |
 //! | `trust` | tokens, issuers, ejection and rotation |
 //! | `mesh`, `nodes`, `events` | mesh state, operator commands and the event stream |
+//! | `overview`, [`page`] | the mesh at a glance, and the page that shows it |
 //! | `faults` | fault injection |
 //! | `health` | `/livez`, `/readyz`, `/metrics` |
 //! | `callback` | OpenWhisk's paths for actions in containers without a network |
 //! | `access`, `keys` | what each route demands of an API key; the routes that manage keys |
 //! | `acceptor`, `certificate`, `strangers` | TLS, and the bounds on connections without a key |
+//! | `surveys` | the turns of requests that ask all nodes |
 //! | `room` | the bound on the memory of large bodies |
 //! | `server`, `crowd` | connections, their bounds and their end |
 //!
@@ -68,13 +70,16 @@ mod keys;
 mod media_type;
 mod mesh;
 mod nodes;
+mod overview;
 mod packages;
+pub mod page;
 mod query;
 mod request;
 mod room;
 mod router;
 mod server;
 mod strangers;
+mod surveys;
 mod tenants;
 mod trust;
 mod unanswered;
@@ -145,7 +150,8 @@ struct Front {
     node: Backend,
     state: ApiState,
     uploads: Arc<Semaphore>,
-    surveys: tokio::sync::Mutex<()>,
+    surveys: surveys::Surveys,
+    overviews: overview::Overviews,
 }
 
 type Shared = Arc<Front>;
@@ -163,6 +169,7 @@ impl Front {
             node,
             uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)),
             surveys: Default::default(),
+            overviews: Default::default(),
         }
     }
 }
@@ -196,6 +203,8 @@ fn mesh_routes() -> Vec<Route<Front>> {
         route(POST, "/mesh/v1/nodes/{node}/undrain", Administer, nodes::undrain),
         route(POST, "/mesh/v1/nodes/{node}/leave", Administer, nodes::leave),
         route(POST, "/mesh/v1/nodes/{node}/forget", Administer, nodes::forget),
+        route(POST, "/mesh/v1/nodes/{node}/containers/{id}/pause", Administer, mesh::pause_at),
+        route(POST, "/mesh/v1/nodes/{node}/containers/{id}/veto", Administer, mesh::veto_at),
         route(GET, "/mesh/v1/faults", Administer, faults::shown),
         route(POST, "/mesh/v1/faults", Administer, faults::change),
         route(DELETE, "/mesh/v1/faults", Administer, faults::heal),
@@ -220,6 +229,9 @@ fn mesh_routes() -> Vec<Route<Front>> {
         route(GET, "/mesh/v1/usage", AnyKey, tenants::usage),
         route(POST, "/mesh/v1/namespaces/{namespace}/cancel", Write, calls::cancel),
         route(GET, "/mesh/v1/namespaces/{namespace}/logs/{id}", AnyKey, calls::logs),
+        route(GET, "/mesh/v1/overview", AnyKey, overview::overview),
+        route(GET, "/ui", Public, page::serve),
+        route(GET, "/ui/{file}", Public, page::serve),
         route(GET, "/ca.pem", Public, keys::ca),
         route(PROBE, "/livez", Public, health::livez),
         route(PROBE, "/readyz", Public, health::readyz),

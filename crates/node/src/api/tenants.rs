@@ -1,23 +1,17 @@
 //! `/mesh/v1/limits` and `/mesh/v1/usage`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use embermesh_host::detached::Detached;
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::json::Json;
 use embermesh_types::tenant_api::LimitsBody;
 use http::{Method, StatusCode};
-use tokio::sync::MutexGuard;
-use tokio::time::timeout;
 
-use super::error::ApiError;
 use super::request::{Answer, Request, json};
 use super::{Shared, mesh};
 use crate::actions::registry::{ActionChange, LIMITS_ENTRY, check_limit, check_name};
 use crate::operate::OperatorError;
-
-const SURVEY_PATIENCE: Duration = Duration::from_secs(10);
 
 pub(super) async fn list(front: Shared, _request: Request) -> Answer {
     let entries =
@@ -32,7 +26,7 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
 
 pub(super) async fn in_use(front: Shared, request: Request) -> Answer {
     check_name("namespace", request.namespace()?)?;
-    let _turn = survey_turn(&front, &request).await?;
+    let _turn = front.surveys.turn(request.grant()?).await?;
     json(StatusCode::OK, &front.node.operations.limits_in_use(request.namespace()?).await)
 }
 
@@ -73,23 +67,11 @@ pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
 }
 
 pub(super) async fn usage(front: Shared, request: Request) -> Answer {
-    let _turn = survey_turn(&front, &request).await?;
+    let _turn = front.surveys.turn(request.grant()?).await?;
     let mut usage = front.node.operations.usage(request.query().number("since", 0..=u64::MAX)?.unwrap_or(0)).await?;
     let grant = request.grant()?;
     if !grant.administers() {
         usage.keep_only(&grant.namespace);
     }
     json(StatusCode::OK, &usage)
-}
-
-/// A survey keeps every node busy, so those of users take turns.
-pub(super) async fn survey_turn<'f>(
-    front: &'f Shared,
-    request: &Request,
-) -> Result<Option<MutexGuard<'f, ()>>, ApiError> {
-    if request.grant()?.administers() {
-        return Ok(None);
-    }
-    let busy = |_| OperatorError::Unavailable("too many users ask all nodes at once: try again later".to_owned());
-    Ok(Some(timeout(SURVEY_PATIENCE, front.surveys.lock()).await.map_err(busy)?))
 }

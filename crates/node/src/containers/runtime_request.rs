@@ -91,7 +91,7 @@ pub(crate) fn run_body(
     params: &[u8],
     activation_id: &str,
     transaction_id: &str,
-    traceparent: &str,
+    traceparent: Option<&str>,
     api_key: Option<&str>,
     deadline_ms: u64,
 ) -> Bytes {
@@ -102,8 +102,8 @@ pub(crate) fn run_body(
         action_version: &'a str,
         activation_id: &'a str,
         transaction_id: &'a str,
-        #[serde(skip_serializing_if = "str::is_empty")]
-        traceparent: &'a str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        traceparent: Option<&'a str>,
         deadline: fmt::Arguments<'a>,
         #[serde(skip_serializing_if = "Option::is_none")]
         api_key: Option<&'a str>,

@@ -83,6 +83,35 @@ impl Ended {
 }
 
 impl Invoker {
+    pub(super) fn count(&self, activation: &Activation, ended: &Ended) {
+        let (metrics, took) = (self.context.metrics(), activation.arrived.elapsed());
+        metrics.invoke_seconds.record(took);
+        if let Some(served) = ended.served {
+            metrics.served(served);
+            metrics.wait_seconds.record(ended.waited);
+        }
+        self.book(activation, ended, took);
+    }
+
+    /// Counts the call for its action.
+    pub(super) fn book(&self, activation: &Activation, ended: &Ended, took: Duration) {
+        self.context.telemetry().calls().count(&activation.call.namespace, &activation.call.name, |calls| {
+            calls.end(took.as_micros() as u64);
+            calls.failed += u64::from(ended.outcome.status != ActivationStatus::Success);
+            if let Some(cause) = &ended.cold {
+                *calls.cold_reasons.entry(cause.name().to_owned()).or_default() += 1;
+            }
+            match ended.served {
+                None => {}
+                Some(Served::Cold) => calls.cold += 1,
+                Some(_) if ended.cold.is_some() => calls.cold += 1,
+                Some(Served::Local) => calls.local += 1,
+                Some(Served::HeldLease | Served::NewLease) => calls.leased += 1,
+                Some(Served::Resumed) => calls.resumed += 1,
+            }
+        });
+    }
+
     /// Builds the record. It is stored in the background once its log lines have arrived.
     pub(crate) fn record(self: &Arc<Self>, activation: &Arc<Activation>, mut ended: Ended) -> Arc<ActivationRecord> {
         let entry = &activation.entry;

@@ -92,6 +92,7 @@ impl Invoker {
                     };
                     let peer = NodeId::new(&started.owner);
                     let ended = Ended::remote(outcome, Served::HeldLease, accepted.accepted_ms, Duration::ZERO, peer);
+                    self.book(&activation, &ended, self.age(&activation));
                     self.record(&activation, ended);
                     return;
                 }
@@ -127,7 +128,9 @@ impl Invoker {
         self.context.metrics().indeterminate();
         match self.activation_of(accepted, started.attempt) {
             Some(activation) => {
-                self.record(&activation, Ended::indeterminate(&activation, why));
+                let ended = Ended::indeterminate(&activation, why);
+                self.book(&activation, &ended, self.age(&activation));
+                self.record(&activation, ended);
             }
             None => self.record_failed(accepted, why, true).await,
         }
@@ -163,6 +166,10 @@ impl Invoker {
             subject: accepted.subject.clone(),
         };
         Some(Activation::new(accepted.id, entry, call, accepted.accepted_ms, Durability::promised(attempt), None))
+    }
+
+    fn age(&self, activation: &Activation) -> Duration {
+        Duration::from_millis(self.context.wall_ms().saturating_sub(activation.arrived_ms))
     }
 
     /// The action's timeout, or the maximum timeout if the action is unknown.

@@ -161,18 +161,27 @@ impl Mesh for Service {
     }
 
     async fn inspect(&self, request: Request<v1::InspectRequest>) -> Reply<v1::InspectReply> {
-        let v1::InspectRequest { what, namespace, since_ms } = request.into_inner();
+        let v1::InspectRequest { what, namespace, since_ms, scope } = request.into_inner();
         let json = match what.as_str() {
-            "containers" => serde_json::to_vec(&self.node.operations.own_containers()),
+            "containers" => serde_json::to_vec(&self.node.operations.own_containers(&Default::default())),
             "use" => serde_json::to_vec(&self.node.operations.own_use(&namespace)),
             "usage" => {
                 let usage = self.node.operations.own_usage(since_ms).await;
                 serde_json::to_vec(&usage.map_err(|error| Status::unavailable(error.to_string()))?)
             }
+            "overview" => {
+                let scope = serde_json::from_slice(&scope).map_err(|_| convert::bad("scope", "a scope in JSON"))?;
+                Ok(self
+                    .node
+                    .operations
+                    .own_overview(scope)
+                    .await
+                    .ok_or_else(|| Status::unavailable("the node is going down"))?)
+            }
             "status" => serde_json::to_vec(&self.node.operations.status()),
             _ => {
                 return Err(Status::invalid_argument(format!(
-                    "`{what}` can't be inspected: try containers, status, use or usage"
+                    "`{what}` can't be inspected: try containers, overview, status, use or usage"
                 )));
             }
         };

@@ -335,6 +335,7 @@ impl Parts {
                 .lifecycle()
                 .track(async move { context.telemetry().send_traces(endpoint, context.lifecycle().stopped()).await });
         }
+        self.spawn(|parts| async move { parts.operations.close_steps().await });
         self.spawn(|parts| async move { parts.actions.restore_copies().await });
         self.spawn(|parts| async move { parts.actions.remove_unused_code().await });
         if self.context.config().journal.copies > 1 {

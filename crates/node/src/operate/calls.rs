@@ -39,10 +39,13 @@ impl Operations {
     pub(super) fn cancel_here(&self, namespace: &str, calls: Calls) -> Cancelled {
         let input = Input::AbortRequested { namespace: namespace.into(), calls };
         let answer = self.context.driver().step_and_pick(input, |output| match output {
-            Output::Aborted { waiting, runs } => Some((*waiting, runs.clone())),
+            Output::Aborted { waiting, awaited, runs } => Some((*waiting, awaited.clone(), runs.clone())),
             _ => None,
         });
-        let (waiting, runs) = answer.unwrap_or_default();
+        let (waiting, awaited, runs) = answer.unwrap_or_default();
+        // A sequence keeps its body too, and is never submitted.
+        let entries = awaited.iter().filter_map(|action| self.actions.registry().get(namespace, action.name()));
+        let waiting = waiting + entries.filter(|entry| entry.kind.has_containers()).count() as u64;
         for (container, run) in &runs {
             if let Some(local) = self.containers.get(*container) {
                 local.aborted.send_modify(|runs| runs.push(*run));

@@ -21,14 +21,11 @@ impl Operations {
     }
 
     pub(crate) async fn limits_in_use(&self, namespace: &str) -> LimitsInUse {
-        let question = v1::InspectRequest { what: "use".to_owned(), namespace: namespace.to_owned(), since_ms: 0 };
+        let question =
+            v1::InspectRequest { what: "use".to_owned(), namespace: namespace.to_owned(), ..Default::default() };
         let (of_peers, unreachable) = self.inspect_peers::<BTreeMap<String, u64>>(question).await;
         let mut used = self.own_use(namespace);
-        for (name, more) in of_peers.into_iter().flatten() {
-            let is_of_each = OF_EACH_NODE.iter().any(|limit| limit.name() == name);
-            let sum = used.entry(name).or_default();
-            *sum = if is_of_each { more.max(*sum) } else { sum.saturating_add(more) };
-        }
+        of_peers.into_iter().for_each(|more| add_use(&mut used, more));
         let registry = self.actions.registry();
         used.extend(registry.use_of(namespace).map(|(limit, amount)| (limit.name().to_owned(), amount)));
         let uncounted = (!unreachable.is_empty()).then(|| format!("the use at {} is missing", unreachable.join(", ")));
@@ -62,5 +59,13 @@ impl Operations {
             ]);
         }
         used.into_iter().map(|(limit, amount)| (limit.name().to_owned(), amount)).collect()
+    }
+}
+
+pub(super) fn add_use(used: &mut BTreeMap<String, u64>, more: BTreeMap<String, u64>) {
+    for (name, more) in more {
+        let is_of_each = OF_EACH_NODE.iter().any(|limit| limit.name() == name);
+        let sum = used.entry(name).or_default();
+        *sum = if is_of_each { more.max(*sum) } else { sum.saturating_add(more) };
     }
 }

@@ -56,6 +56,15 @@ impl<'a> Member<'a> {
         self.run(Command::Drain(v1::DrainCommand { deadline_ms, force }), wait).await
     }
 
+    pub(crate) async fn pause(&self, container: &str) -> Result<mesh_api::IntentOutcome, OperatorError> {
+        let wait = self.operations.context.config().protocol.window + INTENT_PATIENCE + CALL_TIMEOUT;
+        self.run(Command::Pause(container.to_owned()), wait).await
+    }
+
+    pub(crate) async fn veto(&self, container: &str) -> Result<(), OperatorError> {
+        self.run(Command::Veto(container.to_owned()), INTENT_PATIENCE + CALL_TIMEOUT).await
+    }
+
     pub(crate) async fn undrain(&self) -> Result<(), OperatorError> {
         self.run(Command::Undrain(v1::UndrainCommand {}), CALL_TIMEOUT).await
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::input::Calls;
+use embermesh_core::output::IntentKind;
 use embermesh_core::trust::Identity;
 use embermesh_core::{Input, NodeId};
 use embermesh_host::detached::Detached;
@@ -44,6 +45,7 @@ impl Operator for Service {
         match run(&self.operations, command).await {
             Ok(json) => Ok(Response::new(v1::OperateReply { json })),
             Err(OperatorError::Conflict(why)) => Err(Status::failed_precondition(why)),
+            Err(OperatorError::NotFound(why) | OperatorError::BadRequest(why)) => Err(Status::not_found(why)),
             Err(error) => Err(Status::unavailable(error.to_string())),
         }
     }
@@ -96,6 +98,8 @@ pub(super) async fn run(operations: &Arc<Operations>, command: Command) -> Resul
         Command::Tail(v1::TailCommand { namespace, activation_id, skip }) => {
             json!(operations.tail_here(&namespace, id_of(&activation_id)?, skip as usize))
         }
+        Command::Pause(container) => json!(operations.open_intent(&container, IntentKind::Pause, false).await?),
+        Command::Veto(container) => json!(operations.veto_next(&container).await?),
         Command::Forget(dead) => json!(forget(operations, &dead)?),
     };
     Ok(outcome.to_string().into())

@@ -7,6 +7,7 @@ use embermesh_core::NodeId;
 use embermesh_core::ids::{IntentId, LeaseId};
 use embermesh_proto::v1;
 use embermesh_types::mesh_api;
+use embermesh_types::overview::Scope;
 use futures::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -16,7 +17,7 @@ use crate::peers::Client;
 use crate::security::trust::{Keyring, TrustError};
 use crate::telemetry::event_view::kind_name;
 
-const INSPECT: Duration = Duration::from_secs(2);
+pub(super) const INSPECT: Duration = Duration::from_secs(2);
 
 impl Operations {
     pub(crate) fn members(&self) -> mesh_api::Members {
@@ -73,7 +74,8 @@ impl Operations {
 
     /// Own containers, and with `all_nodes` those of all live peers.
     pub(crate) async fn containers(&self, all_nodes: bool) -> mesh_api::Containers {
-        let mut shown = mesh_api::Containers { containers: self.own_containers(), unreachable: Vec::new() };
+        let mut shown =
+            mesh_api::Containers { containers: self.own_containers(&Scope::default()), unreachable: Vec::new() };
         if all_nodes {
             let question = v1::InspectRequest { what: "containers".to_owned(), ..Default::default() };
             let (theirs, unreachable) = self.inspect_peers::<Vec<_>>(question).await;
@@ -102,7 +104,7 @@ impl Operations {
         (answers, unreachable)
     }
 
-    pub(crate) fn own_containers(&self) -> Vec<mesh_api::Container> {
+    pub(crate) fn own_containers(&self, scope: &Scope) -> Vec<mesh_api::Container> {
         self.context.driver().look_now(|core| {
             let view = |c: embermesh_core::node::ContainerView<'_>| mesh_api::Container {
                 intent: c
@@ -122,9 +124,14 @@ impl Operations {
                 idle_ms: c.idle_us / 1000,
                 memory_mb: c.container.memory_mb,
                 memory_used_mb: self.containers.get(c.id.number).and_then(|local| local.memory_use.mb()),
+                charged_mb: c.container.charge_mb,
+                why: core.why_it_stays(c.id.number),
                 runs: c.container.runs_started,
             };
-            core.containers().map(view).collect()
+            core.containers()
+                .filter(|c| scope.covers(c.container.action.namespace(), c.container.action.name()))
+                .map(view)
+                .collect()
         })
     }
 
@@ -156,6 +163,7 @@ impl Operations {
             kind: kind_name(i.notice.kind).to_owned(),
             urgent: i.notice.urgent,
             round: i.notice.round,
+            window_ms: i.notice.window_us / 1000,
             closes_in_ms: i.closes_in_us / 1000,
             vetoes: veto_views(&i.vetoes),
         };

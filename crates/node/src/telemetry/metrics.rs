@@ -1,5 +1,6 @@
 //! The node's metrics, for `/metrics` and `status`. Each node has its own recorder, without global state.
 
+pub(super) mod actions;
 mod histogram;
 pub(crate) mod security;
 

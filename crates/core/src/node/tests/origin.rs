@@ -91,6 +91,25 @@ fn one_that_never_reached_its_container_returns_to_its_old_place() {
 }
 
 #[test]
+fn a_cancelled_backlog_includes_calls_that_come_back_and_those_that_a_restart_has_yet_to_submit() {
+    let (mut rig, spec, container, run) = Rig::new().with_run(spec(1));
+    rig.invoke_journaled(2, &spec, 10, 0);
+    for id in [3, 4] {
+        rig.step(Input::BodyKept { activation: ActivationId(id), action: spec.action.clone(), bytes: 10 });
+    }
+    let abort = |namespace: &str| Input::AbortRequested {
+        namespace: namespace.into(),
+        calls: crate::input::Calls::Backlog(spec.action.name().to_owned()),
+    };
+    assert_eq!(refused(&rig.step(abort("other"))), []);
+    assert_eq!(refused(&rig.step(abort(spec.action.namespace()))), [(2, Refusal::Aborted)]);
+    assert_eq!(refused(&rig.finish(container, run, RunEnd::NeverStarted)), [(1, Refusal::Aborted)]);
+    assert_eq!(refused(&rig.invoke_journaled(3, &spec, 10, 0)), [(3, Refusal::Aborted)]);
+    assert!(rig.invoke_journaled(4, &spec, 10, 1).iter().any(|output| matches!(output, Output::Indeterminate { .. })));
+    assert_eq!(refused(&rig.invoke_journaled(5, &spec, 10, 0)), [], "a later call");
+}
+
+#[test]
 fn one_whose_caller_left_does_not_return_to_the_queue() {
     let (mut rig, _, container, run) = Rig::new().with_run(spec(1));
     rig.step(Input::InvokeCancelled { activation: ActivationId(1) });

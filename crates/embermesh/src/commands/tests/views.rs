@@ -36,6 +36,8 @@ fn member(node_id: &str, is_self: bool) -> Member {
 
 fn container(container_id: &str, state: &str) -> Container {
     Container {
+        charged_mb: 0,
+        why: String::new(),
         container_id: container_id.to_owned(),
         node_id: "n1".to_owned(),
         namespace: "guest".to_owned(),
@@ -227,6 +229,7 @@ async fn intents_as_table_and_json() {
         kind: "remove".to_owned(),
         urgent,
         round: 1,
+        window_ms: 1000,
         closes_in_ms: 640,
         vetoes,
     };

@@ -1,0 +1,75 @@
+//! Why a container is still here, for people.
+
+use std::collections::BTreeSet;
+
+use super::Node;
+use crate::container::{Container, Lifecycle};
+use crate::ids::NodeId;
+use crate::output::IntentKind;
+use crate::time::{Micros, SECOND};
+
+impl Node {
+    /// Empty for an unknown container.
+    pub fn why_it_stays(&self, number: u64) -> String {
+        let Some(container) = self.containers.get(&number) else { return String::new() };
+        match container.state() {
+            Lifecycle::Warm | Lifecycle::Paused if container.unused() => self.why_idle_one_stays(number, container),
+            Lifecycle::Warm => format!("It is in use: {}.", users(container)),
+            Lifecycle::Retiring if !container.unused() => {
+                format!("It takes no new calls, and goes when these end: {}.", users(container))
+            }
+            state => format!(
+                "It has been {state} for {}, and waits for its engine or its code.",
+                time(self.now.since(container.since))
+            ),
+        }
+    }
+
+    fn why_idle_one_stays(&self, number: u64, container: &Container) -> String {
+        if let Some(intent) = &container.intent {
+            let verb = if intent.kind == IntentKind::Pause { "pause" } else { "remove" };
+            let rest = match intent.vetoes.len() {
+                _ if intent.awaits_permit => "waits for the engine".to_owned(),
+                0 => format!("waits {} more for vetoes", time(intent.closes_at.since(self.now))),
+                _ => format!("{} vetoed", names(intent.vetoes.keys())),
+            };
+            return format!("Its owner intends to {verb} it, and {rest}.");
+        }
+        if self.now < container.rounds.hold_until {
+            let left = time(container.rounds.hold_until.since(self.now));
+            return format!(
+                "A veto of {} keeps it for {left} more, unless a waiting call needs its memory.",
+                names(&container.vetoed_by.0)
+            );
+        }
+        if self.is_kept_warm(number) {
+            return "Its action's min-warm keeps it.".to_owned();
+        }
+        let Some(due) = self.idle_due(number) else { return "It is kept for its node's next start.".to_owned() };
+        let (idle, left) = (time(self.now.since(container.idle_since)), time(due.since(self.now)));
+        let next = if container.state() == Lifecycle::Paused { "removal" } else { "pause" };
+        format!("It has waited {idle} for a call. Its {next} is proposed in {left}, or sooner if memory is short.")
+    }
+}
+
+fn users(container: &Container) -> String {
+    let holders: BTreeSet<_> = container.leases().values().map(|lease| &lease.holder).collect();
+    let runs = match container.runs().len() {
+        0 => None,
+        1 => Some("1 run".to_owned()),
+        runs => Some(format!("{runs} runs")),
+    };
+    let leases = (!holders.is_empty()).then(|| format!("a lease of {}", names(holders)));
+    Vec::from_iter(runs.into_iter().chain(leases)).join(" and ")
+}
+
+fn names<'n>(nodes: impl IntoIterator<Item = &'n NodeId>) -> String {
+    Vec::from_iter(nodes.into_iter().map(NodeId::as_str)).join(", ")
+}
+
+fn time(us: Micros) -> String {
+    match us.div_ceil(SECOND) {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds => format!("{} min", seconds / 60),
+    }
+}

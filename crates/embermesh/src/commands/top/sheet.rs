@@ -1,0 +1,306 @@
+//! Reads what a view shows: a few lines of summary, and a table.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use embermesh_types::calls::Calls;
+use embermesh_types::mesh_api::LogTail;
+use embermesh_types::overview::{Load, Overview};
+
+use crate::client::{Client, encoded};
+use crate::commands::{CommandError, activation, in_hand};
+use crate::output::{human_mb, human_ms, human_us};
+
+const FIGURES: [&str; 9] = ["CALLS/S", "P50", "P99", "FAILED", "REFUSED", "COLD", "CHARGED", "REAL", "CONTAINERS"];
+/// Enough for the largest log of a run that goes on.
+const MOST_LOG_PIECES: usize = 64;
+const MOST_LOG_LINES: usize = 5_000;
+
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct View {
+    pub(super) subject: Subject,
+    pub(super) tab: Tab,
+    pub(super) sort: String,
+    pub(super) filter: String,
+    pub(super) minutes: u64,
+}
+
+#[derive(Clone, Default, PartialEq)]
+pub(super) enum Subject {
+    #[default]
+    Mesh,
+    Namespace(String),
+    Node(String),
+    Function {
+        namespace: String,
+        name: String,
+    },
+    Activation {
+        namespace: String,
+        id: String,
+    },
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(super) enum Tab {
+    #[default]
+    Functions,
+    Nodes,
+    Namespaces,
+    Containers,
+    Leases,
+    Intents,
+    Activations,
+    Failed,
+    Log,
+}
+
+#[derive(Default)]
+pub(super) struct Sheet {
+    pub(super) summary: Vec<String>,
+    pub(super) headings: Vec<&'static str>,
+    pub(super) rows: Vec<Row>,
+    pub(super) refresh: Duration,
+}
+
+#[derive(Default)]
+pub(super) struct Row {
+    pub(super) cells: Vec<String>,
+    pub(super) leads_to: Option<Subject>,
+    pub(super) is_alarming: bool,
+    rank: u64,
+}
+
+impl Subject {
+    pub(super) fn tabs(&self) -> &'static [Tab] {
+        match self {
+            Self::Mesh => &[Tab::Functions, Tab::Nodes, Tab::Namespaces, Tab::Containers, Tab::Leases, Tab::Intents],
+            Self::Namespace(_) => &[Tab::Functions, Tab::Activations, Tab::Failed, Tab::Containers],
+            Self::Node(_) => &[Tab::Containers, Tab::Functions, Tab::Leases, Tab::Intents],
+            Self::Function { .. } => &[Tab::Activations, Tab::Failed, Tab::Containers, Tab::Leases, Tab::Intents],
+            Self::Activation { .. } => &[Tab::Log],
+        }
+    }
+
+    pub(super) fn title(&self) -> String {
+        match self {
+            Self::Mesh => "the mesh".to_owned(),
+            Self::Namespace(name) => format!("namespace {name}"),
+            Self::Node(id) => format!("node {id}"),
+            Self::Function { namespace, name } => format!("function {namespace}/{name}"),
+            Self::Activation { id, .. } => format!("activation {id}"),
+        }
+    }
+}
+
+impl View {
+    pub(super) fn query(&self) -> String {
+        let scope = match &self.subject {
+            Subject::Mesh | Subject::Activation { .. } => String::new(),
+            Subject::Namespace(name) => format!("&namespace={}", encoded(name)),
+            Subject::Node(id) => format!("&node={}", encoded(id)),
+            Subject::Function { namespace, name } => {
+                format!("&namespace={}&action={}", encoded(namespace), encoded(name))
+            }
+        };
+        format!("limit=200&minutes={}&sort={}&filter={}{scope}", self.minutes, self.sort, encoded(&self.filter))
+    }
+
+    pub(super) async fn read(&self, client: &Client) -> Result<Sheet, CommandError> {
+        let mut sheet = match &self.subject {
+            Subject::Activation { namespace, id } => log(client, namespace, id).await?,
+            _ => self.sheet(client, super::overview(client, &self.query()).await?.parse()?).await?,
+        };
+        let filter = self.filter.trim().to_lowercase();
+        sheet.rows.retain(|row| row.cells.iter().any(|cell| cell.to_lowercase().contains(&filter)));
+        sheet.rows.sort_by_key(|row| Reverse(row.rank));
+        Ok(sheet)
+    }
+
+    pub(super) async fn sheet(&self, client: &Client, mesh: Overview) -> Result<Sheet, CommandError> {
+        let mut summary = summary(&mesh);
+        let around = |first, last: &[_]| [&[first][..], &FIGURES, last].concat();
+        let (headings, rows) = match self.tab {
+            Tab::Functions => {
+                if mesh.function_count > mesh.functions.len() as u64 {
+                    summary.push(format!("the first {} of {} functions", mesh.functions.len(), mesh.function_count));
+                }
+                let rows = mesh.functions.into_iter().map(|f| {
+                    self.row(
+                        format!("{}/{}", f.namespace, f.name),
+                        &f.load,
+                        None,
+                        Subject::Function { namespace: f.namespace, name: f.name },
+                    )
+                });
+                (around("FUNCTION", &[]), rows.collect())
+            }
+            Tab::Namespaces => {
+                let rows = mesh.namespaces.into_iter().map(|(name, one)| {
+                    let used = |limit| one.used.get(limit).map(|used| format!("{used}/")).unwrap_or_default();
+                    let limits =
+                        Vec::from_iter(one.limits.iter().map(|(limit, most)| format!("{limit} {}{most}", used(limit))));
+                    self.row(name.clone(), &one.load, Some(limits.join(", ")), Subject::Namespace(name))
+                });
+                (around("NAMESPACE", &["LIMITS"]), rows.collect())
+            }
+            Tab::Activations | Tab::Failed | Tab::Log => {
+                (activation::HEADINGS.into(), self.activations(client, &mesh).await?)
+            }
+            _ if !mesh.administers => (vec!["This list needs a key with `administer`."], Vec::new()),
+            Tab::Nodes => {
+                let rows = mesh.nodes.into_iter().map(|node| {
+                    let state = format!(
+                        "{}, {} waiting, offers {} {}",
+                        node.state,
+                        node.queued,
+                        human_mb(node.memory_mb),
+                        node.not_ready.join("; ")
+                    );
+                    Row {
+                        is_alarming: node.state != "live" || !node.not_ready.is_empty(),
+                        ..self.row(node.node_id.clone(), &node.load, Some(state), Subject::Node(node.node_id))
+                    }
+                });
+                (around("NODE", &["STATE"]), rows.collect())
+            }
+            Tab::Containers => {
+                let rows = mesh.containers.into_iter().map(|c| {
+                    let (function, real) =
+                        (format!("{}/{}", c.namespace, c.action), c.memory_used_mb.map(|mb| human_mb(mb.into())));
+                    let cells = vec![
+                        c.container_id,
+                        function,
+                        c.state,
+                        human_mb(c.charged_mb),
+                        real.unwrap_or_default(),
+                        c.why,
+                    ];
+                    Row {
+                        rank: c.charged_mb,
+                        ..leading(cells, Subject::Function { namespace: c.namespace, name: c.action })
+                    }
+                });
+                (vec!["CONTAINER", "FUNCTION", "STATE", "CHARGED", "REAL", "WHY IT IS STILL HERE"], rows.collect())
+            }
+            Tab::Leases => {
+                let rows = mesh.leases.into_iter().map(|l| {
+                    leading(vec![format!("{} → {}", l.holder, l.owner), l.leases.to_string()], Subject::Node(l.owner))
+                });
+                (vec!["HOLDER → OWNER", "LEASES"], rows.collect())
+            }
+            Tab::Intents => {
+                let rows = mesh.intents.into_iter().map(|i| {
+                    let (function, vetoes) = (
+                        format!("{}/{}", i.namespace, i.action),
+                        Vec::from_iter(i.vetoes.into_iter().map(|veto| veto.peer)),
+                    );
+                    leading(
+                        vec![i.intent_id, function, i.kind, human_ms(i.closes_in_ms), vetoes.join(", ")],
+                        Subject::Node(i.owner),
+                    )
+                });
+                (vec!["INTENT", "FUNCTION", "TO", "CLOSES IN", "VETOED BY"], rows.collect())
+            }
+        };
+        Ok(Sheet { summary, headings, rows, refresh: Duration::from_millis(mesh.refresh_ms) })
+    }
+
+    fn row(&self, name: String, load: &Load, last: Option<String>, subject: Subject) -> Row {
+        let mut cells = vec![name, format!("{:.1}", load.per_second), time(load.p50_us), time(load.p99_us)];
+        cells.extend([load.calls.failed, load.calls.refused, load.calls.cold].map(|count| count.to_string()));
+        cells.extend(
+            [human_mb(load.charged_mb), human_mb(load.used_mb), load.containers.to_string()].into_iter().chain(last),
+        );
+        Row {
+            is_alarming: load.calls.failed + load.calls.refused > 0,
+            rank: load.figure(&self.sort),
+            ..leading(cells, subject)
+        }
+    }
+
+    async fn activations(&self, client: &Client, Overview { scope, .. }: &Overview) -> Result<Vec<Row>, CommandError> {
+        let (namespace, name, failed) = (encoded(&scope.namespace), encoded(&scope.action), self.tab == Tab::Failed);
+        let path = format!("/api/v1/namespaces/{namespace}/activations?unfinished=true&failed={failed}&name={name}");
+        let rows = client.get(&path).await?.parse::<Vec<_>>()?.into_iter().map(|summary| activation::row(&summary));
+        Ok(rows
+            .map(|cells| {
+                leading(cells.clone(), Subject::Activation { namespace: scope.namespace.clone(), id: cells[0].clone() })
+            })
+            .collect())
+    }
+}
+
+fn leading(cells: Vec<String>, subject: Subject) -> Row {
+    Row { cells, leads_to: Some(subject), ..Row::default() }
+}
+
+fn time(us: Option<u64>) -> String {
+    us.map_or("-".to_owned(), human_us)
+}
+
+fn summary(Overview { total, series, scope, starts_saved, unreachable, .. }: &Overview) -> Vec<String> {
+    let Calls { failed, refused, local, leased, resumed, cold, cold_reasons, refusal_reasons, .. } = &total.calls;
+    let over_time = |sort| {
+        let (bars, top) =
+            (['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'], series.iter().map(|point| point.figure(sort)).fold(1, u64::max));
+        String::from_iter(series.iter().map(|point| bars[(point.figure(sort) * 7 / top) as usize]))
+    };
+    let [local, leased, resumed, cold] =
+        [local, leased, resumed, cold].map(|part| 100 * part / (local + leased + resumed + cold).max(1));
+    let why = |reasons: &BTreeMap<String, u64>| {
+        Vec::from_iter(reasons.iter().map(|(reason, count)| format!("{count} {reason}")))
+    };
+    let mut lines = vec![
+        format!(
+            "calls    {} {:.1}/s in {} min, {failed} failed, {refused} refused",
+            over_time("rate"),
+            total.per_second,
+            scope.minutes
+        ),
+        format!("p99      {} {}; p50 {}", over_time("p99"), time(total.p99_us), time(total.p50_us)),
+        format!(
+            "served   {local}% local, {leased}% leased, {resumed}% resumed, {cold}% cold; starts saved: {starts_saved}"
+        ),
+        format!(
+            "memory   {} charged, {} real; containers: {}",
+            human_mb(total.charged_mb),
+            human_mb(total.used_mb),
+            total.containers
+        ),
+    ];
+    for (name, list) in [("cold", &why(cold_reasons)), ("refused", &why(refusal_reasons)), ("MISSING", unreachable)] {
+        lines.extend((!list.is_empty()).then(|| format!("{name:<9}{}", list.join(", "))));
+    }
+    lines
+}
+
+async fn log(client: &Client, namespace: &str, id: &str) -> Result<Sheet, CommandError> {
+    let mut tail = LogTail::default();
+    for _ in 0..MOST_LOG_PIECES {
+        let more = in_hand::tail(client, namespace, id, tail.logs.len()).await?;
+        let is_last = more.ended || more.logs.is_empty();
+        tail.logs.extend(more.logs);
+        (tail.ended, tail.runs_at) = (more.ended, more.runs_at);
+        if is_last {
+            break;
+        }
+    }
+    let (about, refresh) = match tail.runs_at {
+        _ if tail.ended => (
+            activation::record_details(&client.get(&activation::path(namespace, id)).await?.parse()?),
+            Duration::from_secs(60),
+        ),
+        Some(node) => (format!("it runs at {node}"), Duration::ZERO),
+        None => ("it has not ended".to_owned(), Duration::ZERO),
+    };
+    let cut = tail.logs.len().saturating_sub(MOST_LOG_LINES);
+    let rows = tail.logs.into_iter().skip(cut).map(|line| Row { cells: vec![line], ..Row::default() }).collect();
+    Ok(Sheet {
+        summary: about.lines().map(str::to_owned).collect(),
+        headings: vec![if cut > 0 { "THE LAST LINES" } else { "LINES" }],
+        rows,
+        refresh,
+    })
+}

@@ -1,0 +1,179 @@
+//! The mesh at a glance. Each node describes itself, and the asked node adds the parts up.
+
+mod sum;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use embermesh_core::NodeId;
+use embermesh_proto::v1;
+use embermesh_types::action::Collection;
+use embermesh_types::overview::{Function, Link, Load, Namespace, Node, Overview, Scope};
+use futures::future::{OptionFuture, join_all};
+use serde_json::json;
+use tokio::time::{Instant, interval_at, timeout};
+
+use super::Operations;
+use super::status::INSPECT;
+use crate::peers::Client;
+use crate::telemetry::call_book::{ByAction, STEP};
+
+/// Of containers, links and intents each. The nodes share them.
+const MOST_LISTED: usize = 2_400;
+/// An overview is kept for so many times as long as it took to compute, which bounds its share of a processor.
+const REST_FACTOR: u32 = 100;
+const LEAST_REFRESH_MS: u64 = 1_000;
+const MOST_REFRESH_MS: u64 = 15_000;
+
+impl Operations {
+    pub(crate) async fn close_steps(&self) {
+        let mut steps = interval_at(Instant::now() + STEP, STEP);
+        loop {
+            steps.tick().await;
+            let context = self.context.clone();
+            self.context.lifecycle().blocking().run(move || context.telemetry().calls().close_step()).await.ok();
+        }
+    }
+
+    /// With all functions, by name. Returns `None` if the node is going down.
+    pub(crate) async fn overview(self: &Arc<Self>, scope: Scope) -> Option<Overview> {
+        let question = &v1::InspectRequest {
+            what: "overview".to_owned(),
+            scope: json!(scope).to_string().into(),
+            ..Default::default()
+        };
+        let ask = |(_, mut client): (NodeId, Client)| async move {
+            Some(timeout(INSPECT, client.inspect(question.clone())).await.ok()?.ok()?.into_inner().json)
+        };
+        let peers = Vec::from_iter(
+            self.membership.peers().live().into_iter().filter(|(peer, _)| scope.covers_node(peer.as_str())).map(ask),
+        );
+        let own = scope.covers_node(self.context.id().as_str()).then(|| self.own_overview(scope.clone()));
+        let ((own, of_peers), operations) = (tokio::join!(OptionFuture::from(own), join_all(peers)), self.clone());
+        let parts = of_peers.into_iter().chain(own).filter_map(|json| serde_json::from_slice(&json?).ok());
+        self.context.lifecycle().blocking().run(move || operations.complete(scope, parts)).await.ok()
+    }
+
+    /// This node's part, as JSON.
+    pub(crate) async fn own_overview(self: &Arc<Self>, scope: Scope) -> Option<Vec<u8>> {
+        let operations = self.clone();
+        self.context.lifecycle().blocking().run(move || serde_json::to_vec(&operations.part(&scope))).await.ok()?.ok()
+    }
+
+    fn part(&self, scope: &Scope) -> Overview {
+        let (began, status, mut containers) = (Instant::now(), self.status(), self.own_containers(scope));
+        let most = MOST_LISTED / if scope.node.is_empty() { 1 + status.peers_live as usize } else { 1 };
+        let (mut actions, series) = self.context.telemetry().calls().read(scope);
+
+        for container in &containers {
+            let load = actions.entry((container.namespace.clone(), container.action.clone())).or_default();
+            load.containers += 1;
+            load.charged_mb += container.charged_mb;
+            load.used_mb += u64::from(container.memory_used_mb.unwrap_or(0));
+        }
+        let mut events = self.context.telemetry().notable_events();
+        for event in events.iter_mut().filter(|event| event.action.is_none()) {
+            let container =
+                containers.iter().find(|container| event.container_id.as_ref() == Some(&container.container_id));
+            event.action = container.map(|container| format!("{}/{}", container.namespace, container.action));
+        }
+        events.retain(|event| {
+            let (namespace, action) = event.action.as_ref().and_then(|path| path.split_once('/')).unwrap_or_default();
+            scope.covers(namespace, action)
+        });
+        containers.sort_by_key(|container| Reverse(container.charged_mb));
+        containers.truncate(most);
+        let intents = self
+            .intents()
+            .intents
+            .into_iter()
+            .filter(|intent| intent.owner == status.node_id && scope.covers(&intent.namespace, &intent.action));
+        let tenants = self.actions.tenants().names().into_iter().filter(|name| scope.covers_namespace(name));
+        let mut load = Load::default();
+        actions.values().for_each(|more| load.add(more));
+        Overview {
+            intents: intents.take(most).collect(),
+            leases: self.links(scope).take(most).collect(),
+            namespaces: tenants
+                .map(|name| (name.to_string(), Namespace { used: self.own_use(&name), ..Namespace::default() }))
+                .collect(),
+            nodes: vec![Node {
+                node_id: status.node_id,
+                state: if status.draining { "draining" } else { "live" }.to_owned(),
+                memory_mb: status.memory_mb,
+                queued: status.queued,
+                not_ready: status.not_ready,
+                load,
+            }],
+            functions: functions(actions),
+            series,
+            containers,
+            events,
+            refresh_ms: rest_ms(began),
+            ..Overview::default()
+        }
+    }
+
+    fn links(&self, scope: &Scope) -> impl Iterator<Item = Link> {
+        let mut holders = BTreeMap::<_, u64>::new();
+        self.context.driver().look(|core| {
+            for lease in
+                core.granted_leases().filter(|lease| scope.covers(lease.action.namespace(), lease.action.name()))
+            {
+                *holders.entry(lease.holder).or_default() += 1;
+            }
+        });
+        holders.into_iter().map(|(holder, leases)| Link {
+            holder: holder.to_string(),
+            owner: self.context.id().to_string(),
+            leases,
+        })
+    }
+
+    /// Adds what no part tells: idle functions, limits, and the nodes that gave no answer.
+    fn complete(&self, scope: Scope, parts: impl Iterator<Item = Overview>) -> Overview {
+        let (began, registry) = (Instant::now(), self.actions.registry());
+        let known = registry.all_where(|entry| {
+            scope.node.is_empty()
+                && entry.kind.collection() == Collection::Actions
+                && scope.covers(&entry.namespace, &entry.name)
+        });
+        let mut sum = sum::of(
+            parts,
+            known.iter().map(|entry| ((entry.namespace.clone(), entry.name.clone()), Load::default())).collect(),
+        );
+        for (name, namespace) in sum.namespaces.iter_mut().filter(|(_, namespace)| !namespace.used.is_empty()) {
+            namespace.limits =
+                self.limits(name).limits.into_iter().filter_map(|(limit, most)| Some((limit, most?.read()?))).collect();
+            namespace.used.extend(registry.use_of(name).map(|(limit, amount)| (limit.name().to_owned(), amount)));
+        }
+        for member in self
+            .members()
+            .members
+            .into_iter()
+            .filter(|member| member.state != "left" && scope.covers_node(&member.node_id))
+        {
+            if let Err(at) = sum.nodes.binary_search_by(|node| node.node_id.cmp(&member.node_id)) {
+                sum.unreachable.push(member.node_id.clone());
+                let state = if member.state == "dead" { member.state } else { "silent".to_owned() };
+                sum.nodes.insert(at, Node { node_id: member.node_id, state, ..Node::default() });
+            }
+        }
+        Overview {
+            node_id: self.context.id().to_string(),
+            cluster: self.context.config().node.cluster.clone(),
+            refresh_ms: (sum.refresh_ms + rest_ms(began)).clamp(LEAST_REFRESH_MS, MOST_REFRESH_MS),
+            scope,
+            ..sum
+        }
+    }
+}
+
+fn functions(actions: ByAction) -> Vec<Function> {
+    actions.into_iter().map(|((namespace, name), load)| Function { namespace, name, load }).collect()
+}
+
+fn rest_ms(began: Instant) -> u64 {
+    (began.elapsed() * REST_FACTOR).as_millis() as u64
+}

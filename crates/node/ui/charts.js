@@ -1,0 +1,63 @@
+// Bars, lines over time, and the row of figures at the top of a view.
+
+import { card, h, note } from './dom.js';
+import { counted, memory, number, percent, time } from './format.js';
+
+const WAYS = /** @type {const} */ (['local', 'leased', 'resumed', 'cold']);
+
+/** @type {(whole: number, parts: Numbers) => Child} */
+export const bar = (whole, parts) =>
+  h('div.bar', {}, Object.entries(parts).map(([kind, part]) => h(`i.${kind}`, { '--share': Math.max(part, 0) / (whole || 1) })));
+
+/** @type {(whole: number, load: Load) => Child} */
+export const memoryBar = (whole, load) => bar(whole, { real: load.used_mb, charged: load.charged_mb - load.used_mb });
+
+/** @type {(kind: string, text: string) => Child} */
+export const legend = (kind, text) => h('span.legend', {}, h(`i.${kind}`), text);
+
+/** @type {(mesh: Overview, lines: Record<string, (point: Load) => number | null>, words: (value: number) => string) => Child} */
+function chart({ series, scope }, lines, words) {
+  const top = Math.max(0, ...Object.values(lines).flatMap((value) => series.map((point) => value(point) ?? 0)));
+  const paths = Object.entries(lines).map(([kind, value]) => {
+    const steps = series.map(value).map((y, x, all) => {
+      return y === null ? '' : `${all[x - 1] == null ? 'M' : 'L'}${x / (all.length - 1)} ${1 - y / (top || 1)}h0`;
+    });
+    return h(`path.${kind}`, { d: steps.join('') });
+  });
+  const label = `${Object.keys(lines).join(' and ')} over time`;
+  return [
+    h('svg.chart', { viewBox: '0 0 1 1', preserveAspectRatio: 'none', role: 'img', 'aria-label': label }, paths),
+    h('div.axis', {}, [`−${scope.minutes} min`, top ? `peak ${words(top)}` : '', 'now'].map((text) => h('span', {}, text))),
+  ];
+}
+
+/** @type {(mesh: Overview) => Child} */
+export function figures(mesh) {
+  const { total, total: { calls } } = mesh;
+  const served = WAYS.reduce((sum, way) => sum + calls[way], 0);
+  const capacity = mesh.nodes.reduce((sum, node) => sum + node.memory_mb, 0);
+  const seconds = (mesh.scope.minutes * 60) / mesh.series.length;
+  /** @type {(text: string) => Child} */
+  const big = (text) => h('strong.big', {}, text);
+  return h('div.figures', { 'data-key': 'figures' },
+    card('Calls', big(`${number(total.per_second)}/s`),
+      chart(mesh, { refused: (p) => p.calls.refused, failed: (p) => p.calls.failed, ok: (p) => p.calls.ended - p.calls.failed },
+        (count) => `${number(count / seconds)}/s`),
+      legend('ok', `${number(calls.ended - calls.failed)} ok`),
+      legend('failed', `${number(calls.failed)} failed`),
+      legend('refused', `${number(calls.refused)} refused`)),
+    card('Latency', big(time(total.p50_us)),
+      chart(mesh, { p99: (point) => point.p99_us, p50: (point) => point.p50_us }, time),
+      legend('p50', `p50 ${time(total.p50_us)}`),
+      legend('p99', `p99 ${time(total.p99_us)}`)),
+    card('Without a start', big(served ? percent(served - calls.cold, served) : '–'),
+      bar(served, Object.fromEntries(WAYS.map((way) => [way, calls[way]]))),
+      WAYS.map((way) => legend(way, `${percent(calls[way], served)} ${way}`)),
+      note(`Sharing saved about ${counted(mesh.starts_saved, 'start')}.`)),
+    card('Memory', big(memory(total.charged_mb)),
+      memoryBar(capacity || total.charged_mb, total),
+      legend('real', `${memory(total.used_mb)} real`),
+      legend('charged', `${memory(total.charged_mb)} charged`),
+      note(counted(total.containers, 'container'), capacity > 0 && ` in ${memory(capacity)}`,
+        '. Each is charged its limit until it is paused.')));
+}

@@ -1,0 +1,86 @@
+// Functions, namespaces, containers and activations as tables.
+
+import { bar } from './charts.js';
+import { card, h, href, link, note, option, place } from './dom.js';
+import { clock, counted, hue, memory, number, percent, time } from './format.js';
+import { containerPlace, stateOf } from './mesh.js';
+
+export const PAGE = 20;
+const MOST_ROWS = 200;
+const STATUSES = ['success', 'application error', 'action developer error', 'whisk internal error'];
+
+/** A row begins with its key.
+ * @type {(kind: string, heads: Child[], rows: Child[][], empty?: Child) => Child} */
+export function table(kind, heads, rows, empty = 'None.') {
+  if (!rows.length) return note(empty);
+  const body = rows.slice(0, MOST_ROWS).map(([key, ...cells]) => h('tr', { 'data-key': key }, cells.map((cell) => h('td', {}, cell))));
+  return [
+    h('div.scroll', {}, h(`table.${kind}`, {}, h('thead', {}, h('tr', {}, heads.map((head) => h('th', {}, head)))), h('tbody', {}, body))),
+    rows.length > MOST_ROWS && note(`The ${MOST_ROWS} with the most memory.`),
+  ];
+}
+
+/** @type {(count: number, text?: string) => Child} */
+const alarming = (count, text = number(count)) => (count ? h('b.bad', {}, text) : '–');
+
+/** @type {(mesh: Overview) => Child} */
+export function functions({ functions, function_count: count }) {
+  const [{ filter }, skip] = [place(), Number(place().skip ?? 0)];
+  const columns = { name: 'function', '': 'calls/s', p50: 'p50', p99: 'p99', failed: 'failed', refused: 'refused', cold: 'cold', memory: 'charged' };
+  const heads = [...Object.entries(columns).map(([sort, text]) => option('sort', sort, text)), 'real', 'containers'];
+  const rows = functions.map(({ namespace, name, load, load: { calls } }) => [
+    `${namespace}/${name}`,
+    link({ namespace, action: name }, h('i.block.busy', { '--hue': hue(namespace, name) }), h('span.dim', {}, ` ${namespace}/`), name),
+    number(load.per_second), time(load.p50_us), time(load.p99_us),
+    alarming(calls.failed, `${number(calls.failed)} (${percent(calls.failed, calls.ended)})`), alarming(calls.refused),
+    number(calls.cold), memory(load.charged_mb), memory(load.used_mb), load.containers,
+  ]);
+  /** @type {(event: {target: HTMLInputElement}) => void} */
+  const oninput = ({ target }) => location.replace(href({ ...place(), skip: '', filter: target.value }));
+  const first = ['No function yet. Make one with ', h('code', {}, 'embermesh action create hello hello.py')];
+  return card('Functions', h('input', { type: 'search', placeholder: 'Filter (/)', 'aria-label': 'Filter functions', value: filter, oninput }),
+    table('numbers', heads, rows, filter || skip || place().node ? 'No function matches.' : first),
+    (count > PAGE || skip > 0) && note(`${skip + 1} to ${skip + rows.length} of ${number(count)} `,
+      skip > 0 && option('skip', String(Math.max(0, skip - PAGE)), 'previous'),
+      skip + PAGE < count && option('skip', String(skip + PAGE), 'next')));
+}
+
+/** @type {(mesh: Overview) => Child} */
+export function namespaces({ namespaces }) {
+  const all = Object.entries(namespaces).sort(([, a], [, b]) => b.load.charged_mb - a.load.charged_mb);
+  const rows = all.map(([namespace, { load, limits, used }]) => {
+    const meters = Object.entries(limits).map(([limit, most]) =>
+      h('div.meter', {}, `${limit.replaceAll('_', ' ')}: `, limit in used && `${number(used[limit])} of `, number(most),
+        limit in used && bar(most, { [used[limit] < 0.9 * most ? 'local' : 'failed']: used[limit] })));
+    const { failed, refused } = load.calls;
+    return [namespace, link({ namespace }, namespace), number(load.per_second), alarming(failed), alarming(refused),
+      memory(load.charged_mb), meters.length ? meters : note('none')];
+  });
+  return card('Namespaces', null, table('prose', ['namespace', 'calls/s', 'failed', 'refused', 'charged', 'limits'], rows));
+}
+
+/** @type {(mesh: Overview) => Child} */
+export function containers({ containers, total, scope }) {
+  const rows = [...containers].sort((a, b) => b.charged_mb - a.charged_mb).map((c) => [
+    c.container_id, link(containerPlace(c, c.node_id), scope.action ? c.container_id : `${c.namespace}/${c.action}`),
+    stateOf(c), memory(c.charged_mb), memory(c.memory_used_mb), c.why,
+  ]);
+  return card('Containers', note(counted(total.containers, 'container')),
+    table('prose', ['container', 'state', 'charged', 'real', 'why it is still here'], rows));
+}
+
+/** @type {(activation: Activation, key: string) => unknown} */
+export const annotation = ({ annotations }, key) => annotations.find((one) => one.key === key)?.value;
+
+/** @type {(list: Activation[], of: Texts) => Child} */
+export function activations(list, of) {
+  const rows = list.map((one) => {
+    const { activationId: id, statusCode = 0, unfinished } = one;
+    return [id, link({ ...of, activation: id }, clock(one.start)),
+      statusCode ? alarming(1, STATUSES[statusCode]) : (unfinished?.state ?? STATUSES[0]),
+      time(1e3 * (one.duration ?? unfinished?.age ?? 0)),
+      String(annotation(one, 'served') ?? '–'), String(unfinished?.node ?? annotation(one, 'node') ?? '–')];
+  });
+  return card('Activations', h('div', {}, option('failed', '', 'all'), option('failed', 'true', 'only failed')),
+    table('plain', ['began', 'status', 'ran for', 'served', 'node'], rows));
+}

@@ -1,0 +1,42 @@
+// What the page reads of the API's JSON. crates/types/src/overview.rs describes the fields.
+
+type Numbers<Key extends string = string> = Record<Key, number>;
+type Texts<Key extends string = string> = Record<Key, string>;
+type Child = Node | string | number | false | null | undefined | Child[];
+
+type Calls = Numbers<'ended' | 'failed' | 'refused' | 'local' | 'leased' | 'resumed' | 'cold'> &
+  Record<'cold_reasons' | 'refusal_reasons', Numbers>;
+type Load = Numbers<'per_second' | 'containers' | 'charged_mb' | 'used_mb'> &
+  Record<'p50_us' | 'p99_us', number | null> & { calls: Calls };
+type Member = Texts<'node_id' | 'state'> & Numbers<'memory_mb' | 'queued'> & { not_ready: string[]; load: Load };
+type Container = Texts<'container_id' | 'node_id' | 'namespace' | 'action' | 'revision' | 'state' | 'why'> &
+  Numbers<'slots' | 'busy' | 'leased' | 'memory_mb' | 'charged_mb' | 'runs'> &
+  { memory_used_mb: number | null; intent: string | null };
+type Intent = Texts<'intent_id' | 'owner' | 'container_id' | 'namespace' | 'action' | 'kind'> &
+  Numbers<'closes_in_ms' | 'window_ms'> & { vetoes: { peer: string }[] };
+
+interface Overview extends Texts<'node_id' | 'cluster'>, Numbers<'refresh_ms' | 'starts_saved' | 'function_count'> {
+  scope: Texts<'namespace' | 'action' | 'node'> & { minutes: number };
+  administers: boolean;
+  total: Load;
+  series: Load[];
+  functions: { namespace: string; name: string; load: Load }[];
+  namespaces: Record<string, { load: Load; limits: Numbers; used: Numbers }>;
+  nodes: Member[];
+  containers: Container[];
+  leases: { holder: string; owner: string; leases: number }[];
+  intents: Intent[];
+  events: (Texts<'node_id' | 'kind'> & { at_ms: number; action?: string; detail?: string })[];
+  unreachable: string[];
+}
+
+// A record, or a line of a list.
+interface Activation {
+  activationId: string;
+  start: number;
+  duration?: number;
+  statusCode?: number;
+  annotations: { key: string; value: unknown }[];
+  unfinished?: { state: string; node: string; age: number };
+  response?: { status: string; success: boolean; result?: unknown };
+}

@@ -1,0 +1,147 @@
+//! The JSON of `GET /mesh/v1/overview`, which the page and `top` show. It is as stable as [`crate::mesh_api`].
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::calls::Calls;
+use crate::mesh_api::{Container, EventView, Intent};
+
+/// The orders of functions. All but `name` begin with the highest.
+pub const SORTS: [&str; 8] = ["rate", "p50", "p99", "failed", "refused", "cold", "memory", "name"];
+
+/// The part of the mesh that an overview covers. An empty name stands for all.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Scope {
+    pub namespace: String,
+    pub action: String,
+    pub node: String,
+    pub minutes: u64,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Overview {
+    /// The node that answers.
+    pub node_id: String,
+    pub cluster: String,
+    pub scope: Scope,
+    /// Without this right, a key gets no nodes, containers, leases, intents or events.
+    pub administers: bool,
+    /// The same answer is given for so long.
+    pub refresh_ms: u64,
+    pub total: Load,
+    /// Equal parts of the scope's minutes, oldest first.
+    pub series: Vec<Load>,
+    /// The pairs of a node and a function that it served by leases, and has no container of.
+    pub starts_saved: u64,
+    pub functions: Vec<Function>,
+    /// Of all pages.
+    pub function_count: u64,
+    pub namespaces: BTreeMap<String, Namespace>,
+    pub nodes: Vec<Node>,
+    /// Each node's largest, if they are too many.
+    pub containers: Vec<Container>,
+    pub leases: Vec<Link>,
+    pub intents: Vec<Intent>,
+    /// The latest vetoes, evictions and deaths of containers, newest first.
+    pub events: Vec<EventView>,
+    /// The nodes whose figures are missing.
+    pub unreachable: Vec<String>,
+}
+
+/// Calls count at the node that took them, and containers at their owner.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Load {
+    pub calls: Calls,
+    /// Calls that ended.
+    pub per_second: f64,
+    pub p50_us: Option<u64>,
+    pub p99_us: Option<u64>,
+    pub containers: u64,
+    pub charged_mb: u64,
+    /// What the containers really hold, as far as that can be measured.
+    pub used_mb: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Function {
+    pub namespace: String,
+    pub name: String,
+    pub load: Load,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Namespace {
+    pub load: Load,
+    pub limits: BTreeMap<String, u64>,
+    /// By the names of the limits.
+    pub used: BTreeMap<String, u64>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Node {
+    pub node_id: String,
+    /// A member's state, or `silent` for a live one that did not answer or is too old.
+    pub state: String,
+    pub memory_mb: u64,
+    pub queued: u64,
+    pub not_ready: Vec<String>,
+    pub load: Load,
+}
+
+/// The leases of one holder at one owner.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Link {
+    pub holder: String,
+    pub owner: String,
+    pub leases: u64,
+}
+
+impl Scope {
+    pub fn covers(&self, namespace: &str, action: &str) -> bool {
+        self.covers_namespace(namespace) && (self.action.is_empty() || self.action == action)
+    }
+
+    pub fn covers_namespace(&self, namespace: &str) -> bool {
+        self.namespace.is_empty() || self.namespace == namespace
+    }
+
+    pub fn covers_node(&self, node: &str) -> bool {
+        self.node.is_empty() || self.node == node
+    }
+}
+
+impl Load {
+    pub fn add(&mut self, more: &Self) {
+        self.calls.add(&more.calls);
+        self.per_second += more.per_second;
+        self.containers += more.containers;
+        self.charged_mb += more.charged_mb;
+        self.used_mb += more.used_mb;
+    }
+
+    /// Replaces the buckets by percentiles, which can't be added up.
+    pub fn finish(&mut self) {
+        [self.p50_us, self.p99_us] = [50, 99].map(|percent| self.calls.percentile_us(percent));
+        self.calls.latencies = Vec::new();
+    }
+
+    /// The figure that one of `SORTS` names.
+    pub fn figure(&self, sort: &str) -> u64 {
+        match sort {
+            "rate" => self.calls.ended,
+            "p50" => self.p50_us.unwrap_or(0),
+            "p99" => self.p99_us.unwrap_or(0),
+            "failed" => self.calls.failed,
+            "refused" => self.calls.refused,
+            "cold" => self.calls.cold,
+            "memory" => self.charged_mb,
+            _ => 0,
+        }
+    }
+}

@@ -1,0 +1,57 @@
+# For `promtool test rules`.
+rule_files: [alerts.yml]
+tests:
+  - name: a mesh below each threshold raises no alert
+    interval: 1m
+    input_series:
+      - {series: 'up{job="embermesh"}', values: 1+0x30}
+      - {series: 'embermesh_peers{job="embermesh",instance="a"}', values: 1+0x30}
+      - {series: 'embermesh_peers{job="embermesh",instance="b"}', values: 1+0x30}
+      - {series: 'embermesh_action_calls_total{outcome="succeeded"}', values: 0+950x30}
+      - {series: 'embermesh_action_calls_total{outcome="failed"}', values: 0+45x30}
+      - {series: 'embermesh_action_calls_total{outcome="refused"}', values: 0+5x30}
+      - {series: 'embermesh_queue_wait_seconds_bucket{le="1"}', values: 0+95x30}
+      - {series: 'embermesh_queue_wait_seconds_bucket{le="5"}', values: 0+100x30}
+      - {series: 'embermesh_queue_wait_seconds_bucket{le="+Inf"}', values: 0+100x30}
+      - {series: 'embermesh_cold_start_reasons_total{reason="evicted"}', values: 0+20x30}
+      - {series: 'embermesh_activations_total{served="indeterminate"}', values: 3+0x30}
+      - {series: 'embermesh_disputed_activations', values: 0+0x27 1+0x3}
+      - {series: 'embermesh_records_dropped_total', values: 3+0x30}
+      - {series: 'embermesh_certificate_expiry_timestamp_seconds{instance="open"}', values: 0+0x30}
+      - {series: 'embermesh_certificate_expiry_timestamp_seconds', values: 6000000+0x30}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: []
+  - name: a mesh above each threshold raises each alert once
+    interval: 1m
+    input_series:
+      - {series: 'up{job="embermesh"}', values: 0+0x30}
+      - {series: 'embermesh_peers{job="embermesh",instance="a"}', values: 0+0x30}
+      - {series: 'embermesh_peers{job="embermesh",instance="b"}', values: 1+0x30}
+      - {series: 'embermesh_action_calls_total{outcome="succeeded"}', values: 0+920x30}
+      - {series: 'embermesh_action_calls_total{outcome="failed"}', values: 0+60x30}
+      - {series: 'embermesh_action_calls_total{outcome="refused"}', values: 0+20x30}
+      - {series: 'embermesh_queue_wait_seconds_bucket{le="1"}', values: 0+85x30}
+      - {series: 'embermesh_queue_wait_seconds_bucket{le="5"}', values: 0+100x30}
+      - {series: 'embermesh_queue_wait_seconds_bucket{le="+Inf"}', values: 0+100x30}
+      - {series: 'embermesh_cold_start_reasons_total{reason="evicted"}', values: 0+40x30}
+      - {series: 'embermesh_activations_total{served="indeterminate"}', values: 0+1x30}
+      - {series: 'embermesh_disputed_activations', values: 1+0x30}
+      - {series: 'embermesh_records_dropped_total', values: 0+1x30}
+      - {series: 'embermesh_certificate_expiry_timestamp_seconds{instance="open"}', values: 0+0x30}
+      - {series: 'embermesh_certificate_expiry_timestamp_seconds', values: 5000000+0x30}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="EmbermeshNodeDown"}', value: 1}
+          - {labels: '{alertname="EmbermeshPeersMissing"}', value: 1}
+          - {labels: '{alertname="EmbermeshActionFails"}', value: 1}
+          - {labels: '{alertname="EmbermeshCallsRefused"}', value: 1}
+          - {labels: '{alertname="EmbermeshCallsWait"}', value: 1}
+          - {labels: '{alertname="EmbermeshPoolThrashes"}', value: 1}
+          - {labels: '{alertname="EmbermeshOutcomesUnknown"}', value: 1}
+          - {labels: '{alertname="EmbermeshActivationsDisputed"}', value: 1}
+          - {labels: '{alertname="EmbermeshRecordsDropped"}', value: 1}
+          - {labels: '{alertname="EmbermeshCertificateExpires"}', value: 1}
