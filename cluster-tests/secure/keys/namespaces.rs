@@ -91,3 +91,35 @@ fn a_team_sees_its_own_limits_and_usage_and_only_an_administrator_sets_them() {
     site.shell(&site.admin, "embermesh limits set shop --connections 0; embermesh action delete /shop/echo");
     site.expect(429, &shop, "GET /no/such/route");
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_second_team_gets_its_node_as_the_guide_says_and_chaos_runs_beside_it() {
+    let hosts = super::Hosts::new(2);
+    let (first, second) = (hosts.host(1), hosts.host(2));
+    let made = first.json(&["init"]);
+    let [token, key, pin] = ["token", "api_key", "ca_pin"].map(|field| made[field].as_str().unwrap());
+    let guide = include_str!("../../../docs/tenants.md")
+        .replace("\\\n", "")
+        .replace("10.0.0.1 EMBER1-…", &format!("{} {token}", first.ip));
+    for (host, line) in guide.lines().filter_map(|line| line.split_once("$ ")) {
+        if host == "host1" { first } else { second }.sh(line);
+    }
+    crate::support::until("the first host sees the label", || {
+        first.ok(&["members", "-o", "json"]).contains("namespace=shop")
+    });
+    first.ok(&["action", "create", "/shop/cart", "builtin:echo"]);
+    assert_eq!(first.json(&["invoke", "/shop/cart", "--result"])["node"], "host2");
+
+    for host in hosts.all() {
+        host.stop();
+        host.start_with("embermesh agent --enable-fault-injection --history history");
+    }
+    crate::secure::all_live(hosts.all());
+    let scenario =
+        "duration = '3s'\nworkload.rate = 10\nfaults = [{kind = 'message', at = '0s', for = '2s', how = 'duplicate'}]";
+    let api = format!("--api https://{} --auth {key} --ca {pin}", first.api_addr());
+    let said =
+        first.sh(&format!("echo \"{scenario}\" > mine.toml; embermesh chaos run --running --scenario mine.toml {api}"));
+    assert!(said.lines().any(|line| line.starts_with("L1_") && line.contains("held")), "{said}");
+}

@@ -20,7 +20,8 @@ function chart({ series, scope }, lines, words) {
   const top = Math.max(0, ...Object.values(lines).flatMap((value) => series.map((point) => value(point) ?? 0)));
   const paths = Object.entries(lines).map(([kind, value]) => {
     const steps = series.map(value).map((y, x, all) => {
-      return y === null ? '' : `${all[x - 1] == null ? 'M' : 'L'}${x / (all.length - 1)} ${1 - y / (top || 1)}h0`;
+      const dash = all[x - 1] == null && all[x + 1] == null ? 'm-.01 0h.02' : '';
+      return y === null ? '' : `${all[x - 1] == null ? 'M' : 'L'}${x / (all.length - 1)} ${1 - y / (top || 1)}${dash}`;
     });
     return h(`path.${kind}`, { d: steps.join('') });
   });
@@ -53,7 +54,7 @@ export function figures(mesh) {
     card('Without a start', big(served ? percent(served - calls.cold, served) : '–'),
       bar(served, Object.fromEntries(WAYS.map((way) => [way, calls[way]]))),
       WAYS.map((way) => legend(way, `${percent(calls[way], served)} ${way}`)),
-      note(`Sharing saved about ${counted(mesh.starts_saved, 'start')}.`)),
+      mesh.starts_saved > 0 && note(`Sharing saved about ${counted(mesh.starts_saved, 'start')}.`)),
     card('Memory', big(memory(total.charged_mb)),
       memoryBar(capacity || total.charged_mb, total),
       legend('real', `${memory(total.used_mb)} real`),

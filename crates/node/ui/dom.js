@@ -106,3 +106,12 @@ export function command(label, question, act) {
   };
   return h('button', { onclick: ask }, `${label} …`);
 }
+
+/** Links to the neighbours of a list's page, whose first row is the option of that name.
+ * @type {(name: string, size: number, count: number) => Child} */
+export function pager(name, size, count) {
+  const skip = Number(place()[name] ?? 0);
+  return (count > size || skip > 0) && note(`${skip + 1} to ${Math.min(skip + size, count)} of ${count} `,
+    skip > 0 && option(name, String(Math.max(0, skip - size)), 'previous'),
+    skip + size < count && option(name, String(skip + size), 'next'));
+}

@@ -15,7 +15,10 @@ export const time = (us) => (us === null ? '–' : us < 1e6 ? `${number(us / 1e3
 export const memory = (mb) => (mb === null ? '–' : mb < 1024 ? `${mb} MB` : `${number(mb / 1024)} GB`);
 
 /** @type {(part: number, whole: number) => string} */
-export const percent = (part, whole) => (part > 0 && part < whole / 100 ? '<1 %' : `${Math.round((100 * part) / (whole || 1))} %`);
+export function percent(part, whole) {
+  const exact = (100 * part) / (whole || 1);
+  return `${exact > 0 && exact < 1 ? '<1' : exact > 99 && exact < 100 ? '>99' : Math.round(exact)} %`;
+}
 
 /** @type {(unixMs: number) => string} */
 export const clock = (unixMs) => new Date(unixMs).toLocaleString('sv').slice(Date.now() - unixMs < 12 * 3600e3 ? 11 : 0);

@@ -1,11 +1,12 @@
 // The nodes: their leases as lines, their containers as blocks, and their intents.
 
 import { legend, memoryBar } from './charts.js';
-import { card, h, href, link, note } from './dom.js';
+import { card, h, href, link, note, pager, place } from './dom.js';
 import { clock, counted, hue, memory, number } from './format.js';
 
 /** More nodes get no names in the ring, and small tiles. */
 const FEW_NODES = 16;
+const TILES = 30;
 const MOST_LINES = 200;
 const MOST_ROUNDS = 7;
 const MOST_OPEN = 4;
@@ -66,7 +67,8 @@ export function nodes(mesh) {
   };
   const troubledFirst = [...mesh.nodes].sort((a, b) => (isFew ? 0 : +!troubleOf(a) - +!troubleOf(b)));
   const states = ['busy', 'warm', 'paused', 'starting', 'intent'].map((state) => legend(`block.${state}`, state));
-  return card('Nodes', h('div', {}, states), h(isFew ? 'div.nodes' : 'div.nodes.many', {}, troubledFirst.map(tile)));
+  const tiles = troubledFirst.slice(Number(place().tiles ?? 0)).slice(0, TILES).map(tile);
+  return card('Nodes', h('div', {}, states), h(isFew ? 'div.nodes' : 'div.nodes.many', {}, tiles), pager('tiles', TILES, mesh.nodes.length));
 }
 
 /** The keyboard reaches a small block by its node's table.

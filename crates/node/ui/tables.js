@@ -1,7 +1,7 @@
 // Functions, namespaces, containers and activations as tables.
 
 import { bar } from './charts.js';
-import { card, h, href, link, note, option, place } from './dom.js';
+import { card, h, href, link, note, option, pager, place } from './dom.js';
 import { clock, counted, hue, memory, number, percent, time } from './format.js';
 import { containerPlace, stateOf } from './mesh.js';
 
@@ -25,7 +25,7 @@ const alarming = (count, text = number(count)) => (count ? h('b.bad', {}, text) 
 
 /** @type {(mesh: Overview) => Child} */
 export function functions({ functions, function_count: count }) {
-  const [{ filter }, skip] = [place(), Number(place().skip ?? 0)];
+  const { filter, skip } = place();
   const columns = { name: 'function', '': 'calls/s', p50: 'p50', p99: 'p99', failed: 'failed', refused: 'refused', cold: 'cold', memory: 'charged' };
   const heads = [...Object.entries(columns).map(([sort, text]) => option('sort', sort, text)), 'real', 'containers'];
   const rows = functions.map(({ namespace, name, load, load: { calls } }) => [
@@ -40,9 +40,7 @@ export function functions({ functions, function_count: count }) {
   const first = ['No function yet. Make one with ', h('code', {}, 'embermesh action create hello hello.py')];
   return card('Functions', h('input', { type: 'search', placeholder: 'Filter (/)', 'aria-label': 'Filter functions', value: filter, oninput }),
     table('numbers', heads, rows, filter || skip || place().node ? 'No function matches.' : first),
-    (count > PAGE || skip > 0) && note(`${skip + 1} to ${skip + rows.length} of ${number(count)} `,
-      skip > 0 && option('skip', String(Math.max(0, skip - PAGE)), 'previous'),
-      skip + PAGE < count && option('skip', String(skip + PAGE), 'next')));
+    pager('skip', PAGE, count));
 }
 
 /** @type {(mesh: Overview) => Child} */
