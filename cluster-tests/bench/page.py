@@ -8,6 +8,7 @@ import json
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from http.client import HTTPConnection
 from pathlib import Path
 from statistics import quantiles
@@ -29,20 +30,33 @@ def watch(port: int, closed: Event, answers_ms: list[float]) -> None:
         answers_ms.append(1000 * (time.monotonic() - began))
 
 
+def core_share() -> float:
+    """What the agent, this program's only child, uses of a core during ten seconds."""
+    pid = int(Path("/proc/thread-self/children").read_text())
+    clock = ~pid << 3 | 2  # As clock_getcpuclockid makes it.
+    before = time.clock_gettime(clock)
+    time.sleep(10)
+    return (time.clock_gettime(clock) - before) / 10
+
+
 def row(folder: Path, port: int) -> list[str]:
     answers_ms: list[float] = []
 
-    def rate(is_open: bool) -> float:
+    def measure(figure: Callable[[], float], is_open: bool) -> float:
         closed = Event()
         if is_open:
             Thread(target=watch, args=(port, closed, answers_ms), daemon=True).start()
-        figures = wrk(folder, (port, [BLOCKING], {}), 64, 2)
+        value = figure()
         closed.set()
-        return figures.rate
+        return value
 
-    pairs = [{is_open: rate(is_open) for is_open in (n % 2 == 0, n % 2 == 1)} for n in range(PAIRS)]
-    ratios = [pair[True] / pair[False] for pair in pairs]
-    return ["{1:.3f} ({0:.3f} to {2:.3f})".format(*quantiles(ratios)), f"{quantiles(answers_ms)[1]:.0f}"]
+    def rate() -> float:
+        return wrk(folder, (port, [BLOCKING], {}), 64, 2).rate
+
+    share = measure(core_share, True) - measure(core_share, False)
+    pairs = [{is_open: measure(rate, is_open) for is_open in (n % 2 == 0, n % 2 == 1)} for n in range(PAIRS)]
+    low, middle, high = quantiles(pair[True] / pair[False] for pair in pairs)
+    return [f"{100 * share:.2f} %", f"{middle:.2f} ({low:.2f} to {high:.2f})", f"{quantiles(answers_ms)[1]:.0f}"]
 
 
 if __name__ == "__main__":
@@ -55,4 +69,4 @@ if __name__ == "__main__":
         for n in range(CONTAINERS, 10_000):
             call(api, "PUT", f"{ACTIONS}f{n}", {"exec": builtin("echo")})
         rows = [[str(CONTAINERS), *few], ["10,000", *row(Path(name), api.port)]]
-        print_table(["functions", "rate with / without a page (quartiles)", "an overview in ms"], rows)
+        print_table(["functions", "share of a core", "rate with / without (quartiles)", "an overview in ms"], rows)

@@ -7,13 +7,13 @@ use serde_json::json;
 
 use super::{builtin, create, says, with_front_door};
 use crate::support::agent::BINARY;
-use crate::support::{Background, Mesh, expect_words, soon, until};
+use crate::support::{Background, Plan, expect_words, soon, until};
 
 #[test]
 fn the_overview_adds_up_all_nodes_and_says_which_function_is_slow_fails_or_is_refused() {
-    let mesh = Mesh::of(2);
+    let mesh = Plan::nodes(2).set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "10m").start();
     ["cpu", "echo", "fail", "sleep"].into_iter().for_each(|name| create(&mesh, name, builtin(name)));
-    for (at, name) in [(1, "echo"), (1, "echo"), (2, "echo"), (2, "fail"), (2, "sleep")] {
+    for (at, name) in [(2, "sleep"), (1, "echo"), (1, "echo"), (2, "echo"), (2, "fail")] {
         mesh[at].invoke(name, &json!({"ms": 3000}));
     }
     says(&mesh[1], 0, "limits set guest --queued-bytes 1KiB --containers 7");

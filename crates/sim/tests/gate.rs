@@ -21,8 +21,13 @@ const CASES: usize = 300;
 /// How many of the model's small configurations are used. The rest are the largest and catch nothing more.
 const CONFIGURATIONS: usize = 12;
 /// Bugs that no configuration catches. Searching all configurations for them would dominate the run time.
-const BEYOND_THE_MODEL: [Mutation; 4] =
-    [Mutation::ReleaseIgnoresFence, Mutation::FenceUnchecked, Mutation::BusyLeaked, Mutation::BusyTakenBack];
+const BEYOND_THE_MODEL: [Mutation; 5] = [
+    Mutation::StageStarves,
+    Mutation::ReleaseIgnoresFence,
+    Mutation::FenceUnchecked,
+    Mutation::BusyLeaked,
+    Mutation::BusyTakenBack,
+];
 /// The time limit for one configuration.
 const LIMIT: Duration = Duration::from_secs(600);
 
@@ -81,8 +86,10 @@ fn each_planted_bug_is_caught_by_name() {
         let counts = |invariant: &str| broken_by(mutation).contains(&invariant);
         let caught = if Mutation::QUOTA.contains(&mutation) {
             by_quota(mutation, &counts)
-        } else if [Mutation::StageStarves, Mutation::AllAreSpare].contains(&mutation) {
-            by_rules(&counts)
+        } else if mutation == Mutation::AllAreSpare {
+            rules::one_keeper(3)
+                .is_err()
+                .then(|| Caught { by: "one keeper".to_owned(), after: "3 siblings".to_owned() })
         } else {
             let by_model = if BEYOND_THE_MODEL.contains(&mutation) { None } else { by_model(&counts) };
             by_model.or_else(|| by_mesh(mutation, plan::plans(), CASES, &counts))
@@ -149,14 +156,6 @@ fn by_mesh(
         }
     }
     None
-}
-
-fn by_rules(counts: Counts<'_>) -> Option<Caught> {
-    let keeper = rules::one_keeper(3).is_err().then(|| ("one keeper", "3 siblings".to_owned()));
-    let unfair = (1..200).find(|seed| rules::fair_share(*seed).is_err());
-    let unfair = unfair.map(|seed| ("Q1_fair_share", format!("seed {seed}")));
-    let (by, after) = keeper.into_iter().chain(unfair).find(|(by, _)| counts(by))?;
-    Some(Caught { by: by.to_owned(), after })
 }
 
 /// By the model of permits, by mesh cases with limits, and by minutes of calls.

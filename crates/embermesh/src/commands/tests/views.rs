@@ -150,6 +150,8 @@ async fn containers_as_table_and_json() {
           "idle_ms": 12300,
           "memory_mb": 256,
           "memory_used_mb": null,
+          "charged_mb": 0,
+          "why": "",
           "runs": 1204,
           "intent": null
         },
@@ -166,6 +168,8 @@ async fn containers_as_table_and_json() {
           "idle_ms": 12300,
           "memory_mb": 256,
           "memory_used_mb": 9,
+          "charged_mb": 0,
+          "why": "",
           "runs": 1204,
           "intent": "n1-7-12-r1"
         }
@@ -254,6 +258,7 @@ async fn intents_as_table_and_json() {
           "urgent": false,
           "round": 1,
           "closes_in_ms": 640,
+          "window_ms": 1000,
           "vetoes": [
             {
               "peer": "n2",
@@ -275,6 +280,7 @@ async fn intents_as_table_and_json() {
           "urgent": true,
           "round": 1,
           "closes_in_ms": 640,
+          "window_ms": 1000,
           "vetoes": []
         }
       ]
