@@ -12,6 +12,7 @@ from typing import Any
 from agent import ACTION, ACTIONS, BLOCKING, PATIENCE_S, WAIT, builtin, call, free_port, holder, warm_agent
 
 LIMITS = "/mesh/v1/limits/guest"
+OVERVIEW = "/mesh/v1/overview"
 PYTHON = {"kind": "python:3", "code": "def main(args):\n    print('said')\n    return {'twice': 2 * args['n']}\n"}
 LARGE = {"kind": "python:3", "code": "def main(args):\n    return {'x': 'x' * args['bytes']}\n"}
 
@@ -49,6 +50,17 @@ def check_limits(*nodes: HTTPConnection) -> None:
         call(api, "DELETE", ACTIONS + "later", {})
 
 
+def check_views(*nodes: HTTPConnection) -> None:
+    knowing = [api for api in nodes if ask(api, "GET", OVERVIEW)[0] == 200]
+    for api in knowing:
+        older = len(nodes) - len(knowing)
+        expect("an overview names the older node", len(ask(api, "GET", OVERVIEW)[1]["unreachable"]), older)
+        cancelled = ask(api, "POST", "/mesh/v1/namespaces/_/cancel", {"action": "noop"})[1]
+        expect("so does a cancel", len(cancelled["errors"]), older)
+        failed = ask(api, "GET", "/api/v1/namespaces/_/activations?failed=true")[1]
+        expect("it adds no successes to the failed calls", all(line["statusCode"] for line in failed), True)
+
+
 def check(owners_program: str, holders_program: str, folder: Path) -> None:
     mesh = free_port()
     with (
@@ -84,6 +96,7 @@ def check(owners_program: str, holders_program: str, folder: Path) -> None:
         call(owner, "PUT", ACTION + "?overwrite=true", {"exec": builtin("sleep")})
         expect("an update reaches the holder", ask(peer, "GET", ACTION)[1]["exec"]["main"], "sleep")
         call(peer, "POST", BLOCKING, {"ms": 0})
+        check_views(owner, peer)
         check_limits(owner, peer)
         dropped = [ask(api, "GET", "/mesh/v1/status")[1]["gossip_dropped"] for api in (owner, peer)]
         expect("neither drops the other's gossip", dropped, [0, 0])
