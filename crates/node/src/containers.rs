@@ -50,7 +50,6 @@ pub(crate) struct LocalContainer {
     id: Arc<str>,
     entry: Arc<ActionEntry>,
     pub(crate) log: Arc<ContainerLog>,
-
     pub(crate) memory_use: Arc<MemoryUse>,
     /// The runs that users have cancelled. The container takes no further run after such a one.
     pub(crate) aborted: watch::Sender<Vec<RunId>>,
