@@ -31,6 +31,10 @@ fn python_and_nodejs_actions_run_in_images_made_of_this_hosts_interpreters() {
             record["logs"][0].as_str()?.contains("stdout: from ").then_some(())
         });
     }
+    for (name, compiled) in [("first", false), ("second", true)] {
+        mesh[1].create(name, &crate::openwhisk::archives::with_module());
+        assert_eq!(mesh[1].run(name, &json!({})).result, json!([compiled, "packed", "own"]));
+    }
 }
 
 #[test]
@@ -50,10 +54,14 @@ def main(args):
         let annotations = json!([{"key": "provide-api-key", "value": has_key}]);
         mesh[1].create(name, &json!({"exec": {"kind": "python:3", "code": source}, "annotations": annotations}));
     }
+    until("a cell is ready", || mesh[1].status()["cells"] == 1);
+    let cell = mesh[1].container_folders();
     let first = mesh[1].run("keyed", &json!({}));
+    assert_eq!(cell, [first.text("at")]);
+    until("the next cell is ready", || mesh[1].status()["cells"] == 1);
     assert_eq!((first.number("api"), first.number("mesh")), (200, 404));
-    mesh.agent(1).halt();
-    mesh.agent(1).restart();
+    mesh.agent(1).kill_and_restart();
+    until("the unbound cell is gone", || mesh.docker.containers().len() == 1);
     until("it is adopted", || mesh[1].containers()[0]["state"] != "adopting");
     assert_eq!(mesh[1].run("keyed", &json!({})).result, first.result);
     assert!(mesh[1].invoke("plain", &json!({})).error().contains("Connection refused"));

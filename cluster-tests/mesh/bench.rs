@@ -68,3 +68,14 @@ fn options_that_a_scenario_would_ignore_are_refused() {
         );
     }
 }
+
+#[test]
+#[ignore = "needs Python and Node.js"]
+fn first_and_warm_calls_are_measured_for_both_interpreters() {
+    for (args, count) in [("first --functions 2", 6), ("interpreters --connections 8", 4)] {
+        let output = bench(&format!("{args} --duration 200ms --json"));
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+        let rows = report["rows"].as_array().unwrap();
+        assert!(rows.len() == count && rows.iter().all(|row| row["failed"] == 0 && row["calls"] != 0), "{report}");
+    }
+}

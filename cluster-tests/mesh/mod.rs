@@ -4,6 +4,7 @@
 mod anywhere;
 mod backup;
 mod bench;
+mod cells;
 mod changes;
 mod children;
 mod commands;

@@ -12,7 +12,7 @@ use super::fixtures::*;
 use crate::support::Mesh;
 
 /// An action of these files, as `wsk` sends it: without `binary`.
-fn zipped(family: &str, main: &str, files: &[(&str, &str)]) -> Value {
+pub(crate) fn zipped(family: &str, main: &str, files: &[(&str, &str)]) -> Value {
     let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
     for (name, content) in files {
         zip.start_file(name, SimpleFileOptions::default().compression_method(zip::CompressionMethod::Stored)).unwrap();
@@ -212,4 +212,37 @@ fn a_large_archive_runs_at_a_node_that_joins_later_and_comes_back_as_it_was_sent
     assert_eq!(mesh[2].run("a", &json!({})).result, json!([8 << 20]));
     assert!(mesh[2].get(&path("actions/a")).expect(200)["exec"]["code"] == action["exec"]["code"]);
     assert_eq!(mesh[2].get(&path("actions/a?code=false")).expect(200)["exec"]["binary"], true);
+}
+
+/// Says whether its module came compiled, and what its data file held. Then it changes that file, or the one that it is told.
+pub(crate) fn with_module() -> Value {
+    let main = "import os
+compiled = os.path.isdir('lib/__pycache__')
+from lib import module
+def main(args):
+    data = open('lib/data').read()
+    if 'spoil' in args: os.chmod(args['spoil'], 0o644)
+    open(args.get('spoil', 'lib/data'), 'w').write('changed')
+    shared = compiled and os.stat(module.__spec__.cached).st_nlink > 1
+    return [shared, data, module.WORD]";
+    zipped("python", "", &[("__main__.py", main), ("lib/module.py", "WORD = 'own'"), ("lib/data", "packed")])
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn containers_of_one_namespace_share_an_archives_bytecode_but_nothing_that_they_change() {
+    let mesh = Mesh::of(1);
+    for (action, params, compiled) in [
+        ("shop/actions/first", json!({}), false),
+        ("shop/actions/second", json!({}), true),
+        ("bank/actions/first", json!({}), false),
+        ("shop/actions/spoils", json!({"spoil": "lib/module.py"}), true),
+        ("bank/actions/second", json!({}), true),
+        ("shop/actions/after", json!({}), false),
+    ] {
+        let path = format!("/api/v1/namespaces/{action}");
+        mesh[1].put(&path, &with_module()).expect(200);
+        let result = mesh[1].post(&format!("{path}?blocking=true&result=true"), &params).expect(200);
+        assert_eq!(result, json!([compiled, "packed", "own"]), "{action}");
+    }
 }

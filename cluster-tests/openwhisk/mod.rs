@@ -1,6 +1,6 @@
 //! OpenWhisk's contract beyond single-file actions, over HTTP as its clients speak it.
 
-mod archives;
+pub(crate) mod archives;
 mod commands;
 mod entities;
 mod fixtures;

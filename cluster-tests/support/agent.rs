@@ -271,7 +271,10 @@ pub(crate) fn container_folders(data_dir: &Path) -> Vec<String> {
     let roots = runtime_folders().map(|folder| folder.join(&spare));
     let roots = std::iter::once(data_dir.join("containers")).chain(roots);
     let entries = roots.flat_map(|root| fs::read_dir(root).into_iter().flatten());
-    entries.map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned()).collect()
+    entries
+        .map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned())
+        .filter(|name| name != ".archives")
+        .collect()
 }
 
 /// An address of loopback that is free for TCP and UDP, and was not given to another test of this process.

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::{env, fmt};
 
@@ -83,6 +84,25 @@ pub(crate) struct InitRequest<'a> {
     pub(crate) code: Text<'a>,
     pub(crate) binary: Option<bool>,
     env: Option<BTreeMap<String, Value>>,
+    pub(crate) unpacked: Option<Places>,
+}
+
+/// Where a launcher finds the code.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Places {
+    /// A writable folder above the code.
+    pub(crate) home: PathBuf,
+    /// The action's file, or the top folder of its archive.
+    pub(crate) source: PathBuf,
+    /// Set if the agent keeps what the interpreter compiles.
+    pub(crate) compile_cache: Option<PathBuf>,
+}
+
+/// A `/prepare` request.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Preparation {
+    pub(crate) concurrency: u32,
+    pub(crate) env: BTreeMap<String, String>,
 }
 
 impl<'a> InitRequest<'a> {

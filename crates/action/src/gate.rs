@@ -13,8 +13,6 @@ use tokio::sync::Notify;
 
 #[derive(Debug)]
 pub(crate) struct Gate {
-    /// Most runs at a time; `u32::MAX` for no bound.
-    limit: u32,
     state: Mutex<State>,
     quiet: Notify,
 }
@@ -22,6 +20,8 @@ pub(crate) struct Gate {
 #[derive(Debug)]
 struct State {
     phase: Phase,
+    /// Most runs at a time; `u32::MAX` for no bound.
+    limit: u32,
     running: u32,
     peak: u32,
 }
@@ -44,8 +44,23 @@ pub(crate) struct Refusal {
 
 impl Gate {
     pub(crate) fn new(limit: u32) -> Arc<Self> {
-        let state = State { phase: Phase::Fresh, running: 0, peak: 0 };
-        Arc::new(Self { limit: limit.max(1), state: Mutex::new(state), quiet: Notify::new() })
+        let state = State { phase: Phase::Fresh, limit: limit.max(1), running: 0, peak: 0 };
+        Arc::new(Self { state: Mutex::new(state), quiet: Notify::new() })
+    }
+
+    pub(crate) fn limit(&self) -> u32 {
+        self.state().limit
+    }
+
+    /// The limit is fixed once the container has code.
+    pub(crate) fn set_limit(&self, limit: u32) -> Result<(), Refusal> {
+        let mut state = self.state();
+        match &state.phase {
+            Phase::Fresh => state.limit = limit.max(1),
+            Phase::Ended(reason) => return refuse(502, ended(reason)),
+            _ => return refuse(403, "the container has its code already: send /prepare before /init"),
+        }
+        Ok(())
     }
 
     /// Lets the first caller initialise.
@@ -74,8 +89,8 @@ impl Gate {
             Phase::Failed(reason) => return refuse(502, format!("the action's initialisation failed: {reason}")),
             Phase::Ended(reason) => return refuse(502, ended(reason)),
         }
-        if state.running >= self.limit {
-            let limit = self.limit;
+        if state.running >= state.limit {
+            let limit = state.limit;
             return refuse(
                 403,
                 format!(

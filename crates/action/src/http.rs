@@ -129,6 +129,7 @@ fn runtime_failed(panic: &str) -> Answer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Call {
     Run,
+    Prepare,
     Init,
     Adopt,
 }
@@ -140,6 +141,7 @@ async fn answer(server: &Server, request: &mut Request) -> Result<Answer, Answer
     let body = read(&mut request.body, limit).await?;
     Ok(match call {
         Call::Run => server.run_by(epoch, body).await,
+        Call::Prepare => Box::pin(server.prepare(body)).await,
         Call::Init => Box::pin(server.init_by(epoch, body)).await,
         Call::Adopt => Box::pin(server.adopt(epoch)).await,
     })
@@ -149,6 +151,7 @@ async fn answer(server: &Server, request: &mut Request) -> Result<Answer, Answer
 fn called(request: &Request) -> Result<Call, Answer> {
     let call = match request.path() {
         "/run" => Call::Run,
+        "/prepare" => Call::Prepare,
         "/init" => Call::Init,
         "/adopt" => Call::Adopt,
         path => return Err(Answer::error(404, format!("there is nothing at {path}: POST to /init or /run"))),

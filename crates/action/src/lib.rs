@@ -42,6 +42,10 @@
 //! with a lower epoch get 409. `/adopt` itself gets 409 if a higher epoch has adopted the container, or if the action
 //! is not ready.
 //!
+//! `POST /prepare` `{"concurrency", "env"}`, any number of times before `/init`: the proxy starts its interpreter, and answers
+//! 200 once that waits for code. The values replace those of the container's start. `/init` may then have
+//! `"unpacked": {"home", "source", "compile_cache"}` instead of code: the folders in which the agent has put an archive.
+//!
 //! # Log lines
 //!
 //! Under an agent, a line that belongs to an activation is written on stdout or stderr as `\x1e<activation

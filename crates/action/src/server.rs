@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-use crate::contract::{EPOCH_HEADER, InitRequest, RunRequest};
+use crate::contract::{EPOCH_HEADER, InitRequest, Preparation, RunRequest};
 use crate::gate::{Gate, Refusal};
 use crate::lines::{ActivationLog, Lines};
 
@@ -19,6 +19,11 @@ pub(crate) type Task<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// What runs the action.
 pub(crate) trait Target: Send + Sync + 'static {
+    /// Does what can be done without the code.
+    fn prepare(&self, _preparation: Preparation) -> Task<'_, Answer> {
+        Box::pin(async { Answer::error(404, "this runtime has nothing to prepare: POST to /init") })
+    }
+
     /// Called at most once, before any run. The error is shown to the user.
     fn init<'a>(&'a self, init: &'a InitRequest<'a>) -> Task<'a, Result<Initialised, String>>;
 
@@ -133,6 +138,13 @@ impl Server {
                 permit.settle(&Err(reason));
                 answer
             }
+        }
+    }
+
+    pub(crate) async fn prepare(&self, body: Bytes) -> Answer {
+        match serde_json::from_slice(&body) {
+            Ok(preparation) => self.target.prepare(preparation).await,
+            Err(e) => Answer::error(400, format!("the body of /prepare is malformed: {e}")),
         }
     }
 

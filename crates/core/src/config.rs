@@ -51,6 +51,9 @@ pub struct Config {
     pub max_promise_wait_us: Micros,
     /// Memory for containers on this node.
     pub memory_mb: u64,
+    /// How much of it stem cells may hold while it is free, and the labels of the runtimes that have any.
+    pub cells_mb: u64,
+    pub cell_runtimes: Vec<&'static str>,
     /// The node has no configured or previously known peer. Until one joins, work that this node can't run has nowhere
     /// to go.
     pub alone: bool,
@@ -99,6 +102,8 @@ impl Default for Config {
             max_queue_wait_us: 65 * SECOND,
             max_promise_wait_us: 600 * SECOND,
             memory_mb: 4096,
+            cells_mb: 0,
+            cell_runtimes: Vec::new(),
             alone: false,
             parallel_starts: 4,
             small_body_bytes: 64 << 10,

@@ -43,7 +43,10 @@ pub struct Container {
     state: Lifecycle,
     /// When the container entered its current state.
     pub since: Time,
+    /// When its start began, or would have without a stem cell.
     pub created_at: Time,
+    /// The part of its start that a stem cell had done.
+    pub(crate) head_start_us: Aside<Micros>,
     leases: BTreeMap<Fence, Lease>,
     runs: BTreeMap<RunId, Run>,
     /// Σ slots of `leases`.
@@ -162,6 +165,7 @@ impl Container {
             state: Lifecycle::Starting,
             since: now,
             created_at: now,
+            head_start_us: Aside::default(),
             leases: BTreeMap::new(),
             runs: BTreeMap::new(),
             leased: 0,

@@ -267,7 +267,19 @@ pub struct ActionSpec {
     pub constraints: Constraints,
 }
 
+/// What a stem cell can't change once it runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct CellKind {
+    /// The label of its interpreter.
+    pub runtime: &'static str,
+    pub memory_mb: u64,
+}
+
 impl ActionSpec {
+    pub(crate) fn cell_kind(&self) -> Option<CellKind> {
+        Some(CellKind { runtime: self.constraints.runtime?, memory_mb: self.memory_mb })
+    }
+
     pub fn action_hash(&self) -> ActionHash {
         ActionHash::of(&self.action, &self.revision)
     }

@@ -211,6 +211,15 @@ pub enum Input {
     },
 
     // From the engine.
+    /// A cell that fails is reported as `ContainerDied`.
+    CellReady {
+        cell: u64,
+        /// `None` if the engine can't measure it.
+        held_mb: Option<u64>,
+    },
+    CellRemoved {
+        cell: u64,
+    },
     ContainerCreated {
         container: u64,
     },

@@ -50,7 +50,8 @@ pub mod usage;
 
 pub use config::Config;
 pub use ids::{
-    ActionHash, ActionId, ActionSpec, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision, RunId,
+    ActionHash, ActionId, ActionSpec, ActivationId, CellKind, ContainerId, Epoch, Fence, NodeId, RequestId, Revision,
+    RunId,
 };
 pub use input::Input;
 pub use node::Node;

@@ -18,6 +18,7 @@
 //! | `reclaim` | which containers are paused or removed to make room |
 //! | `turns` | whose claim goes first, and which backlog gives way |
 //! | `starts` | whether an action may be started here, and its start |
+//! | `cells` | containers that are started ahead of their code |
 //! | `permits` | own containers within the limits of the whole mesh |
 //! | `placing` | which nodes may run an action |
 //! | `min_warm` | containers that are started ahead and kept |
@@ -33,6 +34,7 @@ mod actions;
 mod adopt;
 mod adverts;
 mod causes;
+mod cells;
 mod claims;
 mod drain;
 mod engine;
@@ -81,6 +83,7 @@ use crate::usage::Usage;
 use actions::Action;
 use adverts::Published;
 use causes::Eviction;
+use cells::Cells;
 use claims::Claim;
 use drain::Drain;
 use holder::HeldLease;
@@ -133,6 +136,7 @@ pub struct Node {
     heard: BTreeMap<ContainerId, Heard>,
     /// Starts announced to this node as their action's home.
     notices: BTreeMap<ActionHash, NoticedStart>,
+    cells: Cells,
     claims: Vec<Claim>,
     /// Claims that wait for memory outside this node's dedicated share.
     outside_share: Vec<Claim>,
@@ -188,6 +192,7 @@ enum Timer {
     Recount(ActionId),
     /// Gossip has had the time to show the mesh.
     Joined,
+    Cells,
 }
 
 /// What is not protocol state: numbers fixed at start, policies, measured figures, randomness, the outbox.
@@ -264,6 +269,7 @@ impl Node {
             list: BTreeSet::new(),
             heard: BTreeMap::new(),
             notices: BTreeMap::new(),
+            cells: Cells::default(),
             claims: Vec::new(),
             outside_share: Vec::new(),
             memory_used_mb: 0,
@@ -427,6 +433,7 @@ impl Node {
             Input::StopRequested { deadline_us } => self.handle_stop(deadline_us),
             Input::HandOverRequested { deadline_us } => self.handle_hand_over(deadline_us),
             Input::ActionChanged { spec } => {
+                self.want_cells(&spec, 0);
                 // An action that is not in use on this node needs no state beyond the registry.
                 if self.actions.contains_key(&spec.action) || spec.constraints.min_warm > 0 {
                     self.learn_spec(spec);
@@ -464,6 +471,8 @@ impl Node {
             Input::RunAnswered { request, end } => self.on_run_answered(&request, end),
             Input::RecallReceived(recall) => self.on_recall(recall),
             Input::NoticeAnswered { hash, advice } => self.on_advice(hash, advice),
+            Input::CellReady { cell, held_mb } => self.handle_cell_ready(cell, held_mb),
+            Input::CellRemoved { cell } => self.handle_cell_removed(cell),
             Input::ContainerCreated { container } => self.handle_created(container),
             Input::ContainerReady { container } => self.handle_ready(container),
             Input::ContainerFailed { container, failure } => self.handle_failed(container, failure),
@@ -499,6 +508,7 @@ impl Node {
                 Timer::KeepWarm(action) => self.keep_warm_due(&action),
                 Timer::Recount(action) => self.recount(&action),
                 Timer::Joined => self.members_changed(),
+                Timer::Cells => self.cells_due(),
             }
         }
     }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use crate::cause::{ColdCause, Lack, QueueLimit};
 use crate::history::Record;
 use crate::ids::{
-    ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision, RunId,
+    ActionHash, ActionId, ActivationId, CellKind, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision,
+    RunId,
 };
 use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
 use crate::quota::{self, Throttle};
@@ -103,6 +104,15 @@ pub enum Output {
         container: u64,
         action: ActionId,
         revision: Revision,
+        /// The cell of this number becomes the container. It may still be starting.
+        from_cell: bool,
+    },
+    StartCell {
+        cell: u64,
+        kind: CellKind,
+    },
+    RemoveCell {
+        cell: u64,
     },
     /// Adopt a found container under this number.
     AdoptContainer {

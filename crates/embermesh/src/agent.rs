@@ -1,6 +1,7 @@
 //! `embermesh agent`: configures one node, runs it and shuts it down.
 
 use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -264,6 +265,10 @@ fn check_code(kind: Kind, main: &str, code: &[u8]) -> Result<(), String> {
     proxy::check_code(runtime, main, code)
 }
 
+fn unpack_code(kind: Kind, main: &str, code: &[u8], folder: &Path) -> Result<PathBuf, String> {
+    proxy::unpack_code(if kind == Kind::Python { Runtime::Python } else { Runtime::NodeJs }, main, code, folder)
+}
+
 fn log_memory_shares() {
     let shares = host_node::memory_shares();
     match shares.mend {
@@ -311,6 +316,7 @@ fn process_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<Pro
         config.node.id.clone(),
         format!("http://{}", config.listen.api),
     );
+    process.unpack = Some(unpack_code);
     (process.confine, process.hidden) = (confinement::is_wanted(config), confinement::secrets(config));
     let engine = ProcessEngine::new(process).context("the process engine can't run here")?;
     confinement::enforce(config, &engine)?;
@@ -334,6 +340,7 @@ async fn docker_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Resul
         config.node.id.clone(),
         format!("http://{}", config.listen.api),
     );
+    docker.unpack = Some(unpack_code);
     docker.socket = socket;
     docker.images = Images { native: images.native, python: images.python, nodejs: images.nodejs };
     docker.pull = match pull {

@@ -1,6 +1,7 @@
 //! A temporary mesh on this machine. The agents are child processes, on loopback by default, with all files in one
 //! temporary folder.
 
+pub(crate) mod interpreter;
 pub(crate) mod requests;
 mod secured;
 

@@ -1,5 +1,6 @@
 //! One request to a container, for any engine. Classifies the outcome if the container exits during the request.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -12,6 +13,8 @@ use crate::{ContainerSpec, EngineError};
 
 /// A container's own errors may have this size, however small results have to be.
 const MAX_ERROR_BYTES: usize = 1 << 20;
+/// How long an interpreter may take to start.
+const PREPARE: Duration = Duration::from_secs(20);
 /// How long to wait for a response that the container wrote before it exited.
 const LAST_ANSWER: Duration = Duration::from_millis(100);
 /// How long to wait for the exit reason after a connection breaks. The break is noticed before the exit.
@@ -43,6 +46,24 @@ pub(super) async fn post(
     match outcome {
         Ok(answer) => Ok(answer),
         Err(error) => Err(Box::pin(classify(error, path, ended)).await),
+    }
+}
+
+/// `POST /prepare`. `env` has the variables that may differ between a cell and its action's container.
+pub(super) async fn prepare(
+    client: &Client,
+    ended: &SetOnce<String>,
+    spec: &ContainerSpec,
+    env: &[String],
+) -> Result<(), EngineError> {
+    client.keep_idle(spec.concurrency as usize + 1);
+    let env: BTreeMap<_, _> = env.iter().filter_map(|variable| variable.split_once('=')).collect();
+    let body = serde_json::json!({"concurrency": spec.concurrency, "env": env}).to_string();
+    let reply = post(client, ended, "/prepare", body.into(), PREPARE, Connecting::Once).await?.reply;
+    match reply.status {
+        200 => Ok(()),
+        404 => Err(EngineError::Refused("the image has an older Embermesh in it: build it again".to_owned())),
+        _ => Err(EngineError::Refused(String::from_utf8_lossy(&reply.body).into_owned())),
     }
 }
 

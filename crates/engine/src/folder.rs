@@ -7,6 +7,8 @@
 //! ROOT/ID/work      the action's own folder: cwd and HOME (process engine)
 //! ROOT/ID/work/tmp  TMPDIR
 //! ROOT/ID/tmp       /tmp of a confined process
+//! ROOT/ID.binding   the action of a container that began as a stem cell (Docker engine)
+//! ROOT/.archives    the unpacked archives
 //! ```
 
 use std::fs::{self, DirBuilder};
@@ -33,6 +35,7 @@ const DISK_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Attempts to create a folder in the spare root, which the removal of another container may delete concurrently.
 const MAKE_TRIES: u32 = 10;
 
+const BINDING: &str = ".binding";
 /// The name of the agent's socket in a container's folder.
 pub(super) const API_SOCKET: &str = "api";
 
@@ -88,6 +91,14 @@ impl Roots {
         }
     }
 
+    pub(super) async fn still_has_room(&self, id: &str, folder: &Folder, needs: Needs) -> bool {
+        if folder.spare.is_some() {
+            self.spare_has_room(needs)
+        } else {
+            self.usual_has_room(id, needs).await != Some(false)
+        }
+    }
+
     /// Locates the folder of a container that may already exist.
     pub(super) fn folder_of(&self, id: &str) -> Result<Folder, String> {
         let spare = self.spare_folder(id)?;
@@ -132,7 +143,7 @@ impl Roots {
     }
 }
 
-fn has_room(folder: &Path, bytes: u64) -> bool {
+pub(super) fn has_room(folder: &Path, bytes: u64) -> bool {
     statvfs(folder).is_ok_and(|disk| disk.blocks_available() * disk.fragment_size() >= bytes)
 }
 
@@ -152,6 +163,13 @@ impl Folder {
 
     pub(super) fn socket(&self) -> PathBuf {
         self.path.join("socket")
+    }
+
+    /// It lies beside the folder, where the container can't change it.
+    pub(super) fn binding(&self) -> PathBuf {
+        let mut path = self.path.clone().into_os_string();
+        path.push(BINDING);
+        path.into()
     }
 
     pub(super) fn work(&self) -> PathBuf {
@@ -223,6 +241,7 @@ impl Folder {
     }
 
     fn remove_now(&self) -> io::Result<()> {
+        fs::remove_file(self.binding()).ok();
         remove_tree(&self.path)?;
         if let Some(spare) = &self.spare {
             // Fails harmlessly if other folders remain.
@@ -237,7 +256,7 @@ fn clear_root(root: &Path, stay: impl Fn(&str) -> bool) -> io::Result<()> {
         let entry = entry?;
         let stays = entry.file_name().to_str().is_some_and(&stay);
         if entry.file_type()?.is_dir() && !stays {
-            remove_tree(&entry.path())?;
+            Folder { path: entry.path(), spare: None }.remove_now()?;
         }
     }
     Ok(())

@@ -94,13 +94,13 @@ pub struct Client {
     headers: Headers,
     /// Those of a run that offers to multiplex.
     offer: Headers,
-    max_idle: usize,
     max_answer_bytes: usize,
 }
 
 struct State {
     address: Arc<Address>,
     idle: Vec<Connection>,
+    max_idle: usize,
     multiplexed: Option<Arc<Caller>>,
     open: bool,
 }
@@ -108,13 +108,13 @@ struct State {
 impl Client {
     /// Creates a client. Nothing needs to listen at `address` yet.
     pub fn new(address: Address, max_idle: usize, max_answer_bytes: usize) -> Self {
-        let state = State { address: Arc::new(address), idle: Vec::new(), multiplexed: None, open: true };
+        let state = State { address: Arc::new(address), idle: Vec::new(), max_idle, multiplexed: None, open: true };
         let mut headers = Headers::default();
         headers.append("host", "localhost");
         headers.append("content-type", "application/json");
         let mut offer = headers.clone();
         offer.append(multiplex::HEADER, multiplex::VERSION);
-        Self { state: Mutex::new(state), headers, offer, max_idle, max_answer_bytes }
+        Self { state: Mutex::new(state), headers, offer, max_answer_bytes }
     }
 
     /// Sends the agent's epoch with each call: a container that a newer agent has adopted refuses older ones.
@@ -130,6 +130,10 @@ impl Client {
         let connection = open(&address).await?;
         self.check_in(connection, &address);
         Ok(())
+    }
+
+    pub(crate) fn keep_idle(&self, connections: usize) {
+        self.lock().max_idle = connections;
     }
 
     /// From now on calls go to `address`.
@@ -255,7 +259,7 @@ impl Client {
 
     fn check_in(&self, connection: Connection, address: &Arc<Address>) {
         let mut state = self.lock();
-        if state.serves(address) && state.idle.len() < self.max_idle {
+        if state.serves(address) && state.idle.len() < state.max_idle {
             state.idle.push(connection);
         }
     }

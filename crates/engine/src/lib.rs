@@ -2,6 +2,7 @@
 //!
 //! The driver makes every decision. An engine only executes commands and reports events.
 
+pub mod archives;
 mod call;
 mod cgroup;
 pub mod docker;
@@ -23,6 +24,7 @@ use bytes::Bytes;
 use embermesh_types::action::Kind;
 use futures::future::BoxFuture;
 
+use archives::CodeFolder;
 use logs::LogSink;
 pub use memory::MemoryUse;
 
@@ -34,6 +36,7 @@ const ACTION_USER: (u32, u32) = (65532, 65532);
 pub struct ContainerSpec {
     /// `node-epoch-n`, unique for ever; also the name of its folder.
     pub id: Arc<str>,
+    /// Namespace, action and revision are empty for a stem cell.
     pub namespace: String,
     pub action: String,
     /// `counter@node`.
@@ -53,6 +56,12 @@ pub struct ContainerSpec {
     pub logs: Arc<dyn LogSink>,
     /// The API, if the action may call it. The engine relays it into containers that have no network.
     pub api: Option<Arc<dyn CallbackApi>>,
+}
+
+impl ContainerSpec {
+    fn is_cell(&self) -> bool {
+        self.action.is_empty()
+    }
 }
 
 /// The node's API as an action may call it.
@@ -151,6 +160,21 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Creates and starts the container. Returns when its socket accepts connections.
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError>;
+
+    /// Whether containers for Python and Node.js may be started ahead of their action.
+    fn keeps_cells(&self) -> bool {
+        false
+    }
+
+    /// Returns when the interpreter of a started container waits for its code. An action's `spec` binds a stem cell.
+    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
+        Err(EngineError::Unknown(spec.id.to_string()))
+    }
+
+    /// Where an archive can be put for a container that has no code yet. Only a prepared container takes it from there.
+    fn code_folder(&self, _id: &str) -> Option<CodeFolder> {
+        None
+    }
 
     /// `POST /init`, sent once (connecting is retried until `timeout`).
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError>;

@@ -1,9 +1,11 @@
 //! Local containers: executes the core's lifecycle commands through the engine, and runs activations.
 
 mod adoption;
+mod cells;
 pub(crate) mod logbook;
 pub(crate) mod outcome;
 pub(crate) mod runtime_request;
+mod start;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
@@ -11,35 +13,28 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::history::Fact;
-use embermesh_core::input::{RunEnd, StartFailure};
-use embermesh_core::{ActionId, ContainerId, Input, NodeId, Revision, RunId};
+use embermesh_core::input::RunEnd;
+use embermesh_core::{ContainerId, Input, NodeId, RunId};
 use embermesh_engine::{CallbackApi, ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
-use embermesh_host::blocking::{Blocking, aside_if_large};
+use embermesh_host::blocking::aside_if_large;
 use embermesh_proto::v1::ContainerStart;
 use embermesh_store::ActivationStatus;
-use embermesh_types::action::{ActionEntry, Collection, Kind};
-use embermesh_types::name;
+use embermesh_types::action::{ActionEntry, Kind};
+
 use foldhash::fast::FixedState;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::actions::Actions;
 use crate::actions::parameters::with_defaults;
 use crate::containers::logbook::{ContainerLog, LogBook, Unmarked};
-use crate::containers::outcome::{Outcome, ResultLimit, init_error, with_memory_advice};
-use crate::containers::runtime_request::{init_body, run_body};
+use crate::containers::outcome::{Outcome, ResultLimit};
+use crate::containers::runtime_request::run_body;
 use crate::context::Context;
 use crate::security::api_keys::{ActionKey, Authenticator};
 
-/// The minimum timeout for `/init`, even if the action's timeout is shorter.
-const INIT_AT_LEAST: Duration = Duration::from_secs(10);
-/// The timeout for fetching code from peers. The starting container holds its memory and its start permit meanwhile.
-const FETCH_CODE: Duration = Duration::from_secs(20);
 /// Actions whose last failure to start is remembered.
 const MOST_START_ERRORS: usize = 1000;
-/// How long the lines that a container printed may arrive after its `/init` failed, and how many bytes of them are kept.
-const START_LOGS_DELAY: Duration = Duration::from_millis(100);
-const MOST_START_LOG_BYTES: usize = 64 << 10;
 const ABORTED: &str = "The activation was cancelled while it ran.";
 const SHUTTING_DOWN: &str =
     "The action's runtime answered 503: it is shutting down, and so was each that was tried after it.";
@@ -106,6 +101,7 @@ pub(crate) struct Containers {
     logbook: Arc<LogBook>,
     /// Invocations only read this table, so they don't block each other.
     containers: RwLock<ByNumber>,
+    cells: Mutex<HashMap<u64, Arc<cells::Cell>>>,
     start_errors: Mutex<HashMap<(String, String), StartError>>,
     actions: Arc<Actions>,
     /// Makes the API keys of runs, in a secured mesh.
@@ -128,6 +124,7 @@ impl Containers {
             engine,
             logbook,
             containers: RwLock::default(),
+            cells: Mutex::default(),
             start_errors: Mutex::default(),
             actions,
             authenticator,
@@ -173,23 +170,13 @@ impl Containers {
         errors.insert((namespace.to_owned(), name.to_owned()), StartError { message, logs });
     }
 
-    /// The last lines that a container printed while it loaded.
-    async fn start_logs(&self, container: u64) -> Vec<String> {
-        let Some(local) = self.get(container) else { return Vec::new() };
-        tokio::time::sleep(START_LOGS_DELAY).await;
-        let mut lines = local.log.take_own();
-        let mut bytes = 0;
-        let last_cut = lines.iter().rposition(|line| {
-            bytes += line.len();
-            bytes > MOST_START_LOG_BYTES
-        });
-        lines.split_off(last_cut.map_or(0, |at| at + 1))
-    }
-
     /// Returns `None` if the call failed. Otherwise a pause returns the container's charge in MB.
     async fn engine_call(&self, container: u64, call: EngineCall) -> Option<u64> {
-        // The container failed before the engine was asked to start it.
-        let Some(id) = self.read().get(&container).map(|o| o.id.clone()) else { return Some(0) };
+        if self.get(container).is_none() && !self.cells().contains_key(&container) {
+            // The container failed before the engine was asked to start it.
+            return Some(0);
+        }
+        let id = self.id_of(container);
         let ended = match call {
             EngineCall::Pause => self.engine.pause(&id).await,
             EngineCall::Resume => self.engine.resume(&id).await.map(|()| 0),
@@ -205,19 +192,8 @@ impl Containers {
         }
     }
 
-    async fn why_not_started(&self, entry: &ActionEntry, error: &EngineError, blocking: Blocking) -> StartFailure {
-        match error {
-            EngineError::Busy(_) => return StartFailure::Busy,
-            EngineError::Away(_) | EngineError::Indeterminate(_) => return StartFailure::Away,
-            _ => {}
-        }
-        let (engine, runtime, concurrency) = (self.engine.clone(), entry.kind.into(), entry.limits.concurrency);
-        // Probing for an interpreter may block for as long as the interpreter takes to start.
-        let supported = move || engine.supports(runtime, concurrency).is_ok();
-        match blocking.run(supported).await {
-            Ok(false) => StartFailure::Unfit,
-            _ => StartFailure::Engine,
-        }
+    fn id_of(&self, container: u64) -> Arc<str> {
+        self.context.identity().container_id(container).to_string().into()
     }
 
     fn read(&self) -> RwLockReadGuard<'_, ByNumber> {
@@ -232,119 +208,19 @@ impl Containers {
         self.start_errors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn spawn_start(self: &Arc<Self>, container: u64, action: ActionId, revision: Revision) {
-        let containers = self.clone();
-        tokio::spawn(async move {
-            let input = match containers.start_container(container, &action, &revision).await {
-                Ok(()) => Input::ContainerReady { container },
-                Err((failure, error)) => {
-                    tracing::warn!(container, action = %action, %error, "a container did not start");
-                    let logs = match failure {
-                        StartFailure::Init => containers.start_logs(container).await,
-                        _ => Vec::new(),
-                    };
-                    containers.note_start_error(action.namespace(), action.name(), error, logs);
-                    Input::ContainerFailed { container, failure }
-                }
-            };
-            containers.context.step(input);
-        });
-    }
-
-    async fn start_container(
-        &self,
-        container: u64,
-        action: &ActionId,
-        revision: &Revision,
-    ) -> Result<(), (StartFailure, String)> {
-        let newest = self.actions.registry().get_any(action.namespace(), action.name());
-        let is_this = |e: &ActionEntry| !e.deleted && Revision::from(&e.revision) == *revision;
-        let Some(entry) = newest.clone().filter(|entry| is_this(entry)) else {
-            // The action changed just after the call read it. Update the core, so that queued calls use the newest
-            // revision.
-            if let Some(newest) = &newest {
-                self.actions.report_revision(newest);
-            }
-            return Err((StartFailure::Engine, format!("revision {revision} is no longer the newest")));
-        };
-        let (asked, spec) = (Instant::now(), self.register_container(container, &entry));
-        let id = spec.id.clone();
-        let code = match &entry.code_hash {
-            None => None,
-            Some(hash) => {
-                Some(timeout(FETCH_CODE, self.actions.code_by_hash(hash)).await.ok().flatten().ok_or_else(|| {
-                    (StartFailure::Away, format!("the code {hash} is neither here nor at any live peer"))
-                })?)
-            }
-        };
-        if let Err(error) = self.engine().start(spec).await {
-            return Err((
-                self.why_not_started(&entry, &error, self.context.lifecycle().blocking()).await,
-                error.to_string(),
-            ));
-        }
-        if !self.read().contains_key(&container) {
-            // A forced drain dropped the container during its start. No other task would remove it.
-            self.engine().remove(&id).await.ok();
-            return Err((StartFailure::Engine, "the container was given up while it started".to_owned()));
-        }
-        self.context.step(Input::ContainerCreated { container });
-        let began = Instant::now();
-        let longest = Duration::from_millis(entry.limits.timeout).max(INIT_AT_LEAST);
-        let deadline_ms = self.context.wall_ms() + u64::try_from(longest.as_millis()).unwrap_or(u64::MAX / 2);
-        let key = ActionKey::of(&entry, self.authenticator.as_ref());
-        let body =
-            self.prepare_init(entry.clone(), code, key.as_ref().map(|key| key.text.clone()), deadline_ms).await?;
-        let reply = self.engine().init(&id, body, longest).await.map_err(|e| match e {
-            EngineError::Timeout(limit) => {
-                (StartFailure::Init, format!("Initialization did not answer within {} ms", limit.as_millis()))
-            }
-            other => (
-                StartFailure::Init,
-                with_memory_advice(format!("Initialization has failed: {other}"), entry.limits.memory),
-            ),
-        })?;
-        if is_shutting_down(entry.kind, &reply) {
-            return Err((StartFailure::Engine, SHUTTING_DOWN.to_owned()));
-        }
-        if reply.status != 200 {
-            return Err((StartFailure::Init, init_error(&reply, entry.limits.memory)));
-        }
-        if let Some(local) = self.get(container) {
-            local.start.get_or_init(|| [asked, began, Instant::now()]);
-        }
-        Ok(())
-    }
-
-    /// Makes the body of `/init` on a blocking thread: encoding large code would hold up other calls.
-    async fn prepare_init(
-        &self,
-        action: Arc<ActionEntry>,
-        code: Option<Bytes>,
-        api_key: Option<String>,
-        deadline_ms: u64,
-    ) -> Result<Bytes, (StartFailure, String)> {
-        let package = match name::split(&action.name).0 {
-            Some(package) => self.actions.find_entry(Collection::Packages, &action.namespace, package).await.ok(),
-            None => None,
-        };
-        let encode = move || init_body(&action, package.as_deref(), code.as_deref(), api_key.as_deref(), deadline_ms);
-        self.context
-            .lifecycle()
-            .blocking()
-            .run(encode)
-            .await
-            .map_err(|_| (StartFailure::Engine, "this node is going down".to_owned()))
-    }
-
     /// Adds a local container to the table and returns its specification for the engine.
     pub(crate) fn register_container(&self, container: u64, entry: &Arc<ActionEntry>) -> ContainerSpec {
-        let id: Arc<str> = self.context.identity().container_id(container).to_string().into();
+        let id = self.id_of(container);
         let limit_bytes = usize::try_from(entry.limits.logs << 20).unwrap_or(usize::MAX);
         let runtime = entry.kind.into();
         let unmarked = Unmarked::of(runtime, entry.limits.concurrency);
-        let log = self.logbook().container(id.clone(), unmarked, limit_bytes);
-        let memory_use = Arc::<MemoryUse>::default();
+        let (log, memory_use) = match self.cells().get(&container) {
+            Some(cell) => {
+                cell.log.set_limit(limit_bytes);
+                (cell.log.clone(), cell.memory_use.clone())
+            }
+            None => (self.logbook().container(id.clone(), unmarked, limit_bytes), Arc::default()),
+        };
         let local = LocalContainer {
             id: id.clone(),
             entry: entry.clone(),
@@ -388,18 +264,19 @@ impl Containers {
     }
 
     /// Removes a container. Failures are retried with exponential backoff, since giving up would leave an orphan.
-    pub(crate) fn spawn_remove(self: &Arc<Self>, container: u64) {
+    pub(crate) fn spawn_remove(self: &Arc<Self>, container: u64, ended: Input) {
         let containers = self.clone();
         tokio::spawn(async move {
+            containers.interrupt_cell(container).await;
             let mut pause = Duration::from_millis(100);
             while containers.engine_call(container, EngineCall::Remove).await.is_none() {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(Duration::from_secs(10));
             }
             // Dropping the entry may be slow, so do it outside the lock.
-            let gone = containers.write().remove(&container);
+            let gone = (containers.write().remove(&container), containers.cells().remove(&container));
             drop(gone);
-            containers.context.step(Input::RemoveEnded { container });
+            containers.context.step(ended);
         });
     }
 

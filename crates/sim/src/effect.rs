@@ -11,6 +11,8 @@ use embermesh_core::{
     ActionHash, ActionId, ActionSpec, ActivationId, Epoch, Input, Micros, NodeId, Output, RequestId, RunId,
 };
 
+/// The label of the interpreter that simulated actions need.
+pub(crate) const RUNTIME: &str = "runtime=python";
 /// What a paused container holds.
 pub(crate) const PAUSED_MB: u64 = 16;
 
@@ -68,6 +70,8 @@ pub(crate) enum EngineCall {
     Pause,
     Resume,
     Remove,
+    StartCell,
+    RemoveCell,
 }
 
 impl Effect {
@@ -116,6 +120,8 @@ impl Effect {
             Output::PauseContainer { container } => Self::Engine { container, call: EngineCall::Pause },
             Output::ResumeContainer { container } => Self::Engine { container, call: EngineCall::Resume },
             Output::RemoveContainer { container } => Self::Engine { container, call: EngineCall::Remove },
+            Output::StartCell { cell, .. } => Self::Engine { container: cell, call: EngineCall::StartCell },
+            Output::RemoveCell { cell } => Self::Engine { container: cell, call: EngineCall::RemoveCell },
             // Containers end with their node.
             Output::AdoptContainer { .. } | Output::DiscardFound { .. } => return None,
             // Reports to clients, the journal and observers.
@@ -145,6 +151,9 @@ impl EngineCall {
             Self::Pause => Input::PauseEnded { container, charge_mb: ok.then_some(PAUSED_MB) },
             Self::Resume => Input::ResumeEnded { container, ok },
             Self::Remove => Input::RemoveEnded { container },
+            Self::StartCell if ok => Input::CellReady { cell: container, held_mb: Some(PAUSED_MB) },
+            Self::StartCell => Input::ContainerDied { container },
+            Self::RemoveCell => Input::CellRemoved { cell: container },
         }
     }
 }

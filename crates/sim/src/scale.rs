@@ -45,6 +45,7 @@ pub struct Setting {
     pub packs_gossip: bool,
     pub load: Load,
     pub sharing: Sharing,
+    pub has_cells: bool,
     /// The warm-up before the measurement, which then lasts `seconds`.
     pub warm_up_s: u64,
     pub seconds: u64,
@@ -90,7 +91,19 @@ impl Setting {
         let load = Load::Azure { actions: (containers / 4).max(1), calls_per_s: (containers / 10) as u64 };
         let (adverts, sharing) = (32, Sharing::Mesh);
         let (memory_mb, packs_gossip) = (None, true);
-        Self { nodes, containers, adverts, memory_mb, packs_gossip, load, sharing, warm_up_s: 20, seconds: 30, seed }
+        Self {
+            nodes,
+            containers,
+            adverts,
+            memory_mb,
+            packs_gossip,
+            load,
+            sharing,
+            has_cells: false,
+            warm_up_s: 20,
+            seconds: 30,
+            seed,
+        }
     }
 }
 

@@ -50,19 +50,7 @@ fn planted_bugs_are_seen_in_whole_nodes_and_made_small() {
 }
 
 #[test]
-fn a_failing_seed_is_made_small_and_still_fails_the_same_way() {
-    let campaign = campaign(SEEN[0]);
-    let summary = campaign.run(0..SEEDS, None, |_, _, _| {}).unwrap();
-    let (seed, violation) = summary.failures.first_key_value().unwrap();
-    let failure = campaign.minimise(*seed, violation).unwrap();
-    assert!(failure.only.len() < failure.of / 2, "{failure:?}");
-    let again = campaign.run_seed(*seed, Some(&failure.only), None).unwrap();
-    assert_eq!(again.violation.as_ref(), Some(&failure.violation));
-    assert!(campaign.reproduction(*seed, Some(&failure.only)).contains("--only"));
-}
-
-#[test]
-fn the_program_tells_how_to_play_a_failure_again_and_writes_a_time_line_that_can_be_read() {
+fn the_program_makes_a_failure_small_tells_how_to_play_it_again_and_writes_a_time_line_that_can_be_read() {
     let campaign = campaign(SEEN[0]);
     let summary = campaign.run(0..SEEDS, None, |_, _, _| {}).unwrap();
     let (seed, _) = summary.failures.first_key_value().unwrap();
@@ -78,13 +66,20 @@ fn the_program_tells_how_to_play_a_failure_again_and_writes_a_time_line_that_can
     let after = |what: &str| said.lines().find_map(|line| line.strip_prefix(what)).unwrap_or_else(|| panic!("{said}"));
     assert!(after("reproduce: ").contains(&format!("--seed {seed} --mode safety")), "{said}");
     assert!(said.contains(&format!("seed {seed}, Safety mode: ")), "what the seed decided: {said}");
+    let summary = said.lines().find(|line| line.contains(" events are left after ")).unwrap();
+    let numbers: Vec<usize> = summary.split(' ').filter_map(|word| word.parse().ok()).collect();
+    assert!(numbers[0] < numbers[1] / 2 && after("reproduce: ").contains("--only"), "{said}");
     let path = after("time line: ");
     assert!(path.starts_with(folder.path().to_str().unwrap()), "{path}");
 
     let lines = std::fs::read_to_string(path).unwrap();
     let lines: Vec<&str> = lines.lines().collect();
     assert!(lines[0].contains(&format!("seed {seed}, Safety mode: ")), "{}", lines[0]);
-    assert!(lines.last().unwrap().contains("VIOLATION"), "{:?}", lines.last());
+    assert!(
+        ["VIOLATION", summary.split(": ").nth(1).unwrap()].iter().all(|words| lines.last().unwrap().contains(words)),
+        "{:?}",
+        lines.last()
+    );
     assert!(lines.len() < 3_000, "{} lines", lines.len());
     let longest = lines.iter().map(|line| line.len()).max();
     assert!(longest < Some(600), "a line of {longest:?} bytes");

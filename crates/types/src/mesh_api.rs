@@ -215,6 +215,11 @@ pub struct Status {
     pub containers: u32,
     pub memory_mb: u64,
     pub memory_used_mb: u64,
+    /// The stem cells that are ready, and what all cells hold of the free memory.
+    #[serde(default)]
+    pub cells: u64,
+    #[serde(default)]
+    pub cells_mb: u64,
     pub queued: u64,
     pub running: u64,
     /// Activations that were accepted with a 202 and have not ended.

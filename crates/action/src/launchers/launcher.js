@@ -14,8 +14,11 @@ const { pathToFileURL } = require('node:url');
 const { Writable } = require('node:stream');
 const { inspect } = require('node:util');
 const vm = require('node:vm');
+const workers = require('node:worker_threads');
 
 const CHANNEL_FD = 3;
+const CHUNK_BYTES = 65536;
+const QUICK_MS = 1;
 // A line has at most 64 KB, including its prefix. A longer one continues in the next.
 const MAX_LINE_BYTES = 65536 - 34;
 const RESULT_TOO_LARGE = 507;
@@ -43,7 +46,8 @@ const loader = /** @type {any} */ (Module);
  * @typedef {(...args: any[]) => void} Listener
  * @typedef {(params: unknown) => unknown} Main
  * @typedef {Record<string, string>} Env
- * @typedef {{ source: string, main: string, env: Env, concurrency: number, max_result_bytes: number }} InitRequest
+ * @typedef {{ home: string, source: string, compile_cache: string | null }} Places
+ * @typedef {Places & { main: string, env: Env, concurrency: number, max_result_bytes: number }} InitRequest
  * @typedef {Record<string, unknown>} RunRequest
  * @typedef {{ status: number, body: string, threw?: boolean }} Reply
  */
@@ -55,8 +59,12 @@ const NOBODY = { prefix: Buffer.alloc(0), parts: { 1: null, 2: null } };
 const calls = new AsyncLocalStorage();
 /** @type {Set<Call>} */
 const openCalls = new Set();
-const channel = new net.Socket({ fd: CHANNEL_FD, readable: true, writable: true });
+const input = Buffer.allocUnsafe(CHUNK_BYTES);
+// With `onread`, input bypasses the stream and its buffers.
+const socket = { fd: CHANNEL_FD, readable: true, writable: true, onread: { buffer: input, callback: onInput } };
+const channel = new net.Socket(socket);
 const pause = new Int32Array(new SharedArrayBuffer(4));
+const { now } = Date;
 const realEnv = process.env;
 const realExit = process.exit.bind(process);
 
@@ -66,18 +74,26 @@ let concurrency = 1;
 let maxResultBytes = 0;
 // Whether the process has outlived an uncaught exception, which may have broken what the calls share.
 let damaged = false;
+// The folder above the code.
+let home = '';
+// The start of a message whose end has not arrived.
+/** @type {Buffer[]} */
+let inputParts = [];
+let inputAt = 0;
+let answers = '';
+// With a concurrency of 1, the values of the last call are those of the whole process.
+/** @type {Call | null} */
+let lastCall = null;
+let hasNativeCode = false;
 
-// One activation's log prefix and environment variables.
+// One activation. Most print nothing and read no variable, so nothing is computed ahead.
 class Call {
   /** @param {number} number @param {RunRequest} request */
   constructor(number, request) {
     this.number = number;
-    this.prefix = Buffer.from(`\x1e${number}\x1f`);
-    /** @type {Env} */
-    this.env = Object.create(null);
-    for (const [key, value] of Object.entries(request)) {
-      if (key !== 'value' && value != null) this.env[`__OW_${key.toUpperCase()}`] = String(value);
-    }
+    this.request = request;
+    /** @type {Env | null} */
+    this.variables = null;
     this.closed = false;
     /** @type {Writer['parts']} */
     this.parts = { 1: null, 2: null };
@@ -85,6 +101,19 @@ class Call {
     /** @type {Record<number, [string | symbol, Listener][]>} */
     this.listeners = { 1: [], 2: [] };
     openCalls.add(this);
+  }
+
+  get prefix() {
+    return Buffer.from(`\x1e${this.number}\x1f`);
+  }
+
+  /** @returns {Env} */
+  get env() {
+    if (this.variables) return this.variables;
+    const env = Object.create(null);
+    for (const [key, value] of Object.entries(this.request)) if (value != null) env[`__OW_${key.toUpperCase()}`] = String(value);
+    this.variables = env;
+    return env;
   }
 
   /** @param {Reply} reply */
@@ -105,11 +134,11 @@ class Call {
 
 // Writes lines that have no newline yet.
 /** @type {(writer: Writer) => void} */
-function endLines({ prefix, parts }) {
-  for (const fd of [1, 2]) {
-    const open = parts[fd];
-    if (open) emit(fd, prefix, open);
-    parts[fd] = null;
+function endLines(writer) {
+  for (let fd = 1; fd <= 2; fd += 1) {
+    const open = writer.parts[fd];
+    if (open) emit(fd, writer.prefix, open);
+    writer.parts[fd] = null;
   }
 }
 
@@ -250,23 +279,47 @@ function replaceEnv() {
       return Reflect.set(target, key, value);
     },
     get(target, key) {
-      const own = currentCall()?.env;
-      return own && typeof key === 'string' && key in own ? own[key] : Reflect.get(target, key);
+      const own = variablesNow();
+      return typeof key === 'string' && key in own ? own[key] : Reflect.get(target, key);
     },
     getOwnPropertyDescriptor(target, key) {
-      const found = Reflect.getOwnPropertyDescriptor(target, key);
-      const own = currentCall()?.env;
-      if (found && own && typeof key === 'string' && key in own) found.value = own[key];
-      return found;
+      return Reflect.getOwnPropertyDescriptor(variablesNow(), key) ?? Reflect.getOwnPropertyDescriptor(target, key);
     },
+    has: (target, key) => key in variablesNow() || key in target,
+    ownKeys: (target) => [...new Set([...Reflect.ownKeys(target), ...Object.keys(variablesNow())])],
   });
+  // Only workers and native code read the real environment. It is slow to set, and keeps each value for ever.
+  /** @type {ProxyHandler<any>} */
+  const exporting = {
+    construct(target, args, subclass) {
+      exportVariables();
+      return Reflect.construct(target, args, subclass);
+    },
+    apply(target, self, args) {
+      hasNativeCode = true;
+      exportVariables();
+      return Reflect.apply(target, self, args);
+    },
+  };
+  workers.Worker = new Proxy(workers.Worker, exporting);
+  Reflect.set(process, 'dlopen', new Proxy(Reflect.get(process, 'dlopen'), exporting));
+}
+
+/** @type {() => Env} */
+function variablesNow() {
+  return (currentCall() ?? lastCall)?.env ?? Object.create(null);
+}
+
+function exportVariables() {
+  delete realEnv.__OW_TRACEPARENT;
+  Object.assign(realEnv, lastCall?.env);
 }
 
 /** @type {(request: InitRequest) => Promise<Main>} */
 async function load({ source, main: name, env }) {
   Object.assign(realEnv, env);
   for (const key of ['NAMESPACE', 'ACTION_NAME', 'ACTION_VERSION', 'ACTIVATION_ID', 'TRANSACTION_ID', 'DEADLINE']) {
-    // Define the key globally, so that listing process.env includes the call's value.
+    // Defaults for code that outlives its call.
     realEnv[`__OW_${key}`] ??= '';
   }
   realEnv.NODE_PATH = [realEnv.NODE_PATH, ...GLOBAL_MODULES].filter(Boolean).join(path.delimiter);
@@ -309,7 +362,7 @@ function findModule(stem) {
 
 // `import` ignores NODE_PATH, so installed modules are linked into the folder above the code. The first match wins.
 function linkInstalledModules() {
-  const links = path.join(__dirname, 'node_modules');
+  const links = path.join(home, 'node_modules');
   fs.mkdirSync(links, { recursive: true });
   for (const folder of loader.globalPaths) {
     try {
@@ -327,8 +380,8 @@ function linkInstalledModules() {
 /** @type {(file: string) => string} */
 function asEsModule(file) {
   let folder = path.dirname(file);
-  while (folder.length > __dirname.length && !fs.existsSync(`${folder}/package.json`)) folder = path.dirname(folder);
-  if (!file.endsWith('.js') || (folder.length > __dirname.length && require(`${folder}/package.json`).type === 'module')) return file;
+  while (folder.length > home.length && !fs.existsSync(`${folder}/package.json`)) folder = path.dirname(folder);
+  if (!file.endsWith('.js') || (folder.length > home.length && require(`${folder}/package.json`).type === 'module')) return file;
   fs.renameSync(file, file + ESM_SUFFIX);
   fs.symlinkSync(file + ESM_SUFFIX, file);
   return file + ESM_SUFFIX;
@@ -393,16 +446,37 @@ function notCommonJs(filename, source) {
 
 /** @type {(id: number, status: number, body: string) => void} */
 function send(id, status, body) {
-  channel.write(`{"id":${id},"status":${status},"body":${body}}\n`);
+  const isFirst = !answers;
+  answers += `{"id":${id},"status":${status},"body":${body}}\n`;
+  // Quick calls that came together share a write. One that computes would hold up the answers before it.
+  if (openCalls.size === 0 || answers.length > CHUNK_BYTES || now() - inputAt > QUICK_MS) flush();
+  else if (isFirst) process.nextTick(flush);
+}
+
+function flush() {
+  if (answers) channel.write(answers);
+  answers = '';
+}
+
+// Node.js has such a cache since 22.10. Only a portable one, since 24.12, is found again below another path.
+/** @type {(directory: string) => void} */
+function enableCompileCache(directory) {
+  try {
+    loader.enableCompileCache({ directory, portable: true });
+  } catch {
+    loader.enableCompileCache(directory);
+  }
 }
 
 /** @type {(id: number, request: InitRequest) => Promise<void>} */
 async function onInit(id, request) {
-  ({ concurrency, max_result_bytes: maxResultBytes } = request);
+  ({ home, concurrency, max_result_bytes: maxResultBytes } = request);
   // Replace process.env first, because the action may keep a reference to it.
   replaceEnv();
   try {
+    if (request.compile_cache && loader.flushCompileCache) enableCompileCache(request.compile_cache);
     main = await load(request);
+    loader.flushCompileCache?.();
   } catch (error) {
     const text = adviceFor(error) + shown(error, 'stack');
     put(2, Buffer.from(`${text}\n`));
@@ -414,21 +488,22 @@ async function onInit(id, request) {
 
 /** @type {(id: number, request: RunRequest) => void} */
 function onRun(id, request) {
-  const call = new Call(id, request);
+  const [call, params] = [new Call(id, request), request.value ?? {}];
+  request.value = null;
   if (concurrency === 1) {
-    delete realEnv.__OW_TRACEPARENT;
-    Object.assign(realEnv, call.env);
+    lastCall = call;
+    if (hasNativeCode) exportVariables();
   }
-  calls.run(call, async () => call.answer(await outcome(request.value ?? {})));
+  calls.run(call, run, call, params);
 }
 
-/** @type {(params: unknown) => Promise<Reply>} */
-async function outcome(params) {
+/** @type {(call: Call, params: unknown) => Promise<void>} */
+async function run(call, params) {
   let pending;
   try {
     pending = main(params);
   } catch (error) {
-    return failed(error);
+    return call.answer(failed(error));
   }
   let result;
   try {
@@ -441,9 +516,9 @@ async function outcome(params) {
     } catch {
       result = { error: shown(error) };
     }
-    return { ...encoded(result), threw: error instanceof Error };
+    return call.answer({ ...encoded(result), threw: error instanceof Error });
   }
-  return encoded(result);
+  call.answer(encoded(result));
 }
 
 // A rejection as a value for JSON. An Error has its name, message and stack beside its own properties.
@@ -580,33 +655,36 @@ function refused(error) {
 }
 
 // Parses a message. On failure, answers 400 and returns null.
-/** @type {(line: Buffer) => { id: number, init?: InitRequest, run: RunRequest } | null} */
+/** @type {(line: string) => { id: number, init?: InitRequest, run?: RunRequest } | null} */
 function read(line) {
   try {
-    return JSON.parse(line.toString());
+    return JSON.parse(line);
   } catch (error) {
-    const id = /^{"id":(\d+),/.exec(line.subarray(0, 40).toString())?.[1];
+    const id = /^{"id":(\d+),/.exec(line)?.[1];
     send(Number(id), 400, JSON.stringify({ error: `the parameters cannot be read: ${error}` }));
     return null;
   }
 }
 
-function listen() {
-  /** @type {Buffer[]} */
-  let parts = [];
-  channel.on('data', (chunk) => {
-    for (let at = chunk.indexOf(NEWLINE); at >= 0; at = chunk.indexOf(NEWLINE)) {
-      parts.push(chunk.subarray(0, at));
-      chunk = chunk.subarray(at + 1);
-      const line = parts.length === 1 ? parts[0] : Buffer.concat(parts);
-      parts = [];
+/** @type {(bytes: number) => void} */
+function onInput(bytes) {
+  inputAt = now();
+  const end = input[bytes - 1] === NEWLINE ? bytes - 1 : input.lastIndexOf(NEWLINE, bytes - 1);
+  if (end >= 0) {
+    const text = inputParts.length ? Buffer.concat([...inputParts, input.subarray(0, end)]).toString() : input.toString('utf8', 0, end);
+    inputParts = [];
+    for (const line of text.split('\n')) {
       const message = read(line);
-      if (!message) continue;
-      if (message.init) onInit(message.id, message.init);
-      else onRun(message.id, message.run);
+      if (message?.run) onRun(message.id, message.run);
+      else if (message?.init) onInit(message.id, message.init);
+      else if (message) send(message.id, 200, '{}');
     }
-    if (chunk.length) parts.push(chunk);
-  });
+  }
+  if (end + 1 < bytes) inputParts.push(Buffer.from(input.subarray(end + 1, bytes)));
+}
+
+function listen() {
+  process.on('exit', flush);
   const leave = () => realExit(0);
   channel.on('error', leave);
   channel.on('close', leave);

@@ -7,27 +7,28 @@ It attributes log lines, and selects the call's __OW_ values in os.environ.
 
 from __future__ import annotations
 
+import _contextvars as contextvars
+import _json
 import _socket
-import contextvars
-import functools
+import _thread
 import io
-import json
 import os
 import select
 import sys
-import threading
-from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder, SourceFileLoader
+import time
+from _frozen_importlib import ModuleSpec
+from _frozen_importlib_external import EXTENSION_SUFFIXES, PathFinder, SourceFileLoader
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from concurrent.futures import ThreadPoolExecutor
     from types import ModuleType, TracebackType
-    from typing import Any, Awaitable, Callable, Dict, Iterator, List, Optional, Set, Tuple
+    from typing import Any, Awaitable, Callable, Dict, Iterator, List, Optional, Tuple
 
     Request = Dict[str, Any]
 
-# asyncio, concurrent.futures, inspect and traceback are imported lazily, and socket not at all. They would lengthen
-# each cold start, and add megabytes to each paused container.
+# Only built-in modules are imported here. Others would double a cold start, and add to each paused container.
+# A stem cell has the time for these, and the files of an archive must not hide them.
+COMMON_MODULES = ("contextvars", "functools", "importlib.machinery", "json", "threading")
 
 CHANNEL_FD = 3
 LAUNCHER = __file__
@@ -38,10 +39,15 @@ CHUNK_BYTES = 65536
 MAX_LINE_BYTES = 65536 - 34
 RESULT_TOO_LARGE = 507
 MAX_THREADS = 256
+# Answers share a write only after so many quick calls in a row, because a call that computes would hold them up.
+QUICK_CALLS = 16
+QUICK_S = 0.0005
 # The usual stack size of a main thread. Python's recursion limit counts calls, and assumes that they fit.
 STACK_BYTES = 8 * 1024 * 1024
 MAX_OPEN_LINES = 1000
 CALL_VALUES = ("NAMESPACE", "ACTION_NAME", "ACTION_VERSION", "ACTIVATION_ID", "TRANSACTION_ID", "DEADLINE")
+# From then on, a container is worth the import of ctypes.
+FEW_CALLS = 1000
 CO_COROUTINE = 0x80
 MAX_ERROR_LENGTH = 10000
 MISSING_MODULE_ADVICE = (
@@ -54,8 +60,8 @@ MACHINES = {3: "x86", 40: "arm", 62: "x86_64", 183: "aarch64"}
 signals = __import__("_signal")
 current: contextvars.ContextVar[Optional[Call]] = contextvars.ContextVar("embermesh_call", default=None)
 # Reentrant: a finaliser that prints may run while a line is written.
-writing = threading.RLock()
-sending = threading.Lock()
+writing = _thread.RLock()
+sending = _thread.allocate_lock()
 forked = False
 # Unfinished lines, by (prefix, fd, thread).
 open_lines: Dict[Tuple[bytes, int, int], bytes] = {}
@@ -65,16 +71,21 @@ known_modules = 0
 
 
 class Call:
-    """One activation's log prefix and environment variables."""
+    """One activation. Most print nothing and read no variable, so nothing is computed ahead."""
 
-    def __init__(self, number: int, request: Request) -> None:
-        self.prefix = b"\x1e%d\x1f" % number
-        self.env = {"__OW_" + k.upper(): str(v) for k, v in request.items() if k != "value" and v is not None}
+    __slots__ = ("closed", "number", "request")
+
+    def __init__(self, message: Request) -> None:
+        self.number: int = message["id"]
+        self.request: Request = message["run"]
         self.closed = False
+
+    def prefix(self) -> bytes:
+        return b"\x1e%d\x1f" % self.number
 
     def close(self) -> None:
         """Flushes all buffered output."""
-        for name in ("stdout", "stderr"):
+        for name in () if type(sys.stdout) is type(sys.stderr) is Output else ("stdout", "stderr"):
             try:
                 # The action may have replaced the stream with a buffered one.
                 getattr(sys, name).flush()
@@ -85,8 +96,9 @@ class Call:
                 pass
         flush_native()
         with writing:
-            # Also end unattributed lines, so that they don't continue in the next call.
-            end_lines(self.prefix, b"")
+            if open_lines:
+                # Also end unattributed lines, so that they don't continue in the next call.
+                end_lines(self.prefix(), b"")
             self.closed = True
 
 
@@ -102,6 +114,7 @@ def flush_native() -> None:
             return
         try:
             import ctypes
+            import functools
 
             library = ctypes.CDLL(None)
             flush_c = functools.partial(library.fflush, ctypes.c_void_p.in_dll(library, "stdout"))
@@ -137,8 +150,8 @@ def put(fd: int, data: bytes) -> None:
     with writing:
         call = current.get()
         # Late output keeps its finished call's prefix, so the proxy never attributes it to another call.
-        prefix = b"" if call is None else call.prefix
-        key = (prefix, fd, threading.get_ident())
+        prefix = b"" if call is None else call.prefix()
+        key = (prefix, fd, _thread.get_ident())
         *lines, rest = (open_lines.pop(key, b"") + data).split(b"\n")
         for line in lines:
             emit(fd, prefix, emit_excess(fd, prefix, line))
@@ -220,26 +233,74 @@ class CallEnviron(type(os.environ)):  # type: ignore[misc]
 
     def __getitem__(self, key: str) -> str:
         call = current.get()
-        if call is not None and not call.closed and key in call.env:
-            return call.env[key]
+        if call is not None and not call.closed and str(key).startswith("__OW_") and key.isupper():
+            own = call.request.get(key[5:].lower())
+            if own is not None:
+                return str(own)
         value: str = super().__getitem__(key)
         return value
 
 
-def inherit_context() -> None:
+class Exporter:
+    """Puts the values of the only call into the process's environment, for its children and for native code."""
+
+    def __init__(self) -> None:
+        self.data: Dict[bytes, bytes] = vars(os.environ)["_data"]
+        self.names: Dict[str, bytes] = {}
+        self.calls = 0
+        self.was_traced = False
+        self.put: Callable[[bytes, bytes], None] = os.putenv
+
+    def export(self, request: Request) -> None:
+        self.calls += 1
+        if self.calls == FEW_CALLS:
+            self.stop_leaking()
+        for key, value in request.items():
+            name = self.names.get(key) or self.names.setdefault(key, b"__OW_" + key.upper().encode())
+            text = str(value).encode()
+            if value is not None and self.data.get(name) != text:
+                self.put(name, text)
+                self.data[name] = text
+        if self.was_traced and "traceparent" not in request:
+            os.environ.pop("__OW_TRACEPARENT", None)
+        self.was_traced = "traceparent" in request
+
+    def stop_leaking(self) -> None:
+        """os.putenv calls setenv, which keeps every value for ever. C's putenv uses the caller's memory."""
+        try:
+            import ctypes
+
+            putenv = ctypes.PyDLL(None).putenv
+        except Exception:
+            return
+        entries: Dict[bytes, bytes] = {}
+
+        def put(name: bytes, text: bytes) -> None:
+            entry = name + b"=" + text
+            putenv(entry)
+            entries[name] = entry
+
+        self.put = put
+
+
+def inherit_context(module: Any) -> None:
     """Makes threads part of the call that started them."""
-    start = threading.Thread.start
+    import functools
+
+    start = module.Thread.start
 
     @functools.wraps(start)
-    def start_in_context(self: threading.Thread) -> None:
+    def start_in_context(self: Any) -> None:
         if current.get() is not None:
-            self.run = functools.partial(contextvars.copy_context().run, self.run)  # type: ignore[method-assign]
-        return start(self)
+            self.run = functools.partial(contextvars.copy_context().run, self.run)
+        start(self)
 
-    threading.Thread.start = start_in_context  # type: ignore[method-assign]
+    module.Thread.start = start_in_context
 
 
 def inherit_context_in_executors(module: Any) -> None:
+    import functools
+
     submit = module.ThreadPoolExecutor.submit
 
     @functools.wraps(submit)
@@ -260,7 +321,11 @@ def start_children_here(module: Any) -> None:
     module.get_preparation_data = prepare_with_launcher
 
 
-PATCHES = {"concurrent.futures.thread": inherit_context_in_executors, "multiprocessing.spawn": start_children_here}
+PATCHES = {
+    "threading": inherit_context,
+    "concurrent.futures.thread": inherit_context_in_executors,
+    "multiprocessing.spawn": start_children_here,
+}
 
 
 class Patcher:
@@ -288,7 +353,7 @@ class Patcher:
 def after_fork_in_child() -> None:
     # A child must not use the channel, or repeat its parent's buffered output.
     global forked, writing
-    writing = threading.RLock()
+    writing = _thread.RLock()
     open_lines.clear()
     # In a grandchild the descriptor is some other file.
     if not forked:
@@ -297,6 +362,11 @@ def after_fork_in_child() -> None:
             os.close(CHANNEL_FD)
         except OSError:
             pass
+
+
+def import_common() -> None:
+    for name in COMMON_MODULES:
+        __import__(name)
 
 
 def import_standard(name: str, folder: str) -> None:
@@ -345,12 +415,7 @@ def is_coroutine_function(function: Any) -> bool:
 
 
 def is_awaitable(value: Any) -> bool:
-    return hasattr(type(value), "__await__")
-
-
-def params(request: Request) -> Any:
-    value = request.get("value")
-    return {} if value is None else value
+    return type(value) is not dict and hasattr(type(value), "__await__")
 
 
 def message_of(error: BaseException) -> str:
@@ -373,7 +438,7 @@ def shortened(text: str) -> str:
 
 def format_trace(error: BaseException) -> str:
     trace: Optional[TracebackType] = error.__traceback__
-    while trace is not None and trace.tb_frame.f_code.co_filename.startswith((LAUNCHER, "<frozen importlib")):
+    while trace is not None and trace.tb_frame.f_code.co_filename.startswith(("<launcher>", "<frozen importlib")):
         trace = trace.tb_next
     try:
         import traceback
@@ -434,6 +499,7 @@ def foreign_target(file: str) -> str:
 
 def enter_archive(folder: str) -> None:
     """Makes the modules of an unpacked archive importable."""
+    import_common()
     os.chdir(folder)
     if os.path.isfile("__main__.py"):
         # Other processes import the module by its name.
@@ -478,46 +544,215 @@ def activate(virtualenv: str) -> None:
     sys.path.sort(key=lambda path: path in hosts)
 
 
-def as_json(result: Any) -> Tuple[str, int]:
-    """Returns the JSON text and its size in bytes."""
-    text = json.dumps(result, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
-    if text.isascii():
-        return text, len(text)
+class Decoding:
+    """The defaults of json.JSONDecoder."""
+
+    strict, object_hook, object_pairs_hook, array_hook = True, None, None, None
+    parse_int, parse_float, parse_constant = int, float, float
+
+
+c_json: Any = _json
+try:
+    scan = c_json.make_scanner(Decoding)
+except AttributeError:
+    # A newer Python may ask for more.
+    scan = __import__("json").JSONDecoder().scan_once
+
+
+def as_json(result: Any) -> bytes:
     try:
-        return text, len(text.encode())
-    except UnicodeEncodeError:
-        # A lone surrogate can only be written as an escape.
-        text = json.dumps(result, allow_nan=False, separators=(",", ":"))
-        return text, len(text)
+        encode = c_json.make_encoder({}, None, c_json.encode_basestring, None, ":", ",", False, False, False)
+        return "".join(encode(result, 0)).encode()
+    except Exception as error:
+        # The module explains the error, or the action has taught it the type. A lone surrogate needs an escape.
+        import json
+
+        escapes = isinstance(error, UnicodeEncodeError)
+        return json.dumps(result, allow_nan=False, ensure_ascii=escapes, separators=(",", ":")).encode()
+
+
+def as_error(text: str) -> bytes:
+    return b'{"error":%b}' % c_json.encode_basestring_ascii(text).encode()
+
+
+class Channel:
+    """Lines of JSON from and to the proxy. The process ends with it."""
+
+    def __init__(self) -> None:
+        self.socket = _socket.socket(fileno=CHANNEL_FD)
+        os.set_inheritable(CHANNEL_FD, False)
+        self.poller = select.poll()
+        self.poller.register(CHANNEL_FD, select.POLLIN)
+        # The start of a message whose end has not arrived.
+        self.parts: List[bytes] = []
+        self.answers: List[bytes] = []
+
+    def messages(self) -> Iterator[Request]:
+        while True:
+            # A blocking read would also wake each time that the proxy reads.
+            self.poller.poll()
+            yield from self.receive()
+
+    def receive(self) -> List[Request]:
+        """The complete messages that have arrived."""
+        messages: List[Request] = []
+        while True:
+            try:
+                data = self.socket.recv(CHUNK_BYTES, _socket.MSG_DONTWAIT)
+            except BlockingIOError:
+                return messages
+            except ConnectionError:
+                os._exit(0)
+            if not data:
+                os._exit(0)
+            *lines, rest = data.split(b"\n")
+            if lines and self.parts:
+                lines[0], self.parts = b"".join([*self.parts, lines[0]]), []
+            if rest:
+                self.parts.append(rest)
+            for line in lines:
+                try:
+                    messages.append(scan(line.decode("utf-8", "surrogatepass"), 0)[0])
+                except (ValueError, RecursionError) as error:
+                    number = int(line[len(b'{"id":'):line.index(b",")])
+                    self.send(number, 400, as_error("the parameters cannot be read: " + describe(error)))
+            if len(data) < CHUNK_BYTES:
+                return messages
+
+    def queue(self, number: int, status: int, body: bytes) -> None:
+        self.answers.append(b'{"id":%d,"status":%d,"body":%b}\n' % (number, status, body))
+
+    def flush(self) -> None:
+        if self.answers:
+            with sending:
+                # Other threads may append meanwhile.
+                answers = self.answers[:]
+                del self.answers[:len(answers)]
+                try:
+                    self.socket.sendall(b"".join(answers))
+                except OSError:
+                    os._exit(0)
+
+    def send(self, number: int, status: int, body: bytes) -> None:
+        self.queue(number, status, body)
+        self.flush()
+
+
+class Pool:
+    """Threads for a plain function. The thread that reads calls runs them itself, and answers them together.
+
+    Before it begins a call while other calls or answers wait, it rings for an idle thread. That one gets the
+    interpreter as soon as the call blocks, or after the switch interval.
+    """
+
+    def __init__(self, channel: Channel, run: Callable[[Request], None], threads: int) -> None:
+        self.channel, self.run, self.threads_left = channel, run, threads
+        self.context = contextvars.copy_context()
+        self.calls: List[Request] = []
+        # One entry for each idle thread: a list needs no lock.
+        self.idle: List[None] = []
+        self.reading = _thread.allocate_lock()
+        self.bell, self.rope = os.pipe()
+        self.has_rung = False
+        self.quick_calls = 0
+        self.poller = select.epoll()
+        for fd in (CHANNEL_FD, self.bell):
+            # An edge wakes only one thread.
+            self.poller.register(fd, select.EPOLLIN | select.EPOLLET)
+        os.set_blocking(self.bell, False)
+
+    def serve(self) -> None:
+        with self.reading:
+            self.add_thread()
+            has_thread = bool(self.idle)
+        if not has_thread:
+            self.idle.append(None)
+            self.work()
+        # The main thread stays free for signal handlers.
+        self.channel.poller.modify(CHANNEL_FD, select.POLLHUP)
+        self.channel.poller.poll()
+        os._exit(0)
+
+    def add_thread(self) -> None:
+        import threading
+
+        # Only the pool's own threads get this stack.
+        before = threading.stack_size(STACK_BYTES)
+        self.idle.append(None)
+        try:
+            threading.Thread(target=self.work).start()
+            self.threads_left -= 1
+        except RuntimeError:
+            # Calls wait for the threads that exist.
+            self.idle.pop()
+        finally:
+            threading.stack_size(before)
+
+    def work(self) -> None:
+        try:
+            while not forked:
+                self.wait()
+                self.run_calls()
+                self.idle.append(None)
+        except BaseException as error:
+            put(2, format_trace(error).encode("utf-8", "backslashreplace"))
+        finally:
+            os._exit(0 if forked else 1)
+
+    def wait(self) -> None:
+        events = self.poller.poll(-1, 2)
+        with self.reading:
+            self.idle.pop()
+            for fd, _ in events:
+                if fd == CHANNEL_FD:
+                    self.calls += self.channel.receive()
+                    continue
+                try:
+                    os.read(self.bell, MAX_THREADS)
+                except BlockingIOError:
+                    pass
+                self.has_rung = False
+        self.channel.flush()
+
+    def run_calls(self) -> None:
+        while self.calls and not forked:
+            try:
+                message = self.calls.pop(0)
+            except IndexError:
+                break
+            if not self.idle:
+                self.channel.flush()
+                with self.reading:
+                    if self.threads_left and not self.idle:
+                        self.add_thread()
+            if not self.has_rung and (self.calls or self.channel.answers):
+                self.has_rung = True
+                os.write(self.rope, b"!")
+            began = time.perf_counter()
+            self.context.copy().run(self.run, message)
+            self.quick_calls = self.quick_calls + 1 if time.perf_counter() - began < QUICK_S else 0
+            if self.quick_calls < QUICK_CALLS:
+                self.channel.flush()
+        self.channel.flush()
 
 
 class Launcher:
     main: Callable[[Any], Any]
     folder: str
-    pool: ThreadPoolExecutor
 
-    def __init__(self, channel: _socket.socket) -> None:
+    def __init__(self, channel: Channel) -> None:
         self.channel = channel
         self.concurrency = 1
-        self.was_traced = False
+        self.exporter = Exporter()
         self.max_result_bytes = 0
-        # The start of a message whose end has not arrived.
-        self.parts: List[bytes] = []
         self.loop: Any = None
-        self.tasks: Set[Any] = set()
+        # The loop itself keeps tasks only weakly.
+        self.tasks: Dict[int, Any] = {}
         self.has_own_alarm = False
-        self.loop_thread: Optional[threading.Thread] = None
-        self.starting_loop = threading.Lock()
+        self.has_loop_thread = False
+        self.starting_loop = _thread.allocate_lock()
 
-    def send(self, number: int, status: int, body: str) -> None:
-        message = '{"id":%d,"status":%d,"body":%s}\n' % (number, status, body)
-        with sending:
-            try:
-                self.channel.sendall(message.encode())
-            except OSError:
-                os._exit(0)
-
-    def init(self, request: Request) -> bool:
+    def init(self, number: int, request: Request) -> bool:
         """Loads the code; returns whether that worked."""
         self.concurrency = request["concurrency"]
         self.max_result_bytes = request["max_result_bytes"]
@@ -526,7 +761,7 @@ class Launcher:
             # Defaults for code that outlives its call.
             os.environ.setdefault("__OW_" + name, "")
         os.environ.__class__ = CallEnviron
-        sys.dont_write_bytecode = True
+        sys.dont_write_bytecode = not request["compile_cache"]
         source, name = request["source"], request["main"]
         self.folder = source if os.path.isdir(source) else os.path.dirname(source)
         try:
@@ -537,21 +772,22 @@ class Launcher:
             why = format_trace(error).strip() + advice_for(error, self.folder)
             put(2, (why + "\n").encode("utf-8", "backslashreplace"))
             end_lines()
-            self.send(0, 502, json.dumps({"error": "the code cannot be loaded: " + shortened(why)}))
+            self.channel.send(number, 502, as_error("the code cannot be loaded: " + shortened(why)))
             return False
+        sys.dont_write_bytecode = True
         main: Any = module
         for part in name.split("."):
             main = getattr(main, part, None)
         if not callable(main):
             known = ", ".join(k for k, v in vars(module).items() if type(v) is type(describe)) or "none"
             why = "there is no function %s in the code: it defines %s" % (name, known)
-            self.send(0, 502, json.dumps({"error": why}))
+            self.channel.send(number, 502, as_error(why))
             return False
         self.main = main
         if "asyncio" in sys.modules:
             self.loop = loop_of_import(module)
         self.has_own_alarm = signals.getitimer(signals.ITIMER_REAL)[0] > 0
-        self.send(0, 200, '{"ok":true}')
+        self.channel.send(number, 200, b'{"ok":true}')
         return True
 
     def serve(self) -> None:
@@ -560,42 +796,14 @@ class Launcher:
             self.set_loop()
             self.loop.add_reader(CHANNEL_FD, self.on_readable)
             return self.run_loop()
-        start = self.run_alone
         if self.concurrency > 1:
-            import_standard("concurrent.futures.thread", self.folder)
-            from concurrent.futures import ThreadPoolExecutor
-
-            self.pool = ThreadPoolExecutor(min(self.concurrency, MAX_THREADS))
-            start = self.submit
-        while True:
-            for message in self.receive():
-                start(message["id"], message["run"])
-
-    def receive(self, flags: int = 0) -> List[Any]:
-        """Reads from the channel once, and returns the messages that are complete."""
-        try:
-            data = self.channel.recv(CHUNK_BYTES, flags)
-        except BlockingIOError:
-            return []
-        except ConnectionError:
-            os._exit(0)
-        if not data:
-            os._exit(0)
-        *lines, rest = data.split(b"\n")
-        if lines:
-            lines[0], self.parts = b"".join([*self.parts, lines[0]]), []
-        self.parts.append(rest)
-        return [message for message in map(self.read, lines) if message is not None]
-
-    def read(self, line: bytes) -> Any:
-        """Parses a message. On failure, such as too deep nesting, answers 400 and returns None."""
-        try:
-            return json.loads(line)
-        except (ValueError, RecursionError) as error:
-            number = int(line[len(b'{"id":'):line.index(b",")])
-            body = json.dumps({"error": "the parameters cannot be read: " + describe(error)})
-            self.send(number, 400, body)
-            return None
+            return Pool(self.channel, self.run, min(self.concurrency, MAX_THREADS)).serve()
+        for message in self.channel.messages():
+            # The last call may have closed or unset the loop, as asyncio.run does.
+            if "asyncio" in sys.modules and current_loop() is None:
+                self.set_loop()
+            contextvars.copy_context().run(self.run, message)
+            self.channel.flush()
 
     def set_loop(self) -> None:
         """Makes the loop of the import this thread's, or a new one if that is closed or another thread runs it."""
@@ -614,38 +822,21 @@ class Launcher:
                 pass
 
     def on_readable(self) -> None:
-        for message in self.receive(_socket.MSG_DONTWAIT):
-            task = self.loop.create_task(self.run_coroutine(message["id"], message["run"]))
-            # The loop itself keeps tasks only weakly.
-            self.tasks.add(task)
-            task.add_done_callback(self.tasks.discard)
+        for message in self.channel.receive():
+            task = self.loop.create_task(self.run_coroutine(message))
+            # The action's task factory may be eager.
+            if not task.done():
+                self.tasks[message["id"]] = task
 
-    def run_alone(self, number: int, request: Request) -> None:
-        # The last call may have closed or unset the loop, as asyncio.run does.
-        if "asyncio" in sys.modules and current_loop() is None:
-            self.set_loop()
-        contextvars.copy_context().run(self.run, number, request)
-
-    def submit(self, number: int, request: Request) -> None:
-        # Only the pool's own threads get this stack.
-        before = threading.stack_size(STACK_BYTES)
+    def run(self, message: Request) -> None:
+        call = Call(message)
         try:
-            self.pool.submit(self.run, number, request)
-        except RuntimeError:
-            # No thread could be started. The call stays queued for an existing thread, or one that a later call starts.
-            pass
-        finally:
-            threading.stack_size(before)
-
-    def run(self, number: int, request: Request) -> None:
-        call = self.enter(number, request)
-        try:
-            result = self.main(params(request))
+            result = self.main(self.enter(call))
             if is_awaitable(result):
                 result = self.wait_for(result)
         except BaseException as error:
-            return self.fail(number, call, error)
-        self.succeed(number, call, result)
+            return self.fail(call, error)
+        self.succeed(call, result)
 
     def wait_for(self, awaitable: Awaitable[Any]) -> Any:
         async def finish() -> Tuple[Any, Optional[BaseException]]:
@@ -656,88 +847,89 @@ class Launcher:
                 return None, error
 
         import asyncio
+        import threading
 
         if self.concurrency == 1:
             self.set_loop()
             result, error = self.loop.run_until_complete(finish())
         else:
             with self.starting_loop:
-                if self.loop_thread is None:
+                if not self.has_loop_thread:
                     self.set_loop()
-                    self.loop_thread = threading.Thread(target=self.run_loop, daemon=True)
-                    self.loop_thread.start()
+                    threading.Thread(target=self.run_loop, daemon=True).start()
+                    self.has_loop_thread = True
             result, error = asyncio.run_coroutine_threadsafe(finish(), self.loop).result()
         if error is not None:
             raise error
         return result
 
-    async def run_coroutine(self, number: int, request: Request) -> None:
-        call = self.enter(number, request)
+    async def run_coroutine(self, message: Request) -> None:
+        call = Call(message)
         try:
-            result = self.main(params(request))
-            if is_awaitable(result):
-                result = await result
+            result = await self.main(self.enter(call))
         except BaseException as error:
-            return self.fail(number, call, error)
-        self.succeed(number, call, result)
+            self.fail(call, error)
+        else:
+            self.succeed(call, result)
+        self.channel.flush()
+        self.tasks.pop(call.number, None)
 
-    def enter(self, number: int, request: Request) -> Call:
-        call = Call(number, request)
+    def enter(self, call: Call) -> Any:
+        """Returns the call's parameters."""
         current.set(call)
+        value = call.request.pop("value", None)
         if self.concurrency == 1:
-            os.environ.update(call.env)
-            if self.was_traced and "__OW_TRACEPARENT" not in call.env:
-                os.environ.pop("__OW_TRACEPARENT", None)
-            self.was_traced = "__OW_TRACEPARENT" in call.env
-        return call
+            self.exporter.export(call.request)
+        return {} if value is None else value
 
-    def succeed(self, number: int, call: Call, result: Any) -> None:
+    def succeed(self, call: Call, result: Any) -> None:
         if not isinstance(result, (dict, list, tuple)):
             kind = type(result).__name__
-            return self.refuse(number, call, "The action did not return a dictionary or array, but " + kind)
+            return self.refuse(call, "The action did not return a dictionary or array, but " + kind)
         try:
-            body, size = as_json(result)
+            body = as_json(result)
         except Exception as error:
-            return self.refuse(number, call, "the action's result cannot be written as JSON: " + describe(error))
-        if size > self.max_result_bytes:
+            return self.refuse(call, "the action's result cannot be written as JSON: " + describe(error))
+        if len(body) > self.max_result_bytes:
             why = "the action's result has %d bytes, more than the %d that are passed on: return less"
-            return self.refuse(number, call, why % (size, self.max_result_bytes), RESULT_TOO_LARGE)
-        self.answer(number, call, 200, body)
+            return self.refuse(call, why % (len(body), self.max_result_bytes), RESULT_TOO_LARGE)
+        self.answer(call, 200, body)
 
-    def fail(self, number: int, call: Call, error: BaseException) -> None:
+    def fail(self, call: Call, error: BaseException) -> None:
         put(2, format_trace(error).encode("utf-8", "backslashreplace"))
         # As in OpenWhisk, an exception is an application error, and an exit or want of memory a developer error.
         is_own = isinstance(error, Exception) and not isinstance(error, MemoryError)
         status, text = (200, message_of(error)) if is_own else (502, describe(error))
-        self.answer(number, call, status, json.dumps({"error": shortened(text) + advice_for(error, self.folder)}))
+        self.answer(call, status, as_error(shortened(text) + advice_for(error, self.folder)))
 
-    def refuse(self, number: int, call: Call, error: str, status: int = 502) -> None:
+    def refuse(self, call: Call, error: str, status: int = 502) -> None:
         put(2, (error + "\n").encode("utf-8", "backslashreplace"))
-        self.answer(number, call, status, json.dumps({"error": error}))
+        self.answer(call, status, as_error(error))
 
-    def answer(self, number: int, call: Call, status: int, body: str) -> None:
+    def answer(self, call: Call, status: int, body: bytes) -> None:
         if self.concurrency == 1 and not self.has_own_alarm:
             # An alarm that the call left set would interrupt the next. A periodic timer is meant to stay.
             delay, interval = signals.getitimer(signals.ITIMER_REAL)
             if delay and not interval:
                 signals.alarm(0)
         call.close()
-        self.send(number, status, body)
+        self.channel.queue(call.number, status, body)
 
 
 def main() -> None:
-    channel = _socket.socket(fileno=CHANNEL_FD)
-    os.set_inheritable(CHANNEL_FD, False)
     sys.stdout = sys.__stdout__ = Output(1, "<stdout>")  # type: ignore[assignment,misc]
     sys.stderr = sys.__stderr__ = Output(2, "<stderr>")  # type: ignore[assignment,misc]
-    inherit_context()
     Patcher().install()
     os.register_at_fork(after_in_child=after_fork_in_child)
+    channel = Channel()
     launcher = Launcher(channel)
+    for message in channel.messages():
+        if "init" in message:
+            break
+        import_common()
+        channel.send(message["id"], 200, b"{}")
     # No call is sent before the answer to this message.
-    while not (messages := launcher.receive()):
-        pass
-    if launcher.init(messages[0]["init"]):
+    if launcher.init(message["id"], message["init"]):
         launcher.serve()
 
 

@@ -1,10 +1,10 @@
 //! Makes `__OW_API_HOST` work in a container that has no network: listens at that address, on the container's own
 //! loopback, and relays each connection to the agent's Unix socket.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, io};
 
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UnixStream};
@@ -17,9 +17,9 @@ const MAX_CONNECTIONS: usize = 128;
 /// The pause after a failed accept, which is most likely for want of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Starts the relay, if the agent asks for one.
-pub(super) async fn start() -> io::Result<()> {
-    if let (Some(socket), Ok(url)) = (env::var_os(API_SOCKET_VARIABLE), env::var("__OW_API_HOST")) {
+/// Starts the relay, if these variables ask for one.
+pub(super) async fn start(variable: impl Fn(&str) -> Option<String>) -> io::Result<()> {
+    if let (Some(socket), Some(url)) = (variable(API_SOCKET_VARIABLE), variable("__OW_API_HOST")) {
         let listener = TcpListener::bind(url.trim_start_matches("http://")).await?;
         tokio::spawn(accept(listener, Path::new(&socket).into()));
     }

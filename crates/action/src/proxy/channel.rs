@@ -1,8 +1,10 @@
 //! The protocol between proxy and launcher: JSON lines over one socket. Concurrent calls are matched by id.
 //!
 //! ```text
-//! -> {"id":0,"init":{"file","main","env","concurrency","max_result_bytes"}}
-//! <- {"id":0,"status":200|502,"body":{…}}
+//! -> {"id":0,"prepare":{}}
+//! <- {"id":0,"status":200,"body":{}}             the launcher waits for its code
+//! -> {"id":1,"init":{"home","source","compile_cache","main","env","concurrency","max_result_bytes"}}
+//! <- {"id":1,"status":200|502,"body":{…}}
 //! -> {"id":7,"run":{the /run request}}
 //! <- {"id":7,"status":200|502|507,"body":{…}}    all that the run printed is written
 //! <- {"id":7,"status":400,"body":{…}}            the request can't be read
@@ -17,12 +19,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
 use bytes::Bytes;
+use embermesh_http::UnixSocket;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::sync::{Mutex as AsyncMutex, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 
 use super::actionloop::one_line;
@@ -33,8 +35,13 @@ use crate::contract::max_result_bytes;
 const SPARE_BYTES: usize = 1 << 20;
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Pending calls by id.
-type Waiting = HashMap<u64, oneshot::Sender<Reply>>;
+/// The calls in progress, whose number the gate bounds.
+#[derive(Debug, Default)]
+struct Waiting {
+    by_id: HashMap<u64, oneshot::Sender<Reply>>,
+    /// Their messages that have not been written. Those that arrive together share a write.
+    unsent: Vec<u8>,
+}
 
 /// A launcher's answer.
 #[derive(Debug)]
@@ -45,23 +52,27 @@ pub(super) struct Reply {
 
 #[derive(Debug, Clone)]
 pub(super) struct Channel {
-    writer: Arc<AsyncMutex<OwnedWriteHalf>>,
-    /// One entry per call in progress, so the gate bounds the size. `None` once the channel is closed.
+    has_unsent: Arc<Notify>,
+    /// `None` once the channel is closed.
     waiting: Arc<Mutex<Option<Waiting>>>,
     next: Arc<AtomicU64>,
 }
 
 impl Channel {
-    /// Spawns the reader task. The task returns the reason when the socket closes or fails.
-    pub(super) fn open(socket: StdUnixStream) -> io::Result<(Self, JoinHandle<String>)> {
+    /// Spawns the task that writes and reads. It calls `before_replies` after each read, and returns the reason when the
+    /// socket closes or fails.
+    pub(super) fn open(
+        socket: StdUnixStream,
+        before_replies: impl Fn() + Send + 'static,
+    ) -> io::Result<(Self, JoinHandle<String>)> {
         socket.set_nonblocking(true)?;
-        let (reader, writer) = UnixStream::from_std(socket)?.into_split();
+        let socket = UnixSocket::new(UnixStream::from_std(socket)?)?;
         let channel = Self {
-            writer: Arc::new(AsyncMutex::new(writer)),
-            waiting: Arc::new(Mutex::new(Some(HashMap::new()))),
-            next: Arc::new(AtomicU64::new(0)),
+            has_unsent: Arc::default(),
+            waiting: Arc::new(Mutex::new(Some(Waiting::default()))),
+            next: Arc::default(),
         };
-        let listening = tokio::spawn(channel.clone().listen(reader));
+        let listening = tokio::spawn(channel.clone().drive(socket, before_replies));
         Ok((channel, listening))
     }
 
@@ -73,14 +84,16 @@ impl Channel {
     /// Sends `body` under `name` and waits for the reply. Returns `None` if the launcher exits first.
     pub(super) async fn call(&self, id: u64, name: &str, body: &[u8]) -> Option<Reply> {
         let (sender, reply) = oneshot::channel();
-        self.with_waiting(|waiting| waiting.insert(id, sender))?;
-        let mut message = Vec::with_capacity(body.len() + 48);
-        message.extend_from_slice(format!("{{\"id\":{id},\"{name}\":").as_bytes());
-        message.extend(body.iter().map(one_line));
-        message.extend_from_slice(b"}\n");
-        // A failed write is detected as the launcher's exit, which drops the sender.
-        let _ = self.writer.lock().await.write_all(&message).await;
-        drop(message);
+        self.with_waiting(|Waiting { by_id, unsent }| {
+            by_id.insert(id, sender);
+            unsent.reserve(body.len() + 48);
+            for part in [r#"{"id":"#, itoa::Buffer::new().format(id), ",\"", name, "\":"] {
+                unsent.extend_from_slice(part.as_bytes());
+            }
+            unsent.extend(body.iter().map(one_line));
+            unsent.extend_from_slice(b"}\n");
+        })?;
+        self.has_unsent.notify_one();
         reply.await.ok()
     }
 
@@ -89,7 +102,24 @@ impl Channel {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 
-    async fn listen(self, mut reader: OwnedReadHalf) -> String {
+    async fn drive(self, socket: UnixSocket, before_replies: impl Fn()) -> String {
+        let (reader, mut writer) = tokio::io::split(socket);
+        let writing = async {
+            loop {
+                self.has_unsent.notified().await;
+                let unsent = self.with_waiting(|waiting| std::mem::take(&mut waiting.unsent));
+                // A failed write is detected as the launcher's exit.
+                writer.write_all(&unsent.unwrap_or_default()).await.ok();
+            }
+        };
+        tokio::select! {
+            biased;
+            never = writing => never,
+            reason = self.listen(reader, before_replies) => reason,
+        }
+    }
+
+    async fn listen(&self, mut reader: impl AsyncReadExt + Unpin, before_replies: impl Fn()) -> String {
         let mut buffer = LineBuffer::new(max_result_bytes() + SPARE_BYTES);
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
@@ -98,6 +128,7 @@ impl Channel {
                 Ok(bytes) => buffer.push(&chunk[..bytes]),
                 Err(e) => return format!("its channel broke: {e}"),
             }
+            before_replies();
             while let Some(line) = buffer.next() {
                 if let Err(reason) = self.deliver(line) {
                     return reason;
@@ -114,7 +145,7 @@ impl Channel {
         let message: Message<'_> =
             serde_json::from_slice(&line).map_err(|e| format!("it wrote rubbish on its channel: {e}"))?;
         let reply = Reply { status: message.status, body: line.slice_ref(message.body.get().as_bytes()) };
-        if let Some(Some(sender)) = self.with_waiting(|waiting| waiting.remove(&message.id)) {
+        if let Some(Some(sender)) = self.with_waiting(|waiting| waiting.by_id.remove(&message.id)) {
             let _ = sender.send(reply);
         }
         Ok(())
@@ -149,7 +180,7 @@ mod tests {
     #[tokio::test]
     async fn answers_find_their_callers_in_whatever_order_they_come() {
         let (ours, theirs) = StdUnixStream::pair().unwrap();
-        let (channel, _listening) = Channel::open(ours).unwrap();
+        let (channel, _listening) = Channel::open(ours, || ()).unwrap();
         let launcher = std::thread::spawn(move || {
             let mut lines = BufReader::new(theirs.try_clone().unwrap()).lines();
             let first = lines.next().unwrap().unwrap();
@@ -169,7 +200,7 @@ mod tests {
     #[tokio::test]
     async fn the_end_of_the_channel_is_told_to_those_who_wait_and_those_who_come_later() {
         let (ours, theirs) = StdUnixStream::pair().unwrap();
-        let (channel, listening) = Channel::open(ours).unwrap();
+        let (channel, listening) = Channel::open(ours, || ()).unwrap();
         drop(theirs);
         assert_eq!(listening.await.unwrap(), "it closed its channel");
         let waiting = channel.clone();

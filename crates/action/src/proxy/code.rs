@@ -15,6 +15,8 @@ use crate::contract::InitRequest;
 
 const EXECUTABLE: u32 = 0o755;
 const READABLE: u32 = 0o644;
+/// Each decomposed name is searched for in all texts. Only a container, which can be killed, does so for more.
+const FEW_SPELLINGS: usize = 32;
 const HEAD_BYTES: usize = 512;
 
 /// Refuses code that no container of that runtime could start. Reads a whole archive, which blocks the thread.
@@ -56,14 +58,33 @@ pub(super) fn unpack(
     runtime: Runtime,
     folder: &Path,
 ) -> Result<PathBuf, String> {
+    // The agent may have begun to fill the folder.
+    fs::remove_dir_all(folder).ok();
     let path = folder.with_extension("archive");
     let mut file = create(&path, READABLE)?;
     let written = fs::remove_file(&path).and_then(|()| copy(init, &mut file)).and_then(|()| file.rewind());
     written.map_err(|e| write_error(&path, &e))?;
-    let contents = archive::unpack(format, BufReader::new(file), folder)
+    unpack_from(BufReader::new(file), format, runtime, init.main.as_str(), folder, usize::MAX)
+}
+
+/// Unpacks an archive as a container would. Returns the folder of the action.
+pub fn unpack_code(runtime: Runtime, main: &str, code: &[u8], folder: &Path) -> Result<PathBuf, String> {
+    let format = ArchiveFormat::of(code).ok_or("the code is no archive")?;
+    unpack_from(io::Cursor::new(code), format, runtime, main, folder, FEW_SPELLINGS)
+}
+
+fn unpack_from(
+    archive: impl Read + Seek,
+    format: ArchiveFormat,
+    runtime: Runtime,
+    main: &str,
+    folder: &Path,
+    most_spellings: usize,
+) -> Result<PathBuf, String> {
+    let contents = archive::unpack(format, archive, folder)
         .map_err(|e| format!("There was an error uncompressing the action archive: {e}"))?;
-    let top = contents.top(runtime, init.main.as_str()).map_err(|found| contents::lacks_entry(runtime, &found))?;
-    names::compose(&contents, folder, top).map_err(|e| write_error(folder, &e))?;
+    let top = contents.top(runtime, main).map_err(|found| contents::lacks_entry(runtime, &found))?;
+    names::compose(&contents, folder, top, most_spellings).map_err(|e| write_error(folder, &e))?;
     Ok(folder.iter().chain(top).collect())
 }
 

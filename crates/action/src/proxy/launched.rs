@@ -2,10 +2,11 @@
 //!
 //! The launcher prefixes each line of output with the number of its call.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,13 +14,14 @@ use std::time::Duration;
 
 use command_fds::{CommandFdExt, FdMapping};
 use serde_json::{Value, json};
+use tokio::sync::{Mutex, OnceCell};
 use tokio::task::JoinHandle;
 
 use super::channel::{Channel, Reply};
 use super::child::Child;
 use super::output::Output;
-use super::{Host, code, init_patience};
-use crate::contract::{InitRequest, MEMORY_VARIABLE, max_result_bytes};
+use super::{Host, api_relay, code, init_patience};
+use crate::contract::{API_SOCKET_VARIABLE, InitRequest, MEMORY_VARIABLE, Places, Preparation, max_result_bytes};
 use crate::gate;
 use crate::server::{Answer, Call, Initialised, Target, Task};
 
@@ -27,9 +29,7 @@ const CHANNEL_FD: i32 = 3;
 const DEFAULT_MAIN: &str = "main";
 /// Where an archive is unpacked, in the container's folder.
 const ARCHIVE_FOLDER: &str = "action";
-/// Runs the launcher. Given the file itself, Python would keep its syntax tree, which takes up to 700 KB.
-const RUN_PYTHON_FILE: &str = "import sys; __file__ = sys.argv.pop(); sys.path[0] = __file__.rpartition('/')[0]; \
-                               exec(compile(open(__file__, 'rb').read(), __file__, 'exec'))";
+
 /// How long an interpreter that closed its channel may take to end by itself.
 const END_PATIENCE: Duration = Duration::from_millis(500);
 /// How long answers of an interpreter that ended are still read.
@@ -57,7 +57,7 @@ impl Language {
                 format!("--max-semi-space-size={}", (mb / 64).clamp(1, 16)),
             ],
             (Self::NodeJs, None) => Vec::new(),
-            (Self::Python, _) => vec!["-c".to_owned(), RUN_PYTHON_FILE.to_owned()],
+            (Self::Python, _) => vec!["-c".to_owned(), include_str!("../launchers/boot.py").to_owned()],
         }
     }
 
@@ -74,7 +74,9 @@ impl Language {
 pub(super) struct Launched {
     host: Host,
     language: Language,
-    process: OnceLock<Process>,
+    process: OnceCell<Process>,
+    /// What `/prepare` has added to the environment of the container's start.
+    env: Mutex<BTreeMap<String, String>>,
 }
 
 #[derive(Debug, Clone)]
@@ -82,37 +84,60 @@ struct Process {
     child: Child,
     channel: Channel,
     output: Output,
-    /// Whether `/init` succeeded. From then on, the interpreter's exit shuts the container down.
+    /// Whether the interpreter's exit shuts the container down. During `/init` it fails that request instead.
     serving: Arc<AtomicBool>,
     ended: Arc<OnceLock<String>>,
 }
 
 impl Launched {
     pub(super) fn new(host: Host, language: Language) -> Self {
-        Self { host, language, process: OnceLock::new() }
+        Self { host, language, process: OnceCell::new(), env: Mutex::default() }
     }
 
-    async fn start(&self, init: &InitRequest<'_>) -> Result<Initialised, String> {
-        let workdir = &self.host.options.workdir;
-        let (launcher_name, launcher) = self.language.launcher();
-        let launcher_path = workdir.join(launcher_name);
-        code::write_file(&launcher_path, launcher)?;
+    async fn get_ready(&self, Preparation { concurrency, mut env }: Preparation) -> Result<(), Answer> {
+        self.host.gate.set_limit(concurrency)?;
+        let mut known = self.env.lock().await;
+        env.retain(|name, value| known.get(name).cloned().or_else(|| std::env::var(name).ok()).as_ref() != Some(value));
+        known.extend(env.clone());
+        let relay = api_relay::start(|name| known.get(name).filter(|_| env.contains_key(API_SOCKET_VARIABLE)).cloned());
+        relay.await.map_err(|e| Answer::error(502, format!("cannot relay the API: {e}")))?;
+        let process = self.process().await.map_err(|why| Answer::error(502, why))?;
+        process.serving.store(true, Ordering::Release);
+        let reply = process.channel.call(process.channel.number(), "prepare", b"{}").await;
+        reply.map(drop).ok_or_else(|| Answer::error(502, gate::ended(&process.ended(None))))
+    }
+
+    async fn process(&self) -> Result<&Process, String> {
+        self.process.get_or_try_init(|| self.spawn()).await
+    }
+
+    fn write_code(&self, init: &InitRequest<'_>) -> Result<Places, String> {
+        let home = self.host.options.workdir.clone();
         let source = match code::archive_format(init) {
-            Some(format) => code::unpack(init, format, self.host.options.runtime, &workdir.join(ARCHIVE_FOLDER))?,
+            Some(format) => code::unpack(init, format, self.host.options.runtime, &home.join(ARCHIVE_FOLDER))?,
             None => {
-                let file = workdir.join(self.language.source());
+                let file = home.join(self.language.source());
                 code::write_source(init, &file)?;
                 file
             }
         };
-        let process = self.spawn(&launcher_path).await?;
-        let env = init.env();
+        Ok(Places { home, source, compile_cache: None })
+    }
+
+    async fn start(&self, init: &InitRequest<'_>) -> Result<Initialised, String> {
+        let Places { home, source, compile_cache } = init.unpacked.clone().map_or_else(|| self.write_code(init), Ok)?;
+        let process = self.process().await?;
+        process.serving.store(false, Ordering::Release);
+        let mut env = self.env.lock().await.clone();
+        env.extend(init.env());
         let patience = init_patience(&env);
         let message = json!({
+            "home": home,
             "source": source,
+            "compile_cache": compile_cache,
             "main": init.main.or(DEFAULT_MAIN),
             "env": env,
-            "concurrency": self.host.options.concurrency,
+            "concurrency": self.host.gate.limit(),
             "max_result_bytes": max_result_bytes(),
         });
         let message = message.to_string();
@@ -121,7 +146,7 @@ impl Launched {
             Ok(Some(reply)) if reply.status == 200 => {
                 process.output.ready();
                 process.serving.store(true, Ordering::Release);
-                self.process.get_or_init(|| process.clone());
+
                 return Ok(Initialised::default());
             }
             Ok(Some(reply)) => reason(&reply),
@@ -136,7 +161,10 @@ impl Launched {
         Err(outcome)
     }
 
-    async fn spawn(&self, launcher: &Path) -> Result<Process, String> {
+    async fn spawn(&self) -> Result<Process, String> {
+        let (name, text) = self.language.launcher();
+        let launcher = self.host.options.workdir.join(name);
+        code::write_file(&launcher, text)?;
         let setup =
             |e: io::Error| format!("cannot connect to the interpreter: {e}; check the container's limit on files");
         let interpreter = self.host.options.interpreter.clone().unwrap_or_else(|| PathBuf::from("no interpreter"));
@@ -151,14 +179,10 @@ impl Launched {
         let mapping = FdMapping { parent_fd: OwnedFd::from(theirs), child_fd: CHANNEL_FD };
         command.fd_mappings(vec![mapping]).map_err(|e| format!("cannot give the interpreter fd {CHANNEL_FD}: {e}"))?;
         let child = self.host.children.spawn(command).await?;
-        let (channel, listening) = Channel::open(ours).map_err(setup)?;
-        let process = Process {
-            child,
-            channel,
-            output: Output::of(stdout, stderr, self.host.lines.clone()).map_err(setup)?,
-            serving: Arc::default(),
-            ended: Arc::default(),
-        };
+        let output = Output::of(stdout, stderr, self.host.lines.clone()).map_err(setup)?;
+        let printed = output.clone();
+        let (channel, listening) = Channel::open(ours, move || printed.drain()).map_err(setup)?;
+        let process = Process { child, channel, output, serving: Arc::default(), ended: Arc::default() };
         tokio::spawn(process.clone().follow(self.host.clone(), listening));
         Ok(process)
     }
@@ -173,11 +197,15 @@ impl Launched {
             Some(reply) => Answer::new(reply.status, reply.body),
             None => Answer::error(502, gate::ended(&process.ended(Some(number)))),
         };
-        answer.with_lines(process.output.end(number))
+        answer.with_lines(process.output.end_drained(number))
     }
 }
 
 impl Target for Launched {
+    fn prepare(&self, preparation: Preparation) -> Task<'_, Answer> {
+        Box::pin(async { self.get_ready(preparation).await.err().unwrap_or(Answer::new(200, "{}")) })
+    }
+
     fn init<'a>(&'a self, init: &'a InitRequest<'a>) -> Task<'a, Result<Initialised, String>> {
         Box::pin(self.start(init))
     }

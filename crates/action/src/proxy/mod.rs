@@ -68,6 +68,8 @@ pub use archive::ArchiveFormat;
 pub use archive::{UnpackError, list, unpack};
 pub use code::check_code;
 #[doc(hidden)]
+pub use code::unpack_code;
+#[doc(hidden)]
 pub use contents::Contents;
 pub use diagnose::other_file;
 pub use options::{ContainerOptions, Runtime};
@@ -137,7 +139,7 @@ fn start(mut options: ContainerOptions, examples: Examples) -> Result<(), ProxyE
 
 /// Returns when the process behind the proxy is gone and its runs are answered.
 async fn serve(options: ContainerOptions, examples: Examples, child: ChildPid) -> Result<(), ProxyError> {
-    api_relay::start().await?;
+    api_relay::start(|name| env::var(name).ok()).await?;
     let socket = options.socket.clone();
     let runtime = options.runtime;
     let (deaths, mut died) = mpsc::channel(1);

@@ -36,7 +36,7 @@ pub(super) fn is_western(name: &str) -> bool {
 
 /// Renames the unpacked files below `top` whose letters are decomposed. macOS packs `ü` as `u` and an accent, and finds
 /// the file by both spellings. Code has the composed one; if it has the other, no name changes.
-pub(super) fn compose(contents: &Contents, root: &Path, top: &Path) -> io::Result<()> {
+pub(super) fn compose(contents: &Contents, root: &Path, top: &Path, most_spellings: usize) -> io::Result<()> {
     let below = || contents.entries.iter().filter(|(name, _)| name.starts_with(top) && *name != top);
     let names = below().filter_map(|(path, _)| Some((path, path.file_name()?.to_str().filter(|name| !is_nfc(name))?)));
     let names: Vec<_> = names.collect();
@@ -45,6 +45,9 @@ pub(super) fn compose(contents: &Contents, root: &Path, top: &Path) -> io::Resul
     }
     let words = names.iter().flat_map(|(_, name)| name.split('.')).filter(|word| !is_nfc(word));
     let spellings: BTreeSet<_> = words.flat_map(|word| [word.to_owned(), escaped(word)]).collect();
+    if spellings.len() > most_spellings {
+        return Err(io::Error::other("too many names are decomposed"));
+    }
     let texts = below().filter(|(name, _)| !name.starts_with(top.join("node_modules")));
     let texts = texts.filter_map(|(name, entry)| match entry.target() {
         Some(target) => target.to_str().map(str::to_owned),

@@ -8,6 +8,8 @@ use std::collections::{HashMap, VecDeque};
 use std::io::{self, PipeReader};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
 use super::left_behind::LeftBehind;
 use super::pump::Pump;
 use crate::lines::{ActivationLog, Lines, Stream, fitting};
@@ -61,11 +63,14 @@ impl Output {
 
     /// Flushes the run's output, closes its log and returns its line count.
     pub(super) fn end(&self, number: u64) -> u32 {
-        let alone = self.runs.state().alone == Some(number);
-        if alone {
-            self.finish()
-        } else {
-            self.drain()
+        self.drain();
+        self.end_drained(number)
+    }
+
+    /// Like `end`, if the pipes have been drained since the run's answer.
+    pub(super) fn end_drained(&self, number: u64) -> u32 {
+        if self.runs.state().alone == Some(number) {
+            self.end_lines();
         }
         let mut state = self.runs.state();
         state.alone.take_if(|alone| *alone == number);
@@ -87,15 +92,24 @@ impl Output {
         own.map(|(_, text)| text.as_str()).collect::<Vec<_>>().join("\n")
     }
 
-    fn drain(&self) {
-        self.stdout.drain();
-        self.stderr.drain();
+    /// Forwards the complete lines so far. Mostly there are none, which one system call tells.
+    pub(super) fn drain(&self) {
+        let mut pipes = [&self.stdout, &self.stderr].map(|pump| PollFd::new(pump.fd(), PollFlags::POLLIN));
+        if poll(&mut pipes, PollTimeout::ZERO) != Ok(0) {
+            self.stdout.drain();
+            self.stderr.drain();
+        }
     }
 
     /// Forwards all output so far, including unterminated lines.
     pub(super) fn finish(&self) {
-        self.stdout.finish();
-        self.stderr.finish();
+        self.drain();
+        self.end_lines();
+    }
+
+    fn end_lines(&self) {
+        self.stdout.finish_line();
+        self.stderr.finish_line();
     }
 }
 

@@ -5,7 +5,7 @@
 //! run is completed.
 
 use std::io::{self, ErrorKind, PipeReader};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::net::unix::pipe;
@@ -67,11 +67,13 @@ impl Pump {
         self.read_all(&mut self.state());
     }
 
-    /// Like `drain`, and also forwards an unterminated line.
-    pub(super) fn finish(&self) {
-        let mut state = self.state();
-        self.read_all(&mut state);
-        self.end_line(&mut state);
+    /// Forwards an unterminated line.
+    pub(super) fn finish_line(&self) {
+        self.end_line(&mut self.state());
+    }
+
+    pub(super) fn fd(&self) -> BorrowedFd<'_> {
+        self.pipe.as_fd()
     }
 
     fn read_all(&self, state: &mut State) {

@@ -373,3 +373,18 @@ fn stdin_eof_ends_the_interpreter_too() {
     assert!(container.await_exit().success());
     eventually("the interpreter's end", || !is_alive(pid));
 }
+
+#[test]
+#[ignore = "needs Node.js"]
+fn a_worker_and_a_child_have_the_variables_of_the_only_call() {
+    let code = r#"
+import { execSync } from 'node:child_process';
+import { once } from 'node:events';
+import { Worker } from 'node:worker_threads';
+const tell = "require('worker_threads').parentPort.postMessage(process.env.__OW_ACTIVATION_ID)";
+export const main = async () =>
+  [`${execSync('echo $__OW_ACTIVATION_ID')}`.trim(), ...await once(new Worker(tell, { eval: true, execArgv: [] }), 'message')];
+"#;
+    let container = ready(1, code);
+    (1..=2).for_each(|n| assert_eq!(container.run(&id(n), json!({})).json(), json!([id(n), id(n)])));
+}

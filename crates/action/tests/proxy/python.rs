@@ -423,3 +423,31 @@ fn parameters_that_python_cannot_read_are_refused_and_the_interpreter_goes_on() 
         assert!(container.stdout.has_none_of(&id(1)) && container.stderr.has_none_of(&id(1)));
     }
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_child_has_the_calls_variables_after_many_calls_too() {
+    let container =
+        ready(1, "import os\ndef main(a): return [a and os.popen('echo $__OW_ACTIVATION_ID').read().strip()]");
+    (0..1010).for_each(|n| assert_eq!(container.run(&id(n), json!({})).status, 200));
+    assert_eq!(container.run(&id(7), json!({"ask": 1})).json(), json!([id(7)]));
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn quick_calls_are_answered_while_those_that_came_with_them_block() {
+    let code = "
+import threading
+go = threading.Semaphore(0)
+def main(args):
+    if args['how'] == 'frees': go.release()
+    return [args['how'] != 'blocks' or go.acquire(timeout=20)]
+";
+    let container = &ready(32, code);
+    std::thread::scope(|scope| {
+        for hows in [&["quick", "frees"][..], &["blocks"]].repeat(16) {
+            let run = |how| assert_eq!(container.run(&id(1), json!({ "how": how })).json(), json!([true]));
+            scope.spawn(move || hows.repeat(10).into_iter().for_each(run));
+        }
+    });
+}

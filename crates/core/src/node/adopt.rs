@@ -12,7 +12,7 @@ use crate::output::{Event, Output};
 impl Node {
     pub(super) fn handle_found(&mut self, found: u64, spec: Arc<ActionSpec>, paused_mb: Option<u64>) {
         let charge_mb = paused_mb.map_or(spec.memory_mb, |paused_mb| paused_mb.min(spec.memory_mb));
-        let fits = charge_mb <= self.free_mb() && spec.memory_mb <= self.cfg().memory_mb;
+        let fits = charge_mb <= self.vacant_mb(None) && spec.memory_mb <= self.cfg().memory_mb;
         let newest = self.actions.get(&spec.action).is_none_or(|a| !a.deleted && a.spec.revision <= spec.revision);
         // The permits of an earlier epoch may have gone to another node.
         let belongs = self.belongs_here(&spec) && !self.is_limited(&spec);

@@ -135,7 +135,8 @@ impl Node {
             let total_mb = plan.pause_for_mb + claim.memory_mb - held_mb;
             let has_permit = paused.is_some() || (permits > 0 && self.may_start(&claim.action));
             let now_mb = total_mb - from_runs_mb;
-            if has_permit && now_mb <= survey.free_mb {
+            let kind = self.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()).filter(|_| paused.is_none());
+            if has_permit && now_mb <= self.vacant_mb(kind) {
                 return Next::Meet { at, paused };
             }
             let outlook_of = |needed_mb| self.outlook(claim, needed_mb, pinned_mb + held_mb, &survey, &holdings);
@@ -150,7 +151,7 @@ impl Node {
                 plan.first.get_or_insert(at);
                 if outlook.is_coming() {
                     plan.remove_for_mb = now_mb;
-                    plan.pinned.extend(paused);
+                    plan.pinned.extend(paused.or(self.cells.of(kind).find(|cell| !plan.pinned.contains(cell))));
                 } else if let Some(short_mb @ 1..) = (total_mb + pinned_mb).checked_sub(survey.unused_mb)
                     && let Some((_, freed_mb)) = self.runs_free(claim, short_mb, &holdings)
                 {

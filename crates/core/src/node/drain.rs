@@ -87,6 +87,7 @@ impl Node {
             self.record(|_| Fact::HandsOver);
         }
         self.drain = Some(Drain { deadline, way, forced: None, ended: false });
+        self.shrink_cells(0, &[]);
         self.arm(deadline, Timer::Drain);
         for name in self.actions.keys().cloned().collect::<Vec<_>>() {
             self.refuse_unpromised(&name);
@@ -246,7 +247,7 @@ impl Node {
     /// Containers that the drain waits for.
     fn not_done(&self) -> Vec<u64> {
         let stay = self.handed_over();
-        self.containers.keys().copied().filter(|n| !stay.contains(n)).collect()
+        self.containers.keys().copied().filter(|n| !stay.contains(n)).chain(self.cells.numbers()).collect()
     }
 
     fn end_drain(&mut self, mut end: DrainEnd) {

@@ -30,12 +30,14 @@ impl Node {
         let Some(container) = self.containers.get_mut(&number) else { return };
         container.fresh = Some(Served::Cold);
         let name = container.action.clone();
-        let cold_us = now.since(container.created_at);
+        // A cell has to be replaced, so the ladder keeps the price of a whole start.
+        let price_us = now.since(container.created_at);
+        let cold_us = price_us.saturating_sub(container.head_start_us.0);
         let Some(action) = self.actions.get_mut(&name) else { return };
         (action.starts_failed, action.starts_away) = (0, 0);
 
         let image = action.spec.image.clone();
-        self.env.estimates.started(&image, cold_us);
+        self.env.estimates.started(&image, price_us);
         self.note(Event::ContainerWarm { container: number, action: name.clone(), cold_us });
         if self.is_outdated(number) || self.drains(&name) {
             return self.retire_or_keep(number);
@@ -154,7 +156,7 @@ impl Node {
     }
 
     pub(super) fn handle_died(&mut self, number: u64) {
-        let Some(container) = self.containers.get(&number) else { return };
+        let Some(container) = self.containers.get(&number) else { return self.cell_died(number) };
         if matches!(container.state(), Lifecycle::Removing | Lifecycle::Failed) {
             return;
         }

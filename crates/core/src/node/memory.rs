@@ -50,12 +50,13 @@ impl Node {
         }
     }
 
+    /// Includes what stem cells hold.
     pub(super) fn free_mb(&self) -> u64 {
-        self.cfg().memory_mb.saturating_sub(self.memory_used_mb)
+        self.cfg().memory_mb.saturating_sub(self.memory_used_mb + self.cells.stuck_mb(self.now))
     }
 
     pub(super) fn survey(&self) -> Survey {
-        let (mut busy_mb, mut idle_mb, mut leaving_mb) = (0, 0, 0);
+        let (mut busy_mb, mut idle_mb, mut leaving_mb) = (self.cells.stuck_mb(self.now), 0, 0);
         for (_, container) in self.active() {
             match self.usage(container) {
                 Usage::Busy => busy_mb += container.charge_mb,
@@ -203,6 +204,7 @@ impl Node {
         if charged_mb != self.memory_used_mb {
             return Err(format!("memory is {charged_mb} MB, counted {} MB", self.memory_used_mb));
         }
+        charged_mb += self.cells.charged_mb();
         if charged_mb > self.cfg().memory_mb {
             return Err(format!("M1_memory_within_limit: {charged_mb} MB of {} MB", self.cfg().memory_mb));
         }

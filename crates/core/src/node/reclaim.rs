@@ -23,7 +23,7 @@ pub(super) struct Plan {
     pub(super) pause_for_mb: u64,
     /// To be made by removing paused ones too.
     pub(super) remove_for_mb: u64,
-    /// The paused containers that these claims will resume.
+    /// The paused containers that these claims will resume, and the cells that they will bind.
     pub(super) pinned: Vec<u64>,
     /// The place of the first of these claims.
     pub(super) first: Option<usize>,
@@ -50,6 +50,7 @@ impl Node {
         for cause in causes {
             self.remove_paused(plan.remove_for_mb, &plan.pinned, cause);
         }
+        self.shrink_cells(self.survey().coming_mb.saturating_sub(plan.remove_for_mb), &plan.pinned);
     }
 
     /// Keeps the watermark free by pauses, and a little slack by removals.

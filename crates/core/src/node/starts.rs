@@ -39,20 +39,26 @@ impl Node {
 
     /// The caller has checked that the action's memory is free.
     pub(super) fn begin_start(&mut self, name: &ActionId) {
-        self.counters.container += 1;
-        let number = self.counters.container;
         let Some(action) = self.actions.get(name) else { return };
         let (spec, hash, cause) = (action.spec.clone(), action.hash, self.cold_cause(action));
+        let is_first = self.staying(action).next().is_none();
         // A peer that asked for the start reports its cause.
         if !action.queue.is_empty() {
             self.note(Event::ColdStart { action: name.clone(), at: self.id.clone(), cause: cause.clone() });
         }
         self.forget_eviction(hash);
+        let cell = self.bind_cell(&spec, is_first);
+        let (number, head_start_us) = cell.unwrap_or_else(|| {
+            self.counters.container += 1;
+            (self.counters.container, 0)
+        });
         let mut container =
             Container::new(name.clone(), spec.revision.clone(), spec.concurrency, spec.memory_mb, self.now);
         container.cold_cause = Some(cause);
+        (container.created_at, container.head_start_us.0) = (self.now - head_start_us, head_start_us);
         self.add_container(number, container);
         self.note(Event::ContainerStarting { container: number, action: name.clone() });
-        self.emit(Output::StartContainer { container: number, action: name.clone(), revision: spec.revision.clone() });
+        let (action, revision) = (name.clone(), spec.revision.clone());
+        self.emit(Output::StartContainer { container: number, action, revision, from_cell: cell.is_some() });
     }
 }

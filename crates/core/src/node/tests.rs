@@ -11,6 +11,7 @@ macro_rules! pick {
 
 mod adopt;
 mod causes;
+mod cells;
 mod drain;
 mod holder;
 mod home;

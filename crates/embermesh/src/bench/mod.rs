@@ -2,6 +2,7 @@
 
 pub(crate) mod bare_function;
 pub(crate) mod bare_proxy;
+mod interpreters;
 mod load;
 mod pressure;
 mod report;
@@ -55,6 +56,17 @@ fn mistake(target: &TargetArgs, args: &BenchArgs) -> Option<String> {
         return Some(
             "`tenants` has loads of its own: leave out --connections, and give --functions one number".to_owned(),
         );
+    }
+    if args.scenario == Scenario::First
+        && (args.rate.is_some() || !args.connections.is_empty() || args.functions.len() > 1)
+    {
+        return Some(
+            "`first` calls each function once: leave out --rate and --connections, and give --functions one number"
+                .to_owned(),
+        );
+    }
+    if args.scenario == Scenario::Interpreters && !args.functions.is_empty() {
+        return Some("`interpreters` has one function of each kind: leave out --functions".to_owned());
     }
     let shapes_load = args.rate.is_some() || !args.connections.is_empty() || !args.functions.is_empty();
     (args.scenario == Scenario::Reuse && shapes_load).then(|| {

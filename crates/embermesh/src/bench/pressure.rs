@@ -8,20 +8,16 @@ use anyhow::ensure;
 use embermesh_engine::http::Address;
 use embermesh_host::rng::Rng;
 use futures::future::try_join_all;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::load::{BLOCKING, Load, Target, client};
 use super::report::{Limit, Pool, Report, Row};
 use crate::cli::bench::BenchArgs;
+use crate::local_mesh::interpreter::PYTHON;
 use crate::local_mesh::{LocalMesh, LocalNode, Setup};
 use crate::samples::Samples;
 
-/// A small function. It says where it ran, as the built-in ones do.
-const CODE: &str = "import os
-def main(args):
-    return {'container': os.environ['__EMBERMESH_CONTAINER'], 'pid': os.getpid(), 'running': 1}
-";
 /// How long a container is idle before a warm or a resumed call. A pause takes a veto window of one second.
 const IDLE: Duration = Duration::from_millis(1_500);
 
@@ -46,7 +42,7 @@ pub(super) async fn run(mesh: &LocalMesh, args: &BenchArgs) -> anyhow::Result<Re
 async fn skewed_load(mesh: &LocalMesh, functions: u32, load: Load, rate: u32) -> anyhow::Result<(Row, Pool)> {
     let names: Vec<String> = (0..functions).map(|n| format!("f{n}")).collect();
     for name in &names {
-        mesh.nodes[0].put(name, &function()).await?;
+        mesh.nodes[0].put(name, &PYTHON.action()).await?;
     }
     for name in &names {
         mesh.await_action(name).await?;
@@ -95,7 +91,7 @@ async fn after_idling(mesh: &LocalMesh, duration: Duration) -> anyhow::Result<[S
     let at_node = async |(node, nth): (&LocalNode, u32)| {
         sleep(IDLE * nth / mesh.nodes.len() as u32).await;
         let name = format!("idle-{}", node.id);
-        node.put(&name, &function()).await?;
+        node.put(&name, &PYTHON.action()).await?;
         let mut ran = node.invoke(&name, &json!({})).await?;
         for paused in (0..pairs).flat_map(|_| [false, true]) {
             let due = Instant::now() + IDLE;
@@ -113,8 +109,4 @@ async fn after_idling(mesh: &LocalMesh, duration: Duration) -> anyhow::Result<[S
     };
     try_join_all(mesh.nodes.iter().zip(0..).map(&at_node)).await?;
     Ok(samples.take())
-}
-
-fn function() -> Value {
-    json!({"exec": {"kind": "python:3", "code": CODE, "binary": false}})
 }

@@ -66,6 +66,10 @@ impl Row {
         Self { name, functions: 1, connections: 1, calls, latency_us, limit, ..Self::default() }
     }
 
+    pub(super) fn of_burst(name: &'static str, functions: u32, latencies: &Samples) -> Self {
+        Self { functions, connections: functions, ..Self::of_calls(name, latencies, None) }
+    }
+
     pub(super) fn of_load(
         name: &'static str,
         functions: u32,

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::load::{BLOCKING, Load, Target, client};
 use super::report::{Limit, Report, Row};
-use super::{pressure, tenants};
+use super::{interpreters, pressure, tenants};
 use crate::cli::bench::{BenchArgs, Scenario};
 use crate::demo::steps::{cold_sample, warm_samples};
 use crate::local_mesh::{LocalMesh, LocalNode, Setup};
@@ -45,17 +45,31 @@ pub(super) async fn run(mesh: &mut LocalMesh, args: &BenchArgs) -> anyhow::Resul
     mesh.start().await?;
     let report = |rows| Report { scenario: args.scenario, rate: args.rate, rows, pool: None };
     let duration = args.duration.unwrap_or(DURATION);
+    let or = |given: &[u32], default: &[u32]| if given.is_empty() { default } else { given }.to_vec();
     let (wait_ms, counts, connections): (u32, &[u32], &[u32]) = match args.scenario {
         Scenario::Noop => (0, &[1], &[1, 64]),
         Scenario::Async => (175, &[1], &[100]),
         Scenario::Tps => (20, &[1, 10, 100, 1_000], &[500]),
         Scenario::Durable => (0, &[1], &[64]),
         Scenario::Lease => (0, &[1, 16], &[64]),
+        Scenario::First => {
+            return interpreters::first_calls(&mesh.nodes[0], or(&args.functions, &[50])[0], duration)
+                .await
+                .map(report);
+        }
+        Scenario::Interpreters => {
+            let loads = or(&args.connections, &[1, 64]).into_iter().map(|connections| Load {
+                connections,
+                duration,
+                rate: args.rate,
+            });
+            return interpreters::warm_calls(&mesh.nodes[0], loads).await.map(report);
+        }
         Scenario::Reuse => return reuse(mesh).await.map(report),
         Scenario::Pressure => return pressure::run(mesh, args).await,
         Scenario::Tenants => return Box::pin(tenants::run(mesh, args)).await,
     };
-    let or = |given: &[u32], default: &[u32]| if given.is_empty() { default } else { given }.to_vec();
+
     let (mut functions, mut rows) = (Functions { owner: &mesh.nodes[0], wait_ms, containers: Vec::new() }, Vec::new());
     for count in or(&args.functions, counts) {
         functions.start(count).await?;

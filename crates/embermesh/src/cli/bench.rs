@@ -62,4 +62,8 @@ pub(crate) enum Scenario {
     Pressure,
     /// A quiet namespace beside five floods of a limited one; warm calls with limits, and in 100 namespaces
     Tenants,
+    /// First calls of 50 Python and Node.js functions: singly, at once, and at once again after --duration
+    First,
+    /// Python and Node.js functions that do nothing, at 1 and 64 connections
+    Interpreters,
 }

@@ -231,6 +231,7 @@ fn status_details(s: &Status) -> String {
         ("actions", s.actions.to_string()),
         ("containers", s.containers.to_string()),
         ("memory", format!("{} of {}", human_mb(s.memory_used_mb), human_mb(s.memory_mb))),
+        ("stem cells", format!("{} in {}", s.cells, human_mb(s.cells_mb))),
         ("activations", format!("{} running, {} queued, {} owed", s.running, s.queued, s.owed)),
         (
             "served",

@@ -17,6 +17,9 @@ pub(super) struct Figures {
     /// The latency of a call to a paused container. Docker only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) resumed_ms: Option<Quantiles>,
+    /// The first call of a new Python function, with processes, where Python is installed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) python_first_call_ms: Option<Quantiles>,
     pub(super) local_warm_us: Quantiles,
     pub(super) remote_new_lease_us: Quantiles,
     pub(super) remote_held_lease_us: Quantiles,

@@ -15,6 +15,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::cli::DemoArgs;
 use crate::harness::interruption;
+use crate::local_mesh::interpreter::PYTHON;
 use crate::local_mesh::{LocalMesh, Setup};
 use crate::output::{human_ms, table, with_causes};
 
@@ -93,6 +94,10 @@ async fn all_steps(mesh: &mut LocalMesh, figures: &mut Figures, progress: &Progr
     step.end(&steps::reuse(mesh, figures).await.context("step `reuse`")?);
     let step = progress.begin("latency", "local, on leases, cold, and a bare gRPC echo");
     step.end(&steps::latencies(mesh, figures).await.context("step `latency`")?);
+    if !mesh.docker && PYTHON.program().await.is_some() {
+        let step = progress.begin("python", "first calls of new functions");
+        step.end(&steps::python(mesh, figures).await.context("step `python`")?);
+    }
     let step = progress.begin("turns", "one call after the other, each at the next node");
     step.end(&steps::turns(mesh, figures).await.context("step `turns`")?);
     if mesh.docker {

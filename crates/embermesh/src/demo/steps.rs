@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use embermesh_engine::docker::Baseline;
 use embermesh_node::config::DockerSection;
 use embermesh_types::mesh_api::IntentOutcome;
@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::figures::{Burst, Figures, Turns};
+use crate::local_mesh::interpreter::PYTHON;
 use crate::local_mesh::requests::{Proof, Ran, containers};
 use crate::local_mesh::{LocalMesh, LocalNode};
 use crate::samples::Samples;
@@ -110,6 +111,13 @@ pub(crate) async fn cold_sample(node: &LocalNode, n: usize, samples: &mut Sample
     node.create(&name, "echo", 1).await?;
     add_sample(samples, node.invoke(&name, &json!({})).await?, "cold")?;
     node.delete(&name).await
+}
+
+pub(super) async fn python(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
+    let samples = PYTHON.first_calls(&mesh.nodes[0], 5).await?.context("Python is no longer installed")?;
+    let [first, bare] = samples.map(|samples| samples.in_ms());
+    figures.python_first_call_ms = Some(first);
+    Ok(format!("p50: a new function's first call {:.1} ms, `python3 -c pass` {:.1} ms", first.p50, bare.p50))
 }
 
 /// Samples calls to one container of the first node: local, on a held lease and on a new lease. Also samples a bare

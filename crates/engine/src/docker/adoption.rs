@@ -47,7 +47,7 @@ impl Leftover {
 }
 
 impl Shared {
-    /// Lists the containers that could be adopted. Removes those that have exited or have unreadable labels.
+    /// Lists the containers that could be adopted. Removes those that have exited or serve no action.
     pub(super) async fn list_leftovers(&self) -> Result<Vec<Leftover>, EngineError> {
         let record = fs::read_to_string(self.config.root.join(IDLE)).unwrap_or_default();
         let idle: BTreeSet<String> = record.lines().map(str::to_owned).collect();
@@ -84,7 +84,8 @@ impl Shared {
             State::PAUSED => true,
             _ => return None,
         };
-        let (action, revision) = self.owner.serves(listed)?;
+        let bound = || serde_json::from_slice(&fs::read(self.folder(&label).ok()?.binding()).ok()?).ok();
+        let (action, revision) = self.owner.serves(listed).or_else(bound)?;
         let (namespace, action) = action.split_once('/')?;
         Some(Leftover {
             docker_id: listed.id.clone()?,

@@ -9,6 +9,7 @@
 //! the agent did not request through [`Container::died`] and [`reconcile_pause`].
 
 mod adopted;
+mod cell;
 mod freezer_state;
 mod lines;
 mod pausing;
@@ -59,8 +60,11 @@ pub(super) struct Container {
     custom_image: bool,
     concurrency: usize,
     max_answer_bytes: usize,
-    folder: Folder,
+    pub(super) folder: Folder,
     api: Option<Arc<dyn CallbackApi>>,
+    is_cell: AtomicBool,
+    /// The id of the image that it runs.
+    image: OnceLock<String>,
     /// Held while the container starts.
     starting: AsyncMutex<()>,
     docker_id: OnceLock<String>,
@@ -94,6 +98,8 @@ impl Container {
             max_answer_bytes: call::max_answer_bytes(spec),
             folder,
             api: spec.api.clone().filter(|_| spec.runtime != Runtime::Image),
+            is_cell: spec.is_cell().into(),
+            image: OnceLock::new(),
             starting: AsyncMutex::default(),
             docker_id: OnceLock::new(),
             client: OnceLock::new(),
@@ -164,8 +170,9 @@ impl Container {
 
     /// Without a meter, the container is charged its limit.
     async fn find_meter(&self, engine: &Shared, id: &str) {
-        let state = engine.api.inspect(id).await.ok().and_then(|inspected| inspected.state);
-        if let Some(meter) = state.and_then(|state| Meter::of(&state, id)) {
+        let Ok(inspected) = engine.api.inspect(id).await else { return };
+        self.image.get_or_init(|| inspected.image.unwrap_or_default());
+        if let Some(meter) = inspected.state.and_then(|state| Meter::of(&state, id)) {
             self.meter.get_or_init(|| meter);
         }
     }

@@ -24,7 +24,8 @@ use super::images::ImageStore;
 use super::isolation::Isolation;
 use super::labels::{self, Owner};
 use super::subnet::Subnet;
-use super::{DockerEngineConfig, meter, monitor, network};
+use super::{DockerEngineConfig, Pull, meter, monitor, network, spec};
+use crate::archives::{Archives, CodeFolder};
 use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
 use crate::table::ContainerTable;
@@ -47,6 +48,7 @@ pub struct DockerEngine {
 pub(super) struct Shared {
     pub(super) config: DockerEngineConfig,
     roots: Roots,
+    archives: Option<Arc<Archives>>,
     pub(super) api: Api,
     pub(super) flavour: Flavour,
     pub(super) isolation: Isolation,
@@ -91,6 +93,8 @@ impl DockerEngine {
             )));
         }
         let shared = Arc::new(Shared {
+            // SELinux labels a file for one container, so none can be shared.
+            archives: Archives::beside(roots.usual(), config.unpack.filter(|_| !flavour.selinux)),
             owner: Owner::new(&config),
             images: ImageStore::new(api.clone(), config.clone()),
             api,
@@ -159,6 +163,19 @@ impl Engine for DockerEngine {
         let container = self.shared.table.insert(&spec.id, Container::new(&spec, folder))?;
         tokio::spawn(container::start_container(self.shared.clone(), container, spec, caller));
         started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))
+    }
+
+    fn keeps_cells(&self) -> bool {
+        self.shared.config.pull != Pull::Always
+    }
+
+    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
+        self.shared.table.get(&spec.id)?.prepare(&self.shared, spec).await
+    }
+
+    fn code_folder(&self, id: &str) -> Option<CodeFolder> {
+        let folder = self.shared.table.get(id).ok()?.folder.path().to_owned();
+        self.shared.archives.as_ref()?.folder(folder, spec::SOCKET_FOLDER.into())
     }
 
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
@@ -236,6 +253,9 @@ impl Engine for DockerEngine {
 
     async fn shutdown(&self) {
         let containers = self.shared.table.close();
+        if let Some(archives) = &self.shared.archives {
+            archives.remove().await;
+        }
         let end = async {
             let ends = containers.iter().map(|container| container.remove(&self.shared));
             for outcome in futures::future::join_all(ends).await {

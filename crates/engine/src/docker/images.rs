@@ -189,7 +189,11 @@ impl ImageStore {
     }
 
     async fn has(&self, name: &str) -> bool {
-        self.api.within(QUERY_TIMEOUT, self.api.docker.inspect_image(name)).await.is_ok()
+        self.id_of(name).await.is_some()
+    }
+
+    pub(super) async fn id_of(&self, name: &str) -> Option<String> {
+        Some(self.api.within(QUERY_TIMEOUT, self.api.docker.inspect_image(name)).await.ok()?.id.unwrap_or_default())
     }
 
     async fn pull(&self, name: &str) -> Result<(), EngineError> {

@@ -51,7 +51,8 @@ impl Owner {
             (REVISION, &spec.revision),
             (CONTAINER, &spec.id),
         ];
-        all.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
+        let known = all.into_iter().filter(|(key, _)| !(spec.is_cell() && [ACTION, REVISION].contains(key)));
+        known.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
     }
 
     /// Selects this agent's containers in the engine's listings and events.

@@ -40,6 +40,7 @@ mod subnet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::archives::Unpack;
 pub use baseline::Baseline;
 pub use bundle::{executable_archive, executable_digest};
 pub use engine::{DockerEngine, remove_cluster};
@@ -78,6 +79,8 @@ pub struct DockerEngineConfig {
     pub max_processes: u64,
     /// Most open files of one process.
     pub max_files: u64,
+    /// Without it, each container unpacks its archive itself.
+    pub unpack: Option<Unpack>,
 }
 
 impl DockerEngineConfig {
@@ -106,6 +109,7 @@ impl DockerEngineConfig {
             network: "embermesh".to_owned(),
             max_processes: 256,
             max_files: 1024,
+            unpack: None,
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::{ACTION_USER, ContainerSpec, Runtime};
 /// The runtime's path in Embermesh images.
 pub(super) const PROGRAM: &str = "/embermesh";
 /// The mount point of the container's folder.
-const SOCKET_FOLDER: &str = "/run/embermesh";
+pub(super) const SOCKET_FOLDER: &str = "/run/embermesh";
 /// Where the proxy relays calls of the API, on the container's own loopback.
 const RELAYED_API_URL: &str = "http://127.0.0.1:3233";
 const PYTHON: &str = "/usr/bin/python3";
@@ -140,7 +140,7 @@ fn limits(config: &DockerEngineConfig, flavour: Flavour, spec: &ContainerSpec) -
     }
 }
 
-fn contract_env(config: &DockerEngineConfig, spec: &ContainerSpec) -> Vec<String> {
+pub(super) fn contract_env(config: &DockerEngineConfig, spec: &ContainerSpec) -> Vec<String> {
     let mut env = match spec.api.is_some() && spec.runtime != Runtime::Image {
         true => vec![
             format!("__OW_API_HOST={RELAYED_API_URL}"),

@@ -47,7 +47,7 @@ const REMOVE_DEADLINE: Duration = Duration::from_secs(8);
 
 pub(super) struct Container {
     id: Arc<str>,
-    folder: Folder,
+    pub(super) folder: Folder,
     client: Client,
     /// The supervisor's stdin. Closing it makes the supervisor kill the container.
     stdin: Mutex<Option<ChildStdin>>,
@@ -115,6 +115,16 @@ impl Container {
             return Err(EngineError::Died(reason));
         }
         Ok(reply)
+    }
+
+    pub(super) async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
+        let env = (spec.concurrency > 1).then(|| "__OW_ALLOW_CONCURRENT=true".to_owned());
+        call::prepare(&self.client, &self.ended, spec, env.as_slice()).await
+    }
+
+    /// The watcher acts on an excess.
+    pub(super) async fn sample_memory(self: Arc<Self>) {
+        self.with_control(|control| Ok(control.check(&control.processes()?))).await.ok();
     }
 
     /// Follows a redirect to another socket only inside the container's folder, because action code is untrusted.

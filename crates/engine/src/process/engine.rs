@@ -15,8 +15,9 @@ use super::confinement::Confinement;
 use super::container::{self, Container};
 use super::control::Control;
 use super::interpreters::Interpreters;
-use super::launch::Binary;
+use super::launch::{Binary, COMPILED_LAUNCHER};
 use super::{Isolation, ProcessEngineConfig, watcher};
+use crate::archives::{Archives, CodeFolder};
 use crate::folder::{Needs, Roots};
 use crate::http::Connecting;
 use crate::table::ContainerTable;
@@ -35,6 +36,7 @@ pub struct ProcessEngine {
 pub(super) struct Shared {
     pub(super) config: ProcessEngineConfig,
     pub(super) roots: Roots,
+    archives: Option<Arc<Archives>>,
     pub(super) binary: Binary,
     pub(super) isolation: Isolation,
     pub(super) confines: bool,
@@ -43,6 +45,8 @@ pub(super) struct Shared {
     pub(super) batch: bool,
     pub(super) interpreters: Interpreters,
     pub(super) table: ContainerTable<Container>,
+    /// The bytecode of Python's launcher. It is taken from a stem cell, in which nobody's code has run.
+    pub(super) launcher: Mutex<Bytes>,
     /// Whether the memory watcher runs.
     watching: Mutex<bool>,
 }
@@ -75,6 +79,8 @@ impl ProcessEngine {
         let batch = binary.may_schedule_as_batch();
         let (interpreters, table) = (Interpreters::new(), ContainerTable::new());
         let shared = Shared {
+            archives: Archives::beside(roots.usual(), config.unpack),
+            launcher: Mutex::default(),
             config,
             roots,
             binary,
@@ -135,9 +141,8 @@ impl Engine for ProcessEngine {
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
         let (caller, started) = oneshot::channel();
-        // Room for the code both as received and unpacked.
-        let needs = Needs { bytes: 2 * spec.code_bytes, executes: spec.runtime.executes_its_code() };
-        let folder = self.shared.roots.new_folder(&spec.id, needs).await.map_err(EngineError::Refused)?;
+
+        let folder = self.shared.roots.new_folder(&spec.id, needs(&spec)).await.map_err(EngineError::Refused)?;
         let container = Container::new(&spec, folder);
         let container = self.shared.table.insert(&spec.id, container)?;
         self.shared.ensure_memory_watcher();
@@ -145,11 +150,36 @@ impl Engine for ProcessEngine {
         started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))
     }
 
+    fn keeps_cells(&self) -> bool {
+        true
+    }
+
+    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
+        let container = self.shared.table.get(&spec.id)?;
+        // The disk may have filled since a cell began.
+        if !spec.is_cell() && !self.shared.roots.still_has_room(&spec.id, &container.folder, needs(spec)).await {
+            return Err(EngineError::Refused("the container's folder has no room for the code".to_owned()));
+        }
+        container.prepare(spec).await?;
+        if spec.is_cell() {
+            if let Ok(compiled) = tokio::fs::read(container.folder.work().join(COMPILED_LAUNCHER)).await {
+                *self.shared.launcher.lock().unwrap_or_else(PoisonError::into_inner) = compiled.into();
+            }
+            container.sample_memory().await;
+        }
+        Ok(())
+    }
+
+    fn code_folder(&self, id: &str) -> Option<CodeFolder> {
+        let work = self.shared.table.get(id).ok()?.folder.work();
+        self.shared.archives.as_ref()?.folder(work.clone(), work)
+    }
+
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
         let container = self.shared.table.get(id)?;
         let reply = container.post("/init", body, timeout, Connecting::UntilTimeout).await?;
-        // For the first run's record. The watcher acts on an excess.
-        container.with_control(|control| Ok(control.check(&control.processes()?))).await.ok();
+        // For the first run's record.
+        container.sample_memory().await;
         Ok(reply)
     }
 
@@ -178,6 +208,9 @@ impl Engine for ProcessEngine {
 
     async fn shutdown(&self) {
         let containers = self.shared.table.close();
+        if let Some(archives) = &self.shared.archives {
+            archives.remove().await;
+        }
         let ends = containers.iter().map(|container| container.remove());
         for outcome in futures::future::join_all(ends).await {
             if let Err(error) = outcome {
@@ -201,4 +234,9 @@ impl Shared {
         *watching = !containers.is_empty();
         watching.then_some(containers)
     }
+}
+
+/// Room for the code both as received and unpacked.
+fn needs(spec: &ContainerSpec) -> Needs {
+    Needs { bytes: 2 * spec.code_bytes, executes: spec.runtime.executes_its_code() }
 }

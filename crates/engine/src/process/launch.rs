@@ -1,12 +1,12 @@
 //! Starting a container's supervisor.
 
 use std::ffi::OsString;
-use std::fs::File;
+use std::fs::{self, File};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Once;
+use std::sync::{Once, PoisonError};
 use std::time::{Duration, Instant};
 use std::{env, io, thread};
 
@@ -22,6 +22,8 @@ use super::supervisor::{self, spawn_retrying};
 use crate::folder::Folder;
 use crate::{ContainerSpec, Runtime};
 
+/// In the `work` folder of a Python container.
+pub(super) const COMPILED_LAUNCHER: &str = ".embermesh-launcher.pyc";
 const PROBE_MEMORY_MB: u64 = 64;
 const PROBE_DEADLINE: Duration = Duration::from_secs(20);
 const PROBE_POLL: Duration = Duration::from_millis(1);
@@ -133,7 +135,9 @@ pub(super) fn start(
     } else {
         folder.create()
     };
-    created.map_err(|error| format!("cannot make the folder {}: {error}", folder.path().display()))?;
+    created
+        .and_then(|()| pass_on_launcher(engine, spec, &folder.work()))
+        .map_err(|error| format!("cannot make the folder {}: {error}", folder.path().display()))?;
     let work = folder.work();
     command
         .args(engine.batch.then_some("--batch"))
@@ -172,6 +176,16 @@ pub(super) fn start(
     }
     let mut command = tokio::process::Command::from(command);
     spawn_retrying(|| command.spawn()).map_err(|error| format!("cannot start the container's supervisor: {error}"))
+}
+
+fn pass_on_launcher(engine: &Shared, spec: &ContainerSpec, work: &Path) -> io::Result<()> {
+    if spec.runtime != Runtime::Python {
+        return Ok(());
+    }
+    let compiled = engine.launcher.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let (file, owner) = (work.join(COMPILED_LAUNCHER), work.metadata()?);
+    fs::write(&file, compiled)?;
+    chown(file, Some(owner.uid()), None)
 }
 
 fn cgroup_arguments(cgroup: Option<&Cgroup>) -> impl Iterator<Item = PathBuf> {

@@ -40,6 +40,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::archives::Unpack;
 pub use engine::ProcessEngine;
 
 /// How an engine is set up.
@@ -59,6 +60,8 @@ pub struct ProcessEngineConfig {
     pub max_processes: u64,
     /// Most open files of one process.
     pub max_files: u64,
+    /// Without it, each container unpacks its archive itself.
+    pub unpack: Option<Unpack>,
     /// The strongest isolation to use; weaker ones are taken when the host refuses it.
     pub isolation: Isolation,
     /// Uses cgroups if the host allows it: see [`ProcessEngine::cgroups_refused`].
@@ -85,6 +88,7 @@ impl ProcessEngineConfig {
             api_url: api_url.into(),
             max_processes: 256,
             max_files: 1024,
+            unpack: None,
             isolation: Isolation::PidNamespace,
             cgroups: true,
             confine: false,

@@ -125,6 +125,9 @@ pub struct EngineSection {
     /// Total memory for containers. Default: three quarters of the host's memory ([`EngineSection::memory_or_share`]).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<ByteSize>,
+    /// How much of it stem cells may hold while it is free. Default an eighth; 0 for no cells.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cell_memory: Option<ByteSize>,
     /// The maximum number of concurrent container starts. Default 4.
     pub parallel_starts: u32,
     /// Whether the `process` engine keeps actions from the host's files, sockets and processes. Default `auto`.
@@ -393,7 +396,13 @@ impl Default for ListenSection {
 
 impl Default for EngineSection {
     fn default() -> Self {
-        Self { kind: EngineKind::Process, memory: None, parallel_starts: 4, confinement: ConfinementPolicy::Auto }
+        Self {
+            kind: EngineKind::Process,
+            memory: None,
+            cell_memory: None,
+            parallel_starts: 4,
+            confinement: ConfinementPolicy::Auto,
+        }
     }
 }
 

@@ -9,6 +9,7 @@
 //! container is new or has recently written some.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -82,7 +83,7 @@ impl LogBook {
         limit_bytes: usize,
     ) -> Arc<ContainerLog> {
         let state = Mutex::new(ContainerState { doubted: DOUBTED_RUNS, ..ContainerState::default() });
-        Arc::new(ContainerLog { book: self.clone(), id, unmarked, limit_bytes, state })
+        Arc::new(ContainerLog { book: self.clone(), id, unmarked, limit_bytes: limit_bytes.into(), state })
     }
 
     /// Keeps the lines of a peer's run until the peer fetches them.
@@ -247,7 +248,7 @@ pub(crate) struct ContainerLog {
     book: Arc<LogBook>,
     id: Arc<str>,
     unmarked: Unmarked,
-    limit_bytes: usize,
+    limit_bytes: AtomicUsize,
     state: Mutex<ContainerState>,
 }
 
@@ -275,6 +276,11 @@ struct LineBuffer {
 }
 
 impl ContainerLog {
+    /// For a stem cell that gets its action.
+    pub(crate) fn set_limit(&self, bytes: usize) {
+        self.limit_bytes.store(bytes, Ordering::Relaxed);
+    }
+
     /// Starts attributing lines to the activation.
     pub(crate) fn run_begins(&self, activation: &str) {
         let mut state = self.lock();
@@ -403,7 +409,11 @@ impl LogSink for ContainerLog {
         }
         // Hold the lock, so that no line is added after the page has been collected.
         if let Some(activation) = claimed {
-            return self.book.add(&activation, format!("{stamp} {name}: {text}"), self.limit_bytes);
+            return self.book.add(
+                &activation,
+                format!("{stamp} {name}: {text}"),
+                self.limit_bytes.load(Ordering::Relaxed),
+            );
         }
         let containers = activation.is_none() && (self.unmarked == Unmarked::Containers || !state.begun);
         let kept = if containers { &mut state.own } else { &mut state.any_runs };

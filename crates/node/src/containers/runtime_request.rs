@@ -6,6 +6,7 @@ use std::fmt;
 use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use embermesh_engine::archives::Unpacked;
 use embermesh_types::action::{ActionEntry, Kind};
 use embermesh_types::json::ObjectWriter;
 use embermesh_types::name;
@@ -19,6 +20,8 @@ struct Init<'a> {
     main: &'a str,
     binary: bool,
     code: Code<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unpacked: Option<Unpacked>,
     env: BTreeMap<&'a str, String>,
 }
 
@@ -43,6 +46,7 @@ pub(crate) fn init_body(
     action: &ActionEntry,
     package: Option<&ActionEntry>,
     code: Option<&[u8]>,
+    unpacked: Option<Unpacked>,
     api_key: Option<&str>,
     deadline_ms: u64,
 ) -> Bytes {
@@ -58,6 +62,7 @@ pub(crate) fn init_body(
         main: if action.main.is_empty() && action.kind == Kind::Blackbox { "main" } else { &action.main },
         binary: matches!(code, Code::Base64(_)),
         code,
+        unpacked,
         env: environment(action, package, api_key, deadline_ms),
     };
     body.member("value", &init);
@@ -136,7 +141,7 @@ mod tests {
                 "kind": kind, "limits": {"memory": 256, "timeout": 1, "concurrency": 1, "logs": 1}, "updated_ms": 1,
             });
             let body: Value =
-                serde_json::from_slice(&init_body(&serde_json::from_value(entry).unwrap(), None, None, None, 1))
+                serde_json::from_slice(&init_body(&serde_json::from_value(entry).unwrap(), None, None, None, None, 1))
                     .unwrap();
             assert_eq!(body["value"]["main"], told, "{kind}");
         }

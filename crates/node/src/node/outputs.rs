@@ -1,5 +1,6 @@
 //! Passes each output of the core to the part that executes it.
 
+use embermesh_core::Input;
 use embermesh_core::output::Output;
 
 use super::Parts;
@@ -16,12 +17,16 @@ impl Executor for Parts {
             Output::SendVeto { to, container, round, hold_us } => leases.spawn_veto(to, container, round, hold_us),
             Output::SendNotice { to, notice } => leases.spawn_notice(to, &notice),
             Output::SendQuota { to, message } => leases.spawn_quota(to, *message),
-            Output::StartContainer { container, action, revision } => {
-                containers.spawn_start(container, action, revision)
+            Output::StartContainer { container, action, revision, from_cell } => {
+                containers.spawn_start(container, action, revision, from_cell)
             }
+            Output::StartCell { cell, kind } => containers.spawn_cell(cell, kind),
+            Output::RemoveCell { cell } => containers.spawn_remove_cell(cell),
             Output::PauseContainer { container } => containers.spawn_pause(container),
             Output::ResumeContainer { container } => containers.spawn_resume(container),
-            Output::RemoveContainer { container } => containers.spawn_remove(container),
+            Output::RemoveContainer { container } => {
+                containers.spawn_remove(container, Input::RemoveEnded { container })
+            }
             Output::PublishAdvert { slot, .. } => membership.publish_advert(slot),
             Output::PublishList { page } => membership.publish_page(page),
             Output::Event(event) => context.telemetry().publish_event(event),

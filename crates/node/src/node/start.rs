@@ -387,6 +387,9 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
     let found = found.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| format!("{key}={value}"));
     let runtimes = Kind::ALL.into_iter().filter_map(|kind| kind.runtime_label().filter(|_| engine.offers(kind.into())));
     let given = node.labels.iter().chain(dedication.as_ref().map(|dedication| &dedication.label)).cloned();
+    let memory_mb = config.engine.memory_or_share().as_mb();
+    let cells_mb = config.engine.cell_memory.map_or(memory_mb / 8, |size| size.as_mb());
+    let has_cells = |kind: &Kind| cells_mb > 0 && engine.keeps_cells() && engine.offers((*kind).into());
     embermesh_core::Config {
         ttl_us: us(protocol.ttl),
         margin_us: us(protocol.margin),
@@ -404,7 +407,13 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
         queue_bytes: protocol.queue_bytes.bytes(),
         max_wait_us: us(protocol.wait),
         max_memory_wait_us: us(protocol.max_memory_wait),
-        memory_mb: config.engine.memory_or_share().as_mb(),
+        memory_mb,
+        cells_mb,
+        cell_runtimes: [Kind::Python, Kind::NodeJs]
+            .into_iter()
+            .filter(has_cells)
+            .filter_map(Kind::runtime_label)
+            .collect(),
         alone: is_alone(config),
         // Permits have to outlast the dozen rounds in which gossip finds a home dead.
         permit_ttl_us: us(protocol.permit_ttl.max(20 * config.gossip.interval)),

@@ -183,6 +183,7 @@ impl Operations {
                 core.running(),
             )
         });
+        let (cells, cells_mb) = self.context.driver().look(|core| core.cells());
         let gossip = self.membership.gossip().map(|g| (g.counters().snapshot(), g.joining(), g.restarts()));
         let (stats, joining, gossip_restarts) = gossip.unwrap_or_default();
         let not_ready = self.not_ready();
@@ -208,6 +209,8 @@ impl Operations {
             containers: u32::try_from(containers).unwrap_or(u32::MAX),
             memory_mb: self.context.identity().memory_mb(),
             memory_used_mb,
+            cells: cells as u64,
+            cells_mb,
             queued: queued as u64,
             running: running as u64,
             owed: self.journal.pending() as u64,
@@ -265,6 +268,7 @@ impl Operations {
         gauges.journal_steps.absolute(steps);
         gauges.containers.set(f64::from(status.containers));
         gauges.memory_bytes.set((status.memory_used_mb << 20) as f64);
+        gauges.cells.set(status.cells as f64);
         gauges.peers.set(f64::from(status.peers_live));
         gauges.gossip_sent.absolute(status.gossip_bytes_sent);
         gauges.gossip_received.absolute(status.gossip_bytes_received);

@@ -80,6 +80,7 @@ pub(crate) struct Gauges {
     pub(crate) taken_over: Counter,
     pub(crate) containers: Gauge,
     pub(crate) memory_bytes: Gauge,
+    pub(crate) cells: Gauge,
     pub(crate) peers: Gauge,
     pub(crate) gossip_sent: Counter,
     pub(crate) gossip_received: Counter,
@@ -178,6 +179,7 @@ impl Metrics {
                 running: r.register_gauge(&key("embermesh_running_activations", "", ""), &META),
                 containers: r.register_gauge(&key("embermesh_containers", "", ""), &META),
                 memory_bytes: r.register_gauge(&key("embermesh_container_memory_bytes", "", ""), &META),
+                cells: r.register_gauge(&key("embermesh_stem_cells", "", ""), &META),
                 peers: r.register_gauge(&key("embermesh_peers", "", ""), &META),
                 gossip_sent: r.register_counter(&key("embermesh_gossip_bytes_total", "direction", "sent"), &META),
                 gossip_received: r
@@ -305,7 +307,7 @@ const COUNTERS: [(&str, &str); 21] = [
     ("embermesh_records_dropped_total", "Activation records that the store could not keep up with."),
 ];
 
-const GAUGES: [(&str, &str); 9] = [
+const GAUGES: [(&str, &str); 10] = [
     ("embermesh_queued_activations", "Activations that wait at this node for a slot."),
     ("embermesh_running_activations", "Runs in this node's containers, including those for peers."),
     ("embermesh_owed_activations", "Activations that this node accepted with a 202, and that have no record yet."),
@@ -313,6 +315,7 @@ const GAUGES: [(&str, &str); 9] = [
     ("embermesh_disputed_activations", "Accepted activations that wait for a vote on which node runs them."),
     ("embermesh_containers", "This node's containers, in any state."),
     ("embermesh_container_memory_bytes", "Memory that this node's containers are charged."),
+    ("embermesh_stem_cells", "Containers that wait for the code of a first call."),
     ("embermesh_peers", "Live peers."),
     ("embermesh_certificate_expiry_timestamp_seconds", "When this node's certificate expires; 0 in an open mesh."),
 ];

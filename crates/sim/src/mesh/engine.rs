@@ -57,7 +57,9 @@ impl World {
             }
             EngineCall::Pause => (MS + self.random.below(40 * MS), self.chance(30)),
             EngineCall::Resume => (MS + self.random.below(20 * MS), self.chance(30)),
-            EngineCall::Remove => (MS + self.random.below(60 * MS), false),
+            // It ends before the start that may take it.
+            EngineCall::StartCell => (self.random.below(5 * MS), self.chance(40)),
+            EngineCall::Remove | EngineCall::RemoveCell => (MS + self.random.below(60 * MS), false),
         };
         let mut result = call.result(container, !fails);
         if let Input::PauseEnded { charge_mb: Some(charge_mb), .. } = &mut result {

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use embermesh_core::placement::Constraints;
 use embermesh_core::time::{MS, SECOND};
 use embermesh_core::{ActionId, ActionSpec, Config, NodeId, Revision};
 
 use super::plan::Setting;
+use crate::effect::RUNTIME;
 
 /// A scaled-down configuration with the tightest allowed margins.
 pub(crate) fn config(setting: &Setting) -> Config {
@@ -28,6 +30,8 @@ pub(crate) fn config(setting: &Setting) -> Config {
         turn_us: 20 * MS,
         max_queue_wait_us: 2 * SECOND,
         memory_mb: 640,
+        cells_mb: 64,
+        cell_runtimes: if setting.seed % 3 == 2 && !setting.calm { vec![RUNTIME] } else { Vec::new() },
         parallel_starts: 2,
         small_body_bytes: 1_000,
         answers_per_holder: 8,
@@ -56,6 +60,9 @@ pub(crate) fn spec(n: usize, revision: u64, limited: bool) -> Arc<ActionSpec> {
         timeout_us: 400 * MS,
         idempotent: n % 3 == 1,
         image: "image".into(),
-        constraints: if limited { super::limits::constraints(n) } else { Default::default() },
+        constraints: Constraints {
+            runtime: Some(RUNTIME),
+            ..if limited { super::limits::constraints(n) } else { Default::default() }
+        },
     })
 }

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 
+use embermesh_core::placement::Constraints;
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 
 use super::{Load, Setting};
@@ -191,7 +192,7 @@ fn spec(namespace: &str, rank: usize, concurrency: u32, memory_mb: u64) -> Arc<A
         timeout_us: 60_000_000,
         idempotent: false,
         image: "image".into(),
-        constraints: Default::default(),
+        constraints: Constraints { runtime: Some(crate::effect::RUNTIME), ..Constraints::default() },
     })
 }
 

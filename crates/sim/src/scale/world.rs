@@ -16,7 +16,7 @@ use super::gossip::{Gossip, Key};
 use super::stats::{GossipStats, Report};
 use super::workload::{Call, Workload};
 use super::{Load, Setting, Sharing};
-use crate::effect::{Effect, EngineCall, Execution};
+use crate::effect::{Effect, EngineCall, Execution, RUNTIME};
 use crate::event_queue::EventQueue;
 use crate::rng::Rng;
 
@@ -58,6 +58,8 @@ struct Host {
     memory_mb: u64,
     /// What each container holds when it is paused, by its number.
     paused_mb: BTreeMap<u64, u64>,
+    /// When each stem cell is ready.
+    cells: BTreeMap<u64, u64>,
 }
 
 struct Body {
@@ -112,7 +114,15 @@ impl<'a> World<'a> {
         let memory_mb = setting.memory_mb.unwrap_or_else(|| workload.memory_mb(setting.containers)) * each as u64;
         let parallel_starts = Config::default().parallel_starts * each;
         let adverts_per_peer = setting.adverts;
-        let config = Arc::new(Config { memory_mb, parallel_starts, adverts_per_peer, ..Config::default() });
+        let (cells_mb, cell_runtimes) = (memory_mb / 8, Vec::from_iter(setting.has_cells.then_some(RUNTIME)));
+        let config = Arc::new(Config {
+            memory_mb,
+            cells_mb,
+            cell_runtimes,
+            parallel_starts,
+            adverts_per_peer,
+            ..Config::default()
+        });
         let hosts = (0..hosts).map(|n| Host {
             node: Node::new(name(n), EPOCH, config.clone(), setting.seed ^ ((n as u64 + 1) << 20)),
             wakes_at: u64::MAX,
@@ -120,6 +130,7 @@ impl<'a> World<'a> {
             facts: String::new(),
             memory_mb,
             paused_mb: BTreeMap::new(),
+            cells: BTreeMap::new(),
         });
         let mut world = Self {
             setting,
@@ -420,15 +431,25 @@ impl<'a> World<'a> {
                 let input = Input::ListReceived { peer: name(host), epoch: EPOCH, page, hashes };
                 self.publish(host, Key::list(page), text, Some(input));
             }
-            Effect::Engine { container, call: EngineCall::Start } => {
+            Effect::Engine { container, call: call @ (EngineCall::Start | EngineCall::StartCell) } => {
                 let mean_us = if let Load::Herd { start_us, .. } = self.setting.load { start_us } else { START_US };
                 let create = mean_us / 3 + self.starts.below(mean_us / 2);
                 let init = mean_us / 6 + self.starts.below(mean_us / 2);
+                // A cell has done all of a start but the loading of the code.
+                let load = init / 20;
+                if call == EngineCall::StartCell {
+                    self.hosts[host].cells.insert(container, self.now + create + init - load);
+                    return self
+                        .after(create + init - load, Event::Input { to: host, input: call.result(container, true) });
+                }
+                let cell = self.hosts[host].cells.remove(&container);
+                let (create, init) = cell.map_or((create, init), |ready| (ready.saturating_sub(self.now), load));
                 self.after(create, Event::Input { to: host, input: Input::ContainerCreated { container } });
                 self.after(create + init, Event::Input { to: host, input: Input::ContainerReady { container } });
             }
             Effect::Engine { container, call } => {
-                let mean_us = if call == EngineCall::Remove { 40 * MS } else { 10 * MS };
+                let mean_us =
+                    if matches!(call, EngineCall::Remove | EngineCall::RemoveCell) { 40 * MS } else { 10 * MS };
                 let delay = mean_us / 2 + self.random.below(mean_us);
                 let input = match call {
                     EngineCall::Pause => {

@@ -118,3 +118,33 @@ fn two_nodes_that_contend_for_one_slot_share_it_at_first_and_then_have_one_each(
     let later = after(60);
     assert_eq!((later.started, later.waited_us.last()), (2, Some(&0)));
 }
+
+#[test]
+fn stem_cells_shorten_the_waits_and_make_a_mesh_start_no_more_copies() {
+    let zipf = Load::Zipf { actions: 2_000, calls_per_s: 10 };
+    let loads = [
+        (Load::Steady { busy: 0.5 }, None, 40),
+        (Load::Steady { busy: 0.9 }, None, 40),
+        (azure(5), None, 4),
+        (zipf, Some(1_024), 2),
+    ];
+    for (load, memory_mb, seeds) in loads {
+        let [without, with] = [false, true].map(|has_cells| {
+            let setting = |seed| Setting {
+                load,
+                memory_mb,
+                has_cells,
+                packs_gossip: false,
+                warm_up_s: 0,
+                seconds: 120,
+                ..Setting::new(5, 0, seed)
+            };
+            let reports = (1..=seeds).map(|seed| run(&setting(seed)));
+            reports.fold([0; 3], |[started, waited_us, refused], report| {
+                [started + report.started, waited_us + report.waited_us.iter().sum::<u64>(), refused + report.refused]
+            })
+        });
+        println!("{load}: starts, waits in µs and refusals are {with:?} with cells, {without:?} without");
+        assert!(with[0] * 100 <= without[0] * 103 && with[1] <= without[1] && with[2] == 0);
+    }
+}

@@ -15,7 +15,11 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn of(memory_mb: u64) -> Self {
-        let mut rig = Rig::with(Config { memory_mb, ..Config::default() });
+        Self::with(Config { memory_mb, ..Config::default() })
+    }
+
+    pub(super) fn with(config: Config) -> Self {
+        let mut rig = Rig::with(config);
         let estimates = Estimates::frozen().assuming_start("image", 300 * MS);
         rig.node = rig.node.with_estimates(estimates);
         Self { rig, running: Vec::new(), calls: 0 }
@@ -30,6 +34,8 @@ impl Pool {
                 Output::StartContainer { container, .. } => {
                     vec![Input::ContainerCreated { container }, Input::ContainerReady { container }]
                 }
+                Output::StartCell { cell, .. } => vec![Input::CellReady { cell, held_mb: Some(HELD_MB) }],
+                Output::RemoveCell { cell } => vec![Input::CellRemoved { cell }],
                 Output::PauseContainer { container } => vec![Input::PauseEnded { container, charge_mb: Some(HELD_MB) }],
                 Output::ResumeContainer { container } => vec![Input::ResumeEnded { container, ok: true }],
                 Output::RemoveContainer { container } => vec![Input::RemoveEnded { container }],

@@ -291,6 +291,8 @@ async fn intents_as_table_and_json() {
 #[tokio::test]
 async fn status_as_table_and_json() {
     let view = Status {
+        cells: 1,
+        cells_mb: 8,
         node_id: "n1".to_owned(),
         instance: "0195f3c4-0000-4000-8000-000000000001".to_owned(),
         epoch: 1_718_000_000_000_000,
@@ -344,6 +346,7 @@ async fn status_as_table_and_json() {
     actions        4
     containers     3
     memory         768 MB of 4096 MB
+    stem cells     1 in 8 MB
     activations    2 running, 1 queued, 5 owed
     served         100 local, 20 leased, 0 resumed, 3 cold, 0 refused
     cold starts    3
@@ -378,6 +381,8 @@ async fn status_as_table_and_json() {
       "containers": 3,
       "memory_mb": 4096,
       "memory_used_mb": 768,
+      "cells": 1,
+      "cells_mb": 8,
       "queued": 1,
       "running": 2,
       "owed": 5,

@@ -19,7 +19,7 @@ use crate::docker::engine::Shared;
 use crate::docker::spec;
 use crate::folder::Folder;
 use crate::http::{Address, Client, Connecting};
-use crate::{ContainerSpec, EngineError};
+use crate::{CallbackApi, ContainerSpec, EngineError};
 
 /// Timeout for a runtime's response to `/adopt`.
 const ADOPT: Duration = Duration::from_secs(2);
@@ -117,12 +117,12 @@ impl Container {
             Some(epoch) => client.of_epoch(epoch),
             None => client,
         });
-        self.serve_api().await
+        self.serve_api(self.api.clone()).await
     }
 
     /// Serves the API in the container's folder until removal, if the action may call back.
-    async fn serve_api(&self) -> Result<(), EngineError> {
-        let Some(api) = self.api.clone() else { return Ok(()) };
+    pub(super) async fn serve_api(&self, api: Option<Arc<dyn CallbackApi>>) -> Result<(), EngineError> {
+        let Some(api) = api else { return Ok(()) };
         let (folder, removal) = (self.folder.clone(), self.removal.clone());
         let listener = tokio::task::spawn_blocking(move || folder.listen_for_api(spec::owner())).await;
         let listener = listener.unwrap_or_else(|error| Err(error.into())).map_err(|error| {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use embermesh_engine::archives::CodeFolder;
 use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
 use futures::future::BoxFuture;
 use tokio::time::sleep;
@@ -42,6 +43,19 @@ impl Engine for FaultyEngine {
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
         self.goes_on().await;
         self.inner.start(spec).await
+    }
+
+    fn keeps_cells(&self) -> bool {
+        self.inner.keeps_cells()
+    }
+
+    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
+        self.goes_on().await;
+        self.inner.prepare(spec).await
+    }
+
+    fn code_folder(&self, id: &str) -> Option<CodeFolder> {
+        self.inner.code_folder(id)
     }
 
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {

@@ -1,0 +1,219 @@
+//! Starts a container, or binds a stem cell, and gives it its code.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use embermesh_core::input::StartFailure;
+use embermesh_core::{ActionId, Input, Revision};
+use embermesh_engine::archives::Unpacked;
+use embermesh_engine::{ContainerSpec, EngineError};
+use embermesh_host::blocking::Blocking;
+use embermesh_types::action::{ActionEntry, Collection, Kind};
+use embermesh_types::name;
+use tokio::time::{Instant, timeout};
+
+use super::cells::Cell;
+use super::outcome::{init_error, with_memory_advice};
+use super::runtime_request::init_body;
+use super::{Containers, SHUTTING_DOWN, is_shutting_down};
+use crate::security::api_keys::ActionKey;
+
+/// The minimum timeout for `/init`, even if the action's timeout is shorter.
+const INIT_AT_LEAST: Duration = Duration::from_secs(10);
+/// The timeout for fetching code from peers. The starting container holds its memory and its start permit meanwhile.
+const FETCH_CODE: Duration = Duration::from_secs(20);
+/// How long the disk may take for the files of an archive.
+const UNPACK: Duration = Duration::from_secs(120);
+/// How long the lines that a container printed may arrive after its `/init` failed, and how many bytes of them are kept.
+const START_LOGS_DELAY: Duration = Duration::from_millis(100);
+const MOST_START_LOG_BYTES: usize = 64 << 10;
+
+type Failure = (StartFailure, String);
+
+impl Containers {
+    pub(crate) fn spawn_start(self: &Arc<Self>, container: u64, action: ActionId, revision: Revision, from_cell: bool) {
+        let (containers, cell) = (self.clone(), from_cell.then(|| self.cell(container)));
+        tokio::spawn(async move {
+            let input = match containers.start_container(container, &action, &revision, cell).await {
+                Ok(()) => Input::ContainerReady { container },
+                Err((failure, error)) => {
+                    tracing::warn!(container, action = %action, %error, "a container did not start");
+                    let logs = match failure {
+                        StartFailure::Init => containers.start_logs(container).await,
+                        _ => Vec::new(),
+                    };
+                    containers.note_start_error(action.namespace(), action.name(), error, logs);
+                    Input::ContainerFailed { container, failure }
+                }
+            };
+            containers.context.step(input);
+        });
+    }
+
+    async fn start_container(
+        &self,
+        container: u64,
+        action: &ActionId,
+        revision: &Revision,
+        cell: Option<Arc<Cell>>,
+    ) -> Result<(), Failure> {
+        let newest = self.actions.registry().get_any(action.namespace(), action.name());
+        let is_this = |e: &ActionEntry| !e.deleted && Revision::from(&e.revision) == *revision;
+        let Some(entry) = newest.clone().filter(|entry| is_this(entry)) else {
+            // The action changed just after the call read it. Update the core, so that queued calls use the newest
+            // revision.
+            if let Some(newest) = &newest {
+                self.actions.report_revision(newest);
+            }
+            return Err((StartFailure::Engine, format!("revision {revision} is no longer the newest")));
+        };
+        let (asked, spec) = (Instant::now(), self.register_container(container, &entry));
+        let id = spec.id.clone();
+        let is_archive = entry.archive && matches!(entry.kind, Kind::Python | Kind::NodeJs);
+        let mut code = if is_archive { None } else { self.code_of(&entry).await? };
+        self.bring_up(&entry, &spec, cell).await?;
+        if !self.read().contains_key(&container) {
+            // A forced drain dropped the container during its start. No other task would remove it.
+            self.engine().remove(&id).await.ok();
+            return Err((StartFailure::Engine, "the container was given up while it started".to_owned()));
+        }
+        self.context.step(Input::ContainerCreated { container });
+        let began = Instant::now();
+        let unpacked = if is_archive { self.unpack(&entry, &spec).await? } else { None };
+        if is_archive && unpacked.is_none() {
+            code = self.code_of(&entry).await?;
+        }
+        let compiled = unpacked.as_ref().and_then(|_| self.engine().code_folder(&id));
+        let longest = Duration::from_millis(entry.limits.timeout).max(INIT_AT_LEAST);
+        let deadline_ms = self.context.wall_ms() + u64::try_from(longest.as_millis()).unwrap_or(u64::MAX / 2);
+        let key = ActionKey::of(&entry, self.authenticator.as_ref());
+        let body = self
+            .prepare_init(entry.clone(), code, unpacked, key.as_ref().map(|key| key.text.clone()), deadline_ms)
+            .await?;
+        let reply = self.engine().init(&id, body, longest).await.map_err(|e| match e {
+            EngineError::Timeout(limit) => {
+                (StartFailure::Init, format!("Initialization did not answer within {} ms", limit.as_millis()))
+            }
+            other => (
+                StartFailure::Init,
+                with_memory_advice(format!("Initialization has failed: {other}"), entry.limits.memory),
+            ),
+        })?;
+        if is_shutting_down(entry.kind, &reply) {
+            return Err((StartFailure::Engine, SHUTTING_DOWN.to_owned()));
+        }
+        if reply.status != 200 {
+            return Err((StartFailure::Init, init_error(&reply, entry.limits.memory)));
+        }
+        if let Some(folder) = compiled
+            && let Err(error) = in_time(folder.keep_compiled(&entry)).await?
+        {
+            tracing::debug!(container = %id, %error, "not all compiled files are kept");
+        }
+        if let Some(local) = self.get(container) {
+            local.start.get_or_init(|| [asked, began, Instant::now()]);
+        }
+        Ok(())
+    }
+
+    async fn bring_up(
+        &self,
+        entry: &ActionEntry,
+        spec: &ContainerSpec,
+        cell: Option<Arc<Cell>>,
+    ) -> Result<(), Failure> {
+        // What goes wrong with a cell says nothing about the action, whose next start has its turn at once.
+        match cell {
+            Some(cell) if !*cell.is_up.wait().await => {
+                Err((StartFailure::Busy, "its stem cell did not start".to_owned()))
+            }
+            Some(_) => self.engine().prepare(spec).await.map_err(|error| (StartFailure::Busy, error.to_string())),
+            None => match self.engine().start(spec.clone()).await {
+                Ok(()) => Ok(()),
+                Err(error) => Err((
+                    self.why_not_started(entry, &error, self.context.lifecycle().blocking()).await,
+                    error.to_string(),
+                )),
+            },
+        }
+    }
+
+    async fn code_of(&self, entry: &ActionEntry) -> Result<Option<Bytes>, Failure> {
+        let Some(hash) = &entry.code_hash else { return Ok(None) };
+        let code = timeout(FETCH_CODE, self.actions.code_by_hash(hash)).await.ok().flatten();
+        code.map(Some)
+            .ok_or_else(|| (StartFailure::Away, format!("the code {hash} is neither here nor at any live peer")))
+    }
+
+    /// Gives the container the node's copy of its archive while its interpreter starts. `None` if it has to unpack its own.
+    async fn unpack(&self, entry: &Arc<ActionEntry>, spec: &ContainerSpec) -> Result<Option<Unpacked>, Failure> {
+        let Some(folder) = self.engine().code_folder(&spec.id) else { return Ok(None) };
+        let mut missing = None;
+        let fill =
+            folder.fill(entry, async { self.code_of(entry).await.map_err(|failure| missing = Some(failure)).ok()? });
+        let (filled, prepared) = tokio::join!(in_time(fill), self.engine().prepare(spec));
+        let unpacked = prepared.map_err(std::io::Error::other).and(missing.map_or(filled, Err)?);
+        Ok(unpacked
+            .inspect_err(|error| tracing::info!(container = %spec.id, %error, "a container unpacks its own archive"))
+            .ok())
+    }
+
+    /// Makes the body of `/init` on a blocking thread: encoding large code would hold up other calls.
+    async fn prepare_init(
+        &self,
+        action: Arc<ActionEntry>,
+        code: Option<Bytes>,
+        unpacked: Option<Unpacked>,
+        api_key: Option<String>,
+        deadline_ms: u64,
+    ) -> Result<Bytes, Failure> {
+        let package = match name::split(&action.name).0 {
+            Some(package) => self.actions.find_entry(Collection::Packages, &action.namespace, package).await.ok(),
+            None => None,
+        };
+        let encode =
+            move || init_body(&action, package.as_deref(), code.as_deref(), unpacked, api_key.as_deref(), deadline_ms);
+        self.context
+            .lifecycle()
+            .blocking()
+            .run(encode)
+            .await
+            .map_err(|_| (StartFailure::Engine, "this node is going down".to_owned()))
+    }
+
+    async fn why_not_started(&self, entry: &ActionEntry, error: &EngineError, blocking: Blocking) -> StartFailure {
+        match error {
+            EngineError::Busy(_) => return StartFailure::Busy,
+            EngineError::Away(_) | EngineError::Indeterminate(_) => return StartFailure::Away,
+            _ => {}
+        }
+        let (engine, runtime, concurrency) = (self.engine.clone(), entry.kind.into(), entry.limits.concurrency);
+        // Probing for an interpreter may block for as long as the interpreter takes to start.
+        let supported = move || engine.supports(runtime, concurrency).is_ok();
+        match blocking.run(supported).await {
+            Ok(false) => StartFailure::Unfit,
+            _ => StartFailure::Engine,
+        }
+    }
+
+    /// The last lines that a container printed while it loaded.
+    async fn start_logs(&self, container: u64) -> Vec<String> {
+        let Some(local) = self.get(container) else { return Vec::new() };
+        tokio::time::sleep(START_LOGS_DELAY).await;
+        let mut lines = local.log.take_own();
+        let mut bytes = 0;
+        let last_cut = lines.iter().rposition(|line| {
+            bytes += line.len();
+            bytes > MOST_START_LOG_BYTES
+        });
+        lines.split_off(last_cut.map_or(0, |at| at + 1))
+    }
+}
+
+/// A late start fails, because nothing may run in a folder that the agent still works in.
+async fn in_time<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
+    timeout(UNPACK, work)
+        .await
+        .map_err(|_| (StartFailure::Away, format!("the archive's files took more than {UNPACK:?}")))
+}
