@@ -163,7 +163,9 @@ def main() -> None:
     args = parser.parse_args()
     # Agents and peers get this interpreter, and no shim.
     os.environ["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    # These would slow only the peers, because containers don't inherit them.
+    for name in [name for name in os.environ if name.startswith(("PYTHON", "NODE_"))]:
+        del os.environ[name]
     with tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
         print_table(["first call", "ms", "beside", "ms", "ratio"], first_rows(args, Path(folder)))
         headings = ["warm no-op; its server", "calls a second at 64 connections", "ratio", "p50 at one, µs", "ratio"]

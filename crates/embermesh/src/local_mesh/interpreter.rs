@@ -64,7 +64,8 @@ impl Interpreter {
             node.delete("first").await?;
             eventually(CELL_PATIENCE, has_cell).await;
             let began = Instant::now();
-            let status = Command::new(&program).args(self.do_nothing).kill_on_drop(true).status();
+            // Containers don't inherit variables such as NODE_EXTRA_CA_CERTS either.
+            let status = Command::new(&program).env_clear().args(self.do_nothing).kill_on_drop(true).status();
             ensure!(timeout(DEADLINE, status).await??.success(), "{program} does not start");
             bare.add(began.elapsed());
         }

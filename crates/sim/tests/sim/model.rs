@@ -35,9 +35,11 @@ fn every_path_of_the_small_and_the_prompt_configurations_keeps_every_invariant_a
 
 #[test]
 fn the_reductions_explore_fewer_states_and_reach_the_same_goals() {
-    // One fault of most kinds, and two peers. The other configurations take longer and exercise no further rule.
-    let small = Setting::small().into_iter().take(8).filter(|setting| setting.faults.lose < 2);
-    for setting in small.chain(Setting::prompt().into_iter().take(6)) {
+    compare_reductions(Setting::small().into_iter().take(3));
+}
+
+fn compare_reductions(settings: impl Iterator<Item = Setting>) {
+    for setting in settings {
         let name = setting.name;
         let unreduced = Mesh::new(Setting { unreduced: true, ..setting.clone() }).check(LIMIT, 2);
         let reduced = Mesh::new(setting).check(LIMIT, 2);
@@ -50,6 +52,14 @@ fn the_reductions_explore_fewer_states_and_reach_the_same_goals() {
 
 mod long {
     use super::*;
+
+    #[test]
+    #[ignore = "takes minutes: see CONTRIBUTING.md"]
+    fn the_reductions_reach_the_same_goals_under_each_kind_of_fault() {
+        // One fault of most kinds, and two peers. The other configurations take longer and exercise no further rule.
+        let small = Setting::small().into_iter().take(8).filter(|setting| setting.faults.lose < 2);
+        compare_reductions(small.chain(Setting::prompt().into_iter().take(6)));
+    }
 
     #[test]
     #[ignore = "takes minutes: see CONTRIBUTING.md"]
