@@ -63,5 +63,8 @@ fn a_folder_is_packed_and_what_is_left_out_is_named() {
     symlink("..", folder.join("up")).unwrap();
     let said = run(&mesh, &format!("action create a {} --env A=b", folder.display()));
     expect_words(&said, &["python:3", "packed 2 files", "left out .git, up (a link", "lib/__pycache__"]);
-    assert_eq!(mesh[1].run("a", &json!({})).result, json!([7, "b", ["__main__.py", "lib", "main__.py", "real.py"]]));
+    assert_eq!(
+        mesh[1].run("a", &json!({})).result,
+        json!([7, "b", ["__main__.py", "__pycache__", "lib", "main__.py", "real.py"]])
+    );
 }

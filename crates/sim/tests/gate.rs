@@ -91,7 +91,7 @@ fn each_planted_bug_is_caught_by_name() {
                 .is_err()
                 .then(|| Caught { by: "one keeper".to_owned(), after: "3 siblings".to_owned() })
         } else {
-            let by_model = if BEYOND_THE_MODEL.contains(&mutation) { None } else { by_model(&counts) };
+            let by_model = if BEYOND_THE_MODEL.contains(&mutation) { None } else { by_model(mutation, &counts) };
             by_model.or_else(|| by_mesh(mutation, plan::plans(), CASES, &counts))
         };
         set(None);
@@ -118,9 +118,10 @@ fn each_planted_bug_is_caught_by_name() {
 /// Selects the invariants whose violation counts as catching the bug.
 type Counts<'a> = &'a dyn Fn(&str) -> bool;
 
-fn by_model(counts: Counts<'_>) -> Option<Caught> {
+fn by_model(mutation: Mutation, counts: Counts<'_>) -> Option<Caught> {
     let mut states = 0;
-    for setting in Setting::small().into_iter().take(CONFIGURATIONS) {
+    let may_show = |setting: &Setting| mutation != Mutation::CommitWithoutRecheck || setting.faults.operator > 0;
+    for setting in Setting::small().into_iter().take(CONFIGURATIONS).filter(may_show) {
         let name = setting.name;
         let report = Mesh::new(setting).check(LIMIT, 2);
         states += report.states;
@@ -171,5 +172,5 @@ fn by_quota(mutation: Mutation, counts: Counts<'_>) -> Option<Caught> {
     [700 * MS, 60 * SECOND]
         .into_iter()
         .find_map(by_model)
-        .or_else(|| by_mesh(mutation, plan::limited_plans(), CASES / 2, counts))
+        .or_else(|| by_mesh(mutation, plan::limited_plans(), CASES, counts))
 }

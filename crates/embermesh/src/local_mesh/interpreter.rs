@@ -49,7 +49,14 @@ impl Interpreter {
     pub(crate) async fn program(self) -> Option<String> {
         let asked = Command::new(self.locate[0]).args(&self.locate[1..]).kill_on_drop(true).output();
         let output = timeout(DEADLINE, asked).await.ok()?.ok()?;
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        let program = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        self.starts(&program).await.then_some(program)
+    }
+
+    /// Runs the bare interpreter. Like a container, it inherits no variables.
+    async fn starts(self, program: &str) -> bool {
+        let run = Command::new(program).env_clear().args(self.do_nothing).kill_on_drop(true).status();
+        matches!(timeout(DEADLINE, run).await, Ok(Ok(status)) if status.success())
     }
 
     /// Samples first calls of new functions, and the start and end of the bare interpreter, in turns.
@@ -64,9 +71,7 @@ impl Interpreter {
             node.delete("first").await?;
             eventually(CELL_PATIENCE, has_cell).await;
             let began = Instant::now();
-            // Containers don't inherit variables such as NODE_EXTRA_CA_CERTS either.
-            let status = Command::new(&program).env_clear().args(self.do_nothing).kill_on_drop(true).status();
-            ensure!(timeout(DEADLINE, status).await??.success(), "{program} does not start");
+            ensure!(self.starts(&program).await, "{program} does not start");
             bare.add(began.elapsed());
         }
         Ok(Some([first, bare]))

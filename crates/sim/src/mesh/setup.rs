@@ -31,7 +31,7 @@ pub(crate) fn config(setting: &Setting) -> Config {
         max_queue_wait_us: 2 * SECOND,
         memory_mb: 640,
         cells_mb: 64,
-        cell_runtimes: if setting.seed % 3 == 2 && !setting.calm { vec![RUNTIME] } else { Vec::new() },
+        cell_runtimes: if setting.seed % 3 == 1 && !setting.calm { vec![RUNTIME] } else { Vec::new() },
         parallel_starts: 2,
         small_body_bytes: 1_000,
         answers_per_holder: 8,

@@ -229,7 +229,7 @@ impl Setting {
         ]
     }
 
-    /// More configurations that every change must pass: two peers with one or two slots and one fault of each kind, or
+    /// Two peers with one or two slots and one fault of each kind, or
     /// two containers. No deadline passes during a message, engine call or run unless a fault causes it.
     pub fn prompt() -> Vec<Setting> {
         use Goal::*;

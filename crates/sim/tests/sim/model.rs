@@ -12,9 +12,21 @@ const LIMIT: Duration = Duration::from_secs(1_200);
 /// Checks the liveness of R5, L7 and A4. Each quiescent state is checked for unfinished work, so it is enough that
 /// every path reaches one. The search also checks the invariants in every state.
 #[test]
-fn every_path_of_the_small_and_the_prompt_configurations_keeps_every_invariant_and_ends_where_all_is_quiet() {
+fn every_path_of_the_quick_configurations_keeps_every_invariant_and_ends_where_all_is_quiet() {
+    // Each kind of fault with one peer. Two peers get only a lost message or a crash, and only on one slot.
+    let is_quick = |setting: &Setting| {
+        let faults = &setting.faults;
+        faults.repeat + faults.stall + faults.operator + faults.run + faults.stale == 0
+            && (setting.slots == 1 || faults.lose + faults.crash == 0)
+    };
+    walk_all_paths(
+        Setting::prompt().into_iter().filter(is_quick).chain(Setting::small().into_iter().take(12)).collect(),
+    );
+}
+
+fn walk_all_paths(settings: Vec<Setting>) {
     // Start the largest first, so that none is left running alone at the end.
-    let waiting = Mutex::new(Setting::prompt().into_iter().chain(Setting::small()));
+    let waiting = Mutex::new(settings.into_iter());
     let failures = Mutex::new(Vec::new());
     let next = || waiting.lock().unwrap().next_back();
     let walk = || {
@@ -52,6 +64,12 @@ fn compare_reductions(settings: impl Iterator<Item = Setting>) {
 
 mod long {
     use super::*;
+
+    #[test]
+    #[ignore = "takes minutes: see CONTRIBUTING.md"]
+    fn every_path_of_all_small_and_prompt_configurations_ends_where_all_is_quiet() {
+        walk_all_paths(Setting::prompt().into_iter().chain(Setting::small()).collect());
+    }
 
     #[test]
     #[ignore = "takes minutes: see CONTRIBUTING.md"]

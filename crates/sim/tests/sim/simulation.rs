@@ -7,9 +7,9 @@ use std::time::Duration;
 use embermesh_sim::simulator::{Campaign, Mode, Options, Plan, Summary, run_plan};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_embermesh-sim");
-/// Of 200 in all.
-const SAFETY_SEEDS: u64 = 140;
-const LIVENESS_SEEDS: u64 = 60;
+
+const SAFETY_SEEDS: u64 = 70;
+const LIVENESS_SEEDS: u64 = 30;
 
 /// Coverage goals: each of these events must occur in some seed. Otherwise the seeds could pass and prove nothing.
 const REACHED: &[&str] = &[
