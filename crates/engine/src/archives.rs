@@ -1,6 +1,6 @@
 //! Unpacks each archive once a node, and keeps what its first container compiles.
 //!
-//! No container sees these folders. Each gets a [`tree`] of its own before its code runs, which works for a stem cell too,
+//! No container sees these folders. Each gets a `tree` of its own before its code runs, which works for a stem cell too,
 //! whose mounts are fixed. If anything fails here, the container gets the packed archive instead.
 
 mod tree;

@@ -127,8 +127,7 @@ impl Setting {
         self.expects.iter().copied().filter(|goal| reached & goal.bit() == 0).collect()
     }
 
-    /// Configurations that every change must pass, in under a minute together. Those that expose planted bugs quickly
-    /// come first, and the two largest last.
+    /// Those that expose planted bugs quickly come first. Every change must pass all but the last two, which are the largest.
     pub fn small() -> Vec<Setting> {
         use Goal::*;
         let one = Setting { nodes: 2, invokes: [0, 1, 0], ..BASE };
