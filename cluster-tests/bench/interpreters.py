@@ -21,7 +21,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from statistics import median
 
-from agent import ACTIONS, PATIENCE_S, WAIT, agent, call, free_port, serving, warm_function
+from agent import ACTIONS, PATIENCE_S, WAIT, accepts, agent, call, free_port, serving, warm_function
 from tables import Target, in_turns, middle, nginx, print_table, ratio
 
 PYTHON = {"kind": "python:3", "code": "def main(args): return args"}
@@ -61,6 +61,9 @@ def node(program: str, *options: str) -> Iterator[HTTPConnection]:
         finally:
             # Docker's containers would outlive the agent.
             subprocess.run([program, "leave", "--api", f"127.0.0.1:{api.port}"], capture_output=True, check=False)
+            deadline = time.monotonic() + PATIENCE_S
+            while accepts(api.port) and time.monotonic() < deadline:
+                time.sleep(0.2)
 
 
 def await_cell(api: HTTPConnection) -> None:
