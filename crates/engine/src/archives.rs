@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
@@ -23,6 +24,8 @@ use crate::folder::has_room;
 
 /// Of all archives together. Those used longest ago go first.
 const MOST_BYTES: u64 = 2 << 30;
+/// How long a shutdown waits for the disk. The next start removes the rest.
+const REMOVAL: Duration = Duration::from_secs(10);
 /// On a disk with less room, no archive is kept.
 const LEAST_FREE_BYTES: u64 = 1 << 30;
 const CODE: &str = "action";
@@ -98,7 +101,7 @@ impl Archives {
     /// For the engine's shutdown.
     pub(crate) async fn remove(&self) {
         let root = self.root.clone();
-        spawn_blocking(move || remove_tree(&root)).await.ok();
+        tokio::time::timeout(REMOVAL, spawn_blocking(move || remove_tree(&root))).await.ok();
     }
 
     fn slot(&self, key: Key) -> Arc<Slot> {

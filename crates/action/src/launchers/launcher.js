@@ -5,6 +5,9 @@
 
 'use strict';
 
+// The heap keeps its size. While V8's flags differ from their defaults, it rejects the precompiled built-in modules.
+require('node:v8').setFlagsFromString('--max-old-space-size=0 --max-semi-space-size=0');
+
 const { AsyncLocalStorage } = require('node:async_hooks');
 const fs = require('node:fs');
 const Module = require('node:module');

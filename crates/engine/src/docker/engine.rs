@@ -253,9 +253,6 @@ impl Engine for DockerEngine {
 
     async fn shutdown(&self) {
         let containers = self.shared.table.close();
-        if let Some(archives) = &self.shared.archives {
-            archives.remove().await;
-        }
         let end = async {
             let ends = containers.iter().map(|container| container.remove(&self.shared));
             for outcome in futures::future::join_all(ends).await {
@@ -272,6 +269,9 @@ impl Engine for DockerEngine {
         };
         if timeout(SHUTDOWN, end).await.is_err() {
             tracing::error!("containers outlive the agent: its next start finds them");
+        }
+        if let Some(archives) = &self.shared.archives {
+            archives.remove().await;
         }
         self.shared.stop.cancel();
     }

@@ -208,14 +208,14 @@ impl Engine for ProcessEngine {
 
     async fn shutdown(&self) {
         let containers = self.shared.table.close();
-        if let Some(archives) = &self.shared.archives {
-            archives.remove().await;
-        }
         let ends = containers.iter().map(|container| container.remove());
         for outcome in futures::future::join_all(ends).await {
             if let Err(error) = outcome {
                 tracing::error!(%error, "a container outlives the engine");
             }
+        }
+        if let Some(archives) = &self.shared.archives {
+            archives.remove().await;
         }
     }
 }
