@@ -26,3 +26,16 @@ fn the_program_is_linked_with_full_relro() {
     let flags = program.dynamic().unwrap().unwrap().iter().find(|entry| entry.d_tag == DT_FLAGS).unwrap();
     assert_ne!(flags.d_val() & DF_BIND_NOW as u64, 0);
 }
+
+#[test]
+fn the_program_names_its_commit_and_makes_its_man_pages_and_completions() {
+    let folder = tempfile::tempdir().unwrap();
+    let says = |args: &[&str]| {
+        let ran = std::process::Command::new(env!("CARGO_BIN_EXE_embermesh")).args(args).current_dir(&folder).output();
+        String::from_utf8(ran.unwrap().stdout).unwrap()
+    };
+    assert!(says(&["--version"]).contains(env!("BUILT_FROM")));
+    assert!(["bash", "zsh", "fish"].iter().all(|shell| says(&["completions", shell]).contains("rollback")));
+    says(&["__manual"]);
+    assert!(std::fs::read_to_string(folder.path().join("embermesh-action-rollback.1")).unwrap().contains("force"));
+}

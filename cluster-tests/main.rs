@@ -13,6 +13,7 @@ mod mesh;
 mod observe;
 mod openwhisk;
 mod secure;
+mod shipping;
 #[allow(dead_code, unused_imports, reason = "the nemesis uses parts of it")]
 mod support;
 mod tenants;

@@ -100,7 +100,7 @@ fn a_node_restarts_on_a_full_disk_and_serves_blocking_calls() {
 }
 
 #[test]
-fn deleted_replaced_and_refused_actions_give_their_room_back_at_every_node() {
+fn deleted_and_refused_actions_give_their_room_back_at_every_node() {
     let mesh = Plan::nodes(2).set("EMBERMESH_LIMITS_ACTIONS_MAX", "2").start();
     let put = |path: &str, code: &str| {
         let exec = json!({"kind": "actionloop:1", "code": format!("#!/bin/sh\n# {code}"), "binary": false});
@@ -112,7 +112,9 @@ fn deleted_replaced_and_refused_actions_give_their_room_back_at_every_node() {
         mesh[2].delete(&action_path(name)).expect(200);
     }
     for agent in &mesh.agents {
-        until("only the code in use is left", || fs::read_dir(agent.data_dir().join("code")).unwrap().count() == 1);
+        until("only the code of the two revisions is left", || {
+            fs::read_dir(agent.data_dir().join("code")).unwrap().count() == 2
+        });
         assert_eq!(agent.get(&action_path("kept")).expect(200)["exec"]["code"], "#!/bin/sh\n# shared");
     }
 }

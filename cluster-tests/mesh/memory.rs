@@ -23,10 +23,11 @@ fn nodejs_collects_its_garbage_within_the_limit_and_a_full_heap_is_told() {
     let code = "exports.main = ({keep}) => {
         const kept = [];
         for (let n = 0; n < 600; n++) kept[n % keep] = new Array(1 << 17).fill(n + 0.5);
-        return {kept: kept.length};
+        return {kept: kept.length, heap_mb: require('v8').getHeapStatistics().heap_size_limit >>> 20};
     };";
     create(&mesh[1], "heap", "nodejs:default", code);
-    assert_eq!(mesh[1].run("heap", &json!({"keep": 20})).number("kept"), 20);
+    let ran = mesh[1].run("heap", &json!({"keep": 20}));
+    assert!(ran.number("kept") == 20 && (100..128).contains(&ran.number("heap_mb")), "{ran:?}");
     expect_told(&mesh[1], "heap", &json!({"keep": 600}), "");
 }
 

@@ -29,7 +29,7 @@ fn secured(hosts: &[Host]) -> Value {
 }
 
 /// Makes a mesh of the first `N` hosts, and returns them.
-fn members<const N: usize>(hosts: &Hosts) -> [&Host; N] {
+pub(crate) fn members<const N: usize>(hosts: &Hosts) -> [&Host; N] {
     secured(&hosts.all()[..N]);
     std::array::from_fn(|index| &hosts.all()[index])
 }

@@ -206,6 +206,16 @@ impl ActionId {
     pub fn name(&self) -> &str {
         &self.names.1
     }
+
+    /// The name under which a revision is tried before it is published. No action can have it.
+    pub fn on_trial(&self, revision: &Revision) -> Self {
+        Self::new(self.namespace(), &format!("{} (trial {revision})", self.name()))
+    }
+
+    /// Undoes [`Self::on_trial`].
+    pub(crate) fn published(&self) -> Self {
+        self.name().split_once(" (").map_or_else(|| self.clone(), |(name, _)| Self::new(self.namespace(), name))
+    }
 }
 
 impl Ord for ActionId {

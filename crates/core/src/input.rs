@@ -110,6 +110,18 @@ pub enum Input {
         action: ActionId,
         revision: Revision,
     },
+    /// Starts and keeps one container of a revision that is not published yet.
+    TrialBegan {
+        spec: Arc<ActionSpec>,
+    },
+    /// Removes that container, unless its revision has been published. `trial` is from [`ActionId::on_trial`].
+    TrialEnded {
+        trial: ActionId,
+    },
+    SecretChanged {
+        namespace: String,
+        secret: String,
+    },
 
     // From gossip.
     /// The first input of an agent: the members that its last epoch knew.

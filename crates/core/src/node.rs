@@ -22,6 +22,7 @@
 //! | `permits` | own containers within the limits of the whole mesh |
 //! | `placing` | which nodes may run an action |
 //! | `min_warm` | containers that are started ahead and kept |
+//! | `trials` | containers of revisions that are not published yet |
 //! | `causes` | why a start was needed, or a call refused |
 //! | `home` | notices against herds of cold starts |
 //! | `peers` | membership, and what peers advertise |
@@ -54,6 +55,7 @@ mod requests;
 mod reserve;
 mod starts;
 mod stay;
+mod trials;
 mod turns;
 mod view;
 mod waiting;
@@ -432,13 +434,10 @@ impl Node {
             Input::UndrainRequested => self.handle_undrain(),
             Input::StopRequested { deadline_us } => self.handle_stop(deadline_us),
             Input::HandOverRequested { deadline_us } => self.handle_hand_over(deadline_us),
-            Input::ActionChanged { spec } => {
-                self.want_cells(&spec, 0);
-                // An action that is not in use on this node needs no state beyond the registry.
-                if self.actions.contains_key(&spec.action) || spec.constraints.min_warm > 0 {
-                    self.learn_spec(spec);
-                }
-            }
+            Input::ActionChanged { spec } => self.handle_changed(spec),
+            Input::TrialBegan { spec } => self.handle_trial(&spec),
+            Input::TrialEnded { trial } => self.handle_trial_end(&trial),
+            Input::SecretChanged { namespace, secret } => self.handle_secret(&namespace, &secret),
             Input::ActionDeleted { action, revision } => self.handle_deleted(&action, &revision),
             Input::LimitsChanged { namespace, limits } => self.handle_limits(&namespace, limits),
             Input::CallArrived { namespace, call, bytes } => self.quotas.on_call(&namespace, call, bytes),

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::ids::ActionSpec;
+use crate::ids::{ActionSpec, NodeId};
 
 /// The label that all actions with several slots ask for, and no others.
 pub const CONCURRENT: &str = "concurrent";
@@ -27,6 +27,10 @@ pub struct Constraints {
     pub arch: Option<String>,
     /// The label of its interpreter. Nodes without it are tried last, since it may have been installed after their start.
     pub runtime: Option<&'static str>,
+    /// The node that started a container of this revision before it was published.
+    pub tried_on: Option<NodeId>,
+    /// The secrets that its containers get at their start.
+    pub secrets: Vec<String>,
 }
 
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

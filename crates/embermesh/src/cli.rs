@@ -5,12 +5,15 @@ pub(crate) mod agent;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod chaos;
+pub(crate) mod context;
 mod ignored;
 pub(crate) mod key;
 pub(crate) mod limits;
+pub(crate) mod manual;
 mod node;
 pub(crate) mod package;
 mod pairs;
+pub(crate) mod secret;
 pub(crate) mod trust;
 pub(crate) mod values;
 
@@ -29,10 +32,12 @@ pub(crate) use backup::{ExportArgs, ImportArgs};
 pub(crate) use chaos::{ChaosCommand, ChaosRunArgs, CheckArgs, Fault, InjectArgs};
 pub(crate) use node::{DoctorArgs, NodesArgs};
 
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILT_FROM"), ")");
+
 const EXAMPLES: &str = "\
 Start a node, then talk to it from another terminal:
   embermesh agent
-  embermesh action create hello hello.py
+  embermesh deploy hello.py
   embermesh invoke hello -p name Ada
 
 Exit codes:
@@ -43,7 +48,7 @@ Exit codes:
 
 /// A mesh of nodes that share their warm containers.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "embermesh", version, about, long_about = None, after_help = EXAMPLES)]
+#[command(name = "embermesh", version = VERSION, about, long_about = None, after_help = EXAMPLES)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
@@ -85,6 +90,7 @@ impl Command {
         let file = match self {
             Self::Operator(OperatorCommand::Action(ActionCommand::Create(create))) => create.file.as_deref(),
             Self::Operator(OperatorCommand::Action(ActionCommand::Update(update))) => update.file.as_deref(),
+            Self::Operator(OperatorCommand::Deploy(deploy)) => Some(deploy.file.as_str()),
             _ => None,
         };
         let is_named_like_one = |file: &str| file.starts_with("builtin:") || Path::new(file).extension().is_some();
@@ -96,7 +102,7 @@ impl Command {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Node and output")]
 pub(crate) struct TargetArgs {
-    /// The node's HTTP API [env: EMBERMESH_API] [default: the node on this host]
+    /// The node's HTTP API, or several with commas [env: EMBERMESH_API] [default: the context's, else this host's node]
     // `commands` resolves the environment variable and the default. clap would also apply them to the agent's `--api`,
     // which is a listen address.
     #[arg(long, global = true, value_name = "URL")]
@@ -109,6 +115,10 @@ pub(crate) struct TargetArgs {
     /// The CA to trust: the mesh's pin, or a PEM file [env: EMBERMESH_CA] [default: this host's CAs]
     #[arg(long, global = true, value_name = "PIN|FILE")]
     pub(crate) ca: Option<String>,
+
+    /// The saved addresses, key and CA to use [env: EMBERMESH_CONTEXT] [default: see `embermesh context list`]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) context: Option<String>,
 
     /// How to print the answer: a table, or the API's JSON unchanged
     #[arg(short = 'o', long = "output", global = true, value_enum, ignore_case = true, value_name = "FORMAT")]
@@ -143,12 +153,22 @@ pub(crate) enum Command {
 
     #[command(flatten)]
     Operator(OperatorCommand),
+
+    /// Print the script that completes commands and options in a shell
+    #[command(after_help = "Example:\n  source <(embermesh completions bash)")]
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
 }
 
 /// The commands that act as clients of a running node.
 #[derive(Debug, Clone, Subcommand)]
 #[allow(clippy::large_enum_variant, reason = "a process has one")]
 pub(crate) enum OperatorCommand {
+    /// Create or update an action, once its new revision has shown that it starts
+    Deploy(action::DeployArgs),
+
     /// Register, change, show and delete actions
     #[command(subcommand)]
     Action(ActionCommand),
@@ -156,6 +176,14 @@ pub(crate) enum OperatorCommand {
     /// Group actions, and give them parameters
     #[command(subcommand)]
     Package(package::PackageCommand),
+
+    /// Keep values that actions get in their environment, and that are never shown
+    #[command(subcommand)]
+    Secret(secret::SecretCommand),
+
+    /// Save the addresses, key and CA of a mesh under a name
+    #[command(subcommand)]
+    Context(context::ContextCommand),
 
     /// Run an action and show its outcome
     Invoke(InvokeArgs),

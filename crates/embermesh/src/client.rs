@@ -4,6 +4,7 @@
 mod connector;
 pub(crate) mod credentials;
 pub(crate) mod error;
+mod failover;
 mod sse;
 #[cfg(test)]
 pub(crate) mod test_server;
@@ -12,11 +13,13 @@ mod verifier;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_node::config::address::{self, API_PORT};
 use embermesh_types::trace::TraceParent;
+use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER};
@@ -45,7 +48,7 @@ const KEPT_IDLE: Duration = Duration::from_secs(10);
 /// Response size limit: fits an action with 48 MB of code in base64, plus headroom.
 const MAX_ANSWER_BYTES: usize = 80 << 20;
 
-/// A client for one node. Clones share the connection pool.
+/// A client for one node, or for any of several. Clones share the connection pool.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     base: BaseUrl,
@@ -53,6 +56,7 @@ pub(crate) struct Client {
     authorization: Option<HeaderValue>,
     trace: Option<TraceParent>,
     deadline: Duration,
+    failover: Option<Arc<failover::Nodes>>,
 }
 
 impl Client {
@@ -76,13 +80,13 @@ impl Client {
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(idle)
             .build(Connector { tcp: connector, tls: credentials.tls.into() });
-        Self { base, http, authorization: credentials.authorization, trace: None, deadline }
+        Self { base, http, authorization: credentials.authorization, trace: None, deadline, failover: None }
     }
 
     /// A client for another node of the mesh. Only TLS proves who listens there, so the key needs it.
     pub(crate) fn of_peer(&self, api: SocketAddr) -> Self {
         let authorization = self.authorization.clone().filter(|_| self.base.has_tls());
-        Self { base: self.base.clone().with_address(api), authorization, ..self.clone() }
+        Self { base: self.base.clone().with_address(api), authorization, failover: None, ..self.clone() }
     }
 
     pub(crate) fn with_trace(self, trace: Option<TraceParent>) -> Self {
@@ -116,6 +120,34 @@ impl Client {
         body: Option<&B>,
         deadline: Duration,
     ) -> Result<Answer, ClientError> {
+        let not_sent = |error| ClientError::NotSent(format!("{method} {path} can't be written: {error}"));
+        let body = body.map(serde_json::to_vec).transpose().map_err(not_sent)?.map(Bytes::from);
+        self.send_bytes(method, path, body, deadline).await
+    }
+
+    /// Boxed, so that the commands do not each compile and carry this future.
+    fn send_bytes<'a>(
+        &'a self,
+        method: Method,
+        path: &'a str,
+        body: Option<Bytes>,
+        deadline: Duration,
+    ) -> BoxFuture<'a, Result<Answer, ClientError>> {
+        Box::pin(async move {
+            match &self.failover {
+                Some(nodes) => nodes.send(self.trace, method, path, body, deadline).await,
+                None => self.send_once(method, path, body, deadline).await,
+            }
+        })
+    }
+
+    async fn send_once(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Bytes>,
+        deadline: Duration,
+    ) -> Result<Answer, ClientError> {
         let request = self.request(method, path, body, "application/json")?;
         let call = async {
             let response = self.http.request(request).await.map_err(|e| self.call_failed(e))?;
@@ -129,7 +161,7 @@ impl Client {
     /// `GET path` as a stream of server-sent events. The timeout covers only opening the stream, which may then be idle
     /// indefinitely.
     pub(crate) async fn events(&self, path: &str) -> Result<EventStream, ClientError> {
-        let request = self.request(Method::GET, path, None::<&()>, "text/event-stream")?;
+        let request = self.request(Method::GET, path, None, "text/event-stream")?;
         let call = async {
             let response = self.http.request(request).await.map_err(|e| self.call_failed(e))?;
             let (status, headers) = (response.status(), response.headers().clone());
@@ -147,11 +179,11 @@ impl Client {
         timeout(self.deadline, call).await.unwrap_or_else(|_| Err(self.too_late(self.deadline)))
     }
 
-    fn request<B: Serialize>(
+    fn request(
         &self,
         method: Method,
         path: &str,
-        body: Option<&B>,
+        body: Option<Bytes>,
         accept: &str,
     ) -> Result<Request<Full<Bytes>>, ClientError> {
         let not_sent = |e: &dyn fmt::Display| ClientError::NotSent(format!("{method} {path} can't be written: {e}"));
@@ -163,14 +195,10 @@ impl Client {
         if let Some(trace) = self.trace {
             builder = builder.header("traceparent", trace.to_string());
         }
-        let body = match body {
-            Some(body) => {
-                builder = builder.header(CONTENT_TYPE, "application/json");
-                Bytes::from(serde_json::to_vec(body).map_err(|e| not_sent(&e))?)
-            }
-            None => Bytes::new(),
-        };
-        builder.body(Full::new(body)).map_err(|e| not_sent(&e))
+        if body.is_some() {
+            builder = builder.header(CONTENT_TYPE, "application/json");
+        }
+        builder.body(Full::new(body.unwrap_or_default())).map_err(|e| not_sent(&e))
     }
 
     async fn read(&self, response: Response<Incoming>) -> Result<Bytes, ClientError> {

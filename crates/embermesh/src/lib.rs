@@ -63,6 +63,7 @@ pub fn main_with(policies: Policies) -> ExitCode {
         Some(docker::NEIGHBOUR) => return docker::neighbour(),
         Some("__function") => return bench::bare_function::serve(),
         Some("__proxy") => return bench::bare_proxy::serve(args),
+        Some("__manual") => return cli::manual::write_pages(),
         Some("__echo") => return demo::echo::serve(),
         Some(chaos::HOLD) => return chaos::hold(args),
         _ => {}
@@ -78,6 +79,7 @@ pub fn main_with(policies: Policies) -> ExitCode {
             enrol::run(&command, cli.target.format)
         }
         Command::Agent(args) => agent::run(AgentArgs { policies, ..args }),
+        Command::Completions { shell } => cli::manual::print_completions(shell),
         Command::Bench(args) => bench::run(&cli.target, &args),
         Command::Demo(args) => demo::run(DemoArgs { json: args.json || cli.target.format == Format::Json, ..args }),
         Command::Operator(command) => match tokio::runtime::Builder::new_current_thread().enable_all().build() {

@@ -62,6 +62,11 @@ impl<'a> Output<'a> {
         self.answers.flush()
     }
 
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.answers.write_all(bytes)?;
+        self.answers.flush()
+    }
+
     /// Prints a note on standard error. Write errors are ignored.
     pub(crate) fn remark(&mut self, text: &str) {
         let _ = writeln!(self.remarks, "{text}");

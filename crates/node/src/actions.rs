@@ -1,6 +1,7 @@
 //! Replicates actions and packages across the mesh. The node that makes a change pushes it to all live peers, and
 //! `exchange` repairs missed updates. Code is fetched by hash from any peer that has it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,9 @@ use tokio::time::timeout;
 
 use crate::actions::catalog::Catalog;
 use crate::actions::registry::wire::{self, DecodeError};
-use crate::actions::registry::{ActionChange, CodeRef, Deleted, MAX_SEQUENCE_ACTIONS, Registry, RegistryError};
+use crate::actions::registry::{
+    ActionChange, CodeRef, Deleted, Draft, MAX_SEQUENCE_ACTIONS, Registry, RegistryError, secrets,
+};
 use crate::context::Context;
 use crate::peers::Client;
 use crate::peers::membership::Membership;
@@ -69,6 +72,12 @@ pub enum ActionError {
     BadCode(String),
     #[error("the action fits no node: {0}")]
     FitsNoNode(String),
+    #[error("the new revision does not start on node {node}, so nothing was changed. {error}")]
+    TrialFailed { node: NodeId, error: String, logs: Vec<String> },
+    #[error(
+        "no node could try the new revision, so nothing was changed: {0}. `action update` and `action rollback --force` need no trial"
+    )]
+    NotTried(String),
     #[error("the change was aborted: this node is going down")]
     GoingDown,
 }
@@ -105,20 +114,79 @@ impl Actions {
         self: &Arc<Self>,
         namespace: &str,
         name: &str,
-        mut change: ActionChange,
+        change: ActionChange,
         code: Option<Bytes>,
         overwrite: bool,
     ) -> Result<Arc<ActionEntry>, ActionError> {
+        let has_new_code = code.is_some();
+        let entry =
+            self.change_with(namespace, name, change, code, move |registry, namespace, name, change, now_ms| {
+                match overwrite {
+                    true => registry.update(namespace, name, change, true, now_ms),
+                    false => registry.create(namespace, name, change, now_ms),
+                }
+            });
+        let entry = entry.await?;
+        self.report_revision(&entry);
+        let spread = async {
+            if let Some(hash) = entry.code_hash.as_deref().filter(|_| has_new_code) {
+                self.spread_new_code(hash).await;
+            }
+        };
+        tokio::join!(self.push_to_peers(std::slice::from_ref(&entry)), spread);
+        Ok(entry)
+    }
+
+    pub(crate) async fn draft(
+        self: &Arc<Self>,
+        namespace: &str,
+        name: &str,
+        change: ActionChange,
+        code: Option<Bytes>,
+    ) -> Result<Draft, ActionError> {
+        self.change_with(namespace, name, change, code, Registry::draft).await
+    }
+
+    /// Makes a draft the action's revision. Its code spreads first, so that the loss of this node can't strand it.
+    pub(crate) async fn publish(
+        self: &Arc<Self>,
+        draft: Draft,
+        tried_on: Option<NodeId>,
+    ) -> Result<Arc<ActionEntry>, ActionError> {
+        if let Some(hash) = &draft.entry.code_hash {
+            self.spread_new_code(hash).await;
+        }
+        self.look_up_at_peers(&draft.entry.namespace, &draft.entry.name).await;
+        let (actions, now_ms) = (self.clone(), self.context.wall_ms());
+        let publish = move |catalog: &Catalog| {
+            Ok(catalog.registry().publish(&draft, tried_on.as_ref().map(NodeId::as_str), now_ms)?)
+        };
+        Detached::new(async move {
+            let entry = actions.catalog().on_disk(publish).await?;
+            actions.report_revision(&entry);
+            actions.push_to_peers(std::slice::from_ref(&entry)).await;
+            Ok(entry)
+        })
+        .await
+    }
+
+    /// Checks and stores the code of a change, and passes the change to the registry.
+    async fn change_with<T: Send + 'static>(
+        self: &Arc<Self>,
+        namespace: &str,
+        name: &str,
+        mut change: ActionChange,
+        code: Option<Bytes>,
+        apply: impl FnOnce(&Registry, &str, &str, ActionChange, u64) -> Result<T, RegistryError> + Send + 'static,
+    ) -> Result<T, ActionError> {
         // The entry and the entries it refers to may exist only at peers so far.
         let before = self.find_action(namespace, name).await;
         self.check_labels(&change, before.as_deref())?;
         let references = change.components.iter().flatten().take(MAX_SEQUENCE_ACTIONS).chain(&change.binding);
         let lookups: Vec<_> = references.map(|other| self.find_action(&other.namespace, &other.name)).collect();
         join_all(lookups).await;
-        let has_new_code = code.is_some();
         let (actions, namespace, name) = (self.clone(), namespace.to_owned(), name.to_owned());
-        let entry = self
-            .catalog()
+        self.catalog()
             .on_disk(move |catalog| {
                 let _held = catalog.hold_code();
                 let known = catalog.registry().get(&namespace, &name);
@@ -139,21 +207,9 @@ impl Actions {
                 if actions.membership.peers().live().is_empty() && actions.context.identity().memory_mb() > 0 {
                     actions.engine.supports(kind.into(), concurrency)?;
                 }
-                let now = actions.context.wall_ms();
-                Ok(match overwrite {
-                    true => catalog.registry().update(&namespace, &name, change, true, now)?,
-                    false => catalog.registry().create(&namespace, &name, change, now)?,
-                })
+                Ok(apply(catalog.registry(), &namespace, &name, change, actions.context.wall_ms())?)
             })
-            .await?;
-        self.report_revision(&entry);
-        let spread = async {
-            if let Some(hash) = entry.code_hash.as_deref().filter(|_| has_new_code) {
-                self.spread_new_code(hash).await;
-            }
-        };
-        tokio::join!(self.push_to_peers(std::slice::from_ref(&entry)), spread);
-        Ok(entry)
+            .await
     }
 
     /// Deletes an action; its entry stays as a tombstone.
@@ -176,6 +232,10 @@ impl Actions {
             registry.delete_package(namespace, name, force, now_ms)
         })
         .await
+    }
+
+    pub(crate) async fn delete_secret(self: &Arc<Self>, namespace: &str, name: &str) -> Result<(), ActionError> {
+        self.delete_with(namespace, name, Registry::delete_secret).await.map(drop)
     }
 
     async fn delete_with(
@@ -249,6 +309,34 @@ impl Actions {
             }
         }
         known().filter(|k| !k.deleted && k.kind.has_containers())
+    }
+
+    /// The values of an action's secrets, by variable.
+    pub(crate) async fn secrets_of(
+        self: &Arc<Self>,
+        action: &ActionEntry,
+    ) -> Result<BTreeMap<String, String>, RegistryError> {
+        let mut values = BTreeMap::new();
+        for (variable, name) in action.secrets() {
+            let secret = self.find_entry(Collection::Secrets, &action.namespace, &secrets::entry_name(&name)).await;
+            let value = secret.ok().and_then(|secret| secrets::value_of(&secret));
+            values.insert(
+                variable,
+                value.ok_or_else(|| RegistryError::SecretMissing { namespace: action.namespace.clone(), name })?,
+            );
+        }
+        Ok(values)
+    }
+
+    /// Another revision of an action than `entry`, if that is meant and still known.
+    pub(crate) fn other_revision(&self, entry: &ActionEntry, revision: &Revision) -> Option<Arc<ActionEntry>> {
+        let is_meant = |entry: &ActionEntry| {
+            entry.revision.counter == revision.counter && entry.revision.node_id == revision.node.as_str()
+        };
+        if is_meant(entry) {
+            return None;
+        }
+        self.registry().get(&entry.namespace, &entry.name)?.revisions().find(is_meant).map(Arc::new)
     }
 
     /// An action's code, from here or a peer.
@@ -331,6 +419,10 @@ impl Actions {
     pub(crate) fn report_revision(&self, entry: &Arc<ActionEntry>) {
         if entry.kind == Kind::Limits {
             return self.tenants.update(&entry.namespace, || self.registry().limits_of(&entry.namespace));
+        }
+        if entry.kind == Kind::Secret {
+            let (namespace, secret) = (entry.namespace.clone(), secrets::name_of(entry).to_owned());
+            return self.context.step(Input::SecretChanged { namespace, secret });
         }
         let revision = Revision::from(&entry.revision);
         let action = ActionId::new(&entry.namespace, &entry.name);

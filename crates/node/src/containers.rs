@@ -6,6 +6,7 @@ pub(crate) mod logbook;
 pub(crate) mod outcome;
 pub(crate) mod runtime_request;
 mod start;
+pub(crate) mod trials;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
@@ -43,7 +44,7 @@ const SHUTTING_DOWN: &str =
 #[derive(Debug)]
 pub(crate) struct LocalContainer {
     id: Arc<str>,
-    entry: Arc<ActionEntry>,
+    pub(crate) entry: Arc<ActionEntry>,
     pub(crate) log: Arc<ContainerLog>,
     pub(crate) memory_use: Arc<MemoryUse>,
     /// The runs that users have cancelled. The container takes no further run after such a one.
@@ -102,6 +103,7 @@ pub(crate) struct Containers {
     /// Invocations only read this table, so they don't block each other.
     containers: RwLock<ByNumber>,
     cells: Mutex<HashMap<u64, Arc<cells::Cell>>>,
+    trials: trials::Trials,
     start_errors: Mutex<HashMap<(String, String), StartError>>,
     actions: Arc<Actions>,
     /// Makes the API keys of runs, in a secured mesh.
@@ -125,6 +127,7 @@ impl Containers {
             logbook,
             containers: RwLock::default(),
             cells: Mutex::default(),
+            trials: trials::Trials::default(),
             start_errors: Mutex::default(),
             actions,
             authenticator,
@@ -234,7 +237,7 @@ impl Containers {
             id,
             namespace: entry.namespace.clone(),
             action: entry.name.clone(),
-            revision: entry.revision.to_string(),
+            revision: self.actions.registry().revision_label(entry),
             runtime,
             image: entry.image.clone(),
             code_bytes: entry.code_bytes,
@@ -354,9 +357,12 @@ impl Containers {
     pub(crate) async fn watch_engine(self: Arc<Self>) {
         let Some(mut events) = self.engine().events() else { return };
         while let Some(EngineEvent::Died { id, reason }) = events.recv().await {
+            let number = id.parse::<ContainerId>().ok().map(|id| id.number);
+            let reason =
+                number.and_then(|number| self.get(number)).map(|local| local.log.masked(&reason)).unwrap_or(reason);
             tracing::warn!(container = %id, %reason, "a container ended by itself");
-            if let Ok(id) = id.parse::<ContainerId>() {
-                self.context.step(Input::ContainerDied { container: id.number });
+            if let Some(container) = number {
+                self.context.step(Input::ContainerDied { container });
             }
         }
     }

@@ -385,6 +385,7 @@ impl Invoker {
             init_ms,
             cold,
             ran_at: None,
+            revision: local.as_ref().map(|local| local.entry.clone()),
             log: local.map(|local| local.log.clone()),
             indeterminate: false,
             components: None,
@@ -402,7 +403,8 @@ impl Invoker {
                 self.context
                     .step(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
                 let ended = Ended::remote(outcome.outcome, send.served, started_ms, waited, send.to.clone());
-                Step::Ended(Ended { cold: send.cold.clone(), ..ended })
+                let revision = self.actions.other_revision(&activation.entry, &send.revision);
+                Step::Ended(Ended { cold: send.cold.clone(), revision, ..ended })
             }
             Err(end) => self.not_run(activation, Input::RunAnswered { request, end }),
         }
@@ -418,7 +420,8 @@ impl Invoker {
             Ok(outcome) => {
                 self.context
                     .step(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
-                Step::Ended(Ended::remote(outcome.outcome, Served::NewLease, started_ms, waited, send.to.clone()))
+                let ended = Ended::remote(outcome.outcome, Served::NewLease, started_ms, waited, send.to.clone());
+                Step::Ended(Ended { revision: self.actions.other_revision(&activation.entry, &send.revision), ..ended })
             }
             Err(input) => self.not_run(activation, input),
         }

@@ -2,6 +2,7 @@
 
 mod calls;
 mod departure;
+mod deploy;
 mod events;
 pub mod faults;
 mod inject;
@@ -10,6 +11,7 @@ pub(crate) mod overview;
 pub mod own_view;
 pub(crate) mod remote;
 pub(crate) mod service;
+mod settings;
 mod status;
 mod usage;
 

@@ -30,6 +30,7 @@ pub struct UsualAnnotations {
     pub init_ms: Option<u64>,
     pub served: Option<&'static str>,
     pub node: Option<NodeId>,
+    pub revision: String,
 }
 
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -81,6 +82,7 @@ impl Serialize for Annotations {
             add(&mut list, "initTime", usual.init_ms)?;
             add(&mut list, "served", usual.served)?;
             add(&mut list, "node", usual.node.as_ref().map(NodeId::as_str))?;
+            add(&mut list, "revision", Some(&usual.revision))?;
         }
         self.others.iter().try_for_each(|other| list.serialize_element(other))?;
         list.end()

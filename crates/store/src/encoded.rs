@@ -128,6 +128,7 @@ mod tests {
             init_ms: Some(6),
             served: Some("cold"),
             node: Some(NodeId::new("n1")),
+            revision: "3@n1".to_owned(),
         });
         record.annotations.add("indeterminate", true);
         let expected = json!([
@@ -136,7 +137,7 @@ mod tests {
             {"key": "limits", "value": {"concurrency": 2, "logs": 3, "memory": 4, "timeout": 5}},
             {"key": "memoryUsed", "value": 7},
             {"key": "initTime", "value": 6}, {"key": "served", "value": "cold"}, {"key": "node", "value": "n1"},
-            {"key": "indeterminate", "value": true},
+            {"key": "revision", "value": "3@n1"}, {"key": "indeterminate", "value": true},
         ]);
         assert_eq!(json!(record.annotations), expected);
         assert_eq!(json!(record.encode().decode().unwrap().annotations), expected);

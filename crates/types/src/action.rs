@@ -185,6 +185,9 @@ pub enum Kind {
     /// The limits of its namespace.
     #[serde(rename = "limits")]
     Limits,
+    /// A secret of its namespace.
+    #[serde(rename = "secret")]
+    Secret,
 }
 
 /// The collections of the API. Their entries share the names of a namespace.
@@ -194,6 +197,7 @@ pub enum Collection {
     Actions,
     Packages,
     Limits,
+    Secrets,
 }
 
 impl Collection {
@@ -203,6 +207,7 @@ impl Collection {
             Self::Actions => "action",
             Self::Packages => "package",
             Self::Limits => "limits",
+            Self::Secrets => "secret",
         }
     }
 }
@@ -223,18 +228,20 @@ impl Kind {
             Kind::Sequence => "sequence",
             Kind::Package => "package",
             Kind::Limits => "limits",
+            Kind::Secret => "secret",
         }
     }
 
     /// Whether entries of this kind run in containers. Only such entries are passed to the core.
     pub fn has_containers(self) -> bool {
-        !matches!(self, Kind::Sequence | Kind::Package | Kind::Limits)
+        !matches!(self, Kind::Sequence | Kind::Package | Kind::Limits | Kind::Secret)
     }
 
     pub fn collection(self) -> Collection {
         match self {
             Kind::Package => Collection::Packages,
             Kind::Limits => Collection::Limits,
+            Kind::Secret => Collection::Secrets,
             _ => Collection::Actions,
         }
     }

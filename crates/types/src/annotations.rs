@@ -1,5 +1,7 @@
 //! The annotations that change what a node does with an action.
 
+use std::collections::BTreeMap;
+
 use crate::action::ActionEntry;
 use crate::json::Json;
 
@@ -25,6 +27,8 @@ pub const REQUIRE_LABELS: &str = "require-labels";
 pub const PREFER_LABELS: &str = "prefer-labels";
 /// The action is refused at nodes that see at most half of the members.
 pub const NEEDS_MAJORITY: &str = "needs-majority";
+/// Maps environment variables to the secrets that they get.
+pub const SECRET_ENV: &str = "secret-env";
 
 impl ActionEntry {
     pub fn annotation(&self, key: &str) -> Option<&Json> {
@@ -43,6 +47,11 @@ impl ActionEntry {
 
     pub fn labels(&self, key: &str) -> Vec<String> {
         self.annotation(key).and_then(|value| crate::labels::wanted(value).ok()).unwrap_or_default()
+    }
+
+    /// The names of its secrets, by variable.
+    pub fn secrets(&self) -> BTreeMap<String, String> {
+        self.annotation(SECRET_ENV).filter(|_| self.kind.has_containers()).and_then(Json::read).unwrap_or_default()
     }
 
     pub fn gets_api_key(&self) -> bool {

@@ -3,7 +3,9 @@
 pub mod action;
 pub mod annotations;
 pub mod calls;
+pub mod deploy_api;
 pub mod fault_api;
+pub mod history;
 pub mod json;
 pub mod labels;
 pub mod mesh_api;

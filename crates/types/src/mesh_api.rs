@@ -3,6 +3,8 @@
 //! These are stable: a field is added, never renamed or given another unit. Times ending in `_ms` are
 //! durations counted by the answering node, except `at_ms` (Unix time, milliseconds).
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::action::Collection;
@@ -163,6 +165,9 @@ pub struct Entities {
     /// The list is empty, and no peer has confirmed that: the node may not have reached its mesh yet.
     #[serde(default)]
     pub unconfirmed: bool,
+    /// The number of secrets, which are not listed.
+    #[serde(default)]
+    pub secrets: usize,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -386,4 +391,30 @@ pub struct LogTail {
     pub ended: bool,
     /// The node at which it runs now.
     pub runs_at: Option<String>,
+}
+
+/// `GET /mesh/v1/addresses`: where the APIs of the nodes in service listen.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Addresses {
+    /// That of the answering node, even if it drains.
+    pub own: String,
+    pub others: Vec<String>,
+}
+
+/// `GET /mesh/v1/settings`: the settings that should agree among the live nodes, and don't.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Disagreements {
+    /// The nodes, by setting and value.
+    pub differing: BTreeMap<String, BTreeMap<String, Vec<String>>>,
+    /// Nodes that are slow, or of an older version.
+    pub unanswered: Vec<String>,
+}
+
+impl Disagreements {
+    pub fn lines(&self) -> impl Iterator<Item = String> {
+        self.differing.iter().map(|(setting, values)| {
+            let values = values.iter().map(|(value, nodes)| format!("{value} on {}", nodes.join(", ")));
+            format!("{setting} differs: {}", Vec::from_iter(values).join("; "))
+        })
+    }
 }

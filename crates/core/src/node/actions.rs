@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::min_warm::Warmth;
 use super::reserve::{Ask, Lead};
+use super::trials::Trial;
 use super::{Activation, HomeStep, LeaseKey, Node, Published, Timer};
 use crate::aside::Aside;
 use crate::cause::ColdCause;
@@ -21,6 +22,8 @@ pub(super) struct Action {
     pub(super) hash: ActionHash,
     /// A newer revision deleted the action.
     pub(super) deleted: bool,
+    /// Set if it stands for a revision that is not published yet.
+    pub(super) trial: Option<Trial>,
     /// Own activations that wait, in order of arrival.
     pub(super) queue: BTreeMap<u64, ActivationId>,
     pub(super) containers: BTreeSet<u64>,
@@ -70,6 +73,7 @@ impl Action {
             spec,
             hash,
             deleted: false,
+            trial: None,
             queue: BTreeMap::new(),
             containers: BTreeSet::new(),
             held: BTreeSet::new(),
@@ -110,6 +114,26 @@ impl Node {
         own.filter(|(_, container)| container.revision == action.spec.revision)
     }
 
+    pub(super) fn handle_changed(&mut self, spec: Arc<ActionSpec>) {
+        self.want_cells(&spec, 0);
+        let (name, asks) = (spec.action.clone(), &spec.constraints);
+        // An action that is not in use on this node needs no state beyond the registry.
+        if self.actions.contains_key(&name) || asks.min_warm > 0 || asks.tried_on.is_some() {
+            self.learn_spec(spec);
+            self.follow_trial(&name);
+        }
+    }
+
+    /// Retires the containers that may have an earlier value of the secret.
+    pub(super) fn handle_secret(&mut self, namespace: &str, secret: &String) {
+        for name in self.actions_of(namespace) {
+            if self.actions[&name].spec.constraints.secrets.contains(secret) {
+                self.revoke_all(&name, |_| true);
+                self.touch(&name);
+            }
+        }
+    }
+
     /// The state for an action, made or brought to the newer revision.
     pub(super) fn learn_spec(&mut self, spec: Arc<ActionSpec>) {
         match self.actions.get_mut(&spec.action) {
@@ -117,6 +141,7 @@ impl Node {
                 let hash = spec.action_hash();
                 self.hashes.entry(hash).or_default().insert(spec.action.clone());
                 self.actions.insert(spec.action.clone(), Action::new(spec.clone(), hash));
+                self.promote_trial(&spec.action);
                 if spec.constraints.min_warm > 0 {
                     self.place_again(&spec.action);
                 }
@@ -146,6 +171,8 @@ impl Node {
                     }
                 }
                 self.withdraw_advert(old, published);
+                self.promote_trial(&name);
+                self.follow_trial(&name);
                 self.recount(&name);
                 self.share_out_warmth(&name);
                 self.touch(&name);
@@ -155,10 +182,13 @@ impl Node {
     }
 
     pub(super) fn handle_deleted(&mut self, action: &ActionId, revision: &Revision) {
-        let Some(state) = self.actions.get_mut(action) else { return };
-        if state.spec.revision >= *revision {
-            return;
+        if self.actions.get(action).is_some_and(|state| state.spec.revision < *revision) {
+            self.end_action(action);
         }
+    }
+
+    pub(super) fn end_action(&mut self, action: &ActionId) {
+        let Some(state) = self.actions.get_mut(action) else { return };
         state.deleted = true;
         let waiting: Vec<ActivationId> = state.queue.values().copied().collect();
         let containers: Vec<u64> = state.containers.iter().copied().collect();

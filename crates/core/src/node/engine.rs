@@ -1,5 +1,6 @@
 //! Own containers coming up, pausing and ending, as the engine reports it.
 
+use super::trials::Trial;
 use super::{Node, Timer};
 use crate::container::{Lifecycle, OpenIntent};
 use crate::history::Fact;
@@ -35,6 +36,7 @@ impl Node {
         let cold_us = price_us.saturating_sub(container.head_start_us.0);
         let Some(action) = self.actions.get_mut(&name) else { return };
         (action.starts_failed, action.starts_away) = (0, 0);
+        action.trial = action.trial.and(Some(Trial::Passed));
 
         let image = action.spec.image.clone();
         self.env.estimates.started(&image, price_us);
@@ -148,7 +150,7 @@ impl Node {
         if let Some(action) = self.actions.get_mut(&container.action) {
             action.containers.remove(&number);
         }
-        self.env.usage.actions.entry(container.action.clone()).or_default().add(*container.meter(self.now));
+        self.env.usage.actions.entry(container.action.published()).or_default().add(*container.meter(self.now));
         self.recount(&container.action);
         self.note(Event::ContainerRemoved { container: number, action: container.action.clone() });
         self.touch(&container.action);

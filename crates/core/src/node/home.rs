@@ -97,14 +97,20 @@ impl Node {
     }
 
     fn follow(&mut self, name: &ActionId, advice: Advice) {
+        if let Advice::ReserveAt { peer, .. } = &advice {
+            self.note(Event::HomeSaidReserve { action: name.clone(), at: peer.clone() });
+        }
+        self.take_advice(name, advice);
+    }
+
+    pub(super) fn take_advice(&mut self, name: &ActionId, advice: Advice) {
         let Some(start_us) = self.actions.get(name).map(|action| self.start_us(action)) else { return };
         // Long enough to wait in vain at the other node, and then to start here without asking again.
         let until = self.now + overdue_after(start_us) + self.cfg().max_wait_us + SECOND;
         self.set_home(name, HomeStep::Cleared { until });
         if let (Advice::ReserveAt { peer, epoch }, Some(action)) = (advice, self.actions.get_mut(name)) {
             let advert = Advert { starting: 1, ..Advert::default() };
-            action.lead = Some(Lead { owner: peer.clone(), epoch, advert });
-            self.note(Event::HomeSaidReserve { action: name.clone(), at: peer });
+            action.lead = Some(Lead { owner: peer, epoch, advert });
         }
     }
 

@@ -4,6 +4,7 @@
 //! A node may have thousands of paused containers, so no step walks through them. `active` lists all others.
 
 use super::Node;
+use super::trials::Trial;
 use crate::container::{Cause, Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::ActionId;
@@ -88,9 +89,13 @@ impl Node {
         }
     }
 
-    /// Own activations and peers that wait for the action.
+    /// Own activations and peers that wait for the action, or the user who waits for its trial.
     pub(super) fn backlog(&self, name: &ActionId) -> usize {
-        self.actions.get(name).map_or(0, |action| action.queue.len() + action.waiting.len())
+        self.actions.get(name).map_or(0, |action| {
+            action.queue.len()
+                + action.waiting.len()
+                + usize::from(action.trial == Some(Trial::Open) && !action.deleted && action.containers.is_empty())
+        })
     }
 
     /// All containers except the paused ones without an open intent.
@@ -117,7 +122,7 @@ impl Node {
         container.paused_mb = self.mean_paused_mb().min(container.memory_mb / 16).max(1);
         self.record(|_| Fact::Made {
             container: number,
-            action: container.action.clone(),
+            action: container.action.published(),
             revision: container.revision.clone(),
             slots: container.slots,
             memory_mb: container.memory_mb,
@@ -161,7 +166,11 @@ impl Node {
     pub(super) fn report_usage(&mut self) {
         let mut usage = std::mem::take(&mut self.env.usage);
         for container in self.containers.values_mut() {
-            usage.actions.entry(container.action.clone()).or_default().add(std::mem::take(container.meter(self.now)));
+            usage
+                .actions
+                .entry(container.action.published())
+                .or_default()
+                .add(std::mem::take(container.meter(self.now)));
         }
         self.emit(Output::Usage(Box::new(usage)));
     }

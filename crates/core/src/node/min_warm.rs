@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use super::trials::Trial;
 use super::{Action, Node, Timer};
 use crate::container::Container;
 use crate::ids::ActionId;
@@ -33,6 +34,7 @@ impl Node {
         }
         let place = nodes.iter().position(|(node, _)| **node == self.id);
         let share = place.map_or(0, |place| (place..wanted as usize).step_by(nodes.len()).count() as u32);
+        let share = if action.trial.is_some() { 1 } else { share };
         if share != action.warmth.share {
             let containers = action.containers.clone();
             self.actions.entry(name.clone()).and_modify(|action| action.warmth.share = share);
@@ -54,7 +56,10 @@ impl Node {
     }
 
     pub(super) fn lacks_warmth(&self, action: &Action) -> bool {
-        action.warmth.share > 0 && !action.deleted && self.staying(action).count() < action.warmth.share as usize
+        action.warmth.share > 0
+            && !action.deleted
+            && action.trial != Some(Trial::Passed)
+            && self.staying(action).count() < action.warmth.share as usize
     }
 
     /// Claims one of the containers that this node's share lacks, and looks again later.

@@ -302,7 +302,7 @@ impl Node {
         self.index(number);
     }
 
-    fn actions_of(&self, namespace: &str) -> Vec<ActionId> {
+    pub(super) fn actions_of(&self, namespace: &str) -> Vec<ActionId> {
         self.actions.keys().filter(|name| name.namespace() == namespace).cloned().collect()
     }
 }

@@ -63,12 +63,16 @@ impl Node {
         spec.constraints.needs_majority && !self.quotas.members().has_majority() && !on(Mutation::MinorityServes)
     }
 
-    /// A peer of an older version knows neither labels nor limits, and gets no action that has any.
+    /// A peer of an older version knows no labels, limits or secrets, and gets no action that has any.
     pub(super) fn may_host(&self, peer: &Peer, action: &Action) -> bool {
         let wishes = self.wishes(&action.spec);
         match &peer.profile {
             Some(profile) => profile.fits(wishes),
-            None => wishes.required().next().is_none() && !self.is_limited(&action.spec),
+            None => {
+                wishes.required().next().is_none()
+                    && action.spec.constraints.secrets.is_empty()
+                    && !self.is_limited(&action.spec)
+            }
         }
     }
 

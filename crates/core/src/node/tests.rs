@@ -28,6 +28,7 @@ mod revisions;
 mod shares;
 mod starts;
 mod tenants;
+mod trials;
 mod turns;
 mod view;
 

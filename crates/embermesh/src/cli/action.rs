@@ -34,6 +34,39 @@ Examples:
   embermesh action update hello hello.py
   embermesh action update hello --memory 512 --timeout 10000";
 
+const DEPLOY_EXAMPLES: &str = "\
+One container of the new revision is started while the old revision serves. If its code does not
+load, nothing changes. Otherwise that container takes the first call. Settings that are not given
+stay as they are, as with `action update`.
+
+Examples:
+  embermesh deploy hello.py
+  embermesh deploy ./cart --name shop/cart --install --secret DB_PASSWORD
+  embermesh deploy . --watch";
+
+#[derive(Debug, Clone, Args)]
+#[command(after_help = DEPLOY_EXAMPLES, mut_arg("sequence", |arg| arg.hide(true)))]
+pub(crate) struct DeployArgs {
+    /// The code, as for `action create`
+    #[arg(value_name = "FILE|FOLDER")]
+    pub(crate) file: String,
+
+    /// The action [default: the name of the file or folder]
+    #[arg(short, long)]
+    pub(crate) name: Option<ActionName>,
+
+    /// Deploy again after each save, until Ctrl-C
+    #[arg(long)]
+    pub(crate) watch: bool,
+
+    /// Add the modules of the folder's requirements.txt or package.json, with your pip or npm
+    #[arg(long, conflicts_with = "image")]
+    pub(crate) install: bool,
+
+    #[command(flatten)]
+    pub(crate) settings: SettingsArgs,
+}
+
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ActionCommand {
     /// Register an action
@@ -52,6 +85,27 @@ pub(crate) enum ActionCommand {
 
     /// Delete an action; its containers end once they are idle
     Delete(ActionArgs),
+
+    /// List an action's revisions: the current one, and the ten before it
+    History(ActionArgs),
+
+    /// Deploy the code and settings of an earlier revision again
+    #[command(after_help = "Examples:\n  embermesh action rollback hello\n  embermesh action rollback hello 0.0.3")]
+    Rollback(RollbackArgs),
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RollbackArgs {
+    /// The action: NAME, PACKAGE/NAME, or either after /NAMESPACE/
+    pub(crate) name: ActionName,
+
+    /// A version or revision of `action history` [default: the one before the current]
+    #[arg(value_name = "VERSION")]
+    pub(crate) to: Option<String>,
+
+    /// Do not start it first
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -119,9 +173,12 @@ pub(crate) struct SettingsArgs {
     /// Start on nodes with these labels while they have room; or `none`
     #[arg(long, value_name = "LABEL,…", value_delimiter = ',', value_parser = values::label_or_none)]
     pub(crate) prefer: Vec<OrNone<String>>,
+    /// Give it these secrets as environment variables, in place of those so far; or `none`. May be repeated
+    #[arg(long, value_name = "[VARIABLE=]SECRET", value_delimiter = ',')]
+    pub(crate) secret: Vec<String>,
     /// Make it a sequence: these actions run one after the other, each with the result of the one before
     #[arg(long, value_name = "ACTION,ACTION", value_delimiter = ',')]
-    #[arg(conflicts_with_all = ["file", "kind", "image", "main", "param", "param_file", "env"])]
+    #[arg(conflicts_with_all = ["file", "kind", "image", "main", "param", "param_file", "env", "secret"])]
     pub(crate) sequence: Vec<ActionName>,
 
     /// Give it a URL that anybody may call; callers can't override its parameters then
@@ -183,6 +240,14 @@ pub(crate) struct GetArgs {
     /// Print only the URL at which it is called
     #[arg(long)]
     pub(crate) url: bool,
+
+    /// Print only its code; that of a folder is a zip
+    #[arg(long, conflicts_with = "url")]
+    pub(crate) code: bool,
+
+    /// Show this version or revision of `action history`
+    #[arg(long = "version", value_name = "VERSION", conflicts_with = "url")]
+    pub(crate) revision: Option<String>,
 }
 
 #[derive(Debug, Clone, Args)]

@@ -20,6 +20,7 @@ impl Cli {
         let of_client = [
             ("--auth", target.auth.is_some()),
             ("--ca", target.ca.is_some()),
+            ("--context", target.context.is_some()),
             ("--request-timeout", target.request_timeout != DEFAULT_REQUEST_TIMEOUT),
         ];
         let node = [("--api", target.api.is_some()), ("EMBERMESH_API", is_set("EMBERMESH_API"))];
@@ -66,6 +67,7 @@ impl Cli {
             }
             Command::Operator(OperatorCommand::Action(ActionCommand::Get(args))) => {
                 note(&[("--output", as_json && args.url)], "--url prints the bare URL");
+                note(&[("--output", as_json && args.code)], "--code prints the bare code");
             }
             Command::Operator(OperatorCommand::Activation(command)) => {
                 let (name, place) = match command {
@@ -79,7 +81,7 @@ impl Cli {
                     "--name has another",
                 );
             }
-            Command::Operator(_) => {}
+            Command::Completions { .. } | Command::Operator(_) => {}
         }
         notes
     }

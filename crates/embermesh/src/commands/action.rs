@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use super::code::{self, Source};
 use super::error::HintOn;
 use super::metadata::{self, Metadata, Present};
-use super::{CommandError, Exit, kind, page};
+use super::{CommandError, Exit, deploy, kind, page};
 use crate::cli::action::{ActionArgs, CreateArgs, GetArgs, ListArgs, SettingsArgs, UpdateArgs};
 use crate::cli::values::ActionName;
 use crate::cli::{ActionCommand, Format};
@@ -28,6 +28,8 @@ pub(super) async fn run(
         ActionCommand::Update(args) => update(client, &args, output).await,
         ActionCommand::Get(args) => get(client, &args, output).await,
         ActionCommand::List(args) => list(client, &args, output).await,
+        ActionCommand::History(args) => deploy::history(client, &args.name, output).await,
+        ActionCommand::Rollback(args) => deploy::rollback(client, args, output).await,
         ActionCommand::Delete(args) => delete(client, &args, output).await,
     }
 }
@@ -96,9 +98,7 @@ async fn update(client: &Client, args: &UpdateArgs, output: &mut Output<'_>) -> 
 
 fn read<'a>(file: Option<&'a str>, output: &mut Output<'_>) -> Result<Option<Source<'a>>, CommandError> {
     let source = file.map(Source::read).transpose()?;
-    if let Some(note) = source.as_ref().and_then(|source| source.note.as_ref()) {
-        output.remark(&format!("note: {note}"));
-    }
+    source.iter().flat_map(|source| &source.remarks).for_each(|remark| output.remark(remark));
     Ok(source)
 }
 
@@ -157,8 +157,20 @@ fn with_settings(mut exec: Value, settings: &SettingsArgs) -> Value {
 }
 
 async fn get(client: &Client, args: &GetArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    let answer = client.get(&format!("{}?code=false", path(&args.name))).await;
-    let answer = answer.hint_on(StatusCode::NOT_FOUND, no_action_hint)?;
+    let answer = match &args.revision {
+        Some(wanted) => {
+            client
+                .get(&format!("{}?code={}&version={}", deploy::path("history", &args.name), args.code, encoded(wanted)))
+                .await?
+        }
+        None => client
+            .get(&format!("{}?code={}", path(&args.name), args.code))
+            .await
+            .hint_on(StatusCode::NOT_FOUND, no_action_hint)?,
+    };
+    if args.code {
+        return code::print(&answer.parse::<Before>()?.exec, output);
+    }
     let action: Action = answer.parse()?;
     if args.url {
         let mut name = args.name.clone();
@@ -200,10 +212,10 @@ async fn put(client: &Client, name: &ActionName, overwrite: bool, change: &Chang
 }
 
 /// The body of a PUT. Omitted fields of the action stay unchanged.
-#[derive(Debug, Default, Serialize)]
-struct Change {
+#[derive(Debug, Clone, Default, Serialize)]
+pub(super) struct Change {
     #[serde(skip_serializing_if = "Option::is_none")]
-    exec: Option<Value>,
+    pub(super) exec: Option<Value>,
     #[serde(skip_serializing_if = "Map::is_empty")]
     limits: Map<String, Value>,
     #[serde(flatten)]
@@ -212,7 +224,7 @@ struct Change {
 
 impl Change {
     /// Builds the change from the settings. The caller adds the code.
-    fn of(settings: &SettingsArgs, output: &mut Output<'_>) -> Result<Self, CommandError> {
+    pub(super) fn of(settings: &SettingsArgs, output: &mut Output<'_>) -> Result<Self, CommandError> {
         let mut metadata = Metadata::of(&settings.metadata, output)?;
         if let Some(web) = settings.web {
             metadata.set_web(web);
@@ -220,6 +232,7 @@ impl Change {
         if let Some(secret) = &settings.web_secure {
             metadata.set_web_secret(secret);
         }
+        metadata.set_secrets(&settings.secret);
         metadata.set_labels(REQUIRE_LABELS, &settings.require);
         metadata.set_labels(PREFER_LABELS, &settings.prefer);
         let components: Vec<_> = settings.sequence.iter().map(|c| format!("/{}/{}", c.namespace, c.name)).collect();
@@ -235,6 +248,26 @@ impl Change {
             limits: limits.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect(),
             metadata,
         })
+    }
+
+    /// Adds the code, and keeps what an update keeps if the action exists.
+    pub(super) async fn with_code(
+        mut self,
+        client: &Client,
+        name: &ActionName,
+        source: Source<'_>,
+        settings: &SettingsArgs,
+    ) -> Result<Self, CommandError> {
+        let before = match client.get(&format!("{}?inherit=false&code=false", path(name))).await {
+            Ok(before) => {
+                self.metadata.keep_other_sort(&before.parse()?);
+                before.parse::<Before>()?.exec
+            }
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Value::Null,
+            Err(error) => return Err(error.into()),
+        };
+        keep_main(&before, self.exec.insert(with_new_code(&before, source, settings)?));
+        Ok(self)
     }
 
     fn is_empty(&self) -> bool {

@@ -112,6 +112,12 @@ async fn write_backup(
         let why = "this node knows no actions and has not heard from its mesh: ask another node, or export nothing with --skip-unavailable";
         return Err(CommandError::Conflict(why.to_owned()));
     }
+    if listed.secrets > 0 {
+        output.remark(&format!(
+            "note: the backup lacks the secrets ({}): set them again after an import",
+            listed.secrets
+        ));
+    }
     let mut missing = BTreeMap::new();
     let (mut to, mut entities) = (BufWriter::new(to), 0);
     Line::EmbermeshBackup { format: FORMAT }.write(&mut to)?;

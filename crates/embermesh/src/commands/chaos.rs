@@ -17,14 +17,14 @@ use crate::output::{Output, human_duration, table};
 const PATH: &str = "/mesh/v1/faults";
 
 pub(super) async fn run(
-    connect: impl FnOnce() -> Result<Client, CommandError>,
+    connect: impl Future<Output = Result<Client, CommandError>>,
     command: ChaosCommand,
     output: &mut Output<'_>,
 ) -> Result<Exit, CommandError> {
     match command {
-        ChaosCommand::Inject(args) => inject(&connect()?, args, output).await,
+        ChaosCommand::Inject(args) => inject(&connect.await?, args, output).await,
         ChaosCommand::Run(args) => {
-            let client = args.running.then(connect).transpose()?;
+            let client = if args.running { Some(connect.await?) } else { None };
             command::run(args, client, output).await
         }
         ChaosCommand::Example { name, file } => command::example(&name, file.as_deref(), output),

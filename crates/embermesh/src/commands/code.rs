@@ -1,7 +1,7 @@
 //! Reads an action's code, determines its kind and encodes it for upload.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{IsTerminal as _, Read};
 use std::path::Path;
 
 use base64::Engine as _;
@@ -10,7 +10,8 @@ use embermesh_action::proxy::{ArchiveFormat, Runtime, list, other_file};
 use embermesh_types::action::Kind;
 use serde_json::{Value, json};
 
-use super::{CommandError, folder, kind};
+use super::{CommandError, Exit, folder, kind};
+use crate::output::Output;
 
 /// The node's limit on code size.
 pub(super) const MAX_CODE_BYTES: u64 = 48 << 20;
@@ -30,15 +31,20 @@ pub(super) struct Source<'a> {
     /// The file's content, or a folder's zip archive. Empty for a built-in action.
     bytes: Vec<u8>,
     /// What the user should know about a folder that was packed.
-    pub(super) note: Option<String>,
+    pub(super) remarks: Vec<String>,
 }
 
 impl<'a> Source<'a> {
     pub(super) fn read(file: &'a str) -> Result<Self, CommandError> {
-        let (bytes, note) = match Path::new(file) {
-            _ if is_builtin(file) => (Vec::new(), None),
-            path if path.is_dir() => folder::pack(path).map(|packed| (packed.zip, Some(packed.note)))?,
-            path => (read(path)?, None),
+        Self::with_modules(file, None)
+    }
+
+    /// A folder also gets the files in `modules`.
+    pub(super) fn with_modules(file: &'a str, modules: Option<&Path>) -> Result<Self, CommandError> {
+        let (bytes, remarks) = match Path::new(file) {
+            _ if is_builtin(file) => Default::default(),
+            path if path.is_dir() => folder::pack(path, modules).map(|packed| (packed.zip, packed.remarks))?,
+            path => (read(path)?, Vec::new()),
         };
         if bytes.len() as u64 > MAX_CODE_BYTES {
             return Err(CommandError::Input(format!(
@@ -46,7 +52,7 @@ impl<'a> Source<'a> {
                 MAX_CODE_BYTES >> 20
             )));
         }
-        Ok(Self { file, bytes, note })
+        Ok(Self { file, bytes, remarks })
     }
 }
 
@@ -95,6 +101,25 @@ pub(super) fn image_exec(image: &str, source: Option<Source<'_>>, main: Option<&
         exec["main"] = main.into();
     }
     Ok(exec)
+}
+
+/// Prints the code in an `exec` object as it was uploaded.
+pub(super) fn print(exec: &Value, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let code = exec["code"]
+        .as_str()
+        .ok_or_else(|| CommandError::Input(format!("this action of kind {} has no code", exec["kind"])))?;
+    if exec["binary"] != true {
+        output.bytes(code.as_bytes())?;
+    } else if std::io::stdout().is_terminal() {
+        return Err(CommandError::Usage("the code is no text: send it to a file, as in `> code.zip`".to_owned()));
+    } else {
+        output.bytes(
+            &BASE64_STANDARD
+                .decode(code)
+                .map_err(|error| CommandError::Input(format!("the node sent damaged code: {error}")))?,
+        )?;
+    }
+    Ok(Exit::Ok)
 }
 
 pub(super) fn is_builtin(file_or_kind: &str) -> bool {

@@ -1,17 +1,40 @@
-//! Makes a command's client. Address, key and CA each come from an option, else the environment, else this host's node.
+//! Makes a command's client. Address, key and CA each come from an option, else the environment, else a context, else
+//! this host's node.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use embermesh_host::data_dir::is_secured;
 use embermesh_host::local_nodes::{self, LocalNode};
 use embermesh_node::security::api_keys::host_key;
+use embermesh_types::mesh_api::Addresses;
 use embermesh_types::text;
+use hyper::Method;
 
 use super::CommandError;
+use super::context::file::{self, Context, Contexts};
 use crate::cli::TargetArgs;
 use crate::client::credentials::{Credentials, authorization, trusting_ca, trusting_host};
 use crate::client::{BaseUrl, Client, ClientError, DEFAULT_API};
 use crate::{host_node, interfaces};
+
+/// How long a node may take to show that it serves, when there are others.
+const PROBE: Duration = Duration::from_secs(2);
+const MOST_LEARNED: usize = 8;
+
+/// Which node a command needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    Any,
+    /// It means something else at another node, so only the first address counts.
+    First,
+    /// It takes the node out, so that must be named beyond doubt.
+    Named,
+    /// It takes all nodes out, through any of them.
+    All,
+}
 
 /// The variables that stand in for options.
 #[derive(Debug, Default)]
@@ -19,18 +42,27 @@ pub(super) struct Environment {
     pub(super) api: Option<String>,
     pub(super) auth: Option<String>,
     pub(super) ca: Option<String>,
+    pub(super) context: Option<String>,
+    pub(super) contexts_file: Option<PathBuf>,
 }
 
 /// A value, and where it came from.
-struct Setting {
+pub(super) struct Setting {
     source: &'static str,
-    value: String,
+    pub(super) value: String,
+}
+
+pub(super) struct Settings {
+    pub(super) api: Option<Setting>,
+    pub(super) auth: Option<Setting>,
+    pub(super) ca: Option<Setting>,
 }
 
 impl Environment {
     pub(super) fn of_process() -> Self {
-        let [api, auth, ca] = ["EMBERMESH_API", "EMBERMESH_AUTH", "EMBERMESH_CA"].map(|name| std::env::var(name).ok());
-        Self { api, auth, ca }
+        let [api, auth, ca, context] = ["EMBERMESH_API", "EMBERMESH_AUTH", "EMBERMESH_CA", "EMBERMESH_CONTEXT"]
+            .map(|name| std::env::var(name).ok());
+        Self { api, auth, ca, context, contexts_file: file::standard_path() }
     }
 }
 
@@ -42,21 +74,130 @@ impl Setting {
         option.or(variable.filter(|variable| !variable.value.is_empty()))
     }
 
-    fn parse<T>(&self, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<T, CommandError> {
+    fn saved(value: &str) -> Self {
+        Self { source: "the context", value: value.to_owned() }
+    }
+
+    /// The addresses between its commas, of which there is at least one.
+    pub(super) fn addresses(&self) -> Result<Vec<Self>, CommandError> {
+        let all = self
+            .value
+            .trim_end_matches(',')
+            .split(',')
+            .map(|value| Self { source: self.source, value: value.trim().to_owned() });
+        all.map(|address| address.parse(str::parse::<BaseUrl>).map(|_| address)).collect()
+    }
+
+    pub(super) fn parse<T>(&self, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<T, CommandError> {
         parse(&self.value).map_err(|why| CommandError::Usage(format!("{}: {why}", self.source)))
     }
 }
 
-pub(super) fn client(
+impl Settings {
+    pub(super) fn given(target: &TargetArgs, environment: &Environment) -> Self {
+        Self {
+            api: Setting::choose(("--api", &target.api), ("EMBERMESH_API", &environment.api)),
+            auth: Setting::choose(("--auth", &target.auth), ("EMBERMESH_AUTH", &environment.auth)),
+            ca: Setting::choose(("--ca", &target.ca), ("EMBERMESH_CA", &environment.ca)),
+        }
+    }
+
+    /// Also returns the context whose addresses they have. Its key goes to other addresses only with `--context`.
+    fn with_context(
+        target: &TargetArgs,
+        environment: &Environment,
+    ) -> Result<(Self, Option<(String, Context)>), CommandError> {
+        let is_named = target.context.is_some();
+        let given =
+            if is_named { Self::given(target, &Environment::default()) } else { Self::given(target, environment) };
+        if given.api.is_some() && !is_named {
+            return Ok((given, None));
+        }
+        let mut all = environment.contexts_file.as_deref().map(Contexts::load).transpose()?.unwrap_or_default();
+        let name = Setting::choose(("--context", &target.context), ("EMBERMESH_CONTEXT", &environment.context));
+        let Some(name) = name.map(|name| name.value).or(all.current.take()) else { return Ok((given, None)) };
+        let context = all.named(&name)?;
+        let [api, auth, ca] = [Some(&*context.api), context.auth.as_deref(), context.ca.as_deref()]
+            .map(|value| value.map(Setting::saved));
+        let used = given.api.is_none().then(|| (name, context.clone()));
+        Ok((Self { api: given.api.or(api), auth: given.auth.or(auth), ca: given.ca.or(ca) }, used))
+    }
+}
+
+pub(super) async fn client(
     target: &TargetArgs,
     environment: &Environment,
-    takes_node_out: bool,
+    reach: Reach,
 ) -> Result<Client, CommandError> {
-    let api = Setting::choose(("--api", &target.api), ("EMBERMESH_API", &environment.api))
-        .map_or_else(|| own_api(takes_node_out), Ok)?;
-    let auth = Setting::choose(("--auth", &target.auth), ("EMBERMESH_AUTH", &environment.auth));
-    let ca = Setting::choose(("--ca", &target.ca), ("EMBERMESH_CA", &environment.ca));
+    let (settings, context) = Settings::with_context(target, environment)?;
+    let given = match &settings.api {
+        Some(api) => api.addresses()?,
+        None => vec![own_api(matches!(reach, Reach::Named | Reach::All))?],
+    };
+    let client_at = |api: &Setting| client_of_node(target, api, &settings);
+    if reach == Reach::First || given.len() == 1 && context.is_none() {
+        return client_at(&given[0]);
+    } else if reach == Reach::Named {
+        return Err(CommandError::Usage(
+            "it is not clear which node of the mesh is meant: give --node, or one --api".to_owned(),
+        ));
+    }
+    // A node on this host has no client while it starts.
+    let mut nodes: Vec<_> = given.iter().flat_map(client_at).collect();
+    let add = |nodes: &mut Vec<Client>, urls: &[String]| {
+        let new: Vec<_> = urls.iter().filter(|url| nodes.iter().all(|node| node.url("") != **url)).collect();
+        nodes.extend(new.into_iter().flat_map(|url| client_at(&Setting::saved(url))));
+    };
+    add(&mut nodes, context.as_ref().map_or(&[], |(_, context)| &context.learned));
+    let learned = put_answering_first(&mut nodes).await;
+    add(&mut nodes, &learned);
+    if let (Some((name, context)), Some(file)) = (context, &environment.contexts_file) {
+        remember(file, &name, &context, learned);
+    }
+    Client::of_any(nodes).map_or_else(|| client_at(&given[0]), Ok)
+}
 
+/// Asks before the command does, since a call to a node that hangs could not be repeated. Returns the URLs that the
+/// answering node knows.
+async fn put_answering_first(nodes: &mut [Client]) -> Vec<String> {
+    for _ in 0..nodes.len() {
+        match nodes[0].send(Method::GET, "/mesh/v1/addresses", None::<&()>, PROBE).await {
+            Ok(answer) if answer.status.is_server_error() => {}
+            Ok(answer) => {
+                let Addresses { own, others } = answer.parse().unwrap_or_default();
+                // Through a tunnel, loopback is another host.
+                let is_direct = nodes[0].url("").replace("//localhost:", "//127.0.0.1:").ends_with(&own);
+                let addresses: BTreeSet<SocketAddr> =
+                    others.iter().chain([&own]).flat_map(|address| address.parse()).collect();
+                let usable = addresses.into_iter().filter(|address| is_direct || !address.ip().is_loopback());
+                return usable.take(MOST_LEARNED).map(|address| nodes[0].of_peer(address).url("")).collect();
+            }
+            Err(error) if nodes.len() > 1 => eprintln!("note: {error}"),
+            Err(_) => {}
+        }
+        nodes.rotate_left(1);
+    }
+    Vec::new()
+}
+
+/// Earlier addresses go, because one may be that of an ejected node.
+fn remember(file: &Path, name: &str, context: &Context, learned: Vec<String>) {
+    if learned.is_empty() || learned == context.learned {
+        return;
+    }
+    let save = |all: &mut Contexts| {
+        let saved = all.named(name)?;
+        if saved.api == context.api {
+            saved.learned = learned;
+        }
+        Ok(())
+    };
+    // The file may be read-only.
+    Contexts::change(file, save).ok();
+}
+
+fn client_of_node(target: &TargetArgs, api: &Setting, settings: &Settings) -> Result<Client, CommandError> {
+    let (auth, ca) = (settings.auth.as_ref(), settings.ca.as_ref());
     let mut base: BaseUrl = api.parse(str::parse)?;
     let secured: Vec<_> = local_nodes::running().into_iter().filter(|node| is_secured(&node.data_dir)).collect();
     let is_local = base.ip().is_some_and(|ip| is_this_host((ip, base.port()).into()));

@@ -10,7 +10,7 @@ use embermesh_host::data_dir::is_secured;
 use embermesh_host::local_nodes::{self, LocalNode};
 use embermesh_node::config::{ListenSection, NodeConfig};
 use embermesh_node::operate::own_view::OwnView;
-use embermesh_types::mesh_api::{LinkChecks, Members, Status};
+use embermesh_types::mesh_api::{Disagreements, LinkChecks, Members, Status};
 use hyper::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -190,6 +190,15 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
         findings.extend(network::open_ports(&status, &links));
         findings.extend(network::peer_clocks(&links));
         findings.extend(network::path_mtu(&links));
+    }
+    if let Some(found) = get_if_offered::<Disagreements>(client, "/mesh/v1/settings").await? {
+        if !found.unanswered.is_empty() {
+            let silent = format!("those of {} were not compared", found.unanswered.join(", "));
+            findings.push(Finding::warning("settings", silent, "upgrade older nodes, or try again"));
+        }
+        findings.extend(found.lines().map(|line| {
+            Finding::warning("settings", line, "give all nodes one value in agent.toml, and restart them in turn")
+        }));
     }
     if let Some(view) = get_if_offered(client, "/mesh/v1/trust").await? {
         findings.extend(trust::check(&view, wall_ms()));

@@ -1,6 +1,7 @@
 //! Packs a folder into an action's zip archive. The archive is reproducible, so nodes that already have the code do not
 //! fetch it again.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Cursor};
 use std::os::unix::fs::PermissionsExt;
@@ -26,6 +27,7 @@ const LEFT_OUT: [&str; 12] = [
     ".venv",
     ".DS_Store",
 ];
+pub(super) const NODE_MODULES: &str = "node_modules";
 /// The note names at most this many omitted entries and counts the rest.
 const MOST_NAMED: usize = 20;
 
@@ -33,23 +35,60 @@ const MOST_NAMED: usize = 20;
 pub(super) struct Packed {
     pub(super) zip: Vec<u8>,
     /// Tells the user what was packed, and what was left out.
-    pub(super) note: String,
+    pub(super) remarks: Vec<String>,
 }
 
-pub(super) fn pack(folder: &Path) -> Result<Packed, CommandError> {
-    let mut listing = Listing { root: folder.canonicalize().map_err(failed(folder))?, ..Listing::default() };
-    listing.add_folder(Path::new(""))?;
-    let files = listing.entries.iter().filter(|(_, entry)| matches!(entry, Entry::File { .. })).count();
+/// What is at the top of `modules` is added. The folder's own files of the same name go first, except its `node_modules`.
+pub(super) fn pack(folder: &Path, modules: Option<&Path>) -> Result<Packed, CommandError> {
+    let (mut own, mut added) = (Listing::of(folder)?, modules.map(Listing::of).transpose()?.unwrap_or_default());
+    if modules.is_some() {
+        own.entries.retain(|(name, _)| !name.starts_with(NODE_MODULES));
+    }
+    let tops: BTreeSet<_> = own.entries.iter().map(|(name, _)| name.iter().next()).collect();
+    let hidden: BTreeSet<_> = added
+        .entries
+        .extract_if(.., |(name, _)| tops.contains(&name.iter().next()))
+        .filter(|(name, _)| name.iter().count() == 1)
+        .map(|(name, _)| name)
+        .collect();
+    let files = own.files().count();
     if files == 0 {
         return Err(CommandError::Input(format!("the folder `{}` is empty: an action needs code", folder.display())));
     }
     let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
-    for (name, entry) in &listing.entries {
-        entry.write(&mut zip, &listing.root, name).map_err(failed(&folder.join(name)))?;
+    for (listing, shown) in [(&own, folder), (&added, &added.root)] {
+        for (name, entry) in &listing.entries {
+            entry.write(&mut zip, &listing.root, name).map_err(failed(&shown.join(name)))?;
+        }
     }
     let zip = zip.finish().map_err(io::Error::from).map_err(failed(folder))?.into_inner();
+    let exposed = own.files().filter(|name| may_have_secrets(name)).map(|name| format!("warning: `{}` is packed, so whoever may read the code can read it: move it out, and use `embermesh secret set`", name.display()));
+    let hidden = hidden
+        .iter()
+        .map(|name| format!("warning: the folder's own `{}` is packed in place of the installed one", name.display()));
+    let mut remarks: Vec<_> = exposed.chain(hidden).take(MOST_NAMED).collect();
     let plural = if files == 1 { "" } else { "s" };
-    Ok(Packed { zip, note: format!("packed {files} file{plural} of `{}`{}", folder.display(), listing.omissions()) })
+    remarks.insert(0, format!("note: packed {files} file{plural} of `{}`{}", folder.display(), own.omissions()));
+    Ok(Packed { zip, remarks })
+}
+
+/// The files that would be packed.
+pub(super) fn files(folder: &Path) -> Result<Vec<PathBuf>, CommandError> {
+    Ok(Listing::of(folder)?.files().cloned().collect())
+}
+
+/// Vim and Emacs write these while a file is being edited.
+fn is_editors(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with('.') && name.ends_with(".swp") || name.starts_with('#') && name.ends_with('#')
+}
+
+fn may_have_secrets(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_template = [".example", ".sample", ".template"].iter().any(|ending| name.ends_with(ending));
+    (name.ends_with(".env") || name.starts_with(".env.") || name == ".npmrc")
+        && !is_template
+        && !path.starts_with(NODE_MODULES)
 }
 
 /// A folder's contents, with relative paths.
@@ -68,6 +107,16 @@ enum Entry {
 }
 
 impl Listing {
+    fn of(folder: &Path) -> Result<Self, CommandError> {
+        let mut listing = Self { root: folder.canonicalize().map_err(failed(folder))?, ..Self::default() };
+        listing.add_folder(Path::new(""))?;
+        Ok(listing)
+    }
+
+    fn files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.entries.iter().filter(|(_, entry)| matches!(entry, Entry::File { .. })).map(|(name, _)| name)
+    }
+
     fn add_folder(&mut self, folder: &Path) -> Result<(), CommandError> {
         let path = self.root.join(folder);
         let names = fs::read_dir(&path).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
@@ -79,7 +128,7 @@ impl Listing {
     fn add(&mut self, name: PathBuf) -> Result<(), CommandError> {
         let path = self.root.join(&name);
         let metadata = fs::symlink_metadata(&path).map_err(failed(&path))?;
-        if LEFT_OUT.iter().any(|left_out| name.ends_with(left_out)) {
+        if LEFT_OUT.iter().any(|left_out| name.ends_with(left_out)) || is_editors(&name) {
             self.left_out.push(name.display().to_string());
         } else if metadata.is_dir() {
             self.entries.push((name.clone(), Entry::Folder));

@@ -1,7 +1,7 @@
 //! Commands that show a node's state: `status`, `members`, `containers`, `leases`, `intents`.
 
 use embermesh_types::mesh_api::{
-    Container, Containers, Intent, Intents, Lease, Leases, Member, Members, Status, VetoView,
+    Container, Containers, Disagreements, Intent, Intents, Lease, Leases, Member, Members, Status, VetoView,
 };
 
 use super::all_nodes::{self, Answers};
@@ -11,9 +11,16 @@ use crate::client::Client;
 use crate::output::{Output, details, human_bytes, human_mb, human_ms, human_us, table, visible};
 
 pub(super) async fn status(client: &Client, nodes: &NodesArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    if nodes.all_nodes {
-        return status_of_all(client, output).await;
+    let exit =
+        if nodes.all_nodes { status_of_all(client, output).await } else { status_of_one(client, nodes, output).await }?;
+    // An older node lacks the route.
+    if let Ok(found) = client.get("/mesh/v1/settings").await.and_then(|answer| answer.parse::<Disagreements>()) {
+        found.lines().for_each(|line| output.remark(&format!("warning: {}", visible(&line))));
     }
+    Ok(exit)
+}
+
+async fn status_of_one(client: &Client, nodes: &NodesArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let answer = client.get(&all_nodes::path(nodes.node.as_deref(), "status")).await?;
     let status: Status = answer.parse()?;
     output.answer(&answer.body, || status_details(&status))?;

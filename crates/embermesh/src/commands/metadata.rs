@@ -1,7 +1,9 @@
 //! The parameters and annotations that a command sets on an action or a package.
 
+use std::collections::BTreeMap;
+
 use embermesh_types::action::KeyValue;
-use embermesh_types::annotations::{FINAL, PROVIDE_API_KEY, RAW_HTTP, REQUIRE_AUTH, WEB_EXPORT};
+use embermesh_types::annotations::{FINAL, PROVIDE_API_KEY, RAW_HTTP, REQUIRE_AUTH, SECRET_ENV, WEB_EXPORT};
 use embermesh_types::json::Json;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +16,7 @@ use crate::output::{Output, visible};
 const DERIVED: [&str; 2] = ["_actions", PROVIDE_API_KEY];
 
 /// The parameters and annotations in a PUT body. Omitted fields stay unchanged.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Clone, Default, Serialize)]
 pub(super) struct Metadata {
     /// Replaces all existing parameters. A file with an empty object clears them.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,6 +76,13 @@ impl Metadata {
         if !given.is_empty() {
             self.annotations.push(KeyValue::new(key, Json::of(&Vec::from_iter(given.iter().flatten()))));
         }
+    }
+
+    pub(super) fn set_secrets(&mut self, given: &[String]) {
+        let named = given.iter().map(|secret| secret.trim()).filter(|secret| *secret != "none");
+        let variables: BTreeMap<_, _> =
+            named.map(|secret| secret.split_once('=').unwrap_or((secret, secret))).collect();
+        self.annotations.extend((!given.is_empty()).then(|| KeyValue::new(SECRET_ENV, Json::of(&variables))));
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -8,6 +8,8 @@ mod chaos;
 mod check;
 mod code;
 mod connect;
+mod context;
+mod deploy;
 mod doctor;
 mod error;
 mod folder;
@@ -24,6 +26,7 @@ mod package;
 mod page;
 mod parameters;
 mod poll;
+mod secret;
 #[cfg(test)]
 mod tests;
 mod top;
@@ -35,11 +38,11 @@ use std::io;
 use std::process::ExitCode;
 
 use crate::cli::{DrainArgs, OperatorCommand, TargetArgs};
-use crate::client::Client;
+
 use crate::output::Output;
 
 pub(crate) use code::exec_of;
-use connect::{Environment, client};
+use connect::{Environment, Reach, client};
 pub(crate) use error::{CommandError, Exit};
 
 /// Runs a command against the target node, prints its result or error, and returns the exit code.
@@ -56,13 +59,8 @@ async fn run_with(
     command: OperatorCommand,
     output: &mut Output<'_>,
 ) -> Exit {
-    let takes_node_out = match &command {
-        OperatorCommand::Drain(DrainArgs { nodes, .. }) | OperatorCommand::Leave { nodes, .. } => nodes.node.is_none(),
-        _ => false,
-    };
-    let connect = || client(target, &environment, takes_node_out);
     // Boxed, because the combined future of all commands is too large for a stack frame.
-    let result = Box::pin(dispatch(connect, command, output)).await;
+    let result = Box::pin(dispatch(target, &environment, command, output)).await;
     match result {
         Ok(exit) => exit,
         Err(error) => {
@@ -72,40 +70,57 @@ async fn run_with(
     }
 }
 
+fn reach_of(command: &OperatorCommand) -> Reach {
+    use OperatorCommand::{Chaos, Drain, Leave, Pause, Release, Remove, Security, Undrain, Veto};
+    match command {
+        Drain(DrainArgs { nodes, .. }) | Leave { nodes, .. } | Undrain(nodes) if nodes.node.is_some() => Reach::Any,
+        Drain(DrainArgs { nodes, .. }) | Leave { nodes, .. } if nodes.all_nodes => Reach::All,
+        Undrain(nodes) if nodes.all_nodes => Reach::Any,
+        Drain(_) | Leave { .. } => Reach::Named,
+        Undrain(_) | Pause(_) | Remove(_) | Veto(_) | Release(_) | Security(_) | Chaos(_) => Reach::First,
+        _ => Reach::Any,
+    }
+}
+
 /// Looks for a node only if the command needs one.
 async fn dispatch(
-    connect: impl FnOnce() -> Result<Client, CommandError>,
+    target: &TargetArgs,
+    environment: &Environment,
     command: OperatorCommand,
     output: &mut Output<'_>,
 ) -> Result<Exit, CommandError> {
+    let connect = Box::pin(client(target, environment, reach_of(&command)));
     match command {
-        OperatorCommand::Action(command) => action::run(&connect()?, command, output).await,
-        OperatorCommand::Package(command) => package::run(&connect()?, command, output).await,
-        OperatorCommand::Invoke(args) => invoke::run(&connect()?, args, output).await,
-        OperatorCommand::Activation(command) => activation::run(&connect()?, command, output).await,
-        OperatorCommand::Status(nodes) => mesh::status(&connect()?, &nodes, output).await,
-        OperatorCommand::Ui(args) => ui::run(connect()?, &args, output).await,
-        OperatorCommand::Top(args) => top::run(&connect()?, args, output).await,
-        OperatorCommand::Members => mesh::members(&connect()?, output).await,
-        OperatorCommand::Containers(args) => mesh::containers(&connect()?, &args, output).await,
-        OperatorCommand::Leases => mesh::leases(&connect()?, output).await,
-        OperatorCommand::Intents => mesh::intents(&connect()?, output).await,
-        OperatorCommand::Watch(args) => watch::run(&connect()?, &args, output).await,
-        OperatorCommand::Pause(args) => intent::open(&connect()?, "pause", &args, output).await,
-        OperatorCommand::Remove(args) => intent::open(&connect()?, "remove", &args, output).await,
-        OperatorCommand::Veto(args) => intent::veto(&connect()?, &args, output).await,
-        OperatorCommand::Release(args) => intent::release(&connect()?, &args, output).await,
-        OperatorCommand::Security(command) => trust::run(&connect()?, command, output).await,
-        OperatorCommand::Key(command) => key::run(&connect()?, command, output).await,
-        OperatorCommand::Limits(command) => limits::run(&connect()?, command, output).await,
-        OperatorCommand::Usage(args) => limits::usage(&connect()?, &args, output).await,
-        OperatorCommand::Export(args) => backup::export(&connect()?, &args, output).await,
-        OperatorCommand::Import(args) => backup::import(&connect()?, &args, output).await,
-        OperatorCommand::Drain(args) => node::drain(&connect()?, &args, output).await,
-        OperatorCommand::Undrain(nodes) => node::undrain(&connect()?, &nodes, output).await,
-        OperatorCommand::Leave { force, nodes } => node::leave(&connect()?, &nodes, force, output).await,
-        OperatorCommand::Forget { node } => node::forget(&connect()?, &node, output).await,
-        OperatorCommand::Doctor(args) => doctor::run(&connect()?, args, output).await,
+        OperatorCommand::Context(command) => context::run(target, environment, command, output),
+        OperatorCommand::Deploy(args) => deploy::run(&connect.await?, &args, output).await,
+        OperatorCommand::Secret(command) => secret::run(&connect.await?, command, output).await,
+        OperatorCommand::Action(command) => action::run(&connect.await?, command, output).await,
+        OperatorCommand::Package(command) => package::run(&connect.await?, command, output).await,
+        OperatorCommand::Invoke(args) => invoke::run(&connect.await?, args, output).await,
+        OperatorCommand::Activation(command) => activation::run(&connect.await?, command, output).await,
+        OperatorCommand::Status(nodes) => mesh::status(&connect.await?, &nodes, output).await,
+        OperatorCommand::Ui(args) => ui::run(connect.await?, &args, output).await,
+        OperatorCommand::Top(args) => top::run(&connect.await?, args, output).await,
+        OperatorCommand::Members => mesh::members(&connect.await?, output).await,
+        OperatorCommand::Containers(args) => mesh::containers(&connect.await?, &args, output).await,
+        OperatorCommand::Leases => mesh::leases(&connect.await?, output).await,
+        OperatorCommand::Intents => mesh::intents(&connect.await?, output).await,
+        OperatorCommand::Watch(args) => watch::run(&connect.await?, &args, output).await,
+        OperatorCommand::Pause(args) => intent::open(&connect.await?, "pause", &args, output).await,
+        OperatorCommand::Remove(args) => intent::open(&connect.await?, "remove", &args, output).await,
+        OperatorCommand::Veto(args) => intent::veto(&connect.await?, &args, output).await,
+        OperatorCommand::Release(args) => intent::release(&connect.await?, &args, output).await,
+        OperatorCommand::Security(command) => trust::run(&connect.await?, command, output).await,
+        OperatorCommand::Key(command) => key::run(&connect.await?, command, output).await,
+        OperatorCommand::Limits(command) => limits::run(&connect.await?, command, output).await,
+        OperatorCommand::Usage(args) => limits::usage(&connect.await?, &args, output).await,
+        OperatorCommand::Export(args) => backup::export(&connect.await?, &args, output).await,
+        OperatorCommand::Import(args) => backup::import(&connect.await?, &args, output).await,
+        OperatorCommand::Drain(args) => node::drain(&connect.await?, &args, output).await,
+        OperatorCommand::Undrain(nodes) => node::undrain(&connect.await?, &nodes, output).await,
+        OperatorCommand::Leave { force, nodes } => node::leave(&connect.await?, &nodes, force, output).await,
+        OperatorCommand::Forget { node } => node::forget(&connect.await?, &node, output).await,
+        OperatorCommand::Doctor(args) => doctor::run(&connect.await?, args, output).await,
         OperatorCommand::Chaos(command) => chaos::run(connect, command, output).await,
     }
 }

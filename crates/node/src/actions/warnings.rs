@@ -48,20 +48,23 @@ impl Actions {
         let fits_nowhere = misfits.map(|why| format!("the action fits no live node: {}", first_few(why)));
         let asks = &spec.constraints;
         let is_bound = asks.instances.is_some() || asks.min_warm > 0 || asks.needs_majority || !asks.require.is_empty();
-        fits_nowhere.into_iter().chain(self.older_nodes().filter(|_| is_bound)).collect()
+        let hidden = self.older().filter(|_| !asks.secrets.is_empty()).map(|older| format!("an action with secrets does not reach {older}, whose version is older: upgrade them, or send users to other nodes"));
+        fits_nowhere.into_iter().chain(self.older_nodes().filter(|_| is_bound)).chain(hidden).collect()
     }
 
     /// A warning if live nodes take no part in limits and placement.
     pub(crate) fn older_nodes(&self) -> Option<String> {
+        Some(format!(
+            "limits and labels do not hold for the calls and changes that arrive at {}, whose version is older: upgrade them, or send users to other nodes",
+            self.older()?
+        ))
+    }
+
+    fn older(&self) -> Option<String> {
         let older: Vec<_> = self.context.driver().look(|core| {
             core.profiles().filter(|(_, profile)| profile.is_none()).map(|(node, _)| node.to_string()).collect()
         });
-        (!older.is_empty()).then(|| {
-            format!(
-                "limits and labels do not hold for the calls and changes that arrive at {}, whose version is older: upgrade them, or send users to other nodes",
-                first_few(older)
-            )
-        })
+        (!older.is_empty()).then(|| first_few(older))
     }
 }
 

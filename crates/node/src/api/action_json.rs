@@ -38,6 +38,8 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
         code: None,
         arch: None,
         skips_code_check: false,
+        restores: None,
+        key: None,
         limits: LimitsChange {
             memory: limits.memory,
             timeout: limits.timeout,

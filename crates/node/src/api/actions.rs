@@ -10,6 +10,7 @@ use embermesh_host::detached::Detached;
 use embermesh_types::action::{ActionEntry, Collection};
 use embermesh_types::annotations::REQUIRE_AUTH;
 use http::StatusCode;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use super::body::Intake;
@@ -17,6 +18,7 @@ use super::entities::{self, METADATA_BODY_BYTES};
 use super::error::ApiError;
 use super::request::{Answer, Request, apart_if, json_sized};
 use super::{Shared, action_json, unsupported};
+use crate::actions::registry::ActionChange;
 use crate::actions::target::Target;
 
 /// Uploads of at least this size share a concurrency limit.
@@ -57,6 +59,10 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
     if inherit {
         Arc::make_mut(&mut entry).parameters = target.parameters().into_iter().cloned().collect();
     }
+    show_stored(&front, entry, with_code).await
+}
+
+pub(super) async fn show_stored(front: &Shared, entry: Arc<ActionEntry>, with_code: bool) -> Answer {
     if !with_code || entry.code_hash.is_none() {
         return show(entry, None, Vec::new()).await;
     }
@@ -66,20 +72,29 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
     }
 }
 
-pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
-    let with_code = request.query().flag("code", true)?;
+/// Reads an action from the body. A large one comes with the permit for its memory.
+pub(super) async fn upload(
+    front: &Shared,
+    request: &mut Request,
+) -> Result<(ActionChange, Option<Bytes>, Option<OwnedSemaphorePermit>), ApiError> {
     // A body of unknown length counts as large.
     let large = request.announced_bytes().is_none_or(|bytes| bytes >= LARGE_UPLOAD_BYTES);
     let turn = match large {
         true => {
-            Some(timeout(UPLOAD_WAIT, front.uploads.clone().acquire_owned()).await.map_err(|_| ApiError::UploadsBusy)?)
+            timeout(UPLOAD_WAIT, front.uploads.clone().acquire_owned()).await.map_err(|_| ApiError::UploadsBusy)?.ok()
         }
         false => None,
     };
-    let body = request.read(&intake(&front)).await?;
+    let body = request.read(&intake(front)).await?;
     let grant = request.caller()?.grant.clone();
-    let (mut change, code) =
+    let (change, code) =
         apart_if(body.len() >= LARGE_BYTES, move || action_json::parse(&body, &grant.namespace)).await?;
+    Ok((change, code, turn))
+}
+
+pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
+    let with_code = request.query().flag("code", true)?;
+    let (mut change, code, turn) = upload(&front, &mut request).await?;
     change.skips_code_check = !request.query().flag("check", true)?;
     // Hold the permit until the change completes, even if the client disconnects.
     Detached::new(async move {

@@ -39,15 +39,12 @@ pub(super) fn list<'a, T: Serialize>(
 pub(super) async fn put(
     front: Shared,
     request: Request,
-    change: ActionChange,
+    mut change: ActionChange,
     code: Option<Bytes>,
 ) -> Result<Arc<ActionEntry>, ApiError> {
     let overwrite = request.query().flag("overwrite", false)?;
     let (namespace, name) = (request.namespace()?, request.entity_name()?);
-    // Checked before the registry, whose errors would tell what another namespace has.
-    for reference in change.components.iter().flatten().chain(&change.binding) {
-        request.grant()?.check_namespace(&reference.namespace)?;
-    }
+    authorize(&request, &mut change)?;
     let only_new = request.headers().get("if-none-match") == Some(b"*");
     match front.node.actions.put_action(namespace, &name, change, code, overwrite && !only_new).await {
         Err(ActionError::Registry(RegistryError::Conflict { .. })) if only_new => {
@@ -55,6 +52,17 @@ pub(super) async fn put(
         }
         put => Ok(put?),
     }
+}
+
+/// Notes the caller's key in a change, and checks that it may use what the change refers to. That comes before the
+/// registry, whose errors would tell what another namespace has.
+pub(super) fn authorize(request: &Request, change: &mut ActionChange) -> Result<(), ApiError> {
+    change.key = Some(request.caller()?.key_name());
+    let restored = change.restores.iter().flat_map(|earlier| &earlier.components);
+    for reference in change.components.iter().flatten().chain(&change.binding).chain(restored) {
+        request.grant()?.check_namespace(&reference.namespace)?;
+    }
+    Ok(())
 }
 
 /// Strips JSON whitespace, so that it does not count against the size limit of parameters and annotations.

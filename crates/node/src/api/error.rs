@@ -144,6 +144,9 @@ struct Body<'a> {
     /// Why the node is not ready, for `/readyz` only.
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     not_ready: &'a [String],
+    /// What a revision printed before its trial failed.
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    logs: &'a [String],
 }
 
 impl From<RegistryError> for ApiError {
@@ -218,7 +221,8 @@ impl ApiError {
         let message = shortened(&message, MAX_MESSAGE_CHARS);
         let not_ready: &[String] = if let Self::NotReady(reasons) = self { reasons } else { &[] };
         let detail = self.detail().map(|detail| shortened(&detail, MAX_MESSAGE_CHARS).into_owned());
-        let body = Body { error: &message, code: transaction, detail, not_ready };
+        let logs: &[String] = if let Self::Action(ActionError::TrialFailed { logs, .. }) = self { logs } else { &[] };
+        let body = Body { error: &message, code: transaction, detail, not_ready, logs };
         let mut response = json(self.status(), &body).unwrap_or_else(|_| empty(self.status()));
         let headers = &mut response.headers;
         if let Some(after) = self.retry_after() {
@@ -298,14 +302,18 @@ fn action_status(error: &ActionError) -> StatusCode {
         ActionError::Code(CodeError::TooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
         ActionError::Code(_) => StatusCode::INTERNAL_SERVER_ERROR,
         ActionError::Unsupported(_) | ActionError::BadCode(_) | ActionError::FitsNoNode(_) => StatusCode::BAD_REQUEST,
-        ActionError::GoingDown => StatusCode::SERVICE_UNAVAILABLE,
+        ActionError::TrialFailed { .. } => StatusCode::UNPROCESSABLE_ENTITY,
+        ActionError::NotTried(_) | ActionError::GoingDown => StatusCode::SERVICE_UNAVAILABLE,
     }
 }
 
 fn registry_status(error: &RegistryError) -> StatusCode {
     match error {
-        RegistryError::Conflict { .. } | RegistryError::RevisionsExhausted { .. } => StatusCode::CONFLICT,
-        RegistryError::NotFound { .. } => StatusCode::NOT_FOUND,
+        RegistryError::Conflict { .. }
+        | RegistryError::Overtaken { .. }
+        | RegistryError::SecretInUse { .. }
+        | RegistryError::RevisionsExhausted { .. } => StatusCode::CONFLICT,
+        RegistryError::NotFound { .. } | RegistryError::NoRevision { .. } => StatusCode::NOT_FOUND,
         RegistryError::Reference(
             ReferenceError::OtherCollection(_)
             | ReferenceError::PackageNotEmpty(_)
@@ -324,6 +332,8 @@ fn registry_status(error: &RegistryError) -> StatusCode {
         | RegistryError::InstancesOverConcurrency { .. }
         | RegistryError::NotConcurrent { .. }
         | RegistryError::KindMissing
+        | RegistryError::SecretMissing { .. }
+        | RegistryError::BadSecretName
         | RegistryError::CodeMissing { .. }
         | RegistryError::ImageAndKind { .. }
         | RegistryError::BadImage { .. }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use embermesh_core::output::IntentKind;
 use embermesh_host::detached::Detached;
+use embermesh_types::action::Kind;
 use embermesh_types::mesh_api::{Entities, EntityRef, IntentOutcome, IntentRequest, VetoRequest};
 use http::StatusCode;
 use serde::de::DeserializeOwned;
@@ -44,7 +45,8 @@ pub(super) async fn entities(front: Shared, _request: Request) -> Answer {
             name: entry.name.clone(),
         });
         let unconfirmed = entities.len() == 0 && !is_confirmed && !is_alone(front.node.context.config());
-        json(StatusCode::OK, &Entities { entities: entities.collect(), unconfirmed })
+        let secrets = front.node.actions.registry().all_where(|entry| entry.kind == Kind::Secret).len();
+        json(StatusCode::OK, &Entities { entities: entities.collect(), unconfirmed, secrets })
     };
     apart_if(true, list).await
 }

@@ -7,6 +7,7 @@
 //! | `content`, `media_type` | the compression, charset and type of a body |
 //! | `invoke` | the hot path of invocations |
 //! | `actions`, `action_json` | actions and their JSON format |
+//! | `deploy`, `secrets` | deployments, history and rollbacks; secrets |
 //! | `packages` | packages and bindings |
 //! | `entities` | what actions and packages share: common fields, changes, lists |
 //! | `web` | web actions: an HTTP request as the argument, the result as the response |
@@ -60,6 +61,7 @@ mod calls;
 mod certificate;
 mod content;
 mod crowd;
+mod deploy;
 mod entities;
 mod error;
 mod events;
@@ -77,6 +79,7 @@ mod query;
 mod request;
 mod room;
 mod router;
+mod secrets;
 mod server;
 mod strangers;
 mod surveys;
@@ -229,6 +232,17 @@ fn mesh_routes() -> Vec<Route<Front>> {
         route(GET, "/mesh/v1/usage", AnyKey, tenants::usage),
         route(POST, "/mesh/v1/namespaces/{namespace}/cancel", Write, calls::cancel),
         route(GET, "/mesh/v1/namespaces/{namespace}/logs/{id}", AnyKey, calls::logs),
+        route(PUT, "/mesh/v1/namespaces/{namespace}/deploy/{name}", Write, deploy::deploy),
+        route(PUT, "/mesh/v1/namespaces/{namespace}/deploy/{package}/{name}", Write, deploy::deploy),
+        route(GET, "/mesh/v1/namespaces/{namespace}/history/{name}", Write, deploy::history),
+        route(GET, "/mesh/v1/namespaces/{namespace}/history/{package}/{name}", Write, deploy::history),
+        route(POST, "/mesh/v1/namespaces/{namespace}/rollback/{name}", Write, deploy::rollback),
+        route(POST, "/mesh/v1/namespaces/{namespace}/rollback/{package}/{name}", Write, deploy::rollback),
+        route(GET, "/mesh/v1/namespaces/{namespace}/secrets", Write, secrets::list),
+        route(PUT, "/mesh/v1/namespaces/{namespace}/secrets/{name}", Write, secrets::set),
+        route(DELETE, "/mesh/v1/namespaces/{namespace}/secrets/{name}", Write, secrets::delete),
+        route(GET, "/mesh/v1/addresses", AnyKey, nodes::addresses),
+        route(GET, "/mesh/v1/settings", Administer, nodes::settings),
         route(GET, "/mesh/v1/overview", AnyKey, overview::overview),
         route(GET, "/ui", Public, page::serve),
         route(GET, "/ui/{file}", Public, page::serve),

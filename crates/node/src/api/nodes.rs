@@ -1,6 +1,8 @@
 //! Commands for one node: for this one under `/mesh/v1`, and for any member under `/mesh/v1/nodes/{node}`.
 
-use embermesh_types::mesh_api::LeaveRequest;
+use std::net::SocketAddr;
+
+use embermesh_types::mesh_api::{Addresses, LeaveRequest};
 use http::StatusCode;
 
 use super::Shared;
@@ -49,4 +51,27 @@ pub(super) async fn links(front: Shared, _request: Request) -> Answer {
 
 pub(super) async fn host(front: Shared, _request: Request) -> Answer {
     json(StatusCode::OK, &front.node.operations.own_view().await)
+}
+
+pub(super) async fn settings(front: Shared, _request: Request) -> Answer {
+    json(StatusCode::OK, &front.node.operations.disagreements().await)
+}
+
+pub(super) async fn addresses(front: Shared, _request: Request) -> Answer {
+    let mut addresses = Addresses::default();
+    for member in front.node.operations.members().members {
+        let (Ok(mut api), Ok(mesh)) = (member.api_addr.parse::<SocketAddr>(), member.mesh_addr.parse::<SocketAddr>())
+        else {
+            continue;
+        };
+        if api.ip().is_unspecified() {
+            api.set_ip(mesh.ip());
+        }
+        if member.node_id == front.node.context.id().as_str() {
+            addresses.own = api.to_string();
+        } else if member.state == "live" && (mesh.ip().is_loopback() || !api.ip().is_loopback()) {
+            addresses.others.push(api.to_string());
+        }
+    }
+    json(StatusCode::OK, &addresses)
 }

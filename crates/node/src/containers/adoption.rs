@@ -59,7 +59,7 @@ impl Containers {
     fn settle(&self, number: u64, found: Found) -> Settled {
         self.record_found(&found, |container| Fact::Found { container });
         let entry = self.actions.registry().get(&found.namespace, &found.action);
-        let Some(entry) = entry.filter(|entry| entry.revision.to_string() == found.revision) else {
+        let Some(entry) = entry.filter(|entry| self.actions.registry().revision_label(entry) == found.revision) else {
             return Settled::Discard(found);
         };
         let spec = self.actions.catalog().spec(&entry);
@@ -91,6 +91,7 @@ impl Containers {
         let spec = self.register_container(container, &entry);
         if let Some(local) = self.get(container) {
             local.log.had_runs();
+            local.log.mask(self.actions.secrets_of(&entry).await.unwrap_or_default().values());
         }
         match self.engine().adopt(&found, spec).await {
             Ok(0) => self.adopted(container, &found),

@@ -10,7 +10,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use embermesh_engine::Runtime;
@@ -83,7 +83,14 @@ impl LogBook {
         limit_bytes: usize,
     ) -> Arc<ContainerLog> {
         let state = Mutex::new(ContainerState { doubted: DOUBTED_RUNS, ..ContainerState::default() });
-        Arc::new(ContainerLog { book: self.clone(), id, unmarked, limit_bytes: limit_bytes.into(), state })
+        Arc::new(ContainerLog {
+            secrets: OnceLock::new(),
+            book: self.clone(),
+            id,
+            unmarked,
+            limit_bytes: limit_bytes.into(),
+            state,
+        })
     }
 
     /// Keeps the lines of a peer's run until the peer fetches them.
@@ -250,6 +257,8 @@ pub(crate) struct ContainerLog {
     unmarked: Unmarked,
     limit_bytes: AtomicUsize,
     state: Mutex<ContainerState>,
+    /// The lines of its secrets.
+    secrets: OnceLock<Vec<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -279,6 +288,17 @@ impl ContainerLog {
     /// For a stem cell that gets its action.
     pub(crate) fn set_limit(&self, bytes: usize) {
         self.limit_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn mask<'a>(&self, secrets: impl Iterator<Item = &'a String>) {
+        // Shorter lines, such as the braces of JSON, occur in any message.
+        let lines = secrets.flat_map(|value| value.lines()).map(str::trim).filter(|line| line.len() > 3);
+        self.secrets.get_or_init(|| lines.map(str::to_owned).collect());
+    }
+
+    /// What the container has said, without its secrets.
+    pub(crate) fn masked(&self, said: &str) -> String {
+        self.secrets.get().into_iter().flatten().fold(said.to_owned(), |said, line| said.replace(line, "***"))
     }
 
     /// Starts attributing lines to the activation.
@@ -381,7 +401,7 @@ impl Drop for ContainerLog {
             tracing::info!(container = %self.id, lines = skipped, "earlier unattributed lines of a container are omitted");
         }
         for line in &left[skipped..] {
-            let line: String = line.chars().take(MOST_LOGGED_CHARS).collect();
+            let line: String = self.masked(line).chars().take(MOST_LOGGED_CHARS).collect();
             tracing::info!(container = %self.id, line, "unattributed container output");
         }
     }

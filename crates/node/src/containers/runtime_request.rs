@@ -45,6 +45,7 @@ impl Serialize for Code<'_> {
 pub(crate) fn init_body(
     action: &ActionEntry,
     package: Option<&ActionEntry>,
+    secrets: &BTreeMap<String, String>,
     code: Option<&[u8]>,
     unpacked: Option<Unpacked>,
     api_key: Option<&str>,
@@ -63,7 +64,7 @@ pub(crate) fn init_body(
         binary: matches!(code, Code::Base64(_)),
         code,
         unpacked,
-        env: environment(action, package, api_key, deadline_ms),
+        env: environment(action, package, secrets, api_key, deadline_ms),
     };
     body.member("value", &init);
     body.finish()
@@ -72,12 +73,14 @@ pub(crate) fn init_body(
 fn environment<'a>(
     action: &'a ActionEntry,
     package: Option<&'a ActionEntry>,
+    secrets: &'a BTreeMap<String, String>,
     api_key: Option<&str>,
     deadline_ms: u64,
 ) -> BTreeMap<&'a str, String> {
     let bound = parameters::overlay(package.into_iter().chain([action]).flat_map(|entry| &entry.parameters));
     let init = bound.into_iter().filter(|parameter| parameter.init);
     let mut env: BTreeMap<_, _> = init.map(|parameter| (parameter.key.as_str(), parameter.value.to_text())).collect();
+    env.extend(secrets.iter().map(|(variable, value)| (variable.as_str(), value.clone())));
     env.extend([
         ("__OW_NAMESPACE", action.namespace.clone()),
         ("__OW_ACTION_NAME", format!("/{}/{}", action.namespace, action.name)),
@@ -140,9 +143,16 @@ mod tests {
                 "namespace": "guest", "name": "a", "revision": {"counter": 1, "node_id": "n1"}, "version": "0.0.1",
                 "kind": kind, "limits": {"memory": 256, "timeout": 1, "concurrency": 1, "logs": 1}, "updated_ms": 1,
             });
-            let body: Value =
-                serde_json::from_slice(&init_body(&serde_json::from_value(entry).unwrap(), None, None, None, None, 1))
-                    .unwrap();
+            let body: Value = serde_json::from_slice(&init_body(
+                &serde_json::from_value(entry).unwrap(),
+                None,
+                &BTreeMap::new(),
+                None,
+                None,
+                None,
+                1,
+            ))
+            .unwrap();
             assert_eq!(body["value"]["main"], told, "{kind}");
         }
     }

@@ -1,5 +1,6 @@
 //! Starts a container, or binds a stem cell, and gives it its code.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use embermesh_core::{ActionId, Input, Revision};
 use embermesh_engine::archives::Unpacked;
 use embermesh_engine::{ContainerSpec, EngineError};
 use embermesh_host::blocking::Blocking;
+use embermesh_proto::v1::TrialReply;
 use embermesh_types::action::{ActionEntry, Collection, Kind};
 use embermesh_types::name;
 use tokio::time::{Instant, timeout};
@@ -35,19 +37,24 @@ impl Containers {
     pub(crate) fn spawn_start(self: &Arc<Self>, container: u64, action: ActionId, revision: Revision, from_cell: bool) {
         let (containers, cell) = (self.clone(), from_cell.then(|| self.cell(container)));
         tokio::spawn(async move {
-            let input = match containers.start_container(container, &action, &revision, cell).await {
-                Ok(()) => Input::ContainerReady { container },
-                Err((failure, error)) => {
-                    tracing::warn!(container, action = %action, %error, "a container did not start");
-                    let logs = match failure {
-                        StartFailure::Init => containers.start_logs(container).await,
-                        _ => Vec::new(),
-                    };
-                    containers.note_start_error(action.namespace(), action.name(), error, logs);
-                    Input::ContainerFailed { container, failure }
-                }
+            let Err((failure, error)) = containers.start_container(container, &action, &revision, cell).await else {
+                containers.context.step(Input::ContainerReady { container });
+                return containers.trials.answer(&action, Ok(TrialReply::default()));
             };
-            containers.context.step(input);
+            tracing::warn!(container, action = %action, %error, "a container did not start");
+            let logs = match failure {
+                StartFailure::Init => containers.start_logs(container).await,
+                _ => Vec::new(),
+            };
+            match failure {
+                _ if !containers.trials.has(&action) => {
+                    containers.note_start_error(action.namespace(), action.name(), error, logs)
+                }
+                StartFailure::Busy => {}
+                StartFailure::Init => containers.trials.answer(&action, Ok(TrialReply { error, logs })),
+                _ => containers.trials.answer(&action, Err(error)),
+            }
+            containers.context.step(Input::ContainerFailed { container, failure });
         });
     }
 
@@ -60,7 +67,7 @@ impl Containers {
     ) -> Result<(), Failure> {
         let newest = self.actions.registry().get_any(action.namespace(), action.name());
         let is_this = |e: &ActionEntry| !e.deleted && Revision::from(&e.revision) == *revision;
-        let Some(entry) = newest.clone().filter(|entry| is_this(entry)) else {
+        let Some(entry) = newest.clone().filter(|entry| is_this(entry)).or_else(|| self.trials.start(action)) else {
             // The action changed just after the call read it. Update the core, so that queued calls use the newest
             // revision.
             if let Some(newest) = &newest {
@@ -76,7 +83,7 @@ impl Containers {
         if !self.read().contains_key(&container) {
             // A forced drain dropped the container during its start. No other task would remove it.
             self.engine().remove(&id).await.ok();
-            return Err((StartFailure::Engine, "the container was given up while it started".to_owned()));
+            return Err(given_up());
         }
         self.context.step(Input::ContainerCreated { container });
         let began = Instant::now();
@@ -88,32 +95,35 @@ impl Containers {
         let longest = Duration::from_millis(entry.limits.timeout).max(INIT_AT_LEAST);
         let deadline_ms = self.context.wall_ms() + u64::try_from(longest.as_millis()).unwrap_or(u64::MAX / 2);
         let key = ActionKey::of(&entry, self.authenticator.as_ref());
+        let local = self.get(container).ok_or_else(given_up)?;
+        let failed = |error: String| (StartFailure::Init, local.log.masked(&error));
+        let secrets = self
+            .actions
+            .secrets_of(&entry)
+            .await
+            .map_err(|error| failed(format!("Initialization has failed: {error}")))?;
+        local.log.mask(secrets.values());
         let body = self
-            .prepare_init(entry.clone(), code, unpacked, key.as_ref().map(|key| key.text.clone()), deadline_ms)
+            .prepare_init(entry.clone(), secrets, code, unpacked, key.as_ref().map(|key| key.text.clone()), deadline_ms)
             .await?;
         let reply = self.engine().init(&id, body, longest).await.map_err(|e| match e {
             EngineError::Timeout(limit) => {
                 (StartFailure::Init, format!("Initialization did not answer within {} ms", limit.as_millis()))
             }
-            other => (
-                StartFailure::Init,
-                with_memory_advice(format!("Initialization has failed: {other}"), entry.limits.memory),
-            ),
+            other => failed(with_memory_advice(format!("Initialization has failed: {other}"), entry.limits.memory)),
         })?;
         if is_shutting_down(entry.kind, &reply) {
             return Err((StartFailure::Engine, SHUTTING_DOWN.to_owned()));
         }
         if reply.status != 200 {
-            return Err((StartFailure::Init, init_error(&reply, entry.limits.memory)));
+            return Err(failed(init_error(&reply, entry.limits.memory)));
         }
         if let Some(folder) = compiled
             && let Err(error) = in_time(folder.keep_compiled(&entry)).await?
         {
             tracing::debug!(container = %id, %error, "not all compiled files are kept");
         }
-        if let Some(local) = self.get(container) {
-            local.start.get_or_init(|| [asked, began, Instant::now()]);
-        }
+        local.start.get_or_init(|| [asked, began, Instant::now()]);
         Ok(())
     }
 
@@ -163,6 +173,7 @@ impl Containers {
     async fn prepare_init(
         &self,
         action: Arc<ActionEntry>,
+        secrets: BTreeMap<String, String>,
         code: Option<Bytes>,
         unpacked: Option<Unpacked>,
         api_key: Option<String>,
@@ -172,8 +183,10 @@ impl Containers {
             Some(package) => self.actions.find_entry(Collection::Packages, &action.namespace, package).await.ok(),
             None => None,
         };
-        let encode =
-            move || init_body(&action, package.as_deref(), code.as_deref(), unpacked, api_key.as_deref(), deadline_ms);
+
+        let encode = move || {
+            init_body(&action, package.as_deref(), &secrets, code.as_deref(), unpacked, api_key.as_deref(), deadline_ms)
+        };
         self.context
             .lifecycle()
             .blocking()
@@ -201,7 +214,7 @@ impl Containers {
     async fn start_logs(&self, container: u64) -> Vec<String> {
         let Some(local) = self.get(container) else { return Vec::new() };
         tokio::time::sleep(START_LOGS_DELAY).await;
-        let mut lines = local.log.take_own();
+        let mut lines: Vec<_> = local.log.take_own().into_iter().map(|line| local.log.masked(&line)).collect();
         let mut bytes = 0;
         let last_cut = lines.iter().rposition(|line| {
             bytes += line.len();
@@ -209,6 +222,10 @@ impl Containers {
         });
         lines.split_off(last_cut.map_or(0, |at| at + 1))
     }
+}
+
+fn given_up() -> Failure {
+    (StartFailure::Engine, "the container was given up while it started".to_owned())
 }
 
 /// A late start fails, because nothing may run in a folder that the agent still works in.

@@ -13,7 +13,7 @@ use embermesh_proto::v1;
 use embermesh_store::annotations::{Annotations, RecordedLimits, UsualAnnotations};
 use embermesh_store::journal::AcceptedCall;
 use embermesh_store::{ActivationRecord, ActivationResponse, ActivationStatus};
-use embermesh_types::action::Limits;
+use embermesh_types::action::{ActionEntry, Limits};
 use tokio::time::timeout;
 
 use super::sequence::{self, Components};
@@ -29,6 +29,8 @@ const FETCH_LOGS: Duration = Duration::from_secs(4);
 pub(crate) struct Ended {
     pub(crate) outcome: Outcome,
     pub(crate) served: Option<Served>,
+    /// The revision that ran, which may be newer than the one that was called.
+    pub(crate) revision: Option<Arc<ActionEntry>>,
     pub(crate) started_ms: u64,
     pub(crate) waited: Duration,
     pub(crate) init_ms: Option<u64>,
@@ -51,6 +53,7 @@ impl Ended {
             started_ms: activation.arrived_ms,
             waited: activation.arrived.elapsed(),
             init_ms: None,
+            revision: None,
             cold: None,
             ran_at: None,
             log: None,
@@ -67,6 +70,7 @@ impl Ended {
             started_ms,
             waited,
             init_ms: None,
+            revision: None,
             cold: None,
             ran_at: Some(peer),
             log: None,
@@ -114,7 +118,8 @@ impl Invoker {
 
     /// Builds the record. It is stored in the background once its log lines have arrived.
     pub(crate) fn record(self: &Arc<Self>, activation: &Arc<Activation>, mut ended: Ended) -> Arc<ActivationRecord> {
-        let entry = &activation.entry;
+        let ran = ended.revision.take();
+        let entry = ran.as_ref().unwrap_or(&activation.entry);
         let end_ms = ended.started_ms + ended.outcome.took.as_millis() as u64;
         // As in OpenWhisk, the duration includes the part of the initialisation that the activation waited for.
         let waited_ms = ended.waited.as_millis() as u64;
@@ -135,6 +140,7 @@ impl Invoker {
             memory_used_mb: ended.outcome.memory_used_mb.filter(|_| ended.components.is_none()),
             init_ms,
             served: ended.served.map(served_name),
+            revision: entry.revision.to_string(),
             node: ended.ran_at.as_ref().or(ended.log.as_ref().map(|_| self.context.id())).cloned(),
         });
         if let Some(cause) = &ended.cold {

@@ -16,7 +16,7 @@ use super::invocation::Call;
 use super::record::Ended;
 use super::{Activation, Invoker};
 use crate::activations::replication::Stored;
-use crate::leases::recover_run::RecoveredRun;
+use crate::leases::recover_run::{RecoveredRun, revision_of};
 
 /// The limit of concurrently recovered activations per action. Recovery also leaves at least three quarters of the
 /// action's queue to new calls.
@@ -92,6 +92,9 @@ impl Invoker {
                     };
                     let peer = NodeId::new(&started.owner);
                     let ended = Ended::remote(outcome, Served::HeldLease, accepted.accepted_ms, Duration::ZERO, peer);
+                    let revision =
+                        revision_of(&started).and_then(|sent| self.actions.other_revision(&activation.entry, &sent));
+                    let ended = Ended { revision, ..ended };
                     self.book(&activation, &ended, self.age(&activation));
                     self.record(&activation, ended);
                     return;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_core::input::RemoteEnd;
 use embermesh_core::output::{Attempt, Denial, RunRefusal};
-use embermesh_core::{Epoch, Input, NodeId, RequestId};
+use embermesh_core::{Epoch, Input, NodeId, RequestId, Revision};
 use embermesh_proto::v1;
 use embermesh_store::journal::{AcceptedCall, Request, Started};
 use prost::Message as _;
@@ -39,6 +39,15 @@ pub(crate) enum RecoveredRun {
     Unknown,
     /// This node is shutting down. Recovery is retried at the next start.
     Stopped,
+}
+
+/// The revision for which a run was sent to a peer.
+pub(crate) fn revision_of(started: &Started) -> Option<Revision> {
+    let action = match started.request.clone()? {
+        Request::Run(message) => v1::RunRequest::decode(message).ok()?.action,
+        Request::Reserve(message) => v1::ReserveRequest::decode(message).ok()?.action,
+    };
+    Some(convert::action(action).ok()?.1)
 }
 
 impl Leases {

@@ -134,6 +134,15 @@ impl Mesh for Service {
         Ok(Response::new(v1::Ack {}))
     }
 
+    async fn trial(&self, request: Request<v1::TrialRequest>) -> Reply<v1::TrialReply> {
+        let entry = wire::decode(&request.into_inner().entry)
+            .ok()
+            .filter(|entry| entry.kind.has_containers() && !entry.deleted);
+        let entry = self.node.actions.registry().accepted(entry.ok_or_else(|| convert::bad("entry", "an action"))?);
+        let entry = entry.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.node.containers.clone().try_revision(&entry).await.map(Response::new).map_err(Status::unavailable)
+    }
+
     async fn logs(&self, request: Request<v1::LogsRequest>) -> Reply<v1::LogsReply> {
         let id = convert::activation_id(&request.into_inner().activation_id)?;
         let lines = self.node.containers.logbook().fetch(&id.to_string()).await;
@@ -178,10 +187,11 @@ impl Mesh for Service {
                     .await
                     .ok_or_else(|| Status::unavailable("the node is going down"))?)
             }
+            "settings" => serde_json::to_vec(&self.node.operations.shared_settings()),
             "status" => serde_json::to_vec(&self.node.operations.status()),
             _ => {
                 return Err(Status::invalid_argument(format!(
-                    "`{what}` can't be inspected: try containers, overview, status, use or usage"
+                    "`{what}` can't be inspected: try containers, overview, settings, status, use or usage"
                 )));
             }
         };

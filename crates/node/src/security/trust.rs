@@ -8,10 +8,11 @@
 //! | [`enrol`] | how a data folder gets credentials: `init`, `join`, `restore` |
 //! | `tls`, `dialer`, `acceptor`, `connections` | making, accepting and cutting connections |
 //! | `client`, `service` | the two sides of trust.proto |
-//! | `sealed` | sealed datagrams |
+//! | `sealed`, `at_rest` | sealed datagrams; sealed secrets in the store |
 //! | `upkeep` | background work: catching up with peers, renewal |
 
 pub(crate) mod acceptor;
+mod at_rest;
 mod certificates;
 mod client;
 mod connections;

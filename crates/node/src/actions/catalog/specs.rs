@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use embermesh_core::placement::Constraints;
-use embermesh_core::{ActionId, ActionSpec, Revision};
+use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 use embermesh_types::action::ActionEntry;
 use embermesh_types::annotations::{NEEDS_MAJORITY, PREFER_LABELS, REQUIRE_LABELS};
 use foldhash::fast::FixedState;
@@ -39,6 +39,8 @@ impl Specs {
                     prefer: entry.labels(PREFER_LABELS),
                     arch: entry.arch().map(str::to_owned),
                     runtime: entry.kind.runtime_label(),
+                    tried_on: entry.tried_on().map(NodeId::new),
+                    secrets: entry.secrets().into_values().collect(),
                 },
             });
             let mut specs = self.0.write().unwrap_or_else(PoisonError::into_inner);

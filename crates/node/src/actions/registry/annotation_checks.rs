@@ -2,13 +2,13 @@
 
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::annotations::{
-    IDEMPOTENT, MAX_CONCURRENT, NEEDS_MAJORITY, PREFER_LABELS, REQUIRE_LABELS, is_truthy,
+    IDEMPOTENT, MAX_CONCURRENT, NEEDS_MAJORITY, PREFER_LABELS, REQUIRE_LABELS, SECRET_ENV, is_truthy,
 };
 use embermesh_types::json::Json;
 use embermesh_types::labels;
 use embermesh_types::text::{as_truth, shortened};
 
-use super::RegistryError;
+use super::{RegistryError, secrets};
 
 const ANNOTATION_SHOWN_CHARS: usize = 100;
 
@@ -36,6 +36,10 @@ pub(super) fn concurrency_of(annotations: &[KeyValue]) -> Result<Option<u32>, Re
 
 /// Normalises flags to JSON booleans and labels to lists, so that all nodes read them the same way.
 fn understood(annotation: KeyValue) -> Result<KeyValue, RegistryError> {
+    if annotation.key == SECRET_ENV && !secrets::are_variables(&annotation.value) {
+        let expected = "up to 64 variables with the names of their secrets, such as {\"PASSWORD\": \"db\"}";
+        return Err(RegistryError::BadAnnotation { key: SECRET_ENV, value: "malformed".to_owned(), expected });
+    }
     let among = |keys: [&'static str; 2]| keys.into_iter().find(|key| annotation.key == *key);
     if let Some(key) = among([REQUIRE_LABELS, PREFER_LABELS]) {
         let expected = "up to 16 labels, such as [\"gpu=a10\", \"ssd\"]";

@@ -6,7 +6,7 @@ use embermesh_types::name::EntityName;
 use embermesh_types::text::shortened;
 
 use super::references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
-use super::{LIMITS_ENTRY, RegistryError, RegistryLimits, annotation_checks, name_checks};
+use super::{LIMITS_ENTRY, RegistryError, RegistryLimits, annotation_checks, name_checks, secrets};
 
 const TIMEOUT_MIN_MS: u64 = 100;
 const LOGS_MAX_MB: u64 = 10;
@@ -47,6 +47,10 @@ pub struct ActionChange {
     pub publish: Option<bool>,
     /// If `None`, the last number of the version is incremented.
     pub version: Option<String>,
+    /// An earlier revision, which takes the place of the current one as the base of the change.
+    pub restores: Option<Box<ActionEntry>>,
+    /// The API key that makes the change.
+    pub key: Option<String>,
 }
 
 /// A reference to code in the `CodeStore`.
@@ -72,14 +76,15 @@ impl ActionChange {
         self.kind.map_or(Collection::Actions, Kind::collection)
     }
 
-    /// Returns the changed entry, with the given `revision`. `before` is the live entry, if there is one.
+    /// Returns the changed entry, with the given `revision`. `live` is the current entry, if there is one.
     pub(super) fn apply(
         self,
         (namespace, name): (&str, &str),
-        before: Option<&ActionEntry>,
+        live: Option<&ActionEntry>,
         revision: EntryRevision,
         now_ms: u64,
     ) -> Result<ActionEntry, RegistryError> {
+        let before = self.restores.as_deref().or(live);
         let kind = self.kind.or(before.map(|b| b.kind)).ok_or(RegistryError::KindMissing)?;
         let concurrency = match (self.limits.concurrency, &self.annotations) {
             (Some(given), _) => Some(given),
@@ -120,7 +125,7 @@ impl ActionChange {
         };
         let version = match self.version {
             Some(version) => checked_version(&version)?,
-            None => before.map_or_else(|| "0.0.1".to_owned(), |b| next_version(&b.version)),
+            None => live.map_or_else(|| "0.0.1".to_owned(), |b| next_version(&b.version)),
         };
         let mut entry = ActionEntry {
             namespace: namespace.to_owned(),
@@ -145,6 +150,10 @@ impl ActionChange {
         };
         if brings_code {
             entry.set_arch(self.arch);
+        }
+        entry.set_origin(self.key.as_deref(), None);
+        if let Some(live) = live.filter(|_| kind.collection() == Collection::Actions) {
+            entry.succeed(live);
         }
         Ok(entry)
     }
@@ -234,6 +243,7 @@ pub(super) fn check_shape(entry: &ActionEntry) -> Result<(), RegistryError> {
     match entry.kind.collection() {
         Collection::Actions => name_checks::check_action(&entry.namespace, &entry.name)?,
         Collection::Packages => name_checks::check_package(&entry.namespace, &entry.name)?,
+        Collection::Secrets => secrets::check_names(entry)?,
         Collection::Limits if entry.name == LIMITS_ENTRY => name_checks::check_name("namespace", &entry.namespace)?,
         Collection::Limits => {
             return Err(RegistryError::BadName {
@@ -253,7 +263,7 @@ pub(super) fn check_shape(entry: &ActionEntry) -> Result<(), RegistryError> {
     if entry.main.len() > MAIN_MAX_BYTES {
         return Err(RegistryError::MainTooLong { bytes: entry.main.len(), limit: MAIN_MAX_BYTES });
     }
-    if let Some(hash) = entry.code_hash.as_deref().filter(|hash| !is_hash(hash)) {
+    if let Some(hash) = entry.code_hashes().find(|hash| !is_hash(hash)) {
         return Err(RegistryError::BadCodeHash { hash: hash.chars().take(80).collect() });
     }
     if let Some(image) = entry.image.as_deref().filter(|image| !is_image(image)) {

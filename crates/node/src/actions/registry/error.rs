@@ -64,6 +64,20 @@ pub enum RegistryError {
     BadVersion { version: String },
     #[error("revision {revision} of `{name}` lacks its author's signature: update the action")]
     Unsigned { name: String, revision: String },
+    #[error(
+        "`{name}` was changed by somebody else during the trial, and stays as they left it: look at its history, and try again"
+    )]
+    Overtaken { name: String },
+    #[error("`{name}` has no version or revision `{}`: `embermesh action history {name}` lists those that are kept", .wanted.escape_debug())]
+    NoRevision { name: String, wanted: String },
+    #[error(
+        "the action needs the secret `{name}`, which namespace `{namespace}` lacks: set it with `embermesh secret set {name}`"
+    )]
+    SecretMissing { namespace: String, name: String },
+    #[error("the secret `{name}` is used by {actions}: take it from them first, with --secret")]
+    SecretInUse { name: String, actions: String },
+    #[error("a secret's name has 1 to 128 of A-Z, a-z, 0-9, _, . and -: write it like DB_PASSWORD")]
+    BadSecretName,
     #[error(transparent)]
     Reference(#[from] ReferenceError),
     #[error(transparent)]

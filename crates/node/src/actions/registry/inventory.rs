@@ -11,6 +11,7 @@ impl Registry {
     /// Packages, bindings, then actions, each sequence after its components. Limits come last, since actions may be older than them.
     pub fn in_creation_order(&self) -> Vec<Arc<ActionEntry>> {
         let mut all: Vec<_> = self.all_where(|entry| entry.kind != Kind::Limits || !entry.annotations.is_empty());
+        all.retain(|entry| entry.kind != Kind::Secret);
         all.sort_by_key(|entry| (entry.kind == Kind::Limits, entry.kind != Kind::Package, entry.binding.is_some()));
         let (mut seen, mut ordered) = (BTreeSet::new(), Vec::new());
         for entry in all {

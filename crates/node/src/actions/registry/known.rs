@@ -1,7 +1,7 @@
 //! The registry's entries in memory, with the figures and indexes that follow from them.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use embermesh_types::action::ActionEntry;
 
@@ -23,6 +23,9 @@ pub(super) struct Known {
     pub(super) digest: u64,
     /// The highest revision counter of a forgotten tombstone, which a peer may still have.
     pub(super) forgotten_counter: u64,
+    /// The highest revision counter of a draft. Containers may bear it, even if it was never published.
+    pub(super) drafted_counter: u64,
+    pub(super) drafts: Vec<Weak<ActionEntry>>,
     /// Namespace and name of the entries from peers that are not on disk yet, and of forgotten ones that still are.
     pub(super) unstored: BTreeSet<(String, String)>,
     /// The hashes of code that may have lost its last action, and whether a look for unused code has seen each.
@@ -45,8 +48,8 @@ impl Known {
 
     /// Replaces the entry of that name, and forgets the oldest tombstone beyond `tombstones_max`.
     pub(super) fn put(&mut self, entry: Arc<ActionEntry>, tombstones_max: usize) {
-        if let Some(hash) = self.remove(&entry.namespace, &entry.name).and_then(|old| old.code_hash.clone()) {
-            self.release(hash);
+        if let Some(old) = self.remove(&entry.namespace, &entry.name) {
+            old.code_hashes().for_each(|hash| self.release(hash.to_owned()));
         }
         self.digest ^= fingerprint(&entry);
         self.live += usize::from(is_live_action(&entry));
@@ -82,7 +85,7 @@ impl Known {
         }
     }
 
-    fn remove(&mut self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
+    pub(super) fn remove(&mut self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
         let names = self.entries.get_mut(namespace)?;
         let old = names.remove(name)?;
         if names.is_empty() {

@@ -5,7 +5,7 @@
 //! to a fixed number. Reads never wait for the disk. Changes block and belong on a blocking thread.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
 use embermesh_store::{Store, StoreError};
 use embermesh_types::name;
@@ -16,12 +16,14 @@ use crate::security::trust::Keyring;
 mod annotation_checks;
 mod authorship;
 mod change;
+mod drafts;
 mod error;
 mod inventory;
 mod known;
 mod name_checks;
 mod namespace_limits;
 mod references;
+pub(crate) mod secrets;
 pub(crate) mod wire;
 
 use embermesh_types::action::{ActionEntry, Collection, EntryRevision, Kind};
@@ -29,6 +31,7 @@ use embermesh_types::name::EntityName;
 use known::Known;
 
 pub use change::{ActionChange, BUILTINS, CodeRef, LimitsChange, MAX_METADATA_BYTES, MOST_WARM};
+pub(crate) use drafts::Draft;
 pub use error::RegistryError;
 pub use name_checks::check_name;
 pub use namespace_limits::LIMITS_ENTRY;
@@ -115,9 +118,11 @@ impl Registry {
         })
     }
 
-    /// With a keyring, own revisions are signed and those of peers are verified.
+    /// With a keyring, own revisions are signed, those of peers are verified, and secrets are encrypted on disk.
     pub(crate) fn with_keyring(self, keyring: Option<Arc<Keyring>>) -> Self {
-        Self { keyring, ..self }
+        let registry = Self { keyring, ..self };
+        registry.unseal_secrets();
+        registry
     }
 
     /// The entry of any collection, unless it is deleted.
@@ -244,9 +249,9 @@ impl Registry {
     /// Does no disk I/O: [`Registry::store_merged`] persists the entries.
     pub fn merge(&self, entries: Vec<ActionEntry>) -> Merged {
         let mut merged = Merged::default();
-        let check = |entry: ActionEntry| change::check_shape(&entry).and_then(|()| self.verified(entry));
+
         // Validate before taking the lock, which every invocation needs briefly.
-        let checked: Vec<_> = entries.into_iter().map(check).collect();
+        let checked: Vec<_> = entries.into_iter().map(|entry| self.accepted(entry)).collect();
         let mut known = self.write_known();
         for entry in checked {
             let entry = match entry {
@@ -274,6 +279,12 @@ impl Registry {
         merged
     }
 
+    /// Checks a peer's entry.
+    pub(crate) fn accepted(&self, entry: ActionEntry) -> Result<ActionEntry, RegistryError> {
+        change::check_shape(&entry)?;
+        self.verified(entry)
+    }
+
     /// Whether any entries from peers are not on disk yet.
     pub fn has_unstored(&self) -> bool {
         !self.read().unstored.is_empty()
@@ -293,7 +304,7 @@ impl Registry {
         }
         drop(known);
         if !taken.is_empty() {
-            self.store.put_actions(&taken)?;
+            self.store.put_actions(&self.sealed(&taken))?;
         }
         if !forgotten.is_empty() {
             self.store.forget_actions(&forgotten)?;
@@ -334,9 +345,11 @@ impl Registry {
         newer
     }
 
-    /// The hashes of all code that actions use, tombstones aside.
+    /// The hashes of the code of all actions, their earlier revisions and their drafts.
     pub fn code_in_use(&self) -> HashSet<String> {
-        self.read().all().filter_map(|entry| entry.code_hash.clone()).collect()
+        let known = self.read();
+        let drafts: Vec<_> = known.drafts.iter().filter_map(Weak::upgrade).collect();
+        known.all().chain(&drafts).flat_map(|entry| entry.code_hashes()).map(str::to_owned).collect()
     }
 
     /// Notes code that is stored for a change, which may yet be refused.
@@ -356,8 +369,13 @@ impl Registry {
     /// The code that was released before the previous call, and that no action uses.
     pub(crate) fn take_unused_code(&self) -> Vec<String> {
         let mut known = self.write_known();
-        let mut due: Vec<_> =
-            known.released.extract_if(|_, seen| std::mem::replace(seen, true)).map(|(hash, _)| hash).collect();
+        // The code of a draft is looked at again, since the draft may fail.
+        let drafted: HashSet<_> = known.drafts.iter().filter_map(|draft| draft.upgrade()?.code_hash.clone()).collect();
+        let mut due: Vec<_> = known
+            .released
+            .extract_if(|hash, seen| std::mem::replace(seen, true) && !drafted.contains(hash))
+            .map(|(hash, _)| hash)
+            .collect();
         drop(known);
         let used = self.code_in_use();
         due.retain(|hash| !used.contains(hash));
@@ -369,29 +387,50 @@ impl Registry {
     fn write_change(
         &self,
         serial: &Serial<'_>,
-        (namespace, name): (&str, &str),
+        names: (&str, &str),
         before: Option<Arc<ActionEntry>>,
+        change: ActionChange,
+        now_ms: u64,
+    ) -> Result<Arc<ActionEntry>, RegistryError> {
+        let entry = self.changed(names, before.as_deref(), change, now_ms)?;
+        self.write(serial, std::slice::from_ref(&entry))?;
+        Ok(entry)
+    }
+
+    /// The next revision, checked and signed.
+    fn changed(
+        &self,
+        (namespace, name): (&str, &str),
+        before: Option<&ActionEntry>,
         mut change: ActionChange,
         now_ms: u64,
     ) -> Result<Arc<ActionEntry>, RegistryError> {
-        let revision = self.revision_after(before.as_deref())?;
-        let live = before.as_deref().filter(|before| !before.deleted);
-        let of_namespace = self.limits_of(namespace);
+        let revision = self.revision_after(before)?;
+        let live = before.filter(|before| !before.deleted);
         match live {
             Some(live) => check_collection(live, change.collection())?,
-            None => namespace_limits::fit_defaults(&mut change, &of_namespace),
+            None => namespace_limits::fit_defaults(&mut change, &self.limits_of(namespace)),
         }
+        let is_import = change.skips_code_check;
         let entry = self.signed(change.apply((namespace, name), live, revision, now_ms)?)?;
         change::check_entry(&entry, &self.limits)?;
-        self.check_references(&entry, live)?;
-        self.check_within(&of_namespace, &entry, live)?;
+        self.check_among_others(&entry, live)?;
+        // A backup has no secrets, so they are set after its import.
+        if !is_import {
+            self.check_secrets_of(&entry)?;
+        }
+        Ok(entry)
+    }
+
+    fn check_among_others(&self, entry: &ActionEntry, live: Option<&ActionEntry>) -> Result<(), RegistryError> {
+        self.check_references(entry, live)?;
+        self.check_within(&self.limits_of(&entry.namespace), entry, live)?;
         let entries = self.read().size;
         // An operator can still limit the namespace that has filled the registry.
         if live.is_none() && entry.kind != Kind::Limits && entries >= self.limits.actions_max {
             return Err(RegistryError::Full { entries });
         }
-        self.write(serial, std::slice::from_ref(&entry))?;
-        Ok(entry)
+        Ok(())
     }
 
     fn tombstone(&self, last: &ActionEntry, now_ms: u64) -> Result<Arc<ActionEntry>, RegistryError> {
@@ -408,7 +447,7 @@ impl Registry {
             parameters: Vec::new(),
             annotations: Vec::new(),
             updated_ms: now_ms,
-            ..last.clone()
+            ..last.without_history()
         })
     }
 
@@ -425,12 +464,15 @@ impl Registry {
                 name: entry.name.clone(),
             })
         })?;
-        Ok(EntryRevision { counter: next.max(self.epoch), node_id: self.node_id.clone() })
+        Ok(EntryRevision {
+            counter: next.max(self.epoch).max(self.read().drafted_counter + 1),
+            node_id: self.node_id.clone(),
+        })
     }
 
     /// Makes a local change durable, then visible.
     fn write(&self, _serial: &Serial<'_>, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
-        self.store.put_actions(entries)?;
+        self.store.put_actions(&self.sealed(entries))?;
         let mut known = self.write_known();
         for entry in entries {
             // A newer revision may have arrived from a peer meanwhile.

@@ -584,3 +584,45 @@ impl Store for Refusing {
         self.inner.prune(passed_ms, retention)
     }
 }
+
+fn code_number(number: u8) -> ActionChange {
+    let code = CodeRef { hash: embermesh_store::code::hash(&[number]), bytes: 1, archive: false };
+    ActionChange { code: Some(code), ..python() }
+}
+
+#[test]
+fn ten_earlier_revisions_and_their_code_stay_until_the_action_is_deleted() {
+    let registry = registry_of("n1");
+    for number in 0..13 {
+        registry.update("guest", "a", code_number(number), true, number.into()).unwrap();
+    }
+    assert!(registry.get("guest", "a").unwrap().revisions().map(|entry| entry.updated_ms).eq((2..13).rev()));
+    assert_eq!([(); 2].map(|()| registry.take_unused_code().len()), [0, 2]);
+    registry.delete("guest", "a", 13).unwrap();
+    assert_eq!([(); 2].map(|()| registry.take_unused_code().len()), [0, 11]);
+    assert_eq!(registry.create("guest", "a", echo(), 14).unwrap().revisions().count(), 1);
+}
+
+#[test]
+fn a_draft_keeps_its_code_while_it_lives_and_its_revision_for_good() {
+    let registry = registry_of("n1");
+    let draft = registry.draft("guest", "a", python(), 1).unwrap();
+    registry.release_code(python().code.unwrap().hash);
+    assert!(registry.create("guest", "a", echo(), 2).unwrap().revision > draft.entry.revision);
+    assert!(matches!(registry.publish(&draft, None, 3), Err(RegistryError::Overtaken { .. })));
+    assert_eq!([(); 2].map(|()| registry.take_unused_code().len()), [0, 0]);
+    drop(draft);
+    assert_eq!(registry.take_unused_code().len(), 1);
+}
+
+#[test]
+fn a_changed_secret_changes_the_label_by_which_containers_are_adopted() {
+    let registry = registry_of("n1");
+    let set = |value| registry.update("guest", &secrets::entry_name("db"), secrets::change_to(value), true, 1).unwrap();
+    set("old");
+    let annotations = Some(vec![pair("secret-env", json!({"A": "db"}))]);
+    let action = registry.create("guest", "a", ActionChange { annotations, ..echo() }, 1).unwrap();
+    let label = registry.revision_label(&action);
+    assert_eq!(set("new").revisions().count(), 1, "no earlier value is kept");
+    assert_ne!(registry.revision_label(&action), label);
+}

@@ -35,6 +35,15 @@ pub(crate) struct Authenticator {
 }
 
 impl Caller {
+    /// The key as the history of an action names it.
+    pub(crate) fn key_name(&self) -> String {
+        match self.kind {
+            KeyKind::User(id) => id.to_string(),
+            KeyKind::Host => "host".to_owned(),
+            KeyKind::Action => "action".to_owned(),
+        }
+    }
+
     /// The holder of the host key, and every caller of an open mesh.
     pub(crate) fn host() -> Self {
         static ALL: LazyLock<Arc<Grant>> = LazyLock::new(|| Grant::new(GUEST, Right::ALL).into());

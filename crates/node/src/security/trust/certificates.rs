@@ -40,6 +40,11 @@ const SIGNATURE_CONTEXT: &[u8] = b"embermesh signature 1\0";
 pub(super) struct PrivateKey(Arc<KeyPair>);
 
 impl PrivateKey {
+    /// A symmetric key for one purpose.
+    pub(super) fn derive(&self, purpose: &str) -> [u8; 32] {
+        blake3::derive_key(purpose, self.0.serialized_der())
+    }
+
     pub(super) fn generate() -> Result<Self, TrustError> {
         Ok(Self(Arc::new(KeyPair::generate_for(ALGORITHM).map_err(TrustError::crypto)?)))
     }

@@ -1,0 +1,79 @@
+//! Revisions that are started before they are published, and changed secrets.
+
+use super::*;
+use crate::output::Served;
+
+fn tried_on(node: &NodeId, old: &ActionSpec) -> Arc<ActionSpec> {
+    let mut new = newer(old);
+    Arc::make_mut(&mut new).constraints.tried_on = Some(node.clone());
+    new
+}
+
+/// Returns the newer revision and its warm container.
+fn trial(rig: &mut Rig, old: &ActionSpec) -> (Arc<ActionSpec>, u64) {
+    let container = started(&rig.step(Input::TrialBegan { spec: newer(old) })).unwrap();
+    assert_eq!(ran(&rig.comes_up(container)), None);
+    (tried_on(rig.node.id(), old), container)
+}
+
+fn ended(spec: &ActionSpec) -> Input {
+    Input::TrialEnded { trial: spec.action.on_trial(&spec.revision) }
+}
+
+fn runs_warm_in(out: &[Output], number: u64) -> bool {
+    out.iter().any(|o| matches!(o, Output::RunLocal { container, served: Served::Local, .. } if *container == number))
+}
+
+#[test]
+fn a_trial_takes_no_call_until_its_revision_is_published_and_then_the_first() {
+    let (mut rig, old, serving) = Rig::new().with_warm(spec(1));
+    let (new, container) = trial(&mut rig, &old);
+    assert!(runs_warm_in(&rig.invoke(7, &old), serving));
+    // A call may bring the news of the revision.
+    assert!(runs_warm_in(&rig.invoke(8, &new), container));
+    rig.step(ended(&new));
+    assert_eq!((rig.state(container), rig.node.actions.len()), (Some(Lifecycle::Warm), 1));
+}
+
+#[test]
+fn a_trial_that_is_never_published_leaves_nothing() {
+    let mut rig = Rig::new();
+    let (new, container) = trial(&mut rig, &spec(1));
+    assert!(rig.step(ended(&new)).contains(&Output::RemoveContainer { container }));
+    rig.step(Input::RemoveEnded { container });
+    assert_eq!((starts(&rig.pass(60 * SECOND)), rig.node.actions.len()), (0, 0));
+}
+
+#[test]
+fn a_trials_container_does_not_become_an_instance_without_a_permit() {
+    let mut rig = Rig::new();
+    let (mut new, container) = trial(&mut rig, &spec(1));
+    Arc::make_mut(&mut new).constraints.instances = Some(1);
+    assert!(rig.step(Input::ActionChanged { spec: new }).contains(&Output::RemoveContainer { container }));
+}
+
+#[test]
+fn a_first_call_goes_to_the_peer_that_tried_the_revision_before_any_advert() {
+    let mut rig = Rig::new();
+    rig.peer("n2");
+    let new = tried_on(&NodeId::new("n2"), &spec(1));
+    rig.step(Input::ActionChanged { spec: new.clone() });
+    let out = rig.invoke(1, &new);
+    assert_eq!((reserved(&out).unwrap().to.as_str(), starts(&out)), ("n2", 0));
+}
+
+#[test]
+fn a_changed_secret_retires_a_container_that_is_still_starting_and_its_call_gets_another() {
+    let mut spec = spec(1);
+    Arc::make_mut(&mut spec).constraints.secrets = vec!["A".to_owned()];
+    let (mut rig, spec, container) = Rig::new().with_start(spec);
+    let changed = |namespace: &str, secret: &str| Input::SecretChanged {
+        namespace: namespace.to_owned(),
+        secret: secret.to_owned(),
+    };
+    let out = [rig.step(changed(spec.action.namespace(), "A")), rig.comes_up(container), rig.pass(SECOND)].concat();
+    assert!(out.contains(&Output::RemoveContainer { container }) && ran(&out).is_none(), "{out:?}");
+    rig.step(changed("other", "A"));
+    rig.step(changed(spec.action.namespace(), "B"));
+    assert!(ran(&rig.comes_up(started(&out).unwrap())).is_some());
+}

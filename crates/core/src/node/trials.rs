@@ -1,0 +1,98 @@
+//! Trials: a container of a revision is started before that revision is published, while the older one serves.
+//!
+//! A trial is an action of its own that keeps one container warm, so it claims memory and permits like any other. No call
+//! can name it. When its revision is published, the container moves to the real action.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use super::Node;
+use crate::container::Lifecycle;
+use crate::ids::{ActionId, ActionSpec, NodeId};
+use crate::input::Advice;
+use crate::output::Fit;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Trial {
+    Open,
+    /// Its container has started, and is not replaced.
+    Passed,
+}
+
+impl Node {
+    /// Whether a trial of the action should give its place back: calls have waited for half of their patience, and no
+    /// container is in sight for them.
+    pub fn is_held_up(&self, name: &ActionId) -> bool {
+        let Some(action) = self.actions.get(name) else { return false };
+        let queued =
+            action.queue.values().next().and_then(|id| self.activations.get(id)).map(|first| first.waits_since);
+        let since = self.claims_of(action).map(|claim| claim.asked_at).chain(queued).min();
+        let serves = self.current(action).any(|(_, container)| container.takes_work() || self.is_under_way(container));
+        since.is_some_and(|since| self.now.since(since) >= self.cfg().max_memory_wait_us / 2)
+            && !serves
+            && !self.runs_at_peers(action)
+    }
+
+    /// The nodes that may try a revision, the best first.
+    pub fn trial_nodes(&self, spec: &ActionSpec) -> Vec<NodeId> {
+        let wishes = self.wishes(spec);
+        let peers = self.serving_peers().filter_map(|(name, peer)| Some((name, peer.profile.as_deref()?, peer.room)));
+        let own = self.drain.is_none().then(|| (&self.id, self.profile(), self.room()));
+        let mut nodes: Vec<_> = peers.chain(own).filter(|(_, profile, _)| profile.fits(wishes)).collect();
+        nodes.sort_by_key(|(name, profile, room)| {
+            let fit = room.fit(spec.memory_mb);
+            Reverse((profile.has_runtime(spec), fit > Fit::Busy, profile.preference(wishes), fit, **name == self.id))
+        });
+        nodes.into_iter().map(|(name, ..)| name.clone()).collect()
+    }
+
+    pub(super) fn handle_trial(&mut self, spec: &ActionSpec) {
+        let trial = spec.action.on_trial(&spec.revision);
+        let mut spec = ActionSpec { action: trial.clone(), ..spec.clone() };
+        (spec.constraints.min_warm, spec.constraints.instances, spec.constraints.tried_on) = (1, None, None);
+        self.learn_spec(Arc::new(spec));
+        self.actions.entry(trial.clone()).and_modify(|action| action.trial = Some(Trial::Open));
+        self.share_out_warmth(&trial);
+    }
+
+    /// Code that still loads is not waited for.
+    pub(super) fn handle_trial_end(&mut self, trial: &ActionId) {
+        self.end_action(trial);
+        let loads = |action| self.current(action).find(|(_, container)| container.state() == Lifecycle::Initializing);
+        if let Some((number, _)) = self.actions.get(trial).and_then(loads) {
+            self.fail_container(number);
+        }
+    }
+
+    /// Gives an action the container in which this node has tried its newest revision.
+    pub(super) fn promote_trial(&mut self, name: &ActionId) {
+        let Some(spec) = self.actions.get(name).map(|action| &action.spec) else { return };
+        if spec.constraints.tried_on.as_ref() != Some(&self.id) {
+            return;
+        }
+        let trial = name.on_trial(&spec.revision);
+        // The container has no permit as one of the action's `instances`.
+        let state = self.actions.get(&trial).filter(|_| spec.constraints.instances.is_none());
+        if let Some((number, _)) = state.and_then(|state| self.staying(state).next()) {
+            self.actions.entry(trial.clone()).and_modify(|state| _ = state.containers.remove(&number));
+            self.actions.entry(name.clone()).and_modify(|state| _ = state.containers.insert(number));
+            self.containers
+                .entry(number)
+                .and_modify(|container| (container.action, container.fresh) = (name.clone(), None));
+            self.recount(&trial);
+            self.index(number);
+            self.arm_idle(number);
+        }
+        self.end_action(&trial);
+    }
+
+    /// Sends the first calls to the peer that has tried the revision, because its advert arrives after the revision.
+    pub(super) fn follow_trial(&mut self, name: &ActionId) {
+        let Some(asks) = self.actions.get(name).map(|action| &action.spec.constraints) else { return };
+        let Some(node) = asks.tried_on.clone() else { return };
+        match self.peers.get(&node).filter(|_| asks.instances.is_none()) {
+            Some(peer) => self.take_advice(name, Advice::ReserveAt { epoch: peer.epoch, peer: node }),
+            None => self.touch(name),
+        }
+    }
+}

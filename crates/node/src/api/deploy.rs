@@ -1,0 +1,60 @@
+//! `…/deploy`, `…/history` and `…/rollback`. They are paths of their own, because an older node would ignore a query, and
+//! publish without a trial.
+
+use std::sync::Arc;
+
+use embermesh_types::action::{ActionEntry, Collection};
+use embermesh_types::deploy_api::{History, Rollback};
+use http::StatusCode;
+
+use super::error::ApiError;
+use super::request::{Answer, Request, json};
+use super::{Shared, actions, entities, mesh};
+use crate::actions::registry::{ActionChange, RegistryError};
+
+pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
+    let (mut change, code, turn) = actions::upload(&front, &mut request).await?;
+    entities::authorize(&request, &mut change)?;
+    let (namespace, name) = (request.namespace()?, request.entity_name()?);
+    front.node.actions.look_up_at_peers(namespace, &name).await;
+    let draft = front.node.actions.draft(namespace, &name, change, code).await?;
+    drop(turn);
+    json(StatusCode::OK, &front.node.operations.deploy(draft, false).await?)
+}
+
+/// The list of revisions, or with `version` that one as an action.
+pub(super) async fn history(front: Shared, request: Request) -> Answer {
+    let newest = newest(&front, &request).await?;
+    if let Some(wanted) = request.query().text("version")? {
+        return actions::show_stored(&front, revision(&newest, &wanted)?.into(), request.query().flag("code", true)?)
+            .await;
+    }
+    let all: Vec<_> = newest.revisions().collect();
+    let revisions = all.iter().enumerate().map(|(at, revision)| revision.view(all.get(at + 1))).collect();
+    json(StatusCode::OK, &History { revisions })
+}
+
+pub(super) async fn rollback(front: Shared, mut request: Request) -> Answer {
+    let Rollback { to, force } = mesh::body(&mut request).await?;
+    let newest = newest(&front, &request).await?;
+    let earlier = revision(&newest, &to)?;
+    if earlier.code_hash.is_some() && front.node.actions.code(&earlier).await.is_none() {
+        return Err(ApiError::CodeUnavailable { namespace: earlier.namespace, name: earlier.name });
+    }
+    let mut change = ActionChange { kind: Some(earlier.kind), restores: Some(earlier.into()), ..Default::default() };
+    entities::authorize(&request, &mut change)?;
+    let draft = front.node.actions.draft(&newest.namespace, &newest.name, change, None).await?;
+    json(StatusCode::OK, &front.node.operations.deploy(draft, force).await?)
+}
+
+/// Asks the peers, because a rollback from an outdated revision would not hold.
+async fn newest(front: &Shared, request: &Request) -> Result<Arc<ActionEntry>, ApiError> {
+    let (namespace, name) = (request.namespace()?, request.entity_name()?);
+    front.node.actions.look_up_at_peers(namespace, &name).await;
+    Ok(front.node.actions.registry().get_in(Collection::Actions, namespace, &name)?)
+}
+
+fn revision(newest: &ActionEntry, wanted: &str) -> Result<ActionEntry, RegistryError> {
+    let found = newest.revisions().find(|entry| entry.version == wanted || entry.revision.to_string() == wanted);
+    found.ok_or_else(|| RegistryError::NoRevision { name: newest.name.clone(), wanted: wanted.to_owned() })
+}

@@ -1,0 +1,54 @@
+//! `…/secrets`: set, list and delete. No answer has a value.
+
+use embermesh_host::detached::Detached;
+use embermesh_types::deploy_api::{SECRET_MAX_BYTES, Secrets};
+use http::StatusCode;
+use serde_json::Value;
+
+use super::body::Intake;
+use super::error::ApiError;
+use super::request::{Answer, Request, empty, json};
+use super::{Shared, entities};
+use crate::actions::registry::secrets;
+
+/// JSON escapes a byte in six at most.
+const MAX_BODY_BYTES: u64 = 7 * SECRET_MAX_BYTES as u64;
+
+pub(super) async fn list(front: Shared, request: Request) -> Answer {
+    json(StatusCode::OK, &Secrets { secrets: front.node.actions.registry().secrets(request.namespace()?) })
+}
+
+pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
+    let body = request.read(&Intake::new("the secret", MAX_BODY_BYTES, "keep only a key to large data in it")).await?;
+    // The parser's error may quote the value.
+    let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let value =
+        body["value"].as_str().filter(|value| (1..=SECRET_MAX_BYTES).contains(&value.len()) && !value.contains('\0'));
+    let why = || {
+        format!("send {{\"value\": TEXT}} with 1 to {SECRET_MAX_BYTES} bytes and no NUL; encode binary data as base64")
+    };
+    let mut change = secrets::change_to(value.ok_or_else(|| ApiError::BadJson { what: "the secret", why: why() })?);
+    entities::authorize(&request, &mut change)?;
+    let (namespace, name) = find(&front, &request).await?;
+    Detached::new(async move {
+        front.node.actions.put_action(&namespace, &secrets::entry_name(&name), change, None, true).await?;
+        json(
+            StatusCode::OK,
+            &front.node.actions.registry().secrets(&namespace).into_iter().find(|view| view.name == name),
+        )
+    })
+    .await
+}
+
+pub(super) async fn delete(front: Shared, request: Request) -> Answer {
+    let (namespace, name) = find(&front, &request).await?;
+    Detached::new(async move { front.node.actions.delete_secret(&namespace, &name).await }).await?;
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+/// Returns namespace and name. Asks the peers, because the change of an outdated secret could lose to an earlier value.
+async fn find(front: &Shared, request: &Request) -> Result<(String, String), ApiError> {
+    let (namespace, name) = (request.namespace()?, request.path("name")?);
+    front.node.actions.look_up_at_peers(namespace, &secrets::entry_name(name)).await;
+    Ok((namespace.to_owned(), name.to_owned()))
+}

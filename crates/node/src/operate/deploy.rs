@@ -1,0 +1,72 @@
+//! A deployment tries a draft on one node, and publishes it only if its code has loaded there.
+
+use std::sync::Arc;
+
+use embermesh_core::NodeId;
+use embermesh_proto::v1;
+use embermesh_types::action::ActionEntry;
+use embermesh_types::deploy_api::Deployed;
+use tokio::time::timeout;
+
+use super::Operations;
+use super::remote::CALL_TIMEOUT;
+use crate::actions::ActionError;
+use crate::actions::registry::{Draft, wire};
+use crate::containers::trials::Verdict;
+
+const MOST_NODES: usize = 3;
+
+impl Operations {
+    /// Dropping the future during the trial changes nothing. `force` skips the trial.
+    pub(crate) async fn deploy(&self, draft: Draft, force: bool) -> Result<Deployed, ActionError> {
+        let before = draft.replaces().cloned();
+        let (outcome, entry) = match &before {
+            Some(before) if draft.entry.changes_since(before).is_empty() => ("unchanged", before.clone()),
+            Some(_) => ("updated", self.try_and_publish(draft, force).await?),
+            None => ("created", self.try_and_publish(draft, force).await?),
+        };
+        Ok(Deployed {
+            action: format!("{}/{}", entry.namespace, entry.name),
+            outcome: outcome.to_owned(),
+            current: entry.view(before.as_deref()),
+            warnings: self.actions.warnings(&entry),
+        })
+    }
+
+    async fn try_and_publish(&self, draft: Draft, force: bool) -> Result<Arc<ActionEntry>, ActionError> {
+        let tried_on = match force || !draft.entry.kind.has_containers() {
+            true => None,
+            false => Some(self.try_somewhere(&draft.entry).await?),
+        };
+        self.actions.publish(draft, tried_on).await
+    }
+
+    /// Returns the node on which the code has loaded.
+    async fn try_somewhere(&self, entry: &ActionEntry) -> Result<NodeId, ActionError> {
+        // The catalog keeps what it is shown, and a draft that lives on would keep its code.
+        let entry = &Arc::new(entry.clone());
+        let spec = self.actions.catalog().spec(entry);
+        let mut obstacles = self.actions.warnings(entry);
+        for node in self.context.driver().look(|core| core.trial_nodes(&spec)).into_iter().take(MOST_NODES) {
+            match self.try_on(&node, entry).await {
+                Ok(reply) if reply.error.is_empty() => return Ok(node),
+                Ok(v1::TrialReply { error, logs }) => return Err(ActionError::TrialFailed { node, error, logs }),
+                Err(why) => obstacles.push(format!("on {node}, {why}")),
+            }
+        }
+        if obstacles.is_empty() {
+            obstacles.push("the nodes that it fits are draining, or of an older version".to_owned());
+        }
+        Err(ActionError::NotTried(obstacles.join("; ")))
+    }
+
+    async fn try_on(&self, node: &NodeId, entry: &ActionEntry) -> Verdict {
+        if node == self.context.id() {
+            return self.containers.clone().try_revision(entry).await;
+        }
+        let request = v1::TrialRequest { entry: wire::encode(entry) };
+        let mut client = self.membership.peers().client_for(node, request.entry.len()).ok_or("the node is gone")?;
+        let reply = timeout(self.containers.trial_patience(entry) + CALL_TIMEOUT, client.trial(request)).await;
+        Ok(reply.map_err(|_| "the node did not answer")?.map_err(|status| status.message().to_owned())?.into_inner())
+    }
+}

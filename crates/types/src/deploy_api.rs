@@ -1,0 +1,61 @@
+//! The bodies of the routes for deployments, rollbacks and secrets.
+
+use serde::{Deserialize, Serialize};
+
+/// The largest value of a secret. Linux allows twice that for an environment variable.
+pub const SECRET_MAX_BYTES: usize = 64 << 10;
+
+/// One revision of an action.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct RevisionView {
+    pub version: String,
+    pub revision: String,
+    pub updated_ms: u64,
+    /// The id of the API key that made it, `host` or `action`. Older nodes do not note it.
+    pub key: Option<String>,
+    pub tried_on: Option<String>,
+    /// How it differs from the revision before it. Empty if that is not known.
+    pub changes: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct History {
+    /// The current revision first.
+    pub revisions: Vec<RevisionView>,
+}
+
+/// The answer to a deployment or a rollback.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Deployed {
+    /// `namespace/name`.
+    pub action: String,
+    /// `created`, `updated` or `unchanged`.
+    pub outcome: String,
+    #[serde(flatten)]
+    pub current: RevisionView,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Rollback {
+    /// A version or a revision. There is no default, so that a repeated request does not undo itself.
+    pub to: String,
+    /// Skips the trial.
+    #[serde(default)]
+    pub force: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SecretView {
+    pub name: String,
+    pub updated_ms: u64,
+    pub key: Option<String>,
+    /// The actions that get it.
+    pub actions: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Secrets {
+    pub secrets: Vec<SecretView>,
+}
