@@ -1,5 +1,5 @@
-# Gives the try.sh scripts a temporary, isolated host in namespaces. Debian's systemd runs there as PID 1, with this
-# host's /usr and Docker's units. The real host's systemd, Docker and network are not touched. Needs root, and Debian's
+# Gives the try.sh scripts a temporary, isolated host in namespaces. Debian's systemd runs there as PID 1, by default with
+# this host's /usr and Docker's units. The real host's systemd, Docker and network are not touched. Needs root, and Debian's
 # packages `systemd`, `docker.io` and `curl`.
 set -euo pipefail
 
@@ -11,13 +11,15 @@ inside() {
   cd "$root"
   chmod 755 .
   mkdir -p dev etc/docker etc/systemd/system proc root run sys tmp usr var/lib var/log/journal var/tmp old
-  ln -s usr/bin usr/sbin usr/lib usr/lib64 .
-  ln -s ../run var/run
-  mount --rbind /usr usr
+  if [ ! -d usr/bin ]; then
+    ln -s usr/bin usr/sbin usr/lib usr/lib64 .
+    ln -s ../run var/run
+    mount --rbind /usr usr
+    cp -r /etc/passwd /etc/group /etc/ld.so.cache /etc/nsswitch.conf /etc/alternatives etc/
+  fi
   # Hide the units that set up a machine, so that only the agent's dependencies start.
   for wants in usr/lib/systemd/system/*.wants; do mount -t tmpfs none "$wants"; done
   mount -t tmpfs none usr/local/bin
-  cp -r /etc/passwd /etc/group /etc/ld.so.cache /etc/nsswitch.conf /etc/alternatives etc/
   echo "embermesh:x:990:990::/nonexistent:/usr/sbin/nologin" >>etc/passwd
   tr -d - </proc/sys/kernel/random/uuid >etc/machine-id
   mount -t proc proc proc
@@ -100,9 +102,19 @@ born() {
 
 # own_host BINARY: boots the isolated host, with BINARY as /usr/local/bin/embermesh.
 own_host() {
+  new_root
+  boot
+  install -m 755 "$1" "$host/usr/local/bin/embermesh"
+}
+
+# Makes the empty folder $root. A system may be installed there before `boot`.
+new_root() {
   [ "$(id -u)" = 0 ] || { echo 'namespaces and control groups need root' >&2; exit 1; }
   root="$(mktemp -d)"
   trap clean_up EXIT
+}
+
+boot() {
   (
     # Enter a new cgroup in each hierarchy. The inner systemd sees only these groups.
     hierarchies=(/sys/fs/cgroup)
@@ -128,7 +140,6 @@ own_host() {
   done
   passed "$(at systemctl --version | head -1) runs as PID 1"
   host="/proc/$init/root"
-  install -m 755 "$1" "$host/usr/local/bin/embermesh"
   at systemctl start systemd-journald
 }
 
