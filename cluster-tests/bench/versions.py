@@ -61,6 +61,24 @@ def check_views(*nodes: HTTPConnection) -> None:
         expect("it adds no successes to the failed calls", all(line["statusCode"] for line in failed), True)
 
 
+def check_shipping(owner: HTTPConnection, peer: HTTPConnection) -> None:
+    own = "/mesh/v1/namespaces/_/"
+    knowing = [api for api in (owner, peer) if ask(api, "GET", own + "secrets")[0] == 200]
+    if owner not in knowing:
+        status = ask(peer, "PUT", own + "deploy/next", {"exec": PYTHON})[0]
+        expect("an older node tries no revision", status in (404, 503), True)
+        return
+    call(owner, "PUT", own + "secrets/A", {"value": "a"})
+    for code in (PYTHON, LARGE):
+        call(owner, "PUT", own + "deploy/next", {"exec": code})
+    call(peer, "PUT", ACTIONS + "next?overwrite=true", {"limits": {"timeout": 9000}})
+    call(owner, "POST", own + "rollback/next", {"to": "0.0.1"})
+    expect("a rollback holds at both nodes", ask(peer, "POST", ACTIONS + "next" + WAIT, {"n": 2})[1], {"twice": 4})
+    secret = {"annotations": [{"key": "secret-env", "value": {"A": "A"}}]}
+    warnings = ask(owner, "PUT", own + "deploy/next", secret)[1]["warnings"]
+    expect("an action with secrets warns of an older node", bool(warnings), peer not in knowing)
+
+
 def check(owners_program: str, holders_program: str, folder: Path) -> None:
     mesh = free_port()
     with (
@@ -97,6 +115,7 @@ def check(owners_program: str, holders_program: str, folder: Path) -> None:
         expect("an update reaches the holder", ask(peer, "GET", ACTION)[1]["exec"]["main"], "sleep")
         call(peer, "POST", BLOCKING, {"ms": 0})
         check_views(owner, peer)
+        check_shipping(owner, peer)
         check_limits(owner, peer)
         dropped = [ask(api, "GET", "/mesh/v1/status")[1]["gossip_dropped"] for api in (owner, peer)]
         expect("neither drops the other's gossip", dropped, [0, 0])

@@ -53,7 +53,7 @@ fn code_that_does_not_load_is_told_with_file_and_line_and_good_code_is_warm_at_o
     assert_eq!(user.types(0, "embermesh deploy f.py --api $n2"), "unchanged action guest/f (version 0.0.2)\n");
     for (file, broken, words) in [
         ("f.py", "import os\ndef main(:\n", ["f.py", "line 2", "SyntaxError"]),
-        ("f.py", "\nimport nowhere\n", ["f.py", "line 2", "nowhere"]),
+        ("f.py", "\nimport nowhere\n", ["File \"f.py\"", "line 2", "nowhere"]),
         ("f.js", "\nfunction main(} {\n", ["f.js:2", "nothing was changed", "SyntaxError"]),
         ("f.js", "\nrequire('nowhere');\n", ["f.js:2", "nothing was changed", "nowhere"]),
     ] {

@@ -52,7 +52,7 @@ CO_COROUTINE = 0x80
 MAX_ERROR_LENGTH = 10000
 MISSING_MODULE_ADVICE = (
     ": pack it with the action (pip install --target FOLDER, or in virtualenv/), or install it on the node's host or"
-    " in its image. A requirements.txt is not installed."
+    " in its image. A requirements.txt needs `embermesh deploy --install`."
 )
 MACHINES = {3: "x86", 40: "arm", 62: "x86_64", 183: "aarch64"}
 

@@ -23,7 +23,7 @@ use crate::output::{Output, table, utc, visible};
 /// Code may load for as long as the longest timeout, after its container has waited for room.
 const TRIAL: Duration = Duration::from_secs(10 * 60);
 /// What containers call a single source file.
-const SOURCES: [&str; 2] = ["main__.py", "main__.js"];
+const SOURCES: [&str; 2] = ["/main__.py", "/main__.js"];
 
 struct Deployment<'a> {
     client: &'a Client,
@@ -156,10 +156,10 @@ fn name_of(file: &str) -> Result<ActionName, CommandError> {
 fn show(answer: Answer, file: Option<&str>, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     if answer.status == StatusCode::UNPROCESSABLE_ENTITY {
         let Failure { error, logs } = answer.parse()?;
-        for line in logs.iter().map(String::as_str).chain(format!("error: {error}").lines()) {
-            output.remark(
-                &SOURCES.iter().fold(visible(line), |line, source| line.replace(source, file.unwrap_or(source))),
-            );
+        // An interpreter also prints its error.
+        let printed = logs.iter().map(|line| line.split_once("[unattributed] ").map_or(&**line, |(_, text)| text));
+        for line in printed.filter(|line| !error.contains(line)).chain(format!("error: {error}").lines()) {
+            output.remark(&visible(&file.map_or_else(|| line.to_owned(), |file| with_users_name(line, file))));
         }
         return Ok(Exit::Failure);
     }
@@ -175,4 +175,12 @@ fn show(answer: Answer, file: Option<&str>, output: &mut Output<'_>) -> Result<E
         .answer(&answer.body, || format!("{outcome} action {action} (version {}{tried}){changes}", current.version))?;
     warnings.iter().for_each(|warning| output.remark(&format!("warning: {warning}")));
     Ok(Exit::Ok)
+}
+
+/// Replaces the path of a single source file in its container.
+fn with_users_name(line: &str, file: &str) -> String {
+    let Some((before, after)) = SOURCES.iter().find_map(|source| line.split_once(source)) else {
+        return line.to_owned();
+    };
+    [before.trim_end_matches(|c| !matches!(c, ' ' | '"' | '\'' | '(')), file, after].concat()
 }

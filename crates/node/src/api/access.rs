@@ -178,8 +178,9 @@ mod tests {
                 {
                     &[AnyKey]
                 }
-                "/mesh/v1/namespaces/{namespace}/cancel" => &[Write],
-                "/mesh/v1/namespaces/{namespace}/logs/{id}" | "/mesh/v1/overview" => &[AnyKey],
+
+                "/mesh/v1/namespaces/{namespace}/logs/{id}" | "/mesh/v1/overview" | "/mesh/v1/addresses" => &[AnyKey],
+                path if path.starts_with("/mesh/v1/namespaces/{namespace}/") => &[Write],
                 path if path.starts_with("/mesh/") => &[Administer, Host],
                 _ if route.methods == [Method::GET, Method::HEAD] => &[AnyKey, Write],
                 _ if route.methods == [Method::POST] => &[Invoke],

@@ -32,6 +32,7 @@ fn a_trial_takes_no_call_until_its_revision_is_published_and_then_the_first() {
     // A call may bring the news of the revision.
     assert!(runs_warm_in(&rig.invoke(8, &new), container));
     rig.step(ended(&new));
+    rig.pass(SECOND);
     assert_eq!((rig.state(container), rig.node.actions.len()), (Some(Lifecycle::Warm), 1));
 }
 
