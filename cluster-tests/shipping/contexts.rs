@@ -6,13 +6,16 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::User;
-use crate::support::{Gate, Hosts, Mesh, Plan, expect_words, until};
+use crate::support::{Gate, Hosts, Mesh, Plan, expect_words, soon, until};
+
+const LEARN: &str = "embermesh action list && embermesh context list -o json";
 
 #[test]
 fn a_context_learns_the_other_nodes_and_goes_on_to_them_unless_the_call_may_have_run() {
     let mut mesh = Mesh::of(2);
     let (user, gate) = (User::without_api(&mesh), Gate::of(&mesh, "gated", json!({})));
     user.types(0, "embermesh context set test --api $n1 && embermesh action create echo builtin:echo");
+    until("n2 is learned", || user.types(0, LEARN).contains(&mesh[2].settings.api.to_string()));
     assert_eq!(user.types(0, "stat -c %a .config/embermesh/contexts.toml"), "600\n");
     expect_words(&user.types(2, "embermesh leave"), &["--node"]);
     expect_words(&user.types(2, "embermesh members --context tset"), &["no context `tset`"]);
@@ -37,12 +40,13 @@ fn a_context_learns_the_other_nodes_and_goes_on_to_them_unless_the_call_may_have
 #[ignore = "needs root"]
 fn a_context_carries_a_teams_key_and_the_ca_to_a_node_that_it_has_learned() {
     let hosts = Hosts::new(3);
-    let ([a, _], laptop) = (crate::secure::members(&hosts), &hosts.all()[2]);
+    let ([a, b], laptop) = (crate::secure::members(&hosts), &hosts.all()[2]);
     let made = a.json(&["key", "create", "shop"]);
     let [key, pin] = ["key", "ca_pin"].map(|field| made[field].as_str().unwrap());
     let listed =
         laptop.sh(&format!("EMBERMESH_AUTH={key} embermesh context set prod --api {} --ca {pin}", a.api_addr()));
     laptop.ok(&["deploy", "builtin:echo"]);
+    until("the other is learned", || laptop.sh(LEARN).contains(&b.api_addr().to_string()));
     a.signal("KILL");
     let (id, secret) = key.split_once(':').unwrap();
     assert!(laptop.ok(&["action", "history", "echo"]).contains(id) && !listed.contains(secret));
@@ -55,7 +59,9 @@ fn status_and_doctor_name_the_settings_that_differ() {
         .each(|node| if node.id == "n2" { node.set("EMBERMESH_LIMITS_TIMEOUT_MAX", "1m") } else { node })
         .start();
     for command in ["status", "doctor"] {
-        let said = User::of(&mesh).types(0, &format!("embermesh {command} 2>&1 | grep ' differs: '"));
+        let line = format!("embermesh {command} 2>&1 | sed -n '/ differs: /p'");
+        let said =
+            soon("the peer answers in time", || Some(User::of(&mesh).types(0, &line)).filter(|said| !said.is_empty()));
         assert!(
             said.lines().count() == 1 && said.ends_with("limits.timeout_max differs: 1m on n2; 5m on n1\n"),
             "{said}"

@@ -38,7 +38,9 @@ fn a_secret_reaches_its_actions_at_all_nodes_through_kills_and_is_in_no_answer_a
     until("the other catches up", || b.json(&["secret", "list"]) == a.json(&["secret", "list"]) && sees(b, "hush-3"));
 
     a.sh(r#"echo 'int(os.environ["TOKEN"])' >> f.py"#);
-    shown += &a.fails(1, &["deploy", "f.py"]);
+    a.sh("echo hush | embermesh secret set part");
+    shown += &a.fails(1, &["deploy", "f.py", "--secret", "A=part,TOKEN=db"]);
+    a.ok(&["secret", "delete", "part"]);
     expect_words(&shown, &["base 10: '***'"]);
     shown += &b.sh(
         "for line in 'secret list' export 'action get f' 'action history f' 'activation list' 'containers -a' top \

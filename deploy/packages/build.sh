@@ -11,6 +11,9 @@ for tool in cargo git dpkg-deb rpmbuild; do
   command -v $tool >/dev/null || { echo "error: $tool is missing; see the top of $0" >&2; exit 1; }
 done
 
+# Earlier packages would match the patterns by which these are installed.
+[ $# != 0 ] || rm -rf target/packages
+
 # The flag applies only to the final binary, because it would break proc-macros.
 cargo rustc --profile dist --locked -p embermesh --bin embermesh -- -C target-feature=+crt-static
 

@@ -248,13 +248,12 @@ impl Node {
         let claim = self.claims.remove(at);
         self.claim_left(&claim.action);
         self.had_turn(claim.action.namespace());
-        match paused {
-            Some(number) => self.resume(number),
-            None if claim.may_start => self.begin_start(&claim.action),
-            // Its paused container has gone. The action asks for another permit.
-            None => return,
+        // Without either, its paused container has gone. The action asks for another permit.
+        let Some(number) = paused.or_else(|| claim.may_start.then(|| self.begin_start(&claim.action))?) else { return };
+        if paused.is_some() {
+            self.resume(number);
         }
-        self.record_permit(&claim, paused);
+        self.record_permit(&claim, number, paused.is_some());
         self.env.room_for = Some(claim.action);
         self.drop_needless_claims();
     }

@@ -21,6 +21,10 @@ const STARTS_REST_US: Micros = 2 * SECOND;
 impl Node {
     pub(super) fn handle_created(&mut self, number: u64) {
         self.moved(number, Lifecycle::Initializing);
+        let action = self.containers.get(&number).and_then(|container| self.actions.get(&container.action));
+        if action.is_some_and(|action| action.trial.is_some() && action.deleted) {
+            self.fail_container(number);
+        }
     }
 
     pub(super) fn handle_ready(&mut self, number: u64) {

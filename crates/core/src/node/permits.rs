@@ -210,11 +210,11 @@ impl Node {
         }
     }
 
-    /// A claim was met with that paused container, or else with the newest.
-    pub(super) fn record_permit(&mut self, claim: &Claim, resumed: Option<u64>) {
-        for (limit, most) in claim.limits.iter().filter(|(limit, _)| resumed.is_none() || *limit == Limit::Memory) {
-            self.record(|node| Fact::Counted {
-                container: resumed.unwrap_or(node.counters.container),
+    /// A claim was met with that container.
+    pub(super) fn record_permit(&mut self, claim: &Claim, container: u64, is_resumed: bool) {
+        for (limit, most) in claim.limits.iter().filter(|(limit, _)| !is_resumed || *limit == Limit::Memory) {
+            self.record(|_| Fact::Counted {
+                container,
                 of: match limit {
                     Limit::Instances => format!("instances of {}", claim.action),
                     _ => format!("{} of {}", limit.name(), claim.action.namespace()),

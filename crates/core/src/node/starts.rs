@@ -37,9 +37,9 @@ impl Node {
         self.active().filter(|(_, container)| container.state() == Lifecycle::Starting).count()
     }
 
-    /// The caller has checked that the action's memory is free.
-    pub(super) fn begin_start(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name) else { return };
+    /// The caller has checked that the action's memory is free. Returns the container's number.
+    pub(super) fn begin_start(&mut self, name: &ActionId) -> Option<u64> {
+        let action = self.actions.get(name)?;
         let (spec, hash, cause) = (action.spec.clone(), action.hash, self.cold_cause(action));
         let is_first = self.staying(action).next().is_none();
         // A peer that asked for the start reports its cause.
@@ -60,5 +60,6 @@ impl Node {
         self.note(Event::ContainerStarting { container: number, action: name.clone() });
         let (action, revision) = (name.clone(), spec.revision.clone());
         self.emit(Output::StartContainer { container: number, action, revision, from_cell: cell.is_some() });
+        Some(number)
     }
 }

@@ -20,16 +20,20 @@ pub(super) enum Trial {
 }
 
 impl Node {
-    /// Whether a trial of the action should give its place back: calls have waited for half of their patience, and no
+    /// Whether a trial should give its place back: calls of its action have waited for it for half of their patience, and no
     /// container is in sight for them.
-    pub fn is_held_up(&self, name: &ActionId) -> bool {
-        let Some(action) = self.actions.get(name) else { return false };
+    pub fn is_held_up(&self, trial: &ActionId) -> bool {
+        let Some((_, tried)) = self.actions.get(trial).and_then(|action| self.staying(action).next()) else {
+            return false;
+        };
+        let Some(action) = self.actions.get(&trial.published()) else { return false };
         let queued =
             action.queue.values().next().and_then(|id| self.activations.get(id)).map(|first| first.waits_since);
         let since = self.claims_of(action).map(|claim| claim.asked_at).chain(queued).min();
         let serves = self.current(action).any(|(_, container)| container.takes_work() || self.is_under_way(container));
-        since.is_some_and(|since| self.now.since(since) >= self.cfg().max_memory_wait_us / 2)
-            && !serves
+        since.is_some_and(|since| {
+            self.now.since(since.max(tried.created_at + tried.head_start_us.0)) >= self.cfg().max_memory_wait_us / 2
+        }) && !serves
             && !self.runs_at_peers(action)
     }
 
@@ -88,9 +92,10 @@ impl Node {
 
     /// Sends the first calls to the peer that has tried the revision, because its advert arrives after the revision.
     pub(super) fn follow_trial(&mut self, name: &ActionId) {
-        let Some(asks) = self.actions.get(name).map(|action| &action.spec.constraints) else { return };
-        let Some(node) = asks.tried_on.clone() else { return };
-        match self.peers.get(&node).filter(|_| asks.instances.is_none()) {
+        let Some(action) = self.actions.get(name) else { return };
+        let Some(node) = action.spec.constraints.tried_on.clone() else { return };
+        let is_news = self.gossiped_owners(action.hash).next().is_none();
+        match self.peers.get(&node).filter(|_| is_news && action.spec.constraints.instances.is_none()) {
             Some(peer) => self.take_advice(name, Advice::ReserveAt { epoch: peer.epoch, peer: node }),
             None => self.touch(name),
         }

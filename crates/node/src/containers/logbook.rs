@@ -293,7 +293,10 @@ impl ContainerLog {
     pub(crate) fn mask<'a>(&self, secrets: impl Iterator<Item = &'a String>) {
         // Shorter lines, such as the braces of JSON, occur in any message.
         let lines = secrets.flat_map(|value| value.lines()).map(str::trim).filter(|line| line.len() > 3);
-        self.secrets.get_or_init(|| lines.map(str::to_owned).collect());
+        let mut lines: Vec<_> = lines.map(str::to_owned).collect();
+        // One secret may contain another.
+        lines.sort_by_key(|line| std::cmp::Reverse(line.len()));
+        self.secrets.get_or_init(|| lines);
     }
 
     /// What the container has said, without its secrets.

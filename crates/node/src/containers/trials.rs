@@ -45,8 +45,8 @@ impl Containers {
         let trial = spec.action.on_trial(&spec.revision);
         let verdict = self.trials.add(&trial, entry)?;
         Detached::new(async move {
-            self.context.step(Input::TrialBegan { spec: spec.clone() });
-            let verdict = timeout(patience, self.verdict(&spec.action, &trial, verdict)).await;
+            self.context.step(Input::TrialBegan { spec });
+            let verdict = timeout(patience, self.verdict(&trial, verdict)).await;
             let verdict = verdict.unwrap_or_else(|_| Err(format!("the container did not start within {patience:?}")));
             let has_passed = verdict.as_ref().is_ok_and(|reply| reply.error.is_empty());
             self.context.clone().lifecycle().until_stopped(async move {
@@ -64,14 +64,14 @@ impl Containers {
         .await
     }
 
-    async fn verdict(&self, action: &ActionId, trial: &ActionId, mut verdict: oneshot::Receiver<Verdict>) -> Verdict {
+    async fn verdict(&self, trial: &ActionId, mut verdict: oneshot::Receiver<Verdict>) -> Verdict {
         let (began, wait) = (Instant::now(), self.context.config().protocol.max_memory_wait);
         loop {
             if let Ok(verdict) = timeout(LOOK_EVERY, &mut verdict).await {
                 return verdict.unwrap_or_else(|_| Err("the node is going down".to_owned()));
             }
             let has_started = self.trials.lock().get(trial).is_some_and(|trial| trial.has_started);
-            if has_started && self.context.driver().look_now(|core| core.is_held_up(action)) {
+            if self.context.driver().look_now(|core| core.is_held_up(trial)) {
                 return Err("the old revision's calls needed the room before the code had loaded".to_owned());
             } else if !has_started && began.elapsed() >= wait {
                 return Err(format!("memory or the namespace's limits left no room for {wait:?}"));

@@ -78,3 +78,11 @@ fn a_changed_secret_retires_a_container_that_is_still_starting_and_its_call_gets
     rig.step(changed(spec.action.namespace(), "B"));
     assert!(ran(&rig.comes_up(started(&out).unwrap())).is_some());
 }
+
+#[test]
+fn a_trial_that_ends_during_its_start_loads_no_code() {
+    let mut rig = Rig::new();
+    let container = started(&rig.step(Input::TrialBegan { spec: spec(1) })).unwrap();
+    rig.step(ended(&spec(1)));
+    assert!(rig.step(Input::ContainerCreated { container }).contains(&Output::RemoveContainer { container }));
+}
