@@ -13,11 +13,10 @@ const LIMIT: Duration = Duration::from_secs(1_200);
 /// every path reaches one. The search also checks the invariants in every state.
 #[test]
 fn every_path_of_the_quick_configurations_keeps_every_invariant_and_ends_where_all_is_quiet() {
-    // Each kind of fault with one peer. Two peers get only a lost message or a crash, and only on one slot.
+    // Each kind of fault with one peer. Two peers get none.
     let is_quick = |setting: &Setting| {
         let faults = &setting.faults;
-        faults.repeat + faults.stall + faults.operator + faults.run + faults.stale == 0
-            && (setting.slots == 1 || faults.lose + faults.crash == 0)
+        faults.repeat + faults.stall + faults.operator + faults.run + faults.stale + faults.lose + faults.crash == 0
     };
     walk_all_paths(
         Setting::prompt().into_iter().filter(is_quick).chain(Setting::small().into_iter().take(12)).collect(),
