@@ -68,3 +68,9 @@ fn status_and_doctor_name_the_settings_that_differ() {
         );
     }
 }
+
+#[test]
+fn an_agent_starts_in_a_shell_that_names_a_context() {
+    let mesh = Plan::nodes(1).set("EMBERMESH_CONTEXT", "prod").start();
+    assert_eq!(mesh[1].status()["node_id"], "n1");
+}

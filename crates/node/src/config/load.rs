@@ -14,11 +14,12 @@ use super::{NodeConfig, key_check};
 
 const PREFIX: &str = "EMBERMESH_";
 /// Variables of the command line, not of the configuration.
-const OTHER_VARIABLES: [&str; 7] = [
+const OTHER_VARIABLES: [&str; 8] = [
     "EMBERMESH_API",
     "EMBERMESH_AUTH",
     "EMBERMESH_CA",
     "EMBERMESH_CONFIG",
+    "EMBERMESH_CONTEXT",
     "EMBERMESH_LOG",
     "EMBERMESH_OUTPUT",
     "EMBERMESH_TOKEN",
