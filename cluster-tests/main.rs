@@ -8,6 +8,7 @@ mod dependencies;
 mod deploy;
 mod docker;
 mod docs;
+mod events;
 mod faults;
 mod mesh;
 mod observe;

@@ -28,6 +28,7 @@ CATCHES = {
     "split-limits": "ExcessStays MinorityServes",
     "rate": "RefusesWithoutPoll",
     "takeover": "WitnessVotesTwice DispatchBeforeCopy",
+    "schedule": "TickBeforeCopy InheritedTickFires ClockRepeatsTicks MissInSilence",
     "new-backup": "LoserDropsUncopied",
     "spare-permits": "SparePermitsKept",
     "orphans": "RemovalForgotten",

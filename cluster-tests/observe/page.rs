@@ -29,6 +29,12 @@ fn on_a_phone_the_overview_leads_to_a_failed_calls_log_and_says_when_nodes_are_l
     ["echo", "fail"].into_iter().for_each(|name| create(&mesh, name, builtin(name)));
     mesh[2].invoke("fail", &json!({"log": MARKUP}));
     page.sees("1 (100 %)");
+    for line in
+        ["trigger create ordered", "rule create bill ordered echo", "schedule create later ordered --at 2200-01-01"]
+    {
+        super::says(&mesh[1], 0, line);
+    }
+    ["bill → echo", "2200-01-01T00:00:00"].into_iter().for_each(|text| page.sees(text));
     assert_eq!(page.eval("document.documentElement.scrollWidth"), 360);
     page.fill("input", "FAI");
     page.until("!document.body.innerText.includes('guest/echo') && document.activeElement.value === 'FAI'");

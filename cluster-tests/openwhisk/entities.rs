@@ -85,17 +85,13 @@ fn the_root_lists_kinds_that_can_be_used_with_one_default_for_each_family() {
 }
 
 #[test]
-fn triggers_rules_feeds_and_conductors_are_refused_by_name() {
+fn conductors_and_api_routes_are_refused_by_name() {
     let mesh = Mesh::of(1);
-    for (entity, body, name) in [
-        ("triggers/t", json!({}), "triggers"),
-        ("rules/r", json!({"trigger": "/_/t", "action": "/_/a"}), "rules"),
-        ("actions/a", with(echo(), "annotations", json!({"feed": true})), "feed"),
-        ("actions/a", with(echo(), "annotations", json!({"conductor": "yes"})), "conductor"),
-    ] {
-        expect_words(&refused(&mesh[1], entity, &body, 400), &[name, "not supported"]);
-        mesh[1].get(&path(entity)).refusal(404);
-    }
+    let conductor = with(echo(), "annotations", json!({"conductor": "yes"}));
+    expect_words(&refused(&mesh[1], "actions/a", &conductor, 400), &["conductor", "not supported"]);
+    let gateway = |action| mesh[1].get(&format!("/api/v1/web/whisk.system/apimgmt/{action}.http"));
+    expect_words(&gateway("createApi").refusal(404), &["API gateway routes are not supported"]);
+    assert_eq!(gateway("getApi").expect(200), json!({"apis": []}));
     put(&mesh[1], "actions/a", &with(echo(), "annotations", json!({"conductor": false})));
 }
 
@@ -126,4 +122,12 @@ fn init_parameters_go_to_the_environment_and_not_to_the_argument_at_any_node() {
     assert_eq!(mesh[2].run("p/a", &json!({"B": 0})).result, json!({"A": "text", "B": "{\"n\":1}", "args": {"c": 3}}));
     action["parameters"][0]["key"] = json!("B=");
     expect_words(&refused(&mesh[1], "actions/b", &action, 400), &["`B=`", "environment"]);
+}
+
+#[test]
+fn empty_code_is_accepted_and_fails_when_it_is_called_and_the_build_is_a_date() {
+    let mesh = Mesh::of(1);
+    put(&mesh[1], "actions/a", &json!({"exec": {"kind": "native:1", "code": ""}}));
+    expect_words(mesh[1].invoke("a", &json!({})).error(), &["Missing main/no code to execute."]);
+    assert!(mesh[1].get("/api/v1").expect(200)["build"].as_str().unwrap().starts_with("20"));
 }

@@ -16,6 +16,8 @@ tests:
       - {series: 'embermesh_cold_start_reasons_total{reason="evicted"}', values: 0+20x30}
       - {series: 'embermesh_activations_total{served="indeterminate"}', values: 3+0x30}
       - {series: 'embermesh_disputed_activations', values: 0+0x27 1+0x3}
+      - {series: 'embermesh_schedules', values: 2+0x30}
+      - {series: 'embermesh_schedules_here', values: 2+0x30}
       - {series: 'embermesh_records_dropped_total', values: 3+0x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds{instance="open"}', values: 0+0x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds', values: 6000000+0x30}
@@ -38,6 +40,8 @@ tests:
       - {series: 'embermesh_cold_start_reasons_total{reason="evicted"}', values: 0+40x30}
       - {series: 'embermesh_activations_total{served="indeterminate"}', values: 0+1x30}
       - {series: 'embermesh_disputed_activations', values: 1+0x30}
+      - {series: 'embermesh_schedules', values: 2+0x30}
+      - {series: 'embermesh_schedules_here', values: 1+0x30}
       - {series: 'embermesh_records_dropped_total', values: 0+1x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds{instance="open"}', values: 0+0x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds', values: 5000000+0x30}
@@ -53,5 +57,6 @@ tests:
           - {labels: '{alertname="EmbermeshPoolThrashes"}', value: 1}
           - {labels: '{alertname="EmbermeshOutcomesUnknown"}', value: 1}
           - {labels: '{alertname="EmbermeshActivationsDisputed"}', value: 1}
+          - {labels: '{alertname="EmbermeshSchedulesStopped"}', value: 1}
           - {labels: '{alertname="EmbermeshRecordsDropped"}', value: 1}
           - {labels: '{alertname="EmbermeshCertificateExpires"}', value: 1}

@@ -41,6 +41,11 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations: {summary: '{{ $labels.instance }} reaches no voter, so accepted calls wait.'}
+      - alert: EmbermeshSchedulesStopped
+        expr: max by (job) (embermesh_schedules) - sum by (job) (embermesh_schedules_here) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: 'No node fires some schedules. Run `embermesh doctor`.'}
       - alert: EmbermeshRecordsDropped
         expr: increase(embermesh_records_dropped_total[10m]) > 0
         labels: {severity: warning}

@@ -19,7 +19,10 @@ fn no_path_reference_or_activation_id_leads_into_another_namespace() {
 
     let records = ["", "/logs", "/result"].map(|part| format!("activations/{id}{part}"));
     let named = records.iter().map(String::as_str).chain(["actions/vault/open", "actions/vault/", "packages/vault"]);
-    let lists = ["actions", "packages", "activations?docs=true"];
+    let lists = ["actions", "triggers", "rules", "activations?docs=true"];
+    assert_eq!(site.expect(200, &shop, "GET /api/v1/namespaces/bank/packages"), "[]");
+    site.expect(403, &shop, "POST /api/v1/namespaces/bank/actions/vault/open");
+    site.expect(404, &shop, &format!("POST {OWN}/actions/%2Fbank%2Fall"));
     for path in named.chain(lists) {
         site.expect(200, &bank, &format!("GET {OWN}/{path}"));
         site.expect(403, &shop, &format!("GET /api/v1/namespaces/b%61nk/{path}"));
@@ -122,4 +125,67 @@ fn a_second_team_gets_its_node_as_the_guide_says_and_chaos_runs_beside_it() {
     let said =
         first.sh(&format!("echo \"{scenario}\" > mine.toml; embermesh chaos run --running --scenario mine.toml {api}"));
     assert!(said.lines().any(|line| line.starts_with("L1_") && line.contains("held")), "{said}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_shared_package_is_listed_bound_and_called_without_its_parameters_until_it_is_unshared() {
+    let site = Site::new(1);
+    let (bank, shop) = (site.key("bank"), site.key("shop"));
+    site.shell(&bank, BANK);
+    site.shell(
+        &bank,
+        "embermesh package update vault --shared yes; embermesh action create inner builtin:echo
+        embermesh action create vault/chain --sequence inner
+        echo 'pin = \"s3cret\"' > a.py; embermesh action create vault/code a.py -p own=s3cret --web-secure s3cret",
+    );
+    site.shell(
+        &shop,
+        "embermesh package bind /bank/vault lent; embermesh action create via --sequence /bank/vault/open
+        embermesh schedule create timed /bank/vault/open --at 2200-01-01",
+    );
+    for path in [
+        "bank/packages",
+        "bank/packages/vault",
+        "bank/packages/vault?inherit=false",
+        "bank/actions/vault/",
+        "bank/actions/vault/code",
+        "_/packages/lent",
+        "_/actions/lent/code",
+    ] {
+        let shown = site.expect(200, &shop, &format!("GET /api/v1/namespaces/{path}"));
+        assert!(shown.contains("vault") && !shown.contains("s3cret"), "{path}: {shown}");
+    }
+    let call = |status, path| site.expect(status, &shop, &format!("POST /api/v1/namespaces/{path}?blocking=true"));
+    let paths = [(403, "bank/actions/vault/open"), (403, "_/actions/lent/open"), (502, "_/actions/via")];
+    for (_, path) in paths {
+        assert!(call(200, path).contains(r#""namespace":"shop""#));
+    }
+    assert!(call(502, "bank/actions/vault/chain").contains("not authorized"));
+    let run = "POST /mesh/v1/namespaces/_/schedules/timed/run";
+    site.expect(202, &shop, run);
+    assert_eq!(site.expect(200, &bank, &format!("GET {OWN}/activations")), "[]");
+    site.expect(403, &shop, "DELETE /api/v1/namespaces/bank/actions/vault/open");
+
+    site.shell(&bank, "embermesh package update vault --shared no");
+    // A restored reference is still bound to the sharing.
+    site.node().sh("embermesh export all && embermesh action delete /shop/via && embermesh package delete /shop/lent && embermesh import all");
+    paths.into_iter().for_each(|(status, path)| assert!(call(status, path).contains("not authorized")));
+    site.expect(403, &shop, run);
+
+    // An alarm is made in the namespace of its `authKey`.
+    site.shell(&bank, "embermesh trigger create t");
+    for (key, status) in [("none", 502), (&shop, 502), (&bank, 200)] {
+        let params = json!({"lifecycleEvent": "CREATE", "triggerName": "/bank/t", "minutes": 9, "authKey": key});
+        assert_eq!(
+            site.call_at(
+                1,
+                &shop,
+                "POST /api/v1/namespaces/whisk.system/actions/alarms/interval?blocking=true",
+                &params
+            )
+            .0,
+            status
+        );
+    }
 }

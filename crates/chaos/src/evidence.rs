@@ -17,6 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use embermesh_node::config::EngineKind;
+use embermesh_types::event_api::ScheduleView;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -79,6 +80,9 @@ pub struct Run {
     pub left_behind: Vec<String>,
     /// Lines of logs in which an agent panicked.
     pub panics: Vec<String>,
+    /// The workload's schedule after its creation, and after it was paused at the end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedule: Vec<ScheduleView>,
     /// The size of each other file, in bytes.
     pub files: BTreeMap<String, u64>,
 }

@@ -26,6 +26,7 @@ pub const ALL: &[(&str, &str)] = scenarios!(
     "spare-permits",
     "takeover",
     "new-backup",
+    "schedule",
     "long-runs",
     "orphans"
 );

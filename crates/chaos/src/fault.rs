@@ -26,6 +26,7 @@ pub struct Fault {
     pub loss: Option<f64>,
     pub duplicate: Option<f64>,
     pub ppm: Option<i64>,
+    pub shift_s: Option<i32>,
     pub how: Option<How>,
     pub jitter: Option<Span>,
     /// The default is all kinds.
@@ -57,7 +58,7 @@ pub enum Kind {
     Loss,
     /// A container engine that hangs; with Docker also containers killed or paused without the agent's knowledge
     Engine,
-    /// A clock that runs fast or slow
+    /// A clock that runs fast or slow, or shows a wrong time
     Clock,
     /// A full disk under the data folder; needs root
     Disk,
@@ -149,6 +150,7 @@ impl Fault {
             loss: None,
             duplicate: None,
             ppm: None,
+            shift_s: None,
             how: None,
             on: None,
             jitter: None,
@@ -295,6 +297,9 @@ impl std::fmt::Display for Fault {
                 How::Pause => write!(f, "pause a container of {}", self.nodes.join(" or ")),
                 other => write!(f, "disturb the engine of {nodes} ({})", word(other)),
             },
+            Kind::Clock if self.shift_s.is_some() => {
+                write!(f, "clock of {nodes} is off by {:+} s", self.shift_s.unwrap_or(0))
+            }
             Kind::Clock => write!(f, "clock of {nodes} runs {:+} ppm", self.ppm.unwrap_or(0)),
             Kind::Disk => write!(f, "fill the disk of {nodes}"),
         }?;

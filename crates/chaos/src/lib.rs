@@ -25,6 +25,7 @@ pub mod load;
 mod page;
 pub mod report;
 pub mod scenario;
+pub mod schedule;
 pub mod shrink;
 pub mod table;
 mod timeline;

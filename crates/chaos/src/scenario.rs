@@ -62,6 +62,8 @@ pub struct Workload {
     pub blocking: f64,
     /// A file of recorded calls, which replaces `rate` and the actions' weights and run times.
     pub trace: Option<PathBuf>,
+    /// The period of a schedule of the first action, which the first node makes.
+    pub schedule: Option<Span>,
     /// The namespace of actions that name none.
     pub namespace: String,
     /// That namespace's limits, by their names in JSON.
@@ -210,6 +212,7 @@ impl Default for Workload {
             rate: 30.0,
             blocking: 0.7,
             trace: None,
+            schedule: None,
             namespace: "guest".to_owned(),
             limits: BTreeMap::new(),
             actions: vec![

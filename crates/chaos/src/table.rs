@@ -28,6 +28,7 @@ pub fn of(me: &str, nodes: &[(String, String)], active: &[Fault]) -> FaultsReque
         links: peers().map(link).collect(),
         engine_stalled: Some(own().any(Fault::stalls_engine)),
         clock_drift_ppm: Some(own().find_map(|fault| fault.ppm).unwrap_or(0)),
+        clock_shift_s: Some(own().find_map(|fault| fault.shift_s).unwrap_or(0)),
         messages: Some(own().flat_map(|fault| peers().flat_map(|(peer, _)| on_messages(fault, peer))).collect()),
         traps: Some(own().filter_map(Fault::trap).collect()),
     }

@@ -62,6 +62,10 @@ impl Scenario {
                 format!("`{namespace}` is no namespace: use letters, digits, -, _ and ."),
             );
         }
+        demand(
+            work.schedule.is_none_or(|period| period.as_ms() >= 1_000),
+            "`workload.schedule` is too short: give 1s or more".to_owned(),
+        );
         let known = Limit::OF_NAMESPACES.map(Limit::name);
         for name in work.limits.keys() {
             demand(known.contains(&name.as_str()), format!("`workload.limits` has `{name}`: use {}", known.join(", ")));
@@ -152,6 +156,7 @@ impl Scenario {
             ("loss", fault.loss.is_some(), kind == Kind::Loss),
             ("duplicate", fault.duplicate.is_some(), kind == Kind::Loss),
             ("ppm", fault.ppm.is_some(), kind == Kind::Clock),
+            ("shift_s", fault.shift_s.is_some(), kind == Kind::Clock && fault.ppm.is_none()),
             ("how", fault.how.is_some(), !kind.variants().is_empty()),
         ];
         for (key, _, _) in given.iter().filter(|(_, given, fits)| *given && !fits) {
@@ -174,8 +179,13 @@ impl Scenario {
                     problems.push("give `loss` or `duplicate`, a share from 0 to 1".to_owned());
                 }
             }
-            Kind::Clock if fault.ppm.is_none_or(|ppm| ppm == 0 || ppm.unsigned_abs() > MAX_DRIFT_PPM) => {
-                problems.push(format!("give `ppm`, parts per million from -{MAX_DRIFT_PPM} to {MAX_DRIFT_PPM}"));
+            Kind::Clock
+                if fault.shift_s.is_none()
+                    && fault.ppm.is_none_or(|ppm| ppm == 0 || ppm.unsigned_abs() > MAX_DRIFT_PPM) =>
+            {
+                problems.push(format!(
+                    "give `ppm`, parts per million from -{MAX_DRIFT_PPM} to {MAX_DRIFT_PPM}, or `shift_s`"
+                ));
             }
             Kind::Message if fault.share.is_some_and(|share| !(0.0..=1.0).contains(&share)) => {
                 problems.push("give a `share` from 0 to 1".to_owned())

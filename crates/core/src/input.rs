@@ -110,6 +110,11 @@ pub enum Input {
         action: ActionId,
         revision: Revision,
     },
+    /// A schedule of this node will call the action soon.
+    CallExpected {
+        spec: Arc<ActionSpec>,
+        in_us: Micros,
+    },
     /// Starts and keeps one container of a revision that is not published yet.
     TrialBegan {
         spec: Arc<ActionSpec>,

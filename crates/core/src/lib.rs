@@ -22,6 +22,7 @@
 //! | [`trust`] | members, tokens and replay windows of a secured mesh |
 //! | [`copies`] | which nodes keep what the mesh must not lose |
 //! | [`replication`] | which of two nodes goes on with an accepted activation |
+//! | [`schedule`], [`retry`] | which ticks fire, and at which node; when a failed run is repeated |
 //!
 //! Payloads never enter: the core sees ids, sizes and deadlines.
 
@@ -44,6 +45,8 @@ pub mod placement;
 pub mod policy;
 pub mod quota;
 pub mod replication;
+pub mod retry;
+pub mod schedule;
 pub mod time;
 pub mod trust;
 pub mod usage;

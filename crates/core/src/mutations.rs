@@ -78,6 +78,14 @@ pub enum Mutation {
     SparePermitsKept,
     /// A home says that a rate is used up without asking for spare permits.
     RefusesWithoutPoll,
+    /// A tick runs before the backup knows of it.
+    TickBeforeCopy,
+    /// After a restart or a takeover, the ticks that had not ended run again.
+    InheritedTickFires,
+    /// A clock that goes back fires the same ticks again.
+    ClockRepeatsTicks,
+    /// Ticks that came too late are not shown.
+    MissInSilence,
 }
 
 impl Mutation {
@@ -111,6 +119,10 @@ impl Mutation {
         Mutation::LoserDropsUncopied,
     ];
 
+    /// Those in [`crate::schedule`], which its model sees.
+    pub const SCHEDULE: [Mutation; 4] =
+        [Mutation::TickBeforeCopy, Mutation::InheritedTickFires, Mutation::ClockRepeatsTicks, Mutation::MissInSilence];
+
     /// Those in limits, which their model and simulations see.
     pub const QUOTA: [Mutation; 7] = [
         Mutation::NewHomeLendsAtOnce,
@@ -142,7 +154,9 @@ mod switch {
 
     /// Switches on the bug of that name.
     pub fn plant(name: &str) -> Result<(), String> {
-        let all = [&Mutation::CORE[..], &Mutation::REPLICATION, &Mutation::QUOTA, &Mutation::DRIVER].concat();
+        let all =
+            [&Mutation::CORE[..], &Mutation::REPLICATION, &Mutation::SCHEDULE, &Mutation::QUOTA, &Mutation::DRIVER]
+                .concat();
         let known = all.iter().find(|mutation| format!("{mutation:?}") == name);
         known
             .map(|mutation| set(Some(*mutation)))

@@ -39,6 +39,7 @@ mod cells;
 mod claims;
 mod drain;
 mod engine;
+mod forecast;
 mod holder;
 mod home;
 mod intents;
@@ -190,6 +191,7 @@ enum Timer {
     Drain,
     Quotas,
     KeepWarm(ActionId),
+    Forecast(ActionId),
     /// A removal may be stuck by now.
     Recount(ActionId),
     /// Gossip has had the time to show the mesh.
@@ -435,6 +437,7 @@ impl Node {
             Input::StopRequested { deadline_us } => self.handle_stop(deadline_us),
             Input::HandOverRequested { deadline_us } => self.handle_hand_over(deadline_us),
             Input::ActionChanged { spec } => self.handle_changed(spec),
+            Input::CallExpected { spec, in_us } => self.handle_expected(spec, in_us),
             Input::TrialBegan { spec } => self.handle_trial(&spec),
             Input::TrialEnded { trial } => self.handle_trial_end(&trial),
             Input::SecretChanged { namespace, secret } => self.handle_secret(&namespace, &secret),
@@ -504,6 +507,7 @@ impl Node {
                 Timer::Advert(hash) => self.advert_due(hash),
                 Timer::Drain => self.drain_due(),
                 Timer::Quotas => self.quotas_due(),
+                Timer::Forecast(action) => self.follow_forecast(&action),
                 Timer::KeepWarm(action) => self.keep_warm_due(&action),
                 Timer::Recount(action) => self.recount(&action),
                 Timer::Joined => self.members_changed(),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 pub use entitlement::{Configured, Entitled, Entitlement, TenantView};
 pub use keep_alive::{GreedyDual, KeepAlive, KeepView};
+pub(crate) use veto::holding_pays;
 pub use veto::{DemandVeto, NoVeto, VetoPolicy, VetoView};
 
 /// All policies of a node.

@@ -13,7 +13,9 @@ pub(crate) mod manual;
 mod node;
 pub(crate) mod package;
 mod pairs;
+pub(crate) mod schedule;
 pub(crate) mod secret;
+pub(crate) mod trigger;
 pub(crate) mod trust;
 pub(crate) mod values;
 
@@ -176,6 +178,18 @@ pub(crate) enum OperatorCommand {
     /// Group actions, and give them parameters
     #[command(subcommand)]
     Package(package::PackageCommand),
+
+    /// Run actions by the clock, once in the whole mesh
+    #[command(subcommand)]
+    Schedule(schedule::ScheduleCommand),
+
+    /// Name events, and fire them
+    #[command(subcommand)]
+    Trigger(trigger::TriggerCommand),
+
+    /// Run an action whenever a trigger fires
+    #[command(subcommand)]
+    Rule(trigger::RuleCommand),
 
     /// Keep values that actions get in their environment, and that are never shown
     #[command(subcommand)]

@@ -102,6 +102,14 @@ impl Client {
         self.deadline
     }
 
+    pub(crate) async fn put<B: Serialize>(&self, path: &str, body: &B) -> Result<Answer, ClientError> {
+        self.send(Method::PUT, path, Some(body), self.deadline).await?.ok()
+    }
+
+    pub(crate) async fn delete(&self, path: &str) -> Result<Answer, ClientError> {
+        self.send(Method::DELETE, path, None::<&()>, self.deadline).await?.ok()
+    }
+
     /// `GET path`; a status of 400 or more is an error.
     pub(crate) async fn get(&self, path: &str) -> Result<Answer, ClientError> {
         self.send(Method::GET, path, None::<&()>, self.deadline).await?.ok()

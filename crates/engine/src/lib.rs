@@ -92,7 +92,15 @@ impl From<Kind> for Runtime {
     fn from(kind: Kind) -> Self {
         match kind {
             // Sequences and packages start no container; like built-in actions they need nothing of the host.
-            Kind::Builtin | Kind::Sequence | Kind::Package | Kind::Limits | Kind::Secret => Self::Builtin,
+            Kind::Builtin
+            | Kind::Sequence
+            | Kind::Package
+            | Kind::Limits
+            | Kind::Secret
+            | Kind::Trigger
+            | Kind::Rule
+            | Kind::Schedule
+            | Kind::System => Self::Builtin,
             Kind::Native => Self::Native,
             Kind::ActionLoop => Self::ActionLoop,
             Kind::Python => Self::Python,

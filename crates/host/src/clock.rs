@@ -27,6 +27,8 @@ struct Bend {
     drift_ppm: i64,
     /// Whether the clock is frozen.
     still: bool,
+    /// A further offset of the wall clock.
+    shift_s: i32,
 }
 
 /// The initial reading. It is above zero so that subtracting a short duration does not saturate.
@@ -41,7 +43,7 @@ impl Default for Clock {
 impl Clock {
     pub fn with_drift(drift_ppm: i64) -> Self {
         let start = Instant::now();
-        let bend = Bend { since: start, shown_us: FIRST_SHOWN_US, drift_ppm, still: false };
+        let bend = Bend { since: start, shown_us: FIRST_SHOWN_US, drift_ppm, still: false, shift_s: 0 };
         Self { start, bent: Some(Arc::new(RwLock::new(bend))), wall_off_us: 0 }
     }
 
@@ -58,7 +60,18 @@ impl Clock {
 
     /// Unix time in microseconds, including this clock's offset.
     pub fn wall_us(&self) -> u64 {
-        wall_us().saturating_add_signed(self.wall_off_us)
+        wall_us().saturating_add_signed(self.wall_off_us + i64::from(self.shift_s()) * 1_000_000)
+    }
+
+    /// Sets the wall clock of this clock and its clones ahead or back. Has no effect unless the clock is adjustable.
+    pub fn set_shift(&self, shift_s: i32) {
+        if let Some(bent) = &self.bent {
+            bent.write().unwrap_or_else(PoisonError::into_inner).shift_s = shift_s;
+        }
+    }
+
+    pub fn shift_s(&self) -> i32 {
+        self.bend().shift_s
     }
 
     pub fn wall_ms(&self) -> u64 {
@@ -84,7 +97,7 @@ impl Clock {
                 since: if bend.still { bend.since } else { now },
                 shown_us: bend.shown_at(now),
                 drift_ppm,
-                still: bend.still,
+                ..*bend
             };
         }
     }
@@ -109,7 +122,7 @@ impl Clock {
 
     fn bend(&self) -> Bend {
         match &self.bent {
-            None => Bend { since: self.start, shown_us: FIRST_SHOWN_US, drift_ppm: 0, still: false },
+            None => Bend { since: self.start, shown_us: FIRST_SHOWN_US, drift_ppm: 0, still: false, shift_s: 0 },
             Some(bent) => *bent.read().unwrap_or_else(PoisonError::into_inner),
         }
     }

@@ -5,6 +5,7 @@ pub mod boxed;
 pub mod clock;
 pub mod data_dir;
 pub mod detached;
+pub mod inbox;
 pub mod local_nodes;
 pub mod pace;
 pub mod remove_tree;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use embermesh_core::{ActionId, Input, NodeId, Revision};
 use embermesh_engine::{Engine, EngineError};
 use embermesh_host::detached::Detached;
+use embermesh_host::inbox::Inbox;
 use embermesh_proto::v1;
 use embermesh_store::CodeError;
 use embermesh_types::action::{ActionEntry, Collection, EntryRevision, Kind};
@@ -51,6 +52,8 @@ pub type CodeCheck = fn(Kind, &str, &[u8]) -> Result<(), String>;
 
 /// The actions and packages of the mesh, as this node changes and finds them.
 pub(crate) struct Actions {
+    /// The namespaces and entry names of schedules with a new revision.
+    pub(crate) changed_schedules: Inbox<(String, String)>,
     tenants: Arc<Tenants>,
     catalog: Arc<Catalog>,
     engine: Arc<dyn Engine>,
@@ -90,7 +93,15 @@ impl Actions {
         membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
-        Self { tenants: Arc::new(Tenants::new(context.clone())), catalog, engine, check_code, membership, context }
+        Self {
+            changed_schedules: Inbox::default(),
+            tenants: Arc::new(Tenants::new(context.clone())),
+            catalog,
+            engine,
+            check_code,
+            membership,
+            context,
+        }
     }
 
     pub(crate) fn catalog(&self) -> &Arc<Catalog> {
@@ -119,6 +130,25 @@ impl Actions {
         overwrite: bool,
     ) -> Result<Arc<ActionEntry>, ActionError> {
         let has_new_code = code.is_some();
+        let entry = self.put_here(namespace, name, change, code, overwrite).await?;
+        let spread = async {
+            if let Some(hash) = entry.code_hash.as_deref().filter(|_| has_new_code) {
+                self.spread_new_code(hash).await;
+            }
+        };
+        tokio::join!(self.push_to_peers(std::slice::from_ref(&entry)), spread);
+        Ok(entry)
+    }
+
+    /// Like `put_action`, for a caller that tells the peers itself.
+    pub(crate) async fn put_here(
+        self: &Arc<Self>,
+        namespace: &str,
+        name: &str,
+        change: ActionChange,
+        code: Option<Bytes>,
+        overwrite: bool,
+    ) -> Result<Arc<ActionEntry>, ActionError> {
         let entry =
             self.change_with(namespace, name, change, code, move |registry, namespace, name, change, now_ms| {
                 match overwrite {
@@ -128,12 +158,6 @@ impl Actions {
             });
         let entry = entry.await?;
         self.report_revision(&entry);
-        let spread = async {
-            if let Some(hash) = entry.code_hash.as_deref().filter(|_| has_new_code) {
-                self.spread_new_code(hash).await;
-            }
-        };
-        tokio::join!(self.push_to_peers(std::slice::from_ref(&entry)), spread);
         Ok(entry)
     }
 
@@ -193,7 +217,7 @@ impl Actions {
                 let kind = change.kind.or(known.as_ref().map(|k| k.kind)).unwrap_or(Kind::Builtin);
                 if let Some(code) = code {
                     let main = change.main.as_deref().unwrap_or_default();
-                    if !change.skips_code_check {
+                    if !change.skips_code_check && !code.is_empty() {
                         (actions.check_code)(kind, main, &code).map_err(ActionError::BadCode)?;
                     }
                     change.arch = labels::arch_of(&code).filter(|_| matches!(kind, Kind::Native | Kind::ActionLoop));
@@ -212,13 +236,17 @@ impl Actions {
             .await
     }
 
-    /// Deletes an action; its entry stays as a tombstone.
-    pub(crate) async fn delete_action(
+    /// Deletes an action, a trigger, a rule or a schedule; its entry stays as a tombstone.
+    pub(crate) async fn delete(
         self: &Arc<Self>,
+        collection: Collection,
         namespace: &str,
         name: &str,
     ) -> Result<Arc<ActionEntry>, ActionError> {
-        self.delete_with(namespace, name, Registry::delete).await
+        self.delete_with(namespace, name, move |registry, namespace, name, now_ms| {
+            registry.delete(collection, namespace, name, now_ms)
+        })
+        .await
     }
 
     /// Deletes a package or a binding; with `force` the package's actions as well.
@@ -345,7 +373,7 @@ impl Actions {
     }
 
     /// Sends as many entries as one message takes; the next exchange brings the rest.
-    async fn push_to_peers(&self, entries: &[Arc<ActionEntry>]) {
+    pub(crate) async fn push_to_peers(&self, entries: &[Arc<ActionEntry>]) {
         self.publish_digest();
         let entries = exchange::fill_message(entries.iter().cloned());
         let push = |(peer, mut client): (NodeId, Client)| {
@@ -419,6 +447,9 @@ impl Actions {
     pub(crate) fn report_revision(&self, entry: &Arc<ActionEntry>) {
         if entry.kind == Kind::Limits {
             return self.tenants.update(&entry.namespace, || self.registry().limits_of(&entry.namespace));
+        }
+        if entry.kind == Kind::Schedule {
+            return self.changed_schedules.add([(entry.namespace.clone(), entry.name.clone())]);
         }
         if entry.kind == Kind::Secret {
             let (namespace, secret) = (entry.namespace.clone(), secrets::name_of(entry).to_owned());

@@ -6,6 +6,7 @@ pub(crate) mod replication;
 use embermesh_store::annotations::Annotations;
 use embermesh_store::journal::AcceptedCall;
 use embermesh_store::{ActivationRecord, ActivationResponse, ActivationStatus, Journal};
+use embermesh_types::name;
 use tonic::Status;
 
 use crate::containers::outcome::Outcome;
@@ -15,7 +16,8 @@ use crate::context::Context;
 pub(crate) fn failure_record(accepted: &AcceptedCall, why: &str, indeterminate: bool, now_ms: u64) -> ActivationRecord {
     let outcome = Outcome::failed(ActivationStatus::InternalError, why);
     let mut annotations = Annotations::default();
-    annotations.add("path", format!("{}/{}", accepted.namespace, accepted.name));
+    let (owner, name) = name::called(&accepted.namespace, &accepted.name);
+    annotations.add("path", format!("{owner}/{name}"));
     if indeterminate {
         annotations.add("indeterminate", true);
     }
@@ -23,7 +25,7 @@ pub(crate) fn failure_record(accepted: &AcceptedCall, why: &str, indeterminate: 
     ActivationRecord {
         activation_id: accepted.id.to_string(),
         namespace: accepted.namespace.clone(),
-        name: accepted.name.clone(),
+        name: name.to_owned(),
         cause: None,
         version: accepted.version.clone(),
         subject: accepted.subject.clone(),

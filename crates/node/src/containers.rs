@@ -36,7 +36,7 @@ use crate::security::api_keys::{ActionKey, Authenticator};
 
 /// Actions whose last failure to start is remembered.
 const MOST_START_ERRORS: usize = 1000;
-const ABORTED: &str = "The activation was cancelled while it ran.";
+pub(crate) const ABORTED: &str = "The activation was cancelled while it ran.";
 const SHUTTING_DOWN: &str =
     "The action's runtime answered 503: it is shutting down, and so was each that was tried after it.";
 

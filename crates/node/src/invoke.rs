@@ -10,13 +10,16 @@ mod async_invoke;
 pub mod invocation;
 mod record;
 mod recovery;
+mod retry;
 mod sequence;
+pub(crate) mod system;
 mod trace;
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use embermesh_core::cause::ColdCause;
 use embermesh_core::input::RemoteEnd;
 use embermesh_core::output::{Refusal, SendReserve, SendRun, Served};
@@ -29,7 +32,7 @@ use embermesh_store::{ActivationRecord, ActivationStatus, Journal};
 use embermesh_types::action::{ActionEntry, Kind};
 use embermesh_types::name;
 use futures::future::BoxFuture;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
@@ -42,20 +45,23 @@ use crate::containers::{Containers, Job};
 use crate::context::Context;
 use crate::context::activation_id::hex;
 use crate::driver::{Assignment, Driver, StepOutput};
-use crate::invoke::async_invoke::{After, Dispatch, Durability};
+use crate::invoke::async_invoke::{After, Dispatch, Durability, Source};
 use crate::invoke::invocation::{Call, InvokeError, Invoked, Wait};
 use crate::invoke::record::Ended;
 use crate::invoke::sequence::Sequences;
+use crate::invoke::system::SystemActions;
 use crate::leases::Leases;
 use crate::peers::membership::Membership;
 use crate::tenants::{Tenant, Ticket};
 
 pub(crate) const LOST: &str = "The node that ran this activation was lost: whether it ran is not known.";
+const CANCELLED: &str = "The activation was cancelled before it ran.";
 const GIVEN_UP: &str = "The node that had accepted this activation was drained by force: it did not run.";
 
 /// Runs the calls that this node accepts.
 pub(crate) struct Invoker {
     sequences: Sequences,
+    system: Weak<dyn SystemActions>,
     actions: Arc<Actions>,
     containers: Arc<Containers>,
     leases: Arc<Leases>,
@@ -79,6 +85,8 @@ pub(crate) struct Activation {
     pub(crate) cause: Option<Arc<Activation>>,
     /// Set for a call that this node has admitted within its namespace's limits.
     pub(crate) ticket: Option<Ticket>,
+    /// The action is another namespace's, and was reached because that shares it.
+    pub(crate) is_borrowed: bool,
 }
 
 /// An assignment, or the channel on which it will arrive.
@@ -114,7 +122,7 @@ impl Step {
 impl Activation {
     pub(crate) fn new(
         id: ActivationId,
-        entry: Arc<ActionEntry>,
+        target: Target,
         call: Call,
         arrived_ms: u64,
         durability: Durability,
@@ -123,7 +131,8 @@ impl Activation {
         Arc::new(Self {
             id,
             hex: hex(id),
-            entry,
+            is_borrowed: target.is_borrowed() || matches!(call.name.as_bytes(), [b'/', ..]),
+            entry: target.action,
             call,
             arrived: Instant::now(),
             arrived_ms,
@@ -136,7 +145,7 @@ impl Activation {
     /// `namespace/binding`, if the action was called through one.
     pub(crate) fn binding(&self) -> Option<String> {
         let (call, entry) = (&self.call, &self.entry);
-        let package = name::split(&call.name).0?;
+        let package = name::split(&call.name).0.filter(|package| !package.is_empty())?;
         (call.namespace != entry.namespace || call.name != entry.name).then(|| format!("{}/{package}", call.namespace))
     }
 
@@ -144,11 +153,26 @@ impl Activation {
     pub(crate) fn topmost(&self) -> &Self {
         self.cause.as_deref().map_or(self, Self::topmost)
     }
+
+    /// The name by which to find the action again. The parameters of a shared package must not follow a binding that
+    /// its caller has changed since.
+    fn lasting_name(&self) -> String {
+        if self.is_borrowed { format!("/{}/{}", self.entry.namespace, self.entry.name) } else { self.call.name.clone() }
+    }
+
+    /// This activation, or the one that it is a retry of.
+    fn first_attempt(&self) -> &Self {
+        match &self.durability.source {
+            Source::RetryOf(earlier) => earlier.first_attempt(),
+            _ => self,
+        }
+    }
 }
 
 impl Invoker {
     #[expect(clippy::too_many_arguments, reason = "a call passes through all these parts")]
     pub(crate) fn new(
+        system: Weak<dyn SystemActions>,
         actions: Arc<Actions>,
         containers: Arc<Containers>,
         leases: Arc<Leases>,
@@ -160,6 +184,7 @@ impl Invoker {
     ) -> Self {
         Self {
             sequences: Sequences::new(context.config()),
+            system,
             actions,
             containers,
             leases,
@@ -186,7 +211,12 @@ impl Invoker {
     pub(crate) async fn admit(&self, tenant: Arc<Tenant>, name: &str, bytes: u64) -> Result<Ticket, InvokeError> {
         tenant.admit(bytes).await.map_err(|refusal| {
             // A large call is refused before its name is looked up.
-            let name = self.actions.registry().get_called(&refusal.namespace, name).map_or("", |_| name);
+            let name = self
+                .actions
+                .registry()
+                .get_called(&refusal.namespace, name)
+                .filter(|_| !name.starts_with('/'))
+                .map_or("", |_| name);
             self.context.telemetry().refused(&refusal.namespace, name, refusal.throttle.limit.name(), &refusal);
             refusal.into()
         })
@@ -202,10 +232,7 @@ impl Invoker {
         room: Option<OwnedSemaphorePermit>,
         mut ticket: Option<Ticket>,
     ) -> Result<Invoked, InvokeError> {
-        call.params = aside_if_large(call.params.len(), || match target.protected_in(&call.params) {
-            Some(key) => Err(InvokeError::ProtectedParameter { key }),
-            None => Ok(target.with_inherited(call.params)),
-        })?;
+        call.params = argument(&target, call.params)?;
         if let Some(tenant) = self.actions.tenants().get(&call.namespace).filter(|_| ticket.is_none()) {
             ticket = Some(self.admit(tenant, &call.name, call.params.len() as u64).await?);
         }
@@ -213,8 +240,7 @@ impl Invoker {
         if call.trace.is_none() {
             call.trace = self.sample(id);
         }
-        let activation =
-            Activation::new(id, target.action, call, self.context.wall_ms(), Durability::default(), ticket);
+        let activation = Activation::new(id, target, call, self.context.wall_ms(), Durability::default(), ticket);
         let accepted = || Invoked::Accepted { activation_id: activation.hex.clone() };
         let Wait::For(longest) = wait else {
             self.accept(activation.clone()).await?;
@@ -240,9 +266,28 @@ impl Invoker {
         }
     }
 
+    /// Accepts a call of a rule or a schedule. The receiver gets the record of its last attempt, if that ends here.
+    pub(crate) async fn submit(
+        self: &Arc<Self>,
+        id: ActivationId,
+        target: Target,
+        mut call: Call,
+    ) -> Result<mpsc::Receiver<Arc<ActivationRecord>>, InvokeError> {
+        call.params = argument(&target, call.params)?;
+        call.trace = call.trace.or_else(|| self.sample(id));
+        let ticket = match self.actions.tenants().get(&call.namespace) {
+            Some(tenant) => Some(self.admit(tenant, &call.name, call.params.len() as u64).await?),
+            None => None,
+        };
+        let (watcher, ended) = mpsc::channel(1);
+        let durability = Durability::default().of(Source::Watched(watcher));
+        self.accept(Activation::new(id, target, call, self.context.wall_ms(), durability, ticket)).await?;
+        Ok(ended)
+    }
+
     /// Asks the core for the first assignment.
     pub(crate) fn ask(&self, activation: &Activation, journaled: bool) -> Next {
-        if activation.entry.kind == Kind::Sequence {
+        if matches!(activation.entry.kind, Kind::Sequence | Kind::System) {
             return StepOutput::Now(self.admit_sequence(activation));
         }
         let input = Input::InvokeRequested {
@@ -470,9 +515,7 @@ impl Invoker {
             Refusal::Draining => return Err(InvokeError::Draining),
             Refusal::Cancelled => return Err(InvokeError::Cancelled),
             Refusal::Deleted => return Err(InvokeError::Deleted { namespace, name }),
-            Refusal::Aborted => {
-                Outcome::failed(ActivationStatus::ApplicationError, "The activation was cancelled before it ran.")
-            }
+            Refusal::Aborted => Outcome::failed(ActivationStatus::ApplicationError, CANCELLED),
             Refusal::GivenUp => Outcome::failed(ActivationStatus::InternalError, GIVEN_UP),
             Refusal::InitFailed => {
                 self.containers.start_failure(&activation.entry, ActivationStatus::DeveloperError, asked)
@@ -491,6 +534,13 @@ impl Invoker {
         };
         Ok(Ended::without_run(activation, outcome))
     }
+}
+
+fn argument(target: &Target, params: Bytes) -> Result<Bytes, InvokeError> {
+    aside_if_large(params.len(), || match target.protected_in(&params) {
+        Some(key) => Err(InvokeError::ProtectedParameter { key }),
+        None => Ok(target.with_inherited(params)),
+    })
 }
 
 impl Drop for HangUp<'_> {

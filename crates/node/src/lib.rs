@@ -16,6 +16,7 @@
 //! | `leases` | leases, intents and vetoes between nodes |
 //! | `activations` | records, and journal entries at a second node |
 //! | [`invoke`] | the path of a call, from request to record |
+//! | `events` | triggers, rules and schedules |
 //! | [`operate`] | operators' commands, status and injected faults |
 //! | [`api`] | the HTTP API |
 //! | `node` | builds, connects and stops all these |
@@ -27,6 +28,7 @@ pub mod config;
 mod containers;
 mod context;
 mod driver;
+mod events;
 pub mod invoke;
 mod leases;
 mod node;
@@ -38,6 +40,7 @@ pub mod tenants;
 
 pub use actions::ActionError;
 pub use context::Leaving;
+pub use events::EventError;
 pub use node::{Dependencies, Node, StartError};
 pub use operate::OperatorError;
 pub use peers::duplicate_id::Taken;

@@ -21,10 +21,13 @@ use embermesh_core::output::IntentKind;
 use embermesh_core::{Epoch, NodeId, Time};
 use embermesh_engine::CallbackApi;
 use embermesh_store::{ActivationFilter, ActivationRecord, ActivationSummary, Journal, StoreError};
-use embermesh_types::action::ActionEntry;
+use embermesh_types::action::{ActionEntry, Collection};
+use embermesh_types::event_api::{ScheduleBody, ScheduleView};
 use embermesh_types::fault_api::FaultsRequest;
 use embermesh_types::mesh_api;
+use embermesh_types::name::EntityName;
 use futures::future::BoxFuture;
+use serde_json::{Map, Value};
 use tokio::net::UnixListener;
 
 use crate::actions::registry::ActionChange;
@@ -35,13 +38,16 @@ use crate::api::{self, Backend};
 use crate::config::NodeConfig;
 use crate::containers::Containers;
 use crate::context::Context;
+use crate::events::{EventError, Events, Put, schedules};
 use crate::invoke::Invoker;
 use crate::invoke::invocation::{Call, InvokeError, Invoked, Wait};
+use crate::invoke::system::SystemActions;
 use crate::leases::Leases;
 use crate::operate::{Operations, OperatorError};
 use crate::peers::links;
 use crate::peers::membership::Membership;
 use crate::security::Security;
+use crate::security::api_keys::{Caller, KeyKind};
 use crate::security::trust::{Keyring, Trust};
 
 pub use start::{Dependencies, StartError};
@@ -52,6 +58,7 @@ pub struct Node(Arc<Parts>);
 
 struct Parts {
     operations: Arc<Operations>,
+    events: Arc<Events>,
     invoker: Arc<Invoker>,
     replication: Arc<Replication>,
     records: Arc<Records>,
@@ -128,7 +135,7 @@ impl Node {
     }
 
     pub async fn delete_action(&self, namespace: &str, name: &str) -> Result<Arc<ActionEntry>, ActionError> {
-        self.0.actions.delete_action(namespace, name).await
+        self.0.actions.delete(Collection::Actions, namespace, name).await
     }
 
     pub async fn find_action(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
@@ -145,6 +152,16 @@ impl Node {
 
     pub async fn code(&self, entry: &ActionEntry) -> Option<Bytes> {
         self.0.actions.code(entry).await
+    }
+
+    /// Creates or updates a schedule.
+    pub fn put_schedule(&self, name: EntityName, body: ScheduleBody) -> BoxFuture<'_, Result<(), EventError>> {
+        let (change, put) = (schedules::change_of(body, &name.namespace), Put { overwrite: true, is_import: false });
+        Box::pin(async move { self.0.events.put_schedule(&name, change, put).await.map(drop) })
+    }
+
+    pub fn schedule(&self, name: EntityName) -> BoxFuture<'_, Result<ScheduleView, EventError>> {
+        Box::pin(async move { Ok(self.0.events.schedule_view(&self.0.events.schedule(&name).await?).await) })
     }
 
     /// Runs an action. Dropping the future of a blocking call counts as a disconnect.
@@ -220,6 +237,7 @@ impl Parts {
             actions: self.actions.clone(),
             containers: self.containers.clone(),
             invoker: self.invoker.clone(),
+            events: self.events.clone(),
             records: self.records.clone(),
             operations: self.operations.clone(),
             membership: self.membership.clone(),
@@ -234,6 +252,27 @@ impl Parts {
 impl CallbackApi for Parts {
     async fn serve(&self, listener: UnixListener) {
         api::callback::serve(self.backend(), listener).await;
+    }
+}
+
+#[async_trait]
+impl SystemActions for Parts {
+    async fn alarm(&self, feed: &str, params: Map<String, Value>) -> Result<Value, String> {
+        let key = params.get("authKey").and_then(Value::as_str).unwrap_or_default();
+        // A parameter may come from anywhere, so the host's key does not count.
+        let caller = self.security.authenticator().map_or(Some(Caller::host()), |keys| {
+            keys.identify(key, true).filter(|caller| caller.kind != KeyKind::Host)
+        });
+        self.events.alarm(feed, params, &caller.ok_or("the parameter authKey is no valid API key")?.grant).await
+    }
+
+    fn api_url(&self) -> String {
+        let (mut api, scheme) =
+            (self.context.identity().api_addr(), if self.keyring.is_some() { "https" } else { "http" });
+        if api.ip().is_unspecified() {
+            api.set_ip(self.context.identity().mesh_addr().ip());
+        }
+        format!("{scheme}://{api}")
     }
 }
 

@@ -34,6 +34,7 @@ use crate::activations::records::Records;
 use crate::activations::replication::Replication;
 use crate::containers::Containers;
 use crate::context::Context;
+use crate::events::Events;
 use crate::operate::faults::Faults;
 use crate::operate::status::veto_views;
 use crate::peers::membership::Membership;
@@ -48,6 +49,7 @@ pub(crate) struct Operations {
     departure: Departure,
     usage: UsageBook,
     faults: Option<Arc<Faults>>,
+    events: Arc<Events>,
     actions: Arc<Actions>,
     containers: Arc<Containers>,
     records: Arc<Records>,
@@ -77,6 +79,7 @@ impl Operations {
     #[expect(clippy::too_many_arguments, reason = "the status shows all these parts")]
     pub(crate) fn new(
         faults: Option<Arc<Faults>>,
+        events: Arc<Events>,
         actions: Arc<Actions>,
         containers: Arc<Containers>,
         records: Arc<Records>,
@@ -90,6 +93,7 @@ impl Operations {
             departure: Departure::default(),
             usage: UsageBook::new(context.identity().data_dir()),
             faults,
+            events,
             actions,
             containers,
             records,

@@ -25,10 +25,13 @@ use embermesh_core::config::MOST_PEERS;
 use embermesh_core::copies::FolderId;
 use embermesh_core::{Epoch, NodeId};
 use embermesh_host::blocking::LARGE_BYTES;
+use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_client::MeshClient;
 use embermesh_proto::v1::operator_client::OperatorClient;
+use futures::future::join_all;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::codegen::http::{HeaderValue, Uri};
 
 use crate::peers::channel::{CallError, Channel};
@@ -45,6 +48,7 @@ pub(crate) const MAX_LARGE_MESSAGE_BYTES: usize = 80 << 20;
 /// The largest parameters that the containers of older nodes take.
 const OLDER_PARAMETERS_BYTES: usize = 9 << 20;
 
+pub(crate) const INSPECT: Duration = Duration::from_secs(2);
 /// How long the records of a node that left are reported as missing. The node may restart and bring them back.
 const COMES_BACK: Duration = Duration::from_secs(600);
 
@@ -64,6 +68,8 @@ pub(crate) struct About {
     /// Older versions leave it out.
     #[serde(default)]
     pub(crate) max_message_bytes: usize,
+    #[serde(default)]
+    pub(crate) has_schedules: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -238,6 +244,22 @@ impl Peers {
 
     pub(crate) fn live(&self) -> Vec<(NodeId, Client)> {
         self.lock().iter().filter(|(_, p)| p.live).map(|(id, p)| (id.clone(), p.client.clone())).collect()
+    }
+
+    /// Asks all live peers. Returns their answers, and the peers that gave none in time.
+    pub(crate) async fn inspect<T: DeserializeOwned>(&self, question: v1::InspectRequest) -> (Vec<T>, Vec<String>) {
+        let ask = |(peer, mut client): (NodeId, Client)| {
+            let question = question.clone();
+            async move { (peer, timeout(INSPECT, client.inspect(question)).await) }
+        };
+        let (mut answers, mut unreachable) = (Vec::new(), Vec::new());
+        for (peer, reply) in join_all(self.live().into_iter().map(ask).collect::<Vec<_>>()).await {
+            match reply.ok().and_then(|reply| serde_json::from_slice(&reply.ok()?.into_inner().json).ok()) {
+                Some(answer) => answers.push(answer),
+                None => unreachable.push(peer.to_string()),
+            }
+        }
+        (answers, unreachable)
     }
 
     /// The peers to query for activation records, and the peers whose records are unavailable. The latter died within

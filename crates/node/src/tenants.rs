@@ -18,6 +18,9 @@ use tokio::time::sleep;
 use crate::context::Context;
 use crate::driver::StepOutput;
 
+/// A namespace's fires are counted as the calls of a tenant whose name ends so, which no namespace's can.
+const FIRES: &str = "/fires";
+
 pub(crate) struct Tenants {
     /// Spares a mesh without limits the look-up.
     has_any: AtomicBool,
@@ -70,13 +73,43 @@ impl Tenants {
     }
 
     pub(crate) fn names(&self) -> Vec<Namespace> {
-        self.by_name.read().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect()
+        self.by_name
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .keys()
+            .filter(|name| !name.ends_with(FIRES))
+            .cloned()
+            .collect()
+    }
+
+    /// Counts a fire against `fires_per_minute`.
+    pub(crate) async fn admit_fire(&self, namespace: &str) -> Result<(), Box<Throttled>> {
+        let Some(fires) = self.get(&[namespace, FIRES].concat()) else { return Ok(()) };
+        fires.admit(0).await.map(drop).map_err(|mut refusal| {
+            (refusal.namespace, refusal.throttle.limit) = (namespace.into(), Limit::FiresPerMinute);
+            self.context.telemetry().refused(namespace, "", Limit::FiresPerMinute.name(), &refusal);
+            refusal
+        })
+    }
+
+    /// The fires of the last minute at this node, if they are limited.
+    pub(crate) fn fires(&self, namespace: &str) -> Option<u64> {
+        let fires = self.get(&[namespace, FIRES].concat())?;
+        Some(self.context.driver().look_now(|core| core.quotas().calls_in_use(&fires.namespace).last_minute))
     }
 
     /// Takes a namespace's limits from `newest`. Changes may be reported in any order.
     pub(crate) fn update(&self, namespace: &str, newest: impl FnOnce() -> Limits) {
         let _in_order = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        let (namespace, limits) = (Namespace::from(namespace), Arc::new(newest()));
+        let (limits, fires) = (newest(), [namespace, FIRES].concat());
+        let rate = limits.get(Limit::FiresPerMinute).map(|most| (Limit::InvocationsPerMinute, most));
+        if rate.is_some() || self.get(&fires).is_some() {
+            self.set(fires.into(), Limits::of(rate).into());
+        }
+        self.set(namespace.into(), limits.into());
+    }
+
+    fn set(&self, namespace: Namespace, limits: Arc<Limits>) {
         self.context.step(Input::LimitsChanged { namespace: namespace.clone(), limits: limits.clone() });
         let mut by_name = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
         if limits.is_empty() {
@@ -195,7 +228,9 @@ impl Throttled {
             );
         }
         let (what, count, advice) = match limit {
-            Limit::InvocationsPerMinute => ("requests in the last minute", used.saturating_add(1), ""),
+            Limit::InvocationsPerMinute | Limit::FiresPerMinute => {
+                ("requests in the last minute", used.saturating_add(1), "")
+            }
             Limit::QueuedBytes => ("bytes of parameters at this node", *used, "send less, or "),
             Limit::Connections => ("connections to this node", *used, "close idle ones, and "),
             _ => ("concurrent requests in flight", *used, ""),

@@ -1,4 +1,4 @@
-// Functions, namespaces, containers and activations as tables.
+// Functions, schedules, triggers, namespaces, containers and activations as tables.
 
 import { bar } from './charts.js';
 import { card, h, href, link, note, option, pager, place } from './dom.js';
@@ -41,6 +41,28 @@ export function functions({ functions, function_count: count }) {
   return card('Functions', h('input', { type: 'search', placeholder: 'Filter (/)', 'aria-label': 'Filter functions', value: filter, oninput }),
     table('numbers', heads, rows, filter || skip || place().node ? 'No function matches.' : first),
     pager('skip', PAGE, count));
+}
+
+/** @type {(shown: unknown[], count: number) => Child} */
+const firstOf = (shown, count) => count > shown.length && note(`the first ${shown.length} of ${number(count)}`);
+
+/** @type {(mesh: Overview) => Child} */
+export function schedules({ schedules, schedule_count: count }) {
+  const rows = schedules.map(({ namespace, name, target, when, state, problem, next, last, counts, node }) => {
+    const misses = Object.entries(counts).filter(([fate]) => fate !== 'success').map(([fate, ticks]) => `${number(ticks)} ${fate}`);
+    const outcome = last && [`${last.at} `, last.fate === 'success' ? last.fate : alarming(1, last.fate)];
+    return [`${namespace}/${name}`, `${namespace}/${name}`, target, when, problem ? alarming(1, `stopped: ${problem}`) : (next[0] ?? state),
+      last && last.fate !== 'refused' ? link({ namespace, activation: last.activation_id }, outcome) : (outcome ?? '–'),
+      alarming(misses.length, misses.join(', ')), node ?? '–'];
+  });
+  return count > 0 && card('Schedules', firstOf(rows, count), table('prose', ['schedule', 'target', 'when', 'next', 'last', 'misses', 'node'], rows));
+}
+
+/** @type {(mesh: Overview) => Child} */
+export function triggers({ triggers, trigger_count: count }) {
+  const rows = triggers.map(({ namespace, name, feed, rules }) => [`${namespace}/${name}`, `${namespace}/${name}`, feed ?? '–',
+    rules.map((rule) => h('div', {}, `${rule.name} → ${rule.action}`, !rule.active && h('span.dim', {}, ' (inactive)')))]);
+  return count > 0 && card('Triggers', firstOf(rows, count), table('prose', ['trigger', 'feed', 'rules'], rows));
 }
 
 /** @type {(mesh: Overview) => Child} */

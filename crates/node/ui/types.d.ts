@@ -14,6 +14,9 @@ type Container = Texts<'container_id' | 'node_id' | 'namespace' | 'action' | 're
   { memory_used_mb: number | null; intent: string | null };
 type Intent = Texts<'intent_id' | 'owner' | 'container_id' | 'namespace' | 'action' | 'kind'> &
   Numbers<'closes_in_ms' | 'window_ms'> & { vetoes: { peer: string }[] };
+type Schedule = Texts<'namespace' | 'name' | 'target' | 'when' | 'state'> & Record<'problem' | 'node', string | null> &
+  { next: string[]; last: Texts<'at' | 'fate' | 'activation_id'> | null; counts: Numbers };
+type Trigger = Texts<'namespace' | 'name'> & { feed: string | null; rules: (Texts<'name' | 'action'> & { active: boolean })[] };
 
 interface Overview extends Texts<'node_id' | 'cluster'>, Numbers<'refresh_ms' | 'starts_saved' | 'function_count'> {
   scope: Texts<'namespace' | 'action' | 'node'> & { minutes: number };
@@ -22,6 +25,10 @@ interface Overview extends Texts<'node_id' | 'cluster'>, Numbers<'refresh_ms' | 
   series: Load[];
   functions: { namespace: string; name: string; load: Load }[];
   namespaces: Record<string, { load: Load; limits: Numbers; used: Numbers }>;
+  schedules: Schedule[];
+  schedule_count: number;
+  triggers: Trigger[];
+  trigger_count: number;
   nodes: Member[];
   containers: Container[];
   leases: { holder: string; owner: string; leases: number }[];

@@ -5,7 +5,7 @@ import { bar, figures } from './charts.js';
 import { card, command, h, href, link, note, place, query, show } from './dom.js';
 import { clock, counted, memory, number, time } from './format.js';
 import { intents, leases, nodes, stateOf } from './mesh.js';
-import { activations, annotation, containers, functions, namespaces, table } from './tables.js';
+import { activations, annotation, containers, functions, namespaces, schedules, table, triggers } from './tables.js';
 
 const MOST_CHARS = 200_000;
 /** @type {Texts} */
@@ -42,7 +42,7 @@ export function view(mesh) {
   if (mesh.scope.action) return ofFunction(mesh);
   if (mesh.scope.node) return ofNode(mesh);
   const map = mesh.administers && h('div.map', {}, leases(mesh), nodes(mesh), intents(mesh));
-  return [figures(mesh), map, functions(mesh), namespaces(mesh)];
+  return [figures(mesh), map, functions(mesh), schedules(mesh), triggers(mesh), namespaces(mesh)];
 }
 
 /** @type {(text: string, ...buttons: Child[]) => Child} */

@@ -6,6 +6,7 @@
 //! | [`mesh`] | nodes over a network that loses, repeats, delays and reorders: seeded cases |
 //! | [`model`] | a few nodes, in every reachable state: a checked model |
 //! | [`takeover_model`] | an accepted activation whose nodes fail: a checked model |
+//! | [`schedule_model`] | the same for a schedule, with any clocks |
 //! | [`quota`] | permits within limits: a model of faults, and minutes of calls |
 //! | [`rules`] | fair shares and keepers, each by itself |
 //! | [`scale`] | hundreds of nodes under load, with a model of their gossip |
@@ -24,5 +25,6 @@ pub mod quota;
 mod rng;
 pub mod rules;
 pub mod scale;
+pub mod schedule_model;
 pub mod simulator;
 pub mod takeover_model;

@@ -12,7 +12,7 @@ use embermesh_core::time::{MS, SECOND};
 use embermesh_sim::mesh::{self, plan};
 use embermesh_sim::model::{Mesh, Setting};
 use embermesh_sim::takeover_model::Bounds;
-use embermesh_sim::{quota, rules};
+use embermesh_sim::{quota, rules, schedule_model};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
@@ -66,6 +66,10 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         Mutation::WitnessVotesTwice | Mutation::CopyAfterVote | Mutation::DispatchBeforeCopy => {
             &["A1_started_at_most_once", "A5_accepted_has_one_outcome"]
         }
+        Mutation::TickBeforeCopy | Mutation::InheritedTickFires | Mutation::ClockRepeatsTicks => {
+            &["T1_tick_at_most_once"]
+        }
+        Mutation::MissInSilence => &["T2_no_silent_miss"],
         Mutation::LoserDropsUncopied => &["A5_accepted_has_one_outcome"],
         Mutation::PromisedBeforeDisk | Mutation::JoinedRunsAgain | Mutation::RemovalForgotten => &[],
         Mutation::WrongCertificate
@@ -108,6 +112,15 @@ fn each_planted_bug_is_caught_by_name() {
             Some((invariant, _)) => {
                 println!("| {mutation:?} | {invariant} | {} states, takeover |", report.states)
             }
+            None => missed.push(mutation),
+        }
+    }
+    for mutation in Mutation::SCHEDULE {
+        set(Some(mutation));
+        let report = schedule_model::Bounds { nodes: 3, pairs: 1, readings: 3, crashes: 0 }.check();
+        set(None);
+        match report.violation.filter(|(invariant, _)| broken_by(mutation).contains(invariant)) {
+            Some((invariant, _)) => println!("| {mutation:?} | {invariant} | {} states, schedule |", report.states),
             None => missed.push(mutation),
         }
     }

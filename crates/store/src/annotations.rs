@@ -46,6 +46,10 @@ impl Annotations {
         Self { usual: Some(usual), ..Self::default() }
     }
 
+    pub fn value(&self, key: &str) -> Option<&Json> {
+        self.iter().find(|annotation| annotation.key == key).map(|annotation| &annotation.value)
+    }
+
     pub fn add(&mut self, key: &str, value: impl Serialize) {
         self.others.push(KeyValue::new(key, Json::of(&value)));
         self.all.take();

@@ -410,7 +410,8 @@ impl Shared {
     }
 
     fn admit(&self, state: &mut State, id: ActivationId) -> Result<(), JournalError> {
-        if state.no_more {
+        // What follows a failed activation is marked as pending beforehand, since a drain owes it too.
+        if state.no_more && !state.pending.contains(&id) {
             return Err(JournalError::Closed);
         }
         let waiting = state.queue.len();

@@ -66,7 +66,7 @@ pub struct ActionEntry {
     /// Whether the code is a zip or tar.gz archive.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub archive: bool,
-    /// The actions that a sequence runs, in order.
+    /// The actions that a sequence runs, in order, or what a rule or a schedule refers to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub components: Vec<EntityName>,
     /// The package that a binding refers to.
@@ -188,6 +188,17 @@ pub enum Kind {
     /// A secret of its namespace.
     #[serde(rename = "secret")]
     Secret,
+    #[serde(rename = "trigger")]
+    Trigger,
+    /// Its components are its trigger and its action.
+    #[serde(rename = "rule")]
+    Rule,
+    /// Its one component is the action or the trigger that it fires.
+    #[serde(rename = "schedule")]
+    Schedule,
+    /// An action of `/whisk.system` that the node itself answers. It is never stored.
+    #[serde(rename = "system", skip_deserializing)]
+    System,
 }
 
 /// The collections of the API. Their entries share the names of a namespace.
@@ -198,6 +209,9 @@ pub enum Collection {
     Packages,
     Limits,
     Secrets,
+    Triggers,
+    Rules,
+    Schedules,
 }
 
 impl Collection {
@@ -208,6 +222,9 @@ impl Collection {
             Self::Packages => "package",
             Self::Limits => "limits",
             Self::Secrets => "secret",
+            Self::Triggers => "trigger",
+            Self::Rules => "rule",
+            Self::Schedules => "schedule",
         }
     }
 }
@@ -229,12 +246,16 @@ impl Kind {
             Kind::Package => "package",
             Kind::Limits => "limits",
             Kind::Secret => "secret",
+            Kind::Trigger => "trigger",
+            Kind::Rule => "rule",
+            Kind::Schedule => "schedule",
+            Kind::System => "system",
         }
     }
 
     /// Whether entries of this kind run in containers. Only such entries are passed to the core.
     pub fn has_containers(self) -> bool {
-        !matches!(self, Kind::Sequence | Kind::Package | Kind::Limits | Kind::Secret)
+        matches!(self, Kind::Builtin | Kind::Native | Kind::ActionLoop | Kind::Python | Kind::NodeJs | Kind::Blackbox)
     }
 
     pub fn collection(self) -> Collection {
@@ -242,6 +263,9 @@ impl Kind {
             Kind::Package => Collection::Packages,
             Kind::Limits => Collection::Limits,
             Kind::Secret => Collection::Secrets,
+            Kind::Trigger => Collection::Triggers,
+            Kind::Rule => Collection::Rules,
+            Kind::Schedule => Collection::Schedules,
             _ => Collection::Actions,
         }
     }

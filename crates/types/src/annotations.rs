@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use embermesh_core::retry::Retries;
+
 use crate::action::ActionEntry;
 use crate::json::Json;
 
@@ -29,6 +31,14 @@ pub const PREFER_LABELS: &str = "prefer-labels";
 pub const NEEDS_MAJORITY: &str = "needs-majority";
 /// Maps environment variables to the secrets that they get.
 pub const SECRET_ENV: &str = "secret-env";
+/// How often a failed run that nobody waits for is repeated.
+pub const RETRIES: &str = "async-retries";
+/// The milliseconds before the first retry.
+pub const RETRY_BACKOFF: &str = "async-retry-backoff";
+/// The action of the same namespace that is called when such a run has failed for good.
+pub const ON_FAILURE: &str = "async-on-failure";
+/// On an action: it is a feed. On a trigger: the name of its feed.
+pub const FEED: &str = "feed";
 
 impl ActionEntry {
     pub fn annotation(&self, key: &str) -> Option<&Json> {
@@ -43,6 +53,18 @@ impl ActionEntry {
     /// Whether the user allows retrying a run whose outcome is unknown.
     pub fn idempotent(&self) -> bool {
         self.has_flag(IDEMPOTENT)
+    }
+
+    pub fn retries(&self) -> Retries {
+        Retries {
+            most: self.annotation(RETRIES).and_then(Json::read).unwrap_or(0),
+            backoff_ms: self.annotation(RETRY_BACKOFF).and_then(Json::read).unwrap_or(1_000),
+            is_idempotent: self.idempotent(),
+        }
+    }
+
+    pub fn on_failure(&self) -> Option<&str> {
+        self.annotation(ON_FAILURE)?.as_str().filter(|name| !name.is_empty())
     }
 
     pub fn labels(&self, key: &str) -> Vec<String> {

@@ -11,6 +11,9 @@ pub struct FaultsView {
     pub engine_stalled: bool,
     /// Parts per million that the node's clock runs fast.
     pub clock_drift_ppm: i64,
+    /// Seconds that its wall clock is ahead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock_shift_s: Option<i32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub messages: Vec<MessageFault>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -41,6 +44,8 @@ pub struct FaultsRequest {
     pub engine_stalled: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clock_drift_ppm: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clock_shift_s: Option<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub messages: Option<Vec<MessageFault>>,
     /// Only the first to spring takes effect.

@@ -168,6 +168,9 @@ pub struct Entities {
     /// The number of secrets, which are not listed.
     #[serde(default)]
     pub secrets: usize,
+    /// The packages that were published before that shared them.
+    #[serde(default)]
+    pub unshared: Vec<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

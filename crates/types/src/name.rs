@@ -10,6 +10,11 @@ pub const PATH_MAX_BYTES: usize = 2 * NAME_MAX_BYTES + 1;
 /// Stands for "no package" in the URL of a web action, so no package may have this name.
 pub const DEFAULT_PACKAGE: &str = "default";
 
+/// The namespace of the built-in packages.
+pub const SYSTEM: &str = "whisk.system";
+/// Begins the name of a schedule's entry, so that a schedule may be called like its action.
+pub const SCHEDULE_PREFIX: &str = ".schedule.";
+
 /// The name by which one entry refers to another. Displayed as `/namespace/name`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntityName {
@@ -20,6 +25,24 @@ pub struct EntityName {
 impl EntityName {
     pub fn new(namespace: &str, name: &str) -> Self {
         Self { namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+
+    /// Reads `/namespace/[package/]action`, or `[package/]action` of the namespace `own`, which `_` names too.
+    pub fn parse(text: &str, own: &str) -> Self {
+        let path = text.strip_prefix('/').unwrap_or(text);
+        match path.split_once('/') {
+            Some(("_", rest)) => Self::new(own, rest),
+            // As in OpenWhisk, the leading slash is optional if the namespace can't be mistaken for a package.
+            Some((first, rest)) if text.starts_with('/') || first == own || rest.contains('/') => {
+                Self::new(first, rest)
+            }
+            _ => Self::new(own, path),
+        }
+    }
+
+    /// The name in a call by that namespace.
+    pub fn called_by(&self, namespace: &str) -> String {
+        if self.namespace == namespace { self.name.clone() } else { self.to_string() }
     }
 
     pub fn is(&self, namespace: &str, name: &str) -> bool {
@@ -36,4 +59,17 @@ impl fmt::Display for EntityName {
 /// The package of an action's name, if it has one, and the name within that package.
 pub fn split(name: &str) -> (Option<&str>, &str) {
     memchr::memchr(b'/', name.as_bytes()).map_or((None, name), |at| (Some(&name[..at]), &name[at + 1..]))
+}
+
+/// Undoes [`EntityName::called_by`].
+pub fn called<'a>(namespace: &'a str, name: &'a str) -> (&'a str, &'a str) {
+    match name.as_bytes() {
+        [b'/', ..] => name[1..].split_once('/').unwrap_or((namespace, name)),
+        _ => (namespace, name),
+    }
+}
+
+/// The name of an entry as users write it.
+pub fn shown(name: &str) -> &str {
+    name.strip_prefix(SCHEDULE_PREFIX).unwrap_or(name)
 }

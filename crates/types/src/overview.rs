@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::calls::Calls;
+use crate::event_api::{ScheduleView, TriggerView};
 use crate::mesh_api::{Container, EventView, Intent};
 
 /// The orders of functions. All but `name` begin with the highest.
@@ -40,6 +41,12 @@ pub struct Overview {
     /// Of all pages.
     pub function_count: u64,
     pub namespaces: BTreeMap<String, Namespace>,
+    /// The first hundred, by name.
+    pub schedules: Vec<ScheduleView>,
+    pub schedule_count: usize,
+    /// The first hundred, by name.
+    pub triggers: Vec<TriggerView>,
+    pub trigger_count: usize,
     pub nodes: Vec<Node>,
     /// Each node's largest, if they are too many.
     pub containers: Vec<Container>,

@@ -2,6 +2,7 @@
 
 mod accepted;
 mod limits;
+mod ticks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +15,7 @@ use crate::counterexample::{Step, Story};
 use crate::evidence::{Evidence, InjectedFault, Note, Outcome, Record, Request, Stage};
 use crate::fault::Kind;
 use crate::load::BALLAST;
+use crate::schedule::TICK;
 
 /// The tolerance for comparing the time of a call with the time of a fault.
 const SLACK_MS: u64 = 2_000;
@@ -105,6 +107,7 @@ impl Evidence {
         checks.extend(self.rate_is_held().into_iter().flatten());
         checks.extend(self.warmth_is_kept(story, lost_warmth));
         checks.extend(self.accepted_are_kept(story));
+        checks.extend(self.ticks_fire_once(story).into_iter().flatten());
         checks.extend(self.left_out());
         checks
     }
@@ -437,7 +440,7 @@ struct NotedRuns<'a> {
 impl<'a> NotedRuns<'a> {
     fn of(notes: &'a [Note]) -> Self {
         let (mut by_call, mut ended) = (BTreeMap::<u64, Vec<&Note>>::new(), BTreeSet::new());
-        for note in notes {
+        for note in notes.iter().filter(|note| note.n != TICK) {
             if note.event == "end" {
                 ended.insert(note.n);
             } else {

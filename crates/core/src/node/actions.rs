@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::forecast::Forecast;
 use super::min_warm::Warmth;
 use super::reserve::{Ask, Lead};
 use super::trials::Trial;
@@ -53,6 +54,7 @@ pub(super) struct Action {
     /// Its starts failed again and again, and rest while a warm container serves.
     pub(super) starts_rest_until: Option<Time>,
     pub(super) warmth: Warmth,
+    pub(super) forecast: Forecast,
     /// At a limit, the line and the own queue take turns.
     pub(super) is_lines_turn: bool,
     pub(super) home: HomeStep,
@@ -90,6 +92,7 @@ impl Action {
             unfit_until: None,
             starts_rest_until: None,
             warmth: Warmth::default(),
+            forecast: Forecast::default(),
             is_lines_turn: false,
             home: HomeStep::Unasked,
             lead: None,
@@ -222,6 +225,7 @@ impl Node {
             && state.waiting.is_empty()
             && state.claims == 0 && (state.spec.constraints.min_warm == 0 || state.deleted)
             && state.published.is_none()
+            && state.forecast.next().is_none()
             && state.home == HomeStep::Unasked
             // A dispatched activation may still return to the queue.
             && !self.activations.values().any(|a| a.action == *action);

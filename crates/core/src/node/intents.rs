@@ -360,11 +360,17 @@ impl Node {
         let estimates = &self.env.estimates;
         // A forecast does not outweigh a need for memory when only a resume is at stake.
         let forecast = name.filter(|_| !notice.urgent || notice.kind == IntentKind::Remove);
+        let scheduled =
+            action.filter(|_| forecast.is_some()).and_then(|a| a.forecast.next()).map(|at| (at.since(self.now), 0));
+        let observed = forecast.and_then(|n| estimates.gap(n)).map(|(gap, last)| (gap, self.now.since(last)));
+        // Other callers may come before the schedule does.
+        let is_sooner =
+            |(gap, since): &(Micros, Micros)| scheduled.is_none_or(|(left, _)| *gap < left && *since <= 4 * gap);
         VetoView {
             queued: action.map_or(0, |a| a.queue.len() as u32),
             leased,
             own_free,
-            gap: forecast.and_then(|n| estimates.gap(n)).map(|(gap, last)| (gap, self.now.since(last))),
+            gap: observed.filter(is_sooner).or(scheduled),
             start_us: action.map_or(0, |a| estimates.start(&a.spec.image)),
             last_copy: notice.last_copy,
             max_hold_us: self.cfg().max_hold_us,

@@ -51,15 +51,16 @@ impl Node {
     pub(super) fn is_kept_warm(&self, number: u64) -> bool {
         let action = self.containers.get(&number).and_then(|container| self.actions.get(&container.action));
         action.is_some_and(|a| {
-            a.warmth.share > 0 && self.staying(a).take(a.warmth.share as usize).any(|(n, _)| n == number)
+            let kept = a.warmth.share.max(self.holds_for_forecast(a).into());
+            kept > 0 && self.staying(a).take(kept as usize).any(|(n, _)| n == number)
         })
     }
 
     pub(super) fn lacks_warmth(&self, action: &Action) -> bool {
-        action.warmth.share > 0
+        (action.warmth.share > 0 || action.forecast.keeps_one)
             && !action.deleted
             && action.trial != Some(Trial::Passed)
-            && self.staying(action).count() < action.warmth.share as usize
+            && self.staying(action).count() < action.warmth.share.max(1) as usize
     }
 
     /// Claims one of the containers that this node's share lacks, and looks again later.

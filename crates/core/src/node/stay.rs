@@ -43,7 +43,9 @@ impl Node {
             );
         }
         if self.is_kept_warm(number) {
-            return "Its action's min-warm keeps it.".to_owned();
+            let is_expected = self.actions.get(&container.action).is_some_and(|action| self.holds_for_forecast(action));
+            return if is_expected { "A schedule needs it soon." } else { "Its action's min-warm keeps it." }
+                .to_owned();
         }
         let Some(due) = self.idle_due(number) else { return "It is kept for its node's next start.".to_owned() };
         let (idle, left) = (time(self.now.since(container.idle_since)), time(due.since(self.now)));

@@ -13,6 +13,7 @@ mod adopt;
 mod causes;
 mod cells;
 mod drain;
+mod forecast;
 mod holder;
 mod home;
 mod intents;

@@ -18,7 +18,7 @@ pub struct VetoView {
     pub leased: u32,
     /// Free slots in own warm containers of the action.
     pub own_free: u32,
-    /// Mean time between arrivals here, and since the last one.
+    /// Mean time between arrivals here, and since the last one. For a scheduled call: the time until it, and 0.
     pub gap: Option<(Micros, Micros)>,
     /// What a start would cost instead.
     pub start_us: Micros,
@@ -42,9 +42,13 @@ impl VetoPolicy for DemandVeto {
         }
         let (gap, since_last) = view.gap?;
         let expected_soon = gap <= view.max_hold_us && since_last <= gap.saturating_mul(4).max(100 * MS);
-        let pays = view.start_us.saturating_mul(1000) >= gap;
+        let pays = holding_pays(gap, view.start_us);
         (expected_soon && pays).then(|| gap.saturating_mul(2).max(500 * MS).min(view.max_hold_us))
     }
+}
+
+pub(crate) fn holding_pays(hold_us: Micros, start_us: Micros) -> bool {
+    start_us.saturating_mul(1000) >= hold_us
 }
 
 /// Never objects. It shows what vetoes are worth.

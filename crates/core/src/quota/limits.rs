@@ -29,6 +29,7 @@ pub enum Limit {
     ActionConcurrency,
     /// Set on an action, not on a namespace.
     Instances,
+    FiresPerMinute,
 }
 
 /// What a home lends.
@@ -62,8 +63,9 @@ impl Limits {
 }
 
 impl Limit {
-    pub const OF_NAMESPACES: [Self; 12] = [
+    pub const OF_NAMESPACES: [Self; 13] = [
         Self::InvocationsPerMinute,
+        Self::FiresPerMinute,
         Self::ConcurrentInvocations,
         Self::Containers,
         Self::Memory,
@@ -93,6 +95,7 @@ impl Limit {
             Self::ActionTimeout => "action_timeout_ms",
             Self::ActionConcurrency => "action_concurrency",
             Self::Instances => "instances",
+            Self::FiresPerMinute => "fires_per_minute",
         }
     }
 }

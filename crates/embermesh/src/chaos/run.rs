@@ -9,12 +9,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use embermesh_chaos::evidence::{self, Evidence, Run, Stage};
 use embermesh_chaos::fault::Kind;
-use embermesh_chaos::load;
 use embermesh_chaos::scenario::Scenario;
+use embermesh_chaos::{load, schedule};
 use embermesh_host::clock::wall_ms;
 use embermesh_node::config::{DockerSection, EngineKind};
 use embermesh_types::mesh_api::{Containers, Leases, Members, Status};
 use futures::future::join_all;
+use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -23,7 +24,8 @@ use super::progress::Progress;
 use super::testbed::Testbed;
 use super::traffic::{self, CALL_TIMEOUT, Traffic, TrafficHandle};
 use super::{disk, leftovers};
-use crate::harness::Relay;
+use crate::commands;
+use crate::harness::{Relay, eventually};
 use crate::local_mesh::{LEAVE_TIMEOUT, LocalMesh, LocalNode, Setup};
 
 /// The run waits at least this long for the mesh to heal. The scenario sets the limit for the verdict.
@@ -133,6 +135,15 @@ async fn observe<T: Testbed>(
         left_out,
         ..Run::default()
     };
+    let schedule = scenario.schedule_name().map(|it| commands::schedule::path(&it.namespace, &it.name));
+    if let Some(path) = &schedule {
+        let notes = T::STAGE.lacks_notes(&scenario).is_none().then(|| folder.join(evidence::NOTES));
+        let body = scenario.schedule_body(|action| match action.file {
+            Some(_) => json!(action.params),
+            None => json!({"n": schedule::TICK, "ms": action.ms[1], "file": notes}),
+        });
+        run.schedule.push(mesh.nodes[0].client.put(path, &body).await?.parse()?);
+    }
     let mut traffic = Traffic::new(mesh, &scenario, T::STAGE, folder, began)?;
     let caller = traffic.handle();
     // Dropping a `JoinSet` aborts its tasks, also when the run is cancelled.
@@ -178,6 +189,11 @@ async fn observe<T: Testbed>(
     if let Ok(Some(Err(error))) = timeout(CALL_TIMEOUT * 2, flowing.join_next()).await {
         run.panics.push(format!("the traffic task: {error}"));
     }
+    if let Some(path) = &schedule
+        && let Err(error) = mesh.nodes[0].client.put(&format!("{path}?overwrite=true"), &schedule::pause()).await
+    {
+        run.agent_failures.push(format!("the schedule was not paused: {error}"));
+    }
     run.open_calls = caller.open();
     run.calls_ended_ms = since(began);
     let rested = Instant::now();
@@ -191,6 +207,13 @@ async fn observe<T: Testbed>(
             break;
         }
         sleep(POLL_INTERVAL).await;
+    }
+    if let Some(path) = &schedule {
+        eventually(AT_REST_WITHIN, async || {
+            query(&mesh.nodes[0], path).await.is_ok_and(|view| schedule::is_at_rest(&view))
+        })
+        .await;
+        run.schedule.extend(query(&mesh.nodes[0], path).await);
     }
     let mut records = Vec::new();
     for node in &mesh.nodes {

@@ -18,7 +18,7 @@ use super::command::failed;
 use super::testbed::Testbed;
 use super::traffic;
 use crate::client::Client;
-use crate::commands::CommandError;
+use crate::commands::{CommandError, schedule};
 use crate::local_mesh::{DEADLINE, LocalMesh};
 use crate::output::with_causes;
 
@@ -84,6 +84,9 @@ impl Testbed for Running {
             join_all(self.nodes.iter().map(|(.., client)| take_back(client, Method::DELETE, "/mesh/v1/faults", None)))
                 .await;
         let Some(((.., client), _)) = self.nodes.iter().zip(healed).find(|(_, answers)| *answers) else { return };
+        if let Some(it) = scenario.schedule_name() {
+            take_back(client, Method::DELETE, &schedule::path(&it.namespace, &it.name), None).await;
+        }
         for action in scenario.actions() {
             take_back(client, Method::DELETE, &traffic::path(&action), None).await;
         }

@@ -176,6 +176,15 @@ pub(crate) struct SettingsArgs {
     /// Give it these secrets as environment variables, in place of those so far; or `none`. May be repeated
     #[arg(long, value_name = "[VARIABLE=]SECRET", value_delimiter = ',')]
     pub(crate) secret: Vec<String>,
+    /// Repeat a failed run that nobody waits for up to N times, 10 at most
+    #[arg(long, value_name = "N")]
+    pub(crate) retries: Option<u32>,
+    /// The pause before the first retry, which doubles for each further one [for a new action: 1s]
+    #[arg(long, value_name = "MS", value_parser = quantity::milliseconds)]
+    pub(crate) retry_backoff: Option<u64>,
+    /// Call this action of the same namespace when such a run has failed for good; or `none`
+    #[arg(long, value_name = "ACTION")]
+    pub(crate) on_failure: Option<String>,
     /// Make it a sequence: these actions run one after the other, each with the result of the one before
     #[arg(long, value_name = "ACTION,ACTION", value_delimiter = ',')]
     #[arg(conflicts_with_all = ["file", "kind", "image", "main", "param", "param_file", "env", "secret"])]
@@ -286,14 +295,8 @@ pub(crate) struct InvokeArgs {
     /// The action: NAME, PACKAGE/NAME, or either after /NAMESPACE/
     pub(crate) name: ActionName,
 
-    /// A parameter, as KEY VALUE or KEY=VALUE; VALUE is JSON, or else text. May be repeated, and overrides
-    /// --param-file
-    #[arg(short, long, num_args = 2, value_names = ["KEY", "VALUE"], allow_hyphen_values = true)]
-    pub(crate) param: Vec<String>,
-
-    /// File with the parameters as a JSON object; `-` reads them from standard input
-    #[arg(short = 'P', long, value_name = "FILE", value_parser = values::path())]
-    pub(crate) param_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) params: ParamArgs,
 
     /// Print what the action answered instead of the activation's record
     #[arg(short, long, conflicts_with = "no_wait")]
@@ -403,4 +406,16 @@ pub(crate) struct CancelArgs {
 
     #[command(flatten)]
     pub(crate) place: NamespaceArgs,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ParamArgs {
+    /// A parameter, as KEY VALUE or KEY=VALUE; VALUE is JSON, or else text. May be repeated, and overrides
+    /// --param-file
+    #[arg(short, long, num_args = 2, value_names = ["KEY", "VALUE"], allow_hyphen_values = true)]
+    pub(crate) param: Vec<String>,
+
+    /// File with the parameters as a JSON object; `-` reads them from standard input
+    #[arg(short = 'P', long, value_name = "FILE", value_parser = values::path())]
+    pub(crate) param_file: Option<PathBuf>,
 }

@@ -69,15 +69,16 @@ pub(crate) enum Unit {
 }
 
 /// Each limit with its option, unit and help.
-pub(crate) const OPTIONS: [(Limit, &str, Unit, &str); 12] = [
+pub(crate) const OPTIONS: [(Limit, &str, Unit, &str); 13] = [
     (Limit::InvocationsPerMinute, "invocations-per-minute", Unit::Count, "Calls in any minute"),
+    (Limit::FiresPerMinute, "fires-per-minute", Unit::Count, "Fires of triggers in any minute"),
     (Limit::ConcurrentInvocations, "concurrent-invocations", Unit::Count, "Calls that wait or run at once"),
     (Limit::Containers, "containers", Unit::Count, "Containers, paused ones included"),
     (Limit::Memory, "memory", Unit::Megabytes, "Memory of the containers that are not paused, e.g. 4GiB"),
     (Limit::Weight, "weight", Unit::Count, "Its share of a full node's memory, from 1 to 1000; others have 1"),
     (Limit::QueuedBytes, "queued-bytes", Unit::Bytes, "Parameters of the calls that wait or run, at each node"),
     (Limit::Connections, "connections", Unit::Count, "Connections to the API, at each node"),
-    (Limit::Actions, "actions", Unit::Count, "Actions, sequences and packages"),
+    (Limit::Actions, "actions", Unit::Count, "Actions, packages, triggers, rules and schedules"),
     (Limit::Code, "code", Unit::Bytes, "The code of all its actions, e.g. 500MiB"),
     (Limit::ActionMemory, "action-memory", Unit::Megabytes, "The largest --memory of an action"),
     (Limit::ActionTimeout, "action-timeout", Unit::Milliseconds, "The longest --timeout of an action"),

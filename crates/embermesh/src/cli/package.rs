@@ -65,4 +65,8 @@ pub(crate) struct ChangeArgs {
 
     #[command(flatten)]
     pub(crate) metadata: MetadataArgs,
+
+    /// Let all namespaces list, bind and call it. They see neither its code nor its parameters
+    #[arg(long, value_name = "yes|no", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    pub(crate) shared: Option<bool>,
 }

@@ -102,7 +102,7 @@ fn a_parameter_is_a_key_and_a_value_or_both_in_one_word() {
     ] {
         let (cli, remark) = read(line).unwrap();
         let Command::Operator(OperatorCommand::Invoke(invoke)) = cli.command else { panic!("no invoke") };
-        assert_eq!(invoke.param, param.iter().map(|word| word.replace('·', " ")).collect::<Vec<_>>(), "{line}");
+        assert_eq!(invoke.params.param, param.iter().map(|word| word.replace('·', " ")).collect::<Vec<_>>(), "{line}");
         assert!(invoke.result && invoke.name.name == "hello" && remark.is_none(), "{line}");
     }
 }
@@ -132,7 +132,7 @@ fn a_word_after_a_pair_is_the_commands_where_it_has_a_place_and_else_the_value_a
     assert_eq!(settings("action create hello x.py -p a=b c"), (Some("x.py".to_owned()), pair("a=b", "c"), true));
     let (cli, remark) = read("invoke hello -p a=b c").unwrap();
     let Command::Operator(OperatorCommand::Invoke(invoke)) = cli.command else { panic!("no invoke") };
-    assert!(invoke.param == ["a=b", "c"] && remark.unwrap().contains("`a=b`"));
+    assert!(invoke.params.param == ["a=b", "c"] && remark.unwrap().contains("`a=b`"));
     let two = read("invoke hello -p a=1 b=2").unwrap_err().to_string();
     assert!(two.contains("`a=1` and `b=2` need one each"), "{two}");
 }

@@ -19,6 +19,12 @@ pub(crate) struct ActionName {
     pub(crate) name: String,
 }
 
+impl ActionName {
+    pub(crate) fn absolute(&self) -> String {
+        format!("/{}/{}", self.namespace, self.name)
+    }
+}
+
 impl FromStr for ActionName {
     type Err = String;
 
@@ -51,6 +57,13 @@ impl fmt::Display for ActionName {
 pub(crate) fn package(text: &str) -> Result<ActionName, String> {
     let package = text.parse().ok().filter(|package: &ActionName| !package.name.contains('/'));
     package.ok_or_else(|| format!("`{text}` names no package: write NAME or /NAMESPACE/NAME"))
+}
+
+/// The name of a trigger, a rule or a schedule.
+pub(crate) fn plain_name(text: &str) -> Result<ActionName, String> {
+    package(text).map_err(|_| {
+        format!("`{text}` is no such name, since only actions are in packages: write NAME or /NAMESPACE/NAME")
+    })
 }
 
 /// Trims the whitespace, quotes and commas that may surround a pasted name or id.

@@ -232,10 +232,11 @@ impl Change {
         if let Some(secret) = &settings.web_secure {
             metadata.set_web_secret(secret);
         }
+        metadata.set_retries(settings);
         metadata.set_secrets(&settings.secret);
         metadata.set_labels(REQUIRE_LABELS, &settings.require);
         metadata.set_labels(PREFER_LABELS, &settings.prefer);
-        let components: Vec<_> = settings.sequence.iter().map(|c| format!("/{}/{}", c.namespace, c.name)).collect();
+        let components: Vec<_> = settings.sequence.iter().map(ActionName::absolute).collect();
         let limits = [
             ("concurrency", settings.concurrency.map(Value::from)),
             ("memory", settings.memory.map(Value::from)),

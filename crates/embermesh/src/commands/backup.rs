@@ -1,4 +1,4 @@
-//! `export` and `import`: back up and restore the packages, actions and limits of all namespaces through a running node's API.
+//! `export` and `import`: back up and restore the entities and limits of all namespaces through a running node's API.
 
 mod file;
 
@@ -18,7 +18,7 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 
 use super::error::HintOn as _;
-use super::{CommandError, Exit, limits};
+use super::{CommandError, Exit, limits, schedule};
 use crate::cli::{ExportArgs, ImportArgs};
 use crate::client::{Client, ClientError, encoded};
 use crate::output::Output;
@@ -59,7 +59,7 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &mut Outp
     })?;
     unfinished.as_file().sync_all().map_err(unwritable)?;
     unfinished.persist(&path).map_err(|failed| unwritable(failed.error))?;
-    let text = || format!("exported {entities} actions and packages to {name}");
+    let text = || format!("exported {entities} entities to {name}");
     output.answer(json!({"entities": entities}).to_string().as_bytes(), text)?;
     Ok(Exit::Ok)
 }
@@ -234,6 +234,9 @@ fn content(body: &Body) -> Body {
 fn path_of(id: &EntityRef) -> String {
     if id.collection == Collection::Limits {
         return limits::path(&id.namespace);
+    }
+    if id.collection == Collection::Schedules {
+        return schedule::path(&id.namespace, &id.name);
     }
     let name: Vec<_> = id.name.split('/').map(encoded).collect();
     format!("/api/v1/namespaces/{}/{}s/{}", encoded(&id.namespace), id.collection.noun(), name.join("/"))

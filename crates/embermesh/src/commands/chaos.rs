@@ -105,6 +105,7 @@ fn faults_table(view: &FaultsView) -> String {
     if view.engine_stalled {
         rows.push(vec!["engine".to_owned(), "stands still".to_owned()]);
     }
+    rows.extend(view.clock_shift_s.map(|seconds| vec!["clock".to_owned(), format!("{seconds:+} s")]));
     if view.clock_drift_ppm != 0 {
         rows.push(vec!["clock".to_owned(), format!("{:+} ppm", view.clock_drift_ppm)]);
     }

@@ -10,13 +10,14 @@ use embermesh_host::data_dir::is_secured;
 use embermesh_host::local_nodes::{self, LocalNode};
 use embermesh_node::config::{ListenSection, NodeConfig};
 use embermesh_node::operate::own_view::OwnView;
-use embermesh_types::mesh_api::{Disagreements, LinkChecks, Members, Status};
+use embermesh_types::event_api::ScheduleView;
+use embermesh_types::mesh_api::{Disagreements, Entities, LinkChecks, Members, Status};
 use hyper::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::{CommandError, Exit};
+use super::{CommandError, Exit, schedule};
 use crate::cli::{AgentArgs, DoctorArgs, Format, LaunchArgs};
 use crate::client::{Client, ClientError, DEFAULT_API};
 use crate::output::{Output, visible, with_causes};
@@ -199,6 +200,20 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
         findings.extend(found.lines().map(|line| {
             Finding::warning("settings", line, "give all nodes one value in agent.toml, and restart them in turn")
         }));
+    }
+    if let Some(all @ [first, ..]) = get_if_offered::<Vec<ScheduleView>>(client, schedule::STOPPED).await?.as_deref() {
+        let found = format!("{} stopped, such as /{}/{}", all.len(), first.namespace, first.name);
+        findings.push(Finding::failed("schedules", found, first.problem.clone().unwrap_or_default()));
+    }
+    for package in
+        get_if_offered::<Entities>(client, "/mesh/v1/entities").await?.into_iter().flat_map(|all| all.unshared)
+    {
+        let found = format!("{package} was published by an earlier version, and is not shared");
+        findings.push(Finding::warning(
+            "packages",
+            found,
+            format!("run `embermesh package update {package} --shared yes`, or `no`"),
+        ));
     }
     if let Some(view) = get_if_offered(client, "/mesh/v1/trust").await? {
         findings.extend(trust::check(&view, wall_ms()));

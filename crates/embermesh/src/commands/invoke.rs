@@ -24,19 +24,14 @@ const FIRST_POLL: Duration = Duration::from_millis(100);
 const SLOWEST_POLL: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(client: &Client, args: InvokeArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    let given = Parameters::given(args.param_file.as_deref(), &args.param)?;
-    given.doubts.iter().for_each(|doubt| output.remark(&format!("note: {doubt}")));
-    let parameters = given.object();
+    let parameters = Parameters::of(&args.params, output)?.object();
     let path = action::path(&args.name);
     let namespace = args.name.namespace.as_str();
     if args.no_wait {
         let path = format!("{path}?blocking=false");
         let answer = client.post(&path, &parameters).await;
         let answer = answer.hint_on(StatusCode::NOT_FOUND, action::no_action_hint)?;
-        let accepted: Accepted = answer.parse()?;
-        let id = &accepted.activation_id;
-        output.answer(&answer.body, || id.clone())?;
-        output.remark(&format!("accepted; its outcome: {}", activation::command("get", namespace, id)));
+        show_accepted(&answer, namespace, output)?;
         return Ok(Exit::Ok);
     }
 
@@ -50,6 +45,9 @@ pub(super) async fn run(client: &Client, args: InvokeArgs, output: &mut Output<'
     }));
     let path = format!("{path}?blocking=true&result=false&timeout={}", blocking.as_millis().max(1));
     let answer = client.send(Method::POST, &path, Some(&parameters), blocking + client.deadline()).await?;
+    // The record of a shared action is in the caller's namespace.
+    let named = answer.parse::<Accepted>().ok().and_then(|accepted| accepted.namespace).filter(|_| namespace != "_");
+    let namespace = named.as_deref().unwrap_or(namespace);
     let outcome = outcome(answer).hint_on(StatusCode::NOT_FOUND, action::no_action_hint)?;
     let (id, logs_until) = match &outcome {
         Outcome::Ended(record, _) => (&record.activation_id, Instant::now() + client.deadline()),
@@ -83,10 +81,21 @@ pub(super) async fn run(client: &Client, args: InvokeArgs, output: &mut Output<'
     }
 }
 
+pub(super) fn show_accepted(answer: &Answer, namespace: &str, output: &mut Output<'_>) -> Result<(), CommandError> {
+    let Accepted { activation_id: id, namespace: named } = answer.parse()?;
+    output.answer(&answer.body, || id.clone())?;
+    output.remark(&format!(
+        "accepted; its outcome: {}",
+        activation::command("get", named.as_deref().unwrap_or(namespace), &id)
+    ));
+    Ok(())
+}
+
 #[derive(Debug, Deserialize)]
 struct Accepted {
     #[serde(rename = "activationId")]
     activation_id: String,
+    namespace: Option<String>,
 }
 
 #[derive(Debug)]

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use embermesh_types::action::KeyValue;
-use embermesh_types::annotations::{FINAL, PROVIDE_API_KEY, RAW_HTTP, REQUIRE_AUTH, SECRET_ENV, WEB_EXPORT};
+use embermesh_types::annotations::{
+    FINAL, ON_FAILURE, PROVIDE_API_KEY, RAW_HTTP, REQUIRE_AUTH, RETRIES, RETRY_BACKOFF, SECRET_ENV, WEB_EXPORT,
+};
 use embermesh_types::json::Json;
 use serde::{Deserialize, Serialize};
 
 use super::CommandError;
 use super::parameters::Parameters;
-use crate::cli::action::{MetadataArgs, Web};
+use crate::cli::action::{MetadataArgs, SettingsArgs, Web};
 use crate::output::{Output, visible};
 
 /// Keys that the API shows for some kinds of action, although nobody has set them.
@@ -83,6 +85,16 @@ impl Metadata {
         let variables: BTreeMap<_, _> =
             named.map(|secret| secret.split_once('=').unwrap_or((secret, secret))).collect();
         self.annotations.extend((!given.is_empty()).then(|| KeyValue::new(SECRET_ENV, Json::of(&variables))));
+    }
+
+    pub(super) fn set_retries(&mut self, settings: &SettingsArgs) {
+        let handler = settings.on_failure.as_deref().map(|name| Json::of(if name == "none" { "" } else { name }));
+        let given = [
+            (RETRIES, settings.retries.as_ref().map(Json::of)),
+            (RETRY_BACKOFF, settings.retry_backoff.as_ref().map(Json::of)),
+            (ON_FAILURE, handler),
+        ];
+        self.annotations.extend(given.into_iter().filter_map(|(key, value)| Some(KeyValue::new(key, value?))));
     }
 
     pub(super) fn is_empty(&self) -> bool {

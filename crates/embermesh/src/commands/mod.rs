@@ -26,10 +26,13 @@ mod package;
 mod page;
 mod parameters;
 mod poll;
+mod rule;
+pub(crate) mod schedule;
 mod secret;
 #[cfg(test)]
 mod tests;
 mod top;
+mod trigger;
 mod trust;
 mod ui;
 mod watch;
@@ -96,6 +99,9 @@ async fn dispatch(
         OperatorCommand::Secret(command) => secret::run(&connect.await?, command, output).await,
         OperatorCommand::Action(command) => action::run(&connect.await?, command, output).await,
         OperatorCommand::Package(command) => package::run(&connect.await?, command, output).await,
+        OperatorCommand::Schedule(command) => schedule::run(&connect.await?, command, output).await,
+        OperatorCommand::Trigger(command) => trigger::run(&connect.await?, command, output).await,
+        OperatorCommand::Rule(command) => rule::run(&connect.await?, command, output).await,
         OperatorCommand::Invoke(args) => invoke::run(&connect.await?, args, output).await,
         OperatorCommand::Activation(command) => activation::run(&connect.await?, command, output).await,
         OperatorCommand::Status(nodes) => mesh::status(&connect.await?, &nodes, output).await,

@@ -13,7 +13,7 @@ use crate::cli::action::ListArgs;
 use crate::cli::package::{ChangeArgs, PackageCommand};
 use crate::cli::values::ActionName;
 use crate::client::{Answer, Client, encoded};
-use crate::output::{Output, details, table, utc};
+use crate::output::{Output, details, utc};
 
 pub(super) async fn run(
     client: &Client,
@@ -38,28 +38,25 @@ async fn create(
     bound: Option<ActionName>,
     output: &mut Output<'_>,
 ) -> Result<(), CommandError> {
-    #[derive(Serialize)]
-    struct New {
-        binding: Option<EntityName>,
-        #[serde(flatten)]
-        metadata: Metadata,
-    }
     let binding = bound.map(|ActionName { namespace, name }| EntityName { namespace, name });
-    let new = New { binding, metadata: Metadata::of(&args.metadata, output)? };
+    let new = Change { binding, publish: args.shared, metadata: Metadata::of(&args.metadata, output)? };
     let answer = client.send(Method::PUT, &path(&args.package.name), Some(&new), client.deadline()).await?;
     show(&answer.ok()?, "created", output)
 }
 
 async fn update(client: &Client, args: &ChangeArgs, output: &mut Output<'_>) -> Result<(), CommandError> {
     let (name, mut metadata) = (&args.package.name, Metadata::of(&args.metadata, output)?);
-    if metadata.is_empty() {
-        return Err(CommandError::Usage(format!("nothing to update in {name}: give --param, --env or --annotation")));
+    if metadata.is_empty() && args.shared.is_none() {
+        return Err(CommandError::Usage(format!(
+            "nothing to update in {name}: give --param, --env, --annotation or --shared"
+        )));
     }
     // Overwriting would create a package that does not exist.
     let present: Present = client.get(&format!("{}?inherit=false", path(name))).await?.parse()?;
     metadata.keep_other_sort(&present);
     let path = format!("{}?overwrite=true", path(name));
-    let answer = client.send(Method::PUT, &path, Some(&metadata), client.deadline()).await?.ok()?;
+    let change = Change { binding: None, publish: args.shared, metadata };
+    let answer = client.send(Method::PUT, &path, Some(&change), client.deadline()).await?.ok()?;
     present.tell_removed(&answer.parse()?, output);
     show(&answer, "updated", output)
 }
@@ -67,11 +64,12 @@ async fn update(client: &Client, args: &ChangeArgs, output: &mut Output<'_>) -> 
 async fn get(client: &Client, name: &ActionName, output: &mut Output<'_>) -> Result<(), CommandError> {
     let answer = client.get(&path(name)).await?;
     let package: Package = answer.parse()?;
-    let actions: Vec<&str> = package.actions.iter().map(|action| action.name.as_str()).collect();
+    let actions: Vec<&str> = package.actions.iter().chain(&package.feeds).map(|action| action.name.as_str()).collect();
     let rows = [
         ("package", package.full_name()),
         ("version", package.version.clone()),
         ("bound to", package.bound_to()),
+        ("shared", if package.shared { "yes" } else { "no" }.to_owned()),
         ("actions", if actions.is_empty() { "-".to_owned() } else { actions.join(", ") }),
         ("parameters", metadata::shown(&package.parameters)),
         ("annotations", metadata::shown(&package.annotations)),
@@ -81,15 +79,10 @@ async fn get(client: &Client, name: &ActionName, output: &mut Output<'_>) -> Res
 }
 
 async fn list(client: &Client, args: &ListArgs, output: &mut Output<'_>) -> Result<(), CommandError> {
-    let namespace = encoded(&args.place.namespace);
-    let path = |limit, skip| format!("/api/v1/namespaces/{namespace}/packages?limit={limit}&skip={skip}");
-    let answer = client.get(&path(args.limit, args.skip)).await?;
-    let packages: Vec<Package> = answer.parse()?;
-    let rows = packages.iter().map(|p| vec![p.full_name(), p.bound_to(), p.version.clone(), utc(p.updated)]);
-    output.answer(&answer.body, || table(&["PACKAGE", "BOUND TO", "VERSION", "UPDATED"], rows))?;
+    let path = format!("/api/v1/namespaces/{}/packages", encoded(&args.place.namespace));
+    let row = |p: Package| vec![p.full_name(), p.bound_to(), p.version, utc(p.updated)];
     let if_none = "there are no packages; `embermesh package create NAME` makes one";
-    page::tell_the_rest(client, (args, packages.len()), path, if_none, output).await;
-    Ok(())
+    page::list(client, (&path, args), &["PACKAGE", "BOUND TO", "VERSION", "UPDATED"], row, if_none, output).await
 }
 
 async fn delete(client: &Client, name: &ActionName, force: bool, output: &mut Output<'_>) -> Result<(), CommandError> {
@@ -110,6 +103,16 @@ fn show(answer: &Answer, done: &str, output: &mut Output<'_>) -> Result<(), Comm
         .answer(&answer.body, || format!("{done} package {} (version {})", package.full_name(), package.version))?)
 }
 
+#[derive(Serialize)]
+struct Change {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    binding: Option<EntityName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    publish: Option<bool>,
+    #[serde(flatten)]
+    metadata: Metadata,
+}
+
 /// The displayed fields of an OpenWhisk package.
 #[derive(Debug, Deserialize)]
 struct Package {
@@ -117,6 +120,10 @@ struct Package {
     name: String,
     version: String,
     binding: Value,
+    #[serde(default)]
+    shared: bool,
+    #[serde(default)]
+    feeds: Vec<EntityName>,
     #[serde(default)]
     actions: Vec<EntityName>,
     #[serde(default)]

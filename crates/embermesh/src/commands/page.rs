@@ -1,13 +1,31 @@
-//! What the `list` commands say about the entries that they do not show.
+//! One page of a `list` command, and what it says about the entries that it does not show.
 
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
+use super::CommandError;
 use crate::cli::action::ListArgs;
 use crate::client::Client;
-use crate::output::Output;
+use crate::output::{Output, table};
 
 /// The page size of `--limit 0`.
 const LARGEST_PAGE: u32 = 200;
+
+pub(super) async fn list<T: DeserializeOwned>(
+    client: &Client,
+    (path, args): (&str, &ListArgs),
+    headings: &[&str],
+    row: impl Fn(T) -> Vec<String>,
+    if_none: &str,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
+    let path = |limit, skip| format!("{path}?limit={limit}&skip={skip}");
+    let answer = client.get(&path(args.limit, args.skip)).await?;
+    let rows = Vec::from_iter(answer.parse::<Vec<T>>()?.into_iter().map(row));
+    let shown = rows.len();
+    output.answer(&answer.body, || table(headings, rows))?;
+    tell_the_rest(client, (args, shown), path, if_none, output).await;
+    Ok(())
+}
 
 /// Says whether the list goes on after a page of `shown` entries, or why the page is empty. `path` makes the request for
 /// a limit and a skip.

@@ -9,7 +9,9 @@ use embermesh_types::json::{self, Json};
 use embermesh_types::{payload, text};
 
 use super::CommandError;
+use crate::cli::action::ParamArgs;
 use crate::cli::values;
+use crate::output::Output;
 
 /// Above the limit of any node. Each node enforces and reports its own limit.
 const MAX_BYTES: u64 = payload::MAX_PARAMETERS_BYTES as u64;
@@ -23,6 +25,18 @@ pub(super) struct Parameters {
 }
 
 impl Parameters {
+    /// Also tells the user of its doubts.
+    pub(super) fn of(args: &ParamArgs, output: &mut Output<'_>) -> Result<Self, CommandError> {
+        let given = Self::given(args.param_file.as_deref(), &args.param)?;
+        given.doubts.iter().for_each(|doubt| output.remark(&format!("note: {doubt}")));
+        Ok(given)
+    }
+
+    /// The parameters that replace those of an entity, if any are given.
+    pub(super) fn replacing(args: &ParamArgs, output: &mut Output<'_>) -> Result<Option<Vec<KeyValue>>, CommandError> {
+        (args.param_file.is_some() || !args.param.is_empty()).then(|| Self::of(args, output)?.pairs()).transpose()
+    }
+
     /// Merges the file's parameters with those of the command line, which take precedence.
     pub(super) fn given(file: Option<&Path>, pairs: &[String]) -> Result<Self, CommandError> {
         let mut all = file.map(of_file).transpose()?.unwrap_or_default();

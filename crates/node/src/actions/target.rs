@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use embermesh_types::action::{ActionEntry, Collection, KeyValue, Kind};
 use embermesh_types::annotations::FINAL;
+use embermesh_types::name::EntityName;
 use embermesh_types::{json, name};
 
 use super::registry::RegistryError;
@@ -17,7 +18,7 @@ use super::{Actions, parameters};
 #[derive(Debug)]
 pub(crate) struct Target {
     pub(crate) action: Arc<ActionEntry>,
-    package: Option<Package>,
+    pub(crate) package: Option<Package>,
 }
 
 /// The package that a name resolves to.
@@ -39,6 +40,16 @@ impl Actions {
         Ok(Target { action, package: Some(package) })
     }
 
+    /// Resolves what a sequence, a rule or a schedule refers to.
+    pub(crate) async fn resolve_from(
+        self: &Arc<Self>,
+        from: &ActionEntry,
+        to: &EntityName,
+    ) -> Result<Target, RegistryError> {
+        self.check_borrowed(from, to)?;
+        self.resolve(&to.namespace, &to.name).await
+    }
+
     pub(crate) async fn resolve_package(
         self: &Arc<Self>,
         namespace: &str,
@@ -46,8 +57,17 @@ impl Actions {
     ) -> Result<Package, RegistryError> {
         let named = self.find_entry(Collection::Packages, namespace, name).await?;
         let Some(bound) = &named.binding else { return Ok(Package { provider: named, binding: None }) };
+        self.check_borrowed(&named, bound)?;
         let provider = self.find_entry(Collection::Packages, &bound.namespace, &bound.name).await?;
         Ok(Package { provider, binding: Some(named) })
+    }
+
+    pub(crate) fn check_borrowed(&self, from: &ActionEntry, to: &EntityName) -> Result<(), RegistryError> {
+        if from.namespace != to.namespace && from.borrows() {
+            self.registry().check_shared(&to.namespace, &to.name)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -62,7 +82,19 @@ impl Package {
     }
 }
 
+/// For a call that has its inherited parameters already.
+impl From<Arc<ActionEntry>> for Target {
+    fn from(action: Arc<ActionEntry>) -> Self {
+        Self { action, package: None }
+    }
+}
+
 impl Target {
+    /// Whether the name leads through a binding of a shared package.
+    pub(crate) fn is_borrowed(&self) -> bool {
+        matches!(&self.package, Some(Package { binding: Some(binding), .. }) if binding.borrows())
+    }
+
     /// All parameters that the action has by this name: the package's, then the binding's, then its own.
     pub(crate) fn parameters(&self) -> Vec<&KeyValue> {
         parameters::overlay(self.package.iter().flat_map(Package::layers).chain(&self.action.parameters))

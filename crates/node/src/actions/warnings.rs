@@ -35,8 +35,12 @@ impl Actions {
     }
 
     pub(crate) fn warnings(&self, entry: &Arc<ActionEntry>) -> Vec<String> {
+        let handler = entry
+            .on_failure()
+            .filter(|name| self.registry().get_called(&entry.namespace, name).is_none_or(|found| found.deleted));
+        let unheard = handler.map(|name| format!("there is no action `{name}` to hear of its failures: create it"));
         if !entry.kind.has_containers() {
-            return Vec::new();
+            return Vec::from_iter(unheard);
         }
         let spec = self.catalog().spec(entry);
         let misfits = self.context.driver().look(|core| {
@@ -49,7 +53,7 @@ impl Actions {
         let asks = &spec.constraints;
         let is_bound = asks.instances.is_some() || asks.min_warm > 0 || asks.needs_majority || !asks.require.is_empty();
         let hidden = self.older().filter(|_| !asks.secrets.is_empty()).map(|older| format!("an action with secrets does not reach {older}, whose version is older: upgrade them, or send users to other nodes"));
-        fits_nowhere.into_iter().chain(self.older_nodes().filter(|_| is_bound)).chain(hidden).collect()
+        fits_nowhere.into_iter().chain(self.older_nodes().filter(|_| is_bound)).chain(hidden).chain(unheard).collect()
     }
 
     /// A warning if live nodes take no part in limits and placement.

@@ -5,11 +5,13 @@
 //! | `primary` | one task for each pending activation of this node: stores, copies and confirms its changes |
 //! | `pair` | forms pairs, sends their batches and heartbeats |
 //! | `backup` | holds other nodes' entries, and takes them over |
+//! | `cursors` | both sides of the pairs that hold the cursors of schedules |
 //! | `votes` | claims the entries of a pair that has ended, and answers claims |
 //! | `wire`, `rows` | the encoding for peers, and for the disk |
 //! | `senders` | who may send a pair's messages |
 
 mod backup;
+pub(crate) mod cursors;
 mod pair;
 mod primary;
 mod rows;

@@ -18,14 +18,16 @@ pub(super) async fn root(front: Shared, _request: Request) -> Answer {
     json(StatusCode::OK, &description(front.node.context.limits()))
 }
 
-/// `wsk property get` shows the build.
+/// `wsk property get` shows the build, which is the date of the program's file.
 pub(super) async fn version(_front: Shared, _request: Request) -> Answer {
     let version = env!("CARGO_PKG_VERSION");
+    let built = std::fs::metadata("/proc/self/exe").and_then(|file| file.modified()).ok();
+    let built = built.and_then(|at| jiff::Timestamp::try_from(at).ok()).unwrap_or_default();
     json(
         StatusCode::OK,
         &json!({
             "description": "OpenWhisk API", "api_version": "1.0.0", "api_version_path": "v1",
-            "build": format!("embermesh {version}"), "buildno": version,
+            "build": format!("{built:.0}"), "buildno": version,
         }),
     )
 }
@@ -61,7 +63,7 @@ fn description(limits: &LimitsSection) -> Value {
             "default_max_action_logs": 10 * MEGABYTE,
             "actions_per_minute": NO_THROTTLE,
             "concurrent_actions": NO_THROTTLE,
-            "triggers_per_minute": 0,
+            "triggers_per_minute": NO_THROTTLE,
             "sequence_length": MAX_SEQUENCE_ACTIONS,
             "max_action_concurrency": limits.concurrency_max,
             "max_action_code": limits.code_max.bytes(),
@@ -94,7 +96,7 @@ fn user_limits(limits: &LimitsSection, own: &Limits) -> Value {
         "invocationsPerMinute": within(Limit::InvocationsPerMinute, NO_THROTTLE),
         "concurrentInvocations": within(Limit::ConcurrentInvocations, NO_THROTTLE),
         "maxActionInstances": within(Limit::ConcurrentInvocations, NO_THROTTLE),
-        "firesPerMinute": 0,
+        "firesPerMinute": within(Limit::FiresPerMinute, NO_THROTTLE),
         "storeActivations": true,
         "minActionMemory": limits.memory_min_mb,
         "maxActionMemory": within(Limit::ActionMemory, limits.memory_max_mb),

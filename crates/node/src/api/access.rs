@@ -53,7 +53,7 @@ pub(super) struct Guard {
 }
 
 impl Access {
-    pub(super) fn check(self, request: &Request) -> Result<(), ApiError> {
+    pub(super) fn check(self, request: &Request, is_shareable: bool) -> Result<(), ApiError> {
         match self {
             Self::Public => return Ok(()),
             Self::AnyKey => _ = request.caller()?,
@@ -63,7 +63,7 @@ impl Access {
             Self::Host if request.caller()?.kind == KeyKind::Host => {}
             Self::Host => return Err(AccessError::NotHost.into()),
         }
-        if request.has_namespace() {
+        if request.has_namespace() && !is_shareable {
             request.grant()?.check_namespace(request.namespace()?)?;
         }
         Ok(())
@@ -180,6 +180,9 @@ mod tests {
                 }
 
                 "/mesh/v1/namespaces/{namespace}/logs/{id}" | "/mesh/v1/overview" | "/mesh/v1/addresses" => &[AnyKey],
+                path if path.contains("schedules") && route.methods == [Method::GET, Method::HEAD] => &[AnyKey],
+                "/mesh/v1/namespaces/{namespace}/schedules/{name}/run" => &[Invoke],
+                "/api/v1/namespaces/{namespace}/rules/{name}" if route.methods == [Method::POST] => &[Write],
                 path if path.starts_with("/mesh/v1/namespaces/{namespace}/") => &[Write],
                 path if path.starts_with("/mesh/") => &[Administer, Host],
                 _ if route.methods == [Method::GET, Method::HEAD] => &[AnyKey, Write],

@@ -1,6 +1,7 @@
 //! An action as OpenWhisk's clients write and read it.
 
 use std::borrow::Cow;
+use std::ops::Not;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -8,11 +9,11 @@ use bytes::Bytes;
 use embermesh_types::action::{ActionEntry, Further, KeyValue, Kind, Limits, UnknownKind};
 use embermesh_types::annotations::PROVIDE_API_KEY;
 use embermesh_types::json::Json;
+use embermesh_types::marks::BORROWS;
 use embermesh_types::name::{self, EntityName};
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
-use super::request::real_namespace;
 use super::{body, entities};
 use crate::actions::registry::{ActionChange, LimitsChange};
 use crate::containers::runtime_request::Code;
@@ -40,6 +41,7 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
         skips_code_check: false,
         restores: None,
         key: None,
+        marks: request.borrows.then(|| (BORROWS, true.into())).into_iter().collect(),
         limits: LimitsChange {
             memory: limits.memory,
             timeout: limits.timeout,
@@ -49,7 +51,9 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
         further_limits: limits.further,
         parameters: request.parameters.map(entities::compact),
         annotations: request.annotations.map(|sent| entities::user_annotations(sent, EXEC)),
-        components: exec.components.map(|names| names.iter().map(|name| component(name, own_namespace)).collect()),
+        components: exec
+            .components
+            .map(|names| names.iter().map(|name| EntityName::parse(name, own_namespace)).collect()),
         binding: None,
         publish: request.publish,
         version: request.version.filter(|version| !version.is_empty()),
@@ -59,18 +63,6 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
     let code = exec.code.filter(|_| !matches!(kind, Some(Kind::Builtin | Kind::Sequence)));
     let code = code.map(|code| decoded(code, exec.binary)).transpose()?;
     Ok((change, code))
-}
-
-/// Reads `/namespace/[package/]action`, or `[package/]action` of the caller's namespace. The registry checks the parts.
-fn component(text: &str, own: &str) -> EntityName {
-    // As in OpenWhisk, the leading slash is optional if the namespace can't be mistaken for a package.
-    let has_namespace =
-        |first: &str, rest: &str| text.starts_with('/') || real_namespace(first, own) == own || rest.contains('/');
-    let path = text.strip_prefix('/').unwrap_or(text);
-    match path.split_once('/') {
-        Some((first, rest)) if has_namespace(first, rest) => EntityName::new(real_namespace(first, own), rest),
-        _ => EntityName::new(own, path),
-    }
 }
 
 /// The action, with its code if there is some to show.
@@ -102,6 +94,7 @@ pub fn summary(entry: &ActionEntry) -> Action<'_> {
         name,
         version: &entry.version,
         publish: entry.publish,
+        borrows: entry.borrows(),
         exec: None,
         limits: &entry.limits,
         parameters: None,
@@ -117,6 +110,8 @@ pub struct Action<'a> {
     name: &'a str,
     version: &'a str,
     publish: bool,
+    #[serde(skip_serializing_if = "Not::not")]
+    borrows: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     exec: Option<Exec<'a>>,
     limits: &'a Limits,
@@ -164,6 +159,7 @@ struct Request<'a> {
     #[serde(rename = "delAnnotations")]
     del_annotations: Option<Vec<String>>,
     publish: Option<bool>,
+    borrows: bool,
     version: Option<String>,
 }
 

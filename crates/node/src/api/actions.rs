@@ -17,6 +17,7 @@ use super::body::Intake;
 use super::entities::{self, METADATA_BODY_BYTES};
 use super::error::ApiError;
 use super::request::{Answer, Request, apart_if, json_sized};
+use super::sharing::Sight;
 use super::{Shared, action_json, unsupported};
 use crate::actions::registry::ActionChange;
 use crate::actions::target::Target;
@@ -43,18 +44,23 @@ pub(super) async fn list(front: Shared, request: Request) -> Answer {
 pub(super) async fn get(front: Shared, request: Request) -> Answer {
     let (with_code, inherit) = (request.query().flag("code", true)?, request.query().flag("inherit", true)?);
     let (namespace, name) = (request.namespace()?, request.entity_name()?);
+    Sight::of(&front, &request, namespace, &name)?;
     if request.sent_path().ends_with('/')
         && !name.contains('/')
         && front.node.actions.find_action(namespace, &name).await.is_none()
     {
         let package = front.node.actions.resolve_package(namespace, &name).await?;
-        request.grant()?.check_namespace(&package.provider.namespace)?;
-        let actions = front.node.actions.registry().contents(&package.provider.namespace, &package.provider.name);
+        let ActionEntry { namespace, name, .. } = &*package.provider;
+        let (sight, mut actions) =
+            (Sight::of(&front, &request, namespace, name)?, front.node.actions.registry().contents(namespace, name));
+        actions.iter_mut().for_each(|action| sight.reduce(action));
         return entities::list(&request, "actions", &actions, action_json::summary);
     }
-    let target = resolve(&front, namespace, &name).await?;
+    let mut target = resolve(&front, namespace, &name).await?;
     // A binding may lead into another namespace.
-    request.grant()?.check_namespace(&target.action.namespace)?;
+    let sight = Sight::of(&front, &request, &target.action.namespace, &target.action.name)?;
+    sight.reduce(&mut target.action);
+    target.package.iter_mut().for_each(|package| sight.reduce(&mut package.provider));
     let mut entry = target.action.clone();
     if inherit {
         Arc::make_mut(&mut entry).parameters = target.parameters().into_iter().cloned().collect();
@@ -108,9 +114,7 @@ pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
 
 pub(super) async fn delete(front: Shared, request: Request) -> Answer {
     let with_code = request.query().flag("code", true)?;
-    let (namespace, name) = (request.namespace()?.to_owned(), request.entity_name()?);
-    let node = front.node.clone();
-    let entry = Detached::new(async move { node.actions.delete_action(&namespace, &name).await }).await?;
+    let entry = entities::delete(&front, &request, Collection::Actions).await?;
     show_changed(&front, entry, with_code, Vec::new()).await
 }
 

@@ -14,7 +14,7 @@ use crate::actions::registry::{ActionChange, RegistryError};
 
 pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
     let (mut change, code, turn) = actions::upload(&front, &mut request).await?;
-    entities::authorize(&request, &mut change)?;
+    entities::authorize(&front, &request, &mut change)?;
     let (namespace, name) = (request.namespace()?, request.entity_name()?);
     front.node.actions.look_up_at_peers(namespace, &name).await;
     let draft = front.node.actions.draft(namespace, &name, change, code).await?;
@@ -42,7 +42,7 @@ pub(super) async fn rollback(front: Shared, mut request: Request) -> Answer {
         return Err(ApiError::CodeUnavailable { namespace: earlier.namespace, name: earlier.name });
     }
     let mut change = ActionChange { kind: Some(earlier.kind), restores: Some(earlier.into()), ..Default::default() };
-    entities::authorize(&request, &mut change)?;
+    entities::authorize(&front, &request, &mut change)?;
     let draft = front.node.actions.draft(&newest.namespace, &newest.name, change, None).await?;
     json(StatusCode::OK, &front.node.operations.deploy(draft, force).await?)
 }

@@ -1,22 +1,50 @@
-//! What the routes of actions and packages share.
+//! What the routes of all entities share.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use embermesh_types::action::{ActionEntry, KeyValue};
+use embermesh_host::detached::Detached;
+use embermesh_types::action::{ActionEntry, Collection, KeyValue};
+use embermesh_types::marks::BORROWS;
+use embermesh_types::name::EntityName;
 use http::StatusCode;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::Shared;
+use super::body::{self, Intake};
 use super::error::ApiError;
 use super::query::with_next_skip;
 use super::request::{Answer, Request, json, json_sized};
+use super::sharing::Sight;
 use crate::actions::ActionError;
 use crate::actions::registry::{ActionChange, MAX_METADATA_BYTES, RegistryError};
+use crate::events::Put;
 
 /// The maximum size of a PUT body excluding code: parameters, annotations and the surrounding JSON.
 pub(super) const METADATA_BODY_BYTES: u64 = MAX_METADATA_BYTES as u64 + (1 << 20);
+
+/// The fields that packages, triggers and rules have in common.
+#[derive(Debug, Serialize)]
+pub(super) struct Head<'a> {
+    namespace: &'a str,
+    name: &'a str,
+    version: &'a str,
+    publish: bool,
+    /// Unix time, milliseconds.
+    updated: u64,
+}
+
+pub(super) fn head(entry: &ActionEntry) -> Head<'_> {
+    Head {
+        namespace: &entry.namespace,
+        name: &entry.name,
+        version: &entry.version,
+        publish: entry.publish,
+        updated: entry.updated_ms,
+    }
+}
 
 /// One page of `entries`, or with `count=true` their number under the name of the collection.
 pub(super) fn list<'a, T: Serialize>(
@@ -44,7 +72,7 @@ pub(super) async fn put(
 ) -> Result<Arc<ActionEntry>, ApiError> {
     let overwrite = request.query().flag("overwrite", false)?;
     let (namespace, name) = (request.namespace()?, request.entity_name()?);
-    authorize(&request, &mut change)?;
+    authorize(&front, &request, &mut change)?;
     let only_new = request.headers().get("if-none-match") == Some(b"*");
     match front.node.actions.put_action(namespace, &name, change, code, overwrite && !only_new).await {
         Err(ActionError::Registry(RegistryError::Conflict { .. })) if only_new => {
@@ -54,13 +82,48 @@ pub(super) async fn put(
     }
 }
 
+pub(super) async fn delete(
+    front: &Shared,
+    request: &Request,
+    collection: Collection,
+) -> Result<Arc<ActionEntry>, ApiError> {
+    let (actions, EntityName { namespace, name }) = (front.node.actions.clone(), name(request)?);
+    Ok(Detached::new(async move { actions.delete(collection, &namespace, &name).await }).await?)
+}
+
+pub(super) fn name(request: &Request) -> Result<EntityName, ApiError> {
+    Ok(EntityName { namespace: request.namespace()?.to_owned(), name: request.entity_name()? })
+}
+
+pub(super) fn how(request: &Request) -> Result<Put, ApiError> {
+    Ok(Put { overwrite: request.query().flag("overwrite", false)?, is_import: !request.query().flag("check", true)? })
+}
+
+/// The body of an entity without code. No body changes nothing.
+pub(super) async fn read<T: DeserializeOwned + Default>(
+    request: &mut Request,
+    what: &'static str,
+) -> Result<T, ApiError> {
+    let body = request.read(&Intake::new(what, METADATA_BODY_BYTES, "pass large values with each invocation")).await?;
+    if body.is_empty() { Ok(T::default()) } else { body::parse(what, &body) }
+}
+
 /// Notes the caller's key in a change, and checks that it may use what the change refers to. That comes before the
 /// registry, whose errors would tell what another namespace has.
-pub(super) fn authorize(request: &Request, change: &mut ActionChange) -> Result<(), ApiError> {
+pub(super) fn authorize(front: &Shared, request: &Request, change: &mut ActionChange) -> Result<(), ApiError> {
     change.key = Some(request.caller()?.key_name());
     let restored = change.restores.iter().flat_map(|earlier| &earlier.components);
-    for reference in change.components.iter().flatten().chain(&change.binding).chain(restored) {
-        request.grant()?.check_namespace(&reference.namespace)?;
+    let references = Vec::from_iter(change.components.iter().flatten().chain(&change.binding).chain(restored));
+    let (own, mut shared) = (request.namespace()?, Vec::new());
+    for EntityName { namespace, name } in references.iter().filter(|reference| reference.namespace != own) {
+        shared.push(
+            Sight::of(front, request, namespace, name)? == Sight::Outside
+                || front.node.actions.registry().check_shared(namespace, name).is_ok(),
+        );
+    }
+    // An administrator's reference to what is not shared holds for good, unless it comes from a backup that says otherwise.
+    if !references.is_empty() {
+        change.marks.entry(BORROWS).or_insert((!shared.is_empty() && !shared.contains(&false)).then_some(true).into());
     }
     Ok(())
 }

@@ -22,6 +22,7 @@ use super::web::WebError;
 use crate::actions::ActionError;
 use crate::actions::registry::{ReferenceError, RegistryError};
 use crate::activations::records::RecordsError;
+use crate::events::EventError;
 use crate::invoke::invocation::InvokeError;
 use crate::operate::OperatorError;
 use crate::security::trust::TrustError;
@@ -48,8 +49,10 @@ pub(super) enum ApiError {
         "the API was called as `{host}`, but an API without authentication accepts only names of this host: call it as 127.0.0.1 or localhost, or add the name to listen.names"
     )]
     ForeignHost { host: String },
-    #[error("{feature} are not supported by Embermesh: invoke the action directly, or make it a web action")]
-    Unsupported { feature: &'static str, status: StatusCode },
+    #[error("API gateway routes are not supported by Embermesh: invoke the action directly, or make it a web action")]
+    NoGateway,
+    #[error(transparent)]
+    Event(EventError),
     #[error("The query parameter '{name}' was malformed:\n`{name}` is `{value}`: give {expected}")]
     BadQuery { name: &'static str, value: String, expected: String },
     #[error("query parameters `{0}` and `{1}` exclude each other: leave one out")]
@@ -155,6 +158,16 @@ impl From<RegistryError> for ApiError {
     }
 }
 
+impl From<EventError> for ApiError {
+    fn from(error: EventError) -> Self {
+        match error {
+            EventError::Action(error) => error.into(),
+            EventError::Invoke(error) => error.into(),
+            own => Self::Event(own),
+        }
+    }
+}
+
 impl ApiError {
     pub(super) fn status(&self) -> StatusCode {
         match self {
@@ -164,7 +177,10 @@ impl ApiError {
             | Self::NotEnded { .. }
             | Self::NoPackage { .. }
             | Self::Invoke(InvokeError::NotFound { .. } | InvokeError::Deleted { .. }) => StatusCode::NOT_FOUND,
-            Self::Unsupported { status, .. } => *status,
+            Self::NoGateway | Self::Event(EventError::NoTrigger) => StatusCode::NOT_FOUND,
+            Self::Event(EventError::NotStopped(_)) => StatusCode::CONFLICT,
+            Self::Event(EventError::Unconfirmed | EventError::Unanswered(_)) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Event(_) => StatusCode::BAD_REQUEST,
             Self::Access(error) => error.status(),
             Self::Web(error) => error.status(),
             Self::WrongMethod { .. } => StatusCode::METHOD_NOT_ALLOWED,
@@ -320,6 +336,7 @@ fn registry_status(error: &RegistryError) -> StatusCode {
             | ReferenceError::BindsAction(_)
             | ReferenceError::PackageToBinding,
         ) => StatusCode::CONFLICT,
+        RegistryError::Reference(ReferenceError::NotShared(_) | ReferenceError::BuiltIn(_)) => StatusCode::FORBIDDEN,
         RegistryError::Reference(_)
         | RegistryError::BadName { .. }
         | RegistryError::BadVersion { .. }

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use embermesh_host::blocking::aside_if_large;
 use embermesh_http::Response;
 use embermesh_store::{ActivationRecord, ActivationStatus};
+use embermesh_types::action::Kind;
+use embermesh_types::name::{self, EntityName, SYSTEM};
 use http::StatusCode;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -15,8 +17,9 @@ use super::body::{self, Intake};
 use super::error::ApiError;
 use super::request::{Answer, JSON, Request, json, with_body};
 use super::room::Claim;
+use super::sharing::Sight;
 use super::{Shared, actions, activations};
-use crate::invoke::invocation::{Call, Invoked, Wait};
+use crate::invoke::invocation::{Call, InvokeError, Invoked, Wait};
 use crate::tenants::Ticket;
 
 pub(super) const ACTIVATION_ID: &str = "x-openwhisk-activation-id";
@@ -33,32 +36,26 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
     let only_result = query.flag("result", false)?;
     let wait_ms = query.milliseconds("timeout", 1..=MAX_WAIT_MS)?.unwrap_or(MAX_WAIT_MS);
 
+    let (namespace, name) = call_names(&front, &request)?;
     let intake = Intake::new(PARAMETERS, front.node.context.limits().json_bytes() as u64, ADVICE);
     let (ticket, mut claim) = match may_be_refused_unread(&front, &request) {
-        true => {
-            Box::pin(admit_unread(
-                &front,
-                request.namespace()?,
-                &request.entity_name()?,
-                request.announced_bytes(),
-                intake.max_bytes,
-            ))
-            .await?
-        }
+        true => Box::pin(admit_unread(&front, &namespace, &name, request.announced_bytes(), intake.max_bytes)).await?,
         false => (None, Claim::Open(&front.state.rooms)),
     };
     let params = request.read_into(&intake, &mut claim).await?;
     let room = claim.into_room(params.len());
     let call = Call {
-        namespace: request.namespace()?.to_owned(),
-        name: request.entity_name()?,
+        namespace,
+        name,
         params: aside_if_large(params.len(), || parameters(params))?,
         transaction_id: request.transaction().to_owned(),
         trace: request.trace(),
         subject: request.grant()?.namespace.clone(),
     };
     let wait = if blocking { Wait::For(Duration::from_millis(wait_ms)) } else { Wait::No };
-    let target = actions::resolve(&front, &call.namespace, &call.name).await?;
+    let (owner, name) = name::called(&call.namespace, &call.name);
+    let elsewhere = (name.len() < call.name.len()).then(|| call.namespace.clone());
+    let target = actions::resolve(&front, owner, name).await?;
     match front.node.invoker.run_call(target, call, wait, room, ticket).await? {
         Invoked::Ended(mut record) => {
             if !only_result && record.name.contains('/') {
@@ -66,8 +63,25 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
             }
             Ok(aside_if_large(record.response.result_bytes(), || ended(&record, only_result)))
         }
-        Invoked::Accepted { activation_id } => accepted(&activation_id),
+        Invoked::Accepted { activation_id } => accepted(&activation_id, elsewhere.as_deref()),
     }
+}
+
+/// The namespace whose call it is, and the name in that call. A call of a shared or built-in action is the caller's.
+fn call_names(front: &Shared, request: &Request) -> Result<(String, String), ApiError> {
+    let (own, namespace, name) = (&request.grant()?.namespace, request.namespace()?, request.entity_name()?);
+    // An encoded slash must not lead into another namespace.
+    if let [b'/', ..] = name.as_bytes() {
+        return Err(InvokeError::NotFound { namespace: namespace.to_owned(), name }.into());
+    }
+    let is_built_in = || {
+        namespace == SYSTEM
+            && front.node.actions.registry().get(SYSTEM, &name).is_some_and(|entry| entry.kind == Kind::System)
+    };
+    if namespace != own && (Sight::of(front, request, namespace, &name)? == Sight::Outside || is_built_in()) {
+        return Ok((own.clone(), EntityName::new(namespace, &name).called_by(own)));
+    }
+    Ok((namespace.to_owned(), name))
 }
 
 pub(super) fn may_be_refused_unread(front: &Shared, request: &Request) -> bool {
@@ -95,7 +109,7 @@ pub(super) async fn admit_unread<'f>(
 }
 
 /// No body means no parameters.
-fn parameters(body: Bytes) -> Result<Bytes, ApiError> {
+pub(super) fn parameters(body: Bytes) -> Result<Bytes, ApiError> {
     if body.trim_ascii_start().is_empty() {
         return Ok(Bytes::from_static(b"{}"));
     }
@@ -119,13 +133,16 @@ fn ended(record: &ActivationRecord, only_result: bool) -> Response {
     of_activation(with_body(status, JSON, body), &record.activation_id)
 }
 
-fn accepted(activation_id: &str) -> Answer {
+/// `namespace` has the record, if that of the path does not.
+pub(super) fn accepted(activation_id: &str, namespace: Option<&str>) -> Answer {
     #[derive(Serialize)]
     struct Accepted<'a> {
         #[serde(rename = "activationId")]
         activation_id: &'a str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        namespace: Option<&'a str>,
     }
-    Ok(of_activation(json(StatusCode::ACCEPTED, &Accepted { activation_id })?, activation_id))
+    Ok(of_activation(json(StatusCode::ACCEPTED, &Accepted { activation_id, namespace })?, activation_id))
 }
 
 pub(super) fn of_activation(mut response: Response, id: &str) -> Response {
@@ -178,7 +195,7 @@ mod tests {
     #[test]
     fn an_accepted_call_answers_202_and_where_to_look() {
         let id = "0".repeat(32);
-        let (status, header, body) = shown(accepted(&id).unwrap());
+        let (status, header, body) = shown(accepted(&id, None).unwrap());
         assert_eq!((status, header, body), (202, id.clone(), format!("{{\"activationId\":\"{id}\"}}")));
     }
 

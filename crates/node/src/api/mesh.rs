@@ -6,6 +6,7 @@ use embermesh_core::output::IntentKind;
 use embermesh_host::detached::Detached;
 use embermesh_types::action::Kind;
 use embermesh_types::mesh_api::{Entities, EntityRef, IntentOutcome, IntentRequest, VetoRequest};
+use embermesh_types::name;
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 
@@ -42,11 +43,13 @@ pub(super) async fn entities(front: Shared, _request: Request) -> Answer {
         let entities = front.node.actions.registry().in_creation_order().into_iter().map(|entry| EntityRef {
             collection: entry.kind.collection(),
             namespace: entry.namespace.clone(),
-            name: entry.name.clone(),
+            name: name::shown(&entry.name).to_owned(),
         });
         let unconfirmed = entities.len() == 0 && !is_confirmed && !is_alone(front.node.context.config());
         let secrets = front.node.actions.registry().all_where(|entry| entry.kind == Kind::Secret).len();
-        json(StatusCode::OK, &Entities { entities: entities.collect(), unconfirmed, secrets })
+        let unshared = front.node.actions.registry().all_where(|entry| entry.is_published() && !entry.is_shared());
+        let unshared = unshared.iter().map(|package| format!("/{}/{}", package.namespace, package.name)).collect();
+        json(StatusCode::OK, &Entities { entities: entities.collect(), unconfirmed, secrets, unshared })
     };
     apart_if(true, list).await
 }

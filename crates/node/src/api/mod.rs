@@ -11,7 +11,9 @@
 //! | `packages` | packages and bindings |
 //! | `entities` | what actions and packages share: common fields, changes, lists |
 //! | `web` | web actions: an HTTP request as the argument, the result as the response |
-//! | `unsupported` | triggers, rules and the API gateway, refused by name |
+//! | `sharing` | what other namespaces see of a shared package |
+//! | `triggers`, `rules`, `schedules` | these entities, and fires |
+//! | `unsupported` | the API gateway, refused by name |
 //! | `activations`, `unanswered` | records of the whole mesh; which nodes did not answer |
 //! | `calls` | cancelling calls, and their logs while they run |
 //! | `about` | namespaces, limits and the API's description |
@@ -44,6 +46,7 @@ use crate::actions::Actions;
 use crate::activations::records::Records;
 use crate::containers::Containers;
 use crate::context::Context;
+use crate::events::Events;
 use crate::invoke::Invoker;
 use crate::operate::Operations;
 use crate::peers::membership::Membership;
@@ -79,11 +82,15 @@ mod query;
 mod request;
 mod room;
 mod router;
+mod rules;
+mod schedules;
 mod secrets;
 mod server;
+mod sharing;
 mod strangers;
 mod surveys;
 mod tenants;
+mod triggers;
 mod trust;
 mod unanswered;
 mod unsupported;
@@ -106,7 +113,7 @@ const DELETE: &[Method] = &[Method::DELETE];
 /// HAProxy's health check asks with OPTIONS, by default for `/`.
 const PROBE: &[Method] = &[Method::GET, Method::HEAD, Method::OPTIONS];
 const OPTIONS: &[Method] = &[Method::OPTIONS];
-const REST: &[Method] = &[Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
+
 const WEB: &[Method] =
     &[Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE, Method::PATCH, Method::OPTIONS];
 
@@ -119,6 +126,7 @@ pub(crate) struct Backend {
     pub(crate) actions: Arc<Actions>,
     pub(crate) containers: Arc<Containers>,
     pub(crate) invoker: Arc<Invoker>,
+    pub(crate) events: Arc<Events>,
     pub(crate) records: Arc<Records>,
     pub(crate) operations: Arc<Operations>,
     pub(crate) membership: Arc<Membership>,
@@ -241,6 +249,13 @@ fn mesh_routes() -> Vec<Route<Front>> {
         route(GET, "/mesh/v1/namespaces/{namespace}/secrets", Write, secrets::list),
         route(PUT, "/mesh/v1/namespaces/{namespace}/secrets/{name}", Write, secrets::set),
         route(DELETE, "/mesh/v1/namespaces/{namespace}/secrets/{name}", Write, secrets::delete),
+        route(GET, "/mesh/v1/namespaces/{namespace}/schedules", AnyKey, schedules::list),
+        route(GET, "/mesh/v1/namespaces/{namespace}/schedules/{name}", AnyKey, schedules::get),
+        route(PUT, "/mesh/v1/namespaces/{namespace}/schedules/{name}", Write, schedules::put),
+        route(DELETE, "/mesh/v1/namespaces/{namespace}/schedules/{name}", Write, schedules::delete),
+        route(POST, "/mesh/v1/namespaces/{namespace}/schedules/{name}/run", Invoke, schedules::run),
+        route(POST, "/mesh/v1/namespaces/{namespace}/schedules/{name}/move", Write, schedules::move_here),
+        route(GET, "/mesh/v1/stopped-schedules", AnyKey, schedules::stopped),
         route(GET, "/mesh/v1/addresses", AnyKey, nodes::addresses),
         route(GET, "/mesh/v1/settings", Administer, nodes::settings),
         route(GET, "/mesh/v1/overview", AnyKey, overview::overview),
@@ -261,23 +276,29 @@ fn openwhisk_routes() -> Vec<Route<Front>> {
         route(GET, "/api/v1/namespaces", AnyKey, about::namespaces),
         route(GET, "/api/v1/namespaces/{namespace}/limits", AnyKey, about::limits),
         route(WEB, "/api/v1/web/{*path}", Public, web::serve).cross_site(),
-        route(GET, "/api/v1/namespaces/{namespace}/packages", AnyKey, packages::list),
-        route(GET, "/api/v1/namespaces/{namespace}/packages/{name}", Write, packages::get),
+        route(GET, "/api/v1/namespaces/{namespace}/packages", AnyKey, packages::list).or_shared(),
+        route(GET, "/api/v1/namespaces/{namespace}/packages/{name}", Write, packages::get).or_shared(),
         route(PUT, "/api/v1/namespaces/{namespace}/packages/{name}", Write, packages::put),
         route(DELETE, "/api/v1/namespaces/{namespace}/packages/{name}", Write, packages::delete),
-        route(GET, "/api/v1/namespaces/{namespace}/triggers", AnyKey, unsupported::list_triggers),
-        route(REST, "/api/v1/namespaces/{namespace}/triggers/{*name}", Write, unsupported::trigger),
-        route(GET, "/api/v1/namespaces/{namespace}/rules", AnyKey, unsupported::list_rules),
-        route(REST, "/api/v1/namespaces/{namespace}/rules/{*name}", Write, unsupported::rule),
+        route(GET, "/api/v1/namespaces/{namespace}/triggers", AnyKey, triggers::list),
+        route(GET, "/api/v1/namespaces/{namespace}/triggers/{name}", Write, triggers::get),
+        route(PUT, "/api/v1/namespaces/{namespace}/triggers/{name}", Write, triggers::put),
+        route(DELETE, "/api/v1/namespaces/{namespace}/triggers/{name}", Write, triggers::delete),
+        route(POST, "/api/v1/namespaces/{namespace}/triggers/{name}", Invoke, triggers::fire),
+        route(GET, "/api/v1/namespaces/{namespace}/rules", AnyKey, rules::list),
+        route(GET, "/api/v1/namespaces/{namespace}/rules/{name}", AnyKey, rules::get),
+        route(PUT, "/api/v1/namespaces/{namespace}/rules/{name}", Write, rules::put),
+        route(DELETE, "/api/v1/namespaces/{namespace}/rules/{name}", Write, rules::delete),
+        route(POST, "/api/v1/namespaces/{namespace}/rules/{name}", Write, rules::switch),
         route(GET, "/api/v1/namespaces/{namespace}/actions", AnyKey, actions::list),
-        route(GET, "/api/v1/namespaces/{namespace}/actions/{name}", Write, actions::get),
+        route(GET, "/api/v1/namespaces/{namespace}/actions/{name}", Write, actions::get).or_shared(),
         route(PUT, "/api/v1/namespaces/{namespace}/actions/{name}", Write, actions::put),
         route(DELETE, "/api/v1/namespaces/{namespace}/actions/{name}", Write, actions::delete),
         route(POST, "/api/v1/namespaces/{namespace}/actions/{name}", Invoke, invoke::invoke),
-        route(GET, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", Write, actions::get),
+        route(GET, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", Write, actions::get).or_shared(),
         route(PUT, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", Write, actions::put),
         route(DELETE, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", Write, actions::delete),
-        route(POST, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", Invoke, invoke::invoke),
+        route(POST, "/api/v1/namespaces/{namespace}/actions/{package}/{name}", Invoke, invoke::invoke).or_shared(),
         route(GET, "/api/v1/namespaces/{namespace}/activations", AnyKey, activations::list),
         route(GET, "/api/v1/namespaces/{namespace}/activations/{id}", AnyKey, activations::get),
         route(GET, "/api/v1/namespaces/{namespace}/activations/{id}/logs", AnyKey, activations::logs),

@@ -1,8 +1,12 @@
 //! `…/packages`: create, update, get, list and delete packages and bindings.
 
+use std::ops::Not;
+
 use embermesh_host::detached::Detached;
 use embermesh_types::action::{ActionEntry, Collection, KeyValue, Kind};
+use embermesh_types::annotations::{FEED, is_truthy};
 use embermesh_types::json::Json;
+use embermesh_types::marks::{BORROWS, SHARED};
 use embermesh_types::name::EntityName;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -10,47 +14,60 @@ use serde_json::{Value, json};
 
 use super::Shared;
 use super::action_json::{self, Action};
-use super::body::{self, Intake};
-use super::entities::{self, METADATA_BODY_BYTES};
+use super::body;
+use super::entities::{self, Head};
 use super::error::ApiError;
 use super::request::{Answer, Request, json, real_namespace};
+use super::sharing::Sight;
 use crate::actions::registry::{ActionChange, RegistryError};
 
-const WHAT: &str = "the package";
 /// The annotation that names a binding's package.
 const BINDING: &str = "binding";
 
 pub(super) async fn list(front: Shared, request: Request) -> Answer {
-    let packages = front.node.actions.registry().collection(Collection::Packages, request.namespace()?);
+    let mut packages = front.node.actions.registry().collection(Collection::Packages, request.namespace()?);
+    packages.retain_mut(|package| {
+        Sight::of(&front, &request, &package.namespace, &package.name).map(|sight| sight.reduce(package)).is_ok()
+    });
     entities::list(&request, "packages", &packages, summary)
 }
 
 /// A binding is shown with the actions and parameters of its package. `inherit=false` shows the entity as it was put.
 pub(super) async fn get(front: Shared, request: Request) -> Answer {
     let (namespace, name) = (request.namespace()?, request.path("name")?);
+    let sight = Sight::of(&front, &request, namespace, name)?;
     let missing = |error| match error {
         RegistryError::NotFound { namespace, name, .. } => ApiError::NoPackage { namespace, name },
         other => other.into(),
     };
     if !request.query().flag("inherit", true)? {
-        let entry = front.node.actions.find_entry(Collection::Packages, namespace, name).await.map_err(missing)?;
+        let mut entry = front.node.actions.find_entry(Collection::Packages, namespace, name).await.map_err(missing)?;
+        sight.reduce(&mut entry);
         return json(StatusCode::OK, &whole(&entry));
     }
-    let package = front.node.actions.resolve_package(namespace, name).await.map_err(missing)?;
-    request.grant()?.check_namespace(&package.provider.namespace)?;
-    let contents = front.node.actions.registry().contents(&package.provider.namespace, &package.provider.name);
+    let mut package = front.node.actions.resolve_package(namespace, name).await.map_err(missing)?;
+    let sight = Sight::of(&front, &request, &package.provider.namespace, &package.provider.name)?;
+    let mut contents = front.node.actions.registry().contents(&package.provider.namespace, &package.provider.name);
+    contents.iter_mut().chain([&mut package.provider]).for_each(|entry| sight.reduce(entry));
+    let those = |are_feeds| {
+        contents
+            .iter()
+            .filter(|action| action.annotation(FEED).is_some_and(is_truthy) == are_feeds)
+            .map(|action| action_json::summary(action))
+            .collect()
+    };
     let shown = Package {
         parameters: Some(package.parameters()),
-        actions: Some(contents.iter().map(|action| action_json::summary(action)).collect()),
-        feeds: Some([]),
+        actions: Some(those(false)),
+        feeds: Some(those(true)),
         ..whole(package.binding.as_ref().unwrap_or(&package.provider))
     };
     json(StatusCode::OK, &shown)
 }
 
 pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
-    let body = request.read(&Intake::new(WHAT, METADATA_BODY_BYTES, "pass large values with each invocation")).await?;
-    let change = parse(&body, &request.grant()?.namespace)?;
+    let sent = entities::read(&mut request, "the package").await?;
+    let change = change_of(sent, &request.grant()?.namespace, entities::how(&request)?.is_import)?;
     let entry = Detached::new(entities::put(front, request, change, None)).await?;
     json(StatusCode::OK, &whole(&entry))
 }
@@ -64,21 +81,21 @@ pub(super) async fn delete(front: Shared, request: Request) -> Answer {
 
 #[derive(Debug, Serialize)]
 struct Package<'a> {
-    namespace: &'a str,
-    name: &'a str,
-    version: &'a str,
-    publish: bool,
+    #[serde(flatten)]
+    head: Head<'a>,
+    #[serde(skip_serializing_if = "Not::not")]
+    shared: bool,
+    #[serde(skip_serializing_if = "Not::not")]
+    borrows: bool,
     /// For a package that is no binding: `false` in a list, and `{}` elsewhere.
     binding: Value,
     annotations: Vec<KeyValue>,
-    /// Unix time, milliseconds.
-    updated: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     parameters: Option<Vec<&'a KeyValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     actions: Option<Vec<Action<'a>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    feeds: Option<[(); 0]>,
+    feeds: Option<Vec<Action<'a>>>,
 }
 
 /// The body of a PUT. Other fields are ignored, since clients send back what they got.
@@ -88,11 +105,15 @@ struct PackageBody {
     parameters: Option<Vec<KeyValue>>,
     annotations: Option<Vec<KeyValue>>,
     publish: Option<bool>,
+    shared: Option<bool>,
+    #[serde(default)]
+    borrows: bool,
     version: Option<String>,
 }
 
-fn parse(body: &[u8], own_namespace: &str) -> Result<ActionChange, ApiError> {
-    let sent: PackageBody = if body.is_empty() { PackageBody::default() } else { body::parse(WHAT, body)? };
+fn change_of(sent: PackageBody, own_namespace: &str, is_import: bool) -> Result<ActionChange, ApiError> {
+    // A backup may date from a version in which `publish` shared nothing.
+    let shared = sent.publish.map(|publish| publish && (!is_import || sent.shared == Some(true)));
     let binding = sent.binding.map(Json::compact).filter(|binding| !matches!(binding.get(), "{}" | "false"));
     let binding =
         binding.map(|binding| body::parse::<EntityName>("the binding", binding.get().as_bytes())).transpose()?;
@@ -104,6 +125,11 @@ fn parse(body: &[u8], own_namespace: &str) -> Result<ActionChange, ApiError> {
         parameters: sent.parameters.map(entities::compact),
         annotations: sent.annotations.map(|sent| entities::user_annotations(sent, BINDING)),
         publish: sent.publish,
+        marks: shared
+            .into_iter()
+            .map(|shared| (SHARED, shared.then_some(true).into()))
+            .chain(sent.borrows.then(|| (BORROWS, true.into())))
+            .collect(),
         version: sent.version.filter(|version| !version.is_empty()),
         ..ActionChange::default()
     })
@@ -117,13 +143,11 @@ fn whole(entry: &ActionEntry) -> Package<'_> {
 fn summary(entry: &ActionEntry) -> Package<'_> {
     let derived = entry.binding.iter().map(|bound| KeyValue::new(BINDING, Json::of(bound)));
     Package {
-        namespace: &entry.namespace,
-        name: &entry.name,
-        version: &entry.version,
-        publish: entry.publish,
+        head: entities::head(entry),
+        shared: entry.is_shared(),
+        borrows: entry.borrows(),
         binding: entry.binding.as_ref().map_or(json!(false), |bound| json!(bound)),
         annotations: entry.annotations.iter().cloned().chain(derived).collect(),
-        updated: entry.updated_ms,
         parameters: None,
         actions: None,
         feeds: None,

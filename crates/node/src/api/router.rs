@@ -28,6 +28,7 @@ pub(super) struct Route<S> {
     pub(super) access: Access,
     handler: Handler<S>,
     is_cross_site: bool,
+    is_shareable: bool,
 }
 
 /// The routes of one pattern.
@@ -53,10 +54,15 @@ where
     F: Future<Output = Answer> + Send + 'static,
 {
     let handler: Handler<S> = Box::new(move |shared, request| boxed(|| handler(shared, request)));
-    Route { methods, pattern, access, handler, is_cross_site: false }
+    Route { methods, pattern, access, handler, is_cross_site: false, is_shareable: false }
 }
 
 impl<S> Route<S> {
+    /// Keys of other namespaces pass, and the handler gives them only what is shared.
+    pub(super) fn or_shared(self) -> Self {
+        Self { is_shareable: true, ..self }
+    }
+
     /// Pages of other sites may call this route, and its handler sets the CORS headers.
     pub(super) fn cross_site(self) -> Self {
         Self { is_cross_site: true, ..self }
@@ -155,8 +161,8 @@ impl<S: AsRef<ApiState>> Router<S> {
         }
         let (route, path) = self.find(&http)?;
         let request = Request::new(http, path, transaction, caller, client.peer);
-        route.access.check(&request)?;
-        if has_tenants && route.access == Access::Invoke {
+        route.access.check(&request, route.is_shareable)?;
+        if has_tenants && route.access == Access::Invoke && request.grant()?.administers() {
             self.state().seat(request.namespace()?, &mut client.seat)?;
         }
         if matches!(*request.method(), Method::PUT | Method::DELETE)

@@ -28,7 +28,7 @@ pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
         format!("send {{\"value\": TEXT}} with 1 to {SECRET_MAX_BYTES} bytes and no NUL; encode binary data as base64")
     };
     let mut change = secrets::change_to(value.ok_or_else(|| ApiError::BadJson { what: "the secret", why: why() })?);
-    entities::authorize(&request, &mut change)?;
+    entities::authorize(&front, &request, &mut change)?;
     let (namespace, name) = find(&front, &request).await?;
     Detached::new(async move {
         front.node.actions.put_action(&namespace, &secrets::entry_name(&name), change, None, true).await?;

@@ -56,6 +56,7 @@ pub(super) async fn serve(front: Shared, mut request: Request) -> Answer {
         }
         Ok(_) if request.method() == Method::OPTIONS => (Ok(empty(StatusCode::OK)), true),
         Ok((url, target)) => (run(&front, &mut request, url, target).await, true),
+        Err(ApiError::NoGateway) => (unsupported::gateway(request.sent_path()), true),
         Err(error) => (Err(error), true),
     };
     let mut response = match answer {

@@ -156,7 +156,7 @@ impl Outcome {
         Self::failed(ActivationStatus::ApplicationError, &text)
     }
 
-    fn of_result(body: &Bytes) -> Self {
+    pub(crate) fn of_result(body: &Bytes) -> Self {
         let is_collection = matches!(body.trim_ascii_start().first(), Some(b'[' | b'{'));
         match if is_collection { raw(body).map_err(Some) } else { Err(None) } {
             Ok(result) => Self {

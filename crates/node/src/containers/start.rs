@@ -75,6 +75,9 @@ impl Containers {
             }
             return Err((StartFailure::Engine, format!("revision {revision} is no longer the newest")));
         };
+        if entry.code_bytes == 0 && !matches!(entry.kind, Kind::Builtin | Kind::Blackbox) {
+            return Err((StartFailure::Init, "Missing main/no code to execute.".to_owned()));
+        }
         let (asked, spec) = (Instant::now(), self.register_container(container, &entry));
         let id = spec.id.clone();
         let is_archive = entry.archive && matches!(entry.kind, Kind::Python | Kind::NodeJs);

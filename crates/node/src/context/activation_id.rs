@@ -32,6 +32,15 @@ impl Mark {
     }
 }
 
+/// The id of what follows a failed activation. It keeps that one's time and mark.
+pub(crate) fn following(id: ActivationId) -> ActivationId {
+    ActivationId(id.0 ^ u128::from(hash(&id.0.to_be_bytes())) << MARK_BITS)
+}
+
+pub(crate) fn hash(bytes: &[u8]) -> u64 {
+    blake3::hash(bytes).as_bytes().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
+}
+
 /// The id's 32 hex digits, without going through a formatter.
 pub(crate) fn hex(id: ActivationId) -> String {
     Uuid::from_u128(id.0).simple().encode_lower(&mut Uuid::encode_buffer()).to_owned()

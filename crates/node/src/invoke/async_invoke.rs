@@ -16,11 +16,11 @@ use embermesh_core::output::{SendReserve, SendRun};
 use embermesh_core::{ActivationId, Input, NodeId, RunId};
 use embermesh_host::boxed::boxed;
 use embermesh_proto::v1;
-use embermesh_store::ActivationStatus;
 use embermesh_store::journal::{AcceptedCall, JournalError, Request, Started};
+use embermesh_store::{ActivationRecord, ActivationStatus};
 use futures::future::BoxFuture;
 use prost::Message as _;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::invocation::InvokeError;
 use super::record::Ended;
@@ -39,14 +39,31 @@ const PROMISED: u8 = 1;
 const GIVEN_UP: u8 = 2;
 
 /// The journaling state of an activation.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Durability {
+    pub(super) source: Source,
     state: AtomicU8,
     /// The number of the current or next attempt.
     attempt: AtomicU32,
     dispatch: Mutex<Option<Dispatch>>,
     /// Whether the activation was already resubmitted after a `Draining` refusal.
     asked_again: AtomicBool,
+}
+
+/// Where an activation comes from.
+#[derive(Clone, Default)]
+pub(super) enum Source {
+    #[default]
+    Caller,
+    /// A rule or a schedule, which may wait for the record.
+    Watched(mpsc::Sender<Arc<ActivationRecord>>),
+    /// The journal, after a restart or a takeover.
+    Recovery,
+    /// The earlier attempt keeps its ticket and its watcher.
+    RetryOf(Arc<Activation>),
+    HandlerOf(
+        #[expect(dead_code, reason = "the failed call keeps its ticket until its handler has ended")] Arc<Activation>,
+    ),
 }
 
 /// The target of a dispatch.
@@ -70,6 +87,10 @@ impl Durability {
     /// The state of an activation recovered after a restart or a takeover.
     pub(crate) fn promised(attempt: u32) -> Self {
         Self { state: AtomicU8::new(PROMISED), attempt: AtomicU32::new(attempt), ..Self::default() }
+    }
+
+    pub(super) fn of(self, source: Source) -> Self {
+        Self { source, ..self }
     }
 
     pub(crate) fn is_promised(&self) -> bool {
@@ -254,7 +275,7 @@ impl Invoker {
     }
 
     /// Marks the activation as durable, just before the caller is acknowledged.
-    fn promised(&self, activation: &Activation) {
+    pub(super) fn promised(&self, activation: &Activation) {
         self.context.record_history(Fact::Promised { activation: activation.id });
         activation.durability.promise();
     }
@@ -372,7 +393,7 @@ impl Invoker {
     }
 
     /// Makes the activation durable on as many nodes as `journal.copies` says.
-    fn journal_accept(
+    pub(super) fn journal_accept(
         &self,
         accepted: Arc<AcceptedCall>,
         started: Option<Started>,
@@ -434,11 +455,11 @@ impl Invoker {
 }
 
 impl Activation {
-    fn accepted(&self) -> Arc<AcceptedCall> {
+    pub(super) fn accepted(&self) -> Arc<AcceptedCall> {
         Arc::new(AcceptedCall {
             id: self.id,
             namespace: self.call.namespace.clone(),
-            name: self.call.name.clone(),
+            name: self.lasting_name(),
             version: self.entry.version.clone(),
             subject: self.call.subject.clone(),
             transaction_id: self.call.transaction_id.clone(),

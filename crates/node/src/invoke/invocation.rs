@@ -15,7 +15,7 @@ use crate::tenants::Throttled;
 #[derive(Debug, Clone)]
 pub struct Call {
     pub namespace: String,
-    /// `action`, `package/action` or `binding/action`.
+    /// `action`, `package/action` or `binding/action`. A shared action of another namespace has `/namespace/` before it.
     pub name: String,
     /// The caller's parameters: one JSON object, validated by the API. The node adds the action's own parameters.
     pub params: Bytes,

@@ -14,8 +14,10 @@ use embermesh_store::annotations::{Annotations, RecordedLimits, UsualAnnotations
 use embermesh_store::journal::AcceptedCall;
 use embermesh_store::{ActivationRecord, ActivationResponse, ActivationStatus};
 use embermesh_types::action::{ActionEntry, Limits};
+use embermesh_types::name;
 use tokio::time::timeout;
 
+use super::async_invoke::Source;
 use super::sequence::{self, Components};
 use super::{Activation, Invoker};
 use crate::activations::failure_record;
@@ -127,7 +129,9 @@ impl Invoker {
         let start_ms = ended.started_ms.saturating_sub(init_ms.unwrap_or(0));
         let waited_ms = waited_ms - init_ms.unwrap_or(0);
         let Limits { concurrency, logs, memory, timeout, .. } = entry.limits;
-        if let Some(ticket) = activation.topmost().ticket.as_ref().filter(|_| ended.components.is_none()) {
+        if let Some(ticket) =
+            activation.topmost().first_attempt().ticket.as_ref().filter(|_| ended.components.is_none())
+        {
             ticket.charge(memory, ended.outcome.took);
         }
         let memory = ended.components.as_ref().and_then(|components| components.largest_memory_mb).unwrap_or(memory);
@@ -159,7 +163,7 @@ impl Invoker {
         let mut record = ActivationRecord {
             activation_id: activation.hex.clone(),
             namespace: activation.topmost().call.namespace.clone(),
-            name: activation.call.name.clone(),
+            name: name::called("", &activation.call.name).1.to_owned(),
             cause: activation.cause.as_ref().map(|sequence| sequence.hex.clone()),
             version: entry.version.clone(),
             subject: activation.call.subject.clone(),
@@ -181,11 +185,22 @@ impl Invoker {
         let record = Arc::new(record);
         let (invoker, id, mut stored) = (self.clone(), activation.id, record.clone());
         if activation.durability.is_promised() {
+            let activation = activation.clone();
             self.context.lifecycle().track(async move {
                 if !no_lines {
                     invoker.add_lines(Arc::make_mut(&mut stored), &ended).await;
                 }
-                invoker.end_pending(id, stored).await;
+                let follow_up = match stored.response.success {
+                    true => None,
+                    false => Box::pin(invoker.accept_follow_up(&activation, &mut stored, ended.indeterminate)).await,
+                };
+                invoker.end_pending(id, stored.clone()).await;
+                if let Source::Watched(watcher) = &activation.first_attempt().durability.source
+                    && follow_up.as_ref().is_none_or(|next| next.first_attempt().id == next.id)
+                {
+                    watcher.try_send(stored).ok();
+                }
+                follow_up.into_iter().for_each(|next| invoker.spawn_follow_up(next));
             });
         } else if no_lines {
             aside_if_large(stored.response.result_bytes(), || self.records.writer().record(&stored));

@@ -9,9 +9,10 @@ use embermesh_core::history::Fact;
 use embermesh_core::output::Served;
 use embermesh_core::{Input, NodeId};
 use embermesh_store::journal::{AcceptedCall, Entry, Started};
+use embermesh_types::name;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::async_invoke::Durability;
+use super::async_invoke::{Durability, Source};
 use super::invocation::Call;
 use super::record::Ended;
 use super::{Activation, Invoker};
@@ -27,7 +28,7 @@ const MOST_ATTEMPTS: u32 = 3;
 const RESTARTED: &str =
     "The node that accepted the activation stopped while running it: whether it ran to its end is not known.";
 const OWNER_UNSURE: &str = "The node that accepted the activation was restarted or lost, and the node that was handed the activation can't tell how it ended: whether it ran is not known.";
-const UNKNOWN_ACTION: &str = "The action is gone: the activation did not run.";
+pub(super) const UNKNOWN_ACTION: &str = "The action is gone: the activation did not run.";
 const UNKNOWN_ACTION_AFTER_ATTEMPT: &str = "The action is gone: whether an earlier attempt ran is not known.";
 
 impl Invoker {
@@ -120,11 +121,8 @@ impl Invoker {
         gate: Arc<Semaphore>,
     ) {
         let next = started.attempt + 1;
-        let again = self
-            .actions
-            .find_action(&accepted.namespace, &accepted.name)
-            .await
-            .is_some_and(|action| action.idempotent());
+        let (namespace, name) = name::called(&accepted.namespace, &accepted.name);
+        let again = self.actions.find_action(namespace, name).await.is_some_and(|action| action.idempotent());
         if again && next < MOST_ATTEMPTS {
             return self.run_again(accepted, next, gate).await;
         }
@@ -140,11 +138,15 @@ impl Invoker {
     }
 
     async fn run_again(self: &Arc<Self>, accepted: &AcceptedCall, attempt: u32, gate: Arc<Semaphore>) {
+        if !self.back_off(accepted).await {
+            return;
+        }
         let permit: OwnedSemaphorePermit = tokio::select! {
             Ok(permit) = gate.acquire_owned() => permit,
             () = self.context.lifecycle().stopped() => return,
         };
-        self.actions.find_action(&accepted.namespace, &accepted.name).await;
+        let (namespace, name) = name::called(&accepted.namespace, &accepted.name);
+        self.actions.find_action(namespace, name).await;
         match self.activation_of(accepted, attempt) {
             Some(activation) if !activation.entry.deleted => {
                 let first = self.ask(&activation, true);
@@ -168,7 +170,14 @@ impl Invoker {
             trace: None,
             subject: accepted.subject.clone(),
         };
-        Some(Activation::new(accepted.id, entry, call, accepted.accepted_ms, Durability::promised(attempt), None))
+        Some(Activation::new(
+            accepted.id,
+            entry.into(),
+            call,
+            accepted.accepted_ms,
+            Durability::promised(attempt).of(Source::Recovery),
+            None,
+        ))
     }
 
     fn age(&self, activation: &Activation) -> Duration {

@@ -24,7 +24,8 @@ use super::async_invoke::Durability;
 use super::invocation::{Call, InvokeError};
 use super::record::Ended;
 use super::{Activation, Invoker};
-use crate::actions::registry::{MAX_SEQUENCE_ACTIONS, ReferenceError};
+use crate::actions::registry::{MAX_SEQUENCE_ACTIONS, ReferenceError, RegistryError};
+use crate::actions::target::Target;
 use crate::config::NodeConfig;
 use crate::containers::outcome::Outcome;
 use crate::driver::Assignment;
@@ -84,7 +85,7 @@ impl Sequences {
 }
 
 impl Invoker {
-    /// Admits or refuses a sequence, as the core does for other activations.
+    /// Admits or refuses a sequence or a system action, as the core does for other activations.
     pub(crate) fn admit_sequence(&self, sequence: &Activation) -> Assignment {
         if !sequence.durability.is_promised() && self.context.driver().look(|core| core.draining()) {
             return Assignment::Refused(Refusal::Draining, Vec::new());
@@ -117,7 +118,7 @@ impl Invoker {
         })
     }
 
-    fn keep_body(&self, activation: &Activation) {
+    pub(super) fn keep_body(&self, activation: &Activation) {
         let action = ActionId::new(&activation.entry.namespace, &activation.entry.name);
         self.context.step(Input::BodyKept {
             activation: activation.id,
@@ -135,6 +136,10 @@ impl Run<'_> {
         depth: usize,
     ) -> BoxFuture<'a, Result<Ended, InvokeError>> {
         Box::pin(async move {
+            if sequence.entry.kind == Kind::System {
+                self.actions += 1;
+                return self.invoker.run_system(sequence).await;
+            }
             let (began, started_ms, waited) =
                 (Instant::now(), self.invoker.context.wall_ms(), sequence.arrived.elapsed());
             let mut components = Box::<Components>::default();
@@ -145,7 +150,7 @@ impl Run<'_> {
                 match self.component(sequence, name, input, depth).await {
                     Ok(record) => {
                         components.add(&record);
-                        indeterminate = annotation(&record, "indeterminate").is_some();
+                        indeterminate = record.annotations.value("indeterminate").is_some();
                         (outcome.status, outcome.result) = (record.response.status, record.response.result.clone());
                     }
                     Err(Failure::Refused(error)) if self.actions == 0 => return Err(error),
@@ -178,13 +183,19 @@ impl Run<'_> {
             return Err(Failure::Reference(ReferenceError::SequenceTooLong));
         }
         let missing = || Failure::Reference(ReferenceError::ComponentMissing(name.clone()));
-        let target = self.invoker.actions.resolve(&name.namespace, &name.name).await.map_err(|_| missing())?;
+        let target = self.resolve(sequence, name).await.map_err(|error| match error {
+            RegistryError::Reference(error @ ReferenceError::NotShared(_)) => Failure::Reference(error),
+            _ => missing(),
+        })?;
         let id = self.invoker.context.identity().new_activation_id();
         let EntityName { namespace, name } = name.clone();
         let params = aside_if_large(input.len(), || target.with_inherited(input));
         let component = Arc::new(Activation {
             id,
             hex: id.to_string(),
+            is_borrowed: sequence.is_borrowed
+                || target.is_borrowed()
+                || namespace != sequence.entry.namespace && sequence.entry.borrows(),
             call: Call {
                 namespace,
                 name,
@@ -200,7 +211,7 @@ impl Run<'_> {
             ticket: None,
         });
         let record = match component.entry.kind {
-            Kind::Sequence => {
+            Kind::Sequence | Kind::System => {
                 self.sequence(&component, depth + 1).await.map(|ended| self.invoker.record(&component, ended))
             }
             _ => self.action(&component).await,
@@ -209,6 +220,15 @@ impl Run<'_> {
             InvokeError::Deleted { .. } => missing(),
             other => Failure::Refused(other),
         })
+    }
+
+    /// The caller gets the records of all components, so those of a shared sequence have to be shared too.
+    async fn resolve(&self, sequence: &Activation, component: &EntityName) -> Result<Target, RegistryError> {
+        let (actions, entry) = (&self.invoker.actions, &sequence.entry);
+        if sequence.is_borrowed {
+            actions.registry().check_shared(&component.namespace, &component.name)?;
+        }
+        actions.resolve_from(entry, component).await
     }
 
     async fn action(&mut self, component: &Arc<Activation>) -> Result<Arc<ActivationRecord>, InvokeError> {
@@ -260,7 +280,7 @@ impl Components {
     fn add(&mut self, record: &ActivationRecord) {
         self.activation_ids.push(record.activation_id.clone());
         self.duration_ms += record.duration_ms;
-        let limits = annotation(record, "limits").and_then(Json::read::<Limits>);
+        let limits = record.annotations.value("limits").and_then(Json::read::<Limits>);
         self.largest_memory_mb = self.largest_memory_mb.max(limits.map(|limits| limits.memory));
     }
 }
@@ -279,8 +299,4 @@ pub(crate) fn complete_record(record: &mut ActivationRecord, activation: &Activa
     }
     record.logs.clone_from(&components.activation_ids);
     record.duration_ms = components.duration_ms;
-}
-
-fn annotation<'a>(record: &'a ActivationRecord, key: &str) -> Option<&'a Json> {
-    record.annotations.iter().find(|annotation| annotation.key == key).map(|annotation| &annotation.value)
 }

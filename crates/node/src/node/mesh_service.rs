@@ -165,6 +165,10 @@ impl Mesh for Service {
         self.node.replication.on_copy_journal(self.authorized(request)?).await.map(|()| Response::new(v1::Ack {}))
     }
 
+    async fn copy_cursors(&self, request: Request<v1::CopyCursorsRequest>) -> Reply<v1::Ack> {
+        self.node.events.cursors.on_copy(self.authorized(request)?).await.map(|()| Response::new(v1::Ack {}))
+    }
+
     async fn claim(&self, request: Request<v1::ClaimRequest>) -> Reply<v1::Vote> {
         self.node.replication.on_claim(self.authorized(request)?).await.map(Response::new)
     }
@@ -187,11 +191,16 @@ impl Mesh for Service {
                     .await
                     .ok_or_else(|| Status::unavailable("the node is going down"))?)
             }
+            "schedules" => {
+                let ids: Vec<_> =
+                    serde_json::from_slice(&scope).map_err(|_| convert::bad("scope", "the ids of cursors in JSON"))?;
+                serde_json::to_vec(&self.node.events.own_standings(&ids))
+            }
             "settings" => serde_json::to_vec(&self.node.operations.shared_settings()),
             "status" => serde_json::to_vec(&self.node.operations.status()),
             _ => {
                 return Err(Status::invalid_argument(format!(
-                    "`{what}` can't be inspected: try containers, overview, settings, status, use or usage"
+                    "`{what}` can't be inspected: try containers, overview, schedules, settings, status, use or usage"
                 )));
             }
         };

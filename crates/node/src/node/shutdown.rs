@@ -33,6 +33,9 @@ impl Parts {
         self.journal.promise_no_more();
         // Injected faults must not delay the shutdown.
         self.operations.end_faults();
+        if let Err(reason) = self.events.cursors.hand_over().await {
+            tracing::warn!(reason, "this node stops with schedules that no peer has taken over");
+        }
         let deadline = self.context.config().protocol.drain_deadline;
         let hands_over = self.containers.engine().hands_over() && self.context.lifecycle().leaving().is_none();
         if hands_over {

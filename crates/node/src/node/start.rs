@@ -24,12 +24,14 @@ use crate::actions::catalog::Catalog;
 use crate::actions::registry::{Registry, RegistryLimits};
 use crate::actions::{Actions, CodeCheck};
 use crate::activations::records::Records;
+use crate::activations::replication::cursors::Cursors;
 use crate::activations::replication::{self, Replication};
 use crate::api::{ApiCertificate, CertificateError};
 use crate::config::NodeConfig;
 use crate::containers::Containers;
 use crate::context::{Context, Lifecycle, NodeIdentity};
 use crate::driver::Driver;
+use crate::events::Events;
 use crate::invoke::Invoker;
 use crate::leases::Leases;
 use crate::operate::Operations;
@@ -167,7 +169,7 @@ impl Node {
                 .with_keyring(keyring.clone());
         let codes = CodeStore::with_limit(data_dir.code_dir(), config.limits.code_max.bytes())?;
         let catalog = Catalog::open(registry, codes, store.as_ref(), blocking)?;
-        let (votes, replicated) = replication::load(store.copies())?;
+        let (votes, replicated, cursors) = replication::load(store.copies())?;
         let (journal, mut pending) =
             Journal::start(store.clone(), JournalOptions { blocking, ..JournalOptions::default() })?;
         // After the reads: on a full disk the writer's first write closes the store for a moment.
@@ -223,6 +225,7 @@ impl Node {
                 context.clone(),
             ));
             let invoker = Arc::new(Invoker::new(
+                parts.clone(),
                 actions.clone(),
                 containers.clone(),
                 leases.clone(),
@@ -232,8 +235,18 @@ impl Node {
                 membership.clone(),
                 context.clone(),
             ));
+            let events = Arc::new(Events::new(
+                Arc::new(Cursors::new(replication.clone())),
+                actions.clone(),
+                invoker.clone(),
+                records.clone(),
+                journal.clone(),
+                membership.clone(),
+                context.clone(),
+            ));
             let operations = Arc::new(Operations::new(
                 faults,
+                events.clone(),
                 actions.clone(),
                 containers.clone(),
                 records.clone(),
@@ -245,6 +258,7 @@ impl Node {
             ));
             Parts {
                 operations,
+                events,
                 invoker,
                 replication,
                 records,
@@ -271,6 +285,7 @@ impl Node {
         lifecycle.until_stopped(parts.containers.clone().watch_engine());
         lifecycle.until_stopped(parts.invoker.clone().recover_taken_over(to_recover));
         parts.containers.adopt_found().await;
+        parts.events.cursors.resume(cursors);
         parts.listen(mesh_listener, api_listener, certificate);
         parts.spawn_maintenance();
         parts.join_mesh(datagrams.clone()).await?;
@@ -281,6 +296,8 @@ impl Node {
         }
         parts.actions.report_all(|entry| entry.limits.min_warm().is_some());
         parts.invoker.recover(pending);
+        lifecycle.until_stopped(parts.events.clone().keep_time());
+        lifecycle.until_stopped(parts.events.clone().run_ticks());
         Ok(Self(parts))
     }
 }
@@ -353,6 +370,7 @@ impl Parts {
             memory_mb: identity.memory_mb(),
             zone: self.context.config().node.zone.clone(),
             max_message_bytes: crate::peers::MAX_LARGE_MESSAGE_BYTES,
+            has_schedules: true,
         });
         self.membership.publish_profile();
         self.publish_status();

@@ -104,6 +104,7 @@ fn accept_again(operations: &Operations) {
 }
 
 async fn prepare(operations: &Operations) -> Result<(), String> {
+    retry("schedules", || operations.events.cursors.hand_over()).await?;
     operations.replication.leave_pairs(&operations.context.config().journal).await;
     operations.journal.emptied().await;
     let (code, records) = (&operations.actions, &operations.records);

@@ -116,6 +116,7 @@ impl Faults {
         self.set_traps(Vec::new());
         self.stall_engine(false);
         self.set_drift(0);
+        self.clock.set_shift(0);
     }
 
     pub(crate) fn link_faults(&self) -> BTreeMap<SocketAddr, LinkFault> {

@@ -29,6 +29,7 @@ impl Operations {
             links: links.collect(),
             engine_stalled: faults.engine_stalled(),
             clock_drift_ppm: faults.drift_ppm(),
+            clock_shift_s: Some(self.context.driver().clock.shift_s()).filter(|seconds| *seconds != 0),
             messages: faults.messages.all(),
             traps: faults.traps(),
             sprung: faults.sprung(),
@@ -67,6 +68,9 @@ impl Operations {
         }
         if let Some(traps) = request.traps {
             faults.set_traps(traps);
+        }
+        if let Some(seconds) = request.clock_shift_s {
+            self.context.driver().clock.set_shift(seconds);
         }
         if let Some(stalled) = request.engine_stalled {
             faults.stall_engine(stalled);

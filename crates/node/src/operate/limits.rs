@@ -23,7 +23,7 @@ impl Operations {
     pub(crate) async fn limits_in_use(&self, namespace: &str) -> LimitsInUse {
         let question =
             v1::InspectRequest { what: "use".to_owned(), namespace: namespace.to_owned(), ..Default::default() };
-        let (of_peers, unreachable) = self.inspect_peers::<BTreeMap<String, u64>>(question).await;
+        let (of_peers, unreachable) = self.membership.peers().inspect::<BTreeMap<String, u64>>(question).await;
         let mut used = self.own_use(namespace);
         of_peers.into_iter().for_each(|more| add_use(&mut used, more));
         let registry = self.actions.registry();
@@ -58,6 +58,7 @@ impl Operations {
                 (Limit::Connections, tenant.connections()),
             ]);
         }
+        used.extend(self.actions.tenants().fires(namespace).map(|fires| (Limit::FiresPerMinute, fires)));
         used.into_iter().map(|(limit, amount)| (limit.name().to_owned(), amount)).collect()
     }
 }

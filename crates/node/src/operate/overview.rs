@@ -8,21 +8,23 @@ use std::sync::Arc;
 
 use embermesh_core::NodeId;
 use embermesh_proto::v1;
-use embermesh_types::action::Collection;
+use embermesh_types::action::{Collection, Kind};
 use embermesh_types::overview::{Function, Link, Load, Namespace, Node, Overview, Scope};
 use futures::future::{OptionFuture, join_all};
 use serde_json::json;
 use tokio::time::{Instant, interval_at, timeout};
 
 use super::Operations;
-use super::status::INSPECT;
 use crate::peers::Client;
+use crate::peers::INSPECT;
 use crate::telemetry::call_book::{ByAction, STEP};
 
 /// Of containers, links and intents each. The nodes share them.
 const MOST_LISTED: usize = 2_400;
 /// An overview is kept for so many times as long as it took to compute, which bounds its share of a processor.
 const REST_FACTOR: u32 = 100;
+/// Of schedules and triggers each.
+const MOST_EVENTS: usize = 100;
 const LEAST_REFRESH_MS: u64 = 1_000;
 const MOST_REFRESH_MS: u64 = 15_000;
 
@@ -52,7 +54,24 @@ impl Operations {
         let own = scope.covers_node(self.context.id().as_str()).then(|| self.own_overview(scope.clone()));
         let ((own, of_peers), operations) = (tokio::join!(OptionFuture::from(own), join_all(peers)), self.clone());
         let parts = of_peers.into_iter().chain(own).filter_map(|json| serde_json::from_slice(&json?).ok());
-        self.context.lifecycle().blocking().run(move || operations.complete(scope, parts)).await.ok()
+        let complete = move || {
+            let is_wide = scope.node.is_empty() && scope.action.is_empty();
+            let of = |kind| {
+                operations
+                    .actions
+                    .registry()
+                    .all_where(|entry| is_wide && entry.kind == kind && scope.covers_namespace(&entry.namespace))
+            };
+            (of(Kind::Schedule), of(Kind::Trigger), operations.complete(scope, parts))
+        };
+        let (schedules, triggers, sum) = self.context.lifecycle().blocking().run(complete).await.ok()?;
+        Some(Overview {
+            schedules: self.events.schedule_views(&schedules[..schedules.len().min(MOST_EVENTS)]).await,
+            schedule_count: schedules.len(),
+            triggers: triggers.iter().take(MOST_EVENTS).map(|trigger| self.events.trigger_view(trigger)).collect(),
+            trigger_count: triggers.len(),
+            ..sum
+        })
     }
 
     /// This node's part, as JSON.

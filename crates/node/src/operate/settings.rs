@@ -31,7 +31,7 @@ impl Operations {
 
     pub(crate) async fn disagreements(&self) -> Disagreements {
         let question = v1::InspectRequest { what: "settings".to_owned(), ..Default::default() };
-        let (mut nodes, unanswered) = self.inspect_peers::<Shared>(question).await;
+        let (mut nodes, unanswered) = self.membership.peers().inspect::<Shared>(question).await;
         nodes.push(self.shared_settings());
         nodes.sort();
         let mut found = Disagreements { differing: BTreeMap::new(), unanswered };

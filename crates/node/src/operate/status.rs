@@ -1,23 +1,16 @@
 //! Builds the node's status views for `/mesh/v1`.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use embermesh_core::NodeId;
 use embermesh_core::ids::{IntentId, LeaseId};
 use embermesh_proto::v1;
 use embermesh_types::mesh_api;
 use embermesh_types::overview::Scope;
-use futures::future::join_all;
-use serde::de::DeserializeOwned;
-use tokio::time::timeout;
 
 use super::Operations;
-use crate::peers::Client;
 use crate::security::trust::{Keyring, TrustError};
 use crate::telemetry::event_view::kind_name;
-
-pub(super) const INSPECT: Duration = Duration::from_secs(2);
 
 impl Operations {
     pub(crate) fn members(&self) -> mesh_api::Members {
@@ -78,30 +71,11 @@ impl Operations {
             mesh_api::Containers { containers: self.own_containers(&Scope::default()), unreachable: Vec::new() };
         if all_nodes {
             let question = v1::InspectRequest { what: "containers".to_owned(), ..Default::default() };
-            let (theirs, unreachable) = self.inspect_peers::<Vec<_>>(question).await;
+            let (theirs, unreachable) = self.membership.peers().inspect::<Vec<_>>(question).await;
             shown.containers.extend(theirs.into_iter().flatten());
             shown.unreachable = unreachable;
         }
         shown
-    }
-
-    /// Asks all live peers. Returns their answers, and the peers that gave none in time.
-    pub(super) async fn inspect_peers<T: DeserializeOwned>(
-        &self,
-        question: v1::InspectRequest,
-    ) -> (Vec<T>, Vec<String>) {
-        let ask = |(peer, mut client): (NodeId, Client)| {
-            let question = question.clone();
-            async move { (peer, timeout(INSPECT, client.inspect(question)).await) }
-        };
-        let (mut answers, mut unreachable) = (Vec::new(), Vec::new());
-        for (peer, reply) in join_all(self.membership.peers().live().into_iter().map(ask).collect::<Vec<_>>()).await {
-            match reply.ok().and_then(|reply| serde_json::from_slice(&reply.ok()?.into_inner().json).ok()) {
-                Some(answer) => answers.push(answer),
-                None => unreachable.push(peer.to_string()),
-            }
-        }
-        (answers, unreachable)
     }
 
     pub(crate) fn own_containers(&self, scope: &Scope) -> Vec<mesh_api::Container> {
@@ -259,6 +233,11 @@ impl Operations {
         gauges.queued.set(status.queued as f64);
         gauges.running.set(status.running as f64);
         gauges.owed.set(status.owed as f64);
+        gauges.schedules.set(self.actions.registry().total_schedules() as f64);
+        let cursors = &self.events.cursors;
+        gauges
+            .schedules_here
+            .set(cursors.obstacle().map_or_else(|| cursors.look(|custody| custody.own().len()), |_| 0) as f64);
         let replication = self.replication.figures();
         gauges.journal_copies.set(replication.copies as f64);
         gauges.disputed.set(replication.disputed as f64);

@@ -55,7 +55,8 @@ impl Operations {
     /// The sum of all nodes since a Unix time.
     pub(crate) async fn usage(&self, since_ms: u64) -> Result<Usage, OperatorError> {
         let question = v1::InspectRequest { what: "usage".to_owned(), since_ms, ..Default::default() };
-        let (own, (of_peers, mut unreachable)) = tokio::join!(self.own_usage(since_ms), self.inspect_peers(question));
+        let (own, (of_peers, mut unreachable)) =
+            tokio::join!(self.own_usage(since_ms), self.membership.peers().inspect(question));
         unreachable.extend(self.context.driver().look(|core| {
             let members = core.quotas().members();
             Vec::from_iter(members.peers().filter(|peer| !members.is_live(peer)).map(ToString::to_string))

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use embermesh_core::cause::ColdCause;
 use embermesh_core::output::{Event, IntentEnd, Served};
+use embermesh_core::schedule::Fate;
 use embermesh_types::mesh_api;
 use metrics::{Counter, Gauge, Key, Label, Level, Metadata, Recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
@@ -18,7 +19,7 @@ use histogram::Histogram;
 
 const META: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
 /// The reasons for which a call is refused.
-const CALL_REFUSALS: [&str; 18] = [
+const CALL_REFUSALS: [&str; 19] = [
     "memory",
     "too_large",
     "all_busy",
@@ -27,6 +28,7 @@ const CALL_REFUSALS: [&str; 18] = [
     "queue_bytes",
     "draining",
     "invocations_per_minute",
+    "fires_per_minute",
     "concurrent_invocations",
     "containers",
     "memory_mb",
@@ -48,6 +50,8 @@ pub(crate) struct Metrics {
     cold_causes: ByReason,
     refusals: ByReason,
     evictions: Counter,
+    /// By [`Fate`].
+    pub(crate) ticks: [Counter; Fate::NAMES.len()],
     pub(super) traces_dropped: Counter,
     leases_granted: Both,
     leases_denied: Both,
@@ -77,6 +81,8 @@ pub(crate) struct Gauges {
     pub(crate) owed: Gauge,
     pub(crate) journal_copies: Gauge,
     pub(crate) disputed: Gauge,
+    pub(crate) schedules: Gauge,
+    pub(crate) schedules_here: Gauge,
     pub(crate) taken_over: Counter,
     pub(crate) containers: Gauge,
     pub(crate) memory_bytes: Gauge,
@@ -147,6 +153,7 @@ impl Metrics {
             cold_starts: counter(r, "embermesh_cold_starts_total", "", ""),
             cold_causes: ByReason::new(r, "embermesh_cold_start_reasons_total", &ColdCause::NAMES),
             refusals: ByReason::new(r, "embermesh_refusals_total", &CALL_REFUSALS),
+            ticks: Fate::NAMES.map(|fate| r.register_counter(&key("embermesh_ticks_total", "fate", fate), &META)),
             evictions: r.register_counter(&key("embermesh_evictions_total", "", ""), &META),
             traces_dropped: r.register_counter(&key("embermesh_traces_dropped_total", "", ""), &META),
             leases_granted: counter(r, "embermesh_leases_total", "outcome", "granted"),
@@ -174,6 +181,8 @@ impl Metrics {
                 queued: r.register_gauge(&key("embermesh_queued_activations", "", ""), &META),
                 owed: r.register_gauge(&key("embermesh_owed_activations", "", ""), &META),
                 journal_copies: r.register_gauge(&key("embermesh_journal_copies", "", ""), &META),
+                schedules: r.register_gauge(&key("embermesh_schedules", "", ""), &META),
+                schedules_here: r.register_gauge(&key("embermesh_schedules_here", "", ""), &META),
                 disputed: r.register_gauge(&key("embermesh_disputed_activations", "", ""), &META),
                 taken_over: r.register_counter(&key("embermesh_taken_over_total", "", ""), &META),
                 running: r.register_gauge(&key("embermesh_running_activations", "", ""), &META),
@@ -280,13 +289,14 @@ fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static st
     Both { exported: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
 }
 
-const COUNTERS: [(&str, &str); 21] = [
+const COUNTERS: [(&str, &str); 22] = [
     ("embermesh_traces_dropped_total", "Traced calls whose spans did not reach the collector."),
     ("embermesh_api_refusals_total", "Requests and connections that a secured API refused."),
     ("embermesh_activations_total", "Activations accepted here, by how each was served."),
     ("embermesh_cold_starts_total", "Containers started that became warm."),
     ("embermesh_cold_start_reasons_total", "Containers started for this node's calls, here or at peers, by cause."),
     ("embermesh_refusals_total", "Calls that were refused, by what they lacked or the limit that they met."),
+    ("embermesh_ticks_total", "Ticks of this node's schedules, by what became of them."),
     ("embermesh_evictions_total", "Paused containers that were removed to make room."),
     ("embermesh_leases_total", "Leases asked of this node, by outcome."),
     ("embermesh_intents_total", "Rounds of this node's intents, by outcome."),
@@ -307,7 +317,9 @@ const COUNTERS: [(&str, &str); 21] = [
     ("embermesh_records_dropped_total", "Activation records that the store could not keep up with."),
 ];
 
-const GAUGES: [(&str, &str); 10] = [
+const GAUGES: [(&str, &str); 12] = [
+    ("embermesh_schedules", "Schedules of the whole mesh."),
+    ("embermesh_schedules_here", "Schedules that this node fires."),
     ("embermesh_queued_activations", "Activations that wait at this node for a slot."),
     ("embermesh_running_activations", "Runs in this node's containers, including those for peers."),
     ("embermesh_owed_activations", "Activations that this node accepted with a 202, and that have no record yet."),

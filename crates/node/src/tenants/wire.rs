@@ -5,7 +5,7 @@ use embermesh_core::quota::{Allowance, Amount, Body, GiveWay, Grant, Line, Messa
 use embermesh_core::trust::Identity;
 use embermesh_proto::v1;
 use embermesh_proto::v1::quota_message::Body as WireBody;
-use embermesh_types::name::NAME_MAX_BYTES;
+use embermesh_types::name::PATH_MAX_BYTES;
 use tonic::Status;
 
 use crate::peers::convert::node_id;
@@ -27,7 +27,7 @@ pub(crate) fn encode(Message { namespace, from, epoch, body }: Message) -> v1::Q
 }
 
 pub(crate) fn decode(v1::QuotaMessage { namespace, from, epoch, body }: v1::QuotaMessage) -> Result<Message, Status> {
-    let body = match body.filter(|_| (1..=NAME_MAX_BYTES).contains(&namespace.len())) {
+    let body = match body.filter(|_| (1..=PATH_MAX_BYTES).contains(&namespace.len())) {
         Some(WireBody::Report(report)) => Body::Report(decode_report(report)?),
         Some(WireBody::Grant(grant)) => Body::Grant(decode_grant(grant)),
         Some(WireBody::Poll(table)) => Body::Poll(decode_serial(table)),

@@ -11,10 +11,12 @@ use std::time::Duration;
 use embermesh_chaos::evidence::{self, Evidence, Run, Stage};
 use embermesh_chaos::load::{self, Call, Calls};
 use embermesh_chaos::scenario::{Action, Scenario};
+use embermesh_chaos::schedule;
 use embermesh_node::actions::registry::{ActionChange, LIMITS_ENTRY, LimitsChange};
 use embermesh_node::config::{ByteSize, EngineKind};
 use embermesh_node::telemetry::history;
 use embermesh_types::action::{KeyValue, Kind};
+use embermesh_types::event_api::{ScheduleBody, ScheduleView};
 use serde_json::json;
 
 use self::callers::Callers;
@@ -61,7 +63,9 @@ fn simulate(scenario: Scenario) -> Result<(Evidence, Collected), Missed> {
     let entries = entries(&scenario);
     let namespaces = entries.iter().map(|(namespace, ..)| namespace.clone()).collect::<BTreeSet<_>>();
     prepare(&mut world, entries)?;
+    let body = scenario.schedule_body(|action| json!({"call": schedule::TICK, "work_ms": action.ms[1]}));
     let run = Run {
+        schedule: Vec::from_iter(put_schedule(&mut world, &scenario, body)?),
         stage: Stage::Simulator,
         began_unix_ms: world.elapsed().as_millis() as u64,
         nodes: scenario.node_ids(),
@@ -70,7 +74,8 @@ fn simulate(scenario: Scenario) -> Result<(Evidence, Collected), Missed> {
     let (nemesis, callers) =
         (Nemesis::new(&world, Vec::from_iter(namespaces)), Callers::new(scenario.actions(), world.elapsed()));
     let mut player = Player { world, nemesis, callers, run };
-    let ended = player.disturb_and_heal(&scenario, load::calls(&scenario)?).and_then(|()| player.come_to_rest());
+    let ended =
+        player.disturb_and_heal(&scenario, load::calls(&scenario)?).and_then(|()| player.come_to_rest(&scenario));
     let Player { world, nemesis: Nemesis { ended: mut faults, .. }, callers, mut run } = player;
     if let Err(panic) = ended {
         (run.panics, run.calls_ended_ms) = (vec![panic], callers.now_ms(&world));
@@ -128,12 +133,13 @@ impl Player {
         Ok(())
     }
 
-    fn come_to_rest(&mut self) -> Result<(), Missed> {
+    fn come_to_rest(&mut self, scenario: &Scenario) -> Result<(), Missed> {
         let Self { world, callers, run, .. } = self;
         while callers.has_open() {
             world.step()?;
             callers.advance(world);
         }
+        run.schedule.extend(put_schedule(world, scenario, schedule::pause())?);
         run.calls_ended_ms = callers.now_ms(world);
         while callers.now_ms(world) < run.calls_ended_ms + PATIENCE.as_millis() as u64 {
             run.not_at_rest = (0..world.nodes()).filter_map(|node| work_at(world, node)).collect();
@@ -145,6 +151,20 @@ impl Player {
         }
         Ok(())
     }
+}
+
+/// Makes or changes the scenario's schedule, and shows it once no tick runs.
+fn put_schedule(world: &mut World, scenario: &Scenario, body: ScheduleBody) -> Result<Option<ScheduleView>, Missed> {
+    let Some(name) = scenario.schedule_name() else { return Ok(None) };
+    let view = world.begin(0, async move |node| {
+        let (pauses, began) = (body.paused.is_some(), tokio::time::Instant::now());
+        node.put_schedule(name.clone(), body).await?;
+        while pauses && began.elapsed() < PATIENCE / 2 && !schedule::is_at_rest(&node.schedule(name.clone()).await?) {
+            tokio::time::sleep(Duration::from_millis(LOOK_EVERY_MS)).await;
+        }
+        node.schedule(name).await
+    });
+    world.end("the schedule is shown", PATIENCE, view)?.map(Some).map_err(|error| error.to_string())
 }
 
 fn work_at(world: &World, node: usize) -> Option<String> {

@@ -79,7 +79,8 @@ impl SimulatedStore {
     /// Whether any activation is pending.
     pub(super) fn owes(&self) -> bool {
         let disk = self.disk();
-        !disk.journal.is_empty() || disk.replicated.keys().any(|(_, activation, _)| *activation != 0)
+        // Rows of kind 0 are calls.
+        !disk.journal.is_empty() || disk.replicated.keys().any(|(.., kind)| *kind == 0)
     }
 
     fn disk(&self) -> MutexGuard<'_, Disk> {

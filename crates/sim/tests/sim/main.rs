@@ -7,4 +7,5 @@ mod model;
 mod quota;
 mod scale;
 mod scenarios;
+mod schedule;
 mod simulation;

@@ -370,6 +370,21 @@ fn a_peer_with_work_on_the_way_vetoes_and_one_without_does_not() {
 }
 
 #[test]
+fn a_scheduled_call_vetoes_a_removal_if_holding_is_cheaper_than_starting() {
+    for (start_us, vetoes) in [(SECOND, true), (1_000, false)] {
+        let (mut rig, spec) = (Rig::new(), spec(1));
+        rig.node.env.estimates = crate::estimates::Estimates::frozen().assuming_start(&spec.image, start_us);
+        rig.peer("n2");
+        rig.step(Input::CallExpected { spec: spec.clone(), in_us: 20 * SECOND });
+        let out = rig.step(removal_at_n2(5, spec.action_hash(), 1));
+        assert_eq!(
+            out.iter().any(|o| matches!(o, Output::SendVeto { hold_us, .. } if *hold_us >= 20 * SECOND)),
+            vetoes
+        );
+    }
+}
+
+#[test]
 fn an_operator_can_veto_what_this_node_heard_of() {
     let mut rig = Rig::new();
     let container = ContainerId { owner: NodeId::new("n2"), epoch: Epoch(1), number: 5 };

@@ -4,12 +4,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use embermesh_core::schedule::Fate;
 use embermesh_types::calls::Calls;
 use embermesh_types::mesh_api::LogTail;
 use embermesh_types::overview::{Load, Overview};
 
 use crate::client::{Client, encoded};
-use crate::commands::{CommandError, activation, in_hand};
+use crate::commands::{CommandError, activation, in_hand, schedule};
 use crate::output::{human_mb, human_ms, human_us};
 
 const FIGURES: [&str; 9] = ["CALLS/S", "P50", "P99", "FAILED", "REFUSED", "COLD", "CHARGED", "REAL", "CONTAINERS"];
@@ -51,6 +52,8 @@ pub(super) enum Tab {
     Containers,
     Leases,
     Intents,
+    Schedules,
+    Triggers,
     Activations,
     Failed,
     Log,
@@ -75,8 +78,19 @@ pub(super) struct Row {
 impl Subject {
     pub(super) fn tabs(&self) -> &'static [Tab] {
         match self {
-            Self::Mesh => &[Tab::Functions, Tab::Nodes, Tab::Namespaces, Tab::Containers, Tab::Leases, Tab::Intents],
-            Self::Namespace(_) => &[Tab::Functions, Tab::Activations, Tab::Failed, Tab::Containers],
+            Self::Mesh => &[
+                Tab::Functions,
+                Tab::Nodes,
+                Tab::Namespaces,
+                Tab::Containers,
+                Tab::Leases,
+                Tab::Intents,
+                Tab::Schedules,
+                Tab::Triggers,
+            ],
+            Self::Namespace(_) => {
+                &[Tab::Functions, Tab::Activations, Tab::Failed, Tab::Containers, Tab::Schedules, Tab::Triggers]
+            }
             Self::Node(_) => &[Tab::Containers, Tab::Functions, Tab::Leases, Tab::Intents],
             Self::Function { .. } => &[Tab::Activations, Tab::Failed, Tab::Containers, Tab::Leases, Tab::Intents],
             Self::Activation { .. } => &[Tab::Log],
@@ -123,9 +137,7 @@ impl View {
         let around = |first, last: &[_]| [&[first][..], &FIGURES, last].concat();
         let (headings, rows) = match self.tab {
             Tab::Functions => {
-                if mesh.function_count > mesh.functions.len() as u64 {
-                    summary.push(format!("the first {} of {} functions", mesh.functions.len(), mesh.function_count));
-                }
+                summary.extend(first_of(mesh.functions.len(), mesh.function_count as usize, "functions"));
                 let rows = mesh.functions.into_iter().map(|f| {
                     self.row(
                         format!("{}/{}", f.namespace, f.name),
@@ -144,6 +156,30 @@ impl View {
                     self.row(name.clone(), &one.load, Some(limits.join(", ")), Subject::Namespace(name))
                 });
                 (around("NAMESPACE", &["LIMITS"]), rows.collect())
+            }
+            Tab::Schedules => {
+                summary.extend(first_of(mesh.schedules.len(), mesh.schedule_count, "schedules"));
+                let rows = mesh.schedules.into_iter().map(|it| Row {
+                    is_alarming: it.problem.is_some()
+                        || it.last.as_ref().is_some_and(|last| last.fate != Fate::Success),
+                    ..leading(schedule::row(&it), Subject::Function { namespace: it.namespace, name: it.target })
+                });
+                (schedule::HEADINGS.into(), rows.collect())
+            }
+            Tab::Triggers => {
+                summary.extend(first_of(mesh.triggers.len(), mesh.trigger_count, "triggers"));
+                let rows = mesh.triggers.into_iter().map(|it| {
+                    let rules = it.rules.iter().map(|rule| {
+                        format!("{} → {}{}", rule.name, rule.action, if rule.active { "" } else { " (inactive)" })
+                    });
+                    let cells = vec![
+                        format!("{}/{}", it.namespace, it.name),
+                        it.feed.unwrap_or_default(),
+                        Vec::from_iter(rules).join(", "),
+                    ];
+                    leading(cells, Subject::Function { namespace: it.namespace, name: it.name })
+                });
+                (vec!["TRIGGER", "FEED", "RULES"], rows.collect())
             }
             Tab::Activations | Tab::Failed | Tab::Log => {
                 (activation::HEADINGS.into(), self.activations(client, &mesh).await?)
@@ -230,6 +266,10 @@ impl View {
             })
             .collect())
     }
+}
+
+fn first_of(shown: usize, all: usize, what: &str) -> Option<String> {
+    (shown < all).then(|| format!("the first {shown} of {all} {what}"))
 }
 
 fn leading(cells: Vec<String>, subject: Subject) -> Row {

@@ -1,14 +1,16 @@
 //! Checks and merges the annotations of a change.
 
+use embermesh_core::retry::{LONGEST_BACKOFF_MS, MOST_RETRIES};
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::annotations::{
-    IDEMPOTENT, MAX_CONCURRENT, NEEDS_MAJORITY, PREFER_LABELS, REQUIRE_LABELS, SECRET_ENV, is_truthy,
+    IDEMPOTENT, MAX_CONCURRENT, NEEDS_MAJORITY, ON_FAILURE, PREFER_LABELS, REQUIRE_LABELS, RETRIES, RETRY_BACKOFF,
+    SECRET_ENV, is_truthy,
 };
 use embermesh_types::json::Json;
-use embermesh_types::labels;
 use embermesh_types::text::{as_truth, shortened};
+use embermesh_types::{labels, quantity};
 
-use super::{RegistryError, secrets};
+use super::{RegistryError, check_name, secrets};
 
 const ANNOTATION_SHOWN_CHARS: usize = 100;
 
@@ -40,6 +42,9 @@ fn understood(annotation: KeyValue) -> Result<KeyValue, RegistryError> {
         let expected = "up to 64 variables with the names of their secrets, such as {\"PASSWORD\": \"db\"}";
         return Err(RegistryError::BadAnnotation { key: SECRET_ENV, value: "malformed".to_owned(), expected });
     }
+    if let Some((key, value, expected)) = after_failure(&annotation.key, &annotation.value.to_text()) {
+        return Ok(KeyValue::new(key, value.ok_or_else(|| bad_annotation(key, &annotation.value, expected))?));
+    }
     let among = |keys: [&'static str; 2]| keys.into_iter().find(|key| annotation.key == *key);
     if let Some(key) = among([REQUIRE_LABELS, PREFER_LABELS]) {
         let expected = "up to 16 labels, such as [\"gpu=a10\", \"ssd\"]";
@@ -50,6 +55,24 @@ fn understood(annotation: KeyValue) -> Result<KeyValue, RegistryError> {
     let word = annotation.value.to_text();
     let said = as_truth(&word).ok_or_else(|| bad_annotation(key, &annotation.value, "true or false"))?;
     Ok(KeyValue { value: Json::of(&said), ..annotation })
+}
+
+/// For an annotation about failed runs: its key, its value if that is valid, and what is expected.
+fn after_failure(key: &str, text: &str) -> Option<(&'static str, Option<Json>, &'static str)> {
+    let up_to = |most, number: Option<u64>| number.filter(|number| *number <= most).map(|number| Json::of(&number));
+    let is_name = || text.is_empty() || text.splitn(2, '/').all(|part| check_name("action name", part).is_ok());
+    Some(match key {
+        RETRIES => (RETRIES, up_to(MOST_RETRIES.into(), text.trim().parse().ok()), "a number from 0 to 10"),
+        RETRY_BACKOFF => (
+            RETRY_BACKOFF,
+            up_to(LONGEST_BACKOFF_MS, quantity::milliseconds(text).ok()),
+            "a time up to 10m, such as 5s",
+        ),
+        ON_FAILURE => {
+            (ON_FAILURE, is_name().then(|| Json::of(text)), "NAME or PACKAGE/NAME of an action in the same namespace")
+        }
+        _ => return None,
+    })
 }
 
 fn bad_annotation(key: &'static str, value: &Json, expected: &'static str) -> RegistryError {
@@ -69,11 +92,12 @@ fn merged(old: Vec<KeyValue>, new: Vec<KeyValue>) -> Vec<KeyValue> {
 
 /// Refuses an annotation that turns on a feature of OpenWhisk which Embermesh lacks.
 fn check_supported(kind: Kind, annotation: &KeyValue) -> Result<(), RegistryError> {
-    let (key, advice) = match annotation.key.as_str() {
-        // OpenWhisk ignores it on a sequence as well.
-        "conductor" if kind != Kind::Sequence => ("conductor", "use a sequence, or invoke actions from an action"),
-        "feed" => ("feed", "have the event source call a web action"),
-        _ => return Ok(()),
-    };
-    if is_truthy(&annotation.value) { Err(RegistryError::UnsupportedAnnotation { key, advice }) } else { Ok(()) }
+    // OpenWhisk ignores it on a sequence as well.
+    if annotation.key == "conductor" && kind != Kind::Sequence && is_truthy(&annotation.value) {
+        return Err(RegistryError::UnsupportedAnnotation {
+            key: "conductor",
+            advice: "use a sequence, or invoke actions from an action",
+        });
+    }
+    Ok(())
 }

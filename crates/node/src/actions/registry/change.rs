@@ -1,9 +1,13 @@
 //! Validates a user's change and builds the entry's next revision from it.
 
+use std::collections::BTreeMap;
+
 use embermesh_store::code::is_hash;
 use embermesh_types::action::{ActionEntry, Collection, EntryRevision, Further, KeyValue, Kind, Limits};
-use embermesh_types::name::EntityName;
+use embermesh_types::marks::BORN;
+use embermesh_types::name::{EntityName, SCHEDULE_PREFIX};
 use embermesh_types::text::shortened;
+use serde_json::{Value, json};
 
 use super::references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
 use super::{LIMITS_ENTRY, RegistryError, RegistryLimits, annotation_checks, name_checks, secrets};
@@ -40,7 +44,7 @@ pub struct ActionChange {
     /// Replaces a package's annotations. An action keeps its other annotations, except for `drop_annotations`.
     pub annotations: Option<Vec<KeyValue>>,
     pub drop_annotations: Vec<String>,
-    /// Only for kind `sequence`.
+    /// Only for sequences, rules and schedules.
     pub components: Option<Vec<EntityName>>,
     /// Only for kind `package`. Makes the package a binding.
     pub binding: Option<EntityName>,
@@ -51,6 +55,8 @@ pub struct ActionChange {
     pub restores: Option<Box<ActionEntry>>,
     /// The API key that makes the change.
     pub key: Option<String>,
+    /// Sets `further` fields. `null` removes one.
+    pub marks: BTreeMap<&'static str, Value>,
 }
 
 /// A reference to code in the `CodeStore`.
@@ -110,7 +116,7 @@ impl ActionChange {
         let old_main = before.filter(|_| !kind_changed && !brings_code).map(|b| b.main.clone());
         let old_annotations = before.map(|b| b.annotations.clone()).unwrap_or_default();
         let annotations = match kind {
-            Kind::Package => self.annotations.unwrap_or(old_annotations),
+            Kind::Package | Kind::Trigger | Kind::Rule | Kind::Schedule => self.annotations.unwrap_or(old_annotations),
             _ => annotation_checks::updated(
                 kind,
                 old_annotations,
@@ -119,10 +125,12 @@ impl ActionChange {
             )?,
         };
         // As in OpenWhisk, a sequence has components in the place of parameters.
-        let (components, parameters) = match kind {
-            Kind::Sequence => (self.components.or_else(|| before.map(|b| b.components.clone())), None),
-            _ => (None, self.parameters.or_else(|| before.map(|b| b.parameters.clone()))),
-        };
+        let parameters =
+            self.parameters.or_else(|| before.map(|b| b.parameters.clone())).filter(|_| kind != Kind::Sequence);
+        let components = self
+            .components
+            .or_else(|| before.map(|b| b.components.clone()))
+            .filter(|_| matches!(kind, Kind::Sequence | Kind::Rule | Kind::Schedule));
         let version = match self.version {
             Some(version) => checked_version(&version)?,
             None => live.map_or_else(|| "0.0.1".to_owned(), |b| next_version(&b.version)),
@@ -148,6 +156,15 @@ impl ActionChange {
             updated_ms: now_ms,
             further: before.map(|b| b.further.clone()).unwrap_or_default(),
         };
+        for (name, value) in self.marks {
+            match value {
+                Value::Null => entry.further.remove(name),
+                value => entry.further.insert(name.to_owned(), value),
+            };
+        }
+        if matches!(kind, Kind::Trigger | Kind::Schedule) {
+            entry.further.entry(BORN.to_owned()).or_insert_with(|| json!(entry.revision));
+        }
         if brings_code {
             entry.set_arch(self.arch);
         }
@@ -208,7 +225,7 @@ pub(super) fn check_entry(entry: &ActionEntry, limits: &RegistryLimits) -> Resul
         if !entry.main.is_empty() && !BUILTINS.contains(&entry.main.as_str()) {
             return Err(RegistryError::UnknownBuiltin { main: entry.main.clone() });
         }
-    } else if entry.kind != Kind::Blackbox && (entry.code_hash.is_none() || entry.code_bytes == 0) {
+    } else if entry.kind != Kind::Blackbox && entry.code_hash.is_none() {
         return Err(RegistryError::CodeMissing { kind: entry.kind });
     }
     if entry.image.is_some() != (entry.kind == Kind::Blackbox) {
@@ -225,6 +242,8 @@ fn check_init_parameters(entry: &ActionEntry) -> Result<(), RegistryError> {
     for KeyValue { key, value, .. } in entry.parameters.iter().filter(|parameter| parameter.init) {
         let reason = if entry.binding.is_some() {
             "a binding shares the containers of its package; set it on the package or the action"
+        } else if matches!(entry.kind, Kind::Trigger | Kind::Schedule) {
+            "only actions have containers; set it on the action"
         } else if key.is_empty() || key.contains(['=', '\0']) {
             "the name of an environment variable is not empty and has no `=` or NUL; rename it"
         } else if value.to_text().contains('\0') {
@@ -242,7 +261,14 @@ fn check_init_parameters(entry: &ActionEntry) -> Result<(), RegistryError> {
 pub(super) fn check_shape(entry: &ActionEntry) -> Result<(), RegistryError> {
     match entry.kind.collection() {
         Collection::Actions => name_checks::check_action(&entry.namespace, &entry.name)?,
-        Collection::Packages => name_checks::check_package(&entry.namespace, &entry.name)?,
+        Collection::Packages => name_checks::check_plain("package name", &entry.namespace, &entry.name)?,
+        Collection::Triggers => name_checks::check_plain("trigger name", &entry.namespace, &entry.name)?,
+        Collection::Rules => name_checks::check_plain("rule name", &entry.namespace, &entry.name)?,
+        Collection::Schedules => name_checks::check_plain(
+            "schedule name",
+            &entry.namespace,
+            entry.name.strip_prefix(SCHEDULE_PREFIX).unwrap_or_default(),
+        )?,
         Collection::Secrets => secrets::check_names(entry)?,
         Collection::Limits if entry.name == LIMITS_ENTRY => name_checks::check_name("namespace", &entry.namespace)?,
         Collection::Limits => {
@@ -252,6 +278,10 @@ pub(super) fn check_shape(entry: &ActionEntry) -> Result<(), RegistryError> {
             });
         }
     }
+    // Such a change had a base that was deleted meanwhile.
+    if !entry.deleted && matches!((entry.kind, entry.components.len()), (Kind::Rule, ..2) | (Kind::Schedule, 0)) {
+        return Err(RegistryError::not_found(entry.kind.collection(), &entry.namespace, &entry.name));
+    }
     if entry.components.len() > MAX_SEQUENCE_ACTIONS {
         return Err(ReferenceError::SequenceTooLong.into());
     }
@@ -259,7 +289,10 @@ pub(super) fn check_shape(entry: &ActionEntry) -> Result<(), RegistryError> {
         .components
         .iter()
         .try_for_each(|component| name_checks::check_action(&component.namespace, &component.name))?;
-    entry.binding.iter().try_for_each(|package| name_checks::check_package(&package.namespace, &package.name))?;
+    entry
+        .binding
+        .iter()
+        .try_for_each(|package| name_checks::check_plain("package name", &package.namespace, &package.name))?;
     if entry.main.len() > MAIN_MAX_BYTES {
         return Err(RegistryError::MainTooLong { bytes: entry.main.len(), limit: MAIN_MAX_BYTES });
     }

@@ -8,11 +8,18 @@ use embermesh_types::action::{ActionEntry, Kind};
 use super::{MAX_SEQUENCE_ACTIONS, Registry};
 
 impl Registry {
-    /// Packages, bindings, then actions, each sequence after its components. Limits come last, since actions may be older than them.
+    /// Packages, bindings, actions and triggers, rules, then schedules, and each sequence after its components.
+    /// Limits come last, since actions may be older than them.
     pub fn in_creation_order(&self) -> Vec<Arc<ActionEntry>> {
         let mut all: Vec<_> = self.all_where(|entry| entry.kind != Kind::Limits || !entry.annotations.is_empty());
         all.retain(|entry| entry.kind != Kind::Secret);
-        all.sort_by_key(|entry| (entry.kind == Kind::Limits, entry.kind != Kind::Package, entry.binding.is_some()));
+        all.sort_by_key(|entry| match entry.kind {
+            Kind::Package => u8::from(entry.binding.is_some()),
+            Kind::Rule => 3,
+            Kind::Schedule => 4,
+            Kind::Limits => 5,
+            _ => 2,
+        });
         let (mut seen, mut ordered) = (BTreeSet::new(), Vec::new());
         for entry in all {
             self.add_after_components(entry, 0, &mut seen, &mut ordered);
@@ -27,7 +34,7 @@ impl Registry {
         seen: &mut BTreeSet<(String, String)>,
         ordered: &mut Vec<Arc<ActionEntry>>,
     ) {
-        if entry.deleted || depth > MAX_SEQUENCE_ACTIONS || !seen.insert(key(&entry)) {
+        if entry.deleted || entry.kind == Kind::System || depth > MAX_SEQUENCE_ACTIONS || !seen.insert(key(&entry)) {
             return;
         }
         for component in entry.components.iter().filter_map(|name| self.get_called(&name.namespace, &name.name)) {

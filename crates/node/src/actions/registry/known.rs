@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
 
-use embermesh_types::action::ActionEntry;
+use embermesh_types::action::{ActionEntry, Kind};
 
 use super::is_live_action;
 
@@ -16,10 +16,14 @@ pub(super) struct Known {
     entries: HashMap<String, HashMap<String, Arc<ActionEntry>>>,
     /// The time, namespace and name of each tombstone. All nodes order them alike, and so forget the same ones.
     tombstones: BTreeSet<(u64, String, String)>,
+    /// The namespace, trigger and name of each rule.
+    rules: BTreeSet<(String, String, String)>,
     /// The number of actions and packages that are not deleted.
     pub(super) size: usize,
     /// The number of actions that are not deleted.
     pub(super) live: usize,
+    /// The same for schedules.
+    pub(super) schedules: usize,
     pub(super) digest: u64,
     /// The highest revision counter of a forgotten tombstone, which a peer may still have.
     pub(super) forgotten_counter: u64,
@@ -46,6 +50,11 @@ impl Known {
         self.entries.get(namespace).into_iter().flat_map(HashMap::values).filter(|entry| !entry.deleted)
     }
 
+    pub(super) fn rules_of(&self, namespace: &str, trigger: &str) -> impl Iterator<Item = &Arc<ActionEntry>> {
+        let from = self.rules.range((namespace.to_owned(), trigger.to_owned(), String::new())..);
+        from.take_while(move |key| key.0 == namespace && key.1 == trigger).filter_map(|key| self.get(&key.0, &key.2))
+    }
+
     /// Replaces the entry of that name, and forgets the oldest tombstone beyond `tombstones_max`.
     pub(super) fn put(&mut self, entry: Arc<ActionEntry>, tombstones_max: usize) {
         if let Some(old) = self.remove(&entry.namespace, &entry.name) {
@@ -53,8 +62,10 @@ impl Known {
         }
         self.digest ^= fingerprint(&entry);
         self.live += usize::from(is_live_action(&entry));
+        self.schedules += usize::from(!entry.deleted && entry.kind == Kind::Schedule);
         self.size += usize::from(!entry.deleted);
         self.tombstones.extend(tombstone_key(&entry));
+        self.rules.extend(rule_key(&entry));
         self.entries.entry(entry.namespace.clone()).or_default().insert(entry.name.clone(), entry);
         if self.tombstones.len() > tombstones_max
             && let Some((_, namespace, name)) = self.tombstones.pop_first()
@@ -93,12 +104,21 @@ impl Known {
         }
         self.digest ^= fingerprint(&old);
         self.live -= usize::from(is_live_action(&old));
+        self.schedules -= usize::from(!old.deleted && old.kind == Kind::Schedule);
         self.size -= usize::from(!old.deleted);
         if let Some(key) = tombstone_key(&old) {
             self.tombstones.remove(&key);
         }
+        if let Some(key) = rule_key(&old) {
+            self.rules.remove(&key);
+        }
         Some(old)
     }
+}
+
+fn rule_key(entry: &ActionEntry) -> Option<(String, String, String)> {
+    let trigger = entry.components.first().filter(|_| entry.kind == Kind::Rule && !entry.deleted)?;
+    Some((entry.namespace.clone(), trigger.name.clone(), entry.name.clone()))
 }
 
 fn tombstone_key(entry: &ActionEntry) -> Option<(u64, String, String)> {

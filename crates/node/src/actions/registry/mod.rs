@@ -24,6 +24,7 @@ mod name_checks;
 mod namespace_limits;
 mod references;
 pub(crate) mod secrets;
+mod system;
 pub(crate) mod wire;
 
 use embermesh_types::action::{ActionEntry, Collection, EntryRevision, Kind};
@@ -127,7 +128,8 @@ impl Registry {
 
     /// The entry of any collection, unless it is deleted.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
-        self.read().get(namespace, name).filter(|entry| !entry.deleted).cloned()
+        let stored = self.read().get(namespace, name).filter(|entry| !entry.deleted).cloned();
+        stored.or_else(|| self.built_in(namespace).find(|entry| entry.name == name))
     }
 
     /// The action or its tombstone.
@@ -157,6 +159,11 @@ impl Registry {
         self.select(namespace, |entry| name::split(&entry.name).0 == Some(package))
     }
 
+    /// The rules that name a trigger, active or not.
+    pub(crate) fn rules_of(&self, namespace: &str, trigger: &str) -> Vec<Arc<ActionEntry>> {
+        self.read().rules_of(namespace, trigger).cloned().collect()
+    }
+
     /// The chosen live entries of all namespaces, by name.
     pub fn all_where(&self, wanted: impl Fn(&ActionEntry) -> bool) -> Vec<Arc<ActionEntry>> {
         let mut all: Vec<_> = self.read().all().filter(|entry| !entry.deleted && wanted(entry)).cloned().collect();
@@ -176,6 +183,10 @@ impl Registry {
     /// Actions in all namespaces, deleted ones not counted.
     pub fn total(&self) -> usize {
         self.read().live
+    }
+
+    pub(crate) fn total_schedules(&self) -> usize {
+        self.read().schedules
     }
 
     /// Makes a new action. Blocks.
@@ -212,14 +223,20 @@ impl Registry {
         self.write_change(&serial, (namespace, name), before, change, now_ms)
     }
 
-    /// Deletes an action, which leaves a tombstone. Blocks.
-    pub fn delete(&self, namespace: &str, name: &str, now_ms: u64) -> Result<Deleted, RegistryError> {
+    /// Deletes an entry that has no contents, which leaves a tombstone. Blocks.
+    pub fn delete(
+        &self,
+        collection: Collection,
+        namespace: &str,
+        name: &str,
+        now_ms: u64,
+    ) -> Result<Deleted, RegistryError> {
         let serial = self.serialise();
         // An action whose package was deleted at another node can still be deleted.
         if self.get(namespace, name).is_none() {
             self.check_package_of(namespace, name)?;
         }
-        let last = self.get_in(Collection::Actions, namespace, name)?;
+        let last = self.get_in(collection, namespace, name)?;
         let tombstones = vec![self.tombstone(&last, now_ms)?];
         self.write(&serial, &tombstones)?;
         Ok(Deleted { last, tombstones })
@@ -341,7 +358,11 @@ impl Registry {
             highest.get(&(entry.namespace.as_str(), entry.name.as_str())).is_none_or(|theirs| **theirs < entry.revision)
         };
         let mut newer: Vec<_> = self.read().all().filter(lacks).cloned().collect();
-        newer.sort_by_key(|entry| !highest.contains_key(&(entry.namespace.as_str(), entry.name.as_str())));
+        let may_be_unknown =
+            |entry: &ActionEntry| !matches!(entry.kind.collection(), Collection::Actions | Collection::Packages);
+        newer.sort_by_key(|entry| {
+            (!highest.contains_key(&(entry.namespace.as_str(), entry.name.as_str())), may_be_unknown(entry))
+        });
         newer
     }
 
@@ -434,6 +455,7 @@ impl Registry {
     }
 
     fn tombstone(&self, last: &ActionEntry, now_ms: u64) -> Result<Arc<ActionEntry>, RegistryError> {
+        system::check_changeable(last)?;
         self.signed(ActionEntry {
             revision: self.revision_after(Some(last))?,
             deleted: true,
@@ -453,6 +475,7 @@ impl Registry {
 
     fn select(&self, namespace: &str, wanted: impl Fn(&ActionEntry) -> bool) -> Vec<Arc<ActionEntry>> {
         let mut entries: Vec<_> = self.read().live(namespace).filter(|entry| wanted(entry)).cloned().collect();
+        entries.extend(self.built_in(namespace).filter(|entry| wanted(entry)));
         entries.sort_unstable_by(|a, b| b.updated_ms.cmp(&a.updated_ms).then_with(|| a.name.cmp(&b.name)));
         entries
     }

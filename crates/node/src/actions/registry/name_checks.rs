@@ -25,7 +25,7 @@ pub(super) fn check_action(namespace: &str, name: &str) -> Result<(), RegistryEr
     check_name("action name", action)
 }
 
-pub(super) fn check_package(namespace: &str, name: &str) -> Result<(), RegistryError> {
+pub(super) fn check_plain(what: &'static str, namespace: &str, name: &str) -> Result<(), RegistryError> {
     check_name("namespace", namespace)?;
-    check_name("package name", name)
+    check_name(what, name)
 }

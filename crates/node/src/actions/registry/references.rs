@@ -8,10 +8,11 @@ use std::sync::Arc;
 use embermesh_types::action::{ActionEntry, Kind};
 use embermesh_types::name::{self, DEFAULT_PACKAGE, EntityName};
 
-use super::{Collection, Registry, RegistryError};
+use super::{Collection, Registry, RegistryError, system};
 
 /// The most actions that a sequence runs, those of nested sequences included. Also the deepest nesting.
 pub const MAX_SEQUENCE_ACTIONS: usize = 50;
+const MAX_TRIGGER_RULES: usize = 100;
 
 /// A broken rule between entries. The messages are OpenWhisk's, which scripts look for.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,13 +41,21 @@ pub enum ReferenceError {
     SequenceCyclic(EntityName),
     #[error("Sequence component does not exist.")]
     ComponentMissing(EntityName),
+    #[error("The supplied authentication is not authorized to access '{}/{}'.", .0.namespace, .0.name)]
+    NotShared(EntityName),
+    #[error("`{0}` is built in and can't be changed: create a package of its name to replace it")]
+    BuiltIn(EntityName),
+    #[error("trigger {0} has {MAX_TRIGGER_RULES} rules, which is the limit: delete some, or use another trigger")]
+    TooManyRules(EntityName),
 }
 
 impl ReferenceError {
     /// The offending value and what to try, where OpenWhisk's message has neither.
     pub fn detail(&self) -> Option<String> {
         Some(match self {
-            Self::OtherCollection(name) => format!("`{name}` is taken: actions and packages share their names."),
+            Self::OtherCollection(name) => {
+                format!("`{name}` is taken: actions, packages, triggers and rules share their names.")
+            }
             Self::BindsNothing(name) => format!("There is no package `{name}`: create it first."),
             Self::BindsBinding(package) => format!("Bind to its package `{package}` instead."),
             Self::BindsAction(name) => format!("`{name}` is an action: name a package."),
@@ -54,7 +63,15 @@ impl ReferenceError {
             Self::SequenceTooLong => format!("A sequence runs at most {MAX_SEQUENCE_ACTIONS}, nested ones included."),
             Self::SequenceCyclic(name) => format!("`{name}` would be among its own components: take it out."),
             Self::ComponentMissing(name) => format!("There is no action `{name}`: create it first."),
-            Self::ReservedPackageName | Self::PackageNotEmpty(_) | Self::PackageToBinding | Self::SequenceEmpty => {
+            Self::NotShared(name) => {
+                format!("`{}` shares no such package: its owner can, with `--shared yes`.", name.namespace)
+            }
+            Self::BuiltIn(_)
+            | Self::TooManyRules(_)
+            | Self::ReservedPackageName
+            | Self::PackageNotEmpty(_)
+            | Self::PackageToBinding
+            | Self::SequenceEmpty => {
                 return None;
             }
         })
@@ -64,12 +81,20 @@ impl ReferenceError {
 impl Registry {
     /// The action, or its tombstone, that a caller means by this name, which may lead through a binding.
     pub fn get_called(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
+        let (namespace, name) = name::called(namespace, name);
+        let get = |namespace: &str, name: &str| self.get(namespace, name).or_else(|| self.get_any(namespace, name));
         let (package, action) = name::split(name);
         let entry = match package.and_then(|package| self.get_any(namespace, package)?.binding.clone()) {
-            Some(bound) => self.get_any(&bound.namespace, &format!("{}/{action}", bound.name)),
-            None => self.get_any(namespace, name),
+            Some(bound) => get(&bound.namespace, &format!("{}/{action}", bound.name)),
+            None => get(namespace, name),
         };
         entry.filter(|entry| entry.kind.collection() == Collection::Actions)
+    }
+
+    /// Fails unless the name is that of a shared package, or lies in one. It tells nothing else about the namespace.
+    pub(crate) fn check_shared(&self, namespace: &str, name: &str) -> Result<(), RegistryError> {
+        let package = self.get(namespace, name::split(name).0.unwrap_or(name)).filter(|package| package.is_shared());
+        package.map(drop).ok_or_else(|| ReferenceError::NotShared(EntityName::new(namespace, name)).into())
     }
 
     /// Checks what `entry` refers to. `before` is the live entry that it replaces.
@@ -86,6 +111,16 @@ impl Registry {
             Kind::Sequence if before.is_none_or(|before| before.components != entry.components) => {
                 self.check_components(entry, &entry.components, 1, &mut 0)?;
             }
+            Kind::Rule
+                if self
+                    .rules_of(&entry.namespace, &entry.components[0].name)
+                    .iter()
+                    .filter(|rule| rule.name != entry.name)
+                    .count()
+                    >= MAX_TRIGGER_RULES =>
+            {
+                return Err(ReferenceError::TooManyRules(entry.components[0].clone()).into());
+            }
             _ => {}
         }
         Ok(())
@@ -94,7 +129,9 @@ impl Registry {
     /// An action is changed in a package that exists, and not through a binding.
     pub(super) fn check_package_of(&self, namespace: &str, name: &str) -> Result<(), RegistryError> {
         let (Some(package), _) = name::split(name) else { return Ok(()) };
-        match &self.get_in(Collection::Packages, namespace, package)?.binding {
+        let package = self.get_in(Collection::Packages, namespace, package)?;
+        system::check_changeable(&package)?;
+        match &package.binding {
             Some(bound) => Err(ReferenceError::ChangeThroughBinding(bound.clone()).into()),
             None => Ok(()),
         }

@@ -124,7 +124,7 @@ fn a_deleted_action_is_gone_but_its_tombstone_stays() {
     let mut change = python();
     change.parameters = Some(vec![pair("secret", json!("s"))]);
     let entry = registry.create("guest", "a", change, 1).unwrap();
-    let deleted = registry.delete("guest", "a", 2).unwrap();
+    let deleted = registry.delete(Collection::Actions, "guest", "a", 2).unwrap();
     assert_eq!(deleted.last, entry);
     assert!(deleted.tombstones[0].deleted && deleted.tombstones[0].revision > entry.revision);
     assert!(deleted.tombstones[0].parameters.is_empty() && deleted.tombstones[0].code_hash.is_none());
@@ -132,7 +132,10 @@ fn a_deleted_action_is_gone_but_its_tombstone_stays() {
     assert_eq!(registry.get_any("guest", "a").unwrap(), deleted.tombstones[0]);
     assert_eq!((registry.count("guest"), registry.total()), (0, 0));
     assert!(registry.list("guest", 0, 10).is_empty());
-    assert!(matches!(registry.delete("guest", "a", 3).unwrap_err(), RegistryError::NotFound { .. }));
+    assert!(matches!(
+        registry.delete(Collection::Actions, "guest", "a", 3).unwrap_err(),
+        RegistryError::NotFound { .. }
+    ));
     let again = registry.create("guest", "a", echo(), 4).unwrap();
     assert_eq!((again.revision.counter, again.version.as_str()), (3, "0.0.1"));
 }
@@ -143,7 +146,7 @@ fn the_registry_is_the_same_after_a_restart() {
     let registry = Registry::load(store.clone(), "n1", 1, limits()).unwrap();
     registry.create("guest", "a", echo(), 1).unwrap();
     registry.create("guest", "b", python(), 2).unwrap();
-    registry.delete("guest", "a", 3).unwrap();
+    registry.delete(Collection::Actions, "guest", "a", 3).unwrap();
     let again = Registry::load(store, "n1", 1, limits()).unwrap();
     assert_eq!(again.digest(), registry.digest());
     assert_eq!(again.get_any("guest", "a"), registry.get_any("guest", "a"));
@@ -204,7 +207,7 @@ fn a_deletion_reaches_a_peer_and_an_older_entry_does_not_come_back() {
     let (a, b) = (registry_of("n1"), registry_of("n2"));
     let entry = a.create("guest", "x", echo(), 1).unwrap();
     take(&b, &entry);
-    let deleted = a.delete("guest", "x", 2).unwrap();
+    let deleted = a.delete(Collection::Actions, "guest", "x", 2).unwrap();
     take(&b, &deleted.tombstones[0]);
     assert!(b.get("guest", "x").is_none());
     assert!(take(&b, &entry).is_empty());
@@ -236,7 +239,7 @@ fn exchanging_what_the_other_lacks_makes_two_nodes_equal() {
     }
     b.create("guest", "3", echo(), 1).unwrap();
     b.create("guest", "4", echo(), 1).unwrap();
-    a.delete("guest", "2", 5).unwrap();
+    a.delete(Collection::Actions, "guest", "2", 5).unwrap();
     let to_b = a.newer_than(&b.summary());
     let to_a = b.newer_than(&a.summary());
     assert_eq!((to_b.len(), to_a.len()), (2, 2));
@@ -275,7 +278,7 @@ fn a_full_registry_says_so_and_still_takes_changes() {
     foreign.name = "c".to_owned();
     assert!(matches!(registry.merge(vec![foreign]).refused.as_slice(), [RegistryError::Full { .. }]));
     registry.update("guest", "a", echo(), false, 2).unwrap();
-    registry.delete("guest", "b", 3).unwrap();
+    registry.delete(Collection::Actions, "guest", "b", 3).unwrap();
     registry.create("guest", "c", echo(), 4).unwrap();
     assert!(matches!(registry.create("guest", "b", echo(), 5), Err(RegistryError::Full { .. })));
 }
@@ -290,7 +293,7 @@ fn all_nodes_forget_the_same_old_tombstones_and_the_name_can_be_used_again() {
     let mut tombstones = Vec::new();
     for at in 0..4 {
         a.update("guest", &at.to_string(), echo(), true, at).unwrap();
-        tombstones.extend(a.delete("guest", &at.to_string(), at).unwrap().tombstones);
+        tombstones.extend(a.delete(Collection::Actions, "guest", &at.to_string(), at).unwrap().tombstones);
     }
     let taken: Vec<_> = tombstones.iter().rev().map(|tombstone| take(&b, tombstone).len()).collect();
     assert_eq!((taken, b.digest(), b.total()), (vec![1, 1, 0, 1], a.digest(), 0));
@@ -522,7 +525,7 @@ fn code_in_use_is_known() {
     let registry = registry_of("n1");
     let entry = registry.create("guest", "a", python(), 1).unwrap();
     assert_eq!(registry.code_in_use(), HashSet::from([entry.code_hash.clone().unwrap()]));
-    registry.delete("guest", "a", 2).unwrap();
+    registry.delete(Collection::Actions, "guest", "a", 2).unwrap();
     assert_eq!(registry.code_in_use(), HashSet::new());
 }
 
@@ -598,7 +601,7 @@ fn ten_earlier_revisions_and_their_code_stay_until_the_action_is_deleted() {
     }
     assert!(registry.get("guest", "a").unwrap().revisions().map(|entry| entry.updated_ms).eq((2..13).rev()));
     assert_eq!([(); 2].map(|()| registry.take_unused_code().len()), [0, 2]);
-    registry.delete("guest", "a", 13).unwrap();
+    registry.delete(Collection::Actions, "guest", "a", 13).unwrap();
     assert_eq!([(); 2].map(|()| registry.take_unused_code().len()), [0, 11]);
     assert_eq!(registry.create("guest", "a", echo(), 14).unwrap().revisions().count(), 1);
 }

@@ -9,8 +9,9 @@ use embermesh_types::json::Json;
 use serde::{Deserialize, Serialize};
 
 const ENVELOPE_KIND: &str = "entry:2";
-/// For an action with secrets, which b4574c7 would start without them.
-const SECRETS_KIND: &str = "entry:3";
+/// For an action with secrets, which b4574c7 would start without them, and for a reference that it would follow into a
+/// package that is no longer shared.
+const GUARDED_KIND: &str = "entry:3";
 
 #[derive(Serialize, Deserialize)]
 struct Envelope<T> {
@@ -31,7 +32,9 @@ pub(crate) fn encode(entry: &ActionEntry) -> Vec<u8> {
     // An image unpacks its archive itself, under nodes of any version.
     let is_unpacked_by_proxy = entry.archive && entry.kind != Kind::Blackbox;
     let json = match is_unpacked_by_proxy || entry.parameters.iter().any(|parameter| parameter.init) {
-        _ if !entry.secrets().is_empty() => serde_json::to_vec(&Envelope { kind: Json::of(SECRETS_KIND), entry }),
+        _ if !entry.secrets().is_empty() || entry.borrows() && matches!(entry.kind, Kind::Package | Kind::Sequence) => {
+            serde_json::to_vec(&Envelope { kind: Json::of(GUARDED_KIND), entry })
+        }
         true => serde_json::to_vec(&Envelope { kind: Json::of(ENVELOPE_KIND), entry }),
         false => serde_json::to_vec(entry),
     };
@@ -41,7 +44,7 @@ pub(crate) fn encode(entry: &ActionEntry) -> Vec<u8> {
 pub(crate) fn decode(json: &[u8]) -> Result<ActionEntry, DecodeError> {
     let Envelope::<Option<Json>> { kind, entry } = serde_json::from_slice(json)?;
     match (kind.as_str(), entry) {
-        (Some(ENVELOPE_KIND | SECRETS_KIND), Some(entry)) => Ok(serde_json::from_str(entry.get())?),
+        (Some(ENVELOPE_KIND | GUARDED_KIND), Some(entry)) => Ok(serde_json::from_str(entry.get())?),
         (Some(_), _) if kind.read::<Kind>().is_none() => Err(DecodeError::Newer),
         _ => Ok(serde_json::from_slice(json)?),
     }
@@ -60,7 +63,7 @@ mod tests {
         for (field, value, kind) in [
             ("publish", json!(true), "python:3"),
             ("archive", json!(true), ENVELOPE_KIND),
-            ("annotations", json!([{"key": "secret-env", "value": {"A": "a"}}]), SECRETS_KIND),
+            ("annotations", json!([{"key": "secret-env", "value": {"A": "a"}}]), GUARDED_KIND),
             ("parameters", json!([{"key": "A", "value": 1, "init": true}]), ENVELOPE_KIND),
         ] {
             let entry = json!({
@@ -77,7 +80,7 @@ mod tests {
 
     #[test]
     fn an_entry_of_a_newer_version_is_told_from_a_malformed_one() {
-        assert!(matches!(decode(br#"{"kind": "trigger"}"#), Err(DecodeError::Newer)));
+        assert!(matches!(decode(br#"{"kind": "workflow"}"#), Err(DecodeError::Newer)));
         assert!(matches!(decode(br#"{"kind": "package"}"#), Err(DecodeError::Malformed(_))));
     }
 }

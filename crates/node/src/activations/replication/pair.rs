@@ -82,20 +82,7 @@ impl Replication {
             Some((at, None)) if at.elapsed() < settings.heartbeat() / 4 => return None,
             _ => {}
         }
-        let failed = {
-            let failed = &mut self.lock().failed_backups;
-            failed.retain(|_, at| at.elapsed() < settings.takeover_after);
-            failed.clone()
-        };
-        let failed_at = |member: &Member| failed.get(&member.node).copied();
-        let mut members = self.find_members(|peer| failed.contains_key(peer)).await;
-        members.sort_by_key(failed_at);
-        let mut members = members.into_iter();
-        let is_rested = |backup: &Member| failed_at(backup).is_none_or(|at| at.elapsed() >= settings.heartbeat());
-        let link = members.next().filter(is_rested).map(|backup| {
-            let primary = Member { node: self.context.id().clone(), folder: self.context.identity().folder() };
-            let mut pair = Pair { id: PairId::default(), primary, backup, witness: members.next() };
-            pair.id = wire::new_id(&pair);
+        let link = self.form_pair(self.membership.peers().staying().into_keys().collect()).await.map(|pair| {
             if pair.witness.is_none() && !pairing.lacked_witness {
                 tracing::warn!(
                     backup = %pair.backup.node,
@@ -112,10 +99,28 @@ impl Replication {
         link
     }
 
+    /// A new pair with members from `peers`, unless none stands by.
+    pub(super) async fn form_pair(&self, peers: Vec<NodeId>) -> Option<Pair> {
+        let settings = &self.context.config().journal;
+        let failed = {
+            let failed = &mut self.lock().failed_backups;
+            failed.retain(|_, at| at.elapsed() < settings.takeover_after);
+            failed.clone()
+        };
+        let failed_at = |member: &Member| failed.get(&member.node).copied();
+        let mut members = self.find_members(peers, |peer| failed.contains_key(peer)).await;
+        members.sort_by_key(failed_at);
+        let mut members = members.into_iter();
+        let backup =
+            members.next().filter(|backup| failed_at(backup).is_none_or(|at| at.elapsed() >= settings.heartbeat()))?;
+        let primary = Member { node: self.context.id().clone(), folder: self.context.identity().folder() };
+        let pair = Pair { id: PairId::default(), primary, backup, witness: members.next() };
+        Some(Pair { id: wire::new_id(&pair), ..pair })
+    }
+
     /// The first two peers that agree to stand by, in rendezvous order for this node.
-    async fn find_members(&self, ask_last: impl Fn(&NodeId) -> bool) -> Vec<Member> {
-        let peers = self.membership.peers().staying();
-        let mut order: Vec<NodeId> = in_order(self.context.id().as_str(), peers.keys()).into_iter().cloned().collect();
+    async fn find_members(&self, peers: Vec<NodeId>, ask_last: impl Fn(&NodeId) -> bool) -> Vec<Member> {
+        let mut order: Vec<NodeId> = in_order(self.context.id().as_str(), &peers).into_iter().cloned().collect();
         order.sort_by_key(ask_last);
         let asked = stream::iter(order.clone()).map(|node| async move {
             let folder = self.ask_standby(&node, None).await.ok()?;
@@ -142,7 +147,7 @@ impl Replication {
                 failure
             }
             failure = self.send_heartbeats(&link.pair) => failure,
-            () = self.witness_appears(), if link.pair.witness.is_none() => Status::aborted("a witness is available"),
+            () = self.witness_appears(|| self.membership.peers().staying().into_keys().collect()), if link.pair.witness.is_none() => Status::aborted("a witness is available"),
             () = self.unused(&link) => return,
         };
         tracing::info!(%backup, reason = failure.message(), "the journal's copies move to a new pair");
@@ -180,7 +185,7 @@ impl Replication {
         Ok(())
     }
 
-    async fn send_heartbeats(&self, pair: &Pair) -> Status {
+    pub(super) async fn send_heartbeats(&self, pair: &Pair) -> Status {
         loop {
             sleep(self.context.config().journal.heartbeat()).await;
             // A primary whose disk fails falls silent, so that its backup takes over.
@@ -195,10 +200,10 @@ impl Replication {
         }
     }
 
-    async fn witness_appears(&self) {
+    pub(super) async fn witness_appears(&self, peers: impl Fn() -> Vec<NodeId>) {
         loop {
             sleep(self.context.config().journal.heartbeat()).await;
-            if self.find_members(|_| false).await.len() > 1 {
+            if self.find_members(peers(), |_| false).await.len() > 1 {
                 return;
             }
         }

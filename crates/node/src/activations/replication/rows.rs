@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use embermesh_core::ActivationId;
 use embermesh_core::replication::{PairId, Vote, Votes};
+use embermesh_core::schedule::{Cursor, CursorId};
 use embermesh_proto::v1;
 use embermesh_store::StoreError;
 use embermesh_store::journal::AcceptedCall;
@@ -20,6 +21,16 @@ const CALL: u8 = 0;
 const PROGRESS: u8 = 1;
 const VOTE: u8 = 2;
 const HORIZON: u8 = 3;
+const CURSOR: u8 = 4;
+
+#[derive(Debug)]
+pub(crate) struct StoredCursor {
+    pub(super) pair: Option<Pair>,
+    pub(super) id: CursorId,
+    pub(super) cursor: Cursor,
+}
+
+type Loaded = (Votes, Vec<Stored>, Vec<StoredCursor>);
 
 /// The entries of one pair, as loaded at startup.
 #[derive(Debug)]
@@ -63,18 +74,29 @@ impl WriteRows for Writes {
     }
 }
 
+pub(super) fn cursor_row(
+    pair: PairId,
+    members: Option<&Pair>,
+    id: CursorId,
+    cursor: Option<&Cursor>,
+) -> (RowKey, Option<Bytes>) {
+    let copy =
+        cursor.map(|_| v1::CursorCopy { pair: members.map(wire::pair_message), ..wire::cursor_message(id, cursor) });
+    ((pair.0, id.0, CURSOR), copy.map(|copy| copy.encode_to_vec().into()))
+}
+
 fn put(writes: &mut Writes, key: RowKey, value: &impl Message) {
     writes.rows.push((key, Some(value.encode_to_vec().into())));
 }
 
-pub(crate) fn load(store: &dyn CopyStore) -> Result<(Votes, Vec<Stored>), StoreError> {
+pub(crate) fn load(store: &dyn CopyStore) -> Result<Loaded, StoreError> {
     decode(store.rows()?)
         .map_err(|error| StoreError::Entry { what: "the replicated journal".to_owned(), reason: error.to_string() })
 }
 
-fn decode(rows: Vec<(RowKey, Bytes)>) -> Result<(Votes, Vec<Stored>), Box<dyn Error>> {
+fn decode(rows: Vec<(RowKey, Bytes)>) -> Result<Loaded, Box<dyn Error>> {
     let (mut votes, mut horizon, mut pairs) = (BTreeMap::new(), PairId::default(), BTreeMap::new());
-    let mut rows = rows.into_iter();
+    let (mut rows, mut cursors) = (rows.into_iter(), Vec::new());
     while let Some(((pair_id, id, kind), value)) = rows.next() {
         match kind {
             CALL => {
@@ -85,10 +107,16 @@ fn decode(rows: Vec<(RowKey, Bytes)>) -> Result<(Votes, Vec<Stored>), Box<dyn Er
                 let stored = pairs.entry(pair_id).or_insert(Stored { pair, entries: Vec::new() });
                 stored.entries.push((wire::call(ActivationId(id), call), wire::progress(progress)?));
             }
+            CURSOR => {
+                let copy = v1::CursorCopy::decode(value)?;
+                let (id, cursor) = wire::cursor(&copy)?;
+                let pair = (pair_id != 0).then(|| wire::pair(copy.pair)).transpose()?;
+                cursors.extend(cursor.map(|cursor| StoredCursor { pair, id, cursor }));
+            }
             VOTE => drop(votes.insert(PairId(pair_id), wire::vote(&v1::Vote::decode(value)?)?)),
             HORIZON => horizon = PairId(u128::from_be_bytes(value[..].try_into()?)),
             _ => return Err(format!("a row of kind {kind} is unexpected").into()),
         }
     }
-    Ok((Votes::restore(votes, horizon), pairs.into_values().collect()))
+    Ok((Votes::restore(votes, horizon), pairs.into_values().collect(), cursors))
 }

@@ -19,6 +19,12 @@ impl Sender for v1::CopyJournalRequest {
     }
 }
 
+impl Sender for v1::CopyCursorsRequest {
+    fn is_from(&self, caller: &Identity) -> bool {
+        self.pair.as_ref().is_some_and(|pair| is_in_pair(caller, pair, &pair.primary))
+    }
+}
+
 impl Sender for v1::ClaimRequest {
     fn is_from(&self, caller: &Identity) -> bool {
         let is_a_side =

@@ -2,6 +2,7 @@
 
 use embermesh_core::copies::FolderId;
 use embermesh_core::replication::{PairId, PairState, Role, Vote, Votes};
+use embermesh_core::schedule::CursorId;
 use embermesh_proto::v1;
 use embermesh_store::replica_rows::Writes;
 use futures::StreamExt as _;
@@ -19,10 +20,7 @@ impl Replication {
         let (began, settings) = (Instant::now(), &self.context.config().journal);
         let mut pause = settings.heartbeat() / 16;
         loop {
-            // A win makes the other side drop its copies, so a node whose disk fails must not claim.
-            if check_journal(&self.journal).is_ok()
-                && let Some(verdict) = self.claim_once(pair, side).await
-            {
+            if let Some(verdict) = self.claim_once(pair, side, &[]).await {
                 return PairState::Decided(verdict);
             }
             if began.elapsed() >= settings.abandon_after {
@@ -37,11 +35,14 @@ impl Replication {
         }
     }
 
-    async fn claim_once(&self, pair: &Pair, side: Role) -> Option<Vote> {
+    /// `cursors` are those that this node holds of the pair.
+    pub(super) async fn claim_once(&self, pair: &Pair, side: Role, cursors: &[CursorId]) -> Option<Vote> {
+        // A win makes the other side drop its copies, so a node whose disk fails must not claim.
+        check_journal(&self.journal).ok()?;
         let count = |answer: Option<(Role, Vote)>| {
             self.vote(pair.id, move |State { votes, copies, .. }| match answer {
                 Some(answer) => {
-                    let copies = copies.get(&pair.id).into_iter().flat_map(Copies::ids);
+                    let copies = copies.get(&pair.id).into_iter().flat_map(Copies::ids).chain(cursors.iter().copied());
                     votes.on_vote(pair.id, side, answer, copies).cloned()
                 }
                 None => votes.get(pair.id).cloned(),

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use embermesh_core::ActivationId;
 use embermesh_core::copies::FolderId;
 use embermesh_core::replication::{PairId, Vote};
+use embermesh_core::schedule::{Cursor, CursorId};
 use embermesh_host::blocking::aside_if_large;
 use embermesh_host::clock::{log_stamp, wall_ms};
 use embermesh_proto::v1;
@@ -115,6 +116,16 @@ pub(super) fn progress(message: v1::JournalProgress) -> Result<Progress, Status>
         State::Ended(json) => Progress::Ended(record(&json)?),
         State::Withdrawn(_) => Progress::Withdrawn,
     })
+}
+
+pub(super) fn cursor_message(id: CursorId, cursor: Option<&Cursor>) -> v1::CursorCopy {
+    let json = cursor.and_then(|cursor| serde_json::to_vec(cursor).ok()).unwrap_or_default();
+    v1::CursorCopy { id: id.0.to_be_bytes().to_vec(), json, pair: None }
+}
+
+pub(super) fn cursor(message: &v1::CursorCopy) -> Result<(CursorId, Option<Cursor>), Status> {
+    let cursor = (!message.json.is_empty()).then(|| serde_json::from_slice(&message.json)).transpose();
+    Ok((activation_id(&message.id)?, cursor.map_err(|_| bad("cursors.json", "a cursor as JSON"))?))
 }
 
 pub(super) fn vote_message(vote: &Vote) -> v1::Vote {

@@ -1,0 +1,93 @@
+//! Calls that no caller makes.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `triggers` | changes rules, and fires triggers |
+//! | `schedules` | changes schedules |
+//! | `calendar` | the times of a schedule: cron expressions, time zones, dates |
+//! | `scheduler` | advances this node's cursors by its clock, and runs their ticks |
+//! | `views` | asks the mesh how schedules stand |
+//! | `alarms` | OpenWhisk's alarm feeds, as schedules |
+
+mod alarms;
+mod calendar;
+mod scheduler;
+pub(crate) mod schedules;
+pub(crate) mod triggers;
+mod views;
+
+use std::sync::Arc;
+
+use embermesh_core::NodeId;
+use embermesh_store::Journal;
+
+use crate::actions::registry::RegistryError;
+use crate::actions::{ActionError, Actions};
+use crate::activations::records::Records;
+use crate::activations::replication::cursors::Cursors;
+use crate::context::Context;
+use crate::invoke::Invoker;
+use crate::invoke::invocation::InvokeError;
+use crate::peers::membership::Membership;
+
+pub(crate) struct Events {
+    pub(crate) cursors: Arc<Cursors>,
+    actions: Arc<Actions>,
+    invoker: Arc<Invoker>,
+    records: Arc<Records>,
+    journal: Arc<Journal>,
+    membership: Arc<Membership>,
+    context: Arc<Context>,
+}
+
+/// Why a trigger, a rule or a schedule can't be changed or fired.
+#[derive(Debug, thiserror::Error)]
+pub enum EventError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("Only rules with existing triggers can be activated")]
+    NoTrigger,
+    #[error("node {0} fires this schedule: only a stopped one is moved, and `drain` hands a node's schedules over")]
+    NotStopped(String),
+    #[error("the schedule is stored, but not known to be on the disks that fire it: see `embermesh schedule list`")]
+    Unconfirmed,
+    #[error("node {0} is live and did not say whether it fires this schedule: try again in a moment")]
+    Unanswered(NodeId),
+    #[error(transparent)]
+    Action(#[from] ActionError),
+    #[error(transparent)]
+    Invoke(#[from] InvokeError),
+}
+
+/// How a change is made.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Put {
+    pub(crate) overwrite: bool,
+    /// A backup is taken as it is, even if what it names is gone or past.
+    pub(crate) is_import: bool,
+}
+
+impl From<RegistryError> for EventError {
+    fn from(error: RegistryError) -> Self {
+        Self::Action(error.into())
+    }
+}
+
+impl Events {
+    pub(crate) fn new(
+        cursors: Arc<Cursors>,
+        actions: Arc<Actions>,
+        invoker: Arc<Invoker>,
+        records: Arc<Records>,
+        journal: Arc<Journal>,
+        membership: Arc<Membership>,
+        context: Arc<Context>,
+    ) -> Self {
+        Self { cursors, actions, invoker, records, journal, membership, context }
+    }
+
+    /// A peer that is live and has schedules, among those that gave no answer.
+    fn slow_peer(&self, was_silent: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
+        self.membership.peers().folders(|peer| peer.live && peer.about.has_schedules).into_keys().find(was_silent)
+    }
+}

@@ -1,0 +1,295 @@
+//! Wakes each own cursor at its time, and runs the ticks that have become durable. The cursor decides which ticks fire.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use embermesh_core::schedule::{Birth, Cursor, CursorId, Fate, tick_id};
+use embermesh_core::{ActivationId, Input};
+use embermesh_store::ActivationRecord;
+use embermesh_types::action::{KeyValue, Kind};
+use embermesh_types::json::Json;
+use embermesh_types::name::EntityName;
+use serde::Deserialize;
+use tokio::sync::mpsc;
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, sleep};
+
+use super::schedules::{Schedule, cursor_ids};
+use super::triggers::action_of;
+use super::{EventError, Events};
+use crate::actions::parameters;
+use crate::activations::records::{Gathered, Scope, Sought};
+use crate::context::activation_id::hex;
+use crate::invoke::invocation::{Call, InvokeError};
+
+/// The parameter with a tick's time.
+const TICK: &str = "__tick";
+/// The longest sleep, after which a change of the wall clock is noticed.
+const LOOK_EVERY_MS: u64 = 1_000;
+/// The wall clock has been set if it moves by this much against the monotonic one.
+const JUMP_MS: u64 = 1_000;
+/// How long before a tick the core hears of it.
+const FORECAST_MS: u64 = 30_000;
+/// The search for a tick's record pauses up to this long, and ends after a day.
+const LONGEST_PAUSE: Duration = Duration::from_secs(4);
+const MOST_SEARCHES: u32 = 21_600;
+const MOST_UNANSWERED: u32 = 15;
+/// The most actions of one tick for which containers are prepared.
+const MOST_EXPECTED: usize = 16;
+
+/// One time for each cursor.
+#[derive(Default)]
+struct Timers {
+    by_time: BTreeSet<(u64, CursorId)>,
+    by_cursor: BTreeMap<CursorId, u64>,
+}
+
+enum Fired {
+    Action(mpsc::Receiver<Arc<ActivationRecord>>),
+    /// With the errors of its rules.
+    Trigger(Vec<EventError>),
+}
+
+impl Timers {
+    fn set(&mut self, id: CursorId, at_ms: Option<u64>) {
+        if let Some(before) = self.by_cursor.remove(&id) {
+            self.by_time.remove(&(before, id));
+        }
+        self.by_cursor.extend(at_ms.map(|at_ms| (id, at_ms)));
+        self.by_time.extend(at_ms.map(|at_ms| (at_ms, id)));
+    }
+}
+
+impl Events {
+    pub(crate) async fn keep_time(self: Arc<Self>) {
+        let (mut timers, mut before, mut woken) =
+            (Timers::default(), (Instant::now(), self.context.wall_ms()), BTreeSet::new());
+        loop {
+            let due_ms = timers.by_time.first().map_or(u64::MAX, |(at_ms, _)| *at_ms);
+            let pause = Duration::from_millis(due_ms.saturating_sub(self.context.wall_ms()).min(LOOK_EVERY_MS));
+            tokio::select! {
+                () = sleep(pause), if !timers.by_time.is_empty() || !woken.is_empty() => {}
+                ids = self.cursors.to_advance.take() => woken.extend(ids),
+                names = self.actions.changed_schedules.take() => woken.extend(names.iter().flat_map(|(namespace, name)| self.follow(namespace, name))),
+            }
+            let (now_ms, expected_ms) = (self.context.wall_ms(), before.1 + before.0.elapsed().as_millis() as u64);
+            before = (Instant::now(), now_ms);
+            if now_ms + JUMP_MS < expected_ms {
+                self.cursors.look(|custody| woken.extend(custody.own().keys()));
+            }
+            woken.extend(timers.by_time.iter().take_while(|(at_ms, _)| *at_ms <= now_ms).map(|(_, id)| id));
+            if self.cursors.obstacle().is_some() {
+                woken.iter().for_each(|id| timers.set(*id, None));
+                self.cursors.look(|custody| woken.retain(|id| custody.own().contains_key(id)));
+                continue;
+            }
+            for id in std::mem::take(&mut woken) {
+                timers.set(id, self.advance(id, now_ms, now_ms > expected_ms + JUMP_MS));
+                consume_budget().await;
+            }
+        }
+    }
+
+    pub(crate) async fn run_ticks(self: Arc<Self>) {
+        loop {
+            for (at_ms, id, birth) in self.cursors.to_run.take().await {
+                self.context.lifecycle().until_stopped(Box::pin(self.clone().run_tick(id, birth, at_ms)));
+            }
+        }
+    }
+
+    /// Fires a schedule's target now, beside its ticks.
+    pub(crate) async fn run_schedule(&self, name: &EntityName) -> Result<ActivationId, EventError> {
+        let id = self.context.identity().new_activation_id();
+        self.fire_target(id, &self.schedule(name).await?, self.context.wall_ms() / 1_000 * 1_000).await.map(|_| id)
+    }
+
+    /// Drops the cursors of that name whose schedule was deleted or moved. Returns the ids of all, dropped or not.
+    fn follow(&self, namespace: &str, name: &str) -> Vec<CursorId> {
+        let known = self.cursors.look(|custody| {
+            Vec::from_iter(custody.range(cursor_ids(namespace, name)).map(|(id, cursor)| (*id, cursor.birth.clone())))
+        });
+        known.iter().for_each(|(id, birth)| drop(self.schedule_or_drop(*id, birth)));
+        known.into_iter().map(|(id, _)| id).collect()
+    }
+
+    /// A cursor whose revision has not arrived yet stays.
+    fn schedule_or_drop(&self, id: CursorId, birth: &Birth) -> Option<Schedule> {
+        let entry = self.actions.registry().get_any(&birth.namespace, &birth.name)?;
+        let is_newer = (entry.revision.counter, &entry.revision.node_id) > (birth.counter, &birth.node);
+        let schedule = (!entry.deleted).then_some(Schedule(entry)).filter(|schedule| schedule.birth() == *birth);
+        if schedule.is_none() && is_newer {
+            self.cursors.change(|custody| custody.remove(id));
+        }
+        schedule
+    }
+
+    /// Returns when to come back.
+    fn advance(self: &Arc<Self>, id: CursorId, now_ms: u64, has_jumped: bool) -> Option<u64> {
+        let birth = self.cursors.look(|custody| Some(custody.own().get(&id)?.birth.clone()))?;
+        let schedule = self.schedule_or_drop(id, &birth)?;
+        let plan = schedule.plan().ok()?;
+        let (due_ms, inherited) = self.cursors.change(|custody| {
+            custody.edit(id, |cursor| {
+                self.counting(cursor, |cursor| cursor.advance(&plan, now_ms, has_jumped));
+                (cursor.due_ms(), cursor.take_inherited())
+            })
+        })?;
+        for at_ms in inherited {
+            let (events, namespace) = (self.clone(), birth.namespace.clone());
+            self.context.lifecycle().until_stopped(Box::pin(async move {
+                events.end(id, at_ms, events.seek(&namespace, tick_id(id, at_ms)).await);
+            }));
+        }
+        if due_ms? > now_ms + FORECAST_MS {
+            return Some(due_ms? - FORECAST_MS);
+        }
+        self.expect(&schedule, due_ms?);
+        due_ms
+    }
+
+    /// Changes a cursor, and counts the fates that this adds.
+    fn counting(&self, cursor: &mut Cursor, with: impl FnOnce(&mut Cursor)) {
+        let before = cursor.tally.counts.clone();
+        with(cursor);
+        for (fate, ticks) in &cursor.tally.counts {
+            self.context.metrics().ticks[*fate as usize].increment(ticks - before.get(fate).unwrap_or(&0));
+        }
+    }
+
+    /// Tells the core which actions the next tick will call, through triggers and sequences.
+    fn expect(&self, schedule: &Schedule, due_ms: u64) {
+        let (registry, in_us) =
+            (self.actions.registry(), due_ms.saturating_sub(self.context.wall_ms()).min(FORECAST_MS) * 1_000);
+        let mut calls = match self.own_trigger(&schedule.0.namespace, schedule.target()) {
+            Some(trigger) => {
+                let rules = registry.rules_of(&trigger.namespace, &trigger.name).into_iter();
+                rules.filter(|rule| rule.is_active_for(&trigger)).map(|rule| action_of(&rule).clone()).collect()
+            }
+            None => vec![schedule.target().clone()],
+        };
+        for _ in 0..MOST_EXPECTED {
+            let Some(EntityName { namespace, name }) = calls.pop() else { return };
+            let is_open =
+                |owner: &str, name: &str| owner == schedule.0.namespace || registry.check_shared(owner, name).is_ok();
+            match registry
+                .get_called(&namespace, &name)
+                .filter(|entry| !entry.deleted && is_open(&entry.namespace, &entry.name))
+            {
+                Some(entry) if entry.kind == Kind::Sequence => calls.extend(entry.components.iter().rev().cloned()),
+                Some(entry) if entry.kind.has_containers() => {
+                    self.context.step(Input::CallExpected { spec: self.actions.catalog().spec(&entry), in_us })
+                }
+                _ => {}
+            }
+        }
+    }
+
+    async fn run_tick(self: Arc<Self>, id: CursorId, birth: Birth, at_ms: u64) {
+        let Some(schedule) = self.schedule_or_drop(id, &birth) else { return };
+        if schedule.is_paused() {
+            return self.end(id, at_ms, (Fate::Changed, String::new()));
+        }
+        if self.cursors.obstacle().is_some()
+            && self.cursors.change(|custody| custody.edit(id, |cursor| cursor.put_back(at_ms))).is_some()
+        {
+            return self.cursors.to_advance.add([id]);
+        }
+        let activation = tick_id(id, at_ms);
+        let end = match self.fire_target(activation, &schedule, at_ms).await {
+            Ok(Fired::Action(mut ended)) => match ended.recv().await {
+                Some(record) => fate_of(&record),
+                None => self.seek(&birth.namespace, activation).await,
+            },
+            Ok(Fired::Trigger(errors)) => {
+                errors.first().map_or((Fate::Success, String::new()), |error| (Fate::Failed, error.to_string()))
+            }
+            Err(error @ EventError::Invoke(InvokeError::Unconfirmed { .. })) => {
+                (Fate::Indeterminate, error.to_string())
+            }
+            Err(error) => (Fate::Refused, error.to_string()),
+        };
+        let has_fired = end.0 != Fate::Refused;
+        self.end(id, at_ms, end);
+        if let Err(error) = Box::pin(self.after_alarm(&schedule, has_fired)).await {
+            tracing::warn!(%error, trigger = %schedule.target(), "an alarm that is over could not be cleaned up");
+        }
+    }
+
+    async fn fire_target(&self, id: ActivationId, schedule: &Schedule, at_ms: u64) -> Result<Fired, EventError> {
+        let (entry, empty) = (&schedule.0, Bytes::from_static(b"{}"));
+        let time = schedule
+            .calendar()
+            .ok()
+            .filter(|_| !schedule.is_alarm())
+            .map(|calendar| KeyValue::new(TICK, Json::of(&calendar.shown(at_ms))));
+        let call = Call {
+            namespace: entry.namespace.clone(),
+            name: schedule.target().name.clone(),
+            params: parameters::with_defaults(entry.parameters.iter().chain(&time), &empty).unwrap_or(empty),
+            transaction_id: hex(id),
+            trace: None,
+            subject: entry.namespace.clone(),
+        };
+        let Some(trigger) = self.own_trigger(&entry.namespace, schedule.target()) else {
+            return self.submit(id, entry, schedule.target(), call).await.map(Fired::Action);
+        };
+        let idle =
+            || EventError::Invalid(format!("trigger {} has no active rule: create or enable one", schedule.target()));
+        self.fire(id, &trigger, call, None).await?.map(Fired::Trigger).ok_or_else(idle)
+    }
+
+    fn end(&self, id: CursorId, at_ms: u64, (fate, detail): (Fate, String)) {
+        let end = |cursor: &mut Cursor| self.counting(cursor, |cursor| cursor.end(at_ms, fate, &detail));
+        let has_queue = self.cursors.change(|custody| {
+            custody.disputed(id).for_each(end);
+            custody.edit(id, |cursor| {
+                end(cursor);
+                cursor.queued().next().is_some()
+            })
+        });
+        self.cursors.to_advance.add((has_queue == Some(true)).then_some(id));
+    }
+
+    /// Waits for the record of a tick that another node or incarnation has run, and for those of its retries.
+    async fn seek(&self, namespace: &str, mut id: ActivationId) -> (Fate, String) {
+        let (mut pause, mut in_vain) = (self.context.config().journal.heartbeat() / 2, 0);
+        for _ in 0..MOST_SEARCHES {
+            match self.records.find_record(Scope { namespace, all_nodes: true }, id).await {
+                Ok(Gathered { found: Sought::Record(record), .. }) => {
+                    match record.annotations.value("retry").and_then(|id| u128::from_str_radix(id.as_str()?, 16).ok()) {
+                        Some(retry) => (id, in_vain) = (ActivationId(retry), 0),
+                        None => return fate_of(&record),
+                    }
+                }
+                Ok(Gathered { found: Sought::Unknown, unanswered }) => {
+                    in_vain += 1;
+                    // The second search is for an activation that its own backup is about to take over.
+                    if in_vain >= self.slow_peer(|peer| unanswered.contains(peer)).map_or(2, |_| MOST_UNANSWERED) {
+                        break;
+                    }
+                }
+                Ok(_) => in_vain = 0,
+                Err(_) => {}
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(LONGEST_PAUSE);
+        }
+        (Fate::Indeterminate, format!("no live node has the record of activation {id}"))
+    }
+}
+
+fn fate_of(record: &ActivationRecord) -> (Fate, String) {
+    #[derive(Deserialize)]
+    struct Failure {
+        error: Json,
+    }
+    if record.response.success {
+        return (Fate::Success, String::new());
+    }
+    let failure = record.response.result.as_ref().and_then(|result| serde_json::from_str::<Failure>(result.get()).ok());
+    let fate = record.annotations.value("indeterminate").map_or(Fate::Failed, |_| Fate::Indeterminate);
+    (fate, failure.map(|failure| failure.error.to_text()).unwrap_or_default())
+}

@@ -1,0 +1,176 @@
+//! Triggers and their rules. A fire is answered once the activation of each active rule is in the journal.
+
+use std::sync::Arc;
+
+use embermesh_core::ActivationId;
+use embermesh_store::annotations::Annotations;
+use embermesh_store::journal::PATIENCE;
+use embermesh_store::replica_rows::{RecordCopy, Writes};
+use embermesh_store::{ActivationRecord, ActivationResponse, ActivationStatus};
+use embermesh_types::action::{ActionEntry, Collection, KeyValue, Kind};
+use embermesh_types::marks::ACTIVE_FOR;
+use embermesh_types::name::EntityName;
+use futures::future::join_all;
+use serde_json::json;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::{EventError, Events, Put};
+use crate::actions::parameters;
+use crate::actions::registry::ActionChange;
+use crate::context::activation_id::hex;
+use crate::invoke::invocation::{Call, InvokeError};
+
+pub(crate) fn trigger_of(rule: &ActionEntry) -> &EntityName {
+    &rule.components[0]
+}
+
+pub(crate) fn action_of(rule: &ActionEntry) -> &EntityName {
+    &rule.components[1]
+}
+
+impl Events {
+    /// The components of `change` are the rule's trigger and its action.
+    pub(crate) async fn put_rule(
+        &self,
+        rule: &EntityName,
+        mut change: ActionChange,
+        is_active: bool,
+        put: Put,
+    ) -> Result<Arc<ActionEntry>, EventError> {
+        let Some([trigger, action]) = change.components.as_deref() else {
+            return Err(EventError::Invalid("rule requires a valid trigger and a valid action".to_owned()));
+        };
+        let found = self.actions.find_entry(Collection::Triggers, &trigger.namespace, &trigger.name).await.ok();
+        if found.is_none() && !put.is_import {
+            return Err(EventError::Invalid(format!("trigger {trigger} does not exist")));
+        }
+        if action.namespace != rule.namespace && !put.is_import {
+            self.actions.registry().check_shared(&action.namespace, &action.name)?;
+        }
+        if self.actions.find_action(&action.namespace, &action.name).await.is_none() && !put.is_import {
+            return Err(EventError::Invalid(format!("action {action} does not exist")));
+        }
+        change.marks.insert(ACTIVE_FOR, json!(found.filter(|_| is_active).and_then(|trigger| trigger.born())));
+        Ok(self.actions.put_action(&rule.namespace, &rule.name, change, None, put.overwrite).await?)
+    }
+
+    /// Enables or disables a rule, which keeps its version.
+    pub(crate) async fn switch_rule(
+        &self,
+        EntityName { namespace, name }: &EntityName,
+        is_active: bool,
+    ) -> Result<Arc<ActionEntry>, EventError> {
+        self.actions.look_up_at_peers(namespace, name).await;
+        let rule = self.actions.registry().get_in(Collection::Rules, namespace, name)?;
+        let trigger = self.actions.find_entry(Collection::Triggers, namespace, &trigger_of(&rule).name).await;
+        let born = if is_active { trigger.map_err(|_| EventError::NoTrigger)?.born() } else { None };
+        if rule.mark(ACTIVE_FOR) == born {
+            return Ok(rule);
+        }
+        let change = ActionChange {
+            kind: Some(Kind::Rule),
+            version: Some(rule.version.clone()),
+            marks: [(ACTIVE_FOR, json!(born))].into(),
+            ..ActionChange::default()
+        };
+        Ok(self.actions.put_action(namespace, name, change, None, true).await?)
+    }
+
+    pub(crate) fn is_active(&self, rule: &ActionEntry) -> bool {
+        self.actions
+            .registry()
+            .get(&rule.namespace, &trigger_of(rule).name)
+            .is_some_and(|trigger| rule.is_active_for(&trigger))
+    }
+
+    /// Fires a trigger with the parameters of `call` as the payload. Returns `None` if it has no active rule, and else the
+    /// errors of the rules that did not run. It fails if none ran and a later try may succeed.
+    pub(crate) async fn fire(
+        &self,
+        id: ActivationId,
+        trigger: &ActionEntry,
+        mut call: Call,
+        headers: Option<KeyValue>,
+    ) -> Result<Option<Vec<EventError>>, EventError> {
+        self.actions.tenants().admit_fire(&trigger.namespace).await.map_err(InvokeError::from)?;
+        let rules = self.actions.registry().rules_of(&trigger.namespace, &trigger.name);
+        if !rules.iter().any(|rule| rule.is_active_for(trigger)) {
+            return Ok(None);
+        }
+        let mut record = self.record_of(id, trigger, &call);
+        call.params =
+            parameters::with_defaults(trigger.parameters.iter().chain(&headers), &call.params).unwrap_or(call.params);
+        let runs = join_all(Vec::from_iter(rules.iter().map(|rule| self.run_rule(trigger, rule, &call)))).await;
+        record.logs = rules.iter().zip(&runs).map(|(rule, run)| log_line(rule, run.as_ref())).collect();
+        let has_run = runs.iter().flatten().any(Result::is_ok);
+        let mut errors = Vec::from_iter(runs.into_iter().flatten().filter_map(Result::err));
+        if let Some(at) = errors.iter().position(may_pass).filter(|_| !has_run) {
+            return Err(errors.swap_remove(at));
+        }
+        let records = vec![RecordCopy { record: record.into(), folders: vec![self.context.identity().folder()] }];
+        // The activations are durable, so the fire is answered even if its record has to wait for the disk.
+        timeout(PATIENCE, self.journal.write(Writes { records, ..Writes::default() })).await.ok();
+        Ok(Some(errors))
+    }
+
+    /// Makes `call` a call of the action that a rule or a schedule names.
+    pub(super) async fn submit(
+        &self,
+        id: ActivationId,
+        from: &ActionEntry,
+        action: &EntityName,
+        call: Call,
+    ) -> Result<mpsc::Receiver<Arc<ActivationRecord>>, EventError> {
+        let target = self.actions.resolve_from(from, action).await?;
+        Ok(self.invoker.submit(id, target, Call { name: action.called_by(&call.namespace), ..call }).await?)
+    }
+
+    /// `None` for an inactive rule.
+    async fn run_rule(
+        &self,
+        trigger: &ActionEntry,
+        rule: &ActionEntry,
+        call: &Call,
+    ) -> Option<Result<ActivationId, EventError>> {
+        let id = rule.is_active_for(trigger).then(|| self.context.identity().new_activation_id())?;
+        Some(self.submit(id, rule, action_of(rule), call.clone()).await.map(|_| id))
+    }
+
+    fn record_of(&self, id: ActivationId, trigger: &ActionEntry, call: &Call) -> ActivationRecord {
+        ActivationRecord {
+            activation_id: hex(id),
+            namespace: trigger.namespace.clone(),
+            name: trigger.name.clone(),
+            cause: None,
+            version: trigger.version.clone(),
+            subject: call.subject.clone(),
+            start_ms: self.context.wall_ms(),
+            // OpenWhisk leaves both out, which its clients read as 0.
+            end_ms: 0,
+            duration_ms: 0,
+            publish: false,
+            logs: Vec::new(),
+            annotations: Annotations::default(),
+            response: ActivationResponse::new(ActivationStatus::Success, serde_json::from_slice(&call.params).ok()),
+        }
+    }
+}
+
+fn may_pass(error: &EventError) -> bool {
+    matches!(error, EventError::Invoke(error) if !matches!(error, InvokeError::ProtectedParameter { .. } | InvokeError::Deleted { .. }))
+}
+
+fn log_line(rule: &ActionEntry, run: Option<&Result<ActivationId, EventError>>) -> String {
+    let EntityName { namespace, name } = action_of(rule);
+    let (rule, action) = (format!("{}/{}", rule.namespace, rule.name), format!("{namespace}/{name}"));
+    let (status, key, text) = match run {
+        Some(Ok(id)) => (0, "activationId", hex(*id)),
+        Some(Err(error @ EventError::Invoke(InvokeError::Throttled(_) | InvokeError::QueueFull { .. }))) => {
+            (1, "error", error.to_string())
+        }
+        Some(Err(error)) => (if may_pass(error) { 3 } else { 1 }, "error", error.to_string()),
+        None => (1, "error", format!("Rule '{rule}' is inactive, action '{action}' was not activated.")),
+    };
+    json!({"rule": rule, "action": action, "statusCode": status, "success": status == 0, key: text}).to_string()
+}

@@ -1,0 +1,202 @@
+//! Follows a failed asynchronous activation with a retry, or with a call of its action's failure handler.
+//!
+//! A follow-up is an activation of its own, and is in the journal before the failed one leaves it. Its id derives from
+//! that one's, so a recovery sees that it exists. Its transaction id counts the retries, and its time of acceptance is
+//! the end of its backoff.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_core::retry::LONGEST_BACKOFF_MS;
+use embermesh_core::{ActivationId, Input};
+use embermesh_store::ActivationRecord;
+use embermesh_store::journal::AcceptedCall;
+use embermesh_types::json::ObjectWriter;
+use serde_json::json;
+use serde_json::value::RawValue;
+use tokio::time::{Instant, sleep_until};
+
+use super::async_invoke::{Durability, Source};
+use super::invocation::Call;
+use super::recovery::UNKNOWN_ACTION;
+use super::{Activation, CANCELLED, Invoker};
+use crate::activations::records::{Scope, Sought};
+use crate::containers::ABORTED;
+use crate::context::activation_id::{self, hex};
+
+/// A caller's own transaction id has no slash.
+const RETRY: &str = "/retry-";
+const HANDLER: &str = "/on-failure";
+/// A node with so many pending activations begins no retry, and with twice as many calls no handler.
+const MOST_PENDING: usize = 32_768;
+/// A handler gets larger parameters and results as `null`.
+const MOST_SHOWN_BYTES: usize = 256 << 10;
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+impl Invoker {
+    /// Makes the follow-up durable if the action asks for one, and names it in the record.
+    pub(super) async fn accept_follow_up(
+        &self,
+        failed: &Arc<Activation>,
+        record: &mut Arc<ActivationRecord>,
+        is_indeterminate: bool,
+    ) -> Option<Arc<Activation>> {
+        let (transaction, retried) = retried(&failed.call.transaction_id);
+        let id = activation_id::following(failed.id);
+        let pause_ms = failed
+            .entry
+            .retries()
+            .pause_ms(retried, is_indeterminate, activation_id::hash(failed.hex.as_bytes()))
+            .filter(|_| self.journal.pending() < MOST_PENDING);
+        let handler = failed.entry.on_failure().filter(|_| !transaction.ends_with(HANDLER));
+        let has_retries = retried < failed.entry.retries().most;
+        if !has_retries && handler.is_none() || was_cancelled(record) || !self.may_continue(failed.id).await {
+            return None;
+        }
+        if self.is_followed(failed, id).await {
+            Arc::make_mut(record).annotations.add(if has_retries { "retry" } else { "onFailure" }, hex(id));
+            return None;
+        }
+        let (key, next) = match pause_ms {
+            Some(pause_ms) => {
+                let call = Call {
+                    name: failed.lasting_name(),
+                    transaction_id: format!("{transaction}{RETRY}{}", retried + 1),
+                    ..failed.call.clone()
+                };
+                let durability = Durability::default().of(Source::RetryOf(failed.clone()));
+                (
+                    "retry",
+                    Ok(Activation::new(
+                        id,
+                        failed.entry.clone().into(),
+                        call,
+                        self.context.wall_ms() + pause_ms,
+                        durability,
+                        None,
+                    )),
+                )
+            }
+            None => ("onFailure", self.call_of_handler(id, handler?, failed, record).await),
+        };
+        let accepted = async { self.owe(next?).await }.await;
+        match &accepted {
+            Ok(_) => Arc::make_mut(record).annotations.add(key, hex(id)),
+            Err(why) => Arc::make_mut(record).annotations.add(&format!("{key}Error"), why),
+        }
+        accepted.ok()
+    }
+
+    /// Runs the follow-up after its backoff, with the revision that is the newest by then.
+    pub(super) fn spawn_follow_up(self: &Arc<Self>, next: Arc<Activation>) {
+        let invoker = self.clone();
+        self.context.lifecycle().track(Box::pin(async move {
+            let accepted = next.accepted();
+            if !invoker.back_off(&accepted).await || !invoker.is_still_pending(next.id).await {
+                return;
+            }
+            let registry = invoker.actions.registry();
+            let newest = registry.get_called(&accepted.namespace, &accepted.name).filter(|entry| {
+                !entry.deleted && (!next.is_borrowed || registry.check_shared(&entry.namespace, &entry.name).is_ok())
+            });
+            let Some(entry) = newest else { return invoker.record_failed(&accepted, UNKNOWN_ACTION, false).await };
+            let durability = Durability::promised(0).of(next.durability.source.clone());
+            let next =
+                Activation::new(next.id, entry.into(), next.call.clone(), invoker.context.wall_ms(), durability, None);
+            invoker.run_to_end(&next, invoker.ask(&next, true)).await.ok();
+        }));
+    }
+
+    /// Waits for a retry's time, or for a drain. Returns false if the node stops, which leaves the retry to its next start.
+    pub(super) async fn back_off(&self, accepted: &AcceptedCall) -> bool {
+        let left_ms = accepted.accepted_ms.saturating_sub(self.context.wall_ms()).min(LONGEST_BACKOFF_MS);
+        let until = Instant::now() + Duration::from_millis(left_ms);
+        while Instant::now() < until && accepted.transaction_id.contains(RETRY) {
+            if self.journal.promises_no_more() || self.context.driver().look(|core| core.draining()) {
+                return !self.context.lifecycle().is_stopping();
+            }
+            sleep_until(until.min(Instant::now() + LOOK_EVERY)).await;
+        }
+        true
+    }
+
+    /// Whether an earlier incarnation, or the lost primary, has accepted the follow-up already.
+    async fn is_followed(&self, failed: &Activation, id: ActivationId) -> bool {
+        if !matches!(failed.durability.source, Source::Recovery) {
+            return false;
+        }
+        for namespace in [&failed.call.namespace, &failed.entry.namespace] {
+            let here = self.records.find_record(Scope { namespace, all_nodes: false }, id).await;
+            if !here.is_ok_and(|here| matches!(here.found, Sought::Unknown))
+                || self.replication.entry(failed.id).is_some() && self.records.is_known_to_peers(namespace, id).await
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn call_of_handler(
+        &self,
+        id: ActivationId,
+        name: &str,
+        failed: &Arc<Activation>,
+        record: &ActivationRecord,
+    ) -> Result<Arc<Activation>, String> {
+        let (Activation { entry, call, .. }, (transaction, retried)) =
+            (&**failed, retried(&failed.call.transaction_id));
+        let handler = self.actions.resolve(&entry.namespace, name).await.map_err(|error| error.to_string())?;
+        let params = Some(&call.params).filter(|params| params.len() <= MOST_SHOWN_BYTES);
+        let mut news = ObjectWriter::with_capacity(256);
+        news.member("action", &format!("/{}/{}", entry.namespace, entry.name));
+        news.member("activationId", &failed.hex);
+        news.member("attempts", &(retried + 1));
+        news.member("status", &record.response.status);
+        news.member("result", &record.response.result.as_ref().filter(|result| result.get().len() <= MOST_SHOWN_BYTES));
+        news.member("params", &params.and_then(|params| serde_json::from_slice::<&RawValue>(params).ok()));
+        let call = Call {
+            namespace: entry.namespace.clone(),
+            name: name.to_owned(),
+            params: handler.with_inherited(news.finish()),
+            transaction_id: [transaction, HANDLER].concat(),
+            ..call.clone()
+        };
+        Ok(Activation::new(
+            id,
+            handler,
+            call,
+            self.context.wall_ms(),
+            Durability::default().of(Source::HandlerOf(failed.clone())),
+            None,
+        ))
+    }
+
+    async fn owe(&self, next: Arc<Activation>) -> Result<Arc<Activation>, String> {
+        if self.journal.pending() >= 2 * MOST_PENDING {
+            return Err("the node has too many pending activations".to_owned());
+        }
+        self.journal.set_pending(next.id, true);
+        self.keep_body(&next);
+        if let Err(error) = self.journal_accept(next.accepted(), None).await {
+            self.journal.set_pending(next.id, false);
+            self.context.step(Input::BodyDropped { activation: next.id });
+            return Err(error.to_string());
+        }
+        self.promised(&next);
+        Ok(next)
+    }
+}
+
+/// The transaction id of the first attempt, and the number of retries so far.
+fn retried(transaction: &str) -> (&str, u32) {
+    transaction
+        .rsplit_once(RETRY)
+        .and_then(|(first, retried)| Some((first, retried.parse().ok()?)))
+        .unwrap_or((transaction, 0))
+}
+
+/// Of a run at a peer, only the result tells that.
+fn was_cancelled(record: &ActivationRecord) -> bool {
+    let results = [CANCELLED, ABORTED].map(|error| json!({ "error": error }).to_string());
+    record.response.result.as_ref().is_some_and(|result| results.iter().any(|cancelled| cancelled == result.get()))
+}
