@@ -102,7 +102,10 @@ impl Cursor {
             self.leave_timetable(plan.since_ms.min(now_ms));
         }
         let Some(timetable) = &plan.timetable else { return self.leave_timetable(plan.since_ms.min(now_ms)) };
-        self.position_ms = self.position_ms.min(now_ms);
+        if now_ms < self.position_ms {
+            self.position_ms = now_ms;
+            self.tally.rewind(timetable, now_ms);
+        }
         let ticks = self.choose(timetable, plan.policy, now_ms, has_jumped);
         let overlap = if ticks.len() > 1 { Overlap::Queue } else { plan.policy.overlap };
         for at_ms in ticks {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::Timetable;
+
 const MOST_DETAIL_CHARS: usize = 200;
 
 /// docs/events.md describes each.
@@ -61,6 +63,19 @@ impl Tally {
 
     pub(super) fn skip(&mut self, fate: Fate, first_ms: u64, last_ms: u64, ticks: u64) {
         self.add(Miss { fate, first_ms, last_ms, ticks, detail: String::new() });
+    }
+
+    /// Forgets that the clock jumped over ticks which lie ahead again.
+    pub(super) fn rewind(&mut self, timetable: &impl Timetable, now_ms: u64) {
+        for miss in self.misses.iter_mut().filter(|miss| miss.fate == Fate::Clock && miss.last_ms > now_ms) {
+            let last_ms = timetable.before(now_ms + 1).filter(|last_ms| *last_ms >= miss.first_ms);
+            let ticks = last_ms.map_or(0, |last_ms| timetable.count(miss.first_ms, last_ms).min(miss.ticks));
+            self.counts.entry(Fate::Clock).and_modify(|count| *count -= miss.ticks - ticks);
+            (miss.ticks, miss.last_ms) = (ticks, last_ms.unwrap_or_default());
+            self.streak = None;
+        }
+        self.misses.retain(|miss| miss.ticks > 0);
+        self.counts.retain(|_, ticks| *ticks > 0);
     }
 
     fn add(&mut self, miss: Miss) {

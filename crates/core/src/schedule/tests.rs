@@ -98,6 +98,16 @@ fn a_clock_that_jumps_a_year_ahead_fires_one_tick_and_its_correction_silences_no
 }
 
 #[test]
+fn a_corrected_clock_leaves_only_the_misses_that_are_past() {
+    for (now, misses) in [(5, vec![]), (25, vec![(Fate::Clock, 10, 20, 2)])] {
+        let mut rig = Rig { has_jumped: true, ..Rig::new(Missed::Latest, Overlap::Skip) };
+        rig.run([1_000, now]);
+        assert_eq!(rig.cursor.tally.counts.get(&Fate::Clock), misses.first().map(|miss| &miss.3));
+        assert_eq!(rig.misses(), misses);
+    }
+}
+
+#[test]
 fn a_clock_that_goes_back_over_fired_ticks_gets_new_ones_at_half_the_pace() {
     let mut rig = Rig::new(Missed::Latest, Overlap::Skip);
     rig.run(0..=40);

@@ -155,7 +155,8 @@ impl Events {
         let before = cursor.tally.counts.clone();
         with(cursor);
         for (fate, ticks) in &cursor.tally.counts {
-            self.context.metrics().ticks[*fate as usize].increment(ticks - before.get(fate).unwrap_or(&0));
+            self.context.metrics().ticks[*fate as usize]
+                .increment(ticks.saturating_sub(*before.get(fate).unwrap_or(&0)));
         }
     }
 
