@@ -60,3 +60,30 @@ fn a_retry_does_not_take_a_shared_packages_parameters_to_where_its_binding_leads
     user.types(0, "embermesh package delete b && embermesh package bind mine b && embermesh drain");
     assert_eq!(annotation(&mesh[1].record(retry.as_str().unwrap()), "path"), "bank/p/a");
 }
+
+#[test]
+fn a_waiting_retry_reaches_no_action_that_is_private_by_now_or_behind_a_new_binding() {
+    for restarts in [false, true] {
+        let mut mesh = Mesh::of(1);
+        let user = User::of(&mesh);
+        user.types(
+            0,
+            "set -e; for p in mine /bank/p /bank/q; do embermesh package create $p --shared yes; \
+             embermesh action create $p/a builtin:fail --retries 1 --retry-backoff 10m; done; \
+             embermesh package bind /bank/q b; for p in mine b; do embermesh invoke $p/a --async; done",
+        );
+        let retries = ["mine/a", "b/a"].map(|name| annotation(&records(&mesh[1], name, 1)[0], "retry"));
+        user.types(
+            0,
+            "set -e; for line in 'action delete mine/a' 'package delete mine' 'package bind /bank/p mine' \
+             'package update /bank/q --shared no'; do embermesh $line; done",
+        );
+        if restarts {
+            mesh.agent(1).kill_and_restart();
+        }
+        User::of(&mesh).types(0, "embermesh drain");
+        for retry in retries {
+            assert_eq!(mesh[1].record(retry.as_str().unwrap())["response"]["status"], "whisk internal error");
+        }
+    }
+}

@@ -33,8 +33,8 @@ impl Mark {
 }
 
 /// The id of what follows a failed activation. It keeps that one's time and mark.
-pub(crate) fn following(id: ActivationId) -> ActivationId {
-    ActivationId(id.0 ^ u128::from(hash(&id.0.to_be_bytes())) << MARK_BITS)
+pub(crate) fn following(id: ActivationId, kind: &str) -> ActivationId {
+    ActivationId(id.0 ^ u128::from(hash(&[&id.0.to_be_bytes(), kind.as_bytes()].concat())) << MARK_BITS)
 }
 
 pub(crate) fn hash(bytes: &[u8]) -> u64 {

@@ -16,6 +16,7 @@ use super::async_invoke::{Durability, Source};
 use super::invocation::Call;
 use super::record::Ended;
 use super::{Activation, Invoker};
+use crate::actions::target::Target;
 use crate::activations::replication::Stored;
 use crate::leases::recover_run::{RecoveredRun, revision_of};
 
@@ -88,7 +89,7 @@ impl Invoker {
             None => RESTARTED,
             Some(_) => match self.leases.recover_run(&accepted, &started, self.longest_run(&accepted)).await {
                 RecoveredRun::Answered(outcome) => {
-                    let Some(activation) = self.activation_of(&accepted, started.attempt) else {
+                    let Some(activation) = self.activation_to_record(&accepted, started.attempt) else {
                         return self.record_failed(&accepted, OWNER_UNSURE, true).await;
                     };
                     let peer = NodeId::new(&started.owner);
@@ -127,7 +128,7 @@ impl Invoker {
             return self.run_again(accepted, next, gate).await;
         }
         self.context.metrics().indeterminate();
-        match self.activation_of(accepted, started.attempt) {
+        match self.activation_to_record(accepted, started.attempt) {
             Some(activation) => {
                 let ended = Ended::indeterminate(&activation, why);
                 self.book(&activation, &ended, self.age(&activation));
@@ -147,8 +148,9 @@ impl Invoker {
         };
         let (namespace, name) = name::called(&accepted.namespace, &accepted.name);
         self.actions.find_action(namespace, name).await;
-        match self.activation_of(accepted, attempt) {
-            Some(activation) if !activation.entry.deleted => {
+        match self.actions.registry().get_accepted(&accepted.namespace, &accepted.name) {
+            Some(entry) => {
+                let activation = activation_of(accepted, entry.into(), attempt);
                 let first = self.ask(&activation, true);
                 // The result can be ignored: the activation either has a record or is still pending.
                 self.run_to_end(&activation, first).await.ok();
@@ -159,25 +161,10 @@ impl Invoker {
         drop(permit);
     }
 
-    /// Rebuilds the activation with the action's current entry, which may be a tombstone.
-    fn activation_of(&self, accepted: &AcceptedCall, attempt: u32) -> Option<Arc<Activation>> {
+    /// Rebuilds an activation that has run, with the action's current entry, which may be a tombstone.
+    fn activation_to_record(&self, accepted: &AcceptedCall, attempt: u32) -> Option<Arc<Activation>> {
         let entry = self.actions.registry().get_called(&accepted.namespace, &accepted.name)?;
-        let call = Call {
-            namespace: accepted.namespace.clone(),
-            name: accepted.name.clone(),
-            params: accepted.params.clone(),
-            transaction_id: accepted.transaction_id.clone(),
-            trace: None,
-            subject: accepted.subject.clone(),
-        };
-        Some(Activation::new(
-            accepted.id,
-            entry.into(),
-            call,
-            accepted.accepted_ms,
-            Durability::promised(attempt).of(Source::Recovery),
-            None,
-        ))
+        Some(activation_of(accepted, entry.into(), attempt))
     }
 
     fn age(&self, activation: &Activation) -> Duration {
@@ -189,4 +176,17 @@ impl Invoker {
         let entry = self.actions.registry().get_called(&accepted.namespace, &accepted.name);
         entry.map_or(self.context.limits().timeout_max, |entry| Duration::from_millis(entry.limits.timeout))
     }
+}
+
+fn activation_of(accepted: &AcceptedCall, target: Target, attempt: u32) -> Arc<Activation> {
+    let call = Call {
+        namespace: accepted.namespace.clone(),
+        name: accepted.name.clone(),
+        params: accepted.params.clone(),
+        transaction_id: accepted.transaction_id.clone(),
+        trace: None,
+        subject: accepted.subject.clone(),
+    };
+    let durability = Durability::promised(attempt).of(Source::Recovery);
+    Activation::new(accepted.id, target, call, accepted.accepted_ms, durability, None)
 }

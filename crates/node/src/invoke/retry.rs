@@ -29,6 +29,7 @@ const RETRY: &str = "/retry-";
 const HANDLER: &str = "/on-failure";
 /// A node with so many pending activations begins no retry, and with twice as many calls no handler.
 const MOST_PENDING: usize = 32_768;
+const TOO_MANY: &str = "the node has too many pending activations";
 /// A handler gets larger parameters and results as `null`.
 const MOST_SHOWN_BYTES: usize = 256 << 10;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -42,22 +43,35 @@ impl Invoker {
         is_indeterminate: bool,
     ) -> Option<Arc<Activation>> {
         let (transaction, retried) = retried(&failed.call.transaction_id);
-        let id = activation_id::following(failed.id);
-        let pause_ms = failed
-            .entry
-            .retries()
-            .pause_ms(retried, is_indeterminate, activation_id::hash(failed.hex.as_bytes()))
-            .filter(|_| self.journal.pending() < MOST_PENDING);
+
+        let mut pause_ms =
+            failed.entry.retries().pause_ms(retried, is_indeterminate, activation_id::hash(failed.hex.as_bytes()));
         let handler = failed.entry.on_failure().filter(|_| !transaction.ends_with(HANDLER));
         let has_retries = retried < failed.entry.retries().most;
-        if !has_retries && handler.is_none() || was_cancelled(record) || !self.may_continue(failed.id).await {
+        // A recovery may have found the entry behind a new binding.
+        let is_reached = || {
+            failed.entry.namespace == failed.call.namespace
+                || self.actions.registry().get_accepted(&failed.call.namespace, &failed.lasting_name()).is_some()
+        };
+        if !has_retries && handler.is_none()
+            || !is_reached()
+            || was_cancelled(record)
+            || !self.may_continue(failed.id).await
+        {
             return None;
         }
-        if self.is_followed(failed, id).await {
-            Arc::make_mut(record).annotations.add(if has_retries { "retry" } else { "onFailure" }, hex(id));
-            return None;
+        let [retry, on_failure] = ["retry", "onFailure"].map(|key| (key, activation_id::following(failed.id, key)));
+        for (key, id) in [retry, on_failure] {
+            if self.is_followed(failed, id).await {
+                Arc::make_mut(record).annotations.add(key, hex(id));
+                return None;
+            }
         }
-        let (key, next) = match pause_ms {
+        if pause_ms.take_if(|_| self.journal.pending() >= MOST_PENDING).is_some() {
+            Arc::make_mut(record).annotations.add("retryError", TOO_MANY);
+        }
+        let (key, id) = if pause_ms.is_some() { retry } else { on_failure };
+        let next = match pause_ms {
             Some(pause_ms) => {
                 let call = Call {
                     name: failed.lasting_name(),
@@ -65,19 +79,10 @@ impl Invoker {
                     ..failed.call.clone()
                 };
                 let durability = Durability::default().of(Source::RetryOf(failed.clone()));
-                (
-                    "retry",
-                    Ok(Activation::new(
-                        id,
-                        failed.entry.clone().into(),
-                        call,
-                        self.context.wall_ms() + pause_ms,
-                        durability,
-                        None,
-                    )),
-                )
+                let due_ms = self.context.wall_ms() + pause_ms;
+                Ok(Activation::new(id, failed.entry.clone().into(), call, due_ms, durability, None))
             }
-            None => ("onFailure", self.call_of_handler(id, handler?, failed, record).await),
+            None => self.call_of_handler(id, handler?, failed, record).await,
         };
         let accepted = async { self.owe(next?).await }.await;
         match &accepted {
@@ -95,10 +100,7 @@ impl Invoker {
             if !invoker.back_off(&accepted).await || !invoker.is_still_pending(next.id).await {
                 return;
             }
-            let registry = invoker.actions.registry();
-            let newest = registry.get_called(&accepted.namespace, &accepted.name).filter(|entry| {
-                !entry.deleted && (!next.is_borrowed || registry.check_shared(&entry.namespace, &entry.name).is_ok())
-            });
+            let newest = invoker.actions.registry().get_accepted(&accepted.namespace, &accepted.name);
             let Some(entry) = newest else { return invoker.record_failed(&accepted, UNKNOWN_ACTION, false).await };
             let durability = Durability::promised(0).of(next.durability.source.clone());
             let next =
@@ -173,7 +175,7 @@ impl Invoker {
 
     async fn owe(&self, next: Arc<Activation>) -> Result<Arc<Activation>, String> {
         if self.journal.pending() >= 2 * MOST_PENDING {
-            return Err("the node has too many pending activations".to_owned());
+            return Err(TOO_MANY.to_owned());
         }
         self.journal.set_pending(next.id, true);
         self.keep_body(&next);

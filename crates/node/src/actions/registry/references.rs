@@ -91,6 +91,19 @@ impl Registry {
         entry.filter(|entry| entry.kind.collection() == Collection::Actions)
     }
 
+    /// The live action for a call that was accepted earlier. A borrowed one has its owner in its name, and must still be
+    /// shared. No binding that was made meanwhile leads to a borrowed action, whose checks the call has not passed.
+    pub(crate) fn get_accepted(&self, caller: &str, called: &str) -> Option<Arc<ActionEntry>> {
+        let (namespace, name) = name::called(caller, called);
+        let entry = self.get_called(namespace, name).filter(|entry| !entry.deleted)?;
+        let is_open = if namespace == caller {
+            entry.namespace == caller || !self.get_any(caller, name::split(name).0?)?.borrows()
+        } else {
+            entry.namespace == namespace && self.check_shared(namespace, &entry.name).is_ok()
+        };
+        is_open.then_some(entry)
+    }
+
     /// Fails unless the name is that of a shared package, or lies in one. It tells nothing else about the namespace.
     pub(crate) fn check_shared(&self, namespace: &str, name: &str) -> Result<(), RegistryError> {
         let package = self.get(namespace, name::split(name).0.unwrap_or(name)).filter(|package| package.is_shared());

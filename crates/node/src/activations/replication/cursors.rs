@@ -121,12 +121,11 @@ impl Cursors {
         timeout(self.settings().takeover_after, done)
             .await
             .map_err(|_| "some wait for a vote, see `embermesh schedule list`")?;
-        // Peers that are live and refuse may all be leaving too.
-        let may_come =
-            self.replication.membership.peers().addresses(|peer| !(peer.left || peer.live && peer.about.has_schedules));
+        // Peers that drain may all be leaving too.
+        let may_come = self.replication.membership.peers().addresses(|peer| !(peer.left || peer.live && peer.draining));
         match self.look(|custody| custody.own().is_empty()) || may_come.is_empty() {
             true => Ok(()),
-            false => Err("the others are down, or of an older version".to_owned()),
+            false => Err("the others are down, refuse them, or are of an older version".to_owned()),
         }
     }
 
