@@ -3,7 +3,7 @@
 
     cluster-tests/bench/schedules.py target/release/embermesh
 
-It takes six minutes. The data folders are made in the current folder, so that they are on a real disk.
+It takes ten minutes. The data folders are made in the current folder, so that they are on a real disk.
 """
 
 import json
