@@ -5,12 +5,14 @@
 //! | `cursor` | which ticks of one schedule fire |
 //! | `spent` | which times never fire again |
 //! | `tally` | what became of the ticks |
+//! | `search` | how long the outcome of an inherited tick is sought |
 //! | `custody` | which node has a cursor, and when a claimed tick may run |
 //!
 //! Times are Unix milliseconds by the clock of the node that has the cursor. No clock takes part in "at most once".
 
 mod cursor;
 mod custody;
+mod search;
 mod spent;
 mod tally;
 #[cfg(test)]
@@ -20,6 +22,7 @@ use crate::ids::ActivationId;
 
 pub use cursor::{Birth, Cursor, MOST_TICKS, Plan};
 pub use custody::{ALONE, Batch, Changes, Custody};
+pub use search::{Finding, Search};
 pub use tally::{Fate, Miss, Tally};
 
 /// Votes list cursors as they list activations.
@@ -27,6 +30,8 @@ pub type CursorId = ActivationId;
 
 /// An activation id begins with 48 bits of time.
 const TIME_SHIFT: u32 = 80;
+/// The wall clock has been set if it moves by more than this against the monotonic one.
+const JUMP_MS: u64 = 1_000;
 
 /// The times of a schedule's ticks.
 pub trait Timetable {
@@ -73,6 +78,22 @@ pub enum Overlap {
     Skip,
     Queue,
     Run,
+}
+
+/// How a wall clock was set between two readings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Jump {
+    Ahead,
+    /// Every cursor has to advance, since its next tick may be another.
+    Back,
+}
+
+impl Jump {
+    /// `elapsed_ms` is by the monotonic clock.
+    pub fn between(before_ms: u64, now_ms: u64, elapsed_ms: u64) -> Option<Self> {
+        let expected_ms = before_ms + elapsed_ms;
+        (now_ms.abs_diff(expected_ms) > JUMP_MS).then_some(if now_ms > expected_ms { Self::Ahead } else { Self::Back })
+    }
 }
 
 pub fn tick_id(cursor: CursorId, at_ms: u64) -> ActivationId {

@@ -66,6 +66,8 @@ struct Pair {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Move {
     Reads(u64),
+    /// It also notices that its clock was set ahead.
+    JumpsTo(u64),
     /// It also sends the batch.
     Writes,
     BeginsPair,
@@ -99,7 +101,7 @@ impl Model for Bounds {
 
     fn init_states(&self) -> Vec<State> {
         let (mut hosts, mut cursor) = (vec![Host::default(); self.nodes], Cursor::default());
-        advance(&mut cursor, TIMES[0]);
+        advance(&mut cursor, TIMES[0], false);
         hosts[0].custody.insert(ID, cursor);
         hosts[0].write();
         vec![State { hosts: hosts.into_iter().map(Some).collect(), ..State::default() }]
@@ -111,7 +113,9 @@ impl Model for Bounds {
         {
             let mut moves = Vec::new();
             if !custody.own().is_empty() {
-                moves.extend(TIMES.into_iter().filter(|_| state.readings < self.readings).map(Move::Reads));
+                // Only a jump over a tick differs from a reading, and only in what the cursor shows.
+                let jump = (self.nodes == 1).then_some(Move::JumpsTo(TIMES[2]));
+                moves.extend(TIMES.into_iter().map(Move::Reads).chain(jump).filter(|_| state.readings < self.readings));
                 moves.extend((custody.pair() != ALONE).then_some(Move::EndsPair));
                 moves.extend((custody.pair() == ALONE && state.pairs.len() < self.pairs).then_some(Move::BeginsPair));
             }
@@ -164,9 +168,9 @@ impl State {
     /// None if the move is not possible.
     fn make(&mut self, node: usize, host: &mut Host, made: Move) -> Option<()> {
         match made {
-            Move::Reads(now) => {
+            Move::Reads(now) | Move::JumpsTo(now) => {
                 self.readings += 1;
-                host.custody.edit(ID, |cursor| advance(cursor, now));
+                host.custody.edit(ID, |cursor| advance(cursor, now, made == Move::JumpsTo(now)));
             }
             Move::Writes => {
                 host.write();
@@ -236,10 +240,10 @@ impl Host {
     }
 }
 
-fn advance(cursor: &mut Cursor, now: u64) {
+fn advance(cursor: &mut Cursor, now: u64, has_jumped: bool) {
     let (timetable, policy) =
         (Some(Interval { period_ms: 1, phase_ms: 0 }), Policy { overlap: Overlap::Run, ..Policy::default() });
-    cursor.advance(&Plan { timetable, since_ms: TIMES[0], policy }, now, false);
+    cursor.advance(&Plan { timetable, since_ms: TIMES[0], policy }, now, has_jumped);
 }
 
 /// Ticks never end here, so each that the cursor has passed is open or a miss.

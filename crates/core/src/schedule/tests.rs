@@ -1,6 +1,7 @@
 //! The ticks of one cursor. `embermesh-sim` has the model of several nodes.
 
 use super::*;
+use crate::time::SECOND;
 
 const MINUTE: u64 = 60_000;
 const START: u64 = 1_000 * MINUTE;
@@ -163,4 +164,23 @@ fn cursors_that_change_all_the_time_keep_no_other_from_its_backup() {
         (0..last.0).for_each(|id| custody.insert(ActivationId(id), Cursor::default()));
         custody.take_batch().changes.iter().any(|(id, _)| *id == last)
     }));
+}
+
+#[test]
+fn a_clock_that_was_set_has_jumped_and_one_that_was_read_late_has_not() {
+    let after_a_minute = |now_ms| Jump::between(START, now_ms, MINUTE);
+    assert_eq!(
+        [START, START + MINUTE + 500, START + 2 * MINUTE].map(after_a_minute),
+        [Some(Jump::Back), None, Some(Jump::Ahead)]
+    );
+}
+
+#[test]
+fn a_search_ends_soon_if_nobody_knows_the_tick_later_if_a_peer_is_silent_and_else_after_a_day() {
+    let seconds = |findings: &[Finding]| {
+        let mut search = Search::new(SECOND);
+        findings.iter().cycle().map_while(|finding| search.pause_after(*finding)).sum::<u64>() / SECOND
+    };
+    assert_eq!((seconds(&[Finding::Unknown]), seconds(&[Finding::Unanswered])), (1, 51));
+    assert_eq!(seconds(&[Finding::Unknown, Finding::Pending]).div_ceil(3_600), 24);
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use embermesh_core::schedule::{Birth, Cursor, CursorId, Fate, tick_id};
+use embermesh_core::schedule::{Birth, Cursor, CursorId, Fate, Finding, Jump, Search, tick_id};
 use embermesh_core::{ActivationId, Input};
 use embermesh_store::ActivationRecord;
 use embermesh_types::action::{KeyValue, Kind};
@@ -28,14 +28,8 @@ use crate::invoke::invocation::{Call, InvokeError};
 const TICK: &str = "__tick";
 /// The longest sleep, after which a change of the wall clock is noticed.
 const LOOK_EVERY_MS: u64 = 1_000;
-/// The wall clock has been set if it moves by this much against the monotonic one.
-const JUMP_MS: u64 = 1_000;
 /// How long before a tick the core hears of it.
 const FORECAST_MS: u64 = 30_000;
-/// The search for a tick's record pauses up to this long, and ends after a day.
-const LONGEST_PAUSE: Duration = Duration::from_secs(4);
-const MOST_SEARCHES: u32 = 21_600;
-const MOST_UNANSWERED: u32 = 15;
 /// The most actions of one tick for which containers are prepared.
 const MOST_EXPECTED: usize = 16;
 
@@ -74,9 +68,10 @@ impl Events {
                 ids = self.cursors.to_advance.take() => woken.extend(ids),
                 names = self.actions.changed_schedules.take() => woken.extend(names.iter().flat_map(|(namespace, name)| self.follow(namespace, name))),
             }
-            let (now_ms, expected_ms) = (self.context.wall_ms(), before.1 + before.0.elapsed().as_millis() as u64);
+            let now_ms = self.context.wall_ms();
+            let jump = Jump::between(before.1, now_ms, before.0.elapsed().as_millis() as u64);
             before = (Instant::now(), now_ms);
-            if now_ms + JUMP_MS < expected_ms {
+            if jump == Some(Jump::Back) {
                 self.cursors.look(|custody| woken.extend(custody.own().keys()));
             }
             woken.extend(timers.by_time.iter().take_while(|(at_ms, _)| *at_ms <= now_ms).map(|(_, id)| id));
@@ -86,7 +81,7 @@ impl Events {
                 continue;
             }
             for id in std::mem::take(&mut woken) {
-                timers.set(id, self.advance(id, now_ms, now_ms > expected_ms + JUMP_MS));
+                timers.set(id, self.advance(id, now_ms, jump == Some(Jump::Ahead)));
                 consume_budget().await;
             }
         }
@@ -256,30 +251,29 @@ impl Events {
 
     /// Waits for the record of a tick that another node or incarnation has run, and for those of its retries.
     async fn seek(&self, namespace: &str, mut id: ActivationId) -> (Fate, String) {
-        let (mut pause, mut in_vain) = (self.context.config().journal.heartbeat() / 2, 0);
-        for _ in 0..MOST_SEARCHES {
-            match self.records.find_record(Scope { namespace, all_nodes: true }, id).await {
+        let mut search = Search::new(self.context.config().journal.heartbeat().as_micros() as u64 / 2);
+        loop {
+            let finding = match self.records.find_record(Scope { namespace, all_nodes: true }, id).await {
                 Ok(Gathered { found: Sought::Record(record), .. }) => {
-                    match record.annotations.value("retry").and_then(|id| u128::from_str_radix(id.as_str()?, 16).ok()) {
-                        Some(retry) => (id, in_vain) = (ActivationId(retry), 0),
-                        None => return fate_of(&record),
-                    }
+                    let Some(retry) = retry_of(&record) else { return fate_of(&record) };
+                    id = retry;
+                    Finding::Pending
                 }
                 Ok(Gathered { found: Sought::Unknown, unanswered }) => {
-                    in_vain += 1;
-                    // The second search is for an activation that its own backup is about to take over.
-                    if in_vain >= self.slow_peer(|peer| unanswered.contains(peer)).map_or(2, |_| MOST_UNANSWERED) {
-                        break;
-                    }
+                    self.slow_peer(|peer| unanswered.contains(peer)).map_or(Finding::Unknown, |_| Finding::Unanswered)
                 }
-                Ok(_) => in_vain = 0,
-                Err(_) => {}
-            }
-            sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+                Ok(_) => Finding::Pending,
+                Err(_) => Finding::Error,
+            };
+            let Some(pause_us) = search.pause_after(finding) else { break };
+            sleep(Duration::from_micros(pause_us)).await;
         }
         (Fate::Indeterminate, format!("no live node has the record of activation {id}"))
     }
+}
+
+fn retry_of(record: &ActivationRecord) -> Option<ActivationId> {
+    u128::from_str_radix(record.annotations.value("retry")?.as_str()?, 16).ok().map(ActivationId)
 }
 
 fn fate_of(record: &ActivationRecord) -> (Fate, String) {
