@@ -99,6 +99,18 @@ fn lost_code_fails_an_export_and_comes_back_from_the_last_backup() {
 }
 
 #[test]
+fn an_action_with_empty_code_overwrites_one_that_has_no_code() {
+    let mesh = Mesh::of(1);
+    let (node, file) = (&mesh[1], mesh.place.file("backup").display().to_string());
+    node.create("blank", &json!({"exec": {"kind": "native:1", "code": ""}}));
+    says(node, &["export", &file], 0, "exported 1");
+    node.delete(&action_path("blank")).expect(200);
+    node.create_builtin("blank", "echo", 1);
+    says(node, &["import", &file, "--overwrite"], 0, "imported 1,");
+    says(node, &["import", &file], 0, "unchanged 1,");
+}
+
+#[test]
 fn an_overwrite_removes_code_that_was_added_to_a_blackbox_action() {
     // A single node without Docker would refuse the kind.
     let mesh = Mesh::of(2);

@@ -180,7 +180,7 @@ async fn restore(client: &Client, id: &EntityRef, body: Body, overwrite: bool) -
 /// The update that turns `present` into `wanted`. An update keeps the `main`, code, limits and annotations that it omits.
 fn replacement(present: &Body, code_is_lost: bool, wanted: &Body) -> Body {
     let mut update = wanted.clone();
-    if let Some(mut exec) = exec_of(wanted) {
+    if let Some(mut exec) = wanted.get("exec").and_then(Json::read::<Body>) {
         exec.entry("main".to_owned()).or_insert_with(|| Json::of(""));
         if code_is_lost || exec_of(present).is_some_and(|exec| exec.contains_key("code")) {
             exec.entry("code".to_owned()).or_insert_with(|| Json::of(""));
