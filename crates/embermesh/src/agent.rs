@@ -260,16 +260,7 @@ fn check_code(kind: Kind, main: &str, code: &[u8]) -> Result<(), String> {
         Kind::ActionLoop => Runtime::ActionLoop,
         Kind::Python => Runtime::Python,
         Kind::NodeJs => Runtime::NodeJs,
-        Kind::Builtin
-        | Kind::Blackbox
-        | Kind::Sequence
-        | Kind::Package
-        | Kind::Limits
-        | Kind::Secret
-        | Kind::Trigger
-        | Kind::Rule
-        | Kind::Schedule
-        | Kind::System => return Ok(()),
+        _ => return Ok(()),
     };
     proxy::check_code(runtime, main, code)
 }

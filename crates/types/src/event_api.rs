@@ -90,9 +90,4 @@ impl ScheduleView {
     pub fn shows_miss(&self, at_ms: u64) -> bool {
         self.misses.iter().any(|miss| (miss.first_ms..=miss.last_ms).contains(&at_ms))
     }
-
-    /// The ticks that did not succeed.
-    pub fn missed(&self) -> u64 {
-        self.counts.iter().filter(|(fate, _)| **fate != Fate::Success).map(|(_, ticks)| ticks).sum()
-    }
 }

@@ -113,7 +113,6 @@ const DELETE: &[Method] = &[Method::DELETE];
 /// HAProxy's health check asks with OPTIONS, by default for `/`.
 const PROBE: &[Method] = &[Method::GET, Method::HEAD, Method::OPTIONS];
 const OPTIONS: &[Method] = &[Method::OPTIONS];
-
 const WEB: &[Method] =
     &[Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE, Method::PATCH, Method::OPTIONS];
 

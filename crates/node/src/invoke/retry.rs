@@ -43,7 +43,6 @@ impl Invoker {
         is_indeterminate: bool,
     ) -> Option<Arc<Activation>> {
         let (transaction, retried) = retried(&failed.call.transaction_id);
-
         let mut pause_ms =
             failed.entry.retries().pause_ms(retried, is_indeterminate, activation_id::hash(failed.hex.as_bytes()));
         let handler = failed.entry.on_failure().filter(|_| !transaction.ends_with(HANDLER));
