@@ -5,7 +5,7 @@ use serde_json::json;
 use super::records;
 use crate::support::api::annotation;
 use crate::support::user::User;
-use crate::support::{Mesh, expect_words};
+use crate::support::{Mesh, expect_words, until};
 
 fn failing(backoff: &str) -> (Mesh, User) {
     let mesh = Mesh::of(1);
@@ -86,4 +86,28 @@ fn a_waiting_retry_reaches_no_action_that_is_private_by_now_or_behind_a_new_bind
             assert_eq!(mesh[1].record(retry.as_str().unwrap())["response"]["status"], "whisk internal error");
         }
     }
+}
+
+#[test]
+fn an_interrupted_run_reaches_the_handler_of_its_own_action_whatever_was_unshared_or_bound_meanwhile() {
+    let mut mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    user.types(
+        0,
+        "set -e; embermesh action create /bank/alert builtin:echo; for p in mine /bank/p /bank/q; do \
+         embermesh package create $p --shared yes; embermesh action create $p/a builtin:sleep --timeout 5m --on-failure alert; done; \
+         embermesh package bind /bank/q b",
+    );
+    let ids =
+        ["mine", "b"].map(|it| user.types(0, &format!("embermesh invoke {it}/a -p ms=200000 --async 2> /dev/null")));
+    until("both run", || mesh[1].status()["running"] == 2);
+    user.types(
+        0,
+        "set -e; for line in 'action delete mine/a' 'package delete mine' 'package bind /bank/p mine' \
+         'package update /bank/q --shared no'; do embermesh $line; done",
+    );
+    mesh.agent(1).kill_and_restart();
+    let [own, borrowed] = ids.map(|id| mesh[1].record(id.trim()));
+    assert!(annotation(&own, "path") == "guest/mine/a" && annotation(&own, "onFailure").is_null(), "{own}");
+    assert!(annotation(&borrowed, "onFailure").is_string(), "{borrowed}");
 }

@@ -148,7 +148,7 @@ impl Invoker {
         };
         let (namespace, name) = name::called(&accepted.namespace, &accepted.name);
         self.actions.find_action(namespace, name).await;
-        match self.actions.registry().get_accepted(&accepted.namespace, &accepted.name) {
+        match self.actions.registry().get_runnable(&accepted.namespace, &accepted.name) {
             Some(entry) => {
                 let activation = activation_of(accepted, entry.into(), attempt);
                 let first = self.ask(&activation, true);
@@ -163,7 +163,7 @@ impl Invoker {
 
     /// Rebuilds an activation that has run, with the action's current entry, which may be a tombstone.
     fn activation_to_record(&self, accepted: &AcceptedCall, attempt: u32) -> Option<Arc<Activation>> {
-        let entry = self.actions.registry().get_called(&accepted.namespace, &accepted.name)?;
+        let entry = self.actions.registry().get_accepted(&accepted.namespace, &accepted.name)?;
         Some(activation_of(accepted, entry.into(), attempt))
     }
 

@@ -47,16 +47,7 @@ impl Invoker {
             failed.entry.retries().pause_ms(retried, is_indeterminate, activation_id::hash(failed.hex.as_bytes()));
         let handler = failed.entry.on_failure().filter(|_| !transaction.ends_with(HANDLER));
         let has_retries = retried < failed.entry.retries().most;
-        // A recovery may have found the entry behind a new binding.
-        let is_reached = || {
-            failed.entry.namespace == failed.call.namespace
-                || self.actions.registry().get_accepted(&failed.call.namespace, &failed.lasting_name()).is_some()
-        };
-        if !has_retries && handler.is_none()
-            || !is_reached()
-            || was_cancelled(record)
-            || !self.may_continue(failed.id).await
-        {
+        if !has_retries && handler.is_none() || was_cancelled(record) || !self.may_continue(failed.id).await {
             return None;
         }
         let [retry, on_failure] = ["retry", "onFailure"].map(|key| (key, activation_id::following(failed.id, key)));
@@ -99,7 +90,7 @@ impl Invoker {
             if !invoker.back_off(&accepted).await || !invoker.is_still_pending(next.id).await {
                 return;
             }
-            let newest = invoker.actions.registry().get_accepted(&accepted.namespace, &accepted.name);
+            let newest = invoker.actions.registry().get_runnable(&accepted.namespace, &accepted.name);
             let Some(entry) = newest else { return invoker.record_failed(&accepted, UNKNOWN_ACTION, false).await };
             let durability = Durability::promised(0).of(next.durability.source.clone());
             let next =

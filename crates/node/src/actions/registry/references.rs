@@ -91,17 +91,20 @@ impl Registry {
         entry.filter(|entry| entry.kind.collection() == Collection::Actions)
     }
 
-    /// The live action for a call that was accepted earlier. A borrowed one has its owner in its name, and must still be
-    /// shared. No binding that was made meanwhile leads to a borrowed action, whose checks the call has not passed.
+    /// The action, or its tombstone, of a call that was accepted earlier. A borrowed one has its owner in its name. No
+    /// binding that was made meanwhile leads to a borrowed action, whose checks the call has not passed.
     pub(crate) fn get_accepted(&self, caller: &str, called: &str) -> Option<Arc<ActionEntry>> {
         let (namespace, name) = name::called(caller, called);
-        let entry = self.get_called(namespace, name).filter(|entry| !entry.deleted)?;
-        let is_open = if namespace == caller {
-            entry.namespace == caller || !self.get_any(caller, name::split(name).0?)?.borrows()
-        } else {
-            entry.namespace == namespace && self.check_shared(namespace, &entry.name).is_ok()
-        };
-        is_open.then_some(entry)
+        let entry = self.get_called(namespace, name)?;
+        let is_meant = entry.namespace == namespace
+            || namespace == caller && !self.get_any(caller, name::split(name).0?)?.borrows();
+        is_meant.then_some(entry)
+    }
+
+    /// The same if it may still run: it is not deleted, and a borrowed one is still shared.
+    pub(crate) fn get_runnable(&self, caller: &str, called: &str) -> Option<Arc<ActionEntry>> {
+        let (entry, (owner, _)) = (self.get_accepted(caller, called)?, name::called(caller, called));
+        (!entry.deleted && (owner == caller || self.check_shared(owner, &entry.name).is_ok())).then_some(entry)
     }
 
     /// Fails unless the name is that of a shared package, or lies in one. It tells nothing else about the namespace.
