@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{count, shown};
 use crate::support::user::User;
-use crate::support::{Mesh, Plan, distinct, expect_words};
+use crate::support::{Mesh, Plan, distinct, expect_words, until};
 
 /// A mesh in which n1 fires the schedule `beat` every second.
 fn beating(nodes: usize) -> (Mesh, ScheduleView) {
@@ -82,6 +82,7 @@ fn leave_hands_a_schedule_over_and_of_two_nodes_one_that_loses_its_backup_stops_
     expect_words(&types(4, "schedule move beat"), &["fires this schedule"]);
 
     mesh.agent(backup).kill();
+    until("its backup counts as dead", || mesh.sees(firing, mesh[backup].id(), "dead"));
     let stopped = shown(&mesh[firing], "beat", "it stops", |view| view.state == "stopped");
     expect_words(&types(0, "schedule list"), &["stopped"]);
     expect_words(&types(1, "doctor"), &["1 stopped, such as /guest/beat", "embermesh schedule move"]);
