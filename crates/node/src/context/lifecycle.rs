@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use embermesh_core::output::DrainEnd;
 use embermesh_host::blocking::Blocking;
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -64,6 +65,11 @@ impl Lifecycle {
 
     /// Spawns a task that is dropped when the node stops.
     pub(crate) fn until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// Not generic, so that tokio's code for a task is compiled once.
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
         self.tasks.spawn(async move {
             tokio::select! {

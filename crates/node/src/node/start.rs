@@ -292,7 +292,7 @@ impl Node {
         if let Some(trust) = parts.security.trust().cloned() {
             let (membership, entries, context) =
                 (parts.membership.clone(), parts.actions.catalog().clone(), parts.context.clone());
-            lifecycle.until_stopped(Box::pin(Upkeep { membership, entries, trust, datagrams, context }.run()));
+            lifecycle.until_stopped(Upkeep { membership, entries, trust, datagrams, context }.run());
         }
         parts.actions.report_all(|entry| entry.limits.min_warm().is_some());
         parts.invoker.recover(pending);

@@ -160,9 +160,9 @@ impl Replication {
             btree_map::Entry::Occupied(_) => return None,
         };
         self.journal.set_pending(accepted.id, true);
-        self.context.lifecycle().until_stopped(Box::pin(
+        self.context.lifecycle().until_stopped(
             Replicator { replication: self.clone(), accepted, entry: entry.clone(), link, replica }.run(),
-        ));
+        );
         Some(entry)
     }
 }
