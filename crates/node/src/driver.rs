@@ -4,11 +4,11 @@
 //! assignment directly from its own step, without a channel. Outputs for other activations, the engine or peers are
 //! dispatched after the lock is released.
 
+mod core_mutex;
+
 use std::collections::HashMap;
-use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::thread;
 
 use embermesh_core::cause::ColdCause;
 use embermesh_core::output::{Output, Refusal, ReserveAnswer, SendReserve, SendRun, Served};
@@ -18,10 +18,12 @@ use embermesh_host::clock::Clock;
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio::time::sleep_until;
 
+pub(crate) use core_mutex::{CoreMutex, Locked};
+
 /// Owns the core. Its mutex is held for microseconds at a time.
 #[derive(Debug)]
 pub(crate) struct Driver {
-    core: Mutex<embermesh_core::Node>,
+    core: CoreMutex<embermesh_core::Node>,
     /// How many times the mutex was locked.
     entered: AtomicU64,
     /// The number of the next call that asks to be admitted.
@@ -33,19 +35,11 @@ pub(crate) struct Driver {
     waiting: Mutex<Waiting>,
     /// Weak, because the executor owns the driver.
     executor: Weak<dyn Executor>,
-    on_panic: fn(),
 }
 
 /// Executes the outputs that no task waits for.
 pub(crate) trait Executor: Send + Sync {
     fn execute(&self, output: Output);
-}
-
-/// The locked core. If its holder panics, the core may be half changed, and `on_panic` runs before anybody else sees it.
-struct Locked<'a> {
-    core: MutexGuard<'a, embermesh_core::Node>,
-    /// `None` if the thread was unwinding already.
-    on_panic: Option<fn()>,
 }
 
 /// Tasks that wait for an output of another task's step.
@@ -85,7 +79,7 @@ pub(crate) enum StepOutput<T, W> {
 impl Driver {
     pub(crate) fn new(core: embermesh_core::Node, clock: Clock, executor: Weak<dyn Executor>, on_panic: fn()) -> Self {
         Self {
-            core: Mutex::new(core),
+            core: CoreMutex::new(core, on_panic),
             entered: AtomicU64::new(0),
             next_call: AtomicU64::new(0),
             clock,
@@ -93,8 +87,12 @@ impl Driver {
             earlier: Notify::new(),
             waiting: Mutex::default(),
             executor,
-            on_panic,
         }
+    }
+
+    /// Guards another of the core's state machines. A panic in it has the same end as one in a step.
+    pub(crate) fn mutex<T>(&self, state: T) -> CoreMutex<T> {
+        CoreMutex::new(state, self.core.on_panic)
     }
 
     /// Gives read access to the core. Protocol decisions must not depend on it.
@@ -289,11 +287,9 @@ impl Driver {
         (own, outputs)
     }
 
-    fn lock(&self) -> Locked<'_> {
+    fn lock(&self) -> Locked<'_, embermesh_core::Node> {
         self.entered.fetch_add(1, Ordering::Relaxed);
-        // The mutex is poisoned only where `on_panic` returns, as in a simulation that goes on to report the panic.
-        let core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
-        Locked { core, on_panic: (!thread::panicking()).then_some(self.on_panic) }
+        self.core.lock()
     }
 
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
@@ -334,28 +330,6 @@ impl Driver {
         // The first request executes the run. Its duplicates wait for that run's result.
         for (n, sender) in waiting.into_iter().flatten().enumerate() {
             sender.send(if n == 0 { answer.clone() } else { again.clone() }).ok();
-        }
-    }
-}
-
-impl Deref for Locked<'_> {
-    type Target = embermesh_core::Node;
-
-    fn deref(&self) -> &Self::Target {
-        &self.core
-    }
-}
-
-impl DerefMut for Locked<'_> {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.core
-    }
-}
-
-impl Drop for Locked<'_> {
-    fn drop(&mut self) {
-        if let Some(on_panic) = self.on_panic.filter(|_| thread::panicking()) {
-            on_panic();
         }
     }
 }
@@ -415,7 +389,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_panic_under_the_cores_lock_is_reported() {
+    async fn only_a_panic_under_a_lock_of_the_core_is_reported() {
         static PANICS: AtomicU64 = AtomicU64::new(0);
         struct StepsOnDrop<'a>(&'a Driver);
         impl Drop for StepsOnDrop<'_> {
@@ -436,6 +410,7 @@ mod tests {
             panic!("elsewhere");
         };
         assert_eq!([panics_after(&elsewhere), panics_after(&|| driver.look(|_| panic!("in the core")))], [0, 1]);
+        assert_eq!(panics_after(&|| _ = driver.mutex(vec![0]).lock().remove(1)), 2);
     }
 
     #[test]

@@ -20,7 +20,7 @@ mod votes;
 pub(crate) mod wire;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::copies::FolderId;
@@ -35,6 +35,7 @@ use tonic::Status;
 use super::records::Records;
 use crate::config::JournalSection;
 use crate::context::Context;
+use crate::driver::{CoreMutex, Locked};
 use crate::peers::membership::Membership;
 use crate::security::trust::Keyring;
 use backup::Copies;
@@ -46,7 +47,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 pub(crate) struct Replication {
     /// Changes under this lock enter the journal's queue under it, too: the disk sees them in the same order.
-    state: Mutex<State>,
+    state: CoreMutex<State>,
     pairing: tokio::sync::Mutex<Pairing>,
     /// Receives the entries that this node has taken over, to run them.
     taken_over: mpsc::Sender<Vec<Entry>>,
@@ -135,7 +136,7 @@ impl Replication {
         context: Arc<Context>,
     ) -> Self {
         Self {
-            state: Mutex::new(State { votes, ..State::default() }),
+            state: context.driver().mutex(State { votes, ..State::default() }),
             pairing: tokio::sync::Mutex::default(),
             taken_over,
             journal,
@@ -207,8 +208,8 @@ impl Replication {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> Locked<'_, State> {
+        self.state.lock()
     }
 }
 

@@ -4,7 +4,7 @@
 //! Unlike an activation, a cursor is never abandoned: without a verdict its schedule stays stopped.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::NodeId;
@@ -24,6 +24,7 @@ use super::rows::{StoredCursor, cursor_row};
 use super::{LOOK_EVERY, Pair, Replication, wire};
 use crate::activations::check_takes_copies;
 use crate::config::JournalSection;
+use crate::driver::{CoreMutex, Locked};
 use crate::peers::convert::bad;
 
 /// A pair is replaced at this age, so that it stays ahead of forgotten votes.
@@ -31,7 +32,7 @@ const PAIR_AGE: Duration = Duration::from_secs(86_400);
 
 pub(crate) struct Cursors {
     /// Its rows enter the journal's queue under this lock, which comes before that of the votes.
-    state: Mutex<State>,
+    state: CoreMutex<State>,
     has_changed: Notify,
     needs_backup: Notify,
     /// Own cursors that are new here, or whose tick has ended.
@@ -54,7 +55,8 @@ struct State {
 
 impl Cursors {
     pub(crate) fn new(replication: Arc<Replication>) -> Self {
-        let (state, has_changed, needs_backup, to_advance, to_run) = Default::default();
+        let state = replication.context.driver().mutex(State::default());
+        let (has_changed, needs_backup, to_advance, to_run) = Default::default();
         Self { state, has_changed, needs_backup, to_advance, to_run, replication }
     }
 
@@ -68,7 +70,7 @@ impl Cursors {
             pair.into_iter().for_each(|pair| self.hear(&mut state, pair));
         }
         self.to_advance.add(state.custody.own().keys().copied());
-        context.lifecycle().until_stopped(Box::pin(self.clone().run()));
+        context.lifecycle().until_stopped(self.clone().run());
     }
 
     pub(crate) fn look<T>(&self, with: impl FnOnce(&Custody) -> T) -> T {
@@ -335,8 +337,8 @@ impl Cursors {
         &self.replication.context.config().journal
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> Locked<'_, State> {
+        self.state.lock()
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) fn new_id(pair: &Pair) -> PairId {
     PairId(u128::from_be_bytes(with_members_hash(id, &pair_message(pair))))
 }
 
-/// Whether the pair's id was made for these members. The ids of older nodes have another version, and fit any.
+/// Whether the pair's id was made for these members. An id of another UUID version names no real pair, and fits any.
 pub(crate) fn is_id_of_members(pair: &v1::Pair) -> bool {
     let fits = |id: Uuid| id.get_version_num() != 8 || with_members_hash(id.into_bytes(), pair) == id.into_bytes();
     Uuid::from_slice(&pair.id).is_ok_and(fits)
