@@ -13,9 +13,8 @@ use embermesh_types::payload;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use self::address::{API_PORT, MESH_PORT};
-
 pub mod address;
+mod defaults;
 pub mod host;
 mod key_check;
 mod load;
@@ -364,129 +363,10 @@ impl EngineSection {
     }
 }
 
-impl Default for NodeSection {
-    fn default() -> Self {
-        Self {
-            id: String::new(),
-            data_dir: PathBuf::new(),
-            cluster: "embermesh".to_owned(),
-            zone: String::new(),
-            labels: Vec::new(),
-            dedicated: String::new(),
-            threads: None,
-            history: None,
-        }
-    }
-}
-
-impl Default for ListenSection {
-    fn default() -> Self {
-        Self {
-            mesh: SocketAddr::from(([127, 0, 0, 1], MESH_PORT)),
-            api: SocketAddr::from(([127, 0, 0, 1], API_PORT)),
-            advertise: None,
-            insecure: false,
-            tls_cert: None,
-            tls_key: None,
-            names: Vec::new(),
-            trusted_proxies: Vec::new(),
-        }
-    }
-}
-
-impl Default for EngineSection {
-    fn default() -> Self {
-        Self {
-            kind: EngineKind::Process,
-            memory: None,
-            cell_memory: None,
-            parallel_starts: 4,
-            confinement: ConfinementPolicy::Auto,
-        }
-    }
-}
-
-impl Default for DockerSection {
-    fn default() -> Self {
-        Self {
-            socket: host::docker_socket(),
-            pull: PullPolicy::Missing,
-            pull_timeout: Duration::from_secs(600),
-            start_timeout: Duration::from_secs(30),
-            network: "embermesh".to_owned(),
-            pids: 256,
-            images: ImagesSection::default(),
-        }
-    }
-}
-
-impl Default for ImagesSection {
-    fn default() -> Self {
-        Self { native: None, python: "embermesh-python".to_owned(), nodejs: "embermesh-nodejs".to_owned() }
-    }
-}
-
-impl Default for ProtocolSection {
-    fn default() -> Self {
-        Self {
-            ttl: Duration::from_secs(5),
-            margin: Duration::from_millis(100),
-            grace: Duration::from_millis(200),
-            clock_rate_bound: 0.01,
-            max_lease_age: Duration::from_secs(30),
-            window: Duration::from_secs(1),
-            urgent_window: Duration::from_millis(100),
-            max_hold: Duration::from_secs(30),
-            vetoes: true,
-            pause_grace: Duration::from_secs(10),
-            concurrent_grace: Duration::from_secs(60),
-            idle_timeout: Duration::from_secs(600),
-            queue_per_action: 1000,
-            queue_bytes: ByteSize::mib(256),
-            wait: Duration::from_secs(1),
-            max_memory_wait: Duration::from_secs(10),
-            permit_ttl: Duration::from_secs(10),
-            drain_deadline: Duration::from_secs(30),
-        }
-    }
-}
-
-impl Default for GossipSection {
-    fn default() -> Self {
-        Self { interval: Duration::from_millis(250) }
-    }
-}
-
 impl LimitsSection {
     /// The size limit for an activation's parameters and for its result, as JSON.
     pub(crate) fn json_bytes(&self) -> usize {
         usize::try_from(payload::in_json(self.payload_max.bytes())).unwrap_or(usize::MAX)
-    }
-}
-
-impl Default for LimitsSection {
-    fn default() -> Self {
-        Self {
-            memory_min_mb: 128,
-            memory_max_mb: 512,
-            timeout_max: Duration::from_secs(300),
-            concurrency_max: 500,
-            code_max: ByteSize::mib(48),
-            payload_max: ByteSize::mib(8),
-            actions_max: 100_000,
-        }
-    }
-}
-
-impl Default for JournalSection {
-    fn default() -> Self {
-        Self { copies: 1, takeover_after: Duration::from_secs(5), abandon_after: Duration::from_secs(3600) }
-    }
-}
-
-impl Default for StoreSection {
-    fn default() -> Self {
-        Self { retention_age: Duration::from_secs(7 * 24 * 3600), retention_bytes: ByteSize::mib(1024) }
     }
 }
 
