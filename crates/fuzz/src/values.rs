@@ -25,6 +25,12 @@ pub(crate) fn check_gossip(input: &[u8]) {
             assert_eq!(gossiped::intent(peer.clone(), epoch, &notice.to_string()).as_ref(), Some(&notice));
             inputs.push(Input::IntentReceived { notice });
         }
+        if let Ok(profile) = serde_json::from_str(text) {
+            inputs.push(Input::PeerProfile { peer: peer.clone(), epoch, profile });
+        }
+        if matches!(text, "left" | "gone") {
+            inputs.push(Input::PeerLeft { peer: peer.clone(), epoch: Some(epoch), for_good: text == "gone" });
+        }
     }
     // Each step of a debug build checks the node's invariants.
     let mut node = Node::new(NodeId::new("n1"), epoch, Arc::default(), 1);
@@ -35,7 +41,11 @@ pub(crate) fn check_gossip(input: &[u8]) {
 
 pub(crate) fn gossip_samples() -> Vec<Vec<u8>> {
     let hash = "001166ff";
-    vec![format!("0,256\n1,256,512,1024,9\n{hash}{hash}\n{hash},2,1,0,3\n4,{hash},2,r,1,100000,0\n").into()]
+    let profile = r#"{"memory_mb":512,"labels":["zone=a"],"dedication":{"label":"gpu","percent":50}}"#;
+    vec![
+        format!("0,256\n1,256,512,1024,9\n{hash}{hash}\n{hash},2,1,0,3\n4,{hash},2,r,1,100000,0\n").into(),
+        format!("{profile}\n{hash},2,1,0,3\nleft\n{profile}\ngone\n").into(),
+    ]
 }
 
 pub(crate) fn check_token(input: &[u8]) {
