@@ -90,40 +90,40 @@ fn a_timed_out_run_is_marked_in_its_record() {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn what_a_run_answers_after_its_time_out_changes_nothing_and_reaches_nobody_else() {
+    const TIMEOUT: Duration = Duration::from_secs(8);
+    // A run lasts as long as its file exists.
+    const CODE: &str = "
+import os, time
+def main(args):
+    open(args['file'], 'w').close()
+    while os.path.exists(args['file']): time.sleep(0.02)
+    open(args['file'] + '.ended', 'w').close()
+    return args";
     let mesh = Mesh::of(1);
-    let notes = mesh.place.file("notes");
-    let note = |name: &str, ms: u64| mesh[1].invoke(name, &json!({"file": notes, "n": name, "ms": ms}));
-    let answered_late = (0..3).any(|turn| {
-        let name = format!("late-{turn}");
-        create(&mesh, &name, "note", json!({"timeout": 3000, "concurrency": 2}));
-        let (late, other) = thread::scope(|scope| {
-            let late = scope.spawn(|| note(&name, 3_600));
-            until("it runs", || {
-                let runs = |known: &Value| known["action"] == *name && known["busy"] == 1;
-                mesh[1].containers().iter().any(runs) || late.is_finished()
-            });
-            // The other one begins in time to keep the container, and late enough to do so until this one has answered.
-            thread::sleep(Duration::from_millis(1_600));
-            let other = note(&name, 2_600);
-            (late.join().unwrap(), other)
-        });
-        let told = fs::read_to_string(&notes).unwrap();
-        let told = told.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-        let ended: Vec<Value> = told.filter(|line| line["n"] == *name && line["event"] == "end").collect();
-        let [first, second] = &ended[..] else { return false };
-        let in_order = first["activation_id"] == *late.activation_id && first["container"] == second["container"];
-        // A machine that stands still may take one for in time, or the other one for late.
-        if !in_order || (late.status, other.status) != (502, 200) {
-            return false;
-        }
-        expect_words(late.error(), &["exceeded its time limits of 3000 milliseconds"]);
-        let record = mesh[1].record(&late.activation_id);
-        assert_eq!((&record["response"], annotation(&record, "timeout")), (&late.record["response"], json!(true)));
-        assert_eq!(other.text("activation_id"), other.activation_id, "{}", other.record);
-        true
+    let limits = json!({"timeout": TIMEOUT.as_millis(), "concurrency": 2});
+    mesh[1].create("held", &json!({"exec": {"kind": "python:3", "code": CODE}, "limits": limits}));
+    let file = |name: &str| mesh.place.file(name);
+    let call = |name: &str| mesh[1].invoke("held", &json!({"file": file(name)}));
+    let (late, other) = thread::scope(|scope| {
+        let late = scope.spawn(|| call("late"));
+        until("it runs", || file("late").exists());
+        // The other run has the same time limit. It begins halfway, to keep the container beyond this run's limit.
+        thread::sleep(TIMEOUT / 2);
+        let other = scope.spawn(|| call("other"));
+        until("both run", || file("other").exists());
+        let late = late.join().unwrap();
+        fs::remove_file(file("late")).unwrap();
+        until("the late run has ended", || file("late.ended").exists());
+        fs::remove_file(file("other")).unwrap();
+        (late, other.join().unwrap())
     });
-    assert!(answered_late, "no late answer has come");
+    assert_eq!((late.status, other.status, other.annotation("served")), (502, 200, json!("local")), "{}", other.record);
+    expect_words(late.error(), &["exceeded its time limits of 8000 milliseconds"]);
+    let record = mesh[1].record(&late.activation_id);
+    assert_eq!((&record["response"], annotation(&record, "timeout")), (&late.record["response"], json!(true)));
+    assert_eq!(other.record["response"]["result"], json!({"file": file("other")}));
     expect_it_serves(&mesh);
 }
 

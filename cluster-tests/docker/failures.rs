@@ -4,12 +4,13 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use embermesh::harness::Relay;
+use embermesh_host::clock::wall_ms;
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::engine::{DockerMesh, relay_at};
 use super::stock::StockImage;
-use crate::support::{Ran, expect_words, healed, until, within};
+use crate::support::{Ran, expect_words, healed, poll, silence, until, within};
 
 /// The delay of each chunk sent to or from a slow engine. A ping times out after 2 s.
 const SLOW: Duration = Duration::from_millis(300);
@@ -142,13 +143,10 @@ fn while_the_engine_is_slow_the_node_says_so_and_is_ready_serves_what_runs_and_s
         let [ready, status] = [mesh[1].get("/readyz").json(), mesh[1].status()];
         [ready, status].iter().all(|told| told["slow"].to_string().contains("Docker engine is slow"))
     });
-    // The node must stay ready over several pings. Retry, because a stalled machine may make a ping time out.
-    let stays_ready = (0..3).any(|_| {
-        until("it is ready", || mesh[1].get("/readyz").status == 200);
-        let end = Instant::now() + 10 * SLOW;
-        std::iter::repeat_with(|| mesh[1].get("/readyz").status).take_while(|_| Instant::now() < end).all(|s| s == 200)
-    });
-    assert!(stays_ready, "slow was taken for gone");
+    // Over several pings, only a real outage of Docker may take the node's readiness.
+    let from_ms = wall_ms();
+    let unready = poll(10 * SLOW, || Some(mesh[1].get("/readyz")).filter(|answer| answer.status != 200));
+    assert!(unready.is_none() || silence::between(from_ms, wall_ms()), "slow was taken for gone");
     relay.slow_down(Duration::ZERO);
     until("it is not slow any more", || mesh[1].status()["slow"].is_null());
 }

@@ -35,7 +35,7 @@ pub(crate) struct Host {
 }
 
 impl Hosts {
-    /// Hosts at 10.9.0.1, 10.9.0.2, … `None` if the test has to be skipped.
+    /// Hosts at 10.9.0.1, 10.9.0.2, …
     pub(crate) fn new(count: usize) -> Self {
         Self::with_addresses(count, "10.9.0.", "/24")
     }

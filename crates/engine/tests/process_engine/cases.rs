@@ -36,7 +36,7 @@ cases![
     a_paused_container_can_be_removed,
     nothing_outlives_a_killed_agent,
     nothing_outlives_a_killed_supervisor,
-    a_program_that_ends_at_once_fails_the_start_with_what_it_said,
+    a_start_fails_with_what_its_program_said_or_with_the_missing_interpreter,
     an_abandoned_start_leaves_nothing,
     an_abandoned_run_leaves_the_container_usable,
     a_run_over_its_time_out_says_so,
@@ -321,7 +321,7 @@ async fn nothing_outlives_a_killed_supervisor(bench: &Bench) {
     assert!(processes::of(&bench.id).is_empty());
 }
 
-async fn a_program_that_ends_at_once_fails_the_start_with_what_it_said(bench: &Bench) {
+async fn a_start_fails_with_what_its_program_said_or_with_the_missing_interpreter(bench: &Bench) {
     let spec = ContainerSpec { runtime: Runtime::Python, ..bench.spec() };
     let message = refused(bench.engine.start(spec).await);
     if bench.engine.supports(Runtime::Python, 1).is_ok() {
