@@ -109,8 +109,8 @@ def burst(port: int, code: dict[str, str], pause_s: float) -> float:
 
 
 def row(what: str, beside: str, pairs: Pairs) -> list[str]:
-    own_ms, peer_ms = (f"{1e3 * median(times):,.1f}" for times in zip(*pairs, strict=True))
-    return [what, own_ms, beside, peer_ms, f"{median(own / peer for own, peer in pairs):.2f}"]
+    own_ms, peer_ms = (1e3 * median(times) for times in zip(*pairs, strict=True))
+    return [what, f"{own_ms:,.1f}", beside, f"{peer_ms:,.1f}", f"{own_ms / peer_ms:.2f}"]
 
 
 def first_rows(args: argparse.Namespace, folder: Path) -> Iterator[list[str]]:
