@@ -1,5 +1,4 @@
 //! Finds the commit that `embermesh --version` names. Outside a repository, `SOURCE_COMMIT` tells it.
-//! Also links debug builds at a fixed address (docs/decisions/0017-cold-caches.md).
 
 use std::path::Path;
 use std::process::Command;
@@ -8,12 +7,6 @@ fn main() {
     println!("cargo::rerun-if-env-changed=SOURCE_COMMIT");
     let commit = std::env::var("SOURCE_COMMIT").ok().filter(|commit| !commit.is_empty()).or_else(checked_out);
     println!("cargo::rustc-env=BUILT_FROM={}", commit.as_deref().unwrap_or("unknown commit"));
-    let is = |name, value| std::env::var(name).is_ok_and(|set| set == value);
-    // A static program is linked with other start files.
-    let is_static = std::env::var("CARGO_CFG_TARGET_FEATURE").is_ok_and(|features| features.contains("crt-static"));
-    if is("PROFILE", "debug") && is("CARGO_CFG_TARGET_ENV", "gnu") && !is_static {
-        println!("cargo::rustc-link-arg=-no-pie");
-    }
 }
 
 fn checked_out() -> Option<String> {
