@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const LONGEST_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Whether the condition becomes true within `limit`.
 pub async fn eventually(limit: Duration, mut holds: impl AsyncFnMut() -> bool) -> bool {
@@ -18,7 +19,8 @@ pub async fn eventually(limit: Duration, mut holds: impl AsyncFnMut() -> bool) -
     true
 }
 
-/// Like `eventually`, for code without a runtime. Returns the first value of `look`.
+/// Like `eventually`, for code without a runtime. Returns the first value of `look`. A look often costs milliseconds
+/// of processor time, so a long wait makes fewer.
 pub fn poll<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let began = std::time::Instant::now();
     loop {
@@ -26,6 +28,6 @@ pub fn poll<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T
         if seen.is_some() || began.elapsed() > limit {
             return seen;
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep((began.elapsed() / 8).clamp(POLL_INTERVAL, LONGEST_INTERVAL));
     }
 }

@@ -25,7 +25,7 @@ use embermesh_engine::docker;
 use libtest_mimic::{Arguments, Trial};
 
 /// How many cases run at once. They mostly wait for Docker.
-const AT_ONCE: usize = 2;
+const AT_ONCE: usize = 4;
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 
 fn main() -> ExitCode {
