@@ -2,8 +2,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use embermesh::harness::poll;
@@ -17,23 +15,16 @@ use crate::support::expect_words;
 /// The timeout for quick operations. It allows for a machine that is busy with other tests.
 const SOON: Duration = Duration::from_secs(20);
 
-/// At most two runs execute at a time, because their checks have time limits.
-static PLACES: [Mutex<()>; 2] = [const { Mutex::new(()) }; 2];
-static NEXT: AtomicUsize = AtomicUsize::new(0);
-
 pub(crate) struct Tool {
     /// Holds the temporary folder of the tool, and what tests write.
     folder: TempDir,
-    _place: MutexGuard<'static, ()>,
 }
 
 impl Tool {
     pub(crate) fn new() -> Self {
-        let next = NEXT.fetch_add(1, Ordering::Relaxed) % PLACES.len();
-        let place = PLACES[next].lock().unwrap_or_else(PoisonError::into_inner);
         let folder = tempfile::Builder::new().prefix("chaos-").tempdir().unwrap();
         std::fs::create_dir(folder.path().join("tmp")).unwrap();
-        Self { folder, _place: place }
+        Self { folder }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
