@@ -5,8 +5,7 @@ use std::sync::OnceLock;
 
 use embermesh_core::NodeId;
 use embermesh_types::action::KeyValue;
-use embermesh_types::json::Json;
-use serde::ser::SerializeSeq;
+use embermesh_types::json::{Json, Template};
 use serde::{Deserialize, Serialize, Serializer};
 
 /// Reads as a list of keys and values, which is also its JSON.
@@ -33,7 +32,7 @@ pub struct UsualAnnotations {
     pub revision: String,
 }
 
-#[derive(Debug, Clone, Copy, Serialize)]
+#[derive(Debug, Clone, Copy)]
 pub struct RecordedLimits {
     pub concurrency: u32,
     pub logs: u64,
@@ -54,6 +53,46 @@ impl Annotations {
         self.others.push(KeyValue::new(key, Json::of(&value)));
         self.all.take();
     }
+
+    pub(crate) fn write(&self, json: &mut Template<'_>) {
+        let Some(usual) = &self.usual else {
+            json.value("", &self.others);
+            return;
+        };
+        usual.write(json.literal("["));
+        for other in &self.others {
+            json.value(",", other);
+        }
+        json.literal("]");
+    }
+}
+
+impl UsualAnnotations {
+    fn write(&self, json: &mut Template<'_>) {
+        let Self { path, kind, timed_out, wait_ms, limits, memory_used_mb, init_ms, served, node, revision } = self;
+        json.text(r#"{"key":"path","value":"#, path)
+            .text(r#"},{"key":"kind","value":"#, kind)
+            .value(r#"},{"key":"timeout","value":"#, timed_out)
+            .value(r#"},{"key":"waitTime","value":"#, wait_ms)
+            .value(r#"},{"key":"limits","value":{"concurrency":"#, limits.concurrency)
+            .value(r#","logs":"#, limits.logs)
+            .value(r#","memory":"#, limits.memory)
+            .value(r#","timeout":"#, limits.timeout)
+            .literal("}");
+        if let Some(mb) = memory_used_mb {
+            json.value(r#"},{"key":"memoryUsed","value":"#, mb);
+        }
+        if let Some(ms) = init_ms {
+            json.value(r#"},{"key":"initTime","value":"#, ms);
+        }
+        if let Some(served) = served {
+            json.text(r#"},{"key":"served","value":"#, served);
+        }
+        if let Some(node) = node {
+            json.text(r#"},{"key":"node","value":"#, node.as_str());
+        }
+        json.text(r#"},{"key":"revision","value":"#, revision).literal("}");
+    }
 }
 
 impl From<Vec<KeyValue>> for Annotations {
@@ -67,7 +106,11 @@ impl Deref for Annotations {
 
     fn deref(&self) -> &[KeyValue] {
         match self.usual {
-            Some(_) => self.all.get_or_init(|| Json::of(self).read().unwrap_or_default()),
+            Some(_) => self.all.get_or_init(|| {
+                let mut json = Vec::new();
+                self.write(&mut Template(&mut json));
+                serde_json::from_slice(&json).unwrap_or_default()
+            }),
             None => &self.others,
         }
     }
@@ -75,29 +118,6 @@ impl Deref for Annotations {
 
 impl Serialize for Annotations {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut list = serializer.serialize_seq(None)?;
-        if let Some(usual) = &self.usual {
-            add(&mut list, "path", Some(&usual.path))?;
-            add(&mut list, "kind", Some(usual.kind))?;
-            add(&mut list, "timeout", Some(usual.timed_out))?;
-            add(&mut list, "waitTime", Some(usual.wait_ms))?;
-            add(&mut list, "limits", Some(usual.limits))?;
-            add(&mut list, "memoryUsed", usual.memory_used_mb)?;
-            add(&mut list, "initTime", usual.init_ms)?;
-            add(&mut list, "served", usual.served)?;
-            add(&mut list, "node", usual.node.as_ref().map(NodeId::as_str))?;
-            add(&mut list, "revision", Some(&usual.revision))?;
-        }
-        self.others.iter().try_for_each(|other| list.serialize_element(other))?;
-        list.end()
+        (**self).serialize(serializer)
     }
-}
-
-fn add<L: SerializeSeq>(list: &mut L, key: &'static str, value: Option<impl Serialize>) -> Result<(), L::Error> {
-    #[derive(Serialize)]
-    struct Annotation<T> {
-        key: &'static str,
-        value: T,
-    }
-    value.map_or(Ok(()), |value| list.serialize_element(&Annotation { key, value }))
 }

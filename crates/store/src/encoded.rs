@@ -8,8 +8,9 @@ use std::cell::RefCell;
 
 use bytes::{Bytes, BytesMut};
 use embermesh_host::blocking::LARGE_BYTES;
+use embermesh_types::json::Template;
 
-use crate::{ActivationRecord, StoreError};
+use crate::{ActivationRecord, ActivationResponse, StoreError};
 
 /// How much of its buffer a thread keeps after a large record.
 const KEPT_BUFFER_BYTES: usize = 16 << 10;
@@ -73,9 +74,32 @@ impl ActivationRecord {
         })
     }
 
+    /// Writes the same bytes as serde, but faster.
     pub fn write_json(&self, out: &mut Vec<u8>) {
-        // A record has no map, so it can't fail to serialize.
-        serde_json::to_writer(out, self).ok();
+        let mut json = Template(out);
+        json.text(r#"{"activationId":"#, &self.activation_id)
+            .text(r#","namespace":"#, &self.namespace)
+            .text(r#","name":"#, &self.name);
+        if let Some(cause) = &self.cause {
+            json.text(r#","cause":"#, cause);
+        }
+        json.text(r#","version":"#, &self.version)
+            .text(r#","subject":"#, &self.subject)
+            .value(r#","start":"#, self.start_ms)
+            .value(r#","end":"#, self.end_ms)
+            .value(r#","duration":"#, self.duration_ms)
+            .value(r#","publish":"#, self.publish)
+            .value(r#","logs":"#, &self.logs);
+        self.annotations.write(json.literal(r#","annotations":"#));
+        let ActivationResponse { status, success, result, size } = &self.response;
+        json.value(r#","response":{"status":"#, status).value(r#","success":"#, success);
+        if let Some(result) = result {
+            json.literal(r#","result":"#).literal(result.get());
+        }
+        if let Some(size) = size {
+            json.value(r#","size":"#, size);
+        }
+        json.literal("}}");
     }
 }
 
@@ -101,8 +125,11 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use embermesh_core::NodeId;
+    use proptest::prelude::*;
     use serde_json::json;
 
+    use super::*;
+    use crate::ActivationStatus;
     use crate::activation::tests::record;
     use crate::annotations::{Annotations, RecordedLimits, UsualAnnotations};
 
@@ -113,6 +140,24 @@ mod tests {
         assert_eq!(encoded.json(), serde_json::to_vec(&record).unwrap());
         let keys = [&*record.activation_id, "guest", "é\""].map(str::as_bytes);
         assert_eq!([encoded.id(), encoded.namespace(), encoded.name()], keys);
+    }
+
+    proptest! {
+        #[test]
+        fn any_record_is_written_as_serde_writes_it(
+            [activation_id, namespace, name, cause, version, subject, line] in prop::array::uniform7("[\\x00-\\x7fé]{0,9}"),
+            [start_ms, end_ms, duration_ms] in any::<[u64; 3]>(),
+            [has_cause, has_result, publish] in any::<[bool; 3]>(),
+        ) {
+            let result = has_result.then(|| serde_json::from_str("{ \"a\": 1.50 }").unwrap());
+            let response = ActivationResponse::new(ActivationStatus::DeveloperError, result);
+            let (cause, logs, annotations) = (has_cause.then_some(cause), vec![line], Annotations::default());
+            let record = ActivationRecord {
+                activation_id, namespace, name, cause, version, subject, start_ms, end_ms, duration_ms, publish, logs,
+                annotations, response,
+            };
+            prop_assert_eq!(record.encode().json().to_vec(), serde_json::to_vec(&record).unwrap());
+        }
     }
 
     #[test]

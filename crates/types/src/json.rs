@@ -1,6 +1,8 @@
 //! Users' JSON, passed through as its original text. `serde_json::Value` would round numbers, and rejects unpaired
 //! surrogates and deep nesting.
 
+mod template;
+
 use std::fmt;
 
 use bytes::Bytes;
@@ -9,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::text;
+
+pub use template::Template;
 
 /// One JSON value, as it was written.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

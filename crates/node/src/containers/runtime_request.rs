@@ -1,14 +1,13 @@
 //! The bodies of `/init` and `/run`, which a node sends to the runtime in a container.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use embermesh_engine::archives::Unpacked;
 use embermesh_types::action::{ActionEntry, Kind};
-use embermesh_types::json::ObjectWriter;
+use embermesh_types::json::{ObjectWriter, Template};
 use embermesh_types::name;
 use serde::{Serialize, Serializer};
 
@@ -103,27 +102,20 @@ pub(crate) fn run_body(
     api_key: Option<&str>,
     deadline_ms: u64,
 ) -> Bytes {
-    #[derive(Serialize)]
-    struct Run<'a> {
-        namespace: &'a str,
-        action_name: fmt::Arguments<'a>,
-        action_version: &'a str,
-        activation_id: &'a str,
-        transaction_id: &'a str,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        traceparent: Option<&'a str>,
-        deadline: fmt::Arguments<'a>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        api_key: Option<&'a str>,
-    }
-    let ActionEntry { namespace, name, version: action_version, .. } = action;
-    let (action_name, deadline) = (format_args!("/{namespace}/{name}"), format_args!("{deadline_ms}"));
-    let run =
-        Run { namespace, action_name, action_version, activation_id, transaction_id, traceparent, deadline, api_key };
     let mut body = Vec::with_capacity(params.len() + 320);
-    // Texts can't fail to serialize. The parameters take the place of the closing brace.
-    serde_json::to_writer(&mut body, &run).ok();
-    body.pop();
+    let mut json = Template(&mut body);
+    json.text(r#"{"namespace":"#, &action.namespace)
+        .text(r#","action_name":"#, &["/", &action.namespace, "/", &action.name].concat())
+        .text(r#","action_version":"#, &action.version)
+        .text(r#","activation_id":"#, activation_id)
+        .text(r#","transaction_id":"#, transaction_id);
+    if let Some(traceparent) = traceparent {
+        json.text(r#","traceparent":"#, traceparent);
+    }
+    json.value(r#","deadline":""#, deadline_ms).literal("\"");
+    if let Some(key) = api_key {
+        json.text(r#","api_key":"#, key);
+    }
     [br#","value":"#, params, b"}"].iter().for_each(|part| body.extend_from_slice(part));
     body.into()
 }

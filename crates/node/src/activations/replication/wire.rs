@@ -162,7 +162,8 @@ pub(crate) fn record_json(record: &ActivationRecord, max_message_bytes: usize) -
         let response = ActivationResponse::new(ActivationStatus::InternalError, notice);
         return record_json(&ActivationRecord { response, ..record.clone() }, max_message_bytes);
     }
-    let mut json = aside_if_large(record.approximate_bytes(), || serde_json::to_vec(record).unwrap_or_default());
+    let mut json = Vec::with_capacity(record.approximate_bytes());
+    aside_if_large(record.approximate_bytes(), || record.write_json(&mut json));
     let mut lines = record.logs.len();
     while json.len() > most_bytes && lines > 0 {
         lines /= 2;
