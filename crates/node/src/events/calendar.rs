@@ -1,6 +1,7 @@
 //! The times of a schedule. croner and jiff know cron expressions, time zones and daylight saving.
 
 use std::iter::successors;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use croner::parser::{CronParser, FixedTimeRule};
 use croner::{Cron, JobType};
@@ -89,9 +90,7 @@ impl Timetable for Calendar {
     fn after(&self, ms: u64) -> Option<u64> {
         let ms = ms.max(self.start_ms.saturating_sub(1));
         let next = match &self.rule {
-            Rule::Cron(cron) => {
-                unix_ms(cron.find_next_occurrence(&self.zoned(ms - ms % 1_000)?, false).ok()?.timestamp())
-            }
+            Rule::Cron(cron) => found_ms(|| cron.find_next_occurrence(&self.zoned(ms - ms % 1_000)?, false).ok()),
             Rule::Every(interval) => interval.after(ms),
         };
         next.filter(|next| ms < *next && *next <= self.stop_ms)
@@ -100,9 +99,9 @@ impl Timetable for Calendar {
     fn before(&self, ms: u64) -> Option<u64> {
         let ms = ms.min(self.stop_ms + 1);
         let last = match &self.rule {
-            Rule::Cron(cron) => unix_ms(
-                cron.find_previous_occurrence(&self.zoned(ms.next_multiple_of(1_000))?, false).ok()?.timestamp(),
-            ),
+            Rule::Cron(cron) => {
+                found_ms(|| cron.find_previous_occurrence(&self.zoned(ms.next_multiple_of(1_000))?, false).ok())
+            }
             Rule::Every(interval) => interval.before(ms),
         };
         last.filter(|last| (self.start_ms..ms).contains(last))
@@ -142,6 +141,11 @@ pub(super) fn time_ms(field: &str, text: &str, zone: &TimeZone) -> Result<u64, S
 
 pub(super) fn timestamp(ms: u64) -> Option<Timestamp> {
     Timestamp::from_millisecond(ms.try_into().ok()?).ok()
+}
+
+/// croner searches under the cursors' lock, where a panic ends the agent. No user's expression may do that.
+fn found_ms(search: impl FnOnce() -> Option<ZonedDateTime>) -> Option<u64> {
+    unix_ms(catch_unwind(AssertUnwindSafe(search)).ok()??.timestamp())
 }
 
 fn unix_ms(time: Timestamp) -> Option<u64> {
@@ -228,6 +232,11 @@ mod tests {
         let bounded = json!({"every": "1h", "start": "2027-01-02 09:10", "stop": "2027-01-02T09:10Z"});
         assert_eq!(ticks(bounded, "2027-01-01"), "02.09:10+01 02.10:10+01");
         assert_eq!(ticks(json!({"at": "2027-01-02 09:10"}), "2027-01-01"), "02.09:10+01");
+    }
+
+    #[test]
+    fn a_search_that_panics_finds_no_tick() {
+        assert_eq!(found_ms(|| panic!("in the library")), None);
     }
 
     #[test]
