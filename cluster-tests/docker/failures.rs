@@ -144,6 +144,7 @@ fn while_the_engine_is_slow_the_node_says_so_and_is_ready_serves_what_runs_and_s
         [ready, status].iter().all(|told| told["slow"].to_string().contains("Docker engine is slow"))
     });
     // Over several pings, only a real outage of Docker may take the node's readiness.
+    until("it is ready", || mesh[1].get("/readyz").status == 200);
     let from_ms = wall_ms();
     let unready = poll(10 * SLOW, || Some(mesh[1].get("/readyz")).filter(|answer| answer.status != 200));
     assert!(unready.is_none() || silence::between(from_ms, wall_ms()), "slow was taken for gone");

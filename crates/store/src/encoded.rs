@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn annotations_are_a_list_of_keys_and_values_with_the_usual_ones_first() {
         let mut record = record("guest", "a", 1, 1_000);
-        record.annotations = Annotations::new(UsualAnnotations {
+        let usual = UsualAnnotations {
             path: "guest/\"a".to_owned(),
             kind: "python:3",
             timed_out: true,
@@ -174,7 +174,12 @@ mod tests {
             served: Some("cold"),
             node: Some(NodeId::new("n1")),
             revision: "3@n1".to_owned(),
-        });
+        };
+        let fewest =
+            UsualAnnotations { memory_used_mb: None, init_ms: None, served: None, node: None, ..usual.clone() };
+        let keys = ["path", "kind", "timeout", "waitTime", "limits", "revision"];
+        assert!(Annotations::new(fewest).iter().map(|annotation| &annotation.key).eq(keys));
+        record.annotations = Annotations::new(usual);
         record.annotations.add("indeterminate", true);
         let expected = json!([
             {"key": "path", "value": "guest/\"a"}, {"key": "kind", "value": "python:3"},

@@ -128,24 +128,34 @@ mod tests {
 
     use super::*;
 
+    fn action(kind: &str) -> ActionEntry {
+        let entry = json!({
+            "namespace": "guest", "name": "a", "revision": {"counter": 1, "node_id": "n1"}, "version": "0.0.1",
+            "kind": kind, "limits": {"memory": 256, "timeout": 1, "concurrency": 1, "logs": 1}, "updated_ms": 1,
+        });
+        serde_json::from_value(entry).unwrap()
+    }
+
     #[test]
     fn an_image_is_told_the_name_of_the_usual_function() {
         for (kind, told) in [("blackbox", "main"), ("python:3", "")] {
-            let entry = json!({
-                "namespace": "guest", "name": "a", "revision": {"counter": 1, "node_id": "n1"}, "version": "0.0.1",
-                "kind": kind, "limits": {"memory": 256, "timeout": 1, "concurrency": 1, "logs": 1}, "updated_ms": 1,
-            });
-            let body: Value = serde_json::from_slice(&init_body(
-                &serde_json::from_value(entry).unwrap(),
-                None,
-                &BTreeMap::new(),
-                None,
-                None,
-                None,
-                1,
-            ))
-            .unwrap();
-            assert_eq!(body["value"]["main"], told, "{kind}");
+            let body = init_body(&action(kind), None, &BTreeMap::new(), None, None, None, 1);
+            assert_eq!(serde_json::from_slice::<Value>(&body).unwrap()["value"]["main"], told, "{kind}");
         }
+    }
+
+    #[test]
+    fn a_run_gets_its_context_as_texts_and_only_the_members_that_it_has() {
+        let sent = |trace, key| {
+            serde_json::from_slice::<Value>(&run_body(&action("python:3"), b"{}", "0a", "\"\\\n", trace, key, 7))
+                .unwrap()
+        };
+        let mut expected = json!({
+            "namespace": "guest", "action_name": "/guest/a", "action_version": "0.0.1", "activation_id": "0a",
+            "transaction_id": "\"\\\n", "deadline": "7", "value": {},
+        });
+        assert_eq!(sent(None, None), expected);
+        (expected["traceparent"], expected["api_key"]) = (json!("t"), json!("k"));
+        assert_eq!(sent(Some("t"), Some("k")), expected);
     }
 }

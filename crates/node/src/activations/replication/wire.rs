@@ -34,7 +34,7 @@ pub(super) fn new_id(pair: &Pair) -> PairId {
     PairId(u128::from_be_bytes(with_members_hash(id, &pair_message(pair))))
 }
 
-/// Whether the pair's id was made for these members. An id of another UUID version names no real pair, and fits any.
+/// Whether the pair's id was made for these members. An id of another UUID version is not checked: it can't be that of another pair.
 pub(crate) fn is_id_of_members(pair: &v1::Pair) -> bool {
     let fits = |id: Uuid| id.get_version_num() != 8 || with_members_hash(id.into_bytes(), pair) == id.into_bytes();
     Uuid::from_slice(&pair.id).is_ok_and(fits)
@@ -172,7 +172,8 @@ pub(crate) fn record_json(record: &ActivationRecord, max_message_bytes: usize) -
         shorter
             .logs
             .push(format!("{} stderr: [this copy of the record lacks further lines]", log_stamp(record.end_ms)));
-        json = serde_json::to_vec(&shorter).unwrap_or_default();
+        json.clear();
+        shorter.write_json(&mut json);
     }
     json
 }
