@@ -70,14 +70,15 @@ impl Annotations {
 impl UsualAnnotations {
     fn write(&self, json: &mut Template<'_>) {
         let Self { path, kind, timed_out, wait_ms, limits, memory_used_mb, init_ms, served, node, revision } = self;
+        let RecordedLimits { concurrency, logs, memory, timeout } = limits;
         json.text(r#"{"key":"path","value":"#, path)
             .text(r#"},{"key":"kind","value":"#, kind)
             .value(r#"},{"key":"timeout","value":"#, timed_out)
             .value(r#"},{"key":"waitTime","value":"#, wait_ms)
-            .value(r#"},{"key":"limits","value":{"concurrency":"#, limits.concurrency)
-            .value(r#","logs":"#, limits.logs)
-            .value(r#","memory":"#, limits.memory)
-            .value(r#","timeout":"#, limits.timeout)
+            .value(r#"},{"key":"limits","value":{"concurrency":"#, concurrency)
+            .value(r#","logs":"#, logs)
+            .value(r#","memory":"#, memory)
+            .value(r#","timeout":"#, timeout)
             .literal("}");
         if let Some(mb) = memory_used_mb {
             json.value(r#"},{"key":"memoryUsed","value":"#, mb);

@@ -74,24 +74,43 @@ impl ActivationRecord {
         })
     }
 
-    /// Writes the same bytes as serde, but faster.
-    pub fn write_json(&self, out: &mut Vec<u8>) {
+    /// Returns the same bytes as serde, but faster.
+    pub fn to_json(&self) -> Vec<u8> {
+        let mut json = Vec::with_capacity(self.approximate_bytes() + 256);
+        self.write_json(&mut json);
+        json
+    }
+
+    fn write_json(&self, out: &mut Vec<u8>) {
+        let Self {
+            activation_id,
+            namespace,
+            name,
+            cause,
+            version,
+            subject,
+            start_ms,
+            end_ms,
+            duration_ms,
+            publish,
+            logs,
+            annotations,
+            response,
+        } = self;
         let mut json = Template(out);
-        json.text(r#"{"activationId":"#, &self.activation_id)
-            .text(r#","namespace":"#, &self.namespace)
-            .text(r#","name":"#, &self.name);
-        if let Some(cause) = &self.cause {
+        json.text(r#"{"activationId":"#, activation_id).text(r#","namespace":"#, namespace).text(r#","name":"#, name);
+        if let Some(cause) = cause {
             json.text(r#","cause":"#, cause);
         }
-        json.text(r#","version":"#, &self.version)
-            .text(r#","subject":"#, &self.subject)
-            .value(r#","start":"#, self.start_ms)
-            .value(r#","end":"#, self.end_ms)
-            .value(r#","duration":"#, self.duration_ms)
-            .value(r#","publish":"#, self.publish)
-            .value(r#","logs":"#, &self.logs);
-        self.annotations.write(json.literal(r#","annotations":"#));
-        let ActivationResponse { status, success, result, size } = &self.response;
+        json.text(r#","version":"#, version)
+            .text(r#","subject":"#, subject)
+            .value(r#","start":"#, start_ms)
+            .value(r#","end":"#, end_ms)
+            .value(r#","duration":"#, duration_ms)
+            .value(r#","publish":"#, publish)
+            .value(r#","logs":"#, logs);
+        annotations.write(json.literal(r#","annotations":"#));
+        let ActivationResponse { status, success, result, size } = response;
         json.value(r#","response":{"status":"#, status).value(r#","success":"#, success);
         if let Some(result) = result {
             json.literal(r#","result":"#).literal(result.get());

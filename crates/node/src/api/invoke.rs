@@ -126,9 +126,7 @@ fn ended(record: &ActivationRecord, only_result: bool) -> Response {
     let body = if only_result {
         record.response.result.as_deref().map_or("{}", RawValue::get).into()
     } else {
-        let mut json = Vec::with_capacity(record.approximate_bytes() + 256);
-        record.write_json(&mut json);
-        json
+        record.to_json()
     };
     of_activation(with_body(status, JSON, body), &record.activation_id)
 }

@@ -162,8 +162,7 @@ pub(crate) fn record_json(record: &ActivationRecord, max_message_bytes: usize) -
         let response = ActivationResponse::new(ActivationStatus::InternalError, notice);
         return record_json(&ActivationRecord { response, ..record.clone() }, max_message_bytes);
     }
-    let mut json = Vec::with_capacity(record.approximate_bytes());
-    aside_if_large(record.approximate_bytes(), || record.write_json(&mut json));
+    let mut json = aside_if_large(record.approximate_bytes(), || record.to_json());
     let mut lines = record.logs.len();
     while json.len() > most_bytes && lines > 0 {
         lines /= 2;
@@ -172,8 +171,7 @@ pub(crate) fn record_json(record: &ActivationRecord, max_message_bytes: usize) -
         shorter
             .logs
             .push(format!("{} stderr: [this copy of the record lacks further lines]", log_stamp(record.end_ms)));
-        json.clear();
-        shorter.write_json(&mut json);
+        json = shorter.to_json();
     }
     json
 }
