@@ -5,14 +5,14 @@
 //! | `cursor` | which ticks of one schedule fire |
 //! | `spent` | which times never fire again |
 //! | `tally` | what became of the ticks |
-//! | `search` | how long the outcome of an inherited tick is sought |
+//! | `record_search` | how long the outcome of an inherited tick is sought |
 //! | `custody` | which node has a cursor, and when a claimed tick may run |
 //!
 //! Times are Unix milliseconds by the clock of the node that has the cursor. No clock takes part in "at most once".
 
 mod cursor;
 mod custody;
-mod search;
+mod record_search;
 mod spent;
 mod tally;
 #[cfg(test)]
@@ -22,7 +22,7 @@ use crate::ids::ActivationId;
 
 pub use cursor::{Birth, Cursor, MOST_TICKS, Plan};
 pub use custody::{ALONE, Batch, Changes, Custody};
-pub use search::{Finding, Search};
+pub use record_search::{Finding, Search};
 pub use tally::{Fate, Miss, Tally};
 
 /// Votes list cursors as they list activations.

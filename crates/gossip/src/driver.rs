@@ -16,19 +16,15 @@ use std::pin::Pin;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
+use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, spawn_chitchat};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::transport::{Datagrams, Seam};
 use crate::view::View;
-use crate::{DIGEST_ALARM_BYTES, GossipConfig, GossipEvent, MAX_INCARNATION, Shared, generation};
+use crate::{DIGEST_ALARM_BYTES, GossipConfig, GossipEvent, MAX_INCARNATION, Shared, failure_detector, generation};
 
-const PHI: f64 = 16.0;
-const WINDOW: usize = 100;
-/// The failure detector does not sample heartbeat gaps longer than this many intervals.
-const MAX_PAUSE_INTERVALS: u32 = 40;
 const FIRST_BACK_OFF: Duration = Duration::from_millis(100);
 const MAX_BACK_OFF: Duration = Duration::from_secs(30);
 /// The restart backoff is reset after chitchat has run for this long.
@@ -352,13 +348,7 @@ async fn launch(
         gossip_interval: config.interval,
         listen_addr: config.listen,
         seed_nodes: Vec::new(),
-        failure_detector_config: FailureDetectorConfig::new(
-            PHI,
-            WINDOW,
-            MAX_PAUSE_INTERVALS * config.interval,
-            config.interval,
-            config.dead_node_grace,
-        ),
+        failure_detector_config: failure_detector::suspicion(config),
         // Never reached: no key is ever deleted.
         marked_for_deletion_grace_period: config.dead_node_grace,
         catchup_callback: None,

@@ -6,7 +6,8 @@
 //!
 //! [`Gossip`] is the caller's handle. `driver` is the task that runs and restarts chitchat. `transport` sits between
 //! chitchat and [`Datagrams`], and drops harmful input with the help of `wire` and `roster`. `view` turns chitchat's
-//! state into events. `own` holds this node's keys, and `seeds` holds the join addresses.
+//! state into events, and `failure_detector` says when a peer is down. `own` holds this node's keys, and `seeds` holds
+//! the join addresses.
 //!
 //! **Epochs.** chitchat's generation is `epoch << 12 | incarnation`. Peers order by generation and read the epoch from
 //! it. chitchat can thus restart up to 4,095 times within one epoch, each time with a higher generation. Once a
@@ -21,6 +22,7 @@
 
 mod counters;
 mod driver;
+mod failure_detector;
 mod own;
 mod roster;
 mod seeds;

@@ -6,7 +6,7 @@
 //! the last one, and memory stays bounded.
 //!
 //! ```text
-//!   unknown --live--> up --not live, and silent for `down_after`--> down --live--> up
+//!   unknown --live--> up --the failure detector finds it silent--> down --live--> up
 //!                      \-- a higher generation is live: starts over as that one --/
 //! ```
 
@@ -18,17 +18,9 @@ use std::time::Duration;
 use chitchat::{ChitchatId, NodeState};
 use tokio::time::Instant;
 
+use crate::failure_detector::FailureDetector;
 use crate::{GossipEvent, MAX_KEYS, MAX_NODES, epoch_of};
 
-/// A node is reported down when the failure detector suspects it *and* its heartbeat has not risen for this many
-/// intervals. The detector's timeout varies with traffic (measured: 2.4 s in a mesh of three at 250 ms). This minimum
-/// guarantees that a two-second stall never marks a node down.
-const DOWN_AFTER_INTERVALS: u32 = 10;
-/// After this process stalled or chitchat was down, no peer is reported down for this many intervals.
-const HOLD_INTERVALS: u32 = 16;
-/// A gap of this many intervals between two polls counts as such a pause. After a quicker restart, chitchat hears from
-/// all peers again within `DOWN_AFTER_INTERVALS`.
-const STALL_INTERVALS: u32 = 4;
 /// The heartbeat of this node's dead generation may rise briefly while it spreads. A duplicate's keeps rising.
 const TWIN_AFTER_INTERVALS: u32 = 8;
 /// The limit on peer records, including the departed nodes that are remembered for G2.
@@ -43,8 +35,7 @@ pub(super) struct View {
     waiting: VecDeque<Arc<str>>,
     twins: HashMap<ChitchatId, Twin>,
     unreported_twins: VecDeque<GossipEvent>,
-    hold_until: Option<Instant>,
-    last_look: Option<Instant>,
+    detector: FailureDetector,
     look: u64,
 }
 
@@ -86,8 +77,7 @@ impl View {
             waiting: VecDeque::new(),
             twins: HashMap::new(),
             unreported_twins: VecDeque::new(),
-            hold_until: None,
-            last_look: None,
+            detector: FailureDetector::new(interval),
             look: 0,
         }
     }
@@ -100,10 +90,7 @@ impl View {
         live: &HashSet<&ChitchatId>,
     ) {
         self.look += 1;
-        let last_look = self.last_look.replace(now).unwrap_or(now);
-        if now.saturating_duration_since(last_look) > STALL_INTERVALS * self.interval {
-            self.hold(now);
-        }
+        self.detector.look(now);
         let mut namesakes = HashSet::new();
         for (id, state) in nodes {
             if id.node_id == self.me.node_id {
@@ -202,19 +189,9 @@ impl View {
         }
     }
 
-    /// Starts a grace period in which no peer is reported down.
-    fn hold(&mut self, now: Instant) {
-        self.hold_until = Some(now + HOLD_INTERVALS * self.interval);
-    }
-
     fn find_silent(&mut self, now: Instant) {
-        if self.hold_until.is_some_and(|until| now < until) {
-            return;
-        }
-        let down_after = DOWN_AFTER_INTERVALS * self.interval;
         for (name, peer) in &mut self.peers {
-            let silent = now.saturating_duration_since(peer.risen_at) >= down_after;
-            if peer.up && peer.live_in_look != self.look && silent {
+            if peer.up && peer.live_in_look != self.look && self.detector.is_down(now, peer.risen_at) {
                 peer.up = false;
                 // If the peer returns, all its keys are reported again, because the consumer may have dropped them.
                 peer.unreported.clear();

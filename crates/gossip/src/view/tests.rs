@@ -158,7 +158,7 @@ fn nobody_is_down_who_was_heard_lately_or_while_silence_proves_nothing() {
     a.live = false;
     look_on(&mut view, start, 9, &[&a]);
     assert!(told(&mut view).is_empty(), "the detector alone does not decide");
-    view.hold(start + 9 * INTERVAL);
+    view.detector.hold(start + 9 * INTERVAL);
     for intervals in 10..25 {
         look(&mut view, start + intervals * INTERVAL, &[]);
     }

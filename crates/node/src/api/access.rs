@@ -163,12 +163,12 @@ mod tests {
     use http::Method;
 
     use super::*;
-    use crate::api::{mesh_routes, openwhisk_routes};
+    use crate::api::routes;
 
     #[test]
     fn every_route_demands_at_least_what_its_path_and_method_imply() {
         use Access::*;
-        for route in openwhisk_routes().into_iter().chain(mesh_routes()) {
+        for route in routes::all() {
             let allowed: &[Access] = match route.pattern {
                 "/" | "/api/v1" | "/api/v1/web/{*path}" | "/livez" | "/readyz" | "/ca.pem" | "/ui" | "/ui/{file}" => {
                     &[Public]

@@ -7,14 +7,14 @@ use tokio::task::JoinSet;
 use super::acceptor::Client;
 use super::router::Router;
 use super::server::{ACCEPT_PAUSE, connection};
-use super::{Backend, Front, openwhisk_routes};
+use super::{Backend, Front, routes};
 
 /// Connections of one container at a time; more wait in the listener's backlog.
 const MAX_CONNECTIONS: usize = 128;
 
 /// Answers the calls that come to `listener`, until the node stops.
 pub(crate) async fn serve(node: Backend, listener: UnixListener) {
-    let router = Router::new(openwhisk_routes(), Front::new(node.clone(), false));
+    let router = Router::new(routes::openwhisk_api(), Front::new(node.clone(), false));
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {

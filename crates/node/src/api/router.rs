@@ -1,4 +1,4 @@
-//! The route table: finds the handler of a request, and does what all routes share around it.
+//! Finds the handler of a request, and does what all routes share around it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

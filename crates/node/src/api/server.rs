@@ -264,9 +264,10 @@ mod tests {
     use tokio::task::JoinHandle;
 
     use super::*;
+    use crate::api::access::Access::Public;
     use crate::api::router::tests::routes;
     use crate::api::router::{Route, route};
-    use crate::api::{GET, Public};
+    use crate::api::routes::GET;
 
     const DEADLINE: Duration = Duration::from_secs(20);
 

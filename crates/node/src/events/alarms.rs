@@ -9,7 +9,7 @@ use embermesh_types::name::{self, EntityName};
 use jiff::tz::TimeZone;
 use serde_json::{Map, Value, json};
 
-use super::calendar::{self, Calendar};
+use super::cron_calendar::{self, Calendar};
 use super::schedules::{Schedule, change_of};
 use super::{EventError, Events, Put};
 use crate::invoke::system::text;
@@ -220,7 +220,7 @@ fn usual_cron(cron: &str) -> Option<String> {
         Vec::from_iter(ends).join("-") + step
     };
     fields[month] = Vec::from_iter(fields[month].split(',').map(shifted)).join(",");
-    Some(fields.join(" ")).filter(|cron| calendar::expression(cron).is_ok())
+    Some(fields.join(" ")).filter(|cron| cron_calendar::expression(cron).is_ok())
 }
 
 fn payload(given: Option<Value>) -> Config {
@@ -233,14 +233,14 @@ fn payload(given: Option<Value>) -> Config {
 /// Reads milliseconds or ISO 8601.
 fn date_ms(config: &Config, key: &str) -> Result<Option<u64>, String> {
     let Some(given) = config.get(key).map(text) else { return Ok(None) };
-    let ms = given.parse().ok().or_else(|| calendar::time_ms(key, &given, &TimeZone::UTC).ok());
-    ms.filter(|ms| calendar::timestamp(*ms).is_some())
+    let ms = given.parse().ok().or_else(|| cron_calendar::time_ms(key, &given, &TimeZone::UTC).ok());
+    ms.filter(|ms| cron_calendar::timestamp(*ms).is_some())
         .map(Some)
         .ok_or_else(|| format!("{key} parameter '{given}' is not a valid Date"))
 }
 
 fn date(ms: u64) -> String {
-    calendar::timestamp(ms).unwrap_or_default().to_string()
+    cron_calendar::timestamp(ms).unwrap_or_default().to_string()
 }
 
 #[cfg(test)]

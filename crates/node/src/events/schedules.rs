@@ -12,7 +12,7 @@ use embermesh_types::marks::BORN;
 use embermesh_types::name::{EntityName, SCHEDULE_PREFIX};
 use serde_json::{Value, json};
 
-use super::calendar::Calendar;
+use super::cron_calendar::Calendar;
 use super::{EventError, Events, Put};
 use crate::actions::registry::{ActionChange, RegistryError};
 use crate::context::activation_id::hash;

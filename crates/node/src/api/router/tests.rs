@@ -10,7 +10,7 @@ use tokio::io::{AsyncWriteExt, DuplexStream};
 use super::*;
 use crate::api::body::{self, Intake};
 use crate::api::request::{JSON, json, with_body};
-use crate::api::{GET, POST};
+use crate::api::routes::{GET, POST};
 use crate::invoke::invocation::InvokeError;
 
 impl AsRef<Self> for ApiState {
