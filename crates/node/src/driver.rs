@@ -92,7 +92,7 @@ impl Driver {
 
     /// Guards another of the core's state machines. A panic in it has the same end as one in a step.
     pub(crate) fn mutex<T>(&self, state: T) -> CoreMutex<T> {
-        CoreMutex::new(state, self.core.on_panic)
+        self.core.sibling(state)
     }
 
     /// Gives read access to the core. Protocol decisions must not depend on it.

@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use crate::context::Context;
-use crate::driver::StepOutput;
+use crate::driver::{CoreMutex, StepOutput};
 
 /// A namespace's fires are counted as the calls of a tenant whose name ends so, which no namespace's can.
 const FIRES: &str = "/fires";
@@ -34,7 +34,7 @@ pub(crate) struct Tenant {
     namespace: Namespace,
     most_connections: AtomicU64,
     connections: AtomicU64,
-    refusals: Mutex<Pace>,
+    refusals: CoreMutex<Pace>,
     limits_bytes: AtomicBool,
     body_turns: Arc<Semaphore>,
     context: Arc<Context>,
@@ -116,12 +116,12 @@ impl Tenants {
             by_name.remove(&namespace);
         } else {
             let tenant = by_name.entry(namespace.clone()).or_insert_with(|| {
-                let (most_connections, connections, refusals) = Default::default();
+                let (most_connections, connections) = Default::default();
                 Arc::new(Tenant {
                     namespace,
                     most_connections,
                     connections,
-                    refusals,
+                    refusals: self.context.driver().mutex(Pace::default()),
                     limits_bytes: AtomicBool::new(false),
                     body_turns: Arc::new(Semaphore::new(1)),
                     context: self.context.clone(),
@@ -137,7 +137,7 @@ impl Tenants {
     pub(crate) async fn pace_refusal(&self, namespace: &str, body_bytes: u64) {
         let Some(tenant) = self.get(namespace) else { return };
         let now = self.context.driver().clock.now();
-        let delay_us = tenant.refusals.lock().unwrap_or_else(PoisonError::into_inner).delay_us(now, body_bytes);
+        let delay_us = tenant.refusals.lock().delay_us(now, body_bytes);
         sleep(Duration::from_micros(delay_us)).await;
     }
 }

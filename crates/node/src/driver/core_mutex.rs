@@ -8,7 +8,7 @@ use std::thread;
 pub(crate) struct CoreMutex<T> {
     state: Mutex<T>,
     /// Runs if a holder panics, before the lock is released.
-    pub(super) on_panic: fn(),
+    on_panic: fn(),
 }
 
 pub(crate) struct Locked<'a, T> {
@@ -18,8 +18,13 @@ pub(crate) struct Locked<'a, T> {
 }
 
 impl<T> CoreMutex<T> {
-    pub(super) fn new(state: T, on_panic: fn()) -> Self {
+    pub(crate) fn new(state: T, on_panic: fn()) -> Self {
         Self { state: Mutex::new(state), on_panic }
+    }
+
+    /// A mutex for more state, after whose panic the same happens.
+    pub(crate) fn sibling<U>(&self, state: U) -> CoreMutex<U> {
+        CoreMutex::new(state, self.on_panic)
     }
 
     pub(crate) fn lock(&self) -> Locked<'_, T> {

@@ -149,7 +149,7 @@ impl Node {
         let api_listener = net.listen_api(config.listen.api).await.map_err(listen("the API", config.listen.api))?;
         let api = api_listener.as_ref().map_or(Ok(config.listen.api), TcpListener::local_addr)?;
         let metrics = Metrics::new();
-        let keyring = Keyring::load(&config, &data_dir, clock.clone(), blocking, metrics.trust.clone())?;
+        let keyring = Keyring::load(&config, &data_dir, clock.clone(), blocking, metrics.trust.clone(), on_core_panic)?;
         let dialer = Dialer::new(net.clone(), keyring.clone());
         let peers = Arc::new(Peers::new(Arc::new(dialer.clone()), &config.node.cluster));
         let security = Security::new(keyring.clone(), dialer, &peers, data_dir.path())?;

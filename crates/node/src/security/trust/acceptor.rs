@@ -14,7 +14,6 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use super::connections::revocable;
-use super::keyring::lock;
 use super::{Keyring, Trust, client, service, tls};
 use crate::peers::net::{Accepted, Caller, Stream};
 use crate::telemetry::metrics::security::Refusal;
@@ -34,7 +33,7 @@ pub(crate) fn authenticated(
         let trust = trust.clone();
         async move {
             let keyring = &trust.keyring;
-            let is_admitted = lock(&keyring.handshakes).admit(from.ip().to_canonical(), keyring.clock.now());
+            let is_admitted = keyring.handshakes.lock().admit(from.ip().to_canonical(), keyring.clock.now());
             let outcome = match is_admitted {
                 true => {
                     timeout(DEADLINE, Box::pin(accept(&trust, stream, from))).await.unwrap_or(Err(Refusal::Handshake))
@@ -54,7 +53,7 @@ pub(crate) fn authenticated(
 /// Returns `None` after a trust call.
 async fn accept(trust: &Trust, stream: Box<dyn Stream>, from: SocketAddr) -> Result<Option<Accepted>, Refusal> {
     let keyring = &trust.keyring;
-    let refund = || lock(&keyring.handshakes).refund(from.ip().to_canonical());
+    let refund = || keyring.handshakes.lock().refund(from.ip().to_canonical());
     // Reads after the first byte bypass this buffer.
     let mut stream = BufReader::with_capacity(1, stream);
     if stream.fill_buf().await.ok().and_then(<[u8]>::first).ok_or(Refusal::Handshake)? != &TLS_HANDSHAKE_RECORD {

@@ -23,6 +23,7 @@ use super::credentials::{self, Credentials, to_json};
 use super::sealed::Cipher;
 use super::{TrustError, tls, verify};
 use crate::config::NodeConfig;
+use crate::driver::CoreMutex;
 use crate::peers::MAX_MESSAGE_BYTES;
 use crate::telemetry::metrics::security::TrustMetrics;
 
@@ -37,7 +38,7 @@ pub(crate) struct Keyring {
     /// The node's advertised mesh address.
     pub(super) address: SocketAddr,
     pub(super) connections: Connections,
-    pub(super) handshakes: Mutex<HandshakeBudget>,
+    pub(super) handshakes: CoreMutex<HandshakeBudget>,
     /// Senders of datagrams under another gossip key, since the upkeep last looked.
     pub(super) other_keys: Mutex<BTreeSet<SocketAddr>>,
     /// The last member that this node connected to called it ejected.
@@ -107,6 +108,7 @@ impl Keyring {
         clock: Clock,
         blocking: Blocking,
         metrics: TrustMetrics,
+        on_core_panic: fn(),
     ) -> Result<Option<Arc<Self>>, TrustError> {
         let Some(own) = Credentials::load(folder.path())? else { return Ok(None) };
         let damaged = |reason| TrustError::Damaged { path: credentials::path(folder.path(), CREDENTIALS), reason };
@@ -119,7 +121,7 @@ impl Keyring {
             clock,
             address: config.listen.advertised(),
             connections: Connections::default(),
-            handshakes: Mutex::default(),
+            handshakes: CoreMutex::new(HandshakeBudget::default(), on_core_panic),
             other_keys: Mutex::default(),
             is_ejected: AtomicBool::new(false),
             changing: Arc::default(),

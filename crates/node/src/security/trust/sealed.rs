@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::{fmt, io};
 
 use async_trait::async_trait;
@@ -22,6 +22,7 @@ use embermesh_gossip::{DatagramSocket, Datagrams, KernelBuffer};
 
 use super::keyring::{Keyring, lock};
 use super::random;
+use crate::driver::CoreMutex;
 use crate::telemetry::metrics::security::Refusal;
 
 const MAGIC: &[u8] = b"EMBR\x02";
@@ -112,7 +113,8 @@ pub(crate) struct SealedDatagrams {
 impl Datagrams for SealedDatagrams {
     async fn open(&self, listen: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
         let (inner, keyring) = (self.inner.open(listen).await?, self.keyring.clone());
-        Ok(Box::new(SealedSocket { inner, keyring, links: Mutex::new(Links::new()?) }))
+        let links = keyring.handshakes.sibling(Links::new()?);
+        Ok(Box::new(SealedSocket { inner, keyring, links }))
     }
 
     async fn resolve(&self, host_port: &str) -> io::Result<Vec<SocketAddr>> {
@@ -123,7 +125,7 @@ impl Datagrams for SealedDatagrams {
 struct SealedSocket {
     inner: Box<dyn DatagramSocket>,
     keyring: Arc<Keyring>,
-    links: Mutex<Links>,
+    links: CoreMutex<Links>,
 }
 
 /// All that belongs to one boot id.
@@ -163,7 +165,7 @@ impl Links {
 impl SealedSocket {
     async fn send(&self, to: SocketAddr, kind: u8, receiver: BootId, route: Route, payload: &[u8]) -> io::Result<()> {
         let header = {
-            let mut links = lock(&self.links);
+            let mut links = self.links.lock();
             links.counter += 1;
             Header { sender: links.windows.boot_id(), counter: links.counter, kind, receiver, route }
         };
@@ -172,14 +174,14 @@ impl SealedSocket {
 
     /// Whether an authentic datagram has a payload for gossip. An answer that is lost here is asked for again.
     async fn handle(&self, header: Header, from: SocketAddr) -> io::Result<bool> {
-        let freshness = lock(&self.links).receive(header, from)?;
+        let freshness = self.links.lock().receive(header, from)?;
         if freshness == Freshness::Replayed || freshness == Freshness::Misaddressed && header.kind != HELLO {
             self.keyring.metrics.refused(Refusal::DatagramReplayed);
         }
         match (freshness, header.kind) {
             (Freshness::Fresh, DATA) => return Ok(true),
             (Freshness::Fresh, WELCOME) => {
-                let held = lock(&self.links).held.remove(&header.route);
+                let held = self.links.lock().held.remove(&header.route);
                 if let Some((to, payload)) = held {
                     self.send_to(to, &payload).await.ok();
                 }
@@ -208,11 +210,11 @@ impl DatagramSocket for SealedSocket {
             return self.inner.send_to(to, payload).await;
         }
         let route = route_to(to);
-        let receiver = lock(&self.links).receivers.get(&route).copied();
+        let receiver = self.links.lock().receivers.get(&route).copied();
         match receiver {
             Some(receiver) => self.send(to, DATA, receiver, route, payload).await,
             None => {
-                lock(&self.links).hold(to, payload);
+                self.links.lock().hold(to, payload);
                 self.send(to, HELLO, BootId::default(), route, &[]).await
             }
         }

@@ -109,7 +109,7 @@ impl Upkeep {
             let mut silent = duplicate_id::addresses(self.context.config(), self.datagrams.as_ref()).await;
             let live = self.trust.peers.live_addresses();
             for at in &live {
-                lock(&self.trust.keyring.handshakes).expect_member(at.ip());
+                self.trust.keyring.handshakes.lock().expect_member(at.ip());
             }
             silent.retain(|at| !live.contains(at));
             next = if next < silent.len() { next } else { 0 };
