@@ -22,6 +22,11 @@ fn expect_failure(ran: &Ran, words: &[&str]) {
     expect_words(ran.error(), words);
 }
 
+fn call_image(mesh: &DockerMesh, name: &str, image: &str) -> Ran {
+    mesh[1].create(name, &json!({"exec": {"kind": "blackbox", "image": image}, "limits": {"memory": 128}}));
+    mesh[1].invoke(name, &json!({}))
+}
+
 /// Starts an agent that reaches Docker through a relay, and also returns its first run. The action `fresh` has no
 /// container yet.
 fn behind_a_relay() -> (TempDir, PathBuf, Relay, DockerMesh, Ran) {
@@ -37,25 +42,26 @@ fn behind_a_relay() -> (TempDir, PathBuf, Relay, DockerMesh, Ran) {
 
 #[test]
 #[ignore = "needs Docker"]
-fn images_that_can_not_serve_are_told_and_the_node_goes_on() {
-    let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_START_TIMEOUT", "2s"));
-    let (ends, deaf) = (StockImage::ending("ends"), StockImage::deaf("deaf"));
-    let blackbox = |image: &str| json!({"exec": {"kind": "blackbox", "image": image}, "limits": {"memory": 128}});
-    for (name, image, words) in [
-        ("absent", "embermesh-test/absent:1", ["embermesh-test/absent:1", "docker pull"]),
-        ("ends", ends.name(), ["exit status 7", "not today"]),
-        ("deaf", deaf.name(), ["port 8080", "docker.start_timeout"]),
-    ] {
-        mesh[1].create(name, &blackbox(image));
-        // Retry, because the error omits the container's last output if Docker delivers it late.
-        let told = |ran: &Ran| words.iter().all(|word| ran.error().contains(word));
-        let ran = (0..3).map(|_| mesh[1].invoke(name, &json!({}))).find(told);
-        expect_failure(&ran.unwrap_or_else(|| mesh[1].invoke(name, &json!({}))), &words);
-    }
+fn images_that_are_absent_or_end_are_told_and_the_node_goes_on() {
+    let (mesh, ends) = (DockerMesh::of(1), StockImage::ending("ends"));
+    expect_failure(
+        &call_image(&mesh, "absent", "embermesh-test/absent:1"),
+        &["embermesh-test/absent:1", "docker pull"],
+    );
+    expect_failure(&call_image(&mesh, "ends", ends.name()), &["exit status 7", "not today"]);
     assert!(mesh[1].put("/api/v1/namespaces/_/actions/none", &json!({"exec": {"kind": "blackbox"}})).status == 400);
     mesh[1].create_builtin("well", "echo", 1);
     mesh[1].run("well", &json!({}));
     until("only the good one is left", || (mesh.docker.containers().len(), mesh[1].containers().len()) == (1, 1));
+}
+
+#[test]
+#[ignore = "needs Docker"]
+fn an_image_that_never_listens_is_told_and_removed() {
+    let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_START_TIMEOUT", "2s"));
+    let deaf = StockImage::deaf("deaf");
+    expect_failure(&call_image(&mesh, "deaf", deaf.name()), &["port 8080", "docker.start_timeout"]);
+    until("it is gone", || mesh.docker.containers().is_empty() && mesh[1].containers().is_empty());
 }
 
 #[test]

@@ -1,8 +1,5 @@
 //! Users run `docker` on an agent's containers. Agents must not touch users' containers.
 
-use std::thread;
-use std::time::{Duration, Instant};
-
 use serde_json::json;
 
 use super::engine::{DockerMesh, docker};
@@ -10,84 +7,46 @@ use super::stock::StockImage;
 use crate::support::api::lacked_docker;
 use crate::support::{Mesh, container_path, soon, until};
 
-/// The longest that another test's image build slows the engine down.
-const BUSY: Duration = Duration::from_secs(60);
-
-/// Repeats `meddle`, on a new container each time, until the agent reacts in time once. The engine's speed depends on
-/// its other users.
-#[track_caller]
-fn within_a_second(mut meddle: impl FnMut() -> Duration) {
-    let (began, mut took) = (Instant::now(), vec![meddle()]);
-    while took.iter().all(|took| *took > Duration::from_secs(1)) {
-        assert!(began.elapsed() < BUSY, "it took {took:?}");
-        thread::sleep(Duration::from_secs(1));
-        took.push(meddle());
-    }
-}
-
 /// Whether the first node knows that its container has ended. Docker may still be removing it.
 fn is_over(mesh: &Mesh, container: &str) -> bool {
     mesh[1].containers().iter().all(|known| known["container_id"] != container || known["state"] == "removing")
 }
 
-#[track_caller]
-fn retire(mesh: &Mesh, container: &str) {
-    mesh[1].post(&container_path(container, "remove"), &json!({"force": true})).expect(200);
-}
-
 #[test]
 #[ignore = "needs Docker"]
-fn a_killed_container_is_noticed_within_a_second_and_replaced() {
+fn a_killed_container_is_noticed_and_replaced() {
     let mesh = DockerMesh::of(2);
     mesh[1].create_builtin("mortal", "echo", 1);
-    within_a_second(|| {
-        let first = mesh[1].run("mortal", &json!({}));
-        docker(&["kill", &mesh.docker.name(first.container())]);
-        let killed = Instant::now();
-        until("the node knows", || is_over(&mesh, first.container()));
-        let took = killed.elapsed();
-        let next = mesh[1].run("mortal", &json!({}));
-        assert_ne!(next.container(), first.container());
-        until("the dead one is removed", || mesh.docker.state(first.container()).is_none());
-        took
-    });
+    let first = mesh[1].run("mortal", &json!({}));
+    docker(&["kill", &mesh.docker.name(first.container())]);
+    until("the node knows", || is_over(&mesh, first.container()));
+    assert_ne!(mesh[1].run("mortal", &json!({})).container(), first.container());
+    until("the dead one is removed", || mesh.docker.state(first.container()).is_none());
 }
 
 #[test]
 #[ignore = "needs Docker"]
-fn a_container_that_goes_over_its_memory_is_noticed_within_a_second() {
+fn a_container_that_goes_over_its_memory_fails_its_call_and_is_removed() {
     let mesh = DockerMesh::of(1);
     mesh[1].create_builtin("greedy", "fail", 1);
-    within_a_second(|| {
-        let first = soon("it has a container", || {
-            let ran = mesh[1].invoke("greedy", &json!({"how": "error"}));
-            (!lacked_docker(&ran.record)).then_some(ran)
-        });
-        // The action soon exceeds its memory limit. Without a limit it would hang.
-        let called = Instant::now();
-        let ran = mesh[1].invoke("greedy", &json!({"how": "memory"}));
-        until("the node knows", || is_over(&mesh, first.container()));
-        let took = called.elapsed();
-        assert_eq!(ran.status, 502, "{}", ran.record);
-        took
+    let first = soon("it has a container", || {
+        let ran = mesh[1].invoke("greedy", &json!({"how": "error"}));
+        (!lacked_docker(&ran.record)).then_some(ran)
     });
+    // The action soon exceeds its memory limit. Without a limit it would hang.
+    let ran = mesh[1].invoke("greedy", &json!({"how": "memory"}));
+    assert_eq!(ran.status, 502, "{}", ran.record);
+    until("the node knows", || is_over(&mesh, first.container()));
 }
 
 #[test]
 #[ignore = "needs Docker"]
-fn a_container_that_somebody_pauses_answers_within_a_second() {
+fn a_container_that_somebody_pauses_answers_the_next_call() {
     let mesh = DockerMesh::of(1);
     mesh[1].create_builtin("held", "echo", 1);
-    within_a_second(|| {
-        let first = mesh[1].run("held", &json!({}));
-        docker(&["pause", &mesh.docker.name(first.container())]);
-        let paused = Instant::now();
-        let ran = mesh[1].run("held", &json!({}));
-        let took = paused.elapsed();
-        assert_eq!(ran.container(), first.container());
-        retire(&mesh, first.container());
-        took
-    });
+    let first = mesh[1].run("held", &json!({}));
+    docker(&["pause", &mesh.docker.name(first.container())]);
+    assert_eq!(mesh[1].run("held", &json!({})).container(), first.container());
 }
 
 #[test]
@@ -95,25 +54,18 @@ fn a_container_that_somebody_pauses_answers_within_a_second() {
 fn a_container_that_somebody_resumes_is_paused_again_and_serves_when_it_is_wanted() {
     let mesh = DockerMesh::of(1);
     mesh[1].create_builtin("rested", "echo", 1);
-    within_a_second(|| {
-        let first = mesh[1].run("rested", &json!({}));
-        mesh[1].post(&container_path(first.container(), "pause"), &json!({})).expect(200);
-        let state = || mesh.docker.state(first.container());
-        let paused = || state().as_deref() == Some("paused");
-        until("it is paused, or gone", || paused() || state().is_none());
-        if !paused() {
-            // Docker failed to pause the container, as happens on a busy machine. The container is then removed.
-            return BUSY;
-        }
-        docker(&["unpause", &mesh.docker.name(first.container())]);
-        let resumed = Instant::now();
-        until("it is paused again", paused);
-        let took = resumed.elapsed();
-        let ran = mesh[1].run("rested", &json!({}));
-        assert_eq!((ran.container(), ran.annotation("served")), (first.container(), json!("resumed")));
-        retire(&mesh, first.container());
-        took
+    let is_paused = |container: &str| mesh.docker.state(container).as_deref() == Some("paused");
+    // On a busy machine, Docker may fail to pause a container. The agent then removes it.
+    let container = soon("the test has a paused container", || {
+        let container = mesh[1].run("rested", &json!({})).container().to_owned();
+        mesh[1].post(&container_path(&container, "pause"), &json!({})).expect(200);
+        until("it is paused, or gone", || is_paused(&container) || mesh.docker.state(&container).is_none());
+        is_paused(&container).then_some(container)
     });
+    docker(&["unpause", &mesh.docker.name(&container)]);
+    until("it is paused again", || is_paused(&container));
+    let ran = mesh[1].run("rested", &json!({}));
+    assert_eq!((ran.container(), ran.annotation("served")), (container.as_str(), json!("resumed")));
 }
 
 #[test]

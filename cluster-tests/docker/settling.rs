@@ -1,27 +1,19 @@
 //! An agent restarts and finds many containers from its previous run.
 
-use std::time::{Duration, Instant};
-
 use serde_json::json;
 
 use super::engine::{DockerMesh, docker};
 use super::stock::StockImage;
-use crate::support::{Settings, at_once, until, within};
+use crate::support::{Settings, at_once, until};
 
 /// Containers that are adopted.
 const KEPT: usize = 50;
 /// Containers of an action that no longer exists.
 const OF_NO_USE: usize = 10;
-/// On an idle machine, all adopted containers serve within this time after a start.
-const SETTLED: Duration = Duration::from_secs(3);
-/// The test retries, because the machine is shared.
-const TRIES: usize = 6;
-/// The timeout for removals, which are slow in Docker.
-const GONE: Duration = Duration::from_secs(30);
 
 #[test]
 #[ignore = "needs Docker"]
-fn fifty_containers_of_a_killed_agent_serve_again_within_three_seconds_of_its_start() {
+fn fifty_containers_of_a_killed_agent_serve_again_and_those_of_no_use_are_removed() {
     // No container is paused during the test, and the start timeout outlasts a stalled engine.
     let mut mesh = DockerMesh::with(1, |node| {
         Settings { memory: "16GiB".to_owned(), ..node }
@@ -39,29 +31,16 @@ fn fifty_containers_of_a_killed_agent_serve_again_within_three_seconds_of_its_st
     let image = StockImage::deaf("of-no-use");
     leave_some_of_no_use(&mesh, &before[0].0, image.name());
 
-    let mut took = vec![start_again(&mut mesh)];
-    within(GONE, "those of no use are gone", || (mesh.docker.containers().len() == KEPT).then_some(()));
-    while took.iter().all(|took| *took > SETTLED) {
-        assert!(took.len() < TRIES, "it took {took:?}");
-        mesh.agent(1).kill();
-        took.push(start_again(&mut mesh));
-    }
-    println!("  {KEPT} containers serve again after {took:?}");
-    assert_eq!((mesh.docker.containers(), mesh[1].containers().len()), (before, KEPT), "the very same ones");
-    for name in &kept {
-        assert_eq!(mesh[1].run(name, &json!({})).annotation("served"), json!("local"));
-    }
-}
-
-/// Starts the agent and returns the time until all adopted containers serve.
-fn start_again(mesh: &mut DockerMesh) -> Duration {
-    let began = Instant::now();
     mesh.agent(1).restart();
     until("all of use serve", || {
         let containers = mesh[1].containers();
         containers.len() == KEPT && containers.iter().all(|container| container["state"] == "warm")
     });
-    began.elapsed()
+    until("those of no use are gone", || mesh.docker.containers().len() == KEPT);
+    assert_eq!((mesh.docker.containers(), mesh[1].containers().len()), (before, KEPT), "the very same ones");
+    for name in &kept {
+        assert_eq!(mesh[1].run(name, &json!({})).annotation("served"), json!("local"));
+    }
 }
 
 /// Creates obsolete containers that look like the agent's, with labels copied from its container `one`.

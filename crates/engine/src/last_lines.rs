@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep};
 use crate::ContainerSpec;
 use crate::logs::{LogSink, Stream};
 
-/// How long to wait for remaining output after a container exits.
-const DEADLINE: Duration = Duration::from_millis(500);
+/// How long to wait for the end of a container's output after its exit. A busy Docker engine delivers it late.
+const DEADLINE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(1);
 const KEPT_LINES: usize = 8;
 /// Generous, because the advice in an error message is often at its end.

@@ -36,7 +36,7 @@ cases![
     a_paused_container_can_be_removed,
     nothing_outlives_a_killed_agent,
     nothing_outlives_a_killed_supervisor,
-    a_start_fails_with_what_its_program_said_or_with_the_missing_interpreter,
+    a_start_with_python_fails_with_what_its_program_said,
     an_abandoned_start_leaves_nothing,
     an_abandoned_run_leaves_the_container_usable,
     a_run_over_its_time_out_says_so,
@@ -321,16 +321,12 @@ async fn nothing_outlives_a_killed_supervisor(bench: &Bench) {
     assert!(processes::of(&bench.id).is_empty());
 }
 
-async fn a_start_fails_with_what_its_program_said_or_with_the_missing_interpreter(bench: &Bench) {
+async fn a_start_with_python_fails_with_what_its_program_said(bench: &Bench) {
     let spec = ContainerSpec { runtime: Runtime::Python, ..bench.spec() };
     let message = refused(bench.engine.start(spec).await);
-    if bench.engine.supports(Runtime::Python, 1).is_ok() {
-        assert!(message.contains("exit status 3") && message.contains("cannot start on purpose"), "{message}");
-        let interpreter = message.split("interpreter is ").nth(1).unwrap();
-        assert!(interpreter.starts_with('/') && !interpreter.contains("shims"), "{message}");
-    } else {
-        assert!(message.contains("Install Python"), "{message}");
-    }
+    assert!(message.contains("exit status 3") && message.contains("cannot start on purpose"), "{message}");
+    let interpreter = message.split("interpreter is ").nth(1).unwrap();
+    assert!(interpreter.starts_with('/') && !interpreter.contains("shims"), "{message}");
     assert!(!bench.container_folder().exists());
     assert!(matches!(bench.ask(json!({"do": "echo"}), LONG).await, Err(EngineError::Unknown(_))));
 }

@@ -31,7 +31,7 @@ fn run_tests() -> ExitCode {
     let mut trials = Vec::new();
     for mode in modes() {
         trials.extend(cases::ALL.iter().chain(cases::memory::ALL).map(|(name, case)| {
-            Trial::ignorable_test(format!("{mode}::{name}"), move || {
+            let trial = Trial::ignorable_test(format!("{mode}::{name}"), move || {
                 let runtime = runtime();
                 let Some(bench) = cases::Bench::new(mode) else {
                     return Ok(Completion::ignored_with("this host refuses that isolation"));
@@ -40,7 +40,8 @@ fn run_tests() -> ExitCode {
                 runtime.block_on(bench.end());
                 outcome.unwrap_or_else(|panic| resume_unwind(panic));
                 Ok(Completion::Completed)
-            })
+            });
+            if name.contains("_with_python_") { trial.with_kind("needs Python").with_ignored_flag(true) } else { trial }
         }));
     }
     let has_namespaces = Trial::test("some_cases_run_in_a_pid_namespace", move || {
