@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::support::{Agent, Mesh, Place, Settings, Start as _, until};
 
-/// Longer than the time after which earlier versions stopped retrying a failing `accept` on the API.
+/// Long enough to show that the API goes on retrying a failing `accept` beyond half a minute.
 const SHORTAGE: Duration = Duration::from_secs(32);
 /// The usual soft limit of a login.
 const USUAL: u64 = 1_024;

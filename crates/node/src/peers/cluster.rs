@@ -1,7 +1,7 @@
 //! Rejects requests from other clusters. A peer sends its cluster name with each request, because an address can be
 //! reassigned before gossip detects the change.
 //!
-//! A request without a cluster name is accepted, because tools and older nodes send none.
+//! A request without a cluster name is accepted, because tools send none.
 
 use tonic::codegen::http::{HeaderName, HeaderValue};
 use tonic::metadata::{AsciiMetadataValue, MetadataValue};
