@@ -102,19 +102,25 @@ fn what_a_container_prints_while_it_loads_is_in_a_record_though_only_peers_use_i
 
 #[test]
 #[ignore = "needs Python"]
-fn what_a_child_process_prints_after_the_last_run_is_logged_when_its_container_is_removed() {
-    let mesh = Mesh::of(1);
+fn what_a_child_process_prints_after_its_run_is_logged_when_its_container_is_removed() {
+    let mesh = Plan::nodes(1).set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "10m").start();
     let (go, done) = (mesh.place.file("go"), mesh.place.file("done"));
     let script = format!("until [ -e {} ]; do sleep 0.01; done; echo late; : >{}", go.display(), done.display());
     let code = format!(
-        "import os, subprocess\ndef main(args):\n  subprocess.Popen(['sh', '-c', '{script}'])\n  \
+        "import os, subprocess\ndef main(args):\n  if args['child']: subprocess.Popen(['sh', '-c', '{script}'])\n  \
          return {{'container': os.environ['__EMBERMESH_CONTAINER']}}\n"
     );
     create(&mesh[1], "leaves", "python:3", &code, 1);
-    let ran = mesh[1].run("leaves", &json!({}));
-    assert_eq!(lines(&mesh[1].record(&ran.activation_id)), Vec::<String>::new());
+    let silent_run = |child: bool| {
+        let ran = mesh[1].run("leaves", &json!({"child": child}));
+        assert_eq!(lines(&mesh[1].record(&ran.activation_id)), Vec::<String>::new());
+        ran
+    };
+    let ran = silent_run(true);
     std::fs::write(go, "").unwrap();
     until("the child has printed its line", || done.exists());
+    // The removal kills the proxy, which may not have read the line yet. It does so before it begins a run.
+    assert_eq!(silent_run(false).container(), ran.container());
     let path = format!("/mesh/v1/containers/{}/remove", ran.container());
     mesh[1].post(&path, &json!({"force": true})).expect(200);
     until("the agent's log has it", || mesh[1].log().contains("[unattributed] late"));
