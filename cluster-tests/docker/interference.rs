@@ -36,7 +36,7 @@ fn a_container_that_goes_over_its_memory_fails_its_call_and_is_removed() {
     // The action soon exceeds its memory limit. Without a limit it would hang.
     let ran = mesh[1].invoke("greedy", &json!({"how": "memory"}));
     assert_eq!(ran.status, 502, "{}", ran.record);
-    until("the node knows", || is_over(&mesh, first.container()));
+    until("it is removed", || is_over(&mesh, first.container()) && mesh.docker.state(first.container()).is_none());
 }
 
 #[test]

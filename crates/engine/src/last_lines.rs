@@ -9,8 +9,10 @@ use tokio::time::{Instant, sleep};
 use crate::ContainerSpec;
 use crate::logs::{LogSink, Stream};
 
-/// How long to wait for the end of a container's output after its exit. A busy Docker engine delivers it late.
-const DEADLINE: Duration = Duration::from_secs(2);
+/// How long to wait for the end of a container's output after its exit. Its runs wait a second for the reason.
+pub(super) const AFTER_EXIT: Duration = Duration::from_millis(500);
+/// The same after a failed start, which only the output explains. A busy Docker engine delivers it late.
+pub(super) const AFTER_FAILED_START: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(1);
 const KEPT_LINES: usize = 8;
 /// Generous, because the advice in an error message is often at its end.
@@ -60,8 +62,8 @@ impl LastLines {
     }
 
     /// Waits until the readers have reached the end of their streams and dropped their references.
-    pub(super) async fn wait_for_readers(self: &Arc<Self>) {
-        let deadline = Instant::now() + DEADLINE;
+    pub(super) async fn wait_for_readers(self: &Arc<Self>, patience: Duration) {
+        let deadline = Instant::now() + patience;
         while Arc::strong_count(self) > 1 && Instant::now() < deadline {
             sleep(POLL).await;
         }

@@ -32,7 +32,7 @@ use super::meter::Meter;
 use super::spec;
 use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
-use crate::last_lines::LastLines;
+use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
 use crate::memory::{Account, Held};
 use crate::{CallbackApi, ContainerSpec, EngineError, Reply, Runtime, call};
 use freezer_state::Freezer;
@@ -222,7 +222,8 @@ impl Container {
         }
         let (engine, container) = (engine.clone(), self.clone());
         tokio::spawn(async move {
-            container.last_lines.wait_for_readers().await;
+            let patience = if container.serving.load(Ordering::Acquire) { AFTER_EXIT } else { AFTER_FAILED_START };
+            container.last_lines.wait_for_readers(patience).await;
             let how = match container.ended_out_of_memory(&engine, code).await {
                 true => format!("{} ({how})", container.account.out_of_memory(container.account.limit_mb)),
                 false => how,

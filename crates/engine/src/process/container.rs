@@ -31,7 +31,7 @@ use super::output::Output;
 use crate::call::{self, max_answer_bytes};
 use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
-use crate::last_lines::LastLines;
+use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
 use crate::logs::Stream;
 use crate::{ContainerSpec, EngineError, Reply};
 
@@ -283,7 +283,7 @@ async fn ready(
     tokio::select! {
         biased;
         status = process.child.wait() => {
-            container.last_lines.wait_for_readers().await;
+            container.last_lines.wait_for_readers(AFTER_FAILED_START).await;
             return Err(format!("the container ended while it started: {}", container.reason(status.ok())));
         }
         () = container.removal.cancelled() => return Err("the container was removed while it started".to_owned()),
@@ -310,7 +310,7 @@ async fn serve(engine: &Shared, container: &Container, process: &mut Process) {
     container.client.close();
     // If this fails, the removal retries and reports the error.
     let _ = terminate(container, process).await;
-    container.last_lines.wait_for_readers().await;
+    container.last_lines.wait_for_readers(AFTER_EXIT).await;
     let reason = container.reason(status);
     container.ended.set(reason.clone()).ok();
     tokio::select! {

@@ -24,6 +24,7 @@ type Case = for<'a> fn(&'a Bench) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
 pub(crate) mod memory;
 
+// A case with `_with_python_` in its name is ignored unless it is asked for.
 cases![
     a_container_starts_runs_pauses_resumes_and_is_removed,
     its_environment_and_limits_are_its_own,

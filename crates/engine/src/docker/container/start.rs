@@ -13,6 +13,7 @@ use crate::docker::api::Failure;
 use crate::docker::engine::Shared;
 use crate::docker::images::Image;
 use crate::docker::{network, spec};
+use crate::last_lines::AFTER_FAILED_START;
 use crate::{ContainerSpec, EngineError};
 
 /// The port on which custom images serve.
@@ -178,7 +179,7 @@ pub(super) async fn own_address(engine: &Shared, container: &Container, id: &str
 }
 
 async fn ended_early(container: &Container, how: String) -> EngineError {
-    container.last_lines.wait_for_readers().await;
+    container.last_lines.wait_for_readers(AFTER_FAILED_START).await;
     EngineError::Refused(format!("the container ended while it started: {how}{}", container.last_lines.error_suffix()))
 }
 
