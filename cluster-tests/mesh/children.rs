@@ -119,7 +119,7 @@ fn what_a_child_process_prints_after_its_run_is_logged_when_its_container_is_rem
     let ran = silent_run(true);
     std::fs::write(go, "").unwrap();
     until("the child has printed its line", || done.exists());
-    // The removal kills the proxy, which may not have read the line yet. It does so before it begins a run.
+    // The removal kills the proxy, which may not have read the line yet. A run makes it read its pipes.
     assert_eq!(silent_run(false).container(), ran.container());
     let path = format!("/mesh/v1/containers/{}/remove", ran.container());
     mesh[1].post(&path, &json!({"force": true})).expect(200);
