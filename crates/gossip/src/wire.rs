@@ -195,17 +195,13 @@ impl NodeDelta {
 /// Decodes chitchat's plain or zstd blocks, with a size limit that chitchat lacks.
 fn unpack(reader: &mut Reader<'_>) -> Result<Vec<u8>, DropReason> {
     let mut unpacked = Vec::new();
-    let mut buffer = Vec::new();
     loop {
         match reader.u8()? {
             0 => return Ok(unpacked),
             1 => {
                 let length = usize::from(reader.u16()?);
                 let block = reader.take(length)?;
-                buffer.resize(MAX_BLOCK_BYTES, 0);
-                let length =
-                    zstd::bulk::decompress_to_buffer(block, &mut buffer[..]).map_err(|_| DropReason::Malformed)?;
-                unpacked.extend_from_slice(&buffer[..length]);
+                unpacked.extend(zstd::bulk::decompress(block, MAX_BLOCK_BYTES).map_err(|_| DropReason::Malformed)?);
             }
             2 => {
                 let length = usize::from(reader.u16()?);

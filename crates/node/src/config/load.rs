@@ -156,7 +156,7 @@ fn suggestion(section: &str, key: &str, here: &[&'static str]) -> Option<String>
 fn key_of_variable(name: &str, text: &str) -> Result<Option<(&'static str, &'static str)>, ConfigError> {
     if !name.starts_with(PREFIX) {
         let capitals = name.to_uppercase();
-        if key_check::all().any(|(section, key)| variable(section, key) == capitals) {
+        if capitals.starts_with(PREFIX) && key_check::all().any(|(section, key)| variable(section, key) == capitals) {
             tracing::warn!("the variable {name} is ignored: use {capitals}");
         }
         return Ok(None);
