@@ -12,6 +12,7 @@ use embermesh_engine::Engine;
 use embermesh_engine::docker::{DockerEngine, DockerEngineConfig, Images, Pull};
 use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
 use embermesh_gossip::UdpDatagrams;
+use embermesh_host::allocator;
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::{Clock, wall_us};
 use embermesh_host::data_dir::{DataDir, is_full, is_secured};
@@ -77,11 +78,11 @@ pub(crate) fn run_with(args: &AgentArgs, configure: impl FnOnce() -> anyhow::Res
     };
     allow_all_files();
     let threads = config.node.threads_or_share();
-    crate::allocator::limit_arenas(threads);
+    allocator::limit_arenas(threads);
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     // Only workers park. A worker's thread ends some time after it has left its tasks to another.
-    builder.worker_threads(threads).on_thread_park(crate::allocator::cache_on_this_thread);
-    builder.on_thread_stop(crate::allocator::release_cache);
+    builder.worker_threads(threads).on_thread_park(allocator::cache_on_this_thread);
+    builder.on_thread_stop(allocator::release_cache);
     let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

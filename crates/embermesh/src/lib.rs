@@ -3,7 +3,6 @@
 //! The public modules exist for the cluster tests. They are not a stable API.
 
 mod agent;
-mod allocator;
 mod bench;
 pub mod chaos;
 mod cli;
@@ -31,10 +30,10 @@ mod signals;
 
 use std::process::ExitCode;
 
-pub use allocator::Allocator;
 use cli::{AgentArgs, Cli, Command, DemoArgs, Format};
 use embermesh_core::policy::Policies;
 use embermesh_engine::docker;
+pub use embermesh_host::allocator::Allocator;
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
@@ -43,7 +42,7 @@ pub fn main() -> ExitCode {
 
 /// Like [`main`], with other policies for the agent. `examples/credits.rs` shows one.
 pub fn main_with(policies: Policies) -> ExitCode {
-    allocator::cache_on_this_thread();
+    embermesh_host::allocator::cache_on_this_thread();
     // Child processes, such as actions and interpreter probes, must not inherit our file descriptors.
     close_fds::set_fds_cloexec(3, &[]);
     let first = std::env::args_os().nth(1);

@@ -1,5 +1,7 @@
-//! What a node needs of its host: clocks, the data folder, threads for blocking work, and the other agents on it.
+//! What a node needs of its host: clocks, memory, a cipher, the data folder, blocking threads, and its other agents.
 
+pub mod aead;
+pub mod allocator;
 pub mod blocking;
 pub mod boxed;
 pub mod clock;

@@ -11,14 +11,14 @@
 //! sender used. A `WELCOME` repeats it, because behind NAT the answer may come from another address.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::{fmt, io};
 
 use async_trait::async_trait;
-use chacha20poly1305::{AeadInPlace as _, KeyInit as _, XChaCha20Poly1305};
 use embermesh_core::trust::{BootId, Freshness, ReplayWindows};
 use embermesh_gossip::{DatagramSocket, Datagrams, KernelBuffer};
+use embermesh_host::aead::{Aead, NONCE_BYTES, TAG_BYTES};
 
 use super::keyring::{Keyring, lock};
 use super::random;
@@ -27,9 +27,8 @@ use crate::telemetry::metrics::security::Refusal;
 
 const MAGIC: &[u8] = b"EMBR\x02";
 const NONCE_AT: usize = MAGIC.len() + 4;
-const CLEAR_BYTES: usize = NONCE_AT + 24;
+const CLEAR_BYTES: usize = NONCE_AT + NONCE_BYTES;
 const PAYLOAD_AT: usize = CLEAR_BYTES + 25;
-const TAG_BYTES: usize = 16;
 
 const DATA: u8 = 0;
 const HELLO: u8 = 1;
@@ -49,32 +48,24 @@ struct Header {
     route: Route,
 }
 
+#[derive(Debug)]
 pub(super) struct Cipher {
     pub(super) id: [u8; 4],
-    aead: XChaCha20Poly1305,
-}
-
-impl fmt::Debug for Cipher {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cipher").field("id", &self.id).finish_non_exhaustive()
-    }
+    aead: Aead,
 }
 
 impl Cipher {
     pub(super) fn new(key: &[u8; 32]) -> Self {
-        Self {
-            id: field(&blake3::derive_key("embermesh gossip key id", key), 0),
-            aead: XChaCha20Poly1305::new(key.into()),
-        }
+        Self { id: field(&blake3::derive_key("embermesh gossip key id", key), 0), aead: Aead::new(key) }
     }
 
-    fn seal(&self, Header { sender, counter, kind, receiver, route }: Header, payload: &[u8]) -> io::Result<Vec<u8>> {
+    fn seal(&self, Header { sender, counter, kind, receiver, route }: Header, payload: &[u8]) -> Vec<u8> {
         let mut datagram =
             [MAGIC, &self.id, &sender, &counter.to_be_bytes(), &[kind], &receiver, &route, payload].concat();
         let (clear, secret) = datagram.split_at_mut(CLEAR_BYTES);
-        let tag = self.aead.encrypt_in_place_detached(clear[NONCE_AT..].into(), clear, secret);
-        datagram.extend(tag.map_err(|_| io::ErrorKind::InvalidInput)?);
-        Ok(datagram)
+        let tag = self.aead.seal(&field(clear, NONCE_AT), clear, secret);
+        datagram.extend(tag);
+        datagram
     }
 
     /// Decrypts in place.
@@ -87,10 +78,8 @@ impl Cipher {
         }
         let (clear, rest) = datagram.split_at_mut(CLEAR_BYTES);
         let (secret, tag) = rest.split_at_mut(rest.len() - TAG_BYTES);
-        let nonce = &clear[NONCE_AT..];
-        self.aead
-            .decrypt_in_place_detached(nonce.into(), clear, secret, (&*tag).into())
-            .map_err(|_| Refusal::DatagramForged)?;
+        let nonce = &field(clear, NONCE_AT);
+        let secret = self.aead.open(nonce, clear, secret, &field(tag, 0)).ok_or(Refusal::DatagramForged)?;
         let (sender, counter) = (field(nonce, 0), u64::from_be_bytes(field(nonce, 16)));
         Ok(Header { sender, counter, kind: secret[0], receiver: field(secret, 1), route: field(secret, 17) })
     }
@@ -169,7 +158,7 @@ impl SealedSocket {
             links.counter += 1;
             Header { sender: links.windows.boot_id(), counter: links.counter, kind, receiver, route }
         };
-        self.inner.send_to(to, &self.keyring.current().cipher.seal(header, payload)?).await
+        self.inner.send_to(to, &self.keyring.current().cipher.seal(header, payload)).await
     }
 
     /// Whether an authentic datagram has a payload for gossip. An answer that is lost here is asked for again.
@@ -253,7 +242,7 @@ mod tests {
     fn a_datagram_opens_only_whole_unchanged_and_under_its_key() {
         let cipher = Cipher::new(&[1; 32]);
         let header = Header { sender: [2; 16], counter: 3, kind: DATA, receiver: [4; 16], route: [5; 8] };
-        let sealed = cipher.seal(header, b"payload").unwrap();
+        let sealed = cipher.seal(header, b"payload");
         assert_eq!(cipher.open(&mut sealed.clone()), Ok(header));
         assert_eq!(Cipher::new(&[9; 32]).open(&mut sealed.clone()), Err(Refusal::DatagramKey));
         for at in 0..sealed.len() {

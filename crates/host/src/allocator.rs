@@ -1,7 +1,7 @@
 //! The system's allocator behind a per-thread cache of small blocks.
 //!
 //! The agent serves calls in batches, so it frees hundreds of equal blocks at once and then needs them again. glibc's
-//! own cache keeps seven of a size, and none as large as a call's futures. mimalloc does not fit this binary, which
+//! own cache keeps seven of a size, and none as large as a call's futures. mimalloc does not fit the binary, which
 //! also runs in every container: its arenas would add to each container's memory.
 #![allow(unsafe_code)]
 
@@ -36,12 +36,12 @@ thread_local! {
 }
 
 /// Turns the cache on. The thread has to call [`release_cache`] before it ends.
-pub(crate) fn cache_on_this_thread() {
+pub fn cache_on_this_thread() {
     LIMIT.set(CLASS_BYTES);
 }
 
 /// Turns this thread's cache off, and returns its blocks to the system.
-pub(crate) fn release_cache() {
+pub fn release_cache() {
     LIMIT.set(0);
     let classes = |step: usize, count: usize| (1..=count).flat_map(move |n| Layout::from_size_align(n * step, step));
     for (class, layout) in classes(STEP, NARROW_CLASSES).chain(classes(WIDE_STEP, WIDE_CLASSES)).enumerate() {
@@ -54,7 +54,7 @@ pub(crate) fn release_cache() {
 
 /// Bounds glibc's arenas, of which it otherwise makes eight for each core. Each keeps the large bodies that were freed in
 /// it, and these pass through many threads. Call this before threads start.
-pub(crate) fn limit_arenas(_workers: usize) {
+pub fn limit_arenas(_workers: usize) {
     #[cfg(target_env = "gnu")]
     // SAFETY: the call only sets a number.
     unsafe {

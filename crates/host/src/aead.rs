@@ -1,0 +1,41 @@
+//! XChaCha20-Poly1305, in place and with a detached tag.
+//!
+//! The library's cipher is generic, so it is compiled in the crate that uses it. Debug builds optimise this one.
+
+use std::fmt;
+
+use chacha20poly1305::{AeadInPlace as _, KeyInit as _, XChaCha20Poly1305};
+
+pub const NONCE_BYTES: usize = 24;
+pub const TAG_BYTES: usize = 16;
+
+pub struct Aead(XChaCha20Poly1305);
+
+impl Aead {
+    pub fn new(key: &[u8; 32]) -> Self {
+        Self(XChaCha20Poly1305::new(key.into()))
+    }
+
+    /// Encrypts `text`, and returns the tag that authenticates it together with `clear`.
+    pub fn seal(&self, nonce: &[u8; NONCE_BYTES], clear: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
+        self.0.encrypt_in_place_detached(nonce.into(), clear, text).expect("the cipher takes 256 GiB").into()
+    }
+
+    /// Decrypts `text` if the tag is right, and returns it.
+    #[must_use]
+    pub fn open<'t>(
+        &self,
+        nonce: &[u8; NONCE_BYTES],
+        clear: &[u8],
+        text: &'t mut [u8],
+        tag: &[u8; TAG_BYTES],
+    ) -> Option<&'t [u8]> {
+        self.0.decrypt_in_place_detached(nonce.into(), clear, text, tag.into()).ok().map(|()| &*text)
+    }
+}
+
+impl fmt::Debug for Aead {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Aead").finish_non_exhaustive()
+    }
+}
