@@ -133,7 +133,14 @@ type Counts<'a> = &'a dyn Fn(&str) -> bool;
 
 fn by_model(mutation: Mutation, counts: Counts<'_>) -> Option<Caught> {
     let mut states = 0;
-    let may_show = |setting: &Setting| mutation != Mutation::CommitWithoutRecheck || setting.faults.operator > 0;
+    let may_show = |setting: &Setting| match mutation {
+        Mutation::CommitWithoutRecheck => setting.faults.operator > 0,
+        Mutation::RestartForgetsEpoch
+        | Mutation::OldEpochServed
+        | Mutation::OldEpochBelieved
+        | Mutation::RevivedByGossip => setting.faults.crash > 0,
+        _ => true,
+    };
     for setting in Setting::small().into_iter().take(CONFIGURATIONS).filter(may_show) {
         let name = setting.name;
         let report = Mesh::new(setting).check(LIMIT, 2);

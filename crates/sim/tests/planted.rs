@@ -51,13 +51,15 @@ fn planted_bugs_are_seen_in_whole_nodes_and_made_small() {
 
 #[test]
 fn the_program_makes_a_failure_small_tells_how_to_play_it_again_and_writes_a_time_line_that_can_be_read() {
-    let campaign = campaign(SEEN[0]);
+    // Any 202 shows this bug, so a few short runs shrink its plan.
+    const BUG: &str = "PromisedBeforeDisk";
+    let campaign = Campaign { length: Duration::from_secs(4), ..campaign(BUG) };
     let summary = campaign.run(0..SEEDS, None, |_, _, _| {}).unwrap();
     let (seed, _) = summary.failures.first_key_value().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let range = format!("{seed}..{}", seed + 1);
     let output = Command::new(&campaign.program)
-        .args(["--seeds", &range, "--mutation", SEEN[0], "--out"])
+        .args(["--seeds", &range, "--seconds", "4", "--mutation", BUG, "--out"])
         .arg(folder.path())
         .output()
         .unwrap();
