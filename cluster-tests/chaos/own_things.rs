@@ -6,7 +6,7 @@ use std::process::Command;
 use embermesh_chaos::report::Findings;
 use serde_json::json;
 
-use super::tool::Tool;
+use super::tool::{PATIENT, Tool};
 use crate::support::{Plan, expect_words, until};
 
 const OWN_FUNCTIONS: &str = "
@@ -19,11 +19,12 @@ faults = [{kind = 'message', at = '0s', for = '2s', how = 'duplicate'}, {kind = 
 ";
 
 #[test]
+#[ignore = "needs Python and Node.js"]
 fn python_and_javascript_get_the_calls_of_a_trace_in_a_secured_mesh() {
     let tool = Tool::new();
     fs::create_dir(tool.path("mine")).unwrap();
     tool.file("mine/scenario.toml", OWN_FUNCTIONS);
-    let run = "run --scenario mine/scenario.toml --report report";
+    let run = &format!("run --scenario mine/scenario.toml --report report {PATIENT}");
     expect_words(&tool.says(2, run), &["calls.csv", "at_ms"]);
     tool.file("mine/calls.csv", "at_ms,action,node\n50,py,n1\n300,js,n2\n900,py,n2\n1000,other,n1\n");
     expect_words(&tool.says(1, run), &["a.js"]);
@@ -47,7 +48,8 @@ fn a_program_with_its_own_policy_runs_agents_with_that_policy() {
     tool.says(0, "example late-veto mine.toml");
     let program = std::path::Path::new(env!("CARGO_BIN_EXE_embermesh")).with_file_name("examples/last_copy");
     let run = "chaos run --scenario mine.toml --report report --set faults=[] --set duration=5s --set expect={}";
-    assert!(Command::new(program).args(run.split(' ')).current_dir(tool.path("")).output().unwrap().status.success());
+    let output = Command::new(program).args(run.split(' ')).arg(PATIENT).current_dir(tool.path("")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     let history = fs::read_to_string(tool.path("report/history/n1.history")).unwrap();
     let vetoes: Vec<_> = history.lines().filter(|line| line.contains("{\"veto\":")).collect();
     assert!(!vetoes.is_empty() && vetoes.iter().all(|veto| veto.contains("\"hold_us\":3000000")), "{vetoes:?}");
@@ -62,7 +64,7 @@ fn a_running_mesh_is_judged_and_left_as_it_was() {
         "mine.toml",
         &format!("duration = '3s'\nworkload.rate = 10\nworkload.limits.actions = 9\nfaults = {faults}"),
     );
-    let run = |api| format!("run --running --api {api} --scenario mine.toml");
+    let run = |api| format!("run --running --api {api} --scenario mine.toml {PATIENT}");
     expect_words(
         &tool.says(0, &run(mesh[2].settings.api)),
         &["left out: kill", "over: partition", "× an activation ended"],

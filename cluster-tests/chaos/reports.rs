@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::tool::{Tool, expect_exit};
+use super::tool::{PATIENT, Tool, expect_exit};
 
 const SCENARIO: &str = "
 duration = '8s'
@@ -25,7 +25,7 @@ nodes = ['n2']
 fn a_report_is_judged_by_what_is_in_it_and_refused_if_it_was_damaged() {
     let tool = Tool::new();
     tool.file("scenario.toml", SCENARIO);
-    let output = tool.run(&["run", "--scenario", "scenario.toml", "--report", "report"]);
+    let output = tool.run(&["run", "--scenario", "scenario.toml", "--report", "report", PATIENT]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let report = tool.path("report");
     assert_eq!(tool.run(&["check", "report"]).status.code(), Some(0));

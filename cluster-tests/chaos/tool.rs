@@ -14,6 +14,9 @@ use crate::support::expect_words;
 
 /// The timeout for quick operations. It allows for a machine that is busy with other tests.
 const SOON: Duration = Duration::from_secs(20);
+/// For runs of real agents beside other tests, whose backlog takes long to clear on a busy machine. The nemesis and the
+/// simulator hold a mesh to its scenario's own limit.
+pub(crate) const PATIENT: &str = "--set=expect.healed_within=60s";
 
 pub(crate) struct Tool {
     /// Holds the temporary folder of the tool, and what tests write.
