@@ -7,9 +7,13 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use serde_json::json;
 
+use super::journal::accept;
+use crate::support::agent::BINARY;
 use crate::support::faults::heal;
 use crate::support::window::await_veto;
-use crate::support::{Answer, Gate, Mesh, Plan, Ran, at_once, container_path, soon, until};
+use crate::support::{
+    Answer, Gate, Mesh, Plan, Ran, SOON, Settings, at_once, container_path, expect_words, soon, until,
+};
 
 #[test]
 fn a_peer_with_forecast_demand_vetoes_a_remove_intent() {
@@ -28,6 +32,28 @@ fn a_remove_intent_commits_when_the_peer_that_would_object_is_silent() {
     let outcome = remove(&mesh, &first).json();
     mesh[2].signal(Signal::SIGCONT);
     assert_eq!(outcome["outcome"], "committed", "{outcome}");
+}
+
+#[test]
+fn a_panic_in_the_core_ends_the_agent_and_its_restart_keeps_a_promise() {
+    let panicking =
+        |node: Settings| Settings { program: node.program.with_file_name("examples/panicking_policy"), ..node };
+    // Only the test's own intent may reach a policy.
+    let plan =
+        Plan::nodes(2).set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "5m").set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "5m");
+    let mut mesh = plan.each(panicking).start();
+    let gate = Gate::of(&mesh, "promised", json!({"annotations": [{"key": "idempotent", "value": true}]}));
+    gate.shut();
+    let promised = accept(&mesh[2], "promised", &json!({}));
+    remove(&mesh, &forecast_at_second(&mesh));
+    assert_eq!(mesh.agent(2).wait(SOON).code(), Some(1));
+    expect_words(&mesh[2].log(), &["a bug in the policy", "the protocol core has panicked"]);
+
+    gate.open();
+    mesh.agent(1).stop();
+    mesh.agent(2).settings.program = BINARY.into();
+    mesh.agent(2).restart();
+    assert_eq!(mesh[2].record(&promised)["response"]["status"], "success");
 }
 
 #[test]
