@@ -238,12 +238,21 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
+    const HEADER: Header = Header { sender: [2; 16], counter: 3, kind: DATA, receiver: [4; 16], route: [5; 8] };
+
+    /// Nodes of other versions must open it. The bytes are libsodium's.
+    #[test]
+    fn a_datagram_has_the_documented_layout() {
+        let clear = "454d425202ae2a9f6f020202020202020202020202020202020000000000000003";
+        let secret = "c157ded9abda0edd2da55d10a8160384fdfb071c8945810e0c10fd21600f66646c11d54cd1a81e82cc15762487c907de";
+        assert_eq!(hex::encode(Cipher::new(&[1; 32]).seal(HEADER, b"payload")), [clear, secret].concat());
+    }
+
     #[test]
     fn a_datagram_opens_only_whole_unchanged_and_under_its_key() {
         let cipher = Cipher::new(&[1; 32]);
-        let header = Header { sender: [2; 16], counter: 3, kind: DATA, receiver: [4; 16], route: [5; 8] };
-        let sealed = cipher.seal(header, b"payload");
-        assert_eq!(cipher.open(&mut sealed.clone()), Ok(header));
+        let sealed = cipher.seal(HEADER, b"payload");
+        assert_eq!(cipher.open(&mut sealed.clone()), Ok(HEADER));
         assert_eq!(Cipher::new(&[9; 32]).open(&mut sealed.clone()), Err(Refusal::DatagramKey));
         for at in 0..sealed.len() {
             let mut changed = sealed.clone();
