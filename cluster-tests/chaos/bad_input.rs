@@ -86,7 +86,11 @@ fn a_report_that_exists_is_not_touched() {
     let folder = tool.path("report");
     std::fs::create_dir(&folder).unwrap();
     std::fs::write(folder.join("precious"), "mine").unwrap();
-    expect_exit(tool.refused(&["run", "--duration", "10s", "--report", "report"]), 4, &["exists already", "report"]);
+    expect_exit(
+        tool.refused(&["run", "--seed=1", "--duration=10s", "--report=report"]),
+        4,
+        &["exists already", "report"],
+    );
     let left: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|e| e.unwrap().file_name()).collect();
     assert_eq!(left, ["precious"]);
     tool.expect_nothing_left();
@@ -95,13 +99,13 @@ fn a_report_that_exists_is_not_touched() {
 #[test]
 fn a_time_that_has_no_room_for_a_fault_and_options_that_exclude_a_scenario_are_refused() {
     let tool = Tool::new();
-    expect_exit(tool.refused(&["run", "--duration", "2s"]), 2, &["longer --duration"]);
+    expect_exit(tool.refused(&["run", "--seed=1", "--duration=2s"]), 2, &["longer --duration"]);
     expect_exit(tool.refused(&["run", "--scenario", "x.toml", "--nodes", "3"]), 2, &["--scenario"]);
     expect_exit(tool.refused(&["run", "--scenario", "nowhere.toml"]), 2, &["nowhere.toml"]);
     // The size is checked before faults are generated for four billion nodes or a thousand hours.
     for (option, value, told) in [("--nodes", "4000000000", "4000000000: give 2 to"), ("--duration", "1000h", "1s to")]
     {
-        expect_exit(tool.refused(&["run", option, value]), 2, &[told]);
+        expect_exit(tool.refused(&["run", "--seed=1", option, value]), 2, &[told]);
     }
 }
 

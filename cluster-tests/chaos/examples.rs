@@ -11,7 +11,7 @@ use crate::support::expect_words;
 
 #[test]
 fn a_clock_beyond_its_bound_breaks_l1b_and_l3_which_histories_of_several_hosts_can_not_tell() {
-    let (tool, _, said) = example("slow-clock", &[]);
+    let (tool, _, said) = example("slow-clock", "");
     expect_words(
         &said,
         &["n2 gets a fault: clock", "n1 grants n2 lease", "o<---|", "n1 lets lease", "n2 breaks the promise"],
@@ -31,22 +31,22 @@ fn a_clock_beyond_its_bound_breaks_l1b_and_l3_which_histories_of_several_hosts_c
 
 #[test]
 fn a_window_shorter_than_the_delay_loses_warmth() {
-    expect_words(&example("late-veto", &[]).2, &["n2 vetoes round", "as committed"]);
+    expect_words(&example("late-veto", "").2, &["n2 vetoes round", "as committed"]);
 }
 
 #[test]
 fn a_lost_disk_with_one_copy_loses_202s() {
-    expect_words(&example("lost-disk", &[]).2, &["with a 202", "lose the data folder", "has no record"]);
+    expect_words(&example("lost-disk", "").2, &["with a 202", "lose the data folder", "has no record"]);
 }
 
 #[test]
 fn a_bad_network_and_a_fast_clock_fail_no_call() {
-    assert_eq!(example("bad-network", &[]).1.evidence.faults.len(), 3);
+    assert_eq!(example("bad-network", "").1.evidence.faults.len(), 3);
 }
 
 #[test]
 fn requests_that_come_twice_or_lose_their_replies_run_once() {
-    let (_, findings, _) = example("lost-replies", &[]);
+    let (_, findings, _) = example("lost-replies", "");
     for situation in ["a granted request came again", "a run's request came again"] {
         assert!(findings.checks.iter().any(|check| check.met.get(situation) > Some(&0)), "{situation}");
     }
@@ -55,15 +55,9 @@ fn requests_that_come_twice_or_lose_their_replies_run_once() {
 #[test]
 fn an_owner_that_is_killed_at_a_grant_has_not_replied() {
     // The traps stay set for longer, and fewer calls leave a slow machine time to reach them.
-    let changes = [
-        "faults.4.for=5s",
-        "faults.5.at=13s",
-        "faults.5.for=5s",
-        "faults.6.at=19s",
-        "duration=20s",
-        "workload.rate=15",
-    ];
-    let (tool, findings, _) = example("moments", &changes);
+    let changes = "faults.1.for=6s faults.2.for=5s faults.3.at=8500ms faults.4.at=9500ms faults.4.for=5s \
+                   faults.5.at=17s faults.5.for=5s faults.6.at=24s duration=25s workload.rate=15";
+    let (tool, findings, _) = example("moments", changes);
     assert!(findings.evidence.faults.iter().all(|fault| !fault.nodes.is_empty()), "{:?}", findings.evidence.faults);
     let [owner, holders @ ..] =
         ["n1", "n2", "n3"].map(|id| fs::read_to_string(tool.path(&format!("report/history/{id}.history"))).unwrap());
@@ -78,16 +72,16 @@ fn an_owner_that_is_killed_at_a_grant_has_not_replied() {
 
 #[test]
 fn limits_hold_while_their_home_is_killed() {
-    let (_, findings, _) = example("limits", &[]);
+    let (_, findings, _) = example("limits", "");
     assert!(findings.checks.iter().any(|check| check.name.starts_with("P1_") && check.word() == "held"));
 }
 
-/// Runs it, and expects exactly the violations that it names.
+/// Runs it with `changes` to its keys, and expects exactly the violations that it names.
 #[track_caller]
-fn example(name: &str, changes: &[&str]) -> (Tool, Findings, String) {
+fn example(name: &str, changes: &str) -> (Tool, Findings, String) {
     let (tool, breaks) = (Tool::new(), examples::breaks(examples::named(name).unwrap()));
     tool.says(0, &format!("example {name} scenario.toml"));
-    let changes = String::from_iter(changes.iter().map(|change| format!(" --set={change}")));
+    let changes = String::from_iter(changes.split_whitespace().map(|change| format!(" --set={change}")));
     let run = format!("run --scenario scenario.toml --report report {PATIENT}{changes}");
     let said = tool.says(i32::from(!breaks.is_empty()), &run);
     let findings = Findings::of(&tool.path("report")).unwrap();

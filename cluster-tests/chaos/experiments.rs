@@ -53,7 +53,7 @@ fn a_wrong_key_or_value_is_refused_before_the_first_run() {
         ("protocol.window=1s,1ms", "window"),
         ("mine.toml", "KEY=VALUE"),
     ] {
-        expect_words(&tool.says(2, &format!("sweep {values}")), &[words]);
+        expect_words(&tool.says(2, &format!("sweep --seed 1 {values}")), &[words]);
     }
     assert!(!tool.path("sweep").exists());
 }

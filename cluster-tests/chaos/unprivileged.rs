@@ -14,7 +14,7 @@ const NOBODY: u32 = 65534;
 fn without_root_the_disk_is_left_out_and_not_judged_and_alone_nothing_is_left_to_be_made() {
     let tool = of_nobody();
     expect_exit(
-        refused(&tool, &["run", "--faults", "disk", "--report", "report"]),
+        refused(&tool, &["run", "--seed=1", "--faults", "disk", "--report", "report"]),
         2,
         &["none of the faults can be injected: disk: mounting a small disk needs root"],
     );
