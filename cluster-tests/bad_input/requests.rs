@@ -139,6 +139,7 @@ fn code_over_48_mb_is_refused_and_48_mb_are_taken() {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn an_unknown_kind_is_named_with_those_that_exist() {
     let mesh = Mesh::of(1);
     let put = |exec: serde_json::Value| mesh[1].put(&action_path("new"), &json!({ "exec": exec })).refusal(400);

@@ -1,5 +1,6 @@
 //! Runs `embermesh chaos` with its own temporary folder. The folder's path identifies the processes that it starts.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
@@ -73,6 +74,9 @@ impl Tool {
     #[track_caller]
     pub(crate) fn expect_nothing_left(&self) {
         self.expect_no_processes();
+        // Without root, agents share a folder for their locks. It may stay if it is empty.
+        let user = self.path("tmp").metadata().unwrap().uid();
+        std::fs::remove_dir(self.path("tmp").join(format!("embermesh-{user}"))).ok();
         let left: Vec<_> = std::fs::read_dir(self.path("tmp")).unwrap().map(|e| e.unwrap().path()).collect();
         assert!(left.is_empty(), "left behind: {left:?}");
     }

@@ -34,8 +34,6 @@ fn without_root_the_disk_is_left_out_and_not_judged_and_alone_nothing_is_left_to
     let told = String::from_utf8_lossy(&checked.stdout);
     let line = told.lines().find(|line| line.starts_with("fault disk")).unwrap_or_default();
     assert!(line.contains("not judged") && line.contains("left out: mounting a small disk needs root"), "{told}");
-    // The lock folder of unprivileged agents must be empty.
-    std::fs::remove_dir(tool.path("tmp").join(format!("embermesh-{NOBODY}"))).unwrap();
     tool.expect_nothing_left();
 }
 

@@ -11,6 +11,7 @@ use crate::support::{Agent, Mesh, until};
 const SPACES: &str = "/api/v1/namespaces";
 
 #[test]
+#[ignore = "needs Python"]
 fn a_backup_brings_packages_actions_parameters_and_code_of_all_namespaces_to_a_new_mesh() {
     let (old, new) = (Mesh::of(1), Mesh::of(1));
     let sequence = |component| json!({"exec": {"kind": "sequence", "components": [component]}}).to_string();

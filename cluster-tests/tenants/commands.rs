@@ -44,6 +44,7 @@ fn a_bad_limit_is_refused_with_advice_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn an_action_beyond_a_limit_of_its_namespace_is_refused_by_that_limits_name() {
     let mesh = plan(1).start();
     limit(&mesh, "--actions 1 --code 1KiB --action-memory 128 --action-timeout 5s --action-concurrency 2");

@@ -13,6 +13,7 @@ fn ready(concurrency: u32, code: &str) -> Container {
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn a_function_is_called_with_its_parameters_and_its_lines_are_attributed() {
     let code = "
 const { execSync } = require('child_process');
@@ -206,6 +207,7 @@ exports.main = async ({ first }) => {
 }
 
 #[test]
+#[ignore = "needs Node.js"]
 fn a_call_that_ends_its_output_cuts_off_no_other() {
     let code = "
 const { pipeline } = require('node:stream/promises');
