@@ -35,6 +35,12 @@ const TOGETHER_WITHIN_MS: u64 = 10_000;
 /// How long gossip may take to bring an advert.
 const ADVERT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The removal of a wanted container committed. On a busy machine, the peer's forecast may be stale by the time the
+/// intent arrives.
+#[derive(Debug, thiserror::Error)]
+#[error("the removal of a wanted container committed")]
+struct MissedVeto;
+
 /// Shows that one container serves the calls of every node.
 pub(super) async fn reuse(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let mut calls = Vec::new();
@@ -259,11 +265,7 @@ async fn call_at_once(mesh: &LocalMesh) -> anyhow::Result<u64> {
     mesh.await_action("herd").await?;
     let params = json!({});
     let ran = try_join_all(mesh.nodes.iter().map(|node| node.invoke("herd", &params))).await?;
-    let mut there = 0;
-    for node in &mesh.nodes {
-        there += node.containers_of("herd").await?;
-    }
-    let taken = containers(&ran).max(there);
+    let taken = containers(&ran).max(mesh.containers_of("herd").await?);
     ensure!(taken < mesh.nodes.len() as u64, "each of the {} nodes started a container of its own", mesh.nodes.len());
     Ok(taken)
 }
@@ -274,7 +276,6 @@ pub(super) async fn intents(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::
     let params = json!({});
     first.create("unwanted", "echo", 1).await?;
     let unwanted = first.invoke("unwanted", &params).await?.proof.container;
-    // On a busy machine, the peer's forecast may be stale by the time the intent arrives.
     let mut ends = Vec::new();
     let reason = with_retries(mesh, "wanted", async || remove_wanted(mesh, &mut ends).await).await?;
     let IntentOutcome { outcome, reason: why, .. } = first.remove(&unwanted).await?;
@@ -304,6 +305,7 @@ async fn remove_wanted(mesh: &LocalMesh, ends: &mut Vec<String>) -> anyhow::Resu
     second.release("wanted").await?;
     let IntentOutcome { outcome, reason, .. } = first.remove(&wanted).await?;
     ends.push(outcome.clone());
+    ensure!(outcome != "committed", MissedVeto);
     ensure!(outcome == "vetoed", "the removal of a wanted container ended as {outcome}: {reason}");
     let after = second.invoke("wanted", &params).await?;
     ensure!(after.proof.container == wanted, "the vetoed container was gone: {} answered", after.proof.container);
@@ -374,8 +376,8 @@ async fn leased(node: &LocalNode, name: &str) -> anyhow::Result<u32> {
     Ok(granted.iter().filter(|lease| lease.action == name).map(|lease| lease.slots).sum())
 }
 
-/// Tries a step up to `TRIES` times, each time with a new container. On a busy machine, a node may receive an advert
-/// too late and start its own container, which fails the step.
+/// Tries a step up to `TRIES` times, each time with a new container, but only after what the protocol allows on a busy
+/// machine: a node did not wait for its slow peer and started a second container, or a veto came too late.
 async fn with_retries<T>(
     mesh: &LocalMesh,
     action: &str,
@@ -387,10 +389,11 @@ async fn with_retries<T>(
             Ok(done) => return Ok(done),
             Err(error) => error,
         };
-        tracing::info!(action, error = %failed, "retrying a step of the demo");
-        if first.delete(action).await.is_err() {
+        let was_slow = failed.is::<MissedVeto>() || mesh.containers_of(action).await.is_ok_and(|count| count > 1);
+        if !was_slow || first.delete(action).await.is_err() {
             return Err(failed);
         }
+        tracing::info!(action, error = %failed, "retrying a step of the demo");
         mesh.await_no_containers(action).await?;
     }
     step().await

@@ -45,6 +45,12 @@ impl LocalMesh {
         futures::future::try_join_all(self.nodes.iter().map(|node| node.await_action(name))).await.map(drop)
     }
 
+    /// Counts the containers of an action at all nodes, in any state.
+    pub(crate) async fn containers_of(&self, action: &str) -> anyhow::Result<u64> {
+        let all = futures::future::try_join_all(self.nodes.iter().map(LocalNode::containers)).await?;
+        Ok(all.iter().flatten().filter(|c| c.action == action).count() as u64)
+    }
+
     pub(crate) async fn await_no_containers(&self, action: &str) -> anyhow::Result<()> {
         futures::future::try_join_all(self.nodes.iter().map(|node| node.await_no_containers(action))).await.map(drop)
     }
@@ -117,12 +123,6 @@ impl LocalNode {
 
     pub(crate) async fn containers(&self) -> anyhow::Result<Vec<Container>> {
         Ok(self.client.get("/mesh/v1/containers").await?.parse::<Containers>()?.containers)
-    }
-
-    /// Counts this node's containers of an action, in any state.
-    pub(crate) async fn containers_of(&self, action: &str) -> anyhow::Result<u64> {
-        let all = self.containers().await?;
-        Ok(all.iter().filter(|c| c.action == action).count() as u64)
     }
 
     /// Waits until the containers of a deleted action are gone.
