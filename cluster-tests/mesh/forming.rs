@@ -26,31 +26,15 @@ fn one_container_serves_all_three_nodes_of_a_mesh() {
     assert_eq!((again.container(), again.annotation("served")), (first.container(), json!("leased")));
 }
 
-/// A node passes over a home that is silent for half a start, 100 to 500 ms, and starts a container for itself. Where
-/// ten agents and the rest of a suite share two cores that befalls some node in many a herd. So two herds of five are to
-/// make one start or two, and none to need one a node.
+/// With running clocks, a node on a busy machine would pass over a slow home and start a container for itself.
 #[test]
-fn ten_nodes_that_call_first_at_the_same_moment_make_about_one_cold_start() {
-    const HERDS: usize = 5;
-    let mesh = Mesh::of(10);
-    let (mut used, mut started): (Vec<usize>, Vec<usize>) = (0..HERDS)
-        .map(|herd| {
-            let name = format!("herd-{herd}");
-            mesh[1].create_builtin(&name, "echo", 20);
-            mesh.await_action(&name);
-            let ran = at_once(10, |n| mesh.agents[n].run(&name, &json!({"from": n})));
-            let started =
-                mesh.agents.iter().flat_map(|node| node.containers()).filter(|c| c["action"] == name.as_str());
-            (distinct(ran.iter().map(|ran| ran.container())), started.count())
-        })
-        .unzip();
-    used.sort_unstable();
-    started.sort_unstable();
-    let told = format!("containers that served each of {HERDS} herds of ten: {used:?}; started for them: {started:?}");
-    println!("{told}");
-    assert!(used[1] <= 2, "the second best: {told}");
-    assert!(started[1] <= 5, "the second best: {told}");
-    assert!(used[HERDS - 1] < 10 && started[HERDS - 1] <= 10, "the worst: {told}");
+fn ten_nodes_that_call_first_at_the_same_moment_make_one_cold_start() {
+    let mesh = Plan::nodes(10).holding_windows().set("EMBERMESH_PROTOCOL_TTL", "10s").start();
+    mesh[1].create_builtin("herd", "echo", 20);
+    mesh.await_action("herd");
+    let ran = mesh.with_stopped_clocks(|| at_once(10, |n| mesh.agents[n].run("herd", &json!({"from": n}))));
+    assert_eq!(distinct(ran.iter().map(|ran| ran.container())), 1);
+    assert_eq!(mesh.agents.iter().flat_map(|node| node.containers()).count(), 1);
 }
 
 #[test]
