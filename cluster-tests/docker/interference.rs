@@ -56,10 +56,12 @@ fn a_container_that_somebody_resumes_is_paused_again_and_serves_when_it_is_wante
     mesh[1].create_builtin("rested", "echo", 1);
     let is_paused = |container: &str| mesh.docker.state(container).as_deref() == Some("paused");
     // On a busy machine, Docker may fail to pause a container. The agent then removes it.
+    let failed_pauses = || mesh[1].log().matches("an engine call failed").count();
     let container = soon("the test has a paused container", || {
+        let failed_before = failed_pauses();
         let container = mesh[1].run("rested", &json!({})).container().to_owned();
         mesh[1].post(&container_path(&container, "pause"), &json!({})).expect(200);
-        until("it is paused, or gone", || is_paused(&container) || mesh.docker.state(&container).is_none());
+        until("it is paused, or Docker could not", || is_paused(&container) || failed_pauses() > failed_before);
         is_paused(&container).then_some(container)
     });
     docker(&["unpause", &mesh.docker.name(&container)]);

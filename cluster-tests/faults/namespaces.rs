@@ -57,7 +57,7 @@ fn bear(network: &Network) {
         mesh.heals("a stopped agent");
 
         // Lossy links: TCP retransmits, but gossip must tolerate the loss.
-        (1..=NODES).for_each(|n| network.lose(n, 0.08));
+        (1..=NODES).for_each(|n| network.lose(n, 13));
         traffic.goes_on(100);
         network.heal();
         mesh.heals("lossy links");
@@ -85,10 +85,10 @@ impl Network {
         self.cut(other, one);
     }
 
-    /// Drops a share of the packets that a node receives from its peers.
-    fn lose(&self, n: usize, share: f64) {
-        let chance = format!("-m statistic --mode random --probability {share}");
-        self.at(n, &format!("iptables -A INPUT -s {PEERS} {chance} -j DROP"));
+    /// Drops one of `every` packets that a node receives from its peers.
+    fn lose(&self, n: usize, every: u32) {
+        let chosen = format!("-m statistic --mode nth --every {every} --packet 0");
+        self.at(n, &format!("iptables -A INPUT -s {PEERS} {chosen} -j DROP"));
     }
 
     fn heal(&self) {

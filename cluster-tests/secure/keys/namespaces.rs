@@ -119,8 +119,8 @@ fn a_second_team_gets_its_node_as_the_guide_says_and_chaos_runs_beside_it() {
         host.start_with("embermesh agent --enable-fault-injection --history history");
     }
     crate::secure::all_live(hosts.all());
-    let scenario =
-        "duration = '3s'\nworkload.rate = 10\nfaults = [{kind = 'message', at = '0s', for = '2s', how = 'duplicate'}]";
+    let scenario = "duration = '3s'\nworkload.rate = 10\nexpect.healed_within = '60s'\n\
+                    faults = [{kind = 'message', at = '0s', for = '2s', how = 'duplicate'}]";
     let api = format!("--api https://{} --auth {key} --ca {pin}", first.api_addr());
     let said =
         first.sh(&format!("echo \"{scenario}\" > mine.toml; embermesh chaos run --running --scenario mine.toml {api}"));
