@@ -113,17 +113,36 @@ fn a_module_of_the_node_imports_only_those_above_it_in_the_crates_table() {
         let parts: Vec<_> = inside.iter().map(|part| part.to_str().unwrap()).filter(|part| *part != "mod").collect();
         let own = order.iter().position(|module| *module == parts[0]).expect("a module is missing in the table");
         let text = fs::read_to_string(&file).unwrap();
-        let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-        // In a test module, `super` is the file itself.
-        let to_root = format!("use {}", "super::".repeat(parts.len()));
-        for line in code {
-            assert!(!line.starts_with(&to_root), "{}: write `crate::` in `{line}`", file.display());
-            for path in line.split("crate::").skip(1) {
-                let module = path.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
-                assert!(order[..=own].contains(&module), "{} imports a later module: {line}", file.display());
-            }
-        }
+        assert_eq!(back_edge(&text, parts.len(), &order[..=own]), None, "in {}; write `crate::MODULE`", file.display());
     }
+}
+
+#[test]
+fn a_back_edge_is_found_however_it_is_written() {
+    for (depth, text) in [
+        (1, "use crate::api::Route;"),
+        (1, "use crate::{api, config};"),
+        (1, "fn f(node: &crate::Node) {}"),
+        (1, "pub(crate) use super::api::Route;"),
+        (2, "fn f() { super::super::api::serve() }"),
+        (1, "mod tests {\n    use super::super::api;"),
+    ] {
+        assert!(back_edge(text, depth, &["config"]).is_some(), "{text}");
+    }
+    assert_eq!(back_edge("use crate::config::Limits;\nmod tests {\n    use super::*;", 1, &["config"]), None);
+}
+
+/// The first line of a file that reaches the crate's root other than by `crate::` and an allowed module.
+fn back_edge<'t>(text: &'t str, depth: usize, allowed: &[&str]) -> Option<&'t str> {
+    let is_allowed = |path: &str| {
+        path.split(|c: char| !c.is_alphanumeric() && c != '_').next().is_some_and(|module| allowed.contains(&module))
+    };
+    let (code, tests) = text.split_once("mod tests {").unwrap_or((text, ""));
+    [(code, depth), (tests, depth + 1)].into_iter().find_map(|(part, depth)| {
+        let to_root = "super::".repeat(depth);
+        let mut lines = part.lines().filter(|line| !line.trim_start().starts_with("//"));
+        lines.find(|line| line.contains(&to_root) || !line.split("crate::").skip(1).all(is_allowed))
+    })
 }
 
 fn rust_files(folder: &Path) -> Vec<PathBuf> {
