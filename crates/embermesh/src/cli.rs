@@ -6,6 +6,7 @@ pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod chaos;
 pub(crate) mod context;
+pub(crate) mod deploy;
 mod ignored;
 pub(crate) mod key;
 pub(crate) mod limits;
@@ -169,7 +170,7 @@ pub(crate) enum Command {
 #[allow(clippy::large_enum_variant, reason = "a process has one")]
 pub(crate) enum OperatorCommand {
     /// Create or update an action, once its new revision has shown that it starts
-    Deploy(action::DeployArgs),
+    Deploy(deploy::DeployArgs),
 
     /// Register, change, show and delete actions
     #[command(subcommand)]
