@@ -36,7 +36,7 @@ mod retention;
 use opened::{Opened, Reading, Writing};
 use record_log::{LogReader, LogWriter};
 
-/// Schema 2 added the journal, and schema 3 the record log.
+/// The release 80a5c1d has schema 2, without the record log.
 const SCHEMA: u64 = 3;
 /// redb's own default is a gigabyte.
 const CACHE_BYTES: usize = 8 << 20;

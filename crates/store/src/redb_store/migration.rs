@@ -1,4 +1,4 @@
-//! Moves the records of schemas 1 and 2, which had a row each, into the record log. They keep their numbers and bytes.
+//! Moves the records of schema 2, which had a row each, into the record log. They keep their numbers and bytes.
 //!
 //! Each transaction moves a part. An interrupted migration therefore goes on at the next start, and the log can use the
 //! space that the rows leave.
