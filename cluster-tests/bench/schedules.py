@@ -59,8 +59,11 @@ def idle_shares() -> str:
 def measure(api: HTTPConnection, folder: Path) -> None:
     warm_function(api, "note", builtin("note"))
     print("idle without schedules, share of a core at each node:", idle_shares(), flush=True)
+    began = time.monotonic()
     for number in range(10_000):
         put(api, f"idle{number}", noting(folder / "idle", cron=f"{number % 60} 2 29 2 *", timezone="Europe/Berlin"))
+    creation_s = time.monotonic() - began
+    print(f"creating 10,000 took {creation_s:.0f} s")
     print("idle with 10,000:", idle_shares(), flush=True)
 
     put(api, "one", noting(folder / "one", every="1s"))
@@ -69,10 +72,13 @@ def measure(api: HTTPConnection, folder: Path) -> None:
     delays = delays_ms(folder / "one", TICKS)
     print(f"one of them: p50 {statistics.median(delays):.1f} ms, p99 {delays[len(delays) * 99 // 100 - 1]:.1f} ms")
 
-    due = time.time() + 30
+    # A schedule takes longer to create the more there are.
+    due = time.time() + 10 + creation_s / 3
     for number in range(1_000):
         put(api, f"herd{number}", noting(folder / "herd", cron=time.strftime("%S %M %H * * *", time.gmtime(due))))
-    time.sleep(max(0, due + 5 - time.time()))
+    if time.time() > due - 2:
+        raise SystemExit("error: creating the 1,000 lasted until their tick; try again on an idle machine")
+    time.sleep(due + 5 - time.time())
     print(f"1,000 in one second: the last began after {delays_ms(folder / 'herd', 1_000)[-1]:.0f} ms")
 
 
