@@ -35,11 +35,13 @@ const TOGETHER_WITHIN_MS: u64 = 10_000;
 /// How long gossip may take to bring an advert.
 const ADVERT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The removal of a wanted container committed. On a busy machine, the peer's forecast may be stale by the time the
-/// intent arrives.
+/// On a busy machine, the peer's forecast may be stale by the time the intent arrives, or the window may be missed.
 #[derive(Debug, thiserror::Error)]
-#[error("the removal of a wanted container committed")]
-struct MissedVeto;
+#[error("the removal of a wanted container ended as {outcome}: {reason}")]
+struct MissedVeto {
+    outcome: String,
+    reason: String,
+}
 
 /// Shows that one container serves the calls of every node.
 pub(super) async fn reuse(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
@@ -305,8 +307,7 @@ async fn remove_wanted(mesh: &LocalMesh, ends: &mut Vec<String>) -> anyhow::Resu
     second.release("wanted").await?;
     let IntentOutcome { outcome, reason, .. } = first.remove(&wanted).await?;
     ends.push(outcome.clone());
-    ensure!(outcome != "committed", MissedVeto);
-    ensure!(outcome == "vetoed", "the removal of a wanted container ended as {outcome}: {reason}");
+    ensure!(outcome == "vetoed", MissedVeto { outcome, reason });
     let after = second.invoke("wanted", &params).await?;
     ensure!(after.proof.container == wanted, "the vetoed container was gone: {} answered", after.proof.container);
     Ok(reason)
