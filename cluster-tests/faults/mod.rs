@@ -6,6 +6,7 @@ mod engines;
 mod files;
 mod namespaces;
 mod partitions;
+mod power_cuts;
 mod refusals;
 mod traffic;
 

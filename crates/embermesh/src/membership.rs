@@ -8,7 +8,7 @@ use std::path::{self, Path, PathBuf};
 use std::{env, fs};
 
 use anyhow::Context as _;
-use embermesh_host::data_dir::write_durably;
+use embermesh_host::data_dir::{create_folder_durably, write_durably};
 use embermesh_node::config::{ListenSection, NodeConfig, host};
 use embermesh_node::security::trust::enrol::{enrolled, member_mark, remains_of_credentials};
 
@@ -77,7 +77,7 @@ pub(crate) fn remember(folder: &Path) -> anyhow::Result<()> {
     // A mark would outlast a throw-away folder for ever.
     for name in names_of(folder).iter().filter(|name| !is_temporary(name) || is_temporary(&own)) {
         if !mark_folders().any(|marks| host_mark(&marks, name).exists()) {
-            fs::create_dir_all(&own).and_then(|()| write_mark(&host_mark(&own, name), name)).with_context(|| {
+            create_folder_durably(&own, 0o777).and_then(|()| write_mark(&host_mark(&own, name), name)).with_context(|| {
                 format!(
                     "{} can't be written, so the loss of the data folder may go unnoticed unless the agent is started \
                      with --secured",

@@ -4,9 +4,8 @@
 //! the folder, and one for (this host, cluster, node id), so that a second agent with the same id is
 //! refused even when it brings another folder.
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -17,7 +16,9 @@ use uuid::Uuid;
 mod durable;
 mod lock;
 
-pub use durable::{DurableFile, is_full, write_durably, write_if_changed};
+pub use durable::{
+    DurableFile, create_folder_durably, is_full, remove_durably, sync_folder_of, write_durably, write_if_changed,
+};
 use lock::{LockError, LockFile};
 pub(crate) use lock::{check_owner, own_folder, runtime_dirs};
 
@@ -227,7 +228,7 @@ fn create_folder(path: &Path) -> Result<(), DataDirError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(source) => return Err(unusable(path, source)),
     }
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|source| unusable(path, source))
+    create_folder_durably(path, 0o700).map_err(|source| unusable(path, source))
 }
 
 fn read_identity(folder: &Path) -> Result<Option<Identity>, DataDirError> {

@@ -3,12 +3,11 @@
 use std::collections::HashSet;
 use std::fs;
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use embermesh_host::data_dir::{DurableFile, write_durably};
+use embermesh_host::data_dir::{DurableFile, create_folder_durably, sync_folder_of, write_durably};
 
 /// OpenWhisk's limit for an action's code.
 pub const MAX_CODE_BYTES: u64 = 48 << 20;
@@ -44,7 +43,7 @@ impl CodeStore {
     pub fn with_limit(dir: impl Into<PathBuf>, max_bytes: u64) -> Result<Self, CodeError> {
         let store = Self { dir: dir.into(), max_bytes };
         let failed = io_error(&store.dir);
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&store.dir).map_err(&failed)?;
+        create_folder_durably(&store.dir, 0o700).map_err(&failed)?;
         for entry in fs::read_dir(&store.dir).map_err(&failed)? {
             let path = entry.map_err(&failed)?.path();
             if path.extension().is_some_and(|extension| extension == "tmp") {
@@ -61,10 +60,10 @@ impl CodeStore {
             return Err(CodeError::TooLarge { bytes, limit: self.max_bytes });
         }
         let hash = hash(code);
-        if self.get(&hash)?.is_none() {
-            let path = self.dir.join(&hash);
-            write_durably(&path, code).map_err(io_error(&path))?;
-        }
+        let path = self.dir.join(&hash);
+        // Another writer of the same code may have renamed its file, and not yet synced the folder.
+        let stored = if self.get(&hash)?.is_some() { sync_folder_of(&path) } else { write_durably(&path, code) };
+        stored.map_err(io_error(&path))?;
         Ok(hash)
     }
 

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use embermesh_host::data_dir::write_durably;
+use embermesh_host::data_dir::{sync_folder_of, write_durably};
 use embermesh_types::tenant_api::Usage;
 
 pub const MINUTE_MS: u64 = 60_000;
@@ -35,7 +35,7 @@ impl UsageFiles {
                 continue;
             }
             if !self.folder.is_dir() {
-                fs::create_dir(&self.folder)?;
+                fs::create_dir(&self.folder).and_then(|()| sync_folder_of(&self.folder))?;
             }
             let file = self.folder.join(format!("{series}-{}.json", at_ms / length_ms));
             let mut sum = read(&file)?;

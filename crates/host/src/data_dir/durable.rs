@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,6 +16,28 @@ pub fn write_durably(path: &Path, content: &[u8]) -> io::Result<()> {
 /// Like `write_durably`, but needs no room on the disk if the file has that content already.
 pub fn write_if_changed(path: &Path, content: &[u8]) -> io::Result<()> {
     if fs::read(path).is_ok_and(|present| present == content) { Ok(()) } else { write_durably(path, content) }
+}
+
+/// Creates a folder and its missing parents. Their names are on disk when this returns: without that, a power cut
+/// could take them away with all the durable files in them.
+pub fn create_folder_durably(path: &Path, mode: u32) -> io::Result<()> {
+    let missing = Vec::from_iter(path.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()));
+    fs::DirBuilder::new().recursive(true).mode(mode).create(path)?;
+    missing.into_iter().try_for_each(|created| match sync_folder_of(created) {
+        // A parent may be writable without being readable.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        synced => synced,
+    })
+}
+
+/// Removes a file that no power cut brings back.
+pub fn remove_durably(path: &Path) -> io::Result<()> {
+    fs::remove_file(path).and_then(|()| sync_folder_of(path))
+}
+
+/// Makes the creation, renaming or removal of that path durable.
+pub fn sync_folder_of(path: &Path) -> io::Result<()> {
+    File::open(folder(path))?.sync_all()
 }
 
 /// Whether a write failed for want of room.
@@ -57,7 +79,7 @@ impl DurableFile {
     pub fn commit(self) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.temporary, &self.path)?;
-        File::open(folder(&self.path))?.sync_all()
+        sync_folder_of(&self.path)
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use embermesh_core::NodeId;
-use embermesh_host::data_dir::write_durably;
+use embermesh_host::data_dir::{remove_durably, write_durably};
 
 use super::Peers;
 use crate::config::NodeConfig;
@@ -47,7 +47,7 @@ pub(crate) async fn save_periodically(identity: &NodeIdentity, peers: &Peers, li
 
 pub(crate) fn forget(data_dir: &Path) {
     // The usual error is that the file does not exist.
-    let _ = fs::remove_file(file(data_dir));
+    let _ = remove_durably(&file(data_dir));
 }
 
 /// Whether the node has neither seeds nor saved peers, and so no mesh to wait for.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use embermesh_core::NodeId;
-use embermesh_host::data_dir::write_durably;
+use embermesh_host::data_dir::{remove_durably, write_durably};
 
 use crate::config::is_name;
 use crate::context::Context;
@@ -46,7 +46,7 @@ pub(crate) async fn save_periodically(context: &Context, mut saved: BTreeSet<Nod
 
 pub(crate) fn forget(data_dir: &Path) {
     // The usual error is that the file does not exist.
-    fs::remove_file(file(data_dir)).ok();
+    remove_durably(&file(data_dir)).ok();
 }
 
 fn file(data_dir: &Path) -> PathBuf {

@@ -1,0 +1,162 @@
+//! Cuts the power at each sync of a real agent. strace records what the agent does to its data folder and what it answers.
+//! The test replays that on a disk that keeps only what POSIX promises, and starts an agent on what is left.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+
+use crate::support::api::{action_path, text};
+use crate::support::{Place, Settings, Start as _, soon};
+
+const CALLS: &str = "trace=/^(mkdir|open|rename|unlink)(at2?)?$,write,writev,sendto,pwrite64,ftruncate,fsync,fdatasync";
+const SECRETS: &str = "/mesh/v1/namespaces/guest/secrets";
+
+/// Folders, and files with their content.
+type Image = BTreeMap<PathBuf, Option<Vec<u8>>>;
+
+/// What the page cache has, and what has been synced.
+#[derive(Default)]
+struct Cached<T> {
+    now: T,
+    synced: T,
+}
+
+#[derive(Default)]
+struct Disk {
+    /// A file's name leads to its place in `files`.
+    names: Cached<BTreeMap<PathBuf, Option<usize>>>,
+    files: Vec<Cached<Vec<u8>>>,
+}
+
+/// A line of strace's output.
+struct Call<'a> {
+    name: &'a str,
+    line: &'a str,
+    /// The arguments in quotes.
+    strings: Vec<Vec<u8>>,
+    /// The path of the last file descriptor, which may be the result.
+    file: PathBuf,
+}
+
+#[test]
+#[ignore = "needs strace"]
+fn after_a_power_cut_at_any_sync_the_agent_starts_with_all_that_it_has_acknowledged() {
+    let place = Place::new();
+    let (root, trace) = (place.file("disk"), place.file("trace"));
+    let (data_dir, log) = (root.join("lib/n1"), Some(place.file("n1.log")));
+    let settings = Settings { data_dir, log, history: None, ..Settings::new(&place, "n1") };
+    let settings = settings.set("EMBERMESH_ENGINE_CELL_MEMORY", "0");
+    let strace = ["strace", "-Dfqzyxx", "-bexecve", "-s9999999", "-Ao", trace.to_str().unwrap(), "-e", CALLS];
+    fs::create_dir(&root).unwrap();
+    let mut agent = Settings { wrapper: strace.map(str::to_owned).into(), ..settings.clone() }.start();
+
+    // Each answer has a word that no earlier one has, and promises a path whose answer has another.
+    let instance = text(&agent.status(), "instance");
+    let mut promises = vec![(instance.clone(), "/mesh/v1/status".to_owned(), instance)];
+    agent.create("scripted", &json!({"exec": {"kind": "actionloop:1", "code": "#!/bin/sh\n# its-code\n"}}));
+    promises.push(("scripted".into(), format!("{}?code=true", action_path("scripted")), "its-code".into()));
+    agent.put(&format!("{SECRETS}/password"), &json!({"value": "hush"})).expect(200);
+    agent.create_builtin("repeater", "echo", 1);
+    promises.push(("repeater".into(), SECRETS.into(), "password".into()));
+    for bytes in [10, 200_000] {
+        let answer = agent.post(&action_path("repeater"), &json!({"text": "x".repeat(bytes)})).expect(202);
+        let id = text(&answer, "activationId");
+        promises.push((id.clone(), format!("/api/v1/namespaces/_/activations/{id}"), id.clone()));
+        agent.record(&id);
+    }
+    let end = format!("{:<5} +++ exited", agent.pid());
+    agent.stop();
+    let trace = soon("strace has ended", || fs::read_to_string(&trace).ok().filter(|trace| trace.contains(&end)));
+
+    let (mut disk, mut promised, mut cuts) = (Disk::default(), 0, BTreeMap::new());
+    for call in trace.lines().filter_map(Call::parse) {
+        if call.name.ends_with("sync") {
+            cuts.extend(disk.after_a_cut(&root).map(|image| (image, promised)));
+        }
+        let sent = String::from_utf8_lossy(&call.strings.concat()).into_owned();
+        let is_promise = promises.get(promised).is_some_and(|(word, ..)| sent.contains(word));
+        promised += usize::from(sent.starts_with("HTTP/1.1 20") && is_promise);
+        disk.replay(&call, &root);
+    }
+    cuts.extend(disk.after_a_cut(&root).map(|image| (image, promised)));
+    assert_eq!(BTreeSet::from_iter(cuts.values().copied()), BTreeSet::from_iter(0..=promises.len()));
+
+    for (image, promised) in cuts {
+        fs::remove_dir_all(&root).and_then(|()| fs::create_dir(&root)).unwrap();
+        for (path, content) in &image {
+            content.as_ref().map_or_else(|| fs::create_dir(path), |content| fs::write(path, content)).unwrap();
+        }
+        let mut agent = settings.clone().start();
+        for (_, path, word) in &promises[..promised] {
+            let answer = soon(path, || Some(agent.get(path)).filter(|answer| answer.status == 200)).json().to_string();
+            assert!(answer.contains(word), "{path} lacks {word} with {:?}", image.keys());
+        }
+        agent.get("/mesh/v1/usage").expect(200);
+        assert_eq!(agent.status()["incidents"], json!(null));
+        agent.stop();
+    }
+}
+
+impl Disk {
+    fn replay(&mut self, call: &Call<'_>, root: &Path) {
+        let Cached { now: names, synced } = &mut self.names;
+        let path = |at: usize| PathBuf::from(&*String::from_utf8_lossy(&call.strings[at]));
+        let file = names.get(&call.file).copied().flatten().map(|number| &mut self.files[number]);
+        match (call.name.trim_end_matches("at2").trim_end_matches("at"), file) {
+            ("mkdir", _) if path(0).starts_with(root) => _ = names.insert(path(0), None),
+            ("open", None) if call.line.contains("O_CREAT") && call.file.starts_with(root) => {
+                names.insert(call.file.clone(), Some(self.files.len()));
+                self.files.push(Cached::default());
+            }
+            ("open", Some(file)) if call.line.contains("O_TRUNC") => file.now.clear(),
+            ("rename", _) => _ = names.remove(&path(0)).map(|file| names.insert(path(1), file)),
+            ("unlink", _) => _ = names.remove(&call.file.join(path(0))),
+            ("write" | "writev", Some(file)) => file.now.extend(call.strings.concat()),
+            ("pwrite64", Some(file)) => {
+                let (at, data) = (call.last_number(), &call.strings[0]);
+                file.now.resize(file.now.len().max(at + data.len()), 0);
+                file.now[at..][..data.len()].copy_from_slice(data);
+            }
+            ("ftruncate", Some(file)) => file.now.resize(call.last_number(), 0),
+            ("fsync" | "fdatasync", Some(file)) => file.synced = file.now.clone(),
+            ("fsync" | "fdatasync", None) => {
+                let is_inside = |path: &PathBuf| path.parent() == Some(&call.file);
+                synced.retain(|path, _| !is_inside(path));
+                synced.extend(names.clone().into_iter().filter(|(path, _)| is_inside(path)));
+            }
+            _ => {}
+        }
+    }
+
+    /// Only what was synced; and all names and overwritten bytes, in files of their synced lengths.
+    fn after_a_cut(&self, root: &Path) -> [Image; 2] {
+        let image = |names: &BTreeMap<PathBuf, Option<usize>>, content: fn(&Cached<Vec<u8>>) -> Vec<u8>| {
+            let is_reachable = |path: &Path| path.ancestors().all(|up| root.starts_with(up) || names.contains_key(up));
+            let reachable = names.iter().filter(|(path, _)| is_reachable(path));
+            reachable.map(|(path, file)| (path.clone(), file.map(|file| content(&self.files[file])))).collect()
+        };
+        let overwritten = |file: &Cached<Vec<u8>>| {
+            let shared = file.now.len().min(file.synced.len());
+            [&file.now[..shared], &file.synced[shared..]].concat()
+        };
+        [image(&self.names.synced, |file| file.synced.clone()), image(&self.names.now, overwritten)]
+    }
+}
+
+impl<'a> Call<'a> {
+    fn parse(line: &'a str) -> Option<Self> {
+        let bytes = |text: &str| -> Vec<u8> {
+            text.split("\\x").filter_map(|digits| u8::from_str_radix(digits, 16).ok()).collect()
+        };
+        let name = line.split_once('(')?.0.split_whitespace().last()?;
+        let file = line.rsplit_once('<').and_then(|(_, rest)| rest.split_once('>')).unwrap_or_default().0;
+        let strings = line.split('"').skip(1).step_by(2).map(bytes).collect();
+        Some(Self { name, line, strings, file: String::from_utf8(bytes(file)).ok()?.into() })
+    }
+
+    fn last_number(&self) -> usize {
+        self.line.rsplit_once(", ").unwrap().1.split_once(')').unwrap().0.parse().unwrap()
+    }
+}
