@@ -22,6 +22,7 @@ mod idle;
 mod intents;
 mod journal;
 mod memory;
+mod names;
 mod node_loss;
 mod options;
 mod records;

@@ -11,7 +11,6 @@ use embermesh_action::proxy::{self, Runtime};
 use embermesh_engine::Engine;
 use embermesh_engine::docker::{DockerEngine, DockerEngineConfig, Images, Pull};
 use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
-use embermesh_gossip::UdpDatagrams;
 use embermesh_host::allocator;
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::{Clock, wall_us};
@@ -239,7 +238,7 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
         store: Arc::new(store),
         policies: args.policies.clone(),
         net: Arc::new(HostNet),
-        datagrams: Arc::new(UdpDatagrams),
+        datagrams: Arc::new(HostNet),
         clock,
         data_dir,
         faults,

@@ -71,7 +71,7 @@ impl Client {
 
     /// Like `new`, with a custom idle timeout for pooled connections.
     fn keeping(base: BaseUrl, deadline: Duration, idle: Duration, credentials: Credentials) -> Self {
-        let mut connector = HttpConnector::new();
+        let mut connector = HttpConnector::new_with_resolver(connector::Resolver);
         connector.enforce_http(false);
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(CONNECT_TIMEOUT));

@@ -1,7 +1,7 @@
 //! `init`, `join` and `restore`: each gives the data folder its credentials, and then starts the node.
 
 use std::io::{self, Write as _};
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -11,6 +11,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use embermesh_host::clock::wall_ms;
 use embermesh_host::data_dir::{DataDir, is_secured};
 use embermesh_host::local_nodes::running_on;
+use embermesh_host::names;
 use embermesh_node::config::NodeConfig;
 use embermesh_node::config::address::MESH_PORT;
 use embermesh_node::peers::net::HostNet;
@@ -210,7 +211,7 @@ fn join_once(args: &JoinArgs) -> anyhow::Result<Ready> {
     let mut config = launch::configure(&args.launch, Some(&args.issuer))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut failure = anyhow!("{} has no address", args.issuer);
-    for at in args.issuer.to_socket_addrs().with_context(|| format!("{} can't be resolved", args.issuer))? {
+    for at in names::resolve_blocking(&args.issuer).with_context(|| format!("{} can't be resolved", args.issuer))? {
         match runtime.block_on(cluster_of(&HostNet, at, &token)) {
             Ok(cluster) => {
                 take_cluster(&mut config, cluster);

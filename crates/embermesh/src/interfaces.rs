@@ -1,9 +1,10 @@
 //! This host's network addresses, and the choice of one for a node.
 
 use std::fs;
-use std::net::{IpAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, UdpSocket};
 
 use anyhow::Context as _;
+use embermesh_host::names;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
@@ -39,9 +40,9 @@ impl Interface {
 
 /// This host's address on the route to `peer` (`host:port`). Sends nothing to the peer.
 pub(crate) fn towards(peer: &str) -> anyhow::Result<IpAddr> {
-    let mut addresses =
-        peer.to_socket_addrs().with_context(|| format!("`{peer}` can't be resolved: check the name"))?;
-    let source = addresses.find_map(|address| {
+    let addresses =
+        names::resolve_blocking(peer).with_context(|| format!("`{peer}` can't be resolved: check the name"))?;
+    let source = addresses.into_iter().find_map(|address| {
         let domain = socket2::Domain::for_address(address);
         let socket = socket2::Socket::new(domain, socket2::Type::DGRAM, None).ok()?;
         socket.connect(&address.into()).ok()?;

@@ -67,6 +67,7 @@ pub fn main_with(policies: Policies) -> ExitCode {
         Some(chaos::HOLD) => return chaos::hold(args),
         _ => {}
     }
+    embermesh_host::names::use_built_in_services();
     let (cli, remark) = Cli::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
     let is_set = |variable: &str| std::env::var_os(variable).is_some_and(|value| !value.is_empty());
     for remark in remark.into_iter().chain(cli.ignored(is_set)) {

@@ -9,6 +9,7 @@ pub mod data_dir;
 pub mod detached;
 pub mod inbox;
 pub mod local_nodes;
+pub mod names;
 pub mod pace;
 pub mod remove_tree;
 pub mod rng;

@@ -1,10 +1,14 @@
 //! Connects the client's pool by TCP, and for `https` by TLS on top.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::{io, vec};
 
+use embermesh_host::names;
 use futures::future::BoxFuture;
 use hyper::Uri;
+use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
@@ -15,7 +19,7 @@ use tower::{BoxError, Service};
 
 #[derive(Debug, Clone)]
 pub(super) struct Connector {
-    pub(super) tcp: HttpConnector,
+    pub(super) tcp: HttpConnector<Resolver>,
     pub(super) tls: Arc<ClientConfig>,
 }
 
@@ -50,5 +54,23 @@ impl Service<Uri> for Connector {
             };
             Ok(TokioIo::new(stream))
         })
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Resolver;
+
+impl Service<Name> for Resolver {
+    type Response = vec::IntoIter<SocketAddr>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
+        // The connector fills the port in.
+        Box::pin(async move { Ok(names::resolve(&format!("{name}:0")).await?.into_iter()) })
     }
 }

@@ -207,7 +207,7 @@ fn confinement(engine: &Shared, runtime: Runtime, interpreters: &[Interpreter], 
     }
     let mut hidden = engine.config.hidden.clone();
     hidden.extend([engine.roots.usual().to_owned(), engine.config.spare_root.clone()]);
-    hidden.extend(env::home_dir());
+    hidden.extend(embermesh_host::names::home_dir());
     hidden.extend(local_nodes::running().into_iter().map(|node| node.data_dir));
     Confinement { own_folders: Some([folder.path().to_owned(), folder.tmp()]), shown, hidden, ..Confinement::new() }
 }
@@ -227,7 +227,7 @@ fn warn_if_private(shown: &[PathBuf]) {
 fn module_paths(runtime: Runtime) -> impl Iterator<Item = (&'static str, OsString)> {
     let inherited = |name| Some((name, env::var_os(name)?));
     // The target of `pip install --user`. It must be explicit, because a container has a different HOME.
-    let user_base = || Some(("PYTHONUSERBASE", env::home_dir()?.join(".local").into()));
+    let user_base = || Some(("PYTHONUSERBASE", embermesh_host::names::home_dir()?.join(".local").into()));
     let variables = match runtime {
         Runtime::NodeJs => [inherited("NODE_PATH"), None],
         Runtime::Python => [inherited("PYTHONPATH"), inherited("PYTHONUSERBASE").or_else(user_base)],

@@ -35,7 +35,7 @@ pub fn standard_data_dir() -> Option<PathBuf> {
     match env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|state| state.is_absolute()) {
         Some(state) => Some(state.join("embermesh")),
         None if nix::unistd::geteuid().is_root() => Some(SYSTEM_DATA_DIR.into()),
-        None => env::home_dir().map(|home| home.join(".local/state/embermesh")),
+        None => embermesh_host::names::home_dir().map(|home| home.join(".local/state/embermesh")),
     }
 }
 

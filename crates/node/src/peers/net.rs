@@ -10,6 +10,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_core::NodeId;
 use embermesh_core::trust::Presented;
+use embermesh_gossip::{DatagramSocket, Datagrams, UdpDatagrams};
+use embermesh_host::names;
 use embermesh_http::turn;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
@@ -50,9 +52,20 @@ pub(crate) trait Dial: Send + Sync + std::fmt::Debug {
     fn checks_certificates(&self) -> bool;
 }
 
-/// The host's TCP, without Nagle's delay.
+/// The host's UDP, its names, and its TCP without Nagle's delay.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HostNet;
+
+#[async_trait]
+impl Datagrams for HostNet {
+    async fn open(&self, listen: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
+        UdpDatagrams.open(listen).await
+    }
+
+    async fn resolve(&self, host_port: &str) -> io::Result<Vec<SocketAddr>> {
+        names::resolve(host_port).await
+    }
+}
 
 #[async_trait]
 impl Net for HostNet {

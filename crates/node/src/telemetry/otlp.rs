@@ -1,11 +1,14 @@
 //! Sends the spans of calls to an OpenTelemetry collector, in batches. A collector that is slow or gone costs only spans.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use embermesh_core::ActivationId;
+use embermesh_host::names;
 use embermesh_types::trace::{self, TraceParent};
+use hyper_util::rt::TokioIo;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue, any_value};
@@ -13,8 +16,9 @@ use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Endpoint;
+use tonic::transport::{Endpoint, Uri};
 
 use super::Telemetry;
 
@@ -50,7 +54,8 @@ impl Telemetry {
 
     /// Sends a last batch after `stopped`.
     pub(crate) async fn send_traces(&self, endpoint: Endpoint, stopped: impl Future<Output = ()>) {
-        let mut client = TraceServiceClient::new(endpoint.connect_timeout(PATIENCE).connect_lazy());
+        let channel = endpoint.connect_timeout(PATIENCE).connect_with_connector_lazy(tower::service_fn(connect));
+        let mut client = TraceServiceClient::new(channel);
         let (mut stopped, mut stops) = (std::pin::pin!(stopped), false);
         while !stops {
             stops = tokio::select! {
@@ -75,6 +80,13 @@ impl Telemetry {
             tracing::warn!(why, left_out, "traces are lost: check that `tracing.endpoint` takes OTLP over gRPC");
         }
     }
+}
+
+async fn connect(collector: Uri) -> io::Result<TokioIo<TcpStream>> {
+    let (host, port) = (collector.host().unwrap_or_default(), collector.port_u16().unwrap_or(80));
+    let stream = names::connect(&format!("{host}:{port}")).await?;
+    stream.set_nodelay(true)?;
+    Ok(TokioIo::new(stream))
 }
 
 /// Each span belongs to the node at which its time was spent.

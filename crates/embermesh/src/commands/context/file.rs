@@ -35,7 +35,11 @@ pub(crate) struct Context {
 
 pub(crate) fn standard_path() -> Option<PathBuf> {
     let configured = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|folder| folder.is_absolute());
-    Some(configured.or_else(|| Some(env::home_dir()?.join(".config")))?.join("embermesh/contexts.toml"))
+    Some(
+        configured
+            .or_else(|| Some(embermesh_host::names::home_dir()?.join(".config")))?
+            .join("embermesh/contexts.toml"),
+    )
 }
 
 impl Contexts {

@@ -4,10 +4,10 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
+use embermesh_host::names;
 use embermesh_node::config::ListenSection;
 use embermesh_types::mesh_api::{LinkCheck, Problem, Status};
 use futures::future::join_all;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::Finding;
@@ -44,7 +44,7 @@ pub(super) fn free_ports(listen: &ListenSection) -> [Finding; 3] {
 pub(super) async fn seeds(seeds: &[String]) -> Vec<Finding> {
     join_all(seeds.iter().map(|seed| async move {
         let port = seed.rsplit(':').next().unwrap_or_default();
-        match timeout(CONNECT_TIMEOUT, TcpStream::connect(seed)).await.unwrap_or_else(|late| Err(late.into())) {
+        match timeout(CONNECT_TIMEOUT, names::connect(seed)).await.unwrap_or_else(|late| Err(late.into())) {
             Ok(_) => Finding::ok("ports", format!("{seed} accepts TCP connections")),
             Err(error) => Finding::failed(
                 "ports",
