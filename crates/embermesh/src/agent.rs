@@ -11,11 +11,11 @@ use embermesh_action::proxy::{self, Runtime};
 use embermesh_engine::Engine;
 use embermesh_engine::docker::{DockerEngine, DockerEngineConfig, Images, Pull};
 use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
-use embermesh_host::allocator;
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::{Clock, wall_us};
 use embermesh_host::data_dir::{DataDir, is_full, is_secured};
 use embermesh_host::local_nodes::{LocalNode, Registration};
+use embermesh_host::{allocator, supervision};
 use embermesh_node::config::address::connectable;
 use embermesh_node::config::{DockerSection, EngineKind, NodeConfig, PullPolicy};
 use embermesh_node::operate::faults::Faults;
@@ -75,6 +75,7 @@ pub(crate) fn run_with(args: &AgentArgs, configure: impl FnOnce() -> anyhow::Res
             return ExitCode::from(USAGE);
         }
     };
+    supervision::begin(exit_after_vital_failure);
     allow_all_files();
     let threads = config.node.threads_or_share();
     allocator::limit_arenas(threads);
@@ -168,6 +169,13 @@ async fn stdin_closes(watched: bool) {
 fn exit_after_core_panic() {
     tracing::error!(
         "the protocol core has panicked, so this agent stops: start it again, and report the message above"
+    );
+    std::process::exit(1);
+}
+
+fn exit_after_vital_failure() {
+    tracing::error!(
+        "a task that the node needs has failed, so this agent stops: start it again, and report the message above"
     );
     std::process::exit(1);
 }

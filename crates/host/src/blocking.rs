@@ -6,6 +6,8 @@ use std::thread::{self, JoinHandle};
 use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 use tokio::task::{JoinError, block_in_place, spawn_blocking};
 
+use crate::supervision::vital;
+
 /// Encoding, decoding or sending this many bytes takes long enough to delay other calls.
 pub const LARGE_BYTES: usize = 256 << 10;
 
@@ -27,12 +29,13 @@ impl Blocking {
         }
     }
 
-    /// Starts a loop whose steps may wait for the disk, on a thread of its own or as a task.
+    /// Starts a [`vital`] loop whose steps may wait for the disk, on a thread of its own or as a task.
     pub fn start(
         self,
         name: &str,
         work: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<Option<JoinHandle<()>>> {
+        let work = vital(work);
         match self {
             Self::Threads => {
                 let runtime = Builder::new_current_thread().enable_time().build()?;

@@ -13,4 +13,5 @@ pub mod names;
 pub mod pace;
 pub mod remove_tree;
 pub mod rng;
+pub mod supervision;
 pub mod write_batching;

@@ -5,6 +5,7 @@ mod departure;
 mod deploy;
 mod events;
 pub mod faults;
+mod incidents;
 mod inject;
 mod limits;
 pub(crate) mod overview;

@@ -80,6 +80,23 @@ pub trait Store: Send + Sync + Debug + 'static {
     fn commit_journal(&self, steps: &[journal::Step]) -> Result<(), StoreError>;
 
     fn copies(&self) -> &dyn CopyStore;
+
+    /// Damage that the store could not mend, and what to do. Does not block.
+    fn damage(&self) -> Option<String> {
+        None
+    }
+
+    /// Damage that the store has mended, until the operator removes the damaged file. Only then does it ask the disk.
+    fn rebuilt(&self) -> Option<Rebuilt> {
+        None
+    }
+}
+
+/// A damaged store was replaced by a copy of all that could be read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rebuilt {
+    pub lost_records: u64,
+    pub damaged_file: PathBuf,
 }
 
 /// A page of whole records ends at this size. The first record is always included.
@@ -133,6 +150,8 @@ pub enum StoreError {
         "store {path} is damaged ({reason}): restore it from a backup, or move it away and start again (actions come back from peers; activation records, and activations that were accepted and have not ended, are lost); nothing was deleted"
     )]
     Corrupt { path: PathBuf, reason: String },
+    #[error("a part of the store is damaged ({reason}): `embermesh doctor` says what to do")]
+    Damaged { reason: String },
     #[error("store {path} is open in another process: stop that agent first")]
     InUse { path: PathBuf },
     #[error(

@@ -1,7 +1,7 @@
 //! The [`Store`] on redb.
 //!
 //! ```text
-//! meta        schema, first_record, next_record, record_bytes, ran_ms
+//! meta        schema, first_record, next_record, record_bytes, ran_ms, lost_records
 //! actions     (namespace, name)               -> ActionEntry, JSON
 //! blocks      first record number             -> activation records (`record_log`)
 //! block_ids, block_starts, periods            -> their indexes (`record_index`)
@@ -12,19 +12,22 @@
 //! record_folders  number                      -> the data folders that have a copy of the record
 //! ```
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use embermesh_types::action::ActionEntry;
 use redb::backends::InMemoryBackend;
-use redb::{Database, DatabaseError, Durability, ReadableTable, StorageBackend, StorageError, TableDefinition};
+use redb::{
+    Database, DatabaseError, Durability, ReadTransaction, ReadableTable, StorageBackend, StorageError, TableDefinition,
+    WriteTransaction,
+};
 
 use crate::activation::{ActivationRecord, ActivationStatus, ActivationSummary};
 use crate::journal::{Entry, Step};
-use crate::{ActivationFilter, CopyStore, EncodedRecord, Pruned, Retention, Store, StoreError, decode};
+use crate::{ActivationFilter, CopyStore, EncodedRecord, Pruned, Rebuilt, Retention, Store, StoreError, decode};
 
+mod damage;
 mod journal;
 mod migration;
 mod opened;
@@ -32,11 +35,13 @@ mod record_index;
 mod record_log;
 mod replica_tables;
 mod retention;
+mod salvage;
 
+use damage::{Mending, contained};
 use opened::{Opened, Reading, Writing};
 use record_log::{LogReader, LogWriter};
 
-/// The release 80a5c1d has schema 2, without the record log.
+/// Version 0.1 has schema 2, without the record log.
 const SCHEMA: u64 = 3;
 /// redb's own default is a gigabyte.
 const CACHE_BYTES: usize = 8 << 20;
@@ -50,10 +55,11 @@ const META_SCHEMA: &str = "schema";
 #[derive(Debug)]
 pub struct RedbStore {
     opened: Opened,
+    mending: Mending,
 }
 
 impl RedbStore {
-    /// Opens the file, creating it when missing. A damaged file is an error and stays as it is.
+    /// Opens the file, creating it when missing. A file with damage outside its records is an error and stays as it is.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         Self::open_with_progress(path.as_ref(), |_| ())
     }
@@ -61,14 +67,15 @@ impl RedbStore {
     /// Like `open`. A repair after a crash and a migration each report their progress, from 0 to 1.
     pub fn open_with_progress(path: &Path, progress: impl Fn(f64) + 'static) -> Result<Self, StoreError> {
         let progress = Rc::new(progress);
-        let of_repair = progress.clone();
-        let store = Self { opened: Opened::file(path, move |part| of_repair(part))? };
-        // redb panics on some kinds of corruption.
-        match catch_unwind(AssertUnwindSafe(|| store.prepare(path, &*progress))) {
-            Ok(prepared) => prepared.map(|()| store),
-            Err(_) => {
-                Err(StoreError::Corrupt { path: path.to_owned(), reason: "its pages contradict each other".to_owned() })
-            }
+        let open = || {
+            let of_repair = progress.clone();
+            let store = Self { opened: Opened::file(path, move |part| of_repair(part))?, mending: Mending::default() };
+            contained(|| store.prepare(path, &*progress).and_then(|()| store.recall_rebuild()))?;
+            Ok(store)
+        };
+        match open() {
+            Err(StoreError::Damaged { reason }) => salvage::rebuild(path, &reason).and_then(|()| open()),
+            opened => opened,
         }
     }
 
@@ -83,7 +90,7 @@ impl RedbStore {
             .set_cache_size(CACHE_BYTES)
             .create_with_backend(backend)
             .map_err(|error| open_error(&path, error))?;
-        let store = Self { opened: Opened::new(database, None) };
+        let store = Self { opened: Opened::new(database, None), mending: Mending::default() };
         store.prepare(&path, &|_| ())?;
         Ok(store)
     }
@@ -114,7 +121,7 @@ impl RedbStore {
         transaction.open_table(replica_tables::RECORD_FOLDERS).map_err(failed("open its tables"))?;
         LogWriter::open(&transaction).map_err(failed("open its tables"))?;
         journal::Tables::open(&transaction)?.walk()?;
-        let must_migrate = migration::is_due(&transaction).map_err(failed("open its tables"))?;
+        let must_migrate = migration::is_due(transaction.list_tables().map_err(failed("open its tables"))?);
         if found == Some(SCHEMA) && tables()? == tables_before {
             transaction.abort("prepare its tables")?;
         } else {
@@ -134,9 +141,21 @@ impl RedbStore {
     fn read_log<T>(
         &self,
         what: &'static str,
-        read: impl FnOnce(LogReader<'_>) -> Result<T, redb::Error>,
+        read: impl Fn(LogReader<'_>) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        LogReader::open(&*self.begin_read(what)?).and_then(read).map_err(failed(what))
+        self.mending(|| read(LogReader::open(&*self.begin_read(what)?).map_err(failed(what))?))
+    }
+
+    fn write(
+        &self,
+        what: &'static str,
+        write: impl Fn(&mut WriteTransaction) -> Result<(), redb::Error>,
+    ) -> Result<(), StoreError> {
+        self.mending(|| {
+            let mut transaction = self.begin_write(what)?;
+            write(&mut transaction).map_err(failed(what))?;
+            transaction.commit(what)
+        })
     }
 }
 
@@ -145,99 +164,110 @@ impl Store for RedbStore {
         self
     }
 
+    fn damage(&self) -> Option<String> {
+        self.mending.failure()
+    }
+
+    fn rebuilt(&self) -> Option<Rebuilt> {
+        self.mending.rebuilt()
+    }
+
     fn load_actions(&self) -> Result<Vec<ActionEntry>, StoreError> {
-        const WHAT: &str = "load actions";
-        let transaction = self.begin_read(WHAT)?;
-        let table = transaction.open_table(ACTIONS).map_err(failed(WHAT))?;
-        let entries = table.iter().map_err(failed(WHAT))?;
-        entries
-            .map(|entry| {
-                let (key, content) = entry.map_err(failed(WHAT))?;
-                decode(content.value(), || format!("action {}/{}", key.value().0, key.value().1))
-            })
-            .collect()
+        self.mending(|| read_actions(&*self.begin_read("load actions")?))
     }
 
     fn put_actions(&self, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
-        const WHAT: &str = "write actions";
-        let transaction = self.begin_write(WHAT)?;
-        {
-            let mut table = transaction.open_table(ACTIONS).map_err(failed(WHAT))?;
+        self.write("write actions", |transaction| {
+            let mut table = transaction.open_table(ACTIONS)?;
             for entry in entries {
-                let content = serde_json::to_vec(&**entry).map_err(failed(WHAT))?;
-                let key = (entry.namespace.as_str(), entry.name.as_str());
-                table.insert(key, content.as_slice()).map_err(failed(WHAT))?;
+                let content = serde_json::to_vec(&**entry).map_err(std::io::Error::other)?;
+                table.insert((entry.namespace.as_str(), entry.name.as_str()), content.as_slice())?;
             }
-        }
-        transaction.commit(WHAT)
+            Ok(())
+        })
     }
 
     fn forget_actions(&self, names: &[(String, String)]) -> Result<(), StoreError> {
-        const WHAT: &str = "remove deleted actions";
-        let transaction = self.begin_write(WHAT)?;
-        {
-            let mut table = transaction.open_table(ACTIONS).map_err(failed(WHAT))?;
+        self.write("remove deleted actions", |transaction| {
+            let mut table = transaction.open_table(ACTIONS)?;
             for (namespace, name) in names {
-                table.remove((namespace.as_str(), name.as_str())).map_err(failed(WHAT))?;
+                table.remove((namespace.as_str(), name.as_str()))?;
             }
-        }
-        transaction.commit(WHAT)
+            Ok(())
+        })
     }
 
     fn append_activations(&self, records: &[EncodedRecord]) -> Result<(), StoreError> {
-        const WHAT: &str = "write activation records";
-        let mut transaction = self.begin_write(WHAT)?;
-        transaction.set_durability(Durability::None).map_err(failed(WHAT))?;
-        LogWriter::open(&transaction).and_then(|mut log| log.append(records)).map_err(failed(WHAT))?;
-        transaction.commit(WHAT)
+        self.write("write activation records", |transaction| {
+            transaction.set_durability(Durability::None)?;
+            LogWriter::open(transaction)?.append(records).map(drop)
+        })
     }
 
     fn sync(&self) -> Result<(), StoreError> {
         // An empty transaction makes those before it durable.
-        self.begin_write("sync")?.commit("sync")?;
+        self.write("sync", |_| Ok(()))?;
         if self.opened.was_reopened() {
-            return Err(failed("sync")("the file was opened again, and unsynced writes were lost"));
+            let reason = "the file was opened again, and unsynced writes were lost".to_owned();
+            return Err(StoreError::Failed { what: "sync", reason });
         }
         Ok(())
     }
 
     fn activation(&self, namespace: &str, id: &str) -> Result<Option<ActivationRecord>, StoreError> {
-        let read = |log: LogReader<'_>| log.find(namespace, id)?.map(|number| log.json(number)).transpose();
-        let json = self.read_log("read an activation record", read)?;
-        let record = json.map(|json| decode::<ActivationRecord>(&json, || format!("activation record {id}")));
-        Ok(record.transpose()?.filter(|record| record.namespace == namespace && record.activation_id == id))
+        const WHAT: &str = "read an activation record";
+        let record = self.read_log(WHAT, |log| {
+            let number = log.find(namespace, id).map_err(failed(WHAT))?;
+            number.map(|number| log.record::<ActivationRecord>(number)).transpose()
+        })?;
+        Ok(record.filter(|record| record.namespace == namespace && record.activation_id == id))
     }
 
     fn list_summaries(&self, namespace: &str, filter: &ActivationFilter) -> Result<Vec<ActivationSummary>, StoreError> {
-        let mut found = Vec::new();
-        self.read_log("list activations", |log| {
-            log.for_each_match(namespace, filter, |number| {
-                found.push(decode(&log.json(number)?, || format!("activation record {number}")));
-                Ok(found.len() < filter.limit)
-            })
-        })?;
-        found.into_iter().take(filter.limit).map(|stored| stored.map(Stored::into_summary)).collect()
+        const WHAT: &str = "list activations";
+        self.read_log(WHAT, |log| {
+            let mut numbers = Vec::new();
+            let each = |number| {
+                numbers.push(number);
+                Ok(numbers.len() < filter.limit)
+            };
+            log.for_each_match(namespace, filter, each).map_err(failed(WHAT))?;
+            numbers.into_iter().take(filter.limit).map(|number| log.record(number).map(Stored::into_summary)).collect()
+        })
     }
 
     fn count_activations(&self, namespace: &str, filter: &ActivationFilter) -> Result<u64, StoreError> {
         self.count(namespace, filter, &|_| true)
     }
 
-    fn prune(&self, passed_ms: u64, retention: Retention) -> Result<Pruned, StoreError> {
-        retention::prune(self, passed_ms, retention)
+    fn prune(&self, mut passed_ms: u64, retention: Retention) -> Result<Pruned, StoreError> {
+        // A second attempt must not count the time again.
+        self.mending(|| retention::prune(self, std::mem::take(&mut passed_ms), retention))
     }
 
     fn ran_ms(&self) -> Result<u64, StoreError> {
-        retention::ran_ms(self)
+        self.mending(|| retention::ran_ms(self))
     }
 
     fn load_journal(&self) -> Result<Vec<Entry>, StoreError> {
-        journal::load(self)
+        self.mending(|| journal::load(self))
     }
 
     fn commit_journal(&self, steps: &[Step]) -> Result<(), StoreError> {
-        journal::commit(self, steps)
+        self.mending(|| journal::commit(self, steps))
     }
+}
+
+fn read_actions(transaction: &ReadTransaction) -> Result<Vec<ActionEntry>, StoreError> {
+    const WHAT: &str = "load actions";
+    let table = transaction.open_table(ACTIONS).map_err(failed(WHAT))?;
+    let entries = table.iter().map_err(failed(WHAT))?;
+    entries
+        .map(|entry| {
+            let (key, content) = entry.map_err(failed(WHAT))?;
+            decode(content.value(), || format!("action {}/{}", key.value().0, key.value().1))
+        })
+        .collect()
 }
 
 /// The fields of a stored record that a summary needs. Logs and result are skipped.
@@ -283,7 +313,7 @@ impl Stored {
     }
 }
 
-/// Reads each page of a table that a start loads. redb panics at a damaged one, which only `open` turns into an error.
+/// Reads each page of a table that a start loads, so that damage shows at once.
 fn walk(table: &impl redb::ReadableTableMetadata) -> Result<(), StoreError> {
     table.stats().map(drop).map_err(failed("check its tables"))
 }
@@ -293,15 +323,18 @@ fn figure(meta: &impl ReadableTable<&'static str, u64>, key: &str) -> Result<u64
     Ok(meta.get(key)?.map_or(0, |figure| figure.value()))
 }
 
-fn failed<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> StoreError {
-    move |error| StoreError::Failed { what, reason: error.to_string() }
+fn failed<E: Into<redb::Error>>(what: &'static str) -> impl Fn(E) -> StoreError {
+    move |error| match error.into() {
+        redb::Error::Corrupted(reason) => StoreError::Damaged { reason },
+        error => StoreError::Failed { what, reason: error.to_string() },
+    }
 }
 
 fn open_error(path: &Path, error: DatabaseError) -> StoreError {
     let path = path.to_owned();
     match error {
         DatabaseError::DatabaseAlreadyOpen => StoreError::InUse { path },
-        DatabaseError::Storage(StorageError::Corrupted(reason)) => StoreError::Corrupt { path, reason },
+        DatabaseError::Storage(StorageError::Corrupted(reason)) => StoreError::Damaged { reason },
         // redb returns these errors for a truncated file or one of another format.
         DatabaseError::Storage(StorageError::Io(error))
             if matches!(error.kind(), std::io::ErrorKind::InvalidData | std::io::ErrorKind::UnexpectedEof) =>

@@ -9,6 +9,8 @@ use embermesh_types::action::{EntryRevision, KeyValue, Kind, Limits};
 use crate::activation::tests::record;
 use crate::*;
 
+mod damage;
+
 mod power_cuts;
 
 /// redb's page size.

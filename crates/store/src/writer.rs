@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use embermesh_host::blocking::{Blocking, LARGE_BYTES};
 use embermesh_host::pace;
+use embermesh_host::supervision::Vital;
 
 use crate::awaiting_logs::AwaitingLogs;
 use crate::replica_rows::Choose;
@@ -24,6 +25,8 @@ const MAX_TRIES: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The minimum time between two warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
+/// How long an error of the store is reported. A pruning that keeps failing is repeated sooner.
+const TROUBLE_LASTS: Duration = Duration::from_secs(120);
 /// How long a list waits for queued records to be written.
 const LIST_FLUSH: Duration = Duration::from_secs(1);
 
@@ -122,6 +125,8 @@ struct State {
     closing: bool,
     ended: bool,
     warned: Option<Instant>,
+    /// The store's last error, and its time.
+    failure: Option<(Instant, String)>,
 }
 
 impl RecordWriter {
@@ -224,6 +229,15 @@ impl RecordWriter {
         self.copies().count(namespace, filter, choose)
     }
 
+    /// Why records could lately not be written, synced or removed.
+    pub fn trouble(&self) -> Option<String> {
+        self.shared.lock().failure.as_ref().filter(|(at, _)| at.elapsed() < TROUBLE_LASTS).map(|(_, why)| why.clone())
+    }
+
+    pub fn store(&self) -> &dyn Store {
+        &*self.shared.store
+    }
+
     pub fn copies(&self) -> &dyn CopyStore {
         self.shared.store.copies()
     }
@@ -314,6 +328,12 @@ impl State {
         }
     }
 
+    /// Returns whether to log the error.
+    fn note_failure(&mut self, error: &StoreError) -> bool {
+        self.failure = Some((Instant::now(), error.to_string()));
+        self.may_warn()
+    }
+
     fn may_warn(&mut self) -> bool {
         let now = Instant::now();
         let may = self.warned.is_none_or(|last| now.duration_since(last) >= WARN_INTERVAL);
@@ -338,6 +358,7 @@ struct Thread {
 
 impl Thread {
     fn run(&mut self) {
+        let _vital = Vital;
         let _ended = Ended(Arc::downgrade(&self.shared));
         loop {
             let (batch, has_time) = self.next_batch();
@@ -401,7 +422,7 @@ impl Thread {
             match self.shared.store.append_activations(batch) {
                 Ok(()) => return true,
                 Err(error) => {
-                    if self.shared.lock().may_warn() {
+                    if self.shared.lock().note_failure(&error) {
                         tracing::warn!(%error, attempt, records = batch.len(), "activation records can't be written");
                     }
                 }
@@ -465,7 +486,7 @@ impl Thread {
                 let mut state = self.shared.lock();
                 state.written -= given_up;
                 state.dropped += given_up;
-                if state.may_warn() {
+                if state.note_failure(&error) {
                     tracing::warn!(%error, "activation records can't be made durable");
                 }
             }
@@ -506,7 +527,11 @@ impl Thread {
                 tracing::debug!(records = pruned.records, bytes = pruned.bytes, "old activation records removed");
             }
             Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "old activation records can't be removed"),
+            Err(error) => {
+                if self.shared.lock().note_failure(&error) {
+                    tracing::warn!(%error, "old activation records can't be removed");
+                }
+            }
         }
     }
 }

@@ -217,6 +217,9 @@ pub struct Status {
     /// Wrong `--join` addresses, and ports that are closed between this node and others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<Problem>,
+    /// What the node has outlived and its operator should know, such as a damaged store or a change that has lost.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub incidents: Vec<Problem>,
     /// Why the last `leave` was given up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leave_failed: Option<String>,

@@ -181,6 +181,7 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
         _ if status.draining => Finding::warning("node", format!("{id} is draining"), "run `embermesh undrain`"),
         why => Finding::failed("node", format!("{id} is not ready: {why}"), "see the other checks and the agent's log"),
     });
+    findings.extend(status.incidents.iter().map(|incident| Finding::warning("node", &incident.found, &incident.mend)));
     findings.extend(status.leave_failed.iter().map(|why| Finding::warning("node", why, "`undrain` clears this")));
     let Members { members } = client.get("/mesh/v1/members").await?.parse()?;
     findings.extend(members.into_iter().filter(|member| member.state == "dead").map(|member| {

@@ -212,7 +212,7 @@ fn readiness(s: &Status) -> String {
 }
 
 fn problems(s: &Status) -> impl Iterator<Item = String> {
-    s.problems.iter().map(ToString::to_string).chain(s.leave_failed.clone())
+    s.problems.iter().chain(&s.incidents).map(ToString::to_string).chain(s.leave_failed.clone())
 }
 
 fn status_details(s: &Status) -> String {

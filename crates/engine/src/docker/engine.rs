@@ -10,6 +10,7 @@ use std::{fmt, io};
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_host::boxed::boxed;
+use embermesh_host::supervision::vital;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, mpsc, oneshot, watch};
@@ -118,8 +119,8 @@ impl DockerEngine {
             .clear(|name| leftovers.iter().any(|leftover| leftover.label == name))
             .map_err(|error| unusable(&shared.config.root, error))?;
         *shared.leftovers() = leftovers;
-        tokio::spawn(monitor::watch(shared.clone()));
-        tokio::spawn(meter::watch(shared.clone()));
+        tokio::spawn(vital(monitor::watch(shared.clone())));
+        tokio::spawn(vital(meter::watch(shared.clone())));
         let engine = shared.clone();
         tokio::spawn(async move { engine.probe_isolation_at_startup().await });
         Ok(Self { shared })

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_host::boxed::boxed;
+use embermesh_host::supervision::vital;
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
@@ -223,7 +224,7 @@ impl Engine for ProcessEngine {
 impl Shared {
     fn ensure_memory_watcher(self: &Arc<Self>) {
         if !std::mem::replace(&mut *self.watching.lock().unwrap_or_else(PoisonError::into_inner), true) {
-            tokio::spawn(watcher::watch(Arc::downgrade(self)));
+            tokio::spawn(vital(watcher::watch(Arc::downgrade(self))));
         }
     }
 

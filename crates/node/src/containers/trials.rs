@@ -49,7 +49,7 @@ impl Containers {
             let verdict = timeout(patience, self.verdict(&trial, verdict)).await;
             let verdict = verdict.unwrap_or_else(|_| Err(format!("the container did not start within {patience:?}")));
             let has_passed = verdict.as_ref().is_ok_and(|reply| reply.error.is_empty());
-            self.context.clone().lifecycle().until_stopped(async move {
+            self.context.clone().lifecycle().for_one_call(async move {
                 if has_passed {
                     sleep(HOLD).await;
                 }

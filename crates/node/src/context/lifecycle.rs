@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use embermesh_core::output::DrainEnd;
 use embermesh_host::blocking::Blocking;
+use embermesh_host::supervision::vital;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -63,8 +64,13 @@ impl Lifecycle {
         self.tasks.spawn(task);
     }
 
-    /// Spawns a task that is dropped when the node stops.
+    /// Spawns a [`vital`] task that is dropped when the node stops.
     pub(crate) fn until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(vital(Box::pin(task) as BoxFuture<'static, ()>)));
+    }
+
+    /// Like `until_stopped`, but a panic costs only that call: no user's input may end the agent.
+    pub(crate) fn for_one_call(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_boxed(Box::pin(task));
     }
 

@@ -90,7 +90,7 @@ impl Events {
     pub(crate) async fn run_ticks(self: Arc<Self>) {
         loop {
             for (at_ms, id, birth) in self.cursors.to_run.take().await {
-                self.context.lifecycle().until_stopped(self.clone().run_tick(id, birth, at_ms));
+                self.context.lifecycle().for_one_call(self.clone().run_tick(id, birth, at_ms));
             }
         }
     }
@@ -134,7 +134,7 @@ impl Events {
         })?;
         for at_ms in inherited {
             let (events, namespace) = (self.clone(), birth.namespace.clone());
-            self.context.lifecycle().until_stopped(async move {
+            self.context.lifecycle().for_one_call(async move {
                 events.end(id, at_ms, events.seek(&namespace, tick_id(id, at_ms)).await);
             });
         }

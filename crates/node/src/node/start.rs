@@ -11,6 +11,7 @@ use embermesh_gossip::{Datagrams, GossipError};
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::Clock;
 use embermesh_host::data_dir::{DataDir, DataDirError};
+use embermesh_host::supervision::{self, vital};
 use embermesh_store::journal::JournalOptions;
 use embermesh_store::{CodeError, CodeStore, Journal, Store, StoreError};
 use embermesh_types::action::Kind;
@@ -276,7 +277,7 @@ impl Node {
         let lifecycle = parts.context.lifecycle();
         let (members, context) = (roster::saved(parts.context.identity().data_dir()), parts.context.clone());
         context.step(Input::MembersRecalled { members: members.iter().cloned().collect() });
-        lifecycle.track(async move { roster::save_periodically(&context, members).await });
+        lifecycle.track(async move { vital(roster::save_periodically(&context, members)).await });
         parts.actions.report_all(|entry| entry.kind == Kind::Limits);
         // Count pending activations against the queue limits before any request can arrive.
         parts.invoker.load_pending(&mut pending, replicated);
@@ -312,15 +313,17 @@ impl Parts {
         let lifecycle = self.context.lifecycle();
         let serving = mesh_port::serve(self.clone(), mesh, lifecycle.stop_signal());
         lifecycle.track(async move {
-            if let Err(error) = serving.await {
+            if let Err(error) = vital(Box::pin(serving)).await {
                 tracing::error!(%error, "the mesh port is no longer served");
+                supervision::fail();
             }
         });
         if let Some(api) = api {
             let serving = crate::api::serve(api, certificate, self.backend(), lifecycle.stop_signal());
             lifecycle.track(async move {
-                if let Err(error) = serving.await {
+                if let Err(error) = vital(Box::pin(serving)).await {
                     tracing::error!(%error, "the API is no longer served");
+                    supervision::fail();
                 }
             });
         }
@@ -342,10 +345,10 @@ impl Parts {
         });
         let (context, membership) = (self.context.clone(), self.membership.clone());
         self.context.lifecycle().track(async move {
-            save_periodically(context.identity(), membership.peers(), context.lifecycle()).await;
+            vital(save_periodically(context.identity(), membership.peers(), context.lifecycle())).await;
         });
         let operations = self.operations.clone();
-        self.context.lifecycle().track(async move { operations.keep_usage().await });
+        self.context.lifecycle().track(async move { vital(operations.keep_usage()).await });
         if let Ok(endpoint) = self.context.config().tracing.endpoint.parse() {
             let context = self.context.clone();
             self.context

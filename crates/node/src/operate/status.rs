@@ -179,6 +179,7 @@ impl Operations {
             peers_live: u32::try_from(peers_live).unwrap_or(u32::MAX),
             joining,
             problems: self.membership.links().problems(&self.membership),
+            incidents: self.incidents(),
             leave_failed: self.departure.failure(),
             containers: u32::try_from(containers).unwrap_or(u32::MAX),
             memory_mb: self.context.identity().memory_mb(),
@@ -216,6 +217,7 @@ impl Operations {
         if let Some(trouble) = self.journal.trouble() {
             reasons.push(format!("only blocking invocations are accepted: {trouble}"));
         }
+        reasons.extend(self.records.writer().store().damage());
         if !self.membership.gossip().is_some_and(|g| g.healthy()) {
             reasons.push("gossip is not running".to_owned());
         }
@@ -254,6 +256,7 @@ impl Operations {
         gauges.gossip_dropped.absolute(status.gossip_dropped);
         gauges.gossip_overflowed.absolute(status.gossip_overflowed);
         gauges.records_dropped.absolute(self.records.writer().stats().dropped);
+        gauges.incidents.set(status.incidents.len() as f64);
         gauges.core_entered.absolute(self.context.driver().entered());
         self.context.metrics().render()
     }

@@ -93,6 +93,7 @@ pub(crate) struct Gauges {
     pub(crate) gossip_dropped: Counter,
     pub(crate) gossip_overflowed: Counter,
     pub(crate) records_dropped: Counter,
+    pub(crate) incidents: Gauge,
     pub(crate) journal_commits: Counter,
     pub(crate) journal_steps: Counter,
     pub(crate) core_entered: Counter,
@@ -198,6 +199,7 @@ impl Metrics {
                 journal_commits: r.register_counter(&key("embermesh_journal_commits_total", "", ""), &META),
                 journal_steps: r.register_counter(&key("embermesh_journal_steps_total", "", ""), &META),
                 core_entered: r.register_counter(&key("embermesh_core_entered_total", "", ""), &META),
+                incidents: r.register_gauge(&key("embermesh_incidents", "", ""), &META),
                 records_dropped: r.register_counter(&key("embermesh_records_dropped_total", "", ""), &META),
             },
             api_refusals: ApiRefusals::new(|why| {
@@ -317,7 +319,8 @@ const COUNTERS: [(&str, &str); 22] = [
     ("embermesh_records_dropped_total", "Activation records that the store could not keep up with."),
 ];
 
-const GAUGES: [(&str, &str); 12] = [
+const GAUGES: [(&str, &str); 13] = [
+    ("embermesh_incidents", "Panics, damage to the store and lost changes that `embermesh status` reports."),
     ("embermesh_schedules", "Schedules of the whole mesh."),
     ("embermesh_schedules_here", "Schedules that this node fires."),
     ("embermesh_queued_activations", "Activations that wait at this node for a slot."),

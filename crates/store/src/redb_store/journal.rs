@@ -18,8 +18,8 @@ type AcceptedRow = (&'static str, &'static str, &'static str, &'static str, &'st
 /// Owner, its epoch, attempt, which request, the request.
 type StartedRow = (&'static str, u64, u32, u8, &'static [u8]);
 
-const JOURNAL: TableDefinition<'_, u128, AcceptedRow> = TableDefinition::new("journal");
-const STARTED: TableDefinition<'_, u128, StartedRow> = TableDefinition::new("started");
+pub(super) const JOURNAL: TableDefinition<'_, u128, AcceptedRow> = TableDefinition::new("journal");
+pub(super) const STARTED: TableDefinition<'_, u128, StartedRow> = TableDefinition::new("started");
 /// Counts transactions that had nothing else to write.
 const META_PROBES: &str = "probes";
 

@@ -3,8 +3,7 @@
 //! Each transaction moves a part. An interrupted migration therefore goes on at the next start, and the log can use the
 //! space that the rows leave.
 
-use redb::{Error, ReadableTable, TableDefinition, TableHandle, WriteTransaction};
-use serde::Deserialize;
+use redb::{Error, ReadableTable, TableDefinition, TableHandle, UntypedTableHandle, WriteTransaction};
 
 use super::record_index::Keys;
 use super::record_log::{Block, LogWriter, META_FIRST, META_NEXT};
@@ -16,17 +15,8 @@ const OLD_INDEXES: [&str; 3] = ["by_id", "by_time", "by_name"];
 const TRANSACTION_BYTES: u64 = 16 << 20;
 const WHAT: &str = "migrate its activation records";
 
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct OldRecord {
-    activation_id: String,
-    namespace: String,
-    name: String,
-    start: u64,
-}
-
-pub(super) fn is_due(transaction: &WriteTransaction) -> Result<bool, Error> {
-    Ok(transaction.list_tables()?.any(|table| table.name() == OLD_RECORDS.name()))
+pub(super) fn is_due(mut tables: impl Iterator<Item = UntypedTableHandle>) -> bool {
+    tables.any(|table| table.name() == OLD_RECORDS.name())
 }
 
 /// Reports its progress from 0 to 1.
@@ -56,15 +46,9 @@ fn move_part(transaction: &WriteTransaction) -> Result<Option<f64>, Error> {
     while bytes < TRANSACTION_BYTES
         && let Some((number, json)) = old.pop_first()?
     {
-        if block.is_full() || number.value() != block.next_number() {
-            bytes += log.store(&mut block)?;
-            block.first = number.value();
-        }
         // One damaged record must not keep the node from starting. It is kept, in no namespace.
-        let OldRecord { activation_id, namespace, name, start } =
-            serde_json::from_slice(json.value()).unwrap_or_default();
-        block.json.extend_from_slice(json.value());
-        block.end_record(Keys::new(activation_id.as_bytes(), namespace.as_bytes(), name.as_bytes(), start));
+        let keys = Keys::of_json(json.value()).unwrap_or_else(|| Keys::new(b"", b"", b"", 0));
+        bytes += log.restore(&mut block, number.value(), keys, json.value())?;
     }
     log.store(&mut block)?;
     Ok(old.first()?.map(|_| (block.first - first) as f64 / next.saturating_sub(first) as f64))

@@ -7,23 +7,22 @@
 
 use std::fs::File;
 use std::ops::{Deref, DerefMut};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
+use embermesh_host::data_dir::sync_folder_of;
 use embermesh_host::pace;
+use embermesh_host::supervision::contain;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use redb::{Builder, Database, DatabaseError, ReadTransaction, ReadableDatabase, WriteTransaction};
 
-use super::{CACHE_BYTES, failed, open_error};
+use super::{CACHE_BYTES, contained, failed, open_error};
 use crate::StoreError;
 
 /// From this file size on, each durable commit saves redb's allocator state, at the cost of a second fsync. Such a file
 /// opens at once after a crash. A smaller file is scanned in full.
 const QUICK_REPAIR_FROM: u64 = 64 << 20;
-
-const CLOSED: &str = "an earlier I/O error has closed it; it is opened again by itself";
 
 #[derive(Debug)]
 pub(super) struct Opened {
@@ -70,7 +69,7 @@ impl Opened {
 
     pub(super) fn begin_read(&self, what: &'static str) -> Result<Reading<'_>, StoreError> {
         let open = self.database.read().unwrap_or_else(PoisonError::into_inner);
-        let database = open.as_ref().ok_or_else(|| failed(what)(CLOSED))?;
+        let database = open.as_ref().ok_or_else(|| closed(what))?;
         let transaction = database.begin_read().map_err(failed(what))?;
         Ok(Reading { transaction, _open: open })
     }
@@ -82,9 +81,18 @@ impl Opened {
         {
             return Ok(Writing { transaction, _open: open, broken: &self.broken, _turn: turn });
         }
-        self.reopen()?;
+        self.reopen(&turn, |_| Ok(()))?;
         let (transaction, open) = self.try_write(what)?;
         Ok(Writing { transaction, _open: open, broken: &self.broken, _turn: turn })
+    }
+
+    pub(super) fn path(&self) -> Option<&Path> {
+        self.path.as_deref()
+    }
+
+    /// Closes the file for `work`, and opens what is at its path then. All transactions wait meanwhile.
+    pub(super) fn while_closed(&self, work: impl FnOnce(&Path) -> Result<(), StoreError>) -> Result<(), StoreError> {
+        self.reopen(&self.writer.lock().unwrap_or_else(PoisonError::into_inner), work)
     }
 
     /// Whether the file was reopened since the last call. Reopening loses commits that were not yet durable.
@@ -99,7 +107,7 @@ impl Opened {
 
     fn try_write(&self, what: &'static str) -> Result<(WriteTransaction, Open<'_>), StoreError> {
         let open = self.database.read().unwrap_or_else(PoisonError::into_inner);
-        let database = open.as_ref().ok_or_else(|| failed(what)(CLOSED))?;
+        let database = open.as_ref().ok_or_else(|| closed(what))?;
         let mut transaction = database.begin_write().map_err(|error| {
             self.broken.store(true, Ordering::Relaxed);
             failed(what)(error)
@@ -112,27 +120,38 @@ impl Opened {
     ///
     /// After a failed fsync, the page cache may hold data that never reached the disk. The file's cached pages are
     /// evicted first, so that reads see the disk's contents.
-    fn reopen(&self) -> Result<(), StoreError> {
+    fn reopen(
+        &self,
+        _turn: &MutexGuard<'_, ()>,
+        between: impl FnOnce(&Path) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
         let Some(path) = &self.path else {
             self.broken.store(false, Ordering::Relaxed);
             return Ok(());
         };
         let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
-        if !self.broken.load(Ordering::Relaxed) {
-            // Another thread has already reopened the file.
-            return Ok(());
-        }
+        self.broken.store(true, Ordering::Relaxed);
         // Drop the old database first, because it holds the file lock. It may panic while it closes.
-        let old = database.take();
-        catch_unwind(AssertUnwindSafe(|| drop(old))).ok();
+        contain(|| drop(database.take())).ok();
         if let Ok(file) = File::open(path) {
             posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok();
         }
-        *database = Some(open(path, |_| ())?);
+        let outcome = between(path);
+        match open(path, |_| ()) {
+            Ok(opened) => *database = Some(opened),
+            Err(error) => return outcome.and(Err(error)),
+        }
         self.reopened.store(true, Ordering::Relaxed);
         self.broken.store(false, Ordering::Relaxed);
-        tracing::info!(path = %path.display(), "the store was opened again after an I/O error");
-        Ok(())
+        tracing::info!(path = %path.display(), "the store was opened again after an error");
+        outcome
+    }
+}
+
+impl Drop for Opened {
+    fn drop(&mut self) {
+        // Closing writes to the file, and panics at a damaged page.
+        contain(|| drop(self.database.get_mut().unwrap_or_else(PoisonError::into_inner).take())).ok();
     }
 }
 
@@ -140,15 +159,10 @@ impl Writing<'_> {
     pub(super) fn commit(self, what: &'static str) -> Result<(), StoreError> {
         pace::give_way();
         let Self { transaction, _open, broken, _turn } = self;
-        // redb panics if an operation has failed since this transaction began.
-        let committed = catch_unwind(AssertUnwindSafe(|| {
-            if broken.load(Ordering::Relaxed) {
-                Err(failed(what)(CLOSED))
-            } else {
-                transaction.commit().map_err(failed(what))
-            }
-        }));
-        let committed = committed.unwrap_or_else(|_| Err(failed(what)(CLOSED)));
+        let committed = contained(|| match broken.load(Ordering::Relaxed) {
+            true => Err(closed(what)),
+            false => transaction.commit().map_err(failed(what)),
+        });
         if committed.is_err() {
             broken.store(true, Ordering::Relaxed);
         }
@@ -186,23 +200,14 @@ impl DerefMut for Writing<'_> {
 fn open(path: &Path, progress: impl Fn(f64) + 'static) -> Result<Database, StoreError> {
     let (mut builder, bytes) = (Database::builder(), size_of_file(path));
     builder.set_cache_size(CACHE_BYTES).set_repair_callback(move |repair| {
-        // redb calls a new file's first opening a repair, too.
-        if bytes > 0 {
-            let percent = (repair.progress() * 100.0).round();
-            tracing::info!(bytes, percent, "repairing the store, which was not closed");
-            progress(repair.progress());
-        }
+        let percent = (repair.progress() * 100.0).round();
+        tracing::info!(bytes, percent, "repairing the store, which was not closed");
+        progress(repair.progress());
     });
-    // redb panics on some kinds of corruption.
-    let opened = catch_unwind(AssertUnwindSafe(|| {
-        if path.symlink_metadata().is_ok() { builder.create(path) } else { create(&builder, path) }
-    }));
-    match opened {
-        Ok(opened) => opened.map_err(|error| open_error(path, error)),
-        Err(_) => {
-            Err(StoreError::Corrupt { path: path.to_owned(), reason: "its pages contradict each other".to_owned() })
-        }
-    }
+    contained(|| {
+        let opened = if path.symlink_metadata().is_ok() { builder.create(path) } else { create(&builder, path) };
+        opened.map_err(|error| open_error(path, error))
+    })
 }
 
 /// Creates the database under a temporary name and renames it. Otherwise an interrupted creation would look like a
@@ -212,8 +217,12 @@ fn create(builder: &Builder, path: &Path) -> Result<Database, DatabaseError> {
     File::create(&unfinished)?;
     let database = builder.create(&unfinished)?;
     std::fs::rename(&unfinished, path)?;
-    File::open(path.with_file_name("."))?.sync_all()?;
+    sync_folder_of(path)?;
     Ok(database)
+}
+
+fn closed(what: &'static str) -> StoreError {
+    StoreError::Failed { what, reason: "an earlier I/O error has closed it; it is opened again by itself".to_owned() }
 }
 
 fn size_of_file(path: &Path) -> u64 {

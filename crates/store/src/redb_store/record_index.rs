@@ -3,6 +3,7 @@
 
 use bytes::{Buf, BufMut};
 use redb::{Error, ReadTransaction, ReadableTable, Table, TableDefinition, WriteTransaction};
+use serde::Deserialize;
 
 use crate::ActivationFilter;
 
@@ -49,6 +50,27 @@ impl Keys {
             start_ms,
             failed: false,
         }
+    }
+
+    /// The keys of a stored record. `None` if it is damaged.
+    pub(super) fn of_json(json: &[u8]) -> Option<Self> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Record {
+            activation_id: String,
+            namespace: String,
+            name: String,
+            start: u64,
+            response: Response,
+        }
+        #[derive(Deserialize)]
+        struct Response {
+            success: bool,
+        }
+        let Record { activation_id, namespace, name, start, response } =
+            serde_json::from_str(str::from_utf8(json).ok()?).ok()?;
+        let keys = Self::new(activation_id.as_bytes(), namespace.as_bytes(), name.as_bytes(), start);
+        Some(Self { failed: !response.success, ..keys })
     }
 
     /// The pairs of namespace and action under which the record is listed.

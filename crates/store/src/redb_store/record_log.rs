@@ -9,11 +9,12 @@ use std::ops::Range;
 use embermesh_host::pace;
 use foldhash::fast::FixedState;
 use redb::{Error, ReadOnlyTable, ReadTransaction, ReadableTable, Table, TableDefinition, WriteTransaction};
+use serde::de::DeserializeOwned;
 use zstd::bulk::Compressor;
 
 use super::record_index::{self, IndexWriter, Keys, Rows, id_key};
-use super::{META, figure};
-use crate::{ActivationFilter, EncodedRecord, Pruned};
+use super::{META, failed, figure};
+use crate::{ActivationFilter, EncodedRecord, Pruned, StoreError, decode};
 
 /// Where each record ends, the block's [`Rows`], and the records in zstd.
 type BlockRow = (Vec<u64>, Vec<u128>, Vec<u64>, &'static [u8]);
@@ -37,23 +38,23 @@ const ZSTD_LEVEL: i32 = -1;
 #[derive(Debug, Default)]
 pub(super) struct Block {
     pub(super) first: u64,
-    pub(super) json: Vec<u8>,
+    json: Vec<u8>,
     ends: Vec<u64>,
     keys: Vec<Keys>,
 }
 
 impl Block {
     /// Ends the record that was last written to `json`.
-    pub(super) fn end_record(&mut self, keys: Keys) {
+    fn end_record(&mut self, keys: Keys) {
         self.ends.push(self.json.len() as u64);
         self.keys.push(keys);
     }
 
-    pub(super) fn next_number(&self) -> u64 {
+    fn next_number(&self) -> u64 {
         self.first + self.keys.len() as u64
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.json.len() >= BLOCK_BYTES || self.keys.len() >= BLOCK_RECORDS
     }
 }
@@ -95,6 +96,18 @@ impl<'t> LogWriter<'t> {
         self.meta.insert(META_NEXT, block.first)?;
         self.meta.insert(META_BYTES, bytes)?;
         Ok(numbers)
+    }
+
+    /// Adds a record that has its number already. Returns the size of the block that this has stored, if any.
+    pub(super) fn restore(&mut self, block: &mut Block, number: u64, keys: Keys, json: &[u8]) -> Result<u64, Error> {
+        let mut bytes = 0;
+        if block.is_full() || number != block.next_number() {
+            bytes = self.store(block)?;
+            block.first = number;
+        }
+        block.json.extend_from_slice(json);
+        block.end_record(keys);
+        Ok(bytes)
     }
 
     /// Stores the block and begins the next one in its place. Returns the size of its JSON.
@@ -159,10 +172,14 @@ impl<'t> LogReader<'t> {
         Ok(Self {
             transaction,
             blocks: transaction.open_table(BLOCKS)?,
-            numbers: figure(&meta, META_FIRST)?..figure(&meta, META_NEXT)?,
+            numbers: Self::numbers(&meta)?,
             bytes: figure(&meta, META_BYTES)?,
             unpacked: RefCell::default(),
         })
+    }
+
+    pub(super) fn numbers(meta: &ReadOnlyTable<&'static str, u64>) -> Result<Range<u64>, Error> {
+        Ok(figure(meta, META_FIRST)?..figure(meta, META_NEXT)?)
     }
 
     pub(super) fn find(&self, namespace: &str, id: &str) -> Result<Option<u64>, Error> {
@@ -179,19 +196,39 @@ impl<'t> LogReader<'t> {
         record_index::for_each_match(self.transaction, (namespace, filter), self.numbers.start, &mut each)
     }
 
-    /// The JSON of the record with that number.
-    pub(super) fn json(&self, number: u64) -> Result<Vec<u8>, Error> {
+    /// A record that an index has named.
+    pub(super) fn record<T: DeserializeOwned>(&self, number: u64) -> Result<T, StoreError> {
+        decode_record(number, &self.json(number).map_err(failed("read an activation record"))?.unwrap_or_default())
+    }
+
+    /// The JSON of the record with that number. `None` if a rebuild has left it out.
+    pub(super) fn json(&self, number: u64) -> Result<Option<Vec<u8>>, Error> {
         let block = &mut *self.unpacked.borrow_mut();
         let range_in = |block: &Block| place(&block.ends, number.checked_sub(block.first)?);
-        if range_in(block).is_none()
-            && let Some((first, row)) = self.blocks.range(..=number)?.next_back().transpose()?
-        {
+        if range_in(block).is_none() {
+            // A look-up of a block's first record touches no neighbouring page, which may be damaged.
+            let found = match self.blocks.get(number)? {
+                Some(row) => Some((number, row)),
+                None => self.blocks.range(..number)?.next_back().transpose()?.map(|(first, row)| (first.value(), row)),
+            };
+            let Some((first, row)) = found else { return Ok(None) };
             let (ends, _, _, packed) = row.value();
-            *block = Block { first: first.value(), json: zstd::decode_all(packed)?, ends, keys: Vec::new() };
+            if place(&ends, number - first).is_none() {
+                return Ok(None);
+            }
+            let json = zstd::decode_all(packed).map_err(|error| Error::Corrupted(format!("block {first}: {error}")))?;
+            *block = Block { first, json, ends, keys: Vec::new() };
         }
-        let json = range_in(block).and_then(|range| block.json.get(range));
-        json.map(<[u8]>::to_vec).ok_or_else(|| Error::Corrupted(format!("no block has activation record {number}")))
+        Ok(range_in(block).and_then(|range| block.json.get(range)).map(<[u8]>::to_vec))
     }
+}
+
+/// Tells a damaged record, which a rebuild leaves out, from one that only this version can't read.
+pub(super) fn decode_record<T: DeserializeOwned>(number: u64, json: &[u8]) -> Result<T, StoreError> {
+    decode(json, || format!("activation record {number}")).map_err(|error| match Keys::of_json(json) {
+        Some(_) => error,
+        None => StoreError::Damaged { reason: format!("activation record {number} can't be read") },
+    })
 }
 
 /// Where the record with that index lies in its block's JSON.
@@ -222,6 +259,7 @@ fn compress(json: &[u8]) -> io::Result<Vec<u8>> {
     }
     COMPRESSOR.with_borrow_mut(|compressor| {
         compressor.set_compression_level(ZSTD_LEVEL)?;
+        compressor.include_checksum(true)?;
         let mut packed = Vec::with_capacity(json.len() / 8);
         for frame in json.chunks(FRAME_BYTES) {
             packed.extend(compressor.compress(frame)?);

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use embermesh_core::copies::{FolderId, add_folders};
 use redb::{ReadableTable, StorageError, Table, TableDefinition, WriteTransaction};
 
-use super::record_log::{LogReader, LogWriter};
-use super::{RedbStore, decode, failed};
+use super::record_log::{LogReader, LogWriter, decode_record};
+use super::{RedbStore, failed};
 use crate::replica_rows::{Among, Choose, CopyStore, RecordCopy, RowKey, Scanned, Writes};
 use crate::{ActivationFilter, EncodedRecord, StoreError};
 
@@ -53,6 +53,20 @@ pub(super) fn write_records(
 
 impl CopyStore for RedbStore {
     fn rows(&self) -> Result<Vec<(RowKey, Bytes)>, StoreError> {
+        self.mending(|| self.read_rows())
+    }
+
+    fn scan(&self, from: u64, among: Among, choose: Choose<'_>) -> Result<Scanned, StoreError> {
+        self.mending(|| self.scan_records(from, among, choose))
+    }
+
+    fn count(&self, namespace: &str, filter: &ActivationFilter, choose: Choose<'_>) -> Result<u64, StoreError> {
+        self.mending(|| self.count_records(namespace, filter, choose))
+    }
+}
+
+impl RedbStore {
+    fn read_rows(&self) -> Result<Vec<(RowKey, Bytes)>, StoreError> {
         let transaction = self.begin_read(READ)?;
         let table = transaction.open_table(REPLICATED).map_err(failed(READ))?;
         let rows = table.iter().map_err(failed(READ))?;
@@ -60,7 +74,7 @@ impl CopyStore for RedbStore {
         rows.collect::<Result<_, _>>().map_err(failed(READ))
     }
 
-    fn scan(&self, from: u64, among: Among, choose: Choose<'_>) -> Result<Scanned, StoreError> {
+    fn scan_records(&self, from: u64, among: Among, choose: Choose<'_>) -> Result<Scanned, StoreError> {
         let transaction = self.begin_read(READ)?;
         let log = LogReader::open(&transaction).map_err(failed(READ))?;
         let table = transaction.open_table(RECORD_FOLDERS).map_err(failed(READ))?;
@@ -72,14 +86,14 @@ impl CopyStore for RedbStore {
         for (seen, number) in numbers.enumerate() {
             let number = number.map_err(failed(READ))?;
             let folders = folders_of(&table, number).map_err(failed(READ))?;
-            let content = if choose(&folders) { Some(log.json(number).map_err(failed(READ))?) } else { None };
+            let content = if choose(&folders) { log.json(number).map_err(failed(READ))? } else { None };
             bytes += content.as_ref().map_or(0, Vec::len);
             if seen == SCAN_RECORDS || bytes > SCAN_BYTES && !scanned.records.is_empty() {
                 scanned.has_more = true;
                 break;
             }
             if let Some(content) = content {
-                let record = decode(&content, || format!("activation record {number}"))?;
+                let record = decode_record(number, &content)?;
                 scanned.records.push(RecordCopy { record, folders });
             }
             scanned.next = number + 1;
@@ -87,7 +101,7 @@ impl CopyStore for RedbStore {
         Ok(scanned)
     }
 
-    fn count(&self, namespace: &str, filter: &ActivationFilter, choose: Choose<'_>) -> Result<u64, StoreError> {
+    fn count_records(&self, namespace: &str, filter: &ActivationFilter, choose: Choose<'_>) -> Result<u64, StoreError> {
         let transaction = self.begin_read(READ)?;
         let table = transaction.open_table(RECORD_FOLDERS).map_err(failed(READ))?;
         let mut count = 0;

@@ -12,7 +12,7 @@ use super::{META, RedbStore, failed, figure};
 use crate::{Pruned, Retention, StoreError};
 
 /// Checkpoints: total uptime in ms, and the next record number at that time.
-const AGES: TableDefinition<'_, u64, u64> = TableDefinition::new("ages");
+pub(super) const AGES: TableDefinition<'_, u64, u64> = TableDefinition::new("ages");
 const META_RAN: &str = "ran_ms";
 /// Checkpoints per retention period. A record may expire late by one checkpoint interval.
 const NOTES: u64 = 32;

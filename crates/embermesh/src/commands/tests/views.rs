@@ -309,6 +309,7 @@ async fn status_as_table_and_json() {
         fault_injection: true,
         peers_live: 2,
         problems: Vec::new(),
+        incidents: Vec::new(),
         leave_failed: None,
         joining: vec!["127.0.0.1:7499".to_owned()],
         containers: 3,
