@@ -40,7 +40,7 @@ fn a_module_of_the_host_is_never_loaded_and_its_hosts_and_users_are_found() {
     expect_words(&run(&format!("members --api {api}")).1, &["n1 (self)", "n2"]);
     let (code, said) = run("members --api http://nobody.test:1");
     assert!(code.is_some_and(|code| code != 0) && said.contains("nobody.test"), "{code:?}: {said}");
-    let (_, said) = run(&format!("context add there --api {api}"));
+    let (_, said) = run(&format!("context set there --api {api}"));
     assert!(folder.join(".config/embermesh/contexts.toml").exists(), "{said}");
     second.stop();
     first.stop();
