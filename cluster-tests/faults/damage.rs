@@ -17,7 +17,10 @@ fn a_node_that_prunes_damaged_records_keeps_new_ones_and_says_what_it_has_lost()
     let mut agent = Settings::new(&place, "n1").start();
     agent.create_builtin("echo", "echo", 1);
     for _ in 0..30 {
-        agent.run("echo", &json!({"text": String::from_iter((0..4_000).map(|_| format!("{:x}", rng.between(0, u64::MAX))))}));
+        agent.run(
+            "echo",
+            &json!({"text": String::from_iter((0..4_000).map(|_| format!("{:x}", rng.between(0, u64::MAX))))}),
+        );
     }
     agent.stop();
     let store = agent.data_dir().join("store.redb");

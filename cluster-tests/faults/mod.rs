@@ -2,6 +2,7 @@
 //! activations ran where, and how many at once.
 
 mod clocks;
+mod conflicts;
 mod damage;
 mod engines;
 mod files;

@@ -20,6 +20,7 @@
 //! | [`quota`], [`placement`], [`usage`] | limits in the whole mesh; labels of nodes; who used what |
 //! | [`api_keys`] | API keys and their rights |
 //! | [`trust`] | members, tokens and replay windows of a secured mesh |
+//! | [`revisions`] | which of two changes of an entity wins |
 //! | [`copies`] | which nodes keep what the mesh must not lose |
 //! | [`replication`] | which of two nodes goes on with an accepted activation |
 //! | [`schedule`], [`retry`] | which ticks fire, and at which node; when a failed run is repeated |
@@ -46,6 +47,7 @@ pub mod policy;
 pub mod quota;
 pub mod replication;
 pub mod retry;
+pub mod revisions;
 pub mod schedule;
 pub mod time;
 pub mod trust;

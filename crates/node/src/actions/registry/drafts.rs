@@ -3,8 +3,12 @@
 use std::sync::Arc;
 
 use embermesh_types::action::ActionEntry;
+use embermesh_types::name::EntityName;
 
 use super::{ActionChange, Registry, RegistryError};
+
+/// The clock has passed the counters of older drafts.
+const MOST_REMEMBERED: usize = 1_000;
 
 /// Its code is kept while it lives.
 #[derive(Debug, Clone)]
@@ -33,8 +37,8 @@ impl Registry {
         let base = self.get_any(namespace, name);
         let entry = self.changed((namespace, name), base.as_deref(), change, now_ms)?;
         let mut known = self.write_known();
-        // A counter at its end must not use up the revisions of all other names.
-        known.drafted_counter = entry.revision.counter.min(u64::MAX / 2);
+        known.drafted.push_front((EntityName::new(namespace, name), entry.revision.counter));
+        known.drafted.truncate(MOST_REMEMBERED);
         known.drafts.retain(|draft| draft.strong_count() > 0);
         known.drafts.push(Arc::downgrade(&entry));
         Ok(Draft { entry, base })

@@ -1,10 +1,12 @@
 //! The registry's entries in memory, with the figures and indexes that follow from them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Weak};
 
 use embermesh_types::action::{ActionEntry, Kind};
+use embermesh_types::name::EntityName;
 
+use super::conflicts::Conflicts;
 use super::is_live_action;
 
 /// Code beyond this is left to the slow search for unused files.
@@ -27,9 +29,10 @@ pub(super) struct Known {
     pub(super) digest: u64,
     /// The highest revision counter of a forgotten tombstone, which a peer may still have.
     pub(super) forgotten_counter: u64,
-    /// The highest revision counter of a draft. Containers may bear it, even if it was never published.
-    pub(super) drafted_counter: u64,
+    /// The revision counters of the latest drafts. Containers may bear them, even if they were never published.
+    pub(super) drafted: VecDeque<(EntityName, u64)>,
     pub(super) drafts: Vec<Weak<ActionEntry>>,
+    pub(super) conflicts: Conflicts,
     /// Namespace and name of the entries from peers that are not on disk yet, and of forgotten ones that still are.
     pub(super) unstored: BTreeSet<(String, String)>,
     /// The hashes of code that may have lost its last action, and whether a look for unused code has seen each.
@@ -75,6 +78,13 @@ impl Known {
             self.forgotten_counter = self.forgotten_counter.max(oldest.revision.counter.min(u64::MAX / 2));
             self.unstored.insert((namespace, name));
         }
+    }
+
+    /// Whether the entry wins against the known one of its name. Reports the loser if the two are in conflict.
+    pub(super) fn contest(&mut self, entry: &ActionEntry) -> bool {
+        let Some(known) = self.get(&entry.namespace, &entry.name).cloned() else { return true };
+        self.conflicts.check(&known, entry);
+        known.revision < entry.revision
     }
 
     /// Whether `put` would forget this very entry.

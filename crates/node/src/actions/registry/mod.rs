@@ -7,6 +7,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
+use embermesh_core::{Epoch, revisions};
 use embermesh_store::{Store, StoreError};
 use embermesh_types::name;
 
@@ -16,6 +17,7 @@ use crate::security::trust::Keyring;
 mod annotation_checks;
 mod authorship;
 mod change;
+mod conflicts;
 mod drafts;
 mod error;
 mod inventory;
@@ -96,8 +98,7 @@ pub struct Deleted {
 pub type SummaryItem = (String, String, EntryRevision);
 
 impl Registry {
-    /// Loads the entries from the store. Revisions made here carry `node_id` and a counter of at least the node's
-    /// `epoch`, so that a node that lost its store does not reuse a revision.
+    /// Loads the entries from the store. Revisions made here carry `node_id`.
     pub fn load(
         store: Arc<dyn Store>,
         node_id: impl Into<String>,
@@ -278,9 +279,11 @@ impl Registry {
                     continue;
                 }
             };
+            if !known.contest(&entry) {
+                continue;
+            }
             let before = known.get(&entry.namespace, &entry.name);
-            let is_too_old = || known.is_too_old(&entry, self.limits.tombstones_max);
-            if before.map_or_else(is_too_old, |before| before.revision >= entry.revision) {
+            if before.is_none() && known.is_too_old(&entry, self.limits.tombstones_max) {
                 continue;
             }
             let is_new = !entry.deleted && entry.kind != Kind::Limits && before.is_none_or(|before| before.deleted);
@@ -426,14 +429,14 @@ impl Registry {
         mut change: ActionChange,
         now_ms: u64,
     ) -> Result<Arc<ActionEntry>, RegistryError> {
-        let revision = self.revision_after(before)?;
+        let revision = self.revision_after((namespace, name), before, now_ms)?;
         let live = before.filter(|before| !before.deleted);
         match live {
             Some(live) => check_collection(live, change.collection())?,
             None => namespace_limits::fit_defaults(&mut change, &self.limits_of(namespace)),
         }
         let is_import = change.skips_code_check;
-        let entry = self.signed(change.apply((namespace, name), live, revision, now_ms)?)?;
+        let entry = self.signed(self.descended(change.apply((namespace, name), live, revision, now_ms)?, before))?;
         change::check_entry(&entry, &self.limits)?;
         self.check_among_others(&entry, live)?;
         // A backup has no secrets, so they are set after its import.
@@ -456,8 +459,8 @@ impl Registry {
 
     fn tombstone(&self, last: &ActionEntry, now_ms: u64) -> Result<Arc<ActionEntry>, RegistryError> {
         system::check_changeable(last)?;
-        self.signed(ActionEntry {
-            revision: self.revision_after(Some(last))?,
+        let tombstone = ActionEntry {
+            revision: self.revision_after((&last.namespace, &last.name), Some(last), now_ms)?,
             deleted: true,
             main: String::new(),
             code_hash: None,
@@ -470,7 +473,8 @@ impl Registry {
             annotations: Vec::new(),
             updated_ms: now_ms,
             ..last.without_history()
-        })
+        };
+        self.signed(self.descended(tombstone, Some(last)))
     }
 
     fn select(&self, namespace: &str, wanted: impl Fn(&ActionEntry) -> bool) -> Vec<Arc<ActionEntry>> {
@@ -480,17 +484,19 @@ impl Registry {
         entries
     }
 
-    fn revision_after(&self, before: Option<&ActionEntry>) -> Result<EntryRevision, RegistryError> {
-        let next = before.map_or(Ok(self.read().forgotten_counter + 1), |entry| {
-            entry.revision.counter.checked_add(1).ok_or_else(|| RegistryError::RevisionsExhausted {
-                namespace: entry.namespace.clone(),
-                name: entry.name.clone(),
-            })
-        })?;
-        Ok(EntryRevision {
-            counter: next.max(self.epoch).max(self.read().drafted_counter + 1),
-            node_id: self.node_id.clone(),
-        })
+    fn revision_after(
+        &self,
+        (namespace, name): (&str, &str),
+        before: Option<&ActionEntry>,
+        now_ms: u64,
+    ) -> Result<EntryRevision, RegistryError> {
+        let known = self.read();
+        let replaced = before.map_or(known.forgotten_counter, |before| before.revision.counter);
+        let draft = known.drafted.iter().find(|(of, _)| of.namespace == namespace && of.name == name);
+        let floor = draft.map_or(replaced, |(_, drafted)| replaced.max(*drafted));
+        let exhausted = || RegistryError::RevisionsExhausted { namespace: namespace.to_owned(), name: name.to_owned() };
+        let counter = revisions::next_counter(floor, now_ms, Epoch(self.epoch)).ok_or_else(exhausted)?;
+        Ok(EntryRevision { counter, node_id: self.node_id.clone() })
     }
 
     /// Makes a local change durable, then visible.
@@ -499,7 +505,7 @@ impl Registry {
         let mut known = self.write_known();
         for entry in entries {
             // A newer revision may have arrived from a peer meanwhile.
-            if known.get(&entry.namespace, &entry.name).is_none_or(|now| now.revision < entry.revision) {
+            if known.contest(entry) {
                 known.put(Arc::clone(entry), self.limits.tombstones_max);
                 known.is_stored(entry);
             }

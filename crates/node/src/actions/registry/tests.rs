@@ -10,12 +10,14 @@ use serde_json::{Value, json};
 
 use super::*;
 
+mod conflicts;
+
 fn limits() -> RegistryLimits {
     RegistryLimits::from(&LimitsSection::default())
 }
 
 fn registry_of(node_id: &str) -> Registry {
-    Registry::load(Arc::new(RedbStore::in_memory().unwrap()), node_id, 1, limits()).unwrap()
+    Registry::load(Arc::new(RedbStore::in_memory().unwrap()), node_id, 0, limits()).unwrap()
 }
 
 fn echo() -> ActionChange {
@@ -51,7 +53,7 @@ fn a_new_action_has_the_first_version_and_the_defaults() {
     let registry = registry_of("n1");
     let entry = registry.create("guest", "hello", echo(), 77).unwrap();
     assert_eq!((entry.version.as_str(), entry.updated_ms, entry.deleted), ("0.0.1", 77, false));
-    assert_eq!(entry.revision, EntryRevision { counter: 1, node_id: "n1".to_owned() });
+    assert_eq!(entry.revision, EntryRevision { counter: 77_000, node_id: "n1".to_owned() });
     assert_eq!(entry.limits, action::Limits::default());
     assert!(Arc::ptr_eq(&registry.get("guest", "hello").unwrap(), &entry));
     assert!(registry.get("guest", "hell").is_none() && registry.get("other", "hello").is_none());
@@ -101,7 +103,7 @@ fn an_update_merges_and_raises_the_patch_version() {
         ..ActionChange::default()
     };
     let after = registry.update("guest", "a", change, false, 2).unwrap();
-    assert_eq!((after.version.as_str(), after.revision.counter), ("0.0.2", 2));
+    assert_eq!((after.version.as_str(), after.revision.counter), ("0.0.2", 2_000));
     assert_eq!((after.kind, &after.main, &after.code_hash), (Kind::Python, &before.main, &before.code_hash));
     assert_eq!((after.limits.memory, after.limits.timeout), (128, 5_000));
     assert_eq!(after.parameters, [pair("q", json!(3))]);
@@ -137,7 +139,7 @@ fn a_deleted_action_is_gone_but_its_tombstone_stays() {
         RegistryError::NotFound { .. }
     ));
     let again = registry.create("guest", "a", echo(), 4).unwrap();
-    assert_eq!((again.revision.counter, again.version.as_str()), (3, "0.0.1"));
+    assert_eq!((again.revision.counter, again.version.as_str()), (4_000, "0.0.1"));
 }
 
 #[test]
@@ -199,7 +201,7 @@ fn of_two_revisions_the_larger_wins_whatever_comes_first() {
     assert_eq!(a.get("guest", "x"), Some(of_b));
     assert_eq!(a.digest(), b.digest());
     let next = a.update("guest", "x", echo(), false, 2).unwrap();
-    assert_eq!(next.revision.counter, 2);
+    assert_eq!(next.revision.counter, 2_000);
 }
 
 #[test]
@@ -517,7 +519,7 @@ fn concurrent_changes_of_one_action_all_count() {
         }
     });
     let entry = registry.get("guest", "a").unwrap();
-    assert_eq!((entry.revision.counter, entry.version.as_str()), (101, "0.0.101"));
+    assert_eq!((entry.revision.counter, entry.version.as_str()), (2_099, "0.0.101"));
 }
 
 #[test]
