@@ -49,11 +49,16 @@ impl Blocking {
     }
 }
 
-/// Does work on that many bytes. If they are many, this thread's other tasks move to another thread meanwhile.
+/// Does work that may take long. This thread's other tasks move to another thread meanwhile.
+pub fn aside<T>(work: impl FnOnce() -> T) -> T {
+    let has_threads = Handle::try_current().is_ok_and(|own| own.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if has_threads { block_in_place(work) } else { work() }
+}
+
+/// Does work on that many bytes, [`aside`] if they are many.
 #[inline]
 pub fn aside_if_large<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-    let has_threads = || Handle::try_current().is_ok_and(|own| own.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if bytes >= LARGE_BYTES && has_threads() { block_in_place(work) } else { work() }
+    if bytes >= LARGE_BYTES { aside(work) } else { work() }
 }
 
 #[cfg(test)]

@@ -4,13 +4,14 @@
 //! | --- | --- |
 //! | `triggers` | changes rules, and fires triggers |
 //! | `schedules` | changes schedules |
-//! | `cron_calendar` | the times of a schedule: cron expressions, time zones, dates |
+//! | `cron_calendar`, `cron_search` | the times of a schedule: cron expressions, time zones, dates |
 //! | `scheduler` | advances this node's cursors by its clock, and runs their ticks |
 //! | `views` | asks the mesh how schedules stand |
 //! | `alarms` | OpenWhisk's alarm feeds, as schedules |
 
 mod alarms;
 mod cron_calendar;
+mod cron_search;
 mod scheduler;
 pub(crate) mod schedules;
 pub(crate) mod triggers;

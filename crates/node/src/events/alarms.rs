@@ -3,6 +3,7 @@
 
 use embermesh_core::api_keys::{Grant, Right};
 use embermesh_core::schedule::{Missed, Overlap, Timetable as _};
+use embermesh_host::blocking::aside;
 use embermesh_types::action::{Collection, KeyValue};
 use embermesh_types::event_api::{ScheduleBody, Timing};
 use embermesh_types::name::{self, EntityName};
@@ -64,7 +65,7 @@ impl Events {
                 let config = if event == "UPDATE" { before?.alarm() } else { Config::new() };
                 let body = ScheduleBody {
                     target: Some(trigger.to_string()),
-                    ..body_of(feed, config, params, self.context.wall_ms())?
+                    ..aside(|| body_of(feed, config, params, self.context.wall_ms()))?
                 };
                 self.put_schedule(&name, change_of(body, &name.namespace), OVERWRITE).await.map(drop)
             }

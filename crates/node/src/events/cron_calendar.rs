@@ -1,17 +1,18 @@
 //! The times of a schedule. croner and jiff know cron expressions, time zones and daylight saving.
 
 use std::iter::successors;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use croner::parser::{CronParser, FixedTimeRule};
 use croner::{Cron, JobType};
 use embermesh_core::schedule::{Interval, Timetable};
+use embermesh_host::supervision::contain;
 use embermesh_types::event_api::Timing;
 use embermesh_types::quantity;
 use embermesh_types::text::shortened;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime, civil};
 
+use super::cron_search;
 use crate::config::nearest;
 
 /// The ticks of a cron expression are counted one by one.
@@ -90,7 +91,7 @@ impl Timetable for Calendar {
     fn after(&self, ms: u64) -> Option<u64> {
         let ms = ms.max(self.start_ms.saturating_sub(1));
         let next = match &self.rule {
-            Rule::Cron(cron) => found_ms(|| cron.find_next_occurrence(&self.zoned(ms - ms % 1_000)?, false).ok()),
+            Rule::Cron(cron) => found_ms(|| cron_search::next(cron, &self.zone, (ms / 1_000) as i64 + 1)),
             Rule::Every(interval) => interval.after(ms),
         };
         next.filter(|next| ms < *next && *next <= self.stop_ms)
@@ -99,9 +100,7 @@ impl Timetable for Calendar {
     fn before(&self, ms: u64) -> Option<u64> {
         let ms = ms.min(self.stop_ms + 1);
         let last = match &self.rule {
-            Rule::Cron(cron) => {
-                found_ms(|| cron.find_previous_occurrence(&self.zoned(ms.next_multiple_of(1_000))?, false).ok())
-            }
+            Rule::Cron(cron) => found_ms(|| cron_search::previous(cron, &self.zone, ms.div_ceil(1_000) as i64 - 1)),
             Rule::Every(interval) => interval.before(ms),
         };
         last.filter(|last| (self.start_ms..ms).contains(last))
@@ -144,8 +143,8 @@ pub(super) fn timestamp(ms: u64) -> Option<Timestamp> {
 }
 
 /// croner searches under the cursors' lock, where a panic ends the agent. No user's expression may do that.
-fn found_ms(search: impl FnOnce() -> Option<ZonedDateTime>) -> Option<u64> {
-    unix_ms(catch_unwind(AssertUnwindSafe(search)).ok()??.timestamp())
+fn found_ms(search: impl FnOnce() -> Option<i64>) -> Option<u64> {
+    u64::try_from(contain(search).ok()?? * 1_000).ok()
 }
 
 fn unix_ms(time: Timestamp) -> Option<u64> {

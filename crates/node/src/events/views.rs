@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use embermesh_core::NodeId;
 use embermesh_core::schedule::{Cursor, CursorId, tick_id};
+use embermesh_host::blocking::aside;
 use embermesh_proto::v1;
 use embermesh_types::action::ActionEntry;
 use embermesh_types::annotations::FEED;
@@ -41,10 +42,8 @@ impl Events {
             let schedules = Vec::from_iter(entries.iter().cloned().map(Schedule));
             let ids = Vec::from_iter(schedules.iter().map(Schedule::cursor_id));
             let (mut standings, now_ms) = (self.standings(&ids).await.0, self.context.wall_ms());
-            views.extend(
-                schedules.iter().zip(ids).map(|(schedule, id)| view(schedule, id, standings.remove(&id), now_ms)),
-            );
-            tokio::task::yield_now().await;
+            let of_chunk = schedules.iter().zip(ids);
+            aside(|| views.extend(of_chunk.map(|(schedule, id)| view(schedule, id, standings.remove(&id), now_ms))));
         }
         views
     }
