@@ -18,3 +18,11 @@ pub mod quantity;
 pub mod tenant_api;
 pub mod text;
 pub mod trace;
+
+/// The release's number, as a literal. It is not the crates' version: the workspace's `Cargo.toml` says why.
+#[macro_export]
+macro_rules! release {
+    () => {
+        "0.4.0"
+    };
+}

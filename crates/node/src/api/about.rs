@@ -20,7 +20,7 @@ pub(super) async fn root(front: Shared, _request: Request) -> Answer {
 
 /// `wsk property get` shows the build, which is the date of the program's file.
 pub(super) async fn version(_front: Shared, _request: Request) -> Answer {
-    let version = env!("CARGO_PKG_VERSION");
+    let version = embermesh_types::release!();
     let built = std::fs::metadata("/proc/self/exe").and_then(|file| file.modified()).ok();
     let built = built.and_then(|at| jiff::Timestamp::try_from(at).ok()).unwrap_or_default();
     json(
@@ -45,7 +45,7 @@ pub(super) async fn limits(front: Shared, request: Request) -> Answer {
 fn description(limits: &LimitsSection) -> Value {
     json!({
         "description": "Embermesh, with the OpenWhisk API",
-        "version": env!("CARGO_PKG_VERSION"),
+        "version": embermesh_types::release!(),
         "api_paths": ["/api/v1", "/mesh/v1"],
         "runtimes": runtimes(),
         "limits": {

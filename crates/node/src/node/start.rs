@@ -369,7 +369,7 @@ impl Parts {
         self.membership.publish_about(&About {
             instance: identity.instance().to_owned(),
             api: identity.api_addr().to_string(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: embermesh_types::release!().to_owned(),
             memory_mb: identity.memory_mb(),
             zone: self.context.config().node.zone.clone(),
             max_message_bytes: crate::peers::MAX_LARGE_MESSAGE_BYTES,

@@ -9,7 +9,7 @@ use embermesh_types::json::Json;
 use serde::{Deserialize, Serialize};
 
 const ENVELOPE_KIND: &str = "entry:2";
-/// For an action with secrets, which b4574c7 would start without them, and for a reference that it would follow into a
+/// For an action with secrets, which version 0.2 would start without them, and for a reference that it would follow into a
 /// package that is no longer shared.
 const GUARDED_KIND: &str = "entry:3";
 
