@@ -250,17 +250,21 @@ fn a_file_that_is_no_store_is_refused_and_kept() {
 }
 
 #[test]
-fn a_store_that_was_cut_short_is_refused_and_kept() {
+fn a_store_that_was_cut_short_is_refused_and_kept_unless_all_its_actions_are_there() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("store.redb");
     let store = RedbStore::open(&path).unwrap();
     store.put_actions(&(0..200).map(|n| action(&format!("a{n}"), n)).collect::<Vec<_>>()).unwrap();
     drop(store);
     let whole = fs::read(&path).unwrap();
-    for length in [100, 4_096, whole.len() / 2, whole.len() - 5_000] {
+    for length in [100, 4_096, whole.len() / 2] {
         fs::write(&path, &whole[..length]).unwrap();
         assert!(matches!(refused(&path), StoreError::Corrupt { .. }), "{length} of {} bytes", whole.len());
     }
+    // The last pages hold only redb's own state.
+    fs::write(&path, &whole[..whole.len() - 5_000]).unwrap();
+    let store = RedbStore::open(&path).unwrap();
+    assert!(store.rebuilt().is_some() && store.load_actions().unwrap().len() == 200);
 }
 
 #[test]

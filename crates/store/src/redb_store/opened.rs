@@ -233,6 +233,8 @@ fn size_of_file(path: &Path) -> u64 {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use redb::ReadableTable as _;
+
     use super::*;
 
     #[test]

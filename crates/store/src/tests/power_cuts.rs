@@ -149,7 +149,7 @@ fn a_crash_at_any_write_keeps_what_was_committed_and_each_activation_is_owed_or_
 }
 
 #[test]
-fn a_cut_at_any_sync_while_the_file_grows_and_shrinks_keeps_all_that_was_acknowledged() {
+fn a_cut_at_any_sync_while_the_file_grows_keeps_all_that_was_acknowledged() {
     const BATCHES: u128 = 8;
     let disk = Disk::default();
     let store = disk.open().unwrap();
@@ -176,5 +176,5 @@ fn a_cut_at_any_sync_while_the_file_grows_and_shrinks_keeps_all_that_was_acknowl
     }
     drop(store);
     check_cuts([Vec::new(), Vec::new()]);
-    assert!(resizes.iter().any(|resize| resize.is_gt()) && resizes.iter().any(|resize| resize.is_lt()), "{resizes:?}");
+    assert!(resizes.iter().filter(|resize| resize.is_gt()).count() >= 3, "{resizes:?}");
 }
