@@ -33,6 +33,8 @@ impl Output {
         let reader = output.clone();
         tokio::spawn(async move {
             while reader.pipe.readable().await.is_ok() {
+                // Neither `readable` nor `try_read` gives way while a function keeps printing.
+                tokio::task::coop::consume_budget().await;
                 let mut state = reader.lock();
                 let State { parser, chunk } = &mut *state;
                 match reader.pipe.try_read(chunk) {

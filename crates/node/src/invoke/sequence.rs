@@ -138,6 +138,8 @@ impl Run<'_> {
         Box::pin(async move {
             if sequence.entry.kind == Kind::System {
                 self.actions += 1;
+                // Such actions wait for nothing, so a sequence of them would keep its thread.
+                tokio::task::yield_now().await;
                 return self.invoker.run_system(sequence).await;
             }
             let (began, started_ms, waited) =

@@ -1,5 +1,7 @@
 //! Checks and merges the annotations of a change.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use embermesh_core::retry::{LONGEST_BACKOFF_MS, MOST_RETRIES};
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::annotations::{
@@ -22,6 +24,7 @@ pub(super) fn updated(
     dropped: &[String],
 ) -> Result<Vec<KeyValue>, RegistryError> {
     set.iter().try_for_each(|annotation| check_supported(kind, annotation))?;
+    let dropped = BTreeSet::from_iter(dropped);
     old.retain(|annotation| !dropped.contains(&annotation.key));
     Ok(merged(old, set.into_iter().map(understood).collect::<Result<_, _>>()?))
 }
@@ -81,8 +84,10 @@ fn bad_annotation(key: &'static str, value: &Json, expected: &'static str) -> Re
 
 fn merged(old: Vec<KeyValue>, new: Vec<KeyValue>) -> Vec<KeyValue> {
     let mut all: Vec<KeyValue> = Vec::with_capacity(old.len());
+    let mut places = BTreeMap::new();
     for annotation in old.into_iter().chain(new) {
-        match all.iter_mut().find(|known| known.key == annotation.key) {
+        let place = *places.entry(annotation.key.clone()).or_insert(all.len());
+        match all.get_mut(place) {
             Some(known) => known.value = annotation.value,
             None => all.push(annotation),
         }

@@ -24,6 +24,7 @@ use crate::invoke::invocation::InvokeError;
 pub(super) const BODY: &str = "the request's body";
 /// The members that describe the request. A caller can't set them.
 const RESERVED: [&str; 6] = ["__ow_method", "__ow_headers", "__ow_path", "__ow_user", "__ow_query", "__ow_body"];
+const MOST_CHARSET_BYTES: usize = 64;
 
 /// The parts of a request that a web action gets.
 pub(super) struct Http<'a> {
@@ -102,6 +103,9 @@ impl Http<'_> {
 fn form(encoded: &[u8], charset: Option<&str>, what: &'static str) -> Result<Fields, ApiError> {
     let pairs = encoded.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty());
     let named = pairs.clone().find_map(|pair| pair.strip_prefix(b"_charset_=").or(pair.strip_prefix(b"charset=")));
+    // Each field looks the charset up, so a padded name would cost its length for each.
+    let named = named.filter(|name| name.len() <= MOST_CHARSET_BYTES);
+    let charset = charset.map(str::trim).filter(|name| name.len() <= MOST_CHARSET_BYTES);
     let decode = |part: Option<&[u8]>| {
         let spaced: Vec<_> = part.into_iter().flatten().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
         let bytes = Cow::from(percent_decode(&spaced));
@@ -151,5 +155,17 @@ impl Serialize for Headers<'_> {
             });
             (name.as_str(), values.reduce(|joined, value| joined + separator + value))
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_that_is_too_long_for_a_charset_is_not_looked_up() {
+        let is_read =
+            |spaces| form(format!("charset={}latin1&a=%E9", " ".repeat(spaces)).as_bytes(), None, BODY).is_ok();
+        assert_eq!([0, MOST_CHARSET_BYTES].map(is_read), [true, false]);
     }
 }
