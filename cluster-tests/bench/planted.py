@@ -6,14 +6,19 @@
 
 It needs Docker, and some minutes. Further arguments name the bugs to plant. The same run must pass without its bug.
 The other planted bugs are left to the gates of the simulations.
+
+A shipped program has no bugs to plant. With `--shipped` it runs and judges all scenarios, and only the agents that get
+a bug are of the other build.
 """
 
+import argparse
 import json
 import os
 import subprocess
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 
 SEEDS = 12
 CATCHES = {
@@ -35,32 +40,64 @@ CATCHES = {
 }
 
 
-def broken(scenario: str, seed: int, bug: str | None) -> list[str]:
-    """The invariants that one run breaks, without missed expectations."""
+@dataclass
+class Programs:
+    with_bugs: str
+    shipped: str | None
+
+
+def broken(programs: Programs, scenario: str, seed: int, bug: str | None) -> list[str] | None:
+    """The invariants that one run breaks, without missed expectations. None if the run gives no verdicts."""
     with tempfile.TemporaryDirectory() as folder:
-        chaos, file = [sys.argv[1], "--output", "json", "chaos"], f"{folder}/scenario.toml"
+        chaos, file = [programs.shipped or programs.with_bugs, "--output", "json", "chaos"], f"{folder}/scenario.toml"
         subprocess.run([*chaos, "example", scenario, file], check=True)
         run = [*chaos, "run", "--scenario", file, "--seed", str(seed), "--report", f"{folder}/report"]
         planted = {"PLANTED_BUG": bug} if bug else {}
-        ended = subprocess.run(run, env=os.environ | planted, capture_output=True, check=False)
-    checks = json.loads(ended.stdout or "[]")
+        if programs.shipped and bug:
+            run += ["--agent-program", programs.with_bugs]
+        elif programs.shipped:
+            # An agent that can plant bugs refuses to start with an unknown one.
+            planted = {"PLANTED_BUG": "NoneInAShippedProgram"}
+        ended = subprocess.run(run, env=os.environ | planted, capture_output=True, text=True, check=False)
+    if not ended.stdout:
+        print(f"{scenario} with seed {seed} and {bug or 'no bug'} gives no verdicts: {ended.stderr}", flush=True)
+        return None
+    checks = json.loads(ended.stdout)
     return sorted({c["name"].split("_")[0] for c in checks if c["verdict"] == "violated" and "_" in c["name"]})
 
 
-def is_caught(scenario: str, bug: str) -> bool:
+def catching_seed(programs: Programs, scenario: str, bug: str) -> int | None:
     for seed in range(SEEDS):
-        if names := broken(scenario, seed, bug):
-            if anyway := broken(scenario, seed, None):
-                print(f"{scenario} with seed {seed} breaks {', '.join(anyway)} WITHOUT A BUG", flush=True)
-                return False
+        if names := broken(programs, scenario, seed, bug):
             print(f"{bug}: {scenario} with seed {seed} breaks {', '.join(names)}", flush=True)
-            return True
+            return seed
     print(f"{bug}: NOT CAUGHT by {scenario} in {SEEDS} seeds", flush=True)
-    return False
+    return None
+
+
+def passes_without_bug(programs: Programs, scenario: str, seed: int) -> bool:
+    if names := broken(programs, scenario, seed, None):
+        print(f"{scenario} with seed {seed} breaks {', '.join(names)} WITHOUT A BUG", flush=True)
+    return names == []
+
+
+def main() -> None:
+    scenarios = {bug: scenario for scenario, bugs in CATCHES.items() for bug in bugs.split()}
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--shipped", help="a build without planted bugs")
+    parser.add_argument("program", type=os.path.abspath, help="a build with the feature `mutations`")
+    parser.add_argument("bugs", nargs="*", default=list(scenarios), help="the default is all")
+    args = parser.parse_args()
+    if unknown := set(args.bugs) - set(scenarios):
+        parser.error(f"no scenario catches {', '.join(sorted(unknown))}; choose from {', '.join(scenarios)}")
+    programs = Programs(args.program, args.shipped)
+    with ThreadPoolExecutor(3) as pool:
+        seeds = list(pool.map(lambda bug: catching_seed(programs, scenarios[bug], bug), args.bugs))
+        caught = [(scenarios[bug], seed) for bug, seed in zip(args.bugs, seeds, strict=True) if seed is not None]
+        passed = list(pool.map(lambda run: passes_without_bug(programs, *run), sorted(set(caught))))
+    print(f"{len(caught)} of {len(seeds)} bugs are caught; {sum(passed)} of {len(passed)} runs pass without a bug")
+    sys.exit(None in seeds or not all(passed))
 
 
 if __name__ == "__main__":
-    cases = [(scenario, bug) for scenario, bugs in CATCHES.items() for bug in bugs.split()]
-    with ThreadPoolExecutor(3) as pool:
-        results = [pool.submit(is_caught, scenario, bug) for scenario, bug in cases if bug in (sys.argv[2:] or [bug])]
-    sys.exit(not results or not all(result.result() for result in results))
+    main()

@@ -50,6 +50,7 @@ pub(crate) async fn run(
         scenario.faults.len(),
         scenario.seed
     ));
+    let mut loopback = Loopback { program: args.agent_program };
     let run = async {
         let cancelled = interruption()?;
         match (simulator, running) {
@@ -60,7 +61,7 @@ pub(crate) async fn run(
                 Ok(evidence.write(folder)?)
             }
             (_, Some(mut running)) => Box::pin(run_scenario(scenario, left_out, &mut running, folder, cancelled)).await,
-            _ => Box::pin(run_scenario(scenario, left_out, &mut Loopback, folder, cancelled)).await,
+            _ => Box::pin(run_scenario(scenario, left_out, &mut loopback, folder, cancelled)).await,
         }
     };
     if let Err(error) = run.await {

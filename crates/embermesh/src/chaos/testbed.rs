@@ -78,6 +78,13 @@ pub struct Effect {
 }
 
 /// Agents run on loopback, and the nemesis injects every fault.
-pub(super) struct Loopback;
+#[derive(Default)]
+pub(super) struct Loopback {
+    pub(super) program: Option<PathBuf>,
+}
 
-impl Testbed for Loopback {}
+impl Testbed for Loopback {
+    fn program(&self) -> Option<PathBuf> {
+        self.program.clone()
+    }
+}

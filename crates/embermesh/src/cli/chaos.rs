@@ -62,7 +62,8 @@ They get blocking and non-blocking calls in an open loop. After the last fault t
 The promises are then judged by the nodes' histories, the actions' notes and any leftovers.
 Exits 1 when a promise is violated. Ctrl-C stops the run and removes everything.
 
-Without root the disk fault is reported as left out. The scenario format is in docs/chaos.md.
+Without root the disk fault is reported as left out.
+The scenario format is in /usr/share/doc/embermesh/docs/chaos.md.
 
 Examples:
   embermesh chaos run --duration 30s
@@ -78,6 +79,10 @@ pub(crate) struct ChaosRunArgs {
     /// Use the mesh of the node at --api, whose agents all have --enable-fault-injection and --history
     #[arg(long, conflicts_with_all = ["simulate", "nodes", "engine"])]
     pub(crate) running: bool,
+
+    /// Start the agents from another build of this version, such as one with planted bugs
+    #[arg(long, hide = true, value_name = "FILE", value_parser = values::path(), conflicts_with_all = ["simulate", "running"])]
+    pub(crate) agent_program: Option<PathBuf>,
 
     /// For the runs of `sweep` and `shrink`
     #[arg(long, hide = true)]

@@ -49,7 +49,7 @@ async fn a_fault_that_no_agent_took_was_not_made_and_one_that_some_took_says_who
     mesh.nodes[1].client = Client::new(server.url.parse().unwrap(), APPLY_TIMEOUT);
     nemesis.sync_agents(&mut mesh).await;
     for n in 0..nemesis.faults.len() {
-        nemesis.end(&mut mesh, &mut Loopback, n, &|_| {}).await;
+        nemesis.end(&mut mesh, &mut Loopback::default(), n, &|_| {}).await;
     }
     let failed: Vec<_> = nemesis.injected.iter().map(|injected| injected.failed.as_deref()).collect();
     let n1 = Some("n1 did not apply the fault");
@@ -102,7 +102,7 @@ async fn a_long_stall_at_which_nothing_had_to_wait_was_not_made_unless_its_agent
             }
         }
         nemesis.relays.push(relay);
-        nemesis.end(&mut mesh, &mut Loopback, 0, &|_| {}).await;
+        nemesis.end(&mut mesh, &mut Loopback::default(), 0, &|_| {}).await;
         assert_eq!(nemesis.injected[0].failed.is_none(), injected, "case {n}: {:?}", nemesis.injected);
     }
 }
