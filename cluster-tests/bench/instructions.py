@@ -2,6 +2,7 @@
 """Counts the instructions of one warm call in the agent with callgrind, and fails above a bound.
 
 Only the call's two tasks are counted, so neither the machine's load nor background work changes the figure.
+The packaged program has no symbols to find them by, so `--whole` counts all that the agent does meanwhile.
 """
 
 import argparse
@@ -14,12 +15,15 @@ TASKS = ["embermesh_node::api::server::connection", "embermesh_http::multiplex::
 # Unoptimised, serde's loop over a text's bytes would be half of the count, and hide the rest.
 LEFT_OUT = "serde_json::ser::format_escaped_str_contents"
 FEW, MANY = 50, 550
+# With more calls, the differences between two starts of the agent count less.
+MANY_FOR_WHOLE = 5050
 
 
-def count(program: str, calls: int) -> int:
+def count(program: str, calls: int, whole: bool) -> int:
     with tempfile.TemporaryDirectory() as folder:
         profile = Path(folder, "profile")
-        toggles = [f"--toggle-collect={name}" for name in [*(task + "::{{closure}}" for task in TASKS), LEFT_OUT]]
+        names = [] if whole else [*(task + "::{{closure}}" for task in TASKS), LEFT_OUT]
+        toggles = [f"--toggle-collect={name}" for name in names]
         callgrind = ["valgrind", "--tool=callgrind", *toggles, f"--callgrind-out-file={profile}"]
         with warm_agent([*callgrind, f"--log-file={folder}/log", program], Path(folder, "data")) as api:
             for _ in range(calls):
@@ -31,8 +35,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", help="the embermesh binary")
     parser.add_argument("bound", type=int, help="instructions per call")
+    parser.add_argument("--whole", action="store_true", help="count all tasks and threads")
     args = parser.parse_args()
-    per_call = (count(args.program, MANY) - count(args.program, FEW)) // (MANY - FEW)
+    many = MANY_FOR_WHOLE if args.whole else MANY
+    per_call = (count(args.program, many, args.whole) - count(args.program, FEW, args.whole)) // (many - FEW)
     print(f"{per_call} instructions per warm call; the bound is {args.bound}")
     if per_call > args.bound:
         raise SystemExit("error: the warm path has become heavier: make it lighter, or raise the bound and say why")
