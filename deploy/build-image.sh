@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Builds the static binary and an image FROM scratch with it. Needs a Rust toolchain and Docker; no registry.
+# Makes an image FROM scratch with the static binary. Needs Docker, and no registry. In the sources it compiles the binary;
+# installed by a package, it takes that package's.
 #   deploy/build-image.sh [TAG]      (default: embermesh:latest)
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")"
 tag="${1:-embermesh:latest}"
 
-# The flag applies only to the final binary, because it would break proc-macros.
-cargo rustc --release --locked -p embermesh --bin embermesh -- -C target-feature=+crt-static
+if [ -d packages ]; then programs="$(packages/compile.sh embermesh)"; else programs=../../bin; fi
 context="$(mktemp -d)"
 trap 'rm -rf "$context"' EXIT
-cp target/release/embermesh deploy/Dockerfile "$context"
+cp "$programs/embermesh" Dockerfile "$context"
 docker build --quiet --tag "$tag" "$context" >/dev/null
 docker image inspect --format "{{.RepoTags}} {{.Size}} bytes" "$tag"

@@ -1,6 +1,6 @@
 # A secured mesh of three nodes on one host, each in a container of its own; actions run on the host's Docker engine.
 #
-#   deploy/build-image.sh && deploy/compose/up.sh
+#   deploy/build-image.sh && deploy/compose/up.sh      (the packages have deploy/ as /usr/share/embermesh/)
 #
 # Data folders are mounted at their host paths, because the host's Docker mounts the actions' socket folders from there.
 # /run/embermesh holds the locks that guard node ids and the creation of shared Docker resources.

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Makes a tarball, a .deb and an .rpm of the static binary for this machine's processor, and their checksums.
+# Makes a tarball, a .deb and an .rpm of the static programs for this machine's processor, and their checksums.
 # Needs a Rust toolchain, git, dpkg-deb and rpmbuild (Debian: apt-get install rpm).
 #   deploy/packages/build.sh [FOLDER]      (default: target/packages)
+# EMBERMESH_PROGRAMS names a folder whose `embermesh` and `embermesh-sim` are packed, instead of compiling them.
 set -euo pipefail
 umask 022
 here="$(cd "$(dirname "$0")" && pwd)"
@@ -14,13 +15,12 @@ done
 # Earlier packages would match the patterns by which these are installed.
 [ $# != 0 ] || rm -rf target/packages
 
-# The flag applies only to the final binary, because it would break proc-macros.
-cargo rustc --profile dist --locked -p embermesh --bin embermesh -- -C target-feature=+crt-static
+programs="${EMBERMESH_PROGRAMS:-$("$here/compile.sh" embermesh embermesh-sim)}"
 
 work="$(mktemp -d)"
 trap 'rm -rf "$work"' EXIT
 usr="$work/root/usr"
-install -D "${CARGO_TARGET_DIR:-target}/dist/embermesh" "$usr/bin/embermesh"
+install -D -t "$usr/bin" "$programs"/{embermesh,embermesh-sim}
 put() { install -D -m 644 /dev/stdin "$usr/$1"; }
 "$usr/bin/embermesh" completions bash | put share/bash-completion/completions/embermesh
 "$usr/bin/embermesh" completions zsh | put share/zsh/site-functions/_embermesh
@@ -28,6 +28,18 @@ put() { install -D -m 644 /dev/stdin "$usr/$1"; }
 put share/doc/embermesh/copyright <LICENSE
 mkdir -p "$usr/share/man/man1" "$out"
 (cd "$usr/share/man/man1" && "$usr/bin/embermesh" __manual && gzip -9n ./*)
+ln -s embermesh-chaos-run.1.gz "$usr/share/man/man1/embermesh-sim.1.gz"
+
+# What the docs and the program's messages tell users to run or read.
+shared="$usr/share/embermesh" doc="$usr/share/doc/embermesh"
+mkdir "$shared" "$doc/deploy"
+(cd deploy && cp --parents -t "$shared" Dockerfile build-image.sh images/* compose/{up.sh,docker-compose.yml} \
+  kubernetes/embermesh.yaml monitoring/{alerts.yml,dashboard.json} systemd/embermesh.service)
+cp -r proto "$shared"
+cp -r --parents README.md CHANGELOG.md docs deploy/README.md "$doc"
+# The docs' relative links lead through these.
+ln -sr "$shared"/{images,monitoring,systemd} "$doc/deploy"
+chmod -R u=rwX,go=rX "$shared" "$doc"
 
 # With the commit's time, package managers take a later commit for an upgrade.
 version="$("$usr/bin/embermesh" --version | cut -d' ' -f2)+$(TZ=UTC git log -1 --date=format-local:%Y%m%d%H%M%S --format=%cd.%h)"
@@ -45,7 +57,14 @@ mv "$work/rpm/RPMS/$arch/$rpm" "$out"
 
 mv "$usr/share/zsh/site-functions" "$usr/share/zsh/vendor-completions"
 install -D -t "$work/root/DEBIAN" "$here"/debian/{postinst,prerm,postrm}
-printf 'Version: %s\nArchitecture: %s\nInstalled-Size: %s\n' "$version" "$debian_arch" "$(du -sk "$usr" | cut -f1)" |
+put share/doc/embermesh/copyright <"$here/debian/copyright"
+put share/lintian/overrides/embermesh <"$here/debian/lintian-overrides"
+maintainer="${DEBFULLNAME:-The Embermesh authors} <${DEBEMAIL:-$(git log -1 --format=%ce)}>"
+printf 'embermesh (%s) unstable; urgency=medium\n\n  * See CHANGELOG.md in this folder.\n\n -- %s  %s\n' \
+  "$version" "$maintainer" "$(git log -1 --format=%cD)" | gzip -9n | put share/doc/embermesh/changelog.gz
+(cd "$work/root" && find usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums)
+printf 'Maintainer: %s\nVersion: %s\nArchitecture: %s\nInstalled-Size: %s\n' \
+  "$maintainer" "$version" "$debian_arch" "$(du -sk "$usr" | cut -f1)" |
   cat "$here/debian/control" - >"$work/root/DEBIAN/control"
 dpkg-deb --root-owner-group -Zxz --build "$work/root" "$out/$deb" >/dev/null
 

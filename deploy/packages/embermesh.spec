@@ -30,10 +30,16 @@ cp -a "%{files_from}" "%{buildroot}"
 
 %files
 /usr/bin/embermesh
+/usr/bin/embermesh-sim
 /usr/lib/embermesh
 /usr/lib/systemd/system/embermesh.service
 /usr/share/bash-completion/completions/embermesh
+/usr/share/embermesh
 /usr/share/fish/vendor_completions.d/embermesh.fish
 /usr/share/zsh/site-functions/_embermesh
-%license /usr/share/doc/embermesh
+%dir /usr/share/doc/embermesh
+%license /usr/share/doc/embermesh/copyright
+%doc /usr/share/doc/embermesh/*.md
+%doc /usr/share/doc/embermesh/deploy
+%doc /usr/share/doc/embermesh/docs
 %doc /usr/share/man/man1/*

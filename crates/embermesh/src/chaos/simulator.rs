@@ -20,7 +20,7 @@ pub(super) fn find() -> Result<PathBuf, CommandError> {
         .into_iter()
         .chain(env::split_paths(&path).map(|folder| folder.join(PROGRAM)))
         .find(|file| file.is_file());
-    found.ok_or_else(|| CommandError::Usage(format!("--simulate needs `{PROGRAM}` beside this program or on the PATH: `cargo build --release --workspace` builds both")))
+    found.ok_or_else(|| CommandError::Usage(format!("--simulate needs `{PROGRAM}` beside this program or on the PATH: install a package, which has both; in the sources, `cargo build --release -p {PROGRAM}` builds it")))
 }
 
 pub(super) async fn play(

@@ -270,9 +270,10 @@ impl Write for Pieces {
 }
 
 fn not_pulled(name: &str, why: &str) -> EngineError {
+    const SCRIPTS: &str = "/usr/share/embermesh/images (tarball: share/embermesh/images; sources: deploy/images)";
     let hint = match name.split(':').next() {
-        Some("embermesh-python") => "make it with deploy/images/python.sh of Embermesh's sources".to_owned(),
-        Some("embermesh-nodejs") => "make it with deploy/images/nodejs.sh of Embermesh's sources".to_owned(),
+        Some("embermesh-python") => format!("make it with python.sh in {SCRIPTS}"),
+        Some("embermesh-nodejs") => format!("make it with nodejs.sh in {SCRIPTS}"),
         _ => format!("check its name, pull it by hand with `docker pull {name}`, or bring it with `docker load`"),
     };
     EngineError::Refused(format!("image `{name}` is not on this engine and can't be pulled: {why}; {hint}"))

@@ -2,7 +2,9 @@
 //!
 //! `HashMap`s, gossip's choice of peers and UUIDs use `getrandom`. Wall clocks and `std::time::Instant` use
 //! `clock_gettime`. This module overrides both libc functions at link time. On a simulation thread they use the seed
-//! and the simulated time. On other threads they call the kernel. No shipped build has this module.
+//! and the simulated time. On other threads they call the kernel. The program `embermesh` does not have this module.
+//!
+//! A static build needs the flags of deploy/packages/compile.sh, or the crate `getrandom` bypasses the override.
 #![allow(unsafe_code)]
 
 use std::cell::{Cell, RefCell};

@@ -144,7 +144,8 @@ fn with_likely_cause(failure: Failure, container: &Container, image: &Image) -> 
     let no_program = ["no such file or directory", "executable file not found", "permission denied"];
     if !container.custom_image && text.contains(spec::PROGRAM) && no_program.iter().any(|words| text.contains(words)) {
         return EngineError::Refused(format!(
-            "image `{}` has no Embermesh runtime in it: it needs one as {}; deploy/images makes such images ({text})",
+            "image `{}` has no Embermesh runtime in it: it needs one as {}; the scripts in /usr/share/embermesh/images \
+             (sources: deploy/images) make such images ({text})",
             image.name(),
             spec::PROGRAM
         ));
