@@ -1,10 +1,13 @@
 # Functions for the other image scripts. They build a root file system from this host's files, and import it.
 # Nothing is downloaded; the engine needs no registry.
 set -euo pipefail
+umask 022
 
 ROOT=$(mktemp -d)
 trap 'rm -rf "$ROOT"' EXIT
 mkdir -p "$ROOT/etc" "$ROOT/tmp" "$ROOT/run/embermesh"
+# Actions don't run as root, and some storage drivers keep the mode that mktemp gave.
+chmod 755 "$ROOT"
 chmod 1777 "$ROOT/tmp"
 printf 'root:x:0:0:root:/:/none\naction:x:65532:65532:action:/tmp:/none\n' > "$ROOT/etc/passwd"
 
