@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Counts the instructions of one warm call in the agent with callgrind, and fails above a bound.
+"""Counts the instructions of one warm call in the agent with valgrind, and fails above a bound.
 
 Only the call's two tasks are counted, so neither the machine's load nor background work changes the figure.
 The packaged program has no symbols to find them by, so `--whole` counts all that the agent does meanwhile.
@@ -16,19 +16,20 @@ TASKS = ["embermesh_node::api::server::connection", "embermesh_http::multiplex::
 LEFT_OUT = "serde_json::ser::format_escaped_str_contents"
 FEW, MANY = 50, 550
 # With more calls, the differences between two starts of the agent count less.
-MANY_FOR_WHOLE = 5050
+MANY_FOR_WHOLE = 2050
 
 
 def count(program: str, calls: int, whole: bool) -> int:
     with tempfile.TemporaryDirectory() as folder:
         profile = Path(folder, "profile")
-        names = [] if whole else [*(task + "::{{closure}}" for task in TASKS), LEFT_OUT]
-        toggles = [f"--toggle-collect={name}" for name in names]
-        callgrind = ["valgrind", "--tool=callgrind", *toggles, f"--callgrind-out-file={profile}"]
-        with warm_agent([*callgrind, f"--log-file={folder}/log", program], Path(folder, "data")) as api:
+        toggles = [f"--toggle-collect={name}" for name in [*(task + "::{{closure}}" for task in TASKS), LEFT_OUT]]
+        # Cachegrind tracks no calls, which makes it much faster.
+        tool, options = ("cachegrind", ["--cache-sim=no"]) if whole else ("callgrind", toggles)
+        valgrind = ["valgrind", f"--tool={tool}", *options, f"--{tool}-out-file={profile}"]
+        with warm_agent([*valgrind, f"--log-file={folder}/log", program], Path(folder, "data")) as api:
             for _ in range(calls):
                 call(api, "POST", BLOCKING, {})
-        return int(profile.read_text().rpartition("totals:")[2])
+        return int(profile.read_text().rpartition("summary:" if whole else "totals:")[2])
 
 
 def main() -> None:
