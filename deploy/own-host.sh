@@ -62,6 +62,8 @@ clean_up() {
   set +e
   [ -n "${unshared:-}" ] && { kill -KILL "$unshared"; wait "$unshared"; } 2>/dev/null
   for _ in $(seq 50); do
+    # With cgroups v1, a paused container dies only once it is thawed.
+    groups | while read -r group; do find "$group" -name freezer.state -exec sh -c 'echo THAWED >"$0"' {} \; 2>/dev/null; done
     groups | while read -r group; do find "$group" -depth -type d -exec rmdir {} \; 2>/dev/null; done
     [ -z "$(groups)" ] && break
     sleep 0.1
