@@ -50,6 +50,18 @@ fn planted_bugs_are_seen_in_whole_nodes_and_made_small() {
 }
 
 #[test]
+fn a_failing_seed_is_made_small_and_still_fails_the_same_way() {
+    let campaign = campaign(SEEN[0]);
+    let summary = campaign.run(0..SEEDS, None, |_, _, _| {}).unwrap();
+    let (seed, violation) = summary.failures.first_key_value().unwrap();
+    let failure = campaign.minimise(*seed, violation).unwrap();
+    assert!(failure.only.len() < failure.of / 2, "{failure:?}");
+    let again = campaign.run_seed(*seed, Some(&failure.only), None).unwrap();
+    assert_eq!(again.violation.as_ref(), Some(&failure.violation));
+    assert!(campaign.reproduction(*seed, Some(&failure.only)).contains("--only"));
+}
+
+#[test]
 fn the_program_makes_a_failure_small_tells_how_to_play_it_again_and_writes_a_time_line_that_can_be_read() {
     // Any 202 shows this bug, so a few short runs shrink its plan.
     const BUG: &str = "PromisedBeforeDisk";

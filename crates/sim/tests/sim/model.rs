@@ -13,14 +13,25 @@ const LIMIT: Duration = Duration::from_secs(1_200);
 /// every path reaches one. The search also checks the invariants in every state.
 #[test]
 fn every_path_of_the_quick_configurations_keeps_every_invariant_and_ends_where_all_is_quiet() {
-    // Each kind of fault with one peer. Two peers get none.
+    walk_all_paths(quick());
+}
+
+#[test]
+#[ignore = "takes minutes: .ci/run runs it"]
+fn every_path_of_the_other_small_and_prompt_configurations_does_so_too() {
+    let (mut others, quick) = ([Setting::prompt(), Setting::small()].concat(), quick());
+    others.retain(|setting| quick.iter().all(|quick| quick.name != setting.name));
+    assert_eq!(others.len() + quick.len(), 37, "docs/testing.md gives their number");
+    walk_all_paths(others);
+}
+
+/// Each kind of fault with one peer. Two peers get none.
+fn quick() -> Vec<Setting> {
     let is_quick = |setting: &Setting| {
         let faults = &setting.faults;
         faults.repeat + faults.stall + faults.operator + faults.run + faults.stale + faults.lose + faults.crash == 0
     };
-    walk_all_paths(
-        Setting::prompt().into_iter().filter(is_quick).chain(Setting::small().into_iter().take(12)).collect(),
-    );
+    Setting::prompt().into_iter().filter(is_quick).chain(Setting::small().into_iter().take(12)).collect()
 }
 
 fn walk_all_paths(settings: Vec<Setting>) {
@@ -49,6 +60,14 @@ fn the_reductions_explore_fewer_states_and_reach_the_same_goals() {
     compare_reductions(Setting::small().into_iter().take(3));
 }
 
+#[test]
+#[ignore = "takes minutes: .ci/run runs it"]
+fn the_reductions_reach_the_same_goals_under_each_kind_of_fault() {
+    // One fault of most kinds, and two peers. The other configurations take longer and exercise no further rule.
+    let small = Setting::small().into_iter().take(8).skip(3).filter(|setting| setting.faults.lose < 2);
+    compare_reductions(small.chain(Setting::prompt().into_iter().take(6)));
+}
+
 fn compare_reductions(settings: impl Iterator<Item = Setting>) {
     for setting in settings {
         let name = setting.name;
@@ -63,20 +82,6 @@ fn compare_reductions(settings: impl Iterator<Item = Setting>) {
 
 mod long {
     use super::*;
-
-    #[test]
-    #[ignore = "takes minutes: see CONTRIBUTING.md"]
-    fn every_path_of_all_small_and_prompt_configurations_ends_where_all_is_quiet() {
-        walk_all_paths(Setting::prompt().into_iter().chain(Setting::small()).collect());
-    }
-
-    #[test]
-    #[ignore = "takes minutes: see CONTRIBUTING.md"]
-    fn the_reductions_reach_the_same_goals_under_each_kind_of_fault() {
-        // One fault of most kinds, and two peers. The other configurations take longer and exercise no further rule.
-        let small = Setting::small().into_iter().take(8).filter(|setting| setting.faults.lose < 2);
-        compare_reductions(small.chain(Setting::prompt().into_iter().take(6)));
-    }
 
     #[test]
     #[ignore = "takes minutes: see CONTRIBUTING.md"]

@@ -81,6 +81,16 @@ const REACHED: &[&str] = &[
 
 #[test]
 fn processes_that_play_the_same_seed_at_once_write_the_same_trace_byte_for_byte() {
+    compare_traces(2, &[("7", "safety"), ("11", "liveness")]);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn five_processes_at_once_write_the_same_trace_too() {
+    compare_traces(5, &[("7", "safety"), ("11", "liveness")]);
+}
+
+fn compare_traces(processes: usize, seeds: &[(&str, &str)]) {
     let folder = tempfile::tempdir().unwrap();
     let begin = |seed: &str, mode: &str, name: &str| {
         let path = folder.path().join(name);
@@ -93,13 +103,14 @@ fn processes_that_play_the_same_seed_at_once_write_the_same_trace_byte_for_byte(
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
         std::fs::read(path).unwrap()
     };
-    for (seed, mode) in [("7", "safety"), ("11", "liveness")] {
-        let [first, second] = [1, 2].map(|n| begin(seed, mode, &format!("{mode}-{n}")));
-        let first = end(first);
+    for (seed, mode) in seeds {
+        let begun = Vec::from_iter((1..=processes).map(|n| begin(seed, mode, &format!("{mode}-{seed}-{n}"))));
+        let traces = Vec::from_iter(begun.into_iter().map(end));
+        let first = &traces[0];
         assert!(first.len() > 100_000, "{} bytes", first.len());
-        assert!(end(second) == first, "seed {seed} in {mode} mode differs");
+        assert!(traces.iter().all(|trace| trace == first), "seed {seed} in {mode} mode differs");
     }
-    assert!(end(begin("8", "safety", "other")) != std::fs::read(folder.path().join("safety-1")).unwrap());
+    assert!(end(begin("8", "safety", "other")) != std::fs::read(folder.path().join("safety-7-1")).unwrap());
 }
 
 #[test]
@@ -108,12 +119,11 @@ fn seeds_keep_every_invariant_and_reach_nine_tenths_of_the_protocol() {
     assert!(missing.len() <= REACHED.len() / 10, "never happened: {missing:?}");
 }
 
-mod long {
-    #[test]
-    #[ignore = "takes minutes: see CONTRIBUTING.md"]
-    fn more_seeds_reach_every_part_of_the_protocol() {
-        assert_eq!(super::unreached(70, 30), [""; 0]);
-    }
+#[test]
+#[ignore = "takes minutes: .ci/run runs it"]
+fn two_hundred_seeds_keep_every_invariant_and_reach_every_part_of_the_protocol() {
+    let missing = unreached(140, 60);
+    assert!(missing.is_empty(), "never happened: {missing:?}");
 }
 
 fn unreached(safety_seeds: u64, liveness_seeds: u64) -> Vec<&'static str> {
