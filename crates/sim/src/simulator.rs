@@ -4,6 +4,8 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `plan` | the plan drawn from a seed: nodes, clocks, calls, faults |
+//! | `features` | the plan's limits, schedule and stem cells |
+//! | `ticks` | makes and judges that schedule |
 //! | `runner` | executes a plan and runs the final checks |
 //! | `scenario` | plays a chaos scenario instead, and leaves a report's evidence |
 //! | `nemesis` | injects the faults of both |
@@ -17,6 +19,7 @@ mod adverts;
 mod campaign;
 mod engine;
 mod enrol;
+mod features;
 mod host;
 mod libc_overrides;
 mod nemesis;
@@ -26,6 +29,7 @@ mod plan;
 mod runner;
 mod scenario;
 mod store;
+mod ticks;
 mod world;
 
 use std::collections::BTreeMap;
@@ -34,6 +38,7 @@ use serde::{Deserialize, Serialize};
 
 pub use campaign::{Campaign, Failure, Summary};
 pub use engine::{Answered, EngineMode, Fate, Parameters, SimulatedEngine};
+pub use features::Features;
 pub use host::{Loses, name_of};
 pub use libc_overrides::on_a_thread_of_the_seed;
 pub use net::SimulatedNet;

@@ -50,6 +50,12 @@ fn planted_bugs_are_seen_in_whole_nodes_and_made_small() {
 }
 
 #[test]
+fn seeds_with_a_schedule_see_a_miss_that_it_does_not_show() {
+    let summary = campaign("MissInSilence").run(SEEDS..140, None, |_, _, _| {}).unwrap();
+    assert!(summary.failures.values().any(|violation| violation.starts_with("T2_no_silent_miss")), "{summary:?}");
+}
+
+#[test]
 fn a_failing_seed_is_made_small_and_still_fails_the_same_way() {
     let campaign = campaign(SEEN[0]);
     let summary = campaign.run(0..SEEDS, None, |_, _, _| {}).unwrap();

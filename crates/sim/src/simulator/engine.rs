@@ -77,8 +77,11 @@ impl Taken {
 #[derive(Debug)]
 struct Container {
     namespace: String,
+    /// Empty for a stem cell.
     action: String,
     revision: String,
+    /// Its runtime and memory size.
+    kind: (Runtime, u64),
     slots: u32,
     /// What it holds when it is paused.
     paused_mb: u64,
@@ -199,8 +202,8 @@ impl SimulatedEngine {
     pub(super) fn kill(&self, nth: usize) {
         let mut table = self.table();
         let Some(id) = table.containers.keys().nth(nth % table.containers.len().max(1)).cloned() else { return };
+        self.observer.note(if table.is_cell(&id) { "stem cell died" } else { "container died" });
         table.end(&id);
-        self.observer.note("container died");
         if let Some(events) = &table.events {
             events.try_send(EngineEvent::Died { id, reason: "killed by the simulation".to_owned() }).ok();
         }
@@ -254,6 +257,15 @@ impl SimulatedEngine {
         Ok(())
     }
 
+    fn bind(&self, cell: &mut Container, spec: &ContainerSpec) {
+        let ContainerSpec { id, namespace, action, revision, concurrency, .. } = spec.clone();
+        if cell.ready || !cell.action.is_empty() || cell.kind != (spec.runtime, spec.memory_mb) {
+            self.observer.fail(format!("S1_container_never_rebound: {id} is no stem cell for {action}: {cell:?}"));
+        }
+        self.observer.note("stem cell bound");
+        (cell.namespace, cell.action, cell.revision, cell.slots) = (namespace, action, revision, concurrency);
+    }
+
     /// Starts a run in its container and returns the receiver for the response.
     fn begin(&self, id: &str, body: RunBody) -> Result<oneshot::Receiver<Result<Reply, EngineError>>, EngineError> {
         let mut table = self.table();
@@ -294,6 +306,10 @@ impl SimulatedEngine {
 }
 
 impl Table {
+    fn is_cell(&self, id: &str) -> bool {
+        self.containers.get(id).is_some_and(|container| container.action.is_empty())
+    }
+
     /// Ends a container and all its runs.
     fn end(&mut self, id: &str) {
         let Some(container) = self.containers.remove(id) else { return };
@@ -324,6 +340,7 @@ impl Engine for SimulatedEngine {
                 namespace: spec.namespace,
                 action: spec.action,
                 revision: spec.revision,
+                kind: (spec.runtime, spec.memory_mb),
                 slots: spec.concurrency,
                 paused_mb: spec.memory_mb / 16,
                 ready: false,
@@ -334,6 +351,20 @@ impl Engine for SimulatedEngine {
                 self.observer.fail(format!("R6_removed_is_final: {} was started twice", spec.id));
             }
         }
+        taken.told()
+    }
+
+    fn keeps_cells(&self) -> bool {
+        true
+    }
+
+    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
+        let taken = self.take_call(1, 20).await?;
+        self.change(&spec.id, |cell| {
+            if taken.done && !spec.action.is_empty() {
+                self.bind(cell, spec);
+            }
+        })?;
         taken.told()
     }
 
@@ -385,6 +416,9 @@ impl Engine for SimulatedEngine {
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
         let taken = self.take_call(5, 40).await?;
         if taken.done {
+            if self.table().is_cell(id) {
+                self.observer.note("stem cell removed");
+            }
             self.table().end(id);
         }
         taken.told()
@@ -411,6 +445,9 @@ impl Engine for SimulatedEngine {
     /// Drops the containers that never became ready, which can't be adopted, and lists the rest.
     async fn found(&self) -> Result<Vec<Found>, EngineError> {
         let mut table = self.table();
+        if table.containers.keys().any(|id| table.is_cell(id)) {
+            self.observer.note("stem cell outlived its agent");
+        }
         table.containers.retain(|_, container| container.ready);
         let found = table.containers.iter().map(|(id, container)| Found {
             id: id.clone(),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs, io, iter, process};
 
 use embermesh_core::policy::Policies;
@@ -101,7 +101,12 @@ impl Host {
                 insecure: true,
                 ..ListenSection::default()
             },
-            engine: EngineSection { memory: Some(ByteSize::mib(own.memory_mb)), ..EngineSection::default() },
+            engine: EngineSection {
+                memory: Some(ByteSize::mib(own.memory_mb)),
+                // The engine measures no stem cell, so each is charged its whole limit.
+                cell_memory: Some(ByteSize::mib(own.memory_mb / 2)),
+                ..EngineSection::default()
+            },
             gossip: GossipSection { interval: setting.gossip },
             protocol: setting.protocol.clone(),
             journal: setting.journal.clone(),
@@ -146,7 +151,7 @@ impl Host {
         let locks = self.config.node.data_dir.join("locks");
         let data_dir = DataDir::open_with(&folder, &config.node.id, &config.node.cluster, &[locks])?;
         if let Some(operator) = &self.operator {
-            let lost_disk = self.state().folders > 0;
+            let lost_disk = self.has_lost_disk();
             operator
                 .enrol(Enrolment { config: &config, folder: &data_dir, now_ms: clock.wall_us() / 1000 }, lost_disk)
                 .await?;
@@ -258,6 +263,16 @@ impl Host {
 
     pub(super) fn shift_wall_clock(&self, seconds: i64) {
         self.state().setting.wall_off_s += seconds;
+    }
+
+    /// What its wall clock shows, apart from drift.
+    pub(super) fn wall_ms(&self) -> u64 {
+        let true_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        true_ms.saturating_add_signed(self.state().setting.wall_off_s * 1_000)
+    }
+
+    pub(super) fn has_lost_disk(&self) -> bool {
+        self.state().folders > 0
     }
 
     pub(super) fn store(&self) -> Arc<SimulatedStore> {

@@ -7,8 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use embermesh_chaos::evidence::Note;
+use embermesh_chaos::schedule::TICK;
+use embermesh_core::cause::Lack;
 use embermesh_core::history::{Fact, Glance, Judge, Record, Violation};
 use embermesh_core::output::IntentEnd;
+use embermesh_core::schedule::tick_ms;
 use embermesh_core::time::SECOND;
 use embermesh_core::{ActivationId, Epoch, Micros, Node as Core, NodeId, Time};
 use embermesh_node::invoke::invocation::{InvokeError, Invoked};
@@ -39,6 +42,8 @@ struct State {
     calls: BTreeMap<u64, Called>,
     /// How often containers began to run each activation.
     runs: BTreeMap<String, usize>,
+    /// The times of the ticks that began to run.
+    ticks: BTreeSet<u64>,
     /// Calls whose first container refused them.
     refused_once: BTreeSet<u64>,
     /// Accepted asynchronous activations, each with its call and node.
@@ -85,6 +90,7 @@ impl Observer {
             counts: BTreeMap::new(),
             calls: BTreeMap::new(),
             runs: BTreeMap::new(),
+            ticks: BTreeSet::new(),
             refused_once: BTreeSet::new(),
             promised: BTreeMap::new(),
             paused: BTreeMap::new(),
@@ -157,6 +163,10 @@ impl Observer {
         self.state().runs.get(activation).copied().unwrap_or(0)
     }
 
+    pub(super) fn ticks(&self) -> BTreeSet<u64> {
+        self.state().ticks.clone()
+    }
+
     /// A container begins to run an activation.
     pub(super) fn ran(&self, activation: &str, call: u64, container: &str, violation: Option<String>) {
         let mut state = self.state();
@@ -166,6 +176,9 @@ impl Observer {
         }
         let runs = state.runs.entry(activation.to_owned()).or_default();
         *runs += 1;
+        if call == TICK && tick_ms(activation).is_some_and(|ms| !state.ticks.insert(ms)) {
+            state.fail(format!("T1_tick_at_most_once: tick {activation} runs again in {container}"));
+        }
         let Some(called) = state.calls.get_mut(&call) else { return };
         called.runs += 1;
         let most = if called.idempotent { MOST_RUNS } else { 1 };
@@ -303,6 +316,9 @@ impl HistorySink for Observer {
         if let Some(name) = counter_of(&record.what) {
             state.count(name);
         }
+        if let Fact::Counted { of, .. } = &record.what {
+            state.count(&format!("permit: {}", of.split(' ').next().unwrap_or_default()));
+        }
         // The judge would take a stopped clock for proof that the node still relies on its leases.
         if paused_at.is_some() {
             state.judge.forget_beliefs_of(&record.node);
@@ -405,8 +421,11 @@ fn name_of(error: &InvokeError) -> &'static str {
         InvokeError::NotFound { .. } => "not found",
         InvokeError::ProtectedParameter { .. } => "protected parameter",
         InvokeError::QueueFull { .. } => "queue full",
+        InvokeError::NoCapacity { lack: Lack::Limit { .. }, .. } => "at a limit on containers",
+        InvokeError::NoCapacity { lack: Lack::Majority, .. } => "no majority",
+        InvokeError::NoCapacity { lack: Lack::Permit, .. } => "no permit",
         InvokeError::NoCapacity { .. } => "no capacity",
-        InvokeError::Throttled { .. } => "throttled",
+        InvokeError::Throttled(refusal) => refusal.throttle.limit.name(),
         InvokeError::Draining => "draining",
         InvokeError::Deleted { .. } => "deleted",
         InvokeError::Cancelled => "cancelled",

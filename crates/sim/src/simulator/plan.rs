@@ -12,6 +12,7 @@ use embermesh_host::rng;
 use embermesh_node::config::{JournalSection, LimitsSection, ProtocolSection};
 
 use super::engine::Fate;
+use super::features::Features;
 use super::host::name_of;
 use crate::azure::Shape;
 use crate::rng::Rng;
@@ -49,6 +50,7 @@ pub struct Plan {
     pub mode: Mode,
     pub length: Duration,
     pub setting: Setting,
+    pub features: Features,
     /// Each with its number, in order of time.
     pub events: Vec<(usize, Event)>,
 }
@@ -125,7 +127,8 @@ impl Plan {
         events.sort_by_key(|event| event.at_ms);
         let kept = |number: &usize| options.only.as_ref().is_none_or(|only| only.contains(number));
         let events = events.into_iter().enumerate().filter(|(number, _)| kept(number)).collect();
-        Self { seed: options.seed, mode: options.mode, length: options.length, setting, events }
+        let features = Features::draw(options, &mut setting);
+        Self { seed: options.seed, mode: options.mode, length: options.length, setting, features, events }
     }
 }
 
@@ -358,7 +361,7 @@ impl Event {
 /// Prints the settings drawn from the seed, which no event shows.
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "seed {}, {:?} mode: {}", self.seed, self.mode, self.setting)
+        write!(f, "seed {}, {:?} mode: {}{}", self.seed, self.mode, self.setting, self.features)
     }
 }
 

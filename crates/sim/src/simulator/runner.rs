@@ -5,24 +5,28 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use embermesh_chaos::fault::{Fault, word};
+use embermesh_core::container::Lifecycle;
+use embermesh_core::{Node as Core, Time};
 use embermesh_node::Node;
-use embermesh_node::actions::registry::{ActionChange, LimitsChange};
+use embermesh_node::actions::registry::ActionChange;
 use embermesh_node::invoke::invocation::{Call, Wait};
 use embermesh_store::ActivationRecord;
-use embermesh_types::action::{KeyValue, Kind};
+use embermesh_types::action::Kind;
 use serde_json::json;
 
 use super::adverts::Adverts;
 use super::engine::{Fate, Parameters};
+use super::features::code_for;
 use super::host::name_of;
 use super::nemesis::Nemesis;
 use super::plan::{ActionSetting, Mode, NodeSetting, Op, Plan, Setting, Waiting};
+use super::ticks::Ticks;
 use super::world::{Missed, World};
 use super::{Outcome, libc_overrides};
 
 pub const NAMESPACE: &str = "guest";
 /// The time allowed for all nodes to join and receive all actions.
-const READY: Duration = Duration::from_secs(20);
+pub(super) const READY: Duration = Duration::from_secs(20);
 /// How often the nodes' state is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// Longer than any call may wait for its end.
@@ -36,6 +40,7 @@ struct Runner {
     world: World,
     plan: Plan,
     nemesis: Nemesis,
+    ticks: Option<Ticks>,
     /// The first number that no event or call has.
     next: usize,
     calls: u64,
@@ -61,6 +66,7 @@ impl Runner {
             next: plan.events.last().map_or(0, |(number, _)| number + 1),
             world,
             plan,
+            ticks: None,
             calls: 0,
         }
     }
@@ -85,13 +91,10 @@ impl Runner {
 
     fn execute(&mut self) -> Result<(), Missed> {
         self.trace_settings();
-        let actions = self
-            .plan
-            .setting
-            .actions
-            .iter()
-            .map(|action| (NAMESPACE.to_owned(), action.name.clone(), change_of(action)));
-        prepare(&mut self.world, actions.collect())?;
+        prepare(&mut self.world, self.plan.features.entries(&self.plan.setting.actions))?;
+        if let Some(schedule) = &self.plan.features.schedule {
+            self.ticks = Some(Ticks::create(&mut self.world, schedule)?);
+        }
         self.nemesis = Nemesis::new(&self.world, vec![NAMESPACE.to_owned()]);
         let ready = self.world.elapsed();
         self.world.observer().trace("the mesh is ready");
@@ -195,9 +198,25 @@ impl Runner {
     }
 
     fn check(&mut self) -> Result<(), Missed> {
-        self.world.observer().check(&self.world.cores());
+        let cores = self.world.cores();
+        self.world.observer().check(&cores);
+        self.check_guard(&cores);
         self.check_promises();
-        self.world.observer().violation().map_or(Ok(()), Err)
+        self.world.observer().violation().map_or(Ok(()), Err)?;
+        self.ticks.as_mut().map_or(Ok(()), |ticks| ticks.check(&self.world))
+    }
+
+    /// Checks that an action with `needs-majority` stays within its limit, which not even a partition suspends.
+    fn check_guard(&self, cores: &[(Core, Time)]) {
+        let Some(guard) = self.plan.features.guard.as_ref().filter(|guard| guard.needs_majority) else { return };
+        let all = cores.iter().flat_map(|(core, _)| core.containers()).map(|view| view.container);
+        let warm = all.filter(|c| c.action.name() == guard.action && c.state() == Lifecycle::Warm).count();
+        // A node with a new disk has forgotten the members.
+        if warm > guard.instances && !self.world.has_lost_disk() {
+            self.world
+                .observer()
+                .fail(format!("P2_majority_keeps_instances: {warm} containers of {} accept runs", guard.action));
+        }
     }
 
     /// Checks that every accepted asynchronous activation is on some node's disk, either as pending or as a record, and
@@ -229,6 +248,9 @@ impl Runner {
         if let Some((from, to)) = self.plan.setting.frozen {
             self.world.cut(from, to, true);
             self.world.observer().trace(&format!("what {} sends to {} stays lost", name_of(from), name_of(to)));
+        }
+        if let Some(ticks) = &mut self.ticks {
+            ticks.heal(self.plan.setting.frozen.is_some() || self.world.has_lost_disk());
         }
         let (began, patience) = (self.world.elapsed(), settles_within(&self.plan.setting));
         let mut next_check = began;
@@ -288,6 +310,7 @@ impl Runner {
         if all.windows(2).any(|pair| names(pair[0]) != names(pair[1])) {
             return Err("G3_views_converge: not all know the same actions".to_owned());
         }
+        self.ticks.as_ref().map_or(Ok(()), Ticks::settled)?;
         if let Some(call) = self.world.observer().unanswered() {
             return Err(format!("A4_every_request_answered: call {call} has no answer"));
         }
@@ -318,7 +341,8 @@ pub(super) fn prepare(world: &mut World, entries: Vec<(String, String, ActionCha
     for (n, (namespace, name, change)) in entries.into_iter().enumerate() {
         *counts.entry(namespace.clone()).or_default() += usize::from(change.kind != Some(Kind::Limits));
         let made = world.begin(n % all.len(), async move |node| {
-            node.put_action(&namespace, &name, change, None, false)
+            let code = code_for(&change);
+            node.put_action(&namespace, &name, change, code, false)
                 .await
                 .map_err(|error| format!("`{name}` can't be made: {error}"))
         });
@@ -341,19 +365,4 @@ fn settles_within(setting: &Setting) -> Duration {
     let idle = protocol.concurrent_grace + protocol.idle_timeout + (protocol.window + protocol.max_hold) * 2;
     let votes = setting.journal.abandon_after * (setting.journal.copies - 1);
     votes + NEXT_TRY + waits + queue + leases + idle
-}
-
-fn change_of(action: &ActionSetting) -> ActionChange {
-    ActionChange {
-        kind: Some(Kind::Builtin),
-        main: Some("echo".to_owned()),
-        limits: LimitsChange {
-            memory: Some(action.memory_mb),
-            timeout: Some(action.timeout_ms),
-            concurrency: Some(action.concurrency),
-            logs: None,
-        },
-        annotations: Some(vec![KeyValue::new("idempotent", json!(action.idempotent))]),
-        ..ActionChange::default()
-    }
 }

@@ -83,6 +83,11 @@ impl SimulatedStore {
         !disk.journal.is_empty() || disk.replicated.keys().any(|(.., kind)| *kind == 0)
     }
 
+    pub(super) fn has_cursor(&self) -> bool {
+        // Rows of kind 4 are the cursors of schedules.
+        self.disk().replicated.keys().any(|(.., kind)| *kind == 4)
+    }
+
     fn disk(&self) -> MutexGuard<'_, Disk> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -209,6 +209,10 @@ impl World {
         (0..self.hosts.len()).filter(|node| self.hosts[*node].node().is_some()).collect()
     }
 
+    pub(super) fn has_lost_disk(&self) -> bool {
+        self.hosts.iter().any(|host| host.has_lost_disk())
+    }
+
     pub(super) fn is_paused(&self, node: usize) -> bool {
         self.paused[node]
     }

@@ -77,6 +77,26 @@ const REACHED: &[&str] = &[
     "veto not counted",
     "wall clock: ahead",
     "wall clock: behind",
+    // Limits, schedules and stem cells.
+    "missed tick looked up",
+    "permit: containers",
+    "permit: instances",
+    "permit: memory_mb",
+    "refused: concurrent_invocations",
+    "refused: invocations_per_minute",
+    "refused: no majority",
+    "schedule paused",
+    "schedule stopped",
+    "schedule taken over",
+    "stem cell bound",
+    "stem cell died",
+    "stem cell outlived its agent",
+    "stem cell removed",
+    "tick: indeterminate",
+    "tick: late",
+    "tick: overlap",
+    "tick: refused",
+    "tick: success",
 ];
 
 #[test]
@@ -87,7 +107,8 @@ fn processes_that_play_the_same_seed_at_once_write_the_same_trace_byte_for_byte(
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn five_processes_at_once_write_the_same_trace_too() {
-    compare_traces(5, &[("7", "safety"), ("11", "liveness")]);
+    // Seed 44 has limits, a schedule and stem cells.
+    compare_traces(5, &[("7", "safety"), ("11", "liveness"), ("44", "safety")]);
 }
 
 fn compare_traces(processes: usize, seeds: &[(&str, &str)]) {
