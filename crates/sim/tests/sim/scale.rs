@@ -120,15 +120,16 @@ fn two_nodes_that_contend_for_one_slot_share_it_at_first_and_then_have_one_each(
 }
 
 #[test]
-fn stem_cells_make_a_mesh_start_no_more_copies() {
+fn stem_cells_shorten_the_waits_of_many_actions_cost_a_single_one_little_and_start_no_more_copies() {
     let zipf = Load::Zipf { actions: 2_000, calls_per_s: 10 };
+    // The last number bounds the waits with cells, in percent of those without. docs/testing.md has the figures.
     let loads = [
-        (Load::Steady { busy: 0.5 }, None, 40),
-        (Load::Steady { busy: 0.9 }, None, 40),
-        (azure(5), None, 4),
-        (zipf, Some(1_024), 2),
+        (Load::Steady { busy: 0.5 }, None, 40, 112),
+        (Load::Steady { busy: 0.9 }, None, 40, 107),
+        (azure(5), None, 4, 90),
+        (zipf, Some(1_024), 2, 65),
     ];
-    for (load, memory_mb, seeds) in loads {
+    for (load, memory_mb, seeds, most_percent) in loads {
         let [without, with] = [false, true].map(|has_cells| {
             let setting = |seed| Setting {
                 load,
@@ -145,6 +146,7 @@ fn stem_cells_make_a_mesh_start_no_more_copies() {
             })
         });
         println!("{load}: starts, waits in µs and refusals are {with:?} with cells, {without:?} without");
-        assert!(with[0] * 100 <= without[0] * 103 && with[2] == 0);
+        assert!(with[0] * 100 <= without[0] * 103 && with[2] == 0, "{load}");
+        assert!(with[1] * 100 <= without[1] * most_percent, "{load}");
     }
 }
