@@ -1,8 +1,7 @@
 //! The limits, the schedule and the stem cells of a plan. They have a random stream of their own, so they change none of
-//! a seed's calls and faults.
+//! a seed's events.
 
 use std::fmt;
-use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::quota::Limit;
@@ -67,7 +66,10 @@ impl Features {
             });
         }
         if random.chance(PERCENT) {
-            setting.protocol.permit_ttl = Duration::from_secs(1);
+            // The least that a node takes.
+            setting.protocol.permit_ttl = 20 * setting.gossip;
+            // A node that can't reach its live home gets no permit, and its 202s wait for an hour (docs/limits.md).
+            setting.frozen = None;
             features.limits = vec![
                 (Limit::Containers, random.within(2, 6)),
                 (Limit::Memory, random.within(512, 1_536)),
