@@ -68,7 +68,7 @@ impl Features {
         if random.chance(PERCENT) {
             // The least that a node takes.
             setting.protocol.permit_ttl = 20 * setting.gossip;
-            // A node that can't reach its live home gets no permit, and its 202s wait for an hour (docs/limits.md).
+            // A node that can't reach its live home gets no permit, and its 202s wait for minutes (docs/limits.md).
             setting.frozen = None;
             features.limits = vec![
                 (Limit::Containers, random.within(2, 6)),
