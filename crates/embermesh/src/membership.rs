@@ -3,9 +3,9 @@
 //! A data folder without credentials looks like that of an open node. The traces of a membership tell the two apart.
 //! Some lie in the folder. The host's mark and the generated unit outlast it.
 
+use std::env;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{self, Path, PathBuf};
-use std::{env, fs};
 
 use anyhow::Context as _;
 use embermesh_host::data_dir::{create_folder_durably, write_durably};

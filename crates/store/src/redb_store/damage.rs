@@ -16,14 +16,15 @@ const REBUILD_PAUSE: Duration = Duration::from_secs(60);
 pub(super) struct Mending {
     /// When the last rebuild ended. Locked during a rebuild.
     last: Mutex<Option<Instant>>,
-    /// Why the last rebuild failed.
-    failure: Mutex<Option<String>>,
+    /// Why the last rebuild failed, and when.
+    failure: Mutex<Option<(String, Instant)>>,
     rebuilt: Mutex<Option<Rebuilt>>,
 }
 
 impl Mending {
     pub(super) fn failure(&self) -> Option<String> {
-        lock(&self.failure).clone()
+        // Damage that is still in the way causes another attempt. Other damage may have been pruned.
+        lock(&self.failure).clone().filter(|(_, at)| at.elapsed() < 3 * REBUILD_PAUSE).map(|(why, _)| why)
     }
 
     pub(super) fn rebuilt(&self) -> Option<Rebuilt> {
@@ -65,7 +66,7 @@ impl RedbStore {
             if let Some(error) = &failure {
                 tracing::error!(%error, "the store can't be rebuilt");
             }
-            *lock(&self.mending.failure) = failure.map(|error| error.to_string());
+            *lock(&self.mending.failure) = failure.map(|error| (error.to_string(), Instant::now()));
             *last = Some(Instant::now());
         }
     }

@@ -24,6 +24,8 @@ use crate::StoreError;
 
 /// The number of records that the last rebuild did not find.
 pub(super) const META_LOST: &str = "lost_records";
+/// No sound row has so many zero bytes together. A large one that has lost a page does, and still reads.
+const LOST_ZEROS: usize = 128;
 const WHAT: &str = "rebuild its damaged file";
 
 /// Where the damaged file stays, for the operator.
@@ -94,7 +96,11 @@ fn copy_table<K: Key + 'static, V: Value + 'static>(
     let (from, mut to) = (old.open_table(table).map_err(unreadable)?, new.open_table(table)?);
     let mut rows = readable(|| Ok(from.iter()?));
     while let Some((key, value)) = rows.as_mut().and_then(|rows| readable(|| Ok(rows.next().transpose()?))?) {
-        to.insert(key.value(), value.value())?;
+        let value = value.value();
+        if V::as_bytes(&value).as_ref().split(|byte| *byte != 0).any(|zeros| zeros.len() >= LOST_ZEROS) {
+            break;
+        }
+        to.insert(key.value(), value)?;
     }
     match to.len()? == from.len()? {
         true => Ok(()),

@@ -105,3 +105,15 @@ fn a_rebuild_that_fails_is_reported_and_one_that_succeeds_is_until_the_damaged_f
     fs::remove_file(rebuilt.damaged_file).unwrap();
     assert_eq!(store.rebuilt(), None);
 }
+
+#[test]
+fn a_rebuild_does_not_pass_a_damaged_call_off_as_sound() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("store.redb");
+    let [mut crashed, _] = files(&path);
+    for page in pages_with(&crashed, &[b' '; 999]) {
+        crashed[page * PAGE..][1_024..1_536].fill(0);
+    }
+    fs::write(&path, crashed).unwrap();
+    assert!(refused(&path).to_string().contains("`journal`"));
+}
