@@ -122,7 +122,7 @@ pub(super) fn code_for(change: &ActionChange) -> Option<Bytes> {
     matches!(change.kind, Some(Kind::Python | Kind::NodeJs)).then(|| Bytes::from_static(b"echo"))
 }
 
-/// Continues the list that a [`Setting`] prints.
+/// Continues the list that a `Setting` prints.
 impl fmt::Display for Features {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (limit, most) in &self.limits {
