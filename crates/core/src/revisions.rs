@@ -5,8 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
 use crate::{Epoch, Revision};
 
 /// A counter this far ahead is from a wrong clock, and time will not catch up with it soon.
@@ -28,7 +26,8 @@ pub fn next_counter(floor: u64, now_ms: u64, epoch: Epoch) -> Option<u64> {
 }
 
 /// The revisions that a revision descends from: a version vector of their latest authors.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Ancestry {
     /// Nothing is known about the revisions up to this counter.
     unknown_to: u64,
