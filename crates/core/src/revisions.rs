@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::{Epoch, Revision};
 
 /// A counter this far ahead is from a wrong clock, and time will not catch up with it soon.
-const FAR_AHEAD_US: u64 = 86_400_000_000;
+const FAR_AHEAD_US: u64 = 60_000_000;
 /// Above such a counter, the low bits carry the time in milliseconds. They wrap every two years.
 const WRAP_MS: u64 = 1 << 36;
 const MOST_AUTHORS: usize = 8;
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn one_later_change_beats_many_earlier_ones_whatever_the_epochs_and_the_clock_that_made_their_base() {
-        for base in [0, 7, (NOW_MS - 1) * 1_000, NOW_MS * 2_000, u64::MAX / 2] {
+        for base in [0, 7, (NOW_MS - 1) * 1_000, (NOW_MS + 3_600_000) * 1_000, NOW_MS * 2_000, u64::MAX / 2] {
             let earlier = (0..100).fold(base, |floor, change| {
                 next_counter(floor, NOW_MS + change / 3, Epoch(NOW_MS * 3_000)).filter(|next| *next > floor).unwrap()
             });
