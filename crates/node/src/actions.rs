@@ -15,6 +15,7 @@ use embermesh_store::CodeError;
 use embermesh_types::action::{ActionEntry, Collection, EntryRevision, Kind};
 use embermesh_types::labels;
 use futures::future::join_all;
+use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
 
 use crate::actions::catalog::Catalog;
@@ -278,7 +279,11 @@ impl Actions {
             .catalog()
             .on_disk(move |catalog| Ok(delete(catalog.registry(), &namespace, &name, actions.context.wall_ms())?))
             .await?;
-        deleted.tombstones.iter().for_each(|tombstone| self.report_revision(tombstone));
+        for tombstone in &deleted.tombstones {
+            self.report_revision(tombstone);
+            // A package may have had any number of actions.
+            consume_budget().await;
+        }
         self.push_to_peers(&deleted.tombstones).await;
         Ok(deleted.last)
     }

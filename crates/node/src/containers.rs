@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::actions::Actions;
-use crate::actions::parameters::with_defaults;
+use crate::actions::parameters::{bytes_of, with_defaults};
 use crate::containers::logbook::{ContainerLog, LogBook, Unmarked};
 use crate::containers::outcome::{Outcome, ResultLimit};
 use crate::containers::runtime_request::run_body;
@@ -290,7 +290,7 @@ impl Containers {
         let timeout_ms = local.entry.limits.timeout;
         // The key is valid until this guard is dropped.
         let key = ActionKey::of(&local.entry, self.authenticator.as_ref());
-        let body = aside_if_large(job.params.len(), || {
+        let body = aside_if_large(job.params.len() + bytes_of(local.entry.parameters.iter()), || {
             run_body(
                 &local.entry,
                 with_defaults(&local.entry.parameters, job.params).as_ref().unwrap_or(job.params),

@@ -537,7 +537,7 @@ impl Invoker {
 }
 
 fn argument(target: &Target, params: Bytes) -> Result<Bytes, InvokeError> {
-    aside_if_large(params.len(), || match target.protected_in(&params) {
+    aside_if_large(params.len() + target.parameter_bytes(), || match target.protected_in(&params) {
         Some(key) => Err(InvokeError::ProtectedParameter { key }),
         None => Ok(target.with_inherited(params)),
     })

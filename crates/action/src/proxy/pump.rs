@@ -52,6 +52,8 @@ impl Pump {
         let task = pump.clone();
         tokio::spawn(async move {
             while task.pipe.readable().await.is_ok() {
+                // Neither `readable` nor `try_read` gives way while a function keeps printing.
+                tokio::task::coop::consume_budget().await;
                 let mut state = task.state();
                 let result = task.pipe.try_read(&mut state.chunk);
                 if let Got::End = task.take(&mut state, result) {

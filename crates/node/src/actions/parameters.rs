@@ -6,6 +6,11 @@ use bytes::Bytes;
 use embermesh_types::action::KeyValue;
 use embermesh_types::json::{self, ObjectWriter};
 
+/// About the size of parameters or annotations as JSON, which is the measure of the work on them.
+pub(crate) fn bytes_of<'a>(pairs: impl IntoIterator<Item = &'a KeyValue>) -> usize {
+    pairs.into_iter().map(|pair| r#"{"key":"","value":},"#.len() + pair.key.len() + pair.value.get().len()).sum()
+}
+
 /// Of several parameters with one key, the last counts.
 pub(crate) fn by_key<'a>(parameters: impl IntoIterator<Item = &'a KeyValue>) -> BTreeMap<&'a [u8], &'a KeyValue> {
     parameters.into_iter().map(|parameter| (parameter.key.as_bytes(), parameter)).collect()

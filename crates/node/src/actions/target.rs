@@ -97,7 +97,11 @@ impl Target {
 
     /// All parameters that the action has by this name: the package's, then the binding's, then its own.
     pub(crate) fn parameters(&self) -> Vec<&KeyValue> {
-        parameters::overlay(self.package.iter().flat_map(Package::layers).chain(&self.action.parameters))
+        parameters::overlay(self.layers())
+    }
+
+    pub(crate) fn parameter_bytes(&self) -> usize {
+        parameters::bytes_of(self.layers())
     }
 
     /// A parameter of a `final` action that the call overrides. A parameter that is `null` stays open.
@@ -119,5 +123,9 @@ impl Target {
         let own = parameters::by_key(&self.action.parameters);
         let inherited = package.layers().filter(|inherited| !own.contains_key(inherited.key.as_bytes()));
         parameters::with_defaults(inherited, &params).unwrap_or(params)
+    }
+
+    fn layers(&self) -> impl Iterator<Item = &KeyValue> {
+        self.package.iter().flat_map(Package::layers).chain(self.action.parameters.iter())
     }
 }

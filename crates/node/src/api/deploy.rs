@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use embermesh_host::blocking::aside;
 use embermesh_types::action::{ActionEntry, Collection};
 use embermesh_types::deploy_api::{History, Rollback};
 use http::StatusCode;
@@ -29,9 +30,11 @@ pub(super) async fn history(front: Shared, request: Request) -> Answer {
         return actions::show_stored(&front, revision(&newest, &wanted)?.into(), request.query().flag("code", true)?)
             .await;
     }
-    let all: Vec<_> = newest.revisions().collect();
-    let revisions = all.iter().enumerate().map(|(at, revision)| revision.view(all.get(at + 1))).collect();
-    json(StatusCode::OK, &History { revisions })
+    aside(|| {
+        let all: Vec<_> = newest.revisions().collect();
+        let revisions = all.iter().enumerate().map(|(at, revision)| revision.view(all.get(at + 1))).collect();
+        json(StatusCode::OK, &History { revisions })
+    })
 }
 
 pub(super) async fn rollback(front: Shared, mut request: Request) -> Answer {
@@ -55,6 +58,7 @@ async fn newest(front: &Shared, request: &Request) -> Result<Arc<ActionEntry>, A
 }
 
 fn revision(newest: &ActionEntry, wanted: &str) -> Result<ActionEntry, RegistryError> {
-    let found = newest.revisions().find(|entry| entry.version == wanted || entry.revision.to_string() == wanted);
+    let found =
+        aside(|| newest.revisions().find(|entry| entry.version == wanted || entry.revision.to_string() == wanted));
     found.ok_or_else(|| RegistryError::NoRevision { name: newest.name.clone(), wanted: wanted.to_owned() })
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use embermesh_host::blocking::aside_if_large;
 use embermesh_host::detached::Detached;
 use embermesh_types::action::{ActionEntry, Collection, KeyValue};
 use embermesh_types::marks::BORROWS;
@@ -19,6 +20,7 @@ use super::query::with_next_skip;
 use super::request::{Answer, Request, json, json_sized};
 use super::sharing::Sight;
 use crate::actions::ActionError;
+use crate::actions::parameters::bytes_of;
 use crate::actions::registry::{ActionChange, MAX_METADATA_BYTES, RegistryError};
 use crate::events::Put;
 
@@ -57,9 +59,11 @@ pub(super) fn list<'a, T: Serialize>(
     if request.query().flag("count", false)? {
         return json(StatusCode::OK, &json!({ collection: entries.len() }));
     }
-    let summaries: Vec<T> = entries.iter().skip(page.skip).take(page.limit).map(|entry| summary(entry)).collect();
+    let chosen = entries.iter().skip(page.skip).take(page.limit);
+    let bytes = chosen.clone().map(|entry| 512 + bytes_of(entry.annotations.iter())).sum();
+    let write = || json_sized(StatusCode::OK, &Vec::from_iter(chosen.map(|entry| summary(entry))), bytes);
     let next_skip = Some(page.skip.saturating_add(page.limit)).filter(|next| *next < entries.len());
-    with_next_skip(json_sized(StatusCode::OK, &summaries, 512 * summaries.len()), next_skip)
+    with_next_skip(aside_if_large(bytes, write), next_skip)
 }
 
 /// Creates or updates the entity that the path names. Callers detach it: a client that hangs up must not leave half a

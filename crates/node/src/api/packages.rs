@@ -2,6 +2,7 @@
 
 use std::ops::Not;
 
+use embermesh_host::blocking::aside;
 use embermesh_host::detached::Detached;
 use embermesh_types::action::{ActionEntry, Collection, KeyValue, Kind};
 use embermesh_types::annotations::{FEED, is_truthy};
@@ -47,22 +48,24 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
     }
     let mut package = front.node.actions.resolve_package(namespace, name).await.map_err(missing)?;
     let sight = Sight::of(&front, &request, &package.provider.namespace, &package.provider.name)?;
-    let mut contents = front.node.actions.registry().contents(&package.provider.namespace, &package.provider.name);
-    contents.iter_mut().chain([&mut package.provider]).for_each(|entry| sight.reduce(entry));
-    let those = |are_feeds| {
-        contents
-            .iter()
-            .filter(|action| action.annotation(FEED).is_some_and(is_truthy) == are_feeds)
-            .map(|action| action_json::summary(action))
-            .collect()
-    };
-    let shown = Package {
-        parameters: Some(package.parameters()),
-        actions: Some(those(false)),
-        feeds: Some(those(true)),
-        ..whole(package.binding.as_ref().unwrap_or(&package.provider))
-    };
-    json(StatusCode::OK, &shown)
+    aside(|| {
+        let mut contents = front.node.actions.registry().contents(&package.provider.namespace, &package.provider.name);
+        contents.iter_mut().chain([&mut package.provider]).for_each(|entry| sight.reduce(entry));
+        let those = |are_feeds| {
+            contents
+                .iter()
+                .filter(|action| action.annotation(FEED).is_some_and(is_truthy) == are_feeds)
+                .map(|action| action_json::summary(action))
+                .collect()
+        };
+        let shown = Package {
+            parameters: Some(package.parameters()),
+            actions: Some(those(false)),
+            feeds: Some(those(true)),
+            ..whole(package.binding.as_ref().unwrap_or(&package.provider))
+        };
+        json(StatusCode::OK, &shown)
+    })
 }
 
 pub(super) async fn put(front: Shared, mut request: Request) -> Answer {

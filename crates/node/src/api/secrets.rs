@@ -1,5 +1,6 @@
 //! `…/secrets`: set, list and delete. No answer has a value.
 
+use embermesh_host::blocking::aside;
 use embermesh_host::detached::Detached;
 use embermesh_types::deploy_api::{SECRET_MAX_BYTES, Secrets};
 use http::StatusCode;
@@ -15,7 +16,7 @@ use crate::actions::registry::secrets;
 const MAX_BODY_BYTES: u64 = 7 * SECRET_MAX_BYTES as u64;
 
 pub(super) async fn list(front: Shared, request: Request) -> Answer {
-    json(StatusCode::OK, &Secrets { secrets: front.node.actions.registry().secrets(request.namespace()?) })
+    aside(|| json(StatusCode::OK, &Secrets { secrets: front.node.actions.registry().secrets(request.namespace()?) }))
 }
 
 pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
@@ -34,7 +35,7 @@ pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
         front.node.actions.put_action(&namespace, &secrets::entry_name(&name), change, None, true).await?;
         json(
             StatusCode::OK,
-            &front.node.actions.registry().secrets(&namespace).into_iter().find(|view| view.name == name),
+            &aside(|| front.node.actions.registry().secrets(&namespace)).into_iter().find(|view| view.name == name),
         )
     })
     .await

@@ -8,6 +8,8 @@
 //! all, so lines may still arrive after a run that reported none. The node waits briefly for such lines if the
 //! container is new or has recently written some.
 
+mod secret_mask;
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -18,6 +20,8 @@ use embermesh_engine::logs::{END_MARK, LogSink, Stream};
 use embermesh_host::clock::{log_stamp, wall_ms};
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+use self::secret_mask::SecretMask;
 
 /// The maximum number of activations with buffered lines. The oldest are evicted first.
 const MOST_ACTIVATIONS: usize = 10_000;
@@ -257,8 +261,7 @@ pub(crate) struct ContainerLog {
     unmarked: Unmarked,
     limit_bytes: AtomicUsize,
     state: Mutex<ContainerState>,
-    /// The lines of its secrets.
-    secrets: OnceLock<Vec<String>>,
+    secrets: OnceLock<SecretMask>,
 }
 
 #[derive(Debug, Default)]
@@ -291,17 +294,17 @@ impl ContainerLog {
     }
 
     pub(crate) fn mask<'a>(&self, secrets: impl Iterator<Item = &'a String>) {
-        // Shorter lines, such as the braces of JSON, occur in any message.
-        let lines = secrets.flat_map(|value| value.lines()).map(str::trim).filter(|line| line.len() > 3);
-        let mut lines: Vec<_> = lines.map(str::to_owned).collect();
-        // One secret may contain another.
-        lines.sort_by_key(|line| std::cmp::Reverse(line.len()));
-        self.secrets.get_or_init(|| lines);
+        self.secrets.get_or_init(|| SecretMask::new(&Vec::from_iter(secrets)));
     }
 
     /// What the container has said, without its secrets.
     pub(crate) fn masked(&self, said: &str) -> String {
-        self.secrets.get().into_iter().flatten().fold(said.to_owned(), |said, line| said.replace(line, "***"))
+        self.secrets.get().map_or_else(|| said.to_owned(), |mask| mask.apply(said))
+    }
+
+    /// The lines are searched together, so that one bound holds for all.
+    pub(crate) fn masked_lines(&self, lines: &[String]) -> Vec<String> {
+        self.masked(&lines.join("\n")).lines().map(str::to_owned).collect()
     }
 
     /// Starts attributing lines to the activation.
@@ -403,8 +406,8 @@ impl Drop for ContainerLog {
         if skipped > 0 {
             tracing::info!(container = %self.id, lines = skipped, "earlier unattributed lines of a container are omitted");
         }
-        for line in &left[skipped..] {
-            let line: String = self.masked(line).chars().take(MOST_LOGGED_CHARS).collect();
+        for line in self.masked_lines(&left[skipped..]) {
+            let line: String = line.chars().take(MOST_LOGGED_CHARS).collect();
             tracing::info!(container = %self.id, line, "unattributed container output");
         }
     }

@@ -217,13 +217,13 @@ impl Containers {
     async fn start_logs(&self, container: u64) -> Vec<String> {
         let Some(local) = self.get(container) else { return Vec::new() };
         tokio::time::sleep(START_LOGS_DELAY).await;
-        let mut lines: Vec<_> = local.log.take_own().into_iter().map(|line| local.log.masked(&line)).collect();
+        let lines = local.log.take_own();
         let mut bytes = 0;
         let last_cut = lines.iter().rposition(|line| {
             bytes += line.len();
             bytes > MOST_START_LOG_BYTES
         });
-        lines.split_off(last_cut.map_or(0, |at| at + 1))
+        local.log.masked_lines(&lines[last_cut.map_or(0, |at| at + 1)..])
     }
 }
 

@@ -10,7 +10,7 @@ use embermesh_types::name::{self, EntityName};
 use jiff::tz::TimeZone;
 use serde_json::{Map, Value, json};
 
-use super::cron_calendar::{self, Calendar};
+use super::cron_calendar::{self, Calendar, MOST_TEXT_BYTES};
 use super::schedules::{Schedule, change_of};
 use super::{EventError, Events, Put};
 use crate::invoke::system::text;
@@ -221,7 +221,7 @@ fn usual_cron(cron: &str) -> Option<String> {
         Vec::from_iter(ends).join("-") + step
     };
     fields[month] = Vec::from_iter(fields[month].split(',').map(shifted)).join(",");
-    Some(fields.join(" ")).filter(|cron| cron_calendar::expression(cron).is_ok())
+    Some(fields.join(" ")).filter(|cron| cron.len() <= MOST_TEXT_BYTES && cron_calendar::expression(cron).is_ok())
 }
 
 fn payload(given: Option<Value>) -> Config {
@@ -253,6 +253,7 @@ mod tests {
         assert_eq!(usual_cron("0 0 1 1 *").as_deref(), Some("0 0 1 2 *"));
         assert_eq!(usual_cron("5/10 0 0 1 0-11/2,jul wed").as_deref(), Some("5/10 0 0 1 1-12/2,jul wed"));
         assert_eq!(["* * * 12 *", "* * ? * *", "* * L * *", "@daily", "* * *"].map(usual_cron), [const { None }; 5]);
+        assert_eq!(usual_cron(&format!("{}1 * * * *", "1,".repeat(MOST_TEXT_BYTES))), None);
     }
 
     #[test]

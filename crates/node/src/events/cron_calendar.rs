@@ -17,7 +17,7 @@ use crate::config::nearest;
 
 /// The ticks of a cron expression are counted one by one.
 const MOST_COUNTED: usize = 100;
-const MOST_TEXT_BYTES: usize = 400;
+pub(super) const MOST_TEXT_BYTES: usize = 400;
 const FIELDS: [(&str, &str); 6] = [
     ("second", "0-59"),
     ("minute", "0-59"),

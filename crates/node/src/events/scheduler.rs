@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_core::schedule::{Birth, Cursor, CursorId, Fate, Finding, Jump, Search, tick_id};
 use embermesh_core::{ActivationId, Input};
+use embermesh_host::blocking::aside_if_large;
 use embermesh_store::ActivationRecord;
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::json::Json;
@@ -221,10 +222,13 @@ impl Events {
             .ok()
             .filter(|_| !schedule.is_alarm())
             .map(|calendar| KeyValue::new(TICK, Json::of(&calendar.shown(at_ms))));
+        let defaults = entry.parameters.iter().chain(&time);
+        let params =
+            aside_if_large(parameters::bytes_of(defaults.clone()), || parameters::with_defaults(defaults, &empty));
         let call = Call {
             namespace: entry.namespace.clone(),
             name: schedule.target().name.clone(),
-            params: parameters::with_defaults(entry.parameters.iter().chain(&time), &empty).unwrap_or(empty),
+            params: params.unwrap_or(empty),
             transaction_id: hex(id),
             trace: None,
             subject: entry.namespace.clone(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use embermesh_core::ActivationId;
+use embermesh_host::blocking::aside_if_large;
 use embermesh_store::annotations::Annotations;
 use embermesh_store::journal::PATIENCE;
 use embermesh_store::replica_rows::{RecordCopy, Writes};
@@ -99,8 +100,10 @@ impl Events {
             return Ok(None);
         }
         let mut record = self.record_of(id, trigger, &call);
+        let defaults = trigger.parameters.iter().chain(&headers);
+        let bytes = call.params.len() + parameters::bytes_of(defaults.clone());
         call.params =
-            parameters::with_defaults(trigger.parameters.iter().chain(&headers), &call.params).unwrap_or(call.params);
+            aside_if_large(bytes, || parameters::with_defaults(defaults, &call.params)).unwrap_or(call.params);
         let runs = join_all(Vec::from_iter(rules.iter().map(|rule| self.run_rule(trigger, rule, &call)))).await;
         record.logs = rules.iter().zip(&runs).map(|(rule, run)| log_line(rule, run.as_ref())).collect();
         let has_run = runs.iter().flatten().any(Result::is_ok);

@@ -191,7 +191,7 @@ impl Run<'_> {
         })?;
         let id = self.invoker.context.identity().new_activation_id();
         let EntityName { namespace, name } = name.clone();
-        let params = aside_if_large(input.len(), || target.with_inherited(input));
+        let params = aside_if_large(input.len() + target.parameter_bytes(), || target.with_inherited(input));
         let component = Arc::new(Activation {
             id,
             hex: id.to_string(),

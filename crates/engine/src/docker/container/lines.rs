@@ -49,6 +49,8 @@ async fn read_output(lines: Arc<LastLines>, custom_image: bool, mut output: Outp
             LogOutput::StdOut { message } | LogOutput::Console { message } => stdout.feed(&message, &*lines),
             LogOutput::StdIn { .. } => {}
         }
+        // Pieces that have arrived together are ready without a wait.
+        tokio::task::coop::consume_budget().await;
     }
     stdout.finish(&*lines);
     stderr.finish(&*lines);

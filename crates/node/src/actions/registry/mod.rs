@@ -8,6 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
 use embermesh_core::{Epoch, revisions};
+use embermesh_host::blocking::aside_if_large;
 use embermesh_store::{Store, StoreError};
 use embermesh_types::name;
 
@@ -44,6 +45,8 @@ pub use references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
 /// A node that misses more deletions than this may bring the oldest of them back. It is no setting, because nodes that
 /// keep different tombstones never agree on a digest.
 const TOMBSTONES_MAX: usize = 50_000;
+/// Sorting an entry into a list counts as work on this many bytes.
+const BYTES_PER_ENTRY: usize = 128;
 
 /// The registry. One for the node, shared.
 #[derive(Debug)]
@@ -478,10 +481,13 @@ impl Registry {
     }
 
     fn select(&self, namespace: &str, wanted: impl Fn(&ActionEntry) -> bool) -> Vec<Arc<ActionEntry>> {
-        let mut entries: Vec<_> = self.read().live(namespace).filter(|entry| wanted(entry)).cloned().collect();
-        entries.extend(self.built_in(namespace).filter(|entry| wanted(entry)));
-        entries.sort_unstable_by(|a, b| b.updated_ms.cmp(&a.updated_ms).then_with(|| a.name.cmp(&b.name)));
-        entries
+        let size = self.read().size;
+        aside_if_large(size * BYTES_PER_ENTRY, || {
+            let mut entries: Vec<_> = self.read().live(namespace).filter(|entry| wanted(entry)).cloned().collect();
+            entries.extend(self.built_in(namespace).filter(|entry| wanted(entry)));
+            entries.sort_unstable_by(|a, b| b.updated_ms.cmp(&a.updated_ms).then_with(|| a.name.cmp(&b.name)));
+            entries
+        })
     }
 
     fn revision_after(
