@@ -1,20 +1,56 @@
 //! A disk loses a page of old activation records.
 
 use std::fs;
+use std::process::Command;
 
 use embermesh_host::rng::Rng;
 use serde_json::json;
 
 use crate::support::api::{blocking, text};
-use crate::support::{Place, Settings, Start as _, expect_words, until};
+use crate::support::disk::Disk;
+use crate::support::{Agent, Place, Settings, Start as _, expect_words, until};
 
 /// The first bytes of a zstd frame.
 const BLOCK_OF_RECORDS: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
 #[test]
 fn a_node_that_prunes_damaged_records_keeps_new_ones_and_says_what_it_has_lost() {
-    let (place, mut rng) = (Place::new(), Rng::new(1));
-    let mut agent = Settings::new(&place, "n1").start();
+    let place = Place::new();
+    expect_rebuild(with_damaged_records(Settings::new(&place, "n1"), b""));
+}
+
+#[test]
+fn sectors_that_the_disk_can_not_read_cost_only_their_records() {
+    let place = Place::new();
+    let (source, library) = (place.file("bad_sectors.c"), place.file("bad_sectors.so"));
+    fs::write(&source, include_str!("bad_sectors.c")).unwrap();
+    assert!(Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status().unwrap().success());
+    let settings = Settings::new(&place, "n1").set("LD_PRELOAD", library.to_str().unwrap());
+    expect_rebuild(with_damaged_records(settings, b"bad sector"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_node_without_room_for_a_copy_of_its_damaged_store_says_so_and_serves_calls() {
+    let place = Place::new();
+    let disk = Disk::in_memory(&place, "48m");
+    let settings = Settings { data_dir: disk.path().join("n1"), ..Settings::new(&place, "n1") };
+    let mut agent = with_damaged_records(settings, b"");
+    fs::write(disk.path().join("spare"), vec![1; 512 << 10]).unwrap();
+    disk.fill();
+    fs::remove_file(disk.path().join("spare")).unwrap();
+    agent.restart();
+    agent.get("/api/v1/namespaces/_/activations?docs=true");
+    until("it is not ready", || agent.status()["not_ready"].to_string().contains("a copy needs up to"));
+    agent.run("echo", &json!({}));
+    agent.stop();
+    disk.make_room();
+    expect_rebuild(agent);
+}
+
+/// A stopped agent, in whose store each page that begins records has only `rest` and zeros.
+fn with_damaged_records(settings: Settings, rest: &[u8]) -> Agent {
+    let (mut agent, mut rng) = (settings.start(), Rng::new(1));
     agent.create_builtin("echo", "echo", 1);
     for _ in 0..30 {
         agent.run(
@@ -26,9 +62,15 @@ fn a_node_that_prunes_damaged_records_keeps_new_ones_and_says_what_it_has_lost()
     let store = agent.data_dir().join("store.redb");
     let mut content = fs::read(&store).unwrap();
     let has_records = |page: &&mut [u8]| page.windows(4).any(|bytes| bytes == BLOCK_OF_RECORDS);
-    content.chunks_mut(4096).filter(has_records).for_each(|page| page.fill(0));
+    for page in content.chunks_mut(4096).filter(has_records) {
+        page.fill(0);
+        page[..rest.len()].copy_from_slice(rest);
+    }
     fs::write(&store, content).unwrap();
+    agent
+}
 
+fn expect_rebuild(mut agent: Agent) {
     agent.settings = agent.settings.clone().set("EMBERMESH_STORE_RETENTION_BYTES", "1MiB");
     agent.restart();
     until("the pruning has met the damage", || agent.status()["incidents"].is_array());
@@ -38,7 +80,7 @@ fn a_node_that_prunes_damaged_records_keeps_new_ones_and_says_what_it_has_lost()
     assert_eq!(agent.record(&new)["response"]["status"], "success");
     let doctor = String::from_utf8(agent.cli(&["doctor"]).stdout).unwrap();
     expect_words(&doctor, &["n1 is ready", "damaged, and was rebuilt without 30 of", "store.damaged"]);
-    fs::remove_file(store.with_extension("damaged")).unwrap();
+    fs::remove_file(agent.data_dir().join("store.damaged")).unwrap();
     assert!(agent.status()["incidents"].is_null());
     agent.stop();
 }

@@ -73,10 +73,10 @@ impl RedbStore {
             contained(|| store.prepare(path, &*progress).and_then(|()| store.recall_rebuild()))?;
             Ok(store)
         };
-        match open() {
-            Err(StoreError::Damaged { reason }) => salvage::rebuild(path, &reason).and_then(|()| open()),
-            opened => opened,
-        }
+        open().or_else(|error| {
+            salvage::rebuild(path, &damage::damage_behind(&error, path).ok_or(error)?)?;
+            open()
+        })
     }
 
     /// The same database without a file, for simulations.

@@ -1,10 +1,15 @@
 //! Notices damage while the store is in use, and has the file rebuilt (`salvage`).
 
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use embermesh_host::pace;
 use embermesh_host::supervision::contain;
+use nix::errno::Errno;
 
 use super::{META, RedbStore, failed, figure, salvage};
 use crate::{Rebuilt, StoreError};
@@ -14,7 +19,7 @@ const REBUILD_PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Mending {
-    /// When the last rebuild ended. Locked during a rebuild.
+    /// When the last rebuild or search for bad blocks ended. Locked during a rebuild.
     last: Mutex<Option<Instant>>,
     /// Why the last rebuild failed, and when.
     failure: Mutex<Option<(String, Instant)>>,
@@ -38,10 +43,7 @@ impl RedbStore {
     /// Runs an operation. If that meets damage, the file is rebuilt and the operation repeated.
     pub(super) fn mending<T>(&self, mut operation: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
         match contained(&mut operation) {
-            Err(StoreError::Damaged { reason }) => {
-                pace::suspended(|| self.rebuild_if_due(&reason));
-                contained(operation)
-            }
+            Err(error) if pace::suspended(|| self.rebuild_after(&error)) => contained(operation),
             outcome => outcome,
         }
     }
@@ -58,18 +60,50 @@ impl RedbStore {
         Ok(())
     }
 
-    fn rebuild_if_due(&self, reason: &str) {
+    /// Returns whether the error comes from damage, which may be gone now.
+    fn rebuild_after(&self, error: &StoreError) -> bool {
+        let is_damage = matches!(error, StoreError::Damaged { .. });
+        let Some(path) = self.opened.path().filter(|_| is_damage || is_eio(error)) else { return false };
         let mut last = lock(&self.mending.last);
-        if last.is_none_or(|last| last.elapsed() >= REBUILD_PAUSE) {
-            let rebuilt = self.opened.while_closed(|path| salvage::rebuild(path, reason));
-            let failure = rebuilt.and_then(|()| contained(|| self.recall_rebuild())).err();
-            if let Some(error) = &failure {
-                tracing::error!(%error, "the store can't be rebuilt");
-            }
-            *lock(&self.mending.failure) = failure.map(|error| (error.to_string(), Instant::now()));
-            *last = Some(Instant::now());
+        if last.is_some_and(|last| last.elapsed() < REBUILD_PAUSE) {
+            return is_damage;
         }
+        let damage = damage_behind(error, path).inspect(|reason| self.rebuild(path, reason));
+        *last = Some(Instant::now());
+        damage.is_some()
     }
+
+    fn rebuild(&self, path: &Path, reason: &str) {
+        // A damaged file may not open again, so it stays open unless its copy has room.
+        let rebuilt =
+            salvage::check_room(path).and_then(|()| self.opened.while_closed(|path| salvage::rebuild(path, reason)));
+        let failure = rebuilt.and_then(|()| contained(|| self.recall_rebuild())).err();
+        if let Some(error) = &failure {
+            tracing::error!(%error, "the store can't be rebuilt");
+        }
+        *lock(&self.mending.failure) = failure.map(|error| (error.to_string(), Instant::now()));
+    }
+}
+
+/// Describes the damage to the file, if that has caused the error. It may read the whole file.
+pub(super) fn damage_behind(error: &StoreError, path: &Path) -> Option<String> {
+    match error {
+        StoreError::Damaged { reason } => Some(reason.clone()),
+        // A failed write gives the same error, and a copy does not help against that.
+        _ if is_eio(error) => first_bad_block(path).map(|at| format!("the disk can't read it after byte {at}")),
+        _ => None,
+    }
+}
+
+fn is_eio(error: &StoreError) -> bool {
+    error.to_string().contains(&io::Error::from(Errno::EIO).to_string())
+}
+
+/// `None` also if even the file's beginning can't be read, as when the whole disk is away.
+fn first_bad_block(path: &Path) -> Option<u64> {
+    let (file, mut block) = (File::open(path).ok()?, [0; 4096]);
+    let mut offsets = (0..file.metadata().ok()?.len()).step_by(block.len());
+    offsets.find(|at| file.read_at(&mut block, *at).is_err()).filter(|at| *at > 0)
 }
 
 /// redb checks no checksum when it reads, and panics at a page that makes no sense.

@@ -5,10 +5,11 @@
 
 use std::fs::{self, File};
 use std::ops::Bound;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use embermesh_host::data_dir::sync_folder_of;
+use nix::sys::statvfs::statvfs;
 use redb::{
     BackendError, ConcurrencyMode, Database, Error, Key, ReadTransaction, ReadableDatabase as _, ReadableTable as _,
     ReadableTableMetadata as _, StorageBackend, TableDefinition, TableHandle as _, Value, WriteTransaction,
@@ -32,6 +33,17 @@ const WHAT: &str = "rebuild its damaged file";
 pub(super) fn damaged_file(path: &Path) -> PathBuf {
     // The store may be a link to another disk.
     path.canonicalize().as_deref().unwrap_or(path).with_extension("damaged")
+}
+
+pub(super) fn check_room(path: &Path) -> Result<(), StoreError> {
+    let needed = path.metadata().map_or(0, |file| file.blocks() * 512);
+    match statvfs(path).map(|disk| disk.blocks_available() * disk.fragment_size()) {
+        Ok(free) if free < needed => {
+            let reason = format!("a copy needs up to {needed} bytes, and its disk has {free}: make room");
+            Err(StoreError::Failed { what: WHAT, reason })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Rebuilds a file that is closed. After an error or a power cut, the path has the old file or the whole new one.
