@@ -19,6 +19,7 @@ tests:
       - {series: 'embermesh_schedules', values: 2+0x30}
       - {series: 'embermesh_schedules_here', values: 2+0x30}
       - {series: 'embermesh_records_dropped_total', values: 3+0x30}
+      - {series: 'embermesh_incidents', values: 0+0x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds{instance="open"}', values: 0+0x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds', values: 6000000+0x30}
     promql_expr_test:
@@ -43,6 +44,7 @@ tests:
       - {series: 'embermesh_schedules', values: 2+0x30}
       - {series: 'embermesh_schedules_here', values: 1+0x30}
       - {series: 'embermesh_records_dropped_total', values: 0+1x30}
+      - {series: 'embermesh_incidents', values: 1+0x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds{instance="open"}', values: 0+0x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds', values: 5000000+0x30}
     promql_expr_test:
@@ -59,4 +61,5 @@ tests:
           - {labels: '{alertname="EmbermeshActivationsDisputed"}', value: 1}
           - {labels: '{alertname="EmbermeshSchedulesStopped"}', value: 1}
           - {labels: '{alertname="EmbermeshRecordsDropped"}', value: 1}
+          - {labels: '{alertname="EmbermeshIncident"}', value: 1}
           - {labels: '{alertname="EmbermeshCertificateExpires"}', value: 1}

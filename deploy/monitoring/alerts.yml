@@ -50,6 +50,10 @@ groups:
         expr: increase(embermesh_records_dropped_total[10m]) > 0
         labels: {severity: warning}
         annotations: {summary: 'The disk of {{ $labels.instance }} does not keep up with records.'}
+      - alert: EmbermeshIncident
+        expr: embermesh_incidents > 0
+        labels: {severity: warning}
+        annotations: {summary: '{{ $labels.instance }} reports an incident. Run `embermesh doctor`.'}
       - alert: EmbermeshCertificateExpires
         expr: (embermesh_certificate_expiry_timestamp_seconds > 0) - time() < 60 * 86400
         labels: {severity: warning}
