@@ -112,11 +112,9 @@ impl Campaign {
     /// The command line that reproduces the run.
     pub fn reproduction(&self, seed: u64, only: Option<&[usize]>) -> String {
         let quoted = |argument: String| if argument.contains(' ') { format!("'{argument}'") } else { argument };
-        let arguments: Vec<String> = self.arguments(seed, only).into_iter().map(quoted).collect();
-        let feature = if self.mutation.is_some() { " --features mutations" } else { "" };
         // Another build may play a seed otherwise.
-        let profile = if cfg!(debug_assertions) { "" } else { " --release" };
-        format!("cargo run{profile} -p embermesh-sim{feature} -- {}", arguments.join(" "))
+        let words = [self.program.display().to_string()].into_iter().chain(self.arguments(seed, only));
+        Vec::from_iter(words.map(quoted)).join(" ")
     }
 
     fn arguments(&self, seed: u64, only: Option<&[usize]>) -> Vec<String> {
