@@ -4,6 +4,7 @@
 mod clocks;
 mod conflicts;
 mod damage;
+mod downloads;
 mod engines;
 mod files;
 mod namespaces;

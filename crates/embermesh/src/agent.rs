@@ -273,7 +273,7 @@ fn check_code(kind: Kind, main: &str, code: &[u8]) -> Result<(), String> {
     proxy::check_code(runtime, main, code)
 }
 
-fn unpack_code(kind: Kind, main: &str, code: &[u8], folder: &Path) -> Result<PathBuf, String> {
+fn unpack_code(kind: Kind, main: &str, code: std::fs::File, folder: &Path) -> Result<PathBuf, String> {
     proxy::unpack_code(if kind == Kind::Python { Runtime::Python } else { Runtime::NodeJs }, main, code, folder)
 }
 

@@ -12,7 +12,6 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
-use bytes::Bytes;
 use embermesh_host::remove_tree::remove_tree;
 use embermesh_types::action::{ActionEntry, Kind};
 use nix::sys::statvfs::{FsFlags, statvfs};
@@ -33,7 +32,7 @@ const CODE: &str = "action";
 const COMPILED: &str = ".compiled";
 
 /// Unpacks the code of an action with this kind and `main` into a new folder. Returns the action's top folder.
-pub type Unpack = fn(Kind, &str, &[u8], &Path) -> Result<PathBuf, String>;
+pub type Unpack = fn(Kind, &str, fs::File, &Path) -> Result<PathBuf, String>;
 
 #[derive(Debug)]
 pub(crate) struct Archives {
@@ -111,7 +110,7 @@ impl Archives {
         slot.clone()
     }
 
-    fn unpack(&self, action: &ActionEntry, code: &[u8]) -> io::Result<Archive> {
+    fn unpack(&self, action: &ActionEntry, code: fs::File) -> io::Result<Archive> {
         self.check_room(0)?;
         let folder = self.root.join(self.clock.fetch_add(1, Ordering::Relaxed).to_string());
         let mut archive = Archive { folder, top: PathBuf::new(), bytes: 0.into(), is_compiled: false.into() };
@@ -159,14 +158,14 @@ impl CodeFolder {
     pub async fn fill(
         &self,
         action: &Arc<ActionEntry>,
-        code: impl Future<Output = Option<Bytes>>,
+        code: impl Future<Output = Option<fs::File>>,
     ) -> io::Result<Unpacked> {
         let (own, action, slot) = (self.clone(), action.clone(), self.archives.slot(Key::of(action)));
         let unpacking = slot.unpacking.clone().lock_owned().await;
         let code = if slot.archive.get().is_none() { code.await } else { None };
         let fill = move || {
             let archive = match code {
-                Some(code) => own.archives.unpack(&action, &code).map(|archive| slot.archive.get_or_init(|| archive)),
+                Some(code) => own.archives.unpack(&action, code).map(|archive| slot.archive.get_or_init(|| archive)),
                 None => slot.archive.get().ok_or(io::ErrorKind::NotFound.into()),
             };
             drop(unpacking);

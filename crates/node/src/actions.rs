@@ -1,5 +1,5 @@
 //! Replicates actions and packages across the mesh. The node that makes a change pushes it to all live peers, and
-//! `exchange` repairs missed updates. Code is fetched by hash from any peer that has it.
+//! `exchange` repairs missed updates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,19 +23,17 @@ use crate::actions::registry::wire::{self, DecodeError};
 use crate::actions::registry::{
     ActionChange, CodeRef, Deleted, Draft, MAX_SEQUENCE_ACTIONS, Registry, RegistryError, secrets,
 };
+use crate::code::CodeFiles;
 use crate::context::Context;
 use crate::peers::Client;
 use crate::peers::membership::Membership;
 use crate::tenants::Tenants;
 
 pub(crate) mod catalog;
-mod code_replicas;
-mod code_transfer;
 mod exchange;
 pub(crate) mod parameters;
 pub mod registry;
 pub(crate) mod target;
-mod unused_code;
 mod warnings;
 
 /// The timeout for pushing a change to a peer. Peers that miss the push learn of the change through gossip.
@@ -45,8 +43,6 @@ const LOOK_UP: Duration = Duration::from_secs(1);
 const FIRST_PEER: Duration = Duration::from_secs(3);
 /// How long to wait for a peer's entries to reach the disk. They are usable before that, and failed writes are retried.
 const STORE: Duration = Duration::from_secs(1);
-/// If no chunk of code arrives for this long, another peer is asked in parallel.
-const SILENT: Duration = Duration::from_secs(2);
 
 /// Tells why no container could start new code of that kind and `main`. It may block its thread.
 pub type CodeCheck = fn(Kind, &str, &[u8]) -> Result<(), String>;
@@ -57,6 +53,7 @@ pub(crate) struct Actions {
     pub(crate) changed_schedules: Inbox<(String, String)>,
     tenants: Arc<Tenants>,
     catalog: Arc<Catalog>,
+    code_files: Arc<CodeFiles>,
     engine: Arc<dyn Engine>,
     check_code: CodeCheck,
     membership: Arc<Membership>,
@@ -89,6 +86,7 @@ pub enum ActionError {
 impl Actions {
     pub(crate) fn new(
         catalog: Arc<Catalog>,
+        code_files: Arc<CodeFiles>,
         engine: Arc<dyn Engine>,
         check_code: CodeCheck,
         membership: Arc<Membership>,
@@ -98,6 +96,7 @@ impl Actions {
             changed_schedules: Inbox::default(),
             tenants: Arc::new(Tenants::new(context.clone())),
             catalog,
+            code_files,
             engine,
             check_code,
             membership,
@@ -107,6 +106,10 @@ impl Actions {
 
     pub(crate) fn catalog(&self) -> &Arc<Catalog> {
         &self.catalog
+    }
+
+    pub(crate) fn code_files(&self) -> &Arc<CodeFiles> {
+        &self.code_files
     }
 
     pub(crate) fn tenants(&self) -> &Arc<Tenants> {
@@ -134,7 +137,7 @@ impl Actions {
         let entry = self.put_here(namespace, name, change, code, overwrite).await?;
         let spread = async {
             if let Some(hash) = entry.code_hash.as_deref().filter(|_| has_new_code) {
-                self.spread_new_code(hash).await;
+                self.code_files.spread_new(hash).await;
             }
         };
         tokio::join!(self.push_to_peers(std::slice::from_ref(&entry)), spread);
@@ -179,7 +182,7 @@ impl Actions {
         tried_on: Option<NodeId>,
     ) -> Result<Arc<ActionEntry>, ActionError> {
         if let Some(hash) = &draft.entry.code_hash {
-            self.spread_new_code(hash).await;
+            self.code_files.spread_new(hash).await;
         }
         self.look_up_at_peers(&draft.entry.namespace, &draft.entry.name).await;
         let (actions, now_ms) = (self.clone(), self.context.wall_ms());
@@ -213,7 +216,7 @@ impl Actions {
         let (actions, namespace, name) = (self.clone(), namespace.to_owned(), name.to_owned());
         self.catalog()
             .on_disk(move |catalog| {
-                let _held = catalog.hold_code();
+                let adding = actions.code_files.adding();
                 let known = catalog.registry().get(&namespace, &name);
                 let kind = change.kind.or(known.as_ref().map(|k| k.kind)).unwrap_or(Kind::Builtin);
                 if let Some(code) = code {
@@ -223,7 +226,7 @@ impl Actions {
                     }
                     change.arch = labels::arch_of(&code).filter(|_| matches!(kind, Kind::Native | Kind::ActionLoop));
                     let archive = is_archive(&code);
-                    let hash = catalog.codes().put(&code)?;
+                    let hash = adding.put(&code)?;
                     catalog.registry().release_code(hash.clone());
                     change.code = Some(CodeRef { hash, bytes: code.len() as u64, archive });
                 }
@@ -374,7 +377,8 @@ impl Actions {
 
     /// An action's code, from here or a peer.
     pub(crate) async fn code(&self, entry: &ActionEntry) -> Option<Bytes> {
-        self.code_by_hash(entry.code_hash.as_deref()?).await
+        let file = self.code_files.ensure(entry.code_hash.as_deref()?).await.ok()?;
+        self.code_files.read(file).await.ok().map(Bytes::from)
     }
 
     /// Sends as many entries as one message takes; the next exchange brings the rest.

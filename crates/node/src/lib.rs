@@ -11,7 +11,8 @@
 //! | [`peers`] | the members of the mesh, and connections to them |
 //! | [`security`] | trust between nodes, and the API keys of users |
 //! | [`tenants`] | the namespaces that have limits |
-//! | [`actions`] | actions, packages and their code, known to every node |
+//! | `code` | the code of actions: its files, downloads and copies |
+//! | [`actions`] | actions and the other entities, known to every node |
 //! | `containers` | this node's containers and their log lines |
 //! | `leases` | leases, intents and vetoes between nodes |
 //! | `activations` | records, and journal entries at a second node |
@@ -24,6 +25,7 @@
 pub mod actions;
 mod activations;
 pub mod api;
+mod code;
 pub mod config;
 mod containers;
 mod context;

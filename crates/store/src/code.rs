@@ -1,13 +1,15 @@
 //! Action code in files named by its hash, so that a node can take it from any peer and trust the content.
 
 use std::collections::HashSet;
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_host::data_dir::{DurableFile, create_folder_durably, sync_folder_of, write_durably};
+use nix::sys::memfd::{MFdFlags, memfd_create};
 
 /// OpenWhisk's limit for an action's code.
 pub const MAX_CODE_BYTES: u64 = 48 << 20;
@@ -61,29 +63,49 @@ impl CodeStore {
         }
         let hash = hash(code);
         let path = self.dir.join(&hash);
-        // Another writer of the same code may have renamed its file, and not yet synced the folder.
-        let stored = if self.get(&hash)?.is_some() { sync_folder_of(&path) } else { write_durably(&path, code) };
-        stored.map_err(io_error(&path))?;
+        if self.received(&hash)?.is_none() {
+            write_durably(&path, code).map_err(io_error(&path))?;
+        }
         Ok(hash)
     }
 
     /// Starts receiving the code with this hash in chunks.
-    pub fn incoming(&self, hash: &str) -> Result<Incoming, CodeError> {
+    pub fn incoming(&self, hash: &str, place: Place) -> Result<Incoming, CodeError> {
         let path = self.path(hash)?;
-        let file = DurableFile::create(&path).map_err(io_error(&path))?;
+        let file = match place {
+            Place::Disk => DurableFile::create(&path).map(Sink::Disk),
+            Place::Memory => {
+                memfd_create(hash, MFdFlags::MFD_CLOEXEC).map(|file| Sink::Memory(file.into())).map_err(Into::into)
+            }
+        };
+        let file = file.map_err(io_error(&path))?;
         Ok(Incoming { file, path, hash: hash.to_owned(), hasher: blake3::Hasher::new(), left: self.max_bytes })
     }
 
-    /// The code of that hash. A file whose content doesn't match is removed and counts as absent.
-    pub fn get(&self, hash: &str) -> Result<Option<Bytes>, CodeError> {
+    /// The code as if it had just been received, if it is here already.
+    pub fn received(&self, hash: &str) -> Result<Option<Received>, CodeError> {
         let path = self.path(hash)?;
-        let code = match fs::read(&path) {
-            Ok(code) => code,
+        if self.verified(hash)?.is_none() {
+            return Ok(None);
+        }
+        // Its writer may have renamed the file, and not yet synced the folder.
+        sync_folder_of(&path).map_err(io_error(&path))?;
+        Ok(Some(Received { path, _in_memory: None }))
+    }
+
+    /// Opens the code of that hash. A file whose content doesn't match is removed and counts as absent.
+    pub fn verified(&self, hash: &str) -> Result<Option<File>, CodeError> {
+        let path = self.path(hash)?;
+        let read = || -> io::Result<_> {
+            let mut file = File::open(&path)?;
+            let found = blake3::Hasher::new().update_reader(&file)?.finalize();
+            file.rewind().map(|()| (file, found))
+        };
+        match read() {
+            Ok((file, found)) if *found.to_hex() == *hash => return Ok(Some(file)),
+            Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(CodeError::Io { path, source }),
-        };
-        if self::hash(&code) == hash {
-            return Ok(Some(code.into()));
         }
         tracing::warn!(path = %path.display(), "code does not match its hash: removed, to be fetched again");
         match fs::remove_file(&path) {
@@ -96,7 +118,7 @@ impl CodeStore {
     pub fn piece(&self, hash: &str, from: u64, most_bytes: u64) -> Result<Option<Bytes>, CodeError> {
         let path = self.path(hash)?;
         let read = || -> io::Result<Vec<u8>> {
-            let mut file = fs::File::open(&path)?;
+            let mut file = File::open(&path)?;
             file.seek(SeekFrom::Start(from))?;
             let mut piece = Vec::new();
             file.take(most_bytes).read_to_end(&mut piece)?;
@@ -153,14 +175,35 @@ impl CodeStore {
     }
 }
 
+/// Where code is received.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Place {
+    Disk,
+    /// In a file that goes with its last user.
+    Memory,
+}
+
 /// Code that is being received. It becomes visible only when it is complete and matches its hash. Calls block.
 #[derive(Debug)]
 pub struct Incoming {
-    file: DurableFile,
+    file: Sink,
     path: PathBuf,
     hash: String,
     hasher: blake3::Hasher,
     left: u64,
+}
+
+#[derive(Debug)]
+enum Sink {
+    Disk(DurableFile),
+    Memory(File),
+}
+
+/// Code that has matched its hash.
+#[derive(Debug)]
+pub struct Received {
+    path: PathBuf,
+    _in_memory: Option<File>,
 }
 
 impl Incoming {
@@ -168,15 +211,34 @@ impl Incoming {
         let left = self.left.checked_sub(piece.len() as u64);
         self.left = left.ok_or_else(|| CodeError::OtherCode(self.hash.clone()))?;
         self.hasher.update(piece);
-        self.file.write_all(piece).map_err(io_error(&self.path))
+        let written = match &mut self.file {
+            Sink::Disk(file) => file.write_all(piece),
+            Sink::Memory(file) => file.write_all(piece),
+        };
+        written.map_err(io_error(&self.path))
     }
 
-    /// Verifies the hash and makes the file durable.
-    pub fn finish(self) -> Result<(), CodeError> {
+    /// Verifies the hash and makes a file on disk durable.
+    pub fn finish(self) -> Result<Received, CodeError> {
         if *self.hasher.finalize().to_hex() != *self.hash {
             return Err(CodeError::OtherCode(self.hash));
         }
-        self.file.commit().map_err(io_error(&self.path))
+        match self.file {
+            Sink::Disk(file) => {
+                file.commit().map_err(io_error(&self.path))?;
+                Ok(Received { path: self.path, _in_memory: None })
+            }
+            Sink::Memory(file) => {
+                Ok(Received { path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(), _in_memory: Some(file) })
+            }
+        }
+    }
+}
+
+impl Received {
+    /// Each file has a position of its own.
+    pub fn open(&self) -> Result<File, CodeError> {
+        File::open(&self.path).map_err(io_error(&self.path))
     }
 }
 
@@ -206,15 +268,31 @@ mod tests {
         (dir, store)
     }
 
+    fn text(store: &CodeStore, hash: &str) -> Option<String> {
+        store.verified(hash).unwrap().map(|file| io::read_to_string(file).unwrap())
+    }
+
+    #[test]
+    fn code_in_memory_takes_no_disk_and_each_reader_gets_all_of_it() {
+        let (_dir, store) = store();
+        let mut coming = store.incoming(&hash(b"print(1)"), Place::Memory).unwrap();
+        coming.add(b"print(1)").unwrap();
+        let received = coming.finish().unwrap();
+        let files = [(); 2].map(|()| received.open().unwrap());
+        drop(received);
+        assert_eq!(files.map(|file| io::read_to_string(file).unwrap()), ["print(1)"; 2]);
+        assert_eq!(fs::read_dir(&store.dir).unwrap().count(), 0);
+    }
+
     #[test]
     fn code_is_found_by_its_hash() {
         let (_dir, store) = store();
         let hash = store.put(b"print(1)").unwrap();
         assert_eq!(hash, super::hash(b"print(1)"));
         assert!(store.has(&hash));
-        assert_eq!(store.get(&hash).unwrap().unwrap(), "print(1)");
+        assert_eq!(text(&store, &hash).unwrap(), "print(1)");
         assert_eq!(store.put(b"print(1)").unwrap(), hash);
-        assert_eq!(store.get(&super::hash(b"other")).unwrap(), None);
+        assert_eq!(text(&store, &super::hash(b"other")), None);
         assert!(!store.has(&super::hash(b"other")));
     }
 
@@ -223,12 +301,12 @@ mod tests {
         let (_dir, store) = store();
         let hash = store.put(b"print(1)").unwrap();
         fs::write(store.dir.join(&hash), "print(2)").unwrap();
-        assert_eq!(store.get(&hash).unwrap(), None);
+        assert_eq!(text(&store, &hash), None);
         assert!(!store.has(&hash));
         store.put(b"print(1)").unwrap();
         fs::write(store.dir.join(&hash), "").unwrap();
         store.put(b"print(1)").unwrap();
-        assert_eq!(store.get(&hash).unwrap().unwrap(), "print(1)");
+        assert_eq!(text(&store, &hash).unwrap(), "print(1)");
     }
 
     #[test]
@@ -251,7 +329,7 @@ mod tests {
     fn a_hash_that_names_another_path_is_refused() {
         let (_dir, store) = store();
         for bad in ["", "..", "../../etc/passwd", &"A".repeat(64), &"a".repeat(63), &format!("../{}", "a".repeat(61))] {
-            assert!(matches!(store.get(bad).unwrap_err(), CodeError::BadHash(_)), "{bad}");
+            assert!(matches!(store.verified(bad).unwrap_err(), CodeError::BadHash(_)), "{bad}");
             assert!(!store.has(bad));
         }
     }
@@ -282,18 +360,18 @@ mod tests {
     fn code_that_comes_in_pieces_is_there_once_it_is_whole_and_right() {
         let (_dir, store) = store();
         let hash = super::hash(b"print(1)");
-        let mut coming = store.incoming(&hash).unwrap();
+        let mut coming = store.incoming(&hash, Place::Disk).unwrap();
         coming.add(b"print").unwrap();
         assert!(!store.has(&hash));
         coming.add(b"(1)").unwrap();
         coming.finish().unwrap();
-        assert_eq!(store.get(&hash).unwrap().unwrap(), "print(1)");
+        assert_eq!(text(&store, &hash).unwrap(), "print(1)");
 
         let other = super::hash(b"other");
-        let mut wrong = store.incoming(&other).unwrap();
+        let mut wrong = store.incoming(&other, Place::Disk).unwrap();
         wrong.add(b"print(1)").unwrap();
         assert!(matches!(wrong.finish().unwrap_err(), CodeError::OtherCode(_)));
-        drop(store.incoming(&other).unwrap());
+        drop(store.incoming(&other, Place::Disk).unwrap());
         assert_eq!(fs::read_dir(&store.dir).unwrap().count(), 1, "nothing half is left");
     }
 

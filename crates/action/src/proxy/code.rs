@@ -1,7 +1,7 @@
 //! Puts the code that came with `/init` into the container's folder, and tells beforehand whether that can work.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, Read, Seek, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -68,9 +68,11 @@ pub(super) fn unpack(
 }
 
 /// Unpacks an archive as a container would. Returns the folder of the action.
-pub fn unpack_code(runtime: Runtime, main: &str, code: &[u8], folder: &Path) -> Result<PathBuf, String> {
-    let format = ArchiveFormat::of(code).ok_or("the code is no archive")?;
-    unpack_from(io::Cursor::new(code), format, runtime, main, folder, FEW_SPELLINGS)
+pub fn unpack_code(runtime: Runtime, main: &str, code: File, folder: &Path) -> Result<PathBuf, String> {
+    let mut code = BufReader::new(code);
+    let head = code.fill_buf().map_err(|error| format!("the code can't be read: {error}"))?;
+    let format = ArchiveFormat::of(head).ok_or("the code is no archive")?;
+    unpack_from(code, format, runtime, main, folder, FEW_SPELLINGS)
 }
 
 fn unpack_from(

@@ -41,7 +41,9 @@ pub(super) async fn rollback(front: Shared, mut request: Request) -> Answer {
     let Rollback { to, force } = mesh::body(&mut request).await?;
     let newest = newest(&front, &request).await?;
     let earlier = revision(&newest, &to)?;
-    if earlier.code_hash.is_some() && front.node.actions.code(&earlier).await.is_none() {
+    if let Some(hash) = &earlier.code_hash
+        && front.node.actions.code_files().ensure(hash).await.is_err()
+    {
         return Err(ApiError::CodeUnavailable { namespace: earlier.namespace, name: earlier.name });
     }
     let mut change = ActionChange { kind: Some(earlier.kind), restores: Some(earlier.into()), ..Default::default() };

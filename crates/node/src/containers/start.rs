@@ -1,6 +1,7 @@
 //! Starts a container, or binds a stem cell, and gives it its code.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,11 +20,12 @@ use super::cells::Cell;
 use super::outcome::{init_error, with_memory_advice};
 use super::runtime_request::init_body;
 use super::{Containers, SHUTTING_DOWN, is_shutting_down};
+use crate::code::Unavailable;
 use crate::security::api_keys::ActionKey;
 
 /// The minimum timeout for `/init`, even if the action's timeout is shorter.
 const INIT_AT_LEAST: Duration = Duration::from_secs(10);
-/// The timeout for fetching code from peers. The starting container holds its memory and its start permit meanwhile.
+/// How long a start waits for code from peers, with its memory and its start permit. The download goes on for the next one.
 const FETCH_CODE: Duration = Duration::from_secs(20);
 /// How long the disk may take for the files of an archive.
 const UNPACK: Duration = Duration::from_secs(120);
@@ -81,7 +83,7 @@ impl Containers {
         let (asked, spec) = (Instant::now(), self.register_container(container, &entry));
         let id = spec.id.clone();
         let is_archive = entry.archive && matches!(entry.kind, Kind::Python | Kind::NodeJs);
-        let mut code = if is_archive { None } else { self.code_of(&entry).await? };
+        let mut code = if is_archive { None } else { self.code_of(action, &entry).await? };
         self.bring_up(&entry, &spec, cell).await?;
         if !self.read().contains_key(&container) {
             // A forced drain dropped the container during its start. No other task would remove it.
@@ -90,9 +92,9 @@ impl Containers {
         }
         self.context.step(Input::ContainerCreated { container });
         let began = Instant::now();
-        let unpacked = if is_archive { self.unpack(&entry, &spec).await? } else { None };
+        let unpacked = if is_archive { self.unpack(action, &entry, &spec).await? } else { None };
         if is_archive && unpacked.is_none() {
-            code = self.code_of(&entry).await?;
+            code = self.code_of(action, &entry).await?;
         }
         let compiled = unpacked.as_ref().and_then(|_| self.engine().code_folder(&id));
         let longest = Duration::from_millis(entry.limits.timeout).max(INIT_AT_LEAST);
@@ -152,19 +154,33 @@ impl Containers {
         }
     }
 
-    async fn code_of(&self, entry: &ActionEntry) -> Result<Option<Bytes>, Failure> {
+    async fn code_file(&self, action: &ActionId, hash: &str) -> Result<File, Failure> {
+        let Ok(file) = timeout(FETCH_CODE, self.actions.code_files().ensure(hash)).await else {
+            // Calls turn to peers after some such starts. A trial keeps trying here until its deadline.
+            let failure = if self.trials.has(action) { StartFailure::Busy } else { StartFailure::Away };
+            return Err((failure, format!("the code {hash} is still on its way to this node")));
+        };
+        file.map_err(|error| without_code(hash, &error))
+    }
+
+    async fn code_of(&self, action: &ActionId, entry: &ActionEntry) -> Result<Option<Vec<u8>>, Failure> {
         let Some(hash) = &entry.code_hash else { return Ok(None) };
-        let code = timeout(FETCH_CODE, self.actions.code_by_hash(hash)).await.ok().flatten();
-        code.map(Some)
-            .ok_or_else(|| (StartFailure::Away, format!("the code {hash} is neither here nor at any live peer")))
+        let code = self.actions.code_files().read(self.code_file(action, hash).await?).await;
+        code.map(Some).map_err(|error| without_code(hash, &error))
     }
 
     /// Gives the container the node's copy of its archive while its interpreter starts. `None` if it has to unpack its own.
-    async fn unpack(&self, entry: &Arc<ActionEntry>, spec: &ContainerSpec) -> Result<Option<Unpacked>, Failure> {
+    async fn unpack(
+        &self,
+        action: &ActionId,
+        entry: &Arc<ActionEntry>,
+        spec: &ContainerSpec,
+    ) -> Result<Option<Unpacked>, Failure> {
         let Some(folder) = self.engine().code_folder(&spec.id) else { return Ok(None) };
         let mut missing = None;
-        let fill =
-            folder.fill(entry, async { self.code_of(entry).await.map_err(|failure| missing = Some(failure)).ok()? });
+        let fill = folder.fill(entry, async {
+            self.code_file(action, entry.code_hash.as_ref()?).await.map_err(|failure| missing = Some(failure)).ok()
+        });
         let (filled, prepared) = tokio::join!(in_time(fill), self.engine().prepare(spec));
         let unpacked = prepared.map_err(std::io::Error::other).and(missing.map_or(filled, Err)?);
         Ok(unpacked
@@ -177,7 +193,7 @@ impl Containers {
         &self,
         action: Arc<ActionEntry>,
         secrets: BTreeMap<String, String>,
-        code: Option<Bytes>,
+        code: Option<Vec<u8>>,
         unpacked: Option<Unpacked>,
         api_key: Option<String>,
         deadline_ms: u64,
@@ -225,6 +241,10 @@ impl Containers {
         });
         local.log.masked_lines(&lines[last_cut.map_or(0, |at| at + 1)..])
     }
+}
+
+fn without_code(hash: &str, why: &Unavailable) -> Failure {
+    (StartFailure::Away, format!("the code {hash} {why}"))
 }
 
 fn given_up() -> Failure {

@@ -1,6 +1,5 @@
 //! The gRPC service `Mesh`. It checks a peer's request, and passes it to the core or to the part that answers it.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use embermesh_core::output::Output;
@@ -10,7 +9,7 @@ use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_server::Mesh;
 use embermesh_store::code;
-use futures::stream::{self, Stream};
+use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::Parts;
@@ -20,8 +19,6 @@ use crate::leases::owner::{ReserveReplies, not_answered};
 use crate::peers::convert;
 use crate::security::peer_authorization::{Sender, authorized};
 use crate::tenants;
-
-const CODE_CHUNK_BYTES: u64 = 256 << 10;
 
 pub(super) struct Service {
     pub(super) node: Arc<Parts>,
@@ -38,7 +35,7 @@ type Reply<T> = Result<Response<T>, Status>;
 #[tonic::async_trait]
 impl Mesh for Service {
     type ReserveStream = ReserveReplies;
-    type FetchCodeStream = Pin<Box<dyn Stream<Item = Result<v1::CodeChunk, Status>> + Send>>;
+    type FetchCodeStream = BoxStream<'static, Result<v1::CodeChunk, Status>>;
     type RecordsStream = Pieces;
 
     async fn reserve(&self, request: Request<v1::ReserveRequest>) -> Reply<Self::ReserveStream> {
@@ -110,19 +107,7 @@ impl Mesh for Service {
     }
 
     async fn fetch_code(&self, request: Request<v1::FetchCodeRequest>) -> Reply<Self::FetchCodeStream> {
-        let (node, hash) = (self.node.clone(), request.into_inner().hash);
-        // Read each chunk on demand, because many peers may fetch large code at once.
-        let chunks = stream::try_unfold(Some(0), move |from: Option<u64>| {
-            let (node, hash) = (node.clone(), hash.clone());
-            async move {
-                let Some(from) = from else { return Ok(None) };
-                let data = node.actions.catalog().code_chunk(&hash, from, CODE_CHUNK_BYTES).await;
-                let data = data.ok_or_else(|| Status::not_found(format!("no code `{hash}` here")))?;
-                let next = (data.len() as u64 == CODE_CHUNK_BYTES).then_some(from + CODE_CHUNK_BYTES);
-                Ok(Some((v1::CodeChunk { data }, next)))
-            }
-        });
-        Ok(Response::new(Box::pin(chunks)))
+        Ok(Response::new(self.node.actions.code_files().clone().serve(request.into_inner())))
     }
 
     async fn keep_code(&self, request: Request<v1::KeepCodeRequest>) -> Reply<v1::Ack> {
@@ -130,7 +115,9 @@ impl Mesh for Service {
         if !code::is_hash(&hash) {
             return Err(Status::invalid_argument("`hash` is no code hash"));
         }
-        self.node.actions.on_keep_code(&hash, &convert::node_id(&from, "from")?).await?;
+        self.node.actions.registry().keep_code(&hash);
+        let kept = self.node.actions.code_files().keep(&hash, Some(convert::node_id(&from, "from")?)).await;
+        kept.map_err(|error| Status::unavailable(format!("the code {error}")))?;
         Ok(Response::new(v1::Ack {}))
     }
 

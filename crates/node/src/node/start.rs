@@ -28,6 +28,7 @@ use crate::activations::records::Records;
 use crate::activations::replication::cursors::Cursors;
 use crate::activations::replication::{self, Replication};
 use crate::api::{ApiCertificate, CertificateError};
+use crate::code::CodeFiles;
 use crate::config::NodeConfig;
 use crate::containers::Containers;
 use crate::context::{Context, Lifecycle, NodeIdentity};
@@ -169,7 +170,7 @@ impl Node {
             Registry::load(store.clone(), config.node.id.clone(), epoch.0, RegistryLimits::from(&config.limits))?
                 .with_keyring(keyring.clone());
         let codes = CodeStore::with_limit(data_dir.code_dir(), config.limits.code_max.bytes())?;
-        let catalog = Catalog::open(registry, codes, store.as_ref(), blocking)?;
+        let (catalog, ran_ms) = (Arc::new(Catalog::new(registry, blocking)), store.ran_ms()?);
         let (votes, replicated, cursors) = replication::load(store.copies())?;
         let (journal, mut pending) =
             Journal::start(store.clone(), JournalOptions { blocking, ..JournalOptions::default() })?;
@@ -199,6 +200,7 @@ impl Node {
             let membership = Arc::new(Membership::new(context.clone(), peers));
             let actions = Arc::new(Actions::new(
                 catalog.clone(),
+                Arc::new(CodeFiles::new(codes, catalog.clone(), ran_ms, membership.clone(), context.clone())),
                 engine.clone(),
                 check_code,
                 membership.clone(),
@@ -356,8 +358,8 @@ impl Parts {
                 .track(async move { context.telemetry().send_traces(endpoint, context.lifecycle().stopped()).await });
         }
         self.spawn(|parts| async move { parts.operations.close_steps().await });
-        self.spawn(|parts| async move { parts.actions.restore_copies().await });
-        self.spawn(|parts| async move { parts.actions.remove_unused_code().await });
+        self.spawn(|parts| async move { parts.actions.code_files().restore_copies().await });
+        self.spawn(|parts| async move { parts.actions.code_files().remove_unused().await });
         if self.context.config().journal.copies > 1 {
             self.spawn(|parts| async move { parts.records.restore_copies().await });
         }

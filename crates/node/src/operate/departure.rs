@@ -107,8 +107,8 @@ async fn prepare(operations: &Operations) -> Result<(), String> {
     retry("schedules", || operations.events.cursors.hand_over()).await?;
     operations.replication.leave_pairs(&operations.context.config().journal).await;
     operations.journal.emptied().await;
-    let (code, records) = (&operations.actions, &operations.records);
-    retry("code", || code.hand_code_over()).await?;
+    let (code, records) = (operations.actions.code_files(), &operations.records);
+    retry("code", || code.hand_over()).await?;
     retry("activation records", || records.hand_records_over(operations.context.config().journal.copies)).await
 }
 

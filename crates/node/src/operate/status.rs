@@ -211,7 +211,7 @@ impl Operations {
                 owed => format!("leaving, once {owed} accepted activations have ended"),
             });
         }
-        if self.actions.catalog().lacked_code() && !self.membership.mesh_wait_is_over() {
+        if self.actions.code_files().lacked_some() && !self.membership.mesh_wait_is_over() {
             reasons.push("looking for its mesh, which has the code of some actions".to_owned());
         }
         if let Some(trouble) = self.journal.trouble() {

@@ -202,7 +202,7 @@ fn a_202_that_runs_at_a_peer_keeps_its_result_though_their_link_is_down_when_its
 }
 
 #[test]
-fn code_that_one_peer_is_slow_to_send_comes_from_another() {
+fn code_that_one_peer_is_slow_to_send_or_has_damaged_comes_from_another() {
     with_mesh(8, |mut mesh| {
         let code = Bytes::from(vec![b'x'; 600_000]);
         let (change, sent) = (ActionChange { kind: Some(Kind::Native), ..ActionChange::default() }, code.clone());
@@ -212,9 +212,10 @@ fn code_that_one_peer_is_slow_to_send_comes_from_another() {
         let entry = mesh.end("the action is made", PROMPT, made).unwrap();
         // By then all nodes have tried to fetch what they lack. They retry only when nodes or actions change.
         mesh.pass(PATIENCE).unwrap();
+        let copy =
+            |mesh: &World, at| mesh.node(at).unwrap().data_dir().join("code").join(embermesh_store::code::hash(&code));
         for at in [N2, N3] {
-            let copy = mesh.node(at).unwrap().data_dir().join("code").join(entry.code_hash.as_deref().unwrap());
-            std::fs::remove_file(copy).unwrap();
+            std::fs::remove_file(copy(&mesh, at)).unwrap();
         }
         let fetched = |mesh: &mut World, at: usize| {
             let entry = entry.clone();
@@ -222,9 +223,19 @@ fn code_that_one_peer_is_slow_to_send_comes_from_another() {
             mesh.end("the code is there", PROMPT, fetch).unwrap().unwrap()
         };
         assert_eq!(fetched(&mut mesh, N3), code);
-        // It asks n3 first.
-        mesh.hold(N2, N3, true);
-        assert_eq!(fetched(&mut mesh, N2), code);
+        // It asks one of the two first.
+        for slow in [N1, N3] {
+            mesh.hold(N2, slow, true);
+            assert_eq!(fetched(&mut mesh, N2), code);
+            mesh.hold(N2, slow, false);
+            mesh.pass(GOSSIP).unwrap();
+            std::fs::remove_file(copy(&mesh, N2)).unwrap();
+        }
+        for damaged in [N1, N3] {
+            std::fs::write(copy(&mesh, damaged), &code[1..]).unwrap();
+            assert_eq!(fetched(&mut mesh, N2), code);
+            std::fs::rename(copy(&mesh, N2), copy(&mesh, damaged)).unwrap();
+        }
     });
 }
 

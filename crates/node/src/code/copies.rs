@@ -10,19 +10,16 @@ use embermesh_core::NodeId;
 use embermesh_core::copies::{COPIES, in_order, keeps};
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
-use embermesh_store::CodeError;
+use embermesh_store::code::Place;
 use futures::StreamExt as _;
 use futures::stream::{self, FuturesUnordered};
 use tokio::time::timeout;
 
-use super::{ActionError, Actions, SILENT};
+use super::{CodeFiles, SILENT, Unavailable};
 use crate::peers::Client;
 
 /// How long a change waits for its code to be replicated. Missing copies are made later.
 const SPREAD: Duration = Duration::from_secs(30);
-/// Timeouts for one chunk of a code download, and for the whole download.
-const PIECE: Duration = Duration::from_secs(5);
-const WHOLE: Duration = Duration::from_secs(300);
 /// Maximum number of concurrent code handovers before this node leaves.
 const HANDED_AT_ONCE: usize = 8;
 /// Interval between checks. The membership counts as stable when two consecutive checks agree.
@@ -46,48 +43,29 @@ enum Stored {
     Never,
 }
 
-#[derive(Debug, thiserror::Error)]
-enum DownloadError {
-    #[error("no peer sent the complete code")]
-    Nobody,
-    #[error("the code download timed out")]
-    Late,
-    #[error("{}", .0.message())]
-    Peer(#[from] tonic::Status),
-    #[error(transparent)]
-    Action(#[from] ActionError),
-}
-
-impl From<CodeError> for DownloadError {
-    fn from(error: CodeError) -> Self {
-        Self::Action(error.into())
-    }
-}
-
-impl Actions {
-    /// Handles a peer's request to store a copy of the code.
-    pub(crate) async fn on_keep_code(self: &Arc<Self>, hash: &str, from: &NodeId) -> Result<(), tonic::Status> {
-        self.registry().keep_code(hash);
-        let (actions, hash, from) = (self.clone(), hash.to_owned(), from.clone());
-        // The download continues if the peer cancels its request.
-        let stored = Detached::new(async move {
-            let client = actions.membership.peers().client(&from).ok_or(DownloadError::Nobody)?;
-            actions.download(&hash, client).await
-        });
-        stored.await.map_err(|error: DownloadError| tonic::Status::unavailable(error.to_string()))
+impl CodeFiles {
+    /// Returns once the code is on this node's disk. `keeper` is known to have it.
+    pub(crate) async fn keep(self: &Arc<Self>, hash: &str, keeper: Option<NodeId>) -> Result<(), Unavailable> {
+        let (files, hash) = (self.clone(), hash.to_owned());
+        // The turn lasts as long as the download, even if a peer cancels its request.
+        Detached::new(async move {
+            let _turn = files.copying.acquire().await;
+            files.download(&hash, Place::Disk, keeper).await.map(drop)
+        })
+        .await
     }
 
     /// Replicates new code. The local copy counts as one of the copies. A failing peer delays the caller only for a
     /// bounded time, and fetches the code itself once it recovers.
-    pub(super) async fn spread_new_code(&self, hash: &str) {
-        let spread = self.spread_code(hash, COPIES - 1).await;
+    pub(crate) async fn spread_new(&self, hash: &str) {
+        let spread = self.spread(hash, COPIES - 1).await;
         if spread.failed > 0 && spread.stored < COPIES - 1 {
             tracing::warn!(hash, copies = spread.stored + 1, "new code is temporarily under-replicated");
         }
     }
 
     /// Asks peers in rendezvous order to store the code, until `copies` of them have it or all were asked.
-    async fn spread_code(&self, hash: &str, copies: usize) -> Spread {
+    async fn spread(&self, hash: &str, copies: usize) -> Spread {
         let peers = self.membership.peers().staying();
         let mut next = in_order(hash, peers.keys()).into_iter();
         let mut spread = Spread::default();
@@ -131,7 +109,7 @@ impl Actions {
     }
 
     /// Fetches the copies assigned to this node whenever the membership or the actions change.
-    pub(crate) async fn restore_copies(&self) {
+    pub(crate) async fn restore_copies(self: &Arc<Self>) {
         let (mut members, mut digest, mut done) = (None, None, false);
         let (mut rest, mut pause) = (Duration::ZERO, LOOK_EVERY);
         loop {
@@ -140,7 +118,7 @@ impl Actions {
             let now = Some(peers.keys().cloned().collect::<Vec<_>>());
             let settled = now == members;
             members = now;
-            let actions = Some(self.catalog.registry().digest());
+            let actions = Some(self.uses.digest());
             if !settled || actions != digest {
                 (digest, done, rest, pause) = (actions, false, Duration::ZERO, LOOK_EVERY);
             }
@@ -154,19 +132,19 @@ impl Actions {
     }
 
     /// Returns whether this node now has all copies assigned to it.
-    async fn fetch_missing(&self, peers: &BTreeMap<NodeId, Client>) -> bool {
+    async fn fetch_missing(self: &Arc<Self>, peers: &BTreeMap<NodeId, Client>) -> bool {
         let (own, others) = (self.context.id().clone(), peers.keys().cloned().collect::<Vec<_>>());
-        let lacking = self.catalog.on_disk(move |catalog| {
-            let used = catalog.registry().code_in_use().into_iter();
+        let lacking = self.on_disk(move |files| {
+            let used = files.uses.in_use().into_iter();
             let mut lacking: Vec<_> =
-                used.filter(|hash| !catalog.codes().has(hash) && keeps(&own, hash, &others)).collect();
+                used.filter(|hash| !files.store.has(hash) && keeps(&own, hash, &others)).collect();
             lacking.sort_unstable();
             Ok(lacking)
         });
         let Ok(lacking) = lacking.await else { return false };
         let mut all = true;
         for hash in &lacking {
-            if let Err(error) = self.download_from_any(hash, peers).await {
+            if let Err(error) = self.keep(hash, None).await {
                 tracing::debug!(hash, %error, "a copy of code could not be fetched");
                 all = false;
             }
@@ -177,54 +155,17 @@ impl Actions {
         all
     }
 
-    async fn download_from_any(&self, hash: &str, peers: &BTreeMap<NodeId, Client>) -> Result<(), DownloadError> {
-        let mut last = DownloadError::Nobody;
-        for peer in in_order(hash, peers.keys()) {
-            match self.download(hash, peers[peer].clone()).await {
-                Ok(()) => return Ok(()),
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
-    }
-
-    /// Streams the code from a peer to disk. Does nothing if the code is already stored.
-    async fn download(&self, hash: &str, mut client: Client) -> Result<(), DownloadError> {
-        let _permit = self.catalog.download_permit().await;
-        if self.catalog.code(hash).await.is_some() {
-            return Ok(());
-        }
-        let fetch = async {
-            let late = |_| DownloadError::Late;
-            let request = v1::FetchCodeRequest { hash: hash.to_owned() };
-            let mut pieces = timeout(PIECE, client.fetch_code(request)).await.map_err(late)??.into_inner();
-            let mut coming = None;
-            while let Some(piece) = timeout(PIECE, pieces.message()).await.map_err(late)?? {
-                let (wanted, before) = (hash.to_owned(), coming.take());
-                let added = self.catalog.on_disk(move |catalog| {
-                    let mut coming = before.map_or_else(|| catalog.codes().incoming(&wanted), Ok)?;
-                    coming.add(&piece.data)?;
-                    Ok(coming)
-                });
-                coming = Some(added.await?);
-            }
-            let coming = coming.ok_or(DownloadError::Nobody)?;
-            Ok(self.catalog.on_disk(move |_| Ok(coming.finish()?)).await?)
-        };
-        timeout(WHOLE, fetch).await.map_err(|_| DownloadError::Late)?
-    }
-
     /// One try to bring this node's code to peers before a leave. One copy is enough: the mesh restores the others.
-    pub(crate) async fn hand_code_over(&self) -> Result<(), String> {
-        let own = self.catalog.on_disk(move |catalog| {
-            let used = catalog.registry().code_in_use().into_iter();
-            let mut own: Vec<_> = used.filter(|hash| catalog.codes().has(hash)).collect();
+    pub(crate) async fn hand_over(self: &Arc<Self>) -> Result<(), String> {
+        let own = self.on_disk(move |files| {
+            let used = files.uses.in_use().into_iter();
+            let mut own: Vec<_> = used.filter(|hash| files.store.has(hash)).collect();
             own.sort_unstable();
             Ok(own)
         });
-        let own = own.await.map_err(|error| error.to_string())?;
+        let own = own.await.map_err(|error| format!("the code {error}"))?;
         let mut spreads = stream::iter(own)
-            .map(|hash| async move { (self.spread_code(&hash, COPIES).await, hash) })
+            .map(|hash| async move { (self.spread(&hash, COPIES).await, hash) })
             .buffer_unordered(HANDED_AT_ONCE);
         while let Some((spread, hash)) = spreads.next().await {
             if spread.stored == 0 && spread.failed > 0 {

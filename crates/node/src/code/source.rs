@@ -1,0 +1,72 @@
+//! Both ends of `FetchCode`: a peer sends code in chunks, from the offset that it is asked for.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use embermesh_proto::v1;
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::CodeFiles;
+use crate::peers::Client;
+
+const CHUNK_BYTES: u64 = 128 << 10;
+/// A peer that sends no chunk for this long has failed. That allows for links down to 70 kbit/s.
+const CHUNK_WAIT: Duration = Duration::from_secs(15);
+
+pub(super) type Chunks = BoxStream<'static, Result<v1::CodeChunk, Status>>;
+
+/// One peer's answer.
+pub(super) struct Source {
+    chunks: Chunks,
+    /// The offset of the next chunk, once the first has come.
+    sent: Option<u64>,
+}
+
+impl CodeFiles {
+    /// Reads each chunk on demand, because many peers may fetch large code at once.
+    pub(crate) fn serve(self: Arc<Self>, v1::FetchCodeRequest { hash, offset }: v1::FetchCodeRequest) -> Chunks {
+        let chunks = stream::try_unfold(Some(offset), move |next: Option<u64>| {
+            let (files, hash) = (self.clone(), hash.clone());
+            async move {
+                let Some(offset) = next else { return Ok(None) };
+                let data = files.on_disk(move |files| files.store.piece(&hash, offset, CHUNK_BYTES)).await;
+                let data = data.ok().flatten().ok_or_else(|| Status::not_found("no code of that hash is here"))?;
+                let next = (data.len() as u64 == CHUNK_BYTES).then(|| offset + CHUNK_BYTES);
+                Ok(Some((v1::CodeChunk { data, offset }, next)))
+            }
+        });
+        chunks.boxed()
+    }
+}
+
+/// Sends the request when the first chunk is awaited.
+pub(super) fn ask(mut client: Client, request: v1::FetchCodeRequest) -> Chunks {
+    let answer = stream::once(async move { client.fetch_code(request).await.map(tonic::Response::into_inner) });
+    futures::TryStreamExt::try_flatten(answer).boxed()
+}
+
+impl Source {
+    pub(super) fn new(chunks: Chunks) -> Self {
+        Self { chunks, sent: None }
+    }
+
+    /// The bytes that follow `offset`. There are none at the end of the code.
+    pub(super) async fn next(&mut self, offset: u64) -> Result<Bytes, Status> {
+        loop {
+            let chunk = timeout(CHUNK_WAIT, self.chunks.next()).await;
+            let chunk = chunk.map_err(|_| Status::deadline_exceeded("the peer has gone silent"))?.transpose()?;
+            let Some(chunk) = chunk.filter(|chunk| !chunk.data.is_empty()) else { return Ok(Bytes::new()) };
+            // A node before 0.4 always sends from the beginning, and numbers no chunk.
+            let (begins, bytes) = (self.sent.unwrap_or(chunk.offset), chunk.data.len() as u64);
+            let known = offset.checked_sub(begins).ok_or_else(|| Status::data_loss("the peer has left bytes out"))?;
+            self.sent = Some(begins + bytes);
+            if known < bytes {
+                return Ok(chunk.data.slice(known as usize..));
+            }
+        }
+    }
+}
