@@ -13,7 +13,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use embermesh_host::remove_tree::remove_tree;
-use embermesh_types::action::{ActionEntry, Kind};
+use embermesh_types::action::Kind;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use serde::Serialize;
 
@@ -54,7 +54,7 @@ struct Slot {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Key {
     namespace: String,
-    hash: Option<String>,
+    hash: String,
     /// These two decide which folder is the top.
     kind: &'static str,
     main_file: Option<String>,
@@ -67,6 +67,15 @@ struct Archive {
     top: PathBuf,
     bytes: AtomicU64,
     is_compiled: AtomicBool,
+}
+
+/// An action's archive, and what decides how it is unpacked.
+#[derive(Debug, Clone)]
+pub struct Packed {
+    pub namespace: String,
+    pub hash: String,
+    pub kind: Kind,
+    pub main: String,
 }
 
 /// A container's folder for code.
@@ -110,7 +119,7 @@ impl Archives {
         slot.clone()
     }
 
-    fn unpack(&self, action: &ActionEntry, code: fs::File) -> io::Result<Archive> {
+    fn unpack(&self, action: &Packed, code: fs::File) -> io::Result<Archive> {
         self.check_room(0)?;
         let folder = self.root.join(self.clock.fetch_add(1, Ordering::Relaxed).to_string());
         let mut archive = Archive { folder, top: PathBuf::new(), bytes: 0.into(), is_compiled: false.into() };
@@ -155,11 +164,7 @@ impl Archives {
 
 impl CodeFolder {
     /// Puts the action's archive here. `code` is awaited only if the node has not unpacked it yet.
-    pub async fn fill(
-        &self,
-        action: &Arc<ActionEntry>,
-        code: impl Future<Output = Option<fs::File>>,
-    ) -> io::Result<Unpacked> {
+    pub async fn fill(&self, action: &Packed, code: impl Future<Output = Option<fs::File>>) -> io::Result<Unpacked> {
         let (own, action, slot) = (self.clone(), action.clone(), self.archives.slot(Key::of(action)));
         let unpacking = slot.unpacking.clone().lock_owned().await;
         let code = if slot.archive.get().is_none() { code.await } else { None };
@@ -189,7 +194,7 @@ impl CodeFolder {
 
     /// Keeps what the archive's first container has compiled while it loaded. It must not have had a call yet, so that
     /// nothing of a caller's reaches another container.
-    pub async fn keep_compiled(self, action: &ActionEntry) -> io::Result<()> {
+    pub async fn keep_compiled(self, action: &Packed) -> io::Result<()> {
         let slot = self.archives.kept().get(&Key::of(action)).map(|(_, slot)| slot.clone());
         let keep = move || {
             let archive = slot.as_deref().and_then(|slot| slot.archive.get());
@@ -203,14 +208,9 @@ impl CodeFolder {
 }
 
 impl Key {
-    fn of(action: &ActionEntry) -> Self {
+    fn of(action: &Packed) -> Self {
         let main_file = action.main.rsplit_once('.').map(|(file, _)| file.to_owned());
-        Self {
-            namespace: action.namespace.clone(),
-            hash: action.code_hash.clone(),
-            kind: action.kind.as_str(),
-            main_file,
-        }
+        Self { namespace: action.namespace.clone(), hash: action.hash.clone(), kind: action.kind.as_str(), main_file }
     }
 }
 

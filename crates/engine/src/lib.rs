@@ -88,29 +88,20 @@ pub enum Runtime {
     Image,
 }
 
-impl From<Kind> for Runtime {
-    fn from(kind: Kind) -> Self {
-        match kind {
-            // Sequences and packages start no container; like built-in actions they need nothing of the host.
-            Kind::Builtin
-            | Kind::Sequence
-            | Kind::Package
-            | Kind::Limits
-            | Kind::Secret
-            | Kind::Trigger
-            | Kind::Rule
-            | Kind::Schedule
-            | Kind::System => Self::Builtin,
+impl Runtime {
+    /// `None` for an action that needs no container.
+    pub fn of(kind: Kind) -> Option<Self> {
+        Some(match kind {
+            Kind::Sequence | Kind::System => return None,
+            Kind::Builtin => Self::Builtin,
             Kind::Native => Self::Native,
             Kind::ActionLoop => Self::ActionLoop,
             Kind::Python => Self::Python,
             Kind::NodeJs => Self::NodeJs,
             Kind::Blackbox => Self::Image,
-        }
+        })
     }
-}
 
-impl Runtime {
     /// Whether the code is a file that is run as it is.
     fn executes_its_code(self) -> bool {
         matches!(self, Runtime::Native | Runtime::ActionLoop)

@@ -1,4 +1,4 @@
-//! Replicates actions and packages across the mesh. The node that makes a change pushes it to all live peers, and
+//! Replicates actions and the other entities across the mesh. The node that makes a change pushes it to all live peers, and
 //! `exchange` repairs missed updates.
 
 use std::collections::BTreeMap;
@@ -7,23 +7,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::{ActionId, Input, NodeId, Revision};
-use embermesh_engine::{Engine, EngineError};
+use embermesh_engine::{Engine, EngineError, Runtime};
 use embermesh_host::detached::Detached;
 use embermesh_host::inbox::Inbox;
 use embermesh_proto::v1;
-use embermesh_store::CodeError;
-use embermesh_types::action::{ActionEntry, Collection, EntryRevision, Kind};
+use embermesh_store::{CodeError, StoredEntry};
+use embermesh_types::action::{Collection, EntryRevision, Kind};
 use embermesh_types::labels;
 use futures::future::join_all;
 use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
 
 use crate::actions::catalog::Catalog;
+use crate::actions::registry::entity::{Action, CodeRef, Collected, Entity, Head, Secret};
 use crate::actions::registry::wire::{self, DecodeError};
-use crate::actions::registry::{
-    ActionChange, CodeRef, Deleted, Draft, MAX_SEQUENCE_ACTIONS, Registry, RegistryError, secrets,
-};
-use crate::code::CodeFiles;
+use crate::actions::registry::{ActionChange, Change, Deleted, Draft, MAX_SEQUENCE_ACTIONS, Registry, RegistryError};
+use crate::code::{Adding, CodeFiles};
 use crate::context::Context;
 use crate::peers::Client;
 use crate::peers::membership::Membership;
@@ -47,7 +46,7 @@ const STORE: Duration = Duration::from_secs(1);
 /// Tells why no container could start new code of that kind and `main`. It may block its thread.
 pub type CodeCheck = fn(Kind, &str, &[u8]) -> Result<(), String>;
 
-/// The actions and packages of the mesh, as this node changes and finds them.
+/// The entities of the mesh, as this node changes and finds them.
 pub(crate) struct Actions {
     /// The namespaces and entry names of schedules with a new revision.
     pub(crate) changed_schedules: Inbox<(String, String)>,
@@ -124,35 +123,35 @@ impl Actions {
         self.membership.publish_registry(self.registry().digest());
     }
 
-    /// Creates or updates an action or a package, and pushes it to all live peers.
-    pub(crate) async fn put_action(
+    /// Creates or updates an entity, and pushes it to all live peers. Only an action takes `code`.
+    pub(crate) async fn put(
         self: &Arc<Self>,
         namespace: &str,
         name: &str,
-        change: ActionChange,
+        change: Change,
         code: Option<Bytes>,
         overwrite: bool,
-    ) -> Result<Arc<ActionEntry>, ActionError> {
+    ) -> Result<Entity, ActionError> {
         let has_new_code = code.is_some();
-        let entry = self.put_here(namespace, name, change, code, overwrite).await?;
+        let entity = self.put_here(namespace, name, change, code, overwrite).await?;
         let spread = async {
-            if let Some(hash) = entry.code_hash.as_deref().filter(|_| has_new_code) {
-                self.code_files.spread_new(hash).await;
+            if let Some(code) = Action::of(&entity).and_then(|action| action.code()).filter(|_| has_new_code) {
+                self.code_files.spread_new(&code.hash).await;
             }
         };
-        tokio::join!(self.push_to_peers(std::slice::from_ref(&entry)), spread);
-        Ok(entry)
+        tokio::join!(self.push_to_peers(std::slice::from_ref(&entity)), spread);
+        Ok(entity)
     }
 
-    /// Like `put_action`, for a caller that tells the peers itself.
+    /// Like `put`, for a caller that tells the peers itself.
     pub(crate) async fn put_here(
         self: &Arc<Self>,
         namespace: &str,
         name: &str,
-        change: ActionChange,
+        change: Change,
         code: Option<Bytes>,
         overwrite: bool,
-    ) -> Result<Arc<ActionEntry>, ActionError> {
+    ) -> Result<Entity, ActionError> {
         let entry =
             self.change_with(namespace, name, change, code, move |registry, namespace, name, change, now_ms| {
                 match overwrite {
@@ -172,7 +171,7 @@ impl Actions {
         change: ActionChange,
         code: Option<Bytes>,
     ) -> Result<Draft, ActionError> {
-        self.change_with(namespace, name, change, code, Registry::draft).await
+        self.change_with(namespace, name, change.into(), code, Registry::draft).await
     }
 
     /// Makes a draft the action's revision. Its code spreads first, so that the loss of this node can't strand it.
@@ -180,9 +179,9 @@ impl Actions {
         self: &Arc<Self>,
         draft: Draft,
         tried_on: Option<NodeId>,
-    ) -> Result<Arc<ActionEntry>, ActionError> {
-        if let Some(hash) = &draft.entry.code_hash {
-            self.code_files.spread_new(hash).await;
+    ) -> Result<Entity, ActionError> {
+        if let Some(code) = draft.entry.code() {
+            self.code_files.spread_new(&code.hash).await;
         }
         self.look_up_at_peers(&draft.entry.namespace, &draft.entry.name).await;
         let (actions, now_ms) = (self.clone(), self.context.wall_ms());
@@ -203,41 +202,56 @@ impl Actions {
         self: &Arc<Self>,
         namespace: &str,
         name: &str,
-        mut change: ActionChange,
+        mut change: Change,
         code: Option<Bytes>,
-        apply: impl FnOnce(&Registry, &str, &str, ActionChange, u64) -> Result<T, RegistryError> + Send + 'static,
+        apply: impl FnOnce(&Registry, &str, &str, Change, u64) -> Result<T, RegistryError> + Send + 'static,
     ) -> Result<T, ActionError> {
         // The entry and the entries it refers to may exist only at peers so far.
         let before = self.find_action(namespace, name).await;
-        self.check_labels(&change, before.as_deref())?;
-        let references = change.components.iter().flatten().take(MAX_SEQUENCE_ACTIONS).chain(&change.binding);
+        if let Change::Action(change) = &change {
+            self.check_labels(change, before.as_deref())?;
+        }
+        let references = change.needs().iter().take(MAX_SEQUENCE_ACTIONS);
         let lookups: Vec<_> = references.map(|other| self.find_action(&other.namespace, &other.name)).collect();
         join_all(lookups).await;
         let (actions, namespace, name) = (self.clone(), namespace.to_owned(), name.to_owned());
         self.catalog()
             .on_disk(move |catalog| {
                 let adding = actions.code_files.adding();
-                let known = catalog.registry().get(&namespace, &name);
-                let kind = change.kind.or(known.as_ref().map(|k| k.kind)).unwrap_or(Kind::Builtin);
-                if let Some(code) = code {
-                    let main = change.main.as_deref().unwrap_or_default();
-                    if !change.skips_code_check && !code.is_empty() {
-                        (actions.check_code)(kind, main, &code).map_err(ActionError::BadCode)?;
+                if let Change::Action(change) = &mut change {
+                    let known = catalog.registry().get_as::<Action>(&namespace, &name).ok();
+                    let kind = change.kind.or(known.map(|known| known.kind)).unwrap_or(Kind::Builtin);
+                    if let Some(code) = code {
+                        change.code = Some(actions.add_code(&adding, change, kind, &code)?);
                     }
-                    change.arch = labels::arch_of(&code).filter(|_| matches!(kind, Kind::Native | Kind::ActionLoop));
-                    let archive = is_archive(&code);
-                    let hash = adding.put(&code)?;
-                    catalog.registry().release_code(hash.clone());
-                    change.code = Some(CodeRef { hash, bytes: code.len() as u64, archive });
-                }
-                let concurrency = change.limits.concurrency.unwrap_or(1);
-                // Check only without peers: a peer may support a runtime that this host lacks.
-                if actions.membership.peers().live().is_empty() && actions.context.identity().memory_mb() > 0 {
-                    actions.engine.supports(kind.into(), concurrency)?;
+                    actions.check_runtime(kind, change.limits.concurrency.unwrap_or(1))?;
                 }
                 Ok(apply(catalog.registry(), &namespace, &name, change, actions.context.wall_ms())?)
             })
             .await
+    }
+
+    /// Blocks.
+    fn add_code(
+        &self,
+        adding: &Adding<'_>,
+        change: &ActionChange,
+        kind: Kind,
+        code: &[u8],
+    ) -> Result<CodeRef, ActionError> {
+        if !change.is_import && !code.is_empty() {
+            (self.check_code)(kind, change.main.as_deref().unwrap_or_default(), code).map_err(ActionError::BadCode)?;
+        }
+        let arch = labels::arch_of(code).filter(|_| matches!(kind, Kind::Native | Kind::ActionLoop));
+        let hash = adding.put(code)?;
+        self.registry().release_code(hash.clone());
+        Ok(CodeRef { hash, bytes: code.len() as u64, archive: is_archive(code), arch: arch.map(str::to_owned) })
+    }
+
+    /// Checks only without peers: a peer may support a runtime that this host lacks. Blocks.
+    fn check_runtime(&self, kind: Kind, concurrency: u32) -> Result<(), EngineError> {
+        let runs_all = self.membership.peers().live().is_empty() && self.context.identity().memory_mb() > 0;
+        Runtime::of(kind).filter(|_| runs_all).map_or(Ok(()), |runtime| self.engine.supports(runtime, concurrency))
     }
 
     /// Deletes an action, a trigger, a rule or a schedule; its entry stays as a tombstone.
@@ -246,7 +260,7 @@ impl Actions {
         collection: Collection,
         namespace: &str,
         name: &str,
-    ) -> Result<Arc<ActionEntry>, ActionError> {
+    ) -> Result<Entity, ActionError> {
         self.delete_with(namespace, name, move |registry, namespace, name, now_ms| {
             registry.delete(collection, namespace, name, now_ms)
         })
@@ -259,7 +273,7 @@ impl Actions {
         namespace: &str,
         name: &str,
         force: bool,
-    ) -> Result<Arc<ActionEntry>, ActionError> {
+    ) -> Result<Entity, ActionError> {
         self.delete_with(namespace, name, move |registry, namespace, name, now_ms| {
             registry.delete_package(namespace, name, force, now_ms)
         })
@@ -275,7 +289,7 @@ impl Actions {
         namespace: &str,
         name: &str,
         delete: impl FnOnce(&Registry, &str, &str, u64) -> Result<Deleted, RegistryError> + Send + 'static,
-    ) -> Result<Arc<ActionEntry>, ActionError> {
+    ) -> Result<Entity, ActionError> {
         self.find_action(namespace, name).await;
         let (actions, namespace, name) = (self.clone(), namespace.to_owned(), name.to_owned());
         let deleted = self
@@ -292,24 +306,23 @@ impl Actions {
     }
 
     /// Resolves a name to an action, possibly through a package or a binding.
-    pub(crate) async fn find_action(self: &Arc<Self>, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
+    pub(crate) async fn find_action(self: &Arc<Self>, namespace: &str, name: &str) -> Option<Arc<Action>> {
         self.resolve(namespace, name).await.ok().map(|target| target.action)
     }
 
-    /// Looks an entry up locally, and asks the peers if the name is unknown here.
-    pub(crate) async fn find_entry(
+    /// Looks an entity up locally, and asks the peers if the name is unknown here.
+    pub(crate) async fn find<T: Collected>(
         self: &Arc<Self>,
-        collection: Collection,
         namespace: &str,
         name: &str,
-    ) -> Result<Arc<ActionEntry>, RegistryError> {
-        let known = self.registry().get_in(collection, namespace, name);
+    ) -> Result<Arc<T>, RegistryError> {
+        let known = self.registry().get_as(namespace, name);
         if known.is_ok() || self.registry().get_any(namespace, name).is_some() {
             return known;
         }
         // Boxed, so that the future of a warm call stays small.
         Box::pin(self.look_up_at_peers(namespace, name)).await;
-        self.registry().get_in(collection, namespace, name)
+        self.registry().get_as(namespace, name)
     }
 
     pub(crate) async fn look_up_at_peers(self: &Arc<Self>, namespace: &str, name: &str) {
@@ -332,7 +345,7 @@ impl Actions {
         action: &ActionId,
         revision: &Revision,
         from: &NodeId,
-    ) -> Option<Arc<ActionEntry>> {
+    ) -> Option<Arc<Action>> {
         let wanted = EntryRevision::from(revision);
         let known = || self.registry().get_any(action.namespace(), action.name());
         if known().is_none_or(|k| k.revision < wanted)
@@ -344,18 +357,18 @@ impl Actions {
                 self.merge_entries(vec![reply.into_inner().entry]).await;
             }
         }
-        known().filter(|k| !k.deleted && k.kind.has_containers())
+        Action::of(&known()?).filter(|action| action.kind.has_containers()).cloned()
     }
 
     /// The values of an action's secrets, by variable.
     pub(crate) async fn secrets_of(
         self: &Arc<Self>,
-        action: &ActionEntry,
+        action: &Action,
     ) -> Result<BTreeMap<String, String>, RegistryError> {
         let mut values = BTreeMap::new();
         for (variable, name) in action.secrets() {
-            let secret = self.find_entry(Collection::Secrets, &action.namespace, &secrets::entry_name(&name)).await;
-            let value = secret.ok().and_then(|secret| secrets::value_of(&secret));
+            let secret = self.find::<Secret>(&action.namespace, &Secret::entry_name(&name)).await;
+            let value = secret.ok().and_then(|secret| secret.value.clone());
             values.insert(
                 variable,
                 value.ok_or_else(|| RegistryError::SecretMissing { namespace: action.namespace.clone(), name })?,
@@ -365,24 +378,28 @@ impl Actions {
     }
 
     /// Another revision of an action than `entry`, if that is meant and still known.
-    pub(crate) fn other_revision(&self, entry: &ActionEntry, revision: &Revision) -> Option<Arc<ActionEntry>> {
-        let is_meant = |entry: &ActionEntry| {
+    pub(crate) fn other_revision(&self, entry: &Action, revision: &Revision) -> Option<Arc<Action>> {
+        let is_meant = |entry: &Action| {
             entry.revision.counter == revision.counter && entry.revision.node_id == revision.node.as_str()
         };
         if is_meant(entry) {
             return None;
         }
-        self.registry().get(&entry.namespace, &entry.name)?.revisions().find(is_meant).map(Arc::new)
+        self.registry()
+            .get_as::<Action>(&entry.namespace, &entry.name)
+            .ok()?
+            .revisions()
+            .find(|action| is_meant(action))
     }
 
     /// An action's code, from here or a peer.
-    pub(crate) async fn code(&self, entry: &ActionEntry) -> Option<Bytes> {
-        let file = self.code_files.ensure(entry.code_hash.as_deref()?).await.ok()?;
+    pub(crate) async fn code(&self, entry: &Action) -> Option<Bytes> {
+        let file = self.code_files.ensure(&entry.code()?.hash).await.ok()?;
         self.code_files.read(file).await.ok().map(Bytes::from)
     }
 
     /// Sends as many entries as one message takes; the next exchange brings the rest.
-    pub(crate) async fn push_to_peers(&self, entries: &[Arc<ActionEntry>]) {
+    pub(crate) async fn push_to_peers(&self, entries: &[Entity]) {
         self.publish_digest();
         let entries = exchange::fill_message(entries.iter().cloned());
         let push = |(peer, mut client): (NodeId, Client)| {
@@ -415,7 +432,7 @@ impl Actions {
         news
     }
 
-    async fn merge(self: &Arc<Self>, entries: Vec<Vec<u8>>) -> Vec<Arc<ActionEntry>> {
+    async fn merge(self: &Arc<Self>, entries: Vec<Vec<u8>>) -> Vec<Entity> {
         let actions = self.clone();
         let merged = self
             .catalog()
@@ -433,7 +450,7 @@ impl Actions {
     }
 
     /// Decodes a peer's entry. Skips kinds from newer versions, and counts malformed entries.
-    fn readable(&self, json: &[u8]) -> Option<ActionEntry> {
+    fn readable(&self, json: &[u8]) -> Option<StoredEntry> {
         match wire::decode(json) {
             Ok(entry) => Some(entry),
             Err(_) if json.is_empty() => None,
@@ -447,31 +464,38 @@ impl Actions {
         }
     }
 
-    /// Reports the stored entries that the core has to know before any call.
-    pub(crate) fn report_all(&self, which: impl Fn(&ActionEntry) -> bool) {
-        self.registry().all_where(which).iter().for_each(|entry| self.report_revision(entry));
+    /// Reports the stored limits, which the core has to know before any call.
+    pub(crate) fn report_limits(&self) {
+        self.registry().all(|_| true).into_iter().for_each(|limits| self.report_revision(&Entity::Limits(limits)));
     }
 
-    /// Reports a new revision to the core, which retires the containers of older ones.
-    pub(crate) fn report_revision(&self, entry: &Arc<ActionEntry>) {
-        if entry.kind == Kind::Limits {
-            return self.tenants.update(&entry.namespace, || self.registry().limits_of(&entry.namespace));
+    /// Reports the stored actions that have containers without any call.
+    pub(crate) fn report_kept_warm(&self) {
+        let kept_warm = self.registry().all::<Action>(|action| action.limits.min_warm().is_some());
+        kept_warm.into_iter().for_each(|action| self.report_revision(&Entity::Action(action)));
+    }
+
+    /// Reports a new revision or a deletion to the part that acts on it. The core retires the containers of older ones.
+    pub(crate) fn report_revision(&self, entity: &Entity) {
+        let Head { collection, namespace, name, revision, .. } = &**entity;
+        tracing::debug!(namespace, name, %revision, "an entity changed");
+        match (collection, entity) {
+            (Collection::Limits, _) => self.tenants.update(namespace, || self.registry().limits_of(namespace)),
+            (Collection::Schedules, _) => self.changed_schedules.add([(namespace.clone(), name.clone())]),
+            (Collection::Secrets, _) => {
+                self.context.step(Input::SecretChanged {
+                    namespace: namespace.clone(),
+                    secret: entity.shown_name().to_owned(),
+                });
+            }
+            (_, Entity::Action(action)) if action.kind.has_containers() => {
+                self.context.step(Input::ActionChanged { spec: self.catalog().spec(action) });
+            }
+            // For the core, an action is also deleted when a sequence or a package takes its name.
+            _ => self
+                .context
+                .step(Input::ActionDeleted { action: ActionId::new(namespace, name), revision: revision.into() }),
         }
-        if entry.kind == Kind::Schedule {
-            return self.changed_schedules.add([(entry.namespace.clone(), entry.name.clone())]);
-        }
-        if entry.kind == Kind::Secret {
-            let (namespace, secret) = (entry.namespace.clone(), secrets::name_of(entry).to_owned());
-            return self.context.step(Input::SecretChanged { namespace, secret });
-        }
-        let revision = Revision::from(&entry.revision);
-        let action = ActionId::new(&entry.namespace, &entry.name);
-        // The core treats an action that was replaced by a sequence or a package as deleted.
-        self.context.step(match entry.deleted || !entry.kind.has_containers() {
-            true => Input::ActionDeleted { action, revision },
-            false => Input::ActionChanged { spec: self.catalog().spec(entry) },
-        });
-        tracing::debug!(action = %entry.name, revision = %entry.revision, "an action changed");
     }
 }
 

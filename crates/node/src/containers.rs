@@ -20,7 +20,7 @@ use embermesh_engine::{CallbackApi, ContainerSpec, Engine, EngineError, EngineEv
 use embermesh_host::blocking::aside_if_large;
 use embermesh_proto::v1::ContainerStart;
 use embermesh_store::ActivationStatus;
-use embermesh_types::action::{ActionEntry, Kind};
+use embermesh_types::action::Kind;
 
 use foldhash::fast::FixedState;
 use tokio::sync::watch;
@@ -28,6 +28,7 @@ use tokio::time::Instant;
 
 use crate::actions::Actions;
 use crate::actions::parameters::{bytes_of, with_defaults};
+use crate::actions::registry::entity::{Action, Program};
 use crate::containers::logbook::{ContainerLog, LogBook, Unmarked};
 use crate::containers::outcome::{Outcome, ResultLimit};
 use crate::containers::runtime_request::run_body;
@@ -44,7 +45,7 @@ const SHUTTING_DOWN: &str =
 #[derive(Debug)]
 pub(crate) struct LocalContainer {
     id: Arc<str>,
-    pub(crate) entry: Arc<ActionEntry>,
+    pub(crate) entry: Arc<Action>,
     pub(crate) log: Arc<ContainerLog>,
     pub(crate) memory_use: Arc<MemoryUse>,
     /// The runs that users have cancelled. The container takes no further run after such a one.
@@ -150,7 +151,7 @@ impl Containers {
     }
 
     /// The outcome of an activation whose action's containers do not start, neither here nor at the peers that were `asked`.
-    pub(crate) fn start_failure(&self, action: &ActionEntry, status: ActivationStatus, asked: &[NodeId]) -> Outcome {
+    pub(crate) fn start_failure(&self, action: &Action, status: ActivationStatus, asked: &[NodeId]) -> Outcome {
         let (own, peers) = (self.context.id(), asked.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", "));
         let also = if asked.is_empty() { peers } else { format!("; also tried on {peers}: see the log there") };
         match self.errors().get(&(action.namespace.clone(), action.name.clone())) {
@@ -195,6 +196,12 @@ impl Containers {
         }
     }
 
+    fn key_of(&self, action: &Action) -> Option<ActionKey<'_>> {
+        action
+            .gets_api_key()
+            .then(|| ActionKey::of(&action.namespace, &action.name, &action.revision, self.authenticator.as_ref()))
+    }
+
     fn id_of(&self, container: u64) -> Arc<str> {
         self.context.identity().container_id(container).to_string().into()
     }
@@ -212,10 +219,10 @@ impl Containers {
     }
 
     /// Adds a local container to the table and returns its specification for the engine.
-    pub(crate) fn register_container(&self, container: u64, entry: &Arc<ActionEntry>) -> ContainerSpec {
+    pub(crate) fn register_container(&self, container: u64, entry: &Arc<Action>, program: &Program) -> ContainerSpec {
         let id = self.id_of(container);
         let limit_bytes = usize::try_from(entry.limits.logs << 20).unwrap_or(usize::MAX);
-        let runtime = entry.kind.into();
+        let runtime = program.runtime;
         let unmarked = Unmarked::of(runtime, entry.limits.concurrency);
         let (log, memory_use) = match self.cells().get(&container) {
             Some(cell) => {
@@ -239,8 +246,8 @@ impl Containers {
             action: entry.name.clone(),
             revision: self.actions.registry().revision_label(entry),
             runtime,
-            image: entry.image.clone(),
-            code_bytes: entry.code_bytes,
+            image: program.image.clone(),
+            code_bytes: entry.code_bytes(),
             memory_mb: entry.limits.memory,
             memory_use,
             concurrency: entry.limits.concurrency,
@@ -289,11 +296,11 @@ impl Containers {
         local.log.run_begins(job.activation);
         let timeout_ms = local.entry.limits.timeout;
         // The key is valid until this guard is dropped.
-        let key = ActionKey::of(&local.entry, self.authenticator.as_ref());
+        let key = self.key_of(&local.entry);
         let body = aside_if_large(job.params.len() + bytes_of(local.entry.parameters.iter()), || {
             run_body(
                 &local.entry,
-                with_defaults(&local.entry.parameters, job.params).as_ref().unwrap_or(job.params),
+                with_defaults(local.entry.parameters.iter(), job.params).as_ref().unwrap_or(job.params),
                 job.activation,
                 job.transaction_id,
                 local.traceparent(job.traceparent),

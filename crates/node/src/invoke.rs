@@ -29,7 +29,7 @@ use embermesh_host::boxed::boxed;
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_store::{ActivationRecord, ActivationStatus, Journal};
-use embermesh_types::action::{ActionEntry, Kind};
+use embermesh_types::action::Kind;
 use embermesh_types::name;
 use futures::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
@@ -37,6 +37,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
 use crate::actions::Actions;
+use crate::actions::registry::entity::Action;
 use crate::actions::target::Target;
 use crate::activations::records::Records;
 use crate::activations::replication::Replication;
@@ -76,7 +77,7 @@ pub(crate) struct Invoker {
 pub(crate) struct Activation {
     pub(crate) id: ActivationId,
     pub(crate) hex: String,
-    pub(crate) entry: Arc<ActionEntry>,
+    pub(crate) entry: Arc<Action>,
     pub(crate) call: Call,
     pub(crate) arrived: Instant,
     pub(crate) arrived_ms: u64,

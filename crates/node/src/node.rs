@@ -21,7 +21,7 @@ use embermesh_core::output::IntentKind;
 use embermesh_core::{Epoch, NodeId, Time};
 use embermesh_engine::CallbackApi;
 use embermesh_store::{ActivationFilter, ActivationRecord, ActivationSummary, Journal, StoreError};
-use embermesh_types::action::{ActionEntry, Collection};
+use embermesh_types::action::Collection;
 use embermesh_types::event_api::{ScheduleBody, ScheduleView};
 use embermesh_types::fault_api::FaultsRequest;
 use embermesh_types::mesh_api;
@@ -30,7 +30,8 @@ use futures::future::BoxFuture;
 use serde_json::{Map, Value};
 use tokio::net::UnixListener;
 
-use crate::actions::registry::ActionChange;
+use crate::actions::registry::entity::{Action, Entity};
+use crate::actions::registry::{ActionChange, Change};
 use crate::actions::{ActionError, Actions};
 use crate::activations::records::Records;
 use crate::activations::replication::Replication;
@@ -130,19 +131,30 @@ impl Node {
         change: ActionChange,
         code: Option<Bytes>,
         overwrite: bool,
-    ) -> BoxFuture<'a, Result<Arc<ActionEntry>, ActionError>> {
-        Box::pin(self.0.actions.put_action(namespace, name, change, code, overwrite))
+    ) -> BoxFuture<'a, Result<Arc<Action>, ActionError>> {
+        Box::pin(async move { Ok(self.put(namespace, name, change.into(), code, overwrite).await?.typed()?) })
     }
 
-    pub async fn delete_action(&self, namespace: &str, name: &str) -> Result<Arc<ActionEntry>, ActionError> {
-        self.0.actions.delete(Collection::Actions, namespace, name).await
+    pub fn put<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &'a str,
+        change: Change,
+        code: Option<Bytes>,
+        overwrite: bool,
+    ) -> BoxFuture<'a, Result<Entity, ActionError>> {
+        Box::pin(self.0.actions.put(namespace, name, change, code, overwrite))
     }
 
-    pub async fn find_action(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
+    pub async fn delete_action(&self, namespace: &str, name: &str) -> Result<Arc<Action>, ActionError> {
+        Ok(self.0.actions.delete(Collection::Actions, namespace, name).await?.typed()?)
+    }
+
+    pub async fn find_action(&self, namespace: &str, name: &str) -> Option<Arc<Action>> {
         self.0.actions.find_action(namespace, name).await
     }
 
-    pub fn actions(&self, namespace: &str, skip: usize, limit: usize) -> Vec<Arc<ActionEntry>> {
+    pub fn actions(&self, namespace: &str, skip: usize, limit: usize) -> Vec<Arc<Action>> {
         self.0.actions.registry().list(namespace, skip, limit)
     }
 
@@ -150,7 +162,7 @@ impl Node {
         self.0.actions.registry().count(namespace)
     }
 
-    pub async fn code(&self, entry: &ActionEntry) -> Option<Bytes> {
+    pub async fn code(&self, entry: &Action) -> Option<Bytes> {
         self.0.actions.code(entry).await
     }
 
@@ -161,7 +173,7 @@ impl Node {
     }
 
     pub fn schedule(&self, name: EntityName) -> BoxFuture<'_, Result<ScheduleView, EventError>> {
-        Box::pin(async move { Ok(self.0.events.schedule_view(&self.0.events.schedule(&name).await?).await) })
+        Box::pin(async move { Ok(self.0.events.schedule_view(&*self.0.events.schedule(&name).await?).await) })
     }
 
     /// Runs an action. Dropping the future of a blocking call counts as a disconnect.

@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use embermesh_types::action::ActionEntry;
 use serde::de::DeserializeOwned;
 
 pub mod activation;
@@ -18,6 +17,7 @@ pub mod annotations;
 pub mod awaiting_logs;
 pub mod code;
 mod encoded;
+mod entry;
 pub mod journal;
 mod redb_store;
 pub mod replica_rows;
@@ -30,6 +30,7 @@ pub use activation::{
 };
 pub use code::{CodeError, CodeStore, MAX_CODE_BYTES};
 pub use encoded::EncodedRecord;
+pub use entry::{StoredEntry, StoredKind};
 pub use journal::Journal;
 pub use redb_store::RedbStore;
 pub use replica_rows::CopyStore;
@@ -38,10 +39,10 @@ pub use writer::{RecordWriter, WriterOptions, WriterStats};
 /// The embedded database. Calls block.
 pub trait Store: Send + Sync + Debug + 'static {
     /// All actions, deleted ones too, in no order.
-    fn load_actions(&self) -> Result<Vec<ActionEntry>, StoreError>;
+    fn load_actions(&self) -> Result<Vec<StoredEntry>, StoreError>;
 
     /// Replaces the actions' entries in one transaction; on disk when it returns.
-    fn put_actions(&self, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError>;
+    fn put_actions(&self, entries: &[Arc<StoredEntry>]) -> Result<(), StoreError>;
 
     /// Removes the entries of these (namespace, name). A store that keeps them only wastes room.
     fn forget_actions(&self, _names: &[(String, String)]) -> Result<(), StoreError> {

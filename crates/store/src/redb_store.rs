@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! meta        schema, first_record, next_record, record_bytes, ran_ms, lost_records
-//! actions     (namespace, name)               -> ActionEntry, JSON
+//! actions     (namespace, name)               -> StoredEntry, JSON
 //! blocks      first record number             -> activation records (`record_log`)
 //! block_ids, block_starts, periods            -> their indexes (`record_index`)
 //! journal     activation id                   -> what is needed to run it (`journal::AcceptedCall`)
@@ -16,13 +16,13 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use embermesh_types::action::ActionEntry;
 use redb::backends::InMemoryBackend;
 use redb::{
     Database, DatabaseError, Durability, ReadTransaction, ReadableTable, StorageBackend, StorageError, TableDefinition,
     WriteTransaction,
 };
 
+use crate::StoredEntry;
 use crate::activation::{ActivationRecord, ActivationStatus, ActivationSummary};
 use crate::journal::{Entry, Step};
 use crate::{ActivationFilter, CopyStore, EncodedRecord, Pruned, Rebuilt, Retention, Store, StoreError, decode};
@@ -172,11 +172,11 @@ impl Store for RedbStore {
         self.mending.rebuilt()
     }
 
-    fn load_actions(&self) -> Result<Vec<ActionEntry>, StoreError> {
+    fn load_actions(&self) -> Result<Vec<StoredEntry>, StoreError> {
         self.mending(|| read_actions(&*self.begin_read("load actions")?))
     }
 
-    fn put_actions(&self, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
+    fn put_actions(&self, entries: &[Arc<StoredEntry>]) -> Result<(), StoreError> {
         self.write("write actions", |transaction| {
             let mut table = transaction.open_table(ACTIONS)?;
             for entry in entries {
@@ -258,7 +258,7 @@ impl Store for RedbStore {
     }
 }
 
-fn read_actions(transaction: &ReadTransaction) -> Result<Vec<ActionEntry>, StoreError> {
+fn read_actions(transaction: &ReadTransaction) -> Result<Vec<StoredEntry>, StoreError> {
     const WHAT: &str = "load actions";
     let table = transaction.open_table(ACTIONS).map_err(failed(WHAT))?;
     let entries = table.iter().map_err(failed(WHAT))?;

@@ -16,14 +16,14 @@ mod power_cuts;
 /// redb's page size.
 const PAGE: usize = 4096;
 
-fn action(name: &str, counter: u64) -> Arc<ActionEntry> {
-    Arc::new(ActionEntry {
+fn action(name: &str, counter: u64) -> Arc<StoredEntry> {
+    Arc::new(StoredEntry {
         namespace: "guest".to_owned(),
         name: name.to_owned(),
         revision: EntryRevision { counter, node_id: "n1".to_owned() },
         deleted: false,
         version: "0.0.1".to_owned(),
-        kind: Kind::Builtin,
+        kind: StoredKind::Action(Kind::Builtin),
         main: "echo".to_owned(),
         code_hash: None,
         archive: false,
@@ -33,8 +33,8 @@ fn action(name: &str, counter: u64) -> Arc<ActionEntry> {
         image: None,
         code_bytes: 0,
         limits: Limits::default(),
-        parameters: vec![KeyValue::new("p", serde_json::json!({"deep": [1, null]}))],
-        annotations: Vec::new(),
+        parameters: [KeyValue::new("p", serde_json::json!({"deep": [1, null]}))].into(),
+        annotations: Arc::default(),
         updated_ms: 5,
         further: std::collections::BTreeMap::new(),
     })

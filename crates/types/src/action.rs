@@ -1,4 +1,4 @@
-//! The registry's entry: an action, a sequence or a package as its user registered it. Nodes exchange and store entries.
+//! The parts of actions and other entities that users write.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,6 @@ use embermesh_core::{NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::json::Json;
-use crate::name::EntityName;
 
 /// Orders all states an action ever had across the mesh: (counter, node that wrote it). Never reused.
 ///
@@ -36,71 +35,6 @@ impl From<&EntryRevision> for Revision {
 impl fmt::Display for EntryRevision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.counter, self.node_id)
-    }
-}
-
-/// One revision of an action, a sequence or a package. A deleted one keeps its entry, so that an older revision can't
-/// come back.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ActionEntry {
-    pub namespace: String,
-    /// `package/action` for an action in a package.
-    pub name: String,
-    pub revision: EntryRevision,
-    #[serde(default)]
-    pub deleted: bool,
-    /// The version users see, `0.0.1` at first; an update raises its last part.
-    pub version: String,
-    pub kind: Kind,
-    /// The function or built-in action to call; the kind's default when empty.
-    #[serde(default)]
-    pub main: String,
-    /// The container image of a `blackbox` action.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub image: Option<String>,
-    /// blake3 of the code, hex; none for built-in actions.
-    #[serde(default)]
-    pub code_hash: Option<String>,
-    #[serde(default)]
-    pub code_bytes: u64,
-    /// Whether the code is a zip or tar.gz archive.
-    #[serde(default, skip_serializing_if = "Not::not")]
-    pub archive: bool,
-    /// The actions that a sequence runs, in order, or what a rule or a schedule refers to.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub components: Vec<EntityName>,
-    /// The package that a binding refers to.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub binding: Option<EntityName>,
-    #[serde(default, skip_serializing_if = "Not::not")]
-    pub publish: bool,
-    pub limits: Limits,
-    #[serde(default)]
-    pub parameters: Vec<KeyValue>,
-    #[serde(default)]
-    pub annotations: Vec<KeyValue>,
-    /// Unix time, milliseconds.
-    pub updated_ms: u64,
-    /// Fields written by a newer version. They are passed on unchanged, because a revision must be identical on all
-    /// nodes.
-    #[serde(flatten)]
-    pub further: Further,
-}
-
-impl ActionEntry {
-    /// One of the `further` fields. It names the code too, since an older node passes it on when it replaces that.
-    const ARCH: &str = "arch";
-
-    /// The label of the processor that the action's executable is built for.
-    pub fn arch(&self) -> Option<&str> {
-        self.further.get(Self::ARCH)?.get(self.code_hash.as_ref()?)?.as_str()
-    }
-
-    pub fn set_arch(&mut self, label: Option<&str>) {
-        match self.code_hash.as_ref().zip(label) {
-            Some((hash, label)) => self.further.insert(Self::ARCH.to_owned(), serde_json::json!({ hash: label })),
-            None => self.further.remove(Self::ARCH),
-        };
     }
 }
 
@@ -160,7 +94,7 @@ impl Default for Limits {
     }
 }
 
-/// What an entry is and, for an action, what runs its code. Written with OpenWhisk's names where it has one.
+/// What runs an action. Written with OpenWhisk's names where it has one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Kind {
     #[serde(rename = "builtin:1")]
@@ -179,23 +113,6 @@ pub enum Kind {
     /// An action that runs other actions, one after the other.
     #[serde(rename = "sequence")]
     Sequence,
-    /// A package or a binding.
-    #[serde(rename = "package")]
-    Package,
-    /// The limits of its namespace.
-    #[serde(rename = "limits")]
-    Limits,
-    /// A secret of its namespace.
-    #[serde(rename = "secret")]
-    Secret,
-    #[serde(rename = "trigger")]
-    Trigger,
-    /// Its components are its trigger and its action.
-    #[serde(rename = "rule")]
-    Rule,
-    /// Its one component is the action or the trigger that it fires.
-    #[serde(rename = "schedule")]
-    Schedule,
     /// An action of `/whisk.system` that the node itself answers. It is never stored.
     #[serde(rename = "system", skip_deserializing)]
     System,
@@ -243,31 +160,13 @@ impl Kind {
             Kind::NodeJs => "nodejs:20",
             Kind::Blackbox => "blackbox",
             Kind::Sequence => "sequence",
-            Kind::Package => "package",
-            Kind::Limits => "limits",
-            Kind::Secret => "secret",
-            Kind::Trigger => "trigger",
-            Kind::Rule => "rule",
-            Kind::Schedule => "schedule",
             Kind::System => "system",
         }
     }
 
-    /// Whether entries of this kind run in containers. Only such entries are passed to the core.
+    /// Whether actions of this kind run in containers. Only those are passed to the core.
     pub fn has_containers(self) -> bool {
         matches!(self, Kind::Builtin | Kind::Native | Kind::ActionLoop | Kind::Python | Kind::NodeJs | Kind::Blackbox)
-    }
-
-    pub fn collection(self) -> Collection {
-        match self {
-            Kind::Package => Collection::Packages,
-            Kind::Limits => Collection::Limits,
-            Kind::Secret => Collection::Secrets,
-            Kind::Trigger => Collection::Triggers,
-            Kind::Rule => Collection::Rules,
-            Kind::Schedule => Collection::Schedules,
-            _ => Collection::Actions,
-        }
     }
 
     /// The label of the nodes that have what this kind needs, unless all have.
@@ -332,8 +231,6 @@ impl FromStr for Kind {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-    use serde_json::json;
 
     use super::*;
 
@@ -352,20 +249,5 @@ mod tests {
         for unknown in ["python:2", "nodejs:6", "cobol:85", "package", ""] {
             assert_eq!(unknown.parse::<Kind>(), Err(UnknownKind(unknown.to_owned())));
         }
-    }
-
-    #[test]
-    fn what_a_newer_version_has_written_into_an_entry_is_passed_on_by_one_that_does_not_know_it() {
-        let newer = json!({
-            "namespace": "guest", "name": "hello", "revision": {"counter": 3, "node_id": "n1"}, "deleted": false,
-            "version": "0.0.3", "kind": "builtin:1", "main": "echo", "code_hash": null, "code_bytes": 0,
-            "limits": {"memory": 256, "timeout": 60_000, "concurrency": 1, "logs": 10, "cpu": {"millis": 500}},
-            "parameters": [], "annotations": [], "updated_ms": 5, "retries": 2
-        });
-        let read: ActionEntry = serde_json::from_value(newer.clone()).unwrap();
-        assert_eq!(read.limits.memory, 256);
-        assert_eq!(serde_json::to_value(&read).unwrap(), newer);
-        let bytes = serde_json::to_vec(&read).unwrap();
-        assert_eq!(serde_json::from_slice::<ActionEntry>(&bytes).unwrap(), read);
     }
 }

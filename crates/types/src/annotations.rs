@@ -1,10 +1,5 @@
 //! The annotations that change what a node does with an action.
 
-use std::collections::BTreeMap;
-
-use embermesh_core::retry::Retries;
-
-use crate::action::ActionEntry;
 use crate::json::Json;
 
 /// Callers can't override the parameters that the action defines.
@@ -39,47 +34,6 @@ pub const RETRY_BACKOFF: &str = "async-retry-backoff";
 pub const ON_FAILURE: &str = "async-on-failure";
 /// On an action: it is a feed. On a trigger: the name of its feed.
 pub const FEED: &str = "feed";
-
-impl ActionEntry {
-    pub fn annotation(&self, key: &str) -> Option<&Json> {
-        self.annotations.iter().find(|annotation| annotation.key == key).map(|annotation| &annotation.value)
-    }
-
-    /// Whether the annotation is the boolean `true`.
-    pub fn has_flag(&self, key: &str) -> bool {
-        self.annotation(key).is_some_and(|value| value.get() == "true")
-    }
-
-    /// Whether the user allows retrying a run whose outcome is unknown.
-    pub fn idempotent(&self) -> bool {
-        self.has_flag(IDEMPOTENT)
-    }
-
-    pub fn retries(&self) -> Retries {
-        Retries {
-            most: self.annotation(RETRIES).and_then(Json::read).unwrap_or(0),
-            backoff_ms: self.annotation(RETRY_BACKOFF).and_then(Json::read).unwrap_or(1_000),
-            is_idempotent: self.idempotent(),
-        }
-    }
-
-    pub fn on_failure(&self) -> Option<&str> {
-        self.annotation(ON_FAILURE)?.as_str().filter(|name| !name.is_empty())
-    }
-
-    pub fn labels(&self, key: &str) -> Vec<String> {
-        self.annotation(key).and_then(|value| crate::labels::wanted(value).ok()).unwrap_or_default()
-    }
-
-    /// The names of its secrets, by variable.
-    pub fn secrets(&self) -> BTreeMap<String, String> {
-        self.annotation(SECRET_ENV).filter(|_| self.kind.has_containers()).and_then(Json::read).unwrap_or_default()
-    }
-
-    pub fn gets_api_key(&self) -> bool {
-        self.annotation(PROVIDE_API_KEY).is_some_and(is_truthy)
-    }
-}
 
 /// JavaScript's truthiness.
 pub fn is_truthy(value: &Json) -> bool {

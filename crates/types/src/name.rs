@@ -12,8 +12,6 @@ pub const DEFAULT_PACKAGE: &str = "default";
 
 /// The namespace of the built-in packages.
 pub const SYSTEM: &str = "whisk.system";
-/// Begins the name of a schedule's entry, so that a schedule may be called like its action.
-pub const SCHEDULE_PREFIX: &str = ".schedule.";
 
 /// The name by which one entry refers to another. Displayed as `/namespace/name`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,9 +65,4 @@ pub fn called<'a>(namespace: &'a str, name: &'a str) -> (&'a str, &'a str) {
         [b'/', ..] => name[1..].split_once('/').unwrap_or((namespace, name)),
         _ => (namespace, name),
     }
-}
-
-/// The name of an entry as users write it.
-pub fn shown(name: &str) -> &str {
-    name.strip_prefix(SCHEDULE_PREFIX).unwrap_or(name)
 }

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use embermesh_core::ActionSpec;
 use embermesh_core::trust::Membership;
 use embermesh_host::blocking::Blocking;
-use embermesh_types::action::ActionEntry;
 use tokio::sync::Mutex;
 
 use self::specs::Specs;
 use super::ActionError;
 use super::registry::Registry;
+use crate::actions::registry::entity::Action;
 use crate::code::CodeUses;
 use crate::security::trust::upkeep::InheritedEntries;
 
@@ -36,7 +36,7 @@ impl Catalog {
     }
 
     /// The core's view of a revision, cached.
-    pub(crate) fn spec(&self, entry: &Arc<ActionEntry>) -> Arc<ActionSpec> {
+    pub(crate) fn spec(&self, entry: &Arc<Action>) -> Arc<ActionSpec> {
         self.specs.get(entry)
     }
 

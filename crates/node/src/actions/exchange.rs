@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use embermesh_core::{Epoch, NodeId};
 use embermesh_proto::v1;
-use embermesh_types::action::{ActionEntry, EntryRevision};
+use embermesh_types::action::EntryRevision;
 use tokio::time::{Instant, timeout};
 
 use super::registry::{SummaryItem, wire};
 use super::{Actions, LOOK_UP};
+use crate::actions::registry::entity::Entity;
 use crate::peers::MAX_MESSAGE_BYTES;
 
 const ANSWER: Duration = LOOK_UP.saturating_mul(5);
@@ -118,7 +119,7 @@ impl Actions {
 }
 
 /// Encodes the leading entries that fit into one message. The first entry is always included.
-pub(super) fn fill_message(entries: impl Iterator<Item = Arc<ActionEntry>>) -> Vec<Vec<u8>> {
+pub(super) fn fill_message(entries: impl Iterator<Item = Entity>) -> Vec<Vec<u8>> {
     let mut filled: Vec<Vec<u8>> = Vec::new();
     let mut bytes = 0;
     for entry in entries.take(ENTRIES_PER_MESSAGE) {

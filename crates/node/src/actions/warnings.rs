@@ -3,22 +3,22 @@
 use std::sync::Arc;
 
 use embermesh_core::placement::{Profile, Wishes};
-use embermesh_types::action::ActionEntry;
 use embermesh_types::annotations::REQUIRE_LABELS;
 use embermesh_types::labels;
 
 use super::registry::ActionChange;
 use super::{ActionError, Actions};
+use crate::actions::registry::entity::Action;
 
 /// A message names at most this many nodes.
 const MOST_NAMED: usize = 8;
 
 impl Actions {
     /// Refuses to require labels that no live node has. A slip of the pen would take the action down.
-    pub(super) fn check_labels(&self, change: &ActionChange, before: Option<&ActionEntry>) -> Result<(), ActionError> {
-        let set = change.annotations.iter().flatten().rfind(|annotation| annotation.key == REQUIRE_LABELS);
+    pub(super) fn check_labels(&self, change: &ActionChange, before: Option<&Action>) -> Result<(), ActionError> {
+        let set = change.metadata.annotations.iter().flatten().rfind(|annotation| annotation.key == REQUIRE_LABELS);
         let wanted = set.and_then(|annotation| labels::wanted(&annotation.value).ok()).unwrap_or_default();
-        let is_new = !change.skips_code_check && before.is_none_or(|before| before.labels(REQUIRE_LABELS) != wanted);
+        let is_new = !change.is_import && before.is_none_or(|before| before.labels(REQUIRE_LABELS) != wanted);
         match self.lacks_labels(&wanted).filter(|_| is_new) {
             Some(why) => Err(ActionError::FitsNoNode(why)),
             None => Ok(()),
@@ -34,10 +34,8 @@ impl Actions {
         })
     }
 
-    pub(crate) fn warnings(&self, entry: &Arc<ActionEntry>) -> Vec<String> {
-        let handler = entry
-            .on_failure()
-            .filter(|name| self.registry().get_called(&entry.namespace, name).is_none_or(|found| found.deleted));
+    pub(crate) fn warnings(&self, entry: &Arc<Action>) -> Vec<String> {
+        let handler = entry.on_failure().filter(|name| self.registry().get_called(&entry.namespace, name).is_none());
         let unheard = handler.map(|name| format!("there is no action `{name}` to hear of its failures: create it"));
         if !entry.kind.has_containers() {
             return Vec::from_iter(unheard);

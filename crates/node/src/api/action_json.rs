@@ -6,16 +6,15 @@ use std::ops::Not;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use embermesh_types::action::{ActionEntry, Further, KeyValue, Kind, Limits, UnknownKind};
+use embermesh_types::action::{Further, KeyValue, Kind, Limits, UnknownKind};
 use embermesh_types::annotations::PROVIDE_API_KEY;
 use embermesh_types::json::Json;
-use embermesh_types::marks::BORROWS;
 use embermesh_types::name::{self, EntityName};
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
 use super::{body, entities};
-use crate::actions::registry::{ActionChange, LimitsChange};
+use crate::actions::registry::{ActionChange, LimitsChange, Metadata, entity};
 use crate::containers::runtime_request::Code;
 
 /// The annotation that names the kind. The server derives it and ignores a client's value.
@@ -35,13 +34,7 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
         kind,
         image: exec.image,
         main: exec.main,
-        // Set to the code's hash once the code is stored.
-        code: None,
-        arch: None,
-        skips_code_check: false,
-        restores: None,
-        key: None,
-        marks: request.borrows.then(|| (BORROWS, true.into())).into_iter().collect(),
+        borrows: request.borrows.then_some(true),
         limits: LimitsChange {
             memory: limits.memory,
             timeout: limits.timeout,
@@ -49,15 +42,19 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
             logs: limits.logs,
         },
         further_limits: limits.further,
-        parameters: request.parameters.map(entities::compact),
-        annotations: request.annotations.map(|sent| entities::user_annotations(sent, EXEC)),
+        metadata: Metadata {
+            parameters: request.parameters.map(entities::compact),
+            annotations: request.annotations.map(|sent| entities::user_annotations(sent, EXEC)),
+            publish: request.publish,
+            version: request.version.filter(|version| !version.is_empty()),
+            key: None,
+        },
         components: exec
             .components
             .map(|names| names.iter().map(|name| EntityName::parse(name, own_namespace)).collect()),
-        binding: None,
-        publish: request.publish,
-        version: request.version.filter(|version| !version.is_empty()),
+
         drop_annotations: request.del_annotations.unwrap_or_default(),
+        ..ActionChange::default()
     };
     // Built-in actions ship with the node, and sequences have no code.
     let code = exec.code.filter(|_| !matches!(kind, Some(Kind::Builtin | Kind::Sequence)));
@@ -66,7 +63,7 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
 }
 
 /// The action, with its code if there is some to show.
-pub fn whole<'a>(entry: &'a ActionEntry, code: Option<&'a [u8]>) -> Action<'a> {
+pub fn whole<'a>(entry: &'a entity::Action, code: Option<&'a [u8]>) -> Action<'a> {
     let code = code.map(|code| match std::str::from_utf8(code) {
         Ok(text) if !text.contains('\0') => Code::Text(text),
         _ => Code::Base64(code),
@@ -74,19 +71,20 @@ pub fn whole<'a>(entry: &'a ActionEntry, code: Option<&'a [u8]>) -> Action<'a> {
     let binary = match code {
         Some(code) => matches!(code, Code::Base64(_)),
         // Infer this without loading the code: source is text, while archives and executables are binary.
-        None => entry.archive || matches!(entry.kind, Kind::Native | Kind::ActionLoop),
+        None => entry.code().is_some_and(|code| code.archive) || matches!(entry.kind, Kind::Native | Kind::ActionLoop),
     };
-    let components: Vec<String> = entry.components.iter().map(ToString::to_string).collect();
+    let components: Vec<String> = entry.components().iter().map(ToString::to_string).collect();
     let parameters = match entry.kind {
         Kind::Sequence => vec![KeyValue::new(COMPONENTS, Json::of(&components))].into(),
-        _ => Cow::from(&entry.parameters),
+        _ => Cow::from(&*entry.parameters),
     };
-    let exec = Exec { kind: entry.kind, image: entry.image.as_deref(), code, binary, main: &entry.main, components };
+    let (image, main) = entry.program().map_or((None, ""), |program| (program.image.as_deref(), &program.main));
+    let exec = Exec { kind: entry.kind, image, code, binary, main, components };
     Action { exec: Some(exec), parameters: Some(parameters), ..summary(entry) }
 }
 
 /// The action as a list entry. OpenWhisk's clients expect the package as part of the namespace.
-pub fn summary(entry: &ActionEntry) -> Action<'_> {
+pub fn summary(entry: &entity::Action) -> Action<'_> {
     let (package, name) = name::split(&entry.name);
     Action {
         namespace: package
@@ -94,7 +92,7 @@ pub fn summary(entry: &ActionEntry) -> Action<'_> {
         name,
         version: &entry.version,
         publish: entry.publish,
-        borrows: entry.borrows(),
+        borrows: entry.borrows,
         exec: None,
         limits: &entry.limits,
         parameters: None,
@@ -205,7 +203,7 @@ fn decoded(SentCode(code): SentCode<'_>, binary: Option<bool>) -> Result<Bytes, 
     }
 }
 
-fn annotations(entry: &ActionEntry) -> Vec<Annotation<'_>> {
+fn annotations(entry: &entity::Action) -> Vec<Annotation<'_>> {
     use std::borrow::Cow::{Borrowed, Owned};
     let set = entry.annotations.iter().filter(|annotation| annotation.key != EXEC);
     let mut all: Vec<_> = set.map(|a| Annotation { key: &a.key, value: Borrowed(&a.value) }).collect();
@@ -224,30 +222,15 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use embermesh_types::action::EntryRevision;
 
-    fn entry(kind: Kind) -> ActionEntry {
-        ActionEntry {
-            namespace: "guest".to_owned(),
-            name: "hello".to_owned(),
-            revision: EntryRevision { counter: 3, node_id: "n1".to_owned() },
-            deleted: false,
-            version: "0.0.2".to_owned(),
-            kind,
-            main: String::new(),
-            code_hash: Some("a".repeat(64)),
-            code_bytes: 3,
-            archive: false,
-            components: Vec::new(),
-            binding: None,
-            publish: false,
-            image: None,
-            limits: Limits { concurrency: 4, ..Limits::default() },
-            parameters: vec![KeyValue::new("greeting", json!("hi"))],
-            annotations: vec![KeyValue::new("idempotent", json!(true))],
-            updated_ms: 1_735_689_600_000,
-            further: embermesh_types::action::Further::new(),
-        }
+    fn entry(kind: Kind) -> entity::Action {
+        let fields = json!({
+            "name": "hello", "version": "0.0.2", "kind": kind, "code_hash": "a".repeat(64), "code_bytes": 3,
+            "limits": Limits { concurrency: 4, ..Limits::default() }, "updated_ms": 1_735_689_600_000_u64,
+            "parameters": [{"key": "greeting", "value": "hi"}], "annotations": [{"key": "idempotent", "value": true}],
+            "main": if kind == Kind::Native { "other" } else { "" },
+        });
+        std::sync::Arc::unwrap_or_clone(crate::actions::registry::tests::parsed(&fields))
     }
 
     fn parse(body: &[u8]) -> Result<(ActionChange, Option<Bytes>), ApiError> {
@@ -292,16 +275,15 @@ mod tests {
     #[test]
     fn what_the_action_shows_can_be_sent_back() {
         for code in [b"def main(a): return a".as_slice(), b"main", b"\x7fELF\x00\xff", b"a\0b", "ü".as_bytes()] {
-            let mut entry = entry(Kind::Native);
-            entry.main = "other".to_owned();
+            let entry = entry(Kind::Native);
             let sent = serde_json::to_vec(&whole(&entry, Some(code))).unwrap();
             let (change, back) = parse(&sent).unwrap();
             assert_eq!(back.unwrap(), code);
             assert_eq!(change.kind, Some(Kind::Native));
             assert_eq!(change.main.as_deref(), Some("other"));
             assert_eq!(change.limits.concurrency, Some(4));
-            assert_eq!(change.parameters, Some(entry.parameters));
-            let keys: Vec<_> = change.annotations.unwrap().into_iter().map(|a| a.key).collect();
+            assert_eq!(change.metadata.parameters, Some(entry.parameters.to_vec()));
+            let keys: Vec<_> = change.metadata.annotations.unwrap().into_iter().map(|a| a.key).collect();
             assert_eq!(keys, ["idempotent", "provide-api-key"]);
         }
     }
@@ -312,7 +294,7 @@ mod tests {
             "x": [-0, 1.0, 1e5, "\ud83d "] } }]}"#;
         let (change, _) = parse(body).unwrap();
         let kept = r#"{"n":116823409876543210987,"x":[-0,1.0,1e5,"\ud83d "]}"#;
-        assert_eq!(change.parameters.unwrap()[0].value.get(), kept);
+        assert_eq!(change.metadata.parameters.unwrap()[0].value.get(), kept);
     }
 
     #[test]
@@ -356,8 +338,8 @@ mod tests {
     #[test]
     fn a_client_can_not_name_another_kind_in_the_annotations() {
         let mut entry = entry(Kind::NodeJs);
-        entry.annotations.push(KeyValue::new("exec", json!("python:3")));
-        entry.annotations.push(KeyValue::new("provide-api-key", json!(true)));
+        let added = [KeyValue::new("exec", json!("python:3")), KeyValue::new("provide-api-key", json!(true))];
+        entry.head.annotations = entry.annotations.iter().cloned().chain(added).collect();
         let shown = serde_json::to_value(summary(&entry)).unwrap();
         assert_eq!(
             shown["annotations"],

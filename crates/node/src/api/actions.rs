@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::api_keys::Right;
-use embermesh_host::blocking::LARGE_BYTES;
+use embermesh_host::blocking::{LARGE_BYTES, aside};
 use embermesh_host::detached::Detached;
-use embermesh_types::action::{ActionEntry, Collection};
 use embermesh_types::annotations::REQUIRE_AUTH;
 use http::StatusCode;
 use tokio::sync::OwnedSemaphorePermit;
@@ -17,9 +16,10 @@ use super::body::Intake;
 use super::entities::{self, METADATA_BODY_BYTES};
 use super::error::ApiError;
 use super::request::{Answer, Request, apart_if, json_sized};
-use super::sharing::Sight;
+use super::sharing::{Sight, hide_annotations};
 use super::{Shared, action_json, unsupported};
 use crate::actions::registry::ActionChange;
+use crate::actions::registry::entity::{Action, Head};
 use crate::actions::target::Target;
 
 /// Uploads of at least this size share a concurrency limit.
@@ -30,12 +30,11 @@ const UPLOAD_WAIT: Duration = Duration::from_secs(30);
 const CODE_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) async fn list(front: Shared, request: Request) -> Answer {
-    let mut actions = front.node.actions.registry().collection(Collection::Actions, request.namespace()?);
+    let mut actions = front.node.actions.registry().collection::<Action>(request.namespace()?);
     if request.grant()?.check_right(Right::Write).is_err() {
         // The annotation may hold the secret of a web action.
-        for action in actions.iter_mut().filter(|action| action.annotation(REQUIRE_AUTH).is_some()) {
-            Arc::make_mut(action).annotations.retain(|annotation| annotation.key != REQUIRE_AUTH);
-        }
+        let guarded = actions.iter_mut().filter(|action| action.annotation(REQUIRE_AUTH).is_some());
+        aside(|| guarded.for_each(|action| hide_annotations(&mut Arc::make_mut(action).head, &[REQUIRE_AUTH])));
     }
     entities::list(&request, "actions", &actions, action_json::summary)
 }
@@ -50,26 +49,26 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
         && front.node.actions.find_action(namespace, &name).await.is_none()
     {
         let package = front.node.actions.resolve_package(namespace, &name).await?;
-        let ActionEntry { namespace, name, .. } = &*package.provider;
+        let Head { namespace, name, .. } = &package.provider.head;
         let (sight, mut actions) =
             (Sight::of(&front, &request, namespace, name)?, front.node.actions.registry().contents(namespace, name));
-        actions.iter_mut().for_each(|action| sight.reduce(action));
+        aside(|| actions.iter_mut().for_each(|action| sight.reduce(action)));
         return entities::list(&request, "actions", &actions, action_json::summary);
     }
     let mut target = resolve(&front, namespace, &name).await?;
     // A binding may lead into another namespace.
     let sight = Sight::of(&front, &request, &target.action.namespace, &target.action.name)?;
     sight.reduce(&mut target.action);
-    target.package.iter_mut().for_each(|package| sight.reduce(&mut package.provider));
+    target.package.iter_mut().for_each(|package| sight.reduce_package(&mut package.provider));
     let mut entry = target.action.clone();
     if inherit {
-        Arc::make_mut(&mut entry).parameters = target.parameters().into_iter().cloned().collect();
+        Arc::make_mut(&mut entry).head.parameters = target.parameters().into_iter().cloned().collect();
     }
-    show_stored(&front, entry, with_code).await
+    show_stored(&front, entry, with_code && sight == Sight::Whole).await
 }
 
-pub(super) async fn show_stored(front: &Shared, entry: Arc<ActionEntry>, with_code: bool) -> Answer {
-    if !with_code || entry.code_hash.is_none() {
+pub(super) async fn show_stored(front: &Shared, entry: Arc<Action>, with_code: bool) -> Answer {
+    if !with_code || entry.code().is_none() {
         return show(entry, None, Vec::new()).await;
     }
     match front.node.actions.code(&entry).await {
@@ -101,11 +100,12 @@ pub(super) async fn upload(
 pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
     let with_code = request.query().flag("code", true)?;
     let (mut change, code, turn) = upload(&front, &mut request).await?;
-    change.skips_code_check = !request.query().flag("check", true)?;
+    change.is_import = !request.query().flag("check", true)?;
+    entities::authorize_action(&front, &request, &mut change)?;
     // Hold the permit until the change completes, even if the client disconnects.
     Detached::new(async move {
         let _turn = turn;
-        let entry = entities::put(front.clone(), request, change, code).await?;
+        let entry = entities::put(front.clone(), request, change.into(), code).await?.typed()?;
         let warnings = front.node.actions.warnings(&entry);
         show_changed(&front, entry, with_code, warnings).await
     })
@@ -114,7 +114,7 @@ pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
 
 pub(super) async fn delete(front: Shared, request: Request) -> Answer {
     let with_code = request.query().flag("code", true)?;
-    let entry = entities::delete(&front, &request, Collection::Actions).await?;
+    let entry = entities::delete(&front, &request).await?;
     show_changed(&front, entry, with_code, Vec::new()).await
 }
 
@@ -124,12 +124,12 @@ pub(super) async fn resolve(front: &Shared, namespace: &str, name: &str) -> Resu
 }
 
 /// The change has already succeeded, so unavailable code is omitted from the response and causes no error.
-async fn show_changed(front: &Shared, entry: Arc<ActionEntry>, with_code: bool, warnings: Vec<String>) -> Answer {
+async fn show_changed(front: &Shared, entry: Arc<Action>, with_code: bool, warnings: Vec<String>) -> Answer {
     let code = if with_code { timeout(CODE_WAIT, front.node.actions.code(&entry)).await.ok().flatten() } else { None };
     show(entry, code, warnings).await
 }
 
-async fn show(entry: Arc<ActionEntry>, code: Option<Bytes>, warnings: Vec<String>) -> Answer {
+async fn show(entry: Arc<Action>, code: Option<Bytes>, warnings: Vec<String>) -> Answer {
     let about_bytes = code.as_ref().map_or(0, Bytes::len) / 3 * 4 + 1024;
     let write = move || {
         let mut action = action_json::whole(&entry, code.as_deref());

@@ -4,18 +4,18 @@
 use std::sync::Arc;
 
 use embermesh_host::blocking::aside;
-use embermesh_types::action::{ActionEntry, Collection};
 use embermesh_types::deploy_api::{History, Rollback};
 use http::StatusCode;
 
 use super::error::ApiError;
 use super::request::{Answer, Request, json};
 use super::{Shared, actions, entities, mesh};
+use crate::actions::registry::entity::Action;
 use crate::actions::registry::{ActionChange, RegistryError};
 
 pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
     let (mut change, code, turn) = actions::upload(&front, &mut request).await?;
-    entities::authorize(&front, &request, &mut change)?;
+    entities::authorize_action(&front, &request, &mut change)?;
     let (namespace, name) = (request.namespace()?, request.entity_name()?);
     front.node.actions.look_up_at_peers(namespace, &name).await;
     let draft = front.node.actions.draft(namespace, &name, change, code).await?;
@@ -27,12 +27,12 @@ pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
 pub(super) async fn history(front: Shared, request: Request) -> Answer {
     let newest = newest(&front, &request).await?;
     if let Some(wanted) = request.query().text("version")? {
-        return actions::show_stored(&front, revision(&newest, &wanted)?.into(), request.query().flag("code", true)?)
-            .await;
+        return actions::show_stored(&front, revision(&newest, &wanted)?, request.query().flag("code", true)?).await;
     }
     aside(|| {
         let all: Vec<_> = newest.revisions().collect();
-        let revisions = all.iter().enumerate().map(|(at, revision)| revision.view(all.get(at + 1))).collect();
+        let revisions =
+            all.iter().enumerate().map(|(at, revision)| revision.view(all.get(at + 1).map(Arc::as_ref))).collect();
         json(StatusCode::OK, &History { revisions })
     })
 }
@@ -41,25 +41,25 @@ pub(super) async fn rollback(front: Shared, mut request: Request) -> Answer {
     let Rollback { to, force } = mesh::body(&mut request).await?;
     let newest = newest(&front, &request).await?;
     let earlier = revision(&newest, &to)?;
-    if let Some(hash) = &earlier.code_hash
-        && front.node.actions.code_files().ensure(hash).await.is_err()
+    if let Some(code) = earlier.code()
+        && front.node.actions.code_files().ensure(&code.hash).await.is_err()
     {
-        return Err(ApiError::CodeUnavailable { namespace: earlier.namespace, name: earlier.name });
+        return Err(ApiError::CodeUnavailable { namespace: earlier.namespace.clone(), name: earlier.name.clone() });
     }
-    let mut change = ActionChange { kind: Some(earlier.kind), restores: Some(earlier.into()), ..Default::default() };
-    entities::authorize(&front, &request, &mut change)?;
+    let mut change = ActionChange { kind: Some(earlier.kind), restores: Some(earlier), ..Default::default() };
+    entities::authorize_action(&front, &request, &mut change)?;
     let draft = front.node.actions.draft(&newest.namespace, &newest.name, change, None).await?;
     json(StatusCode::OK, &front.node.operations.deploy(draft, force).await?)
 }
 
 /// Asks the peers, because a rollback from an outdated revision would not hold.
-async fn newest(front: &Shared, request: &Request) -> Result<Arc<ActionEntry>, ApiError> {
+async fn newest(front: &Shared, request: &Request) -> Result<Arc<Action>, ApiError> {
     let (namespace, name) = (request.namespace()?, request.entity_name()?);
     front.node.actions.look_up_at_peers(namespace, &name).await;
-    Ok(front.node.actions.registry().get_in(Collection::Actions, namespace, &name)?)
+    Ok(front.node.actions.registry().get_as(namespace, &name)?)
 }
 
-fn revision(newest: &ActionEntry, wanted: &str) -> Result<ActionEntry, RegistryError> {
+fn revision(newest: &Arc<Action>, wanted: &str) -> Result<Arc<Action>, RegistryError> {
     let found =
         aside(|| newest.revisions().find(|entry| entry.version == wanted || entry.revision.to_string() == wanted));
     found.ok_or_else(|| RegistryError::NoRevision { name: newest.name.clone(), wanted: wanted.to_owned() })

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use embermesh_host::blocking::aside_if_large;
 use embermesh_host::detached::Detached;
-use embermesh_types::action::{ActionEntry, Collection, KeyValue};
-use embermesh_types::marks::BORROWS;
+use embermesh_types::action::KeyValue;
 use embermesh_types::name::EntityName;
 use http::StatusCode;
 use serde::Serialize;
@@ -21,7 +20,8 @@ use super::request::{Answer, Request, json, json_sized};
 use super::sharing::Sight;
 use crate::actions::ActionError;
 use crate::actions::parameters::bytes_of;
-use crate::actions::registry::{ActionChange, MAX_METADATA_BYTES, RegistryError};
+use crate::actions::registry::entity::{self, Collected, Entity};
+use crate::actions::registry::{ActionChange, Change, MAX_METADATA_BYTES, Metadata, RegistryError};
 use crate::events::Put;
 
 /// The maximum size of a PUT body excluding code: parameters, annotations and the surrounding JSON.
@@ -38,7 +38,7 @@ pub(super) struct Head<'a> {
     updated: u64,
 }
 
-pub(super) fn head(entry: &ActionEntry) -> Head<'_> {
+pub(super) fn head(entry: &entity::Head) -> Head<'_> {
     Head {
         namespace: &entry.namespace,
         name: &entry.name,
@@ -49,11 +49,11 @@ pub(super) fn head(entry: &ActionEntry) -> Head<'_> {
 }
 
 /// One page of `entries`, or with `count=true` their number under the name of the collection.
-pub(super) fn list<'a, T: Serialize>(
+pub(super) fn list<'a, E: Collected, T: Serialize>(
     request: &Request,
     collection: &str,
-    entries: &'a [Arc<ActionEntry>],
-    summary: impl Fn(&'a ActionEntry) -> T,
+    entries: &'a [Arc<E>],
+    summary: impl Fn(&'a E) -> T,
 ) -> Answer {
     let page = request.query().page()?;
     if request.query().flag("count", false)? {
@@ -66,19 +66,18 @@ pub(super) fn list<'a, T: Serialize>(
     with_next_skip(aside_if_large(bytes, write), next_skip)
 }
 
-/// Creates or updates the entity that the path names. Callers detach it: a client that hangs up must not leave half a
-/// change.
+/// Creates or updates the entity that the path names, by a change that is authorized. Callers detach it: a client that
+/// hangs up must not leave half a change.
 pub(super) async fn put(
     front: Shared,
     request: Request,
-    mut change: ActionChange,
+    change: Change,
     code: Option<Bytes>,
-) -> Result<Arc<ActionEntry>, ApiError> {
+) -> Result<Entity, ApiError> {
     let overwrite = request.query().flag("overwrite", false)?;
     let (namespace, name) = (request.namespace()?, request.entity_name()?);
-    authorize(&front, &request, &mut change)?;
     let only_new = request.headers().get("if-none-match") == Some(b"*");
-    match front.node.actions.put_action(namespace, &name, change, code, overwrite && !only_new).await {
+    match front.node.actions.put(namespace, &name, change, code, overwrite && !only_new).await {
         Err(ActionError::Registry(RegistryError::Conflict { .. })) if only_new => {
             Err(ApiError::Precondition { header: "If-None-Match", why: "the name is taken" })
         }
@@ -86,13 +85,9 @@ pub(super) async fn put(
     }
 }
 
-pub(super) async fn delete(
-    front: &Shared,
-    request: &Request,
-    collection: Collection,
-) -> Result<Arc<ActionEntry>, ApiError> {
+pub(super) async fn delete<T: Collected>(front: &Shared, request: &Request) -> Result<Arc<T>, ApiError> {
     let (actions, EntityName { namespace, name }) = (front.node.actions.clone(), name(request)?);
-    Ok(Detached::new(async move { actions.delete(collection, &namespace, &name).await }).await?)
+    Ok(Detached::new(async move { actions.delete(T::COLLECTION, &namespace, &name).await }).await?.typed()?)
 }
 
 pub(super) fn name(request: &Request) -> Result<EntityName, ApiError> {
@@ -112,12 +107,24 @@ pub(super) async fn read<T: DeserializeOwned + Default>(
     if body.is_empty() { Ok(T::default()) } else { body::parse(what, &body) }
 }
 
+pub(super) fn authorize_action(front: &Shared, request: &Request, change: &mut ActionChange) -> Result<(), ApiError> {
+    let restored = change.restores.iter().flat_map(|earlier| earlier.components());
+    let borrows = authorize(front, request, &mut change.metadata, change.components.iter().flatten().chain(restored))?;
+    // A backup says itself what it borrows.
+    change.borrows = change.borrows.or(borrows);
+    Ok(())
+}
+
 /// Notes the caller's key in a change, and checks that it may use what the change refers to. That comes before the
-/// registry, whose errors would tell what another namespace has.
-pub(super) fn authorize(front: &Shared, request: &Request, change: &mut ActionChange) -> Result<(), ApiError> {
+/// registry, whose errors would tell what another namespace has. Returns whether the references, if any, are borrowed.
+pub(super) fn authorize<'a>(
+    front: &Shared,
+    request: &Request,
+    change: &mut Metadata,
+    references: impl IntoIterator<Item = &'a EntityName>,
+) -> Result<Option<bool>, ApiError> {
     change.key = Some(request.caller()?.key_name());
-    let restored = change.restores.iter().flat_map(|earlier| &earlier.components);
-    let references = Vec::from_iter(change.components.iter().flatten().chain(&change.binding).chain(restored));
+    let references = Vec::from_iter(references);
     let (own, mut shared) = (request.namespace()?, Vec::new());
     for EntityName { namespace, name } in references.iter().filter(|reference| reference.namespace != own) {
         shared.push(
@@ -125,11 +132,8 @@ pub(super) fn authorize(front: &Shared, request: &Request, change: &mut ActionCh
                 || front.node.actions.registry().check_shared(namespace, name).is_ok(),
         );
     }
-    // An administrator's reference to what is not shared holds for good, unless it comes from a backup that says otherwise.
-    if !references.is_empty() {
-        change.marks.entry(BORROWS).or_insert((!shared.is_empty() && !shared.contains(&false)).then_some(true).into());
-    }
-    Ok(())
+    // An administrator's reference to what is not shared holds for good.
+    Ok((!references.is_empty()).then(|| !shared.is_empty() && !shared.contains(&false)))
 }
 
 /// Strips JSON whitespace, so that it does not count against the size limit of parameters and annotations.

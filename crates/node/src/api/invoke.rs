@@ -19,6 +19,7 @@ use super::request::{Answer, JSON, Request, json, with_body};
 use super::room::Claim;
 use super::sharing::Sight;
 use super::{Shared, actions, activations};
+use crate::actions::registry::entity::Action;
 use crate::invoke::invocation::{Call, InvokeError, Invoked, Wait};
 use crate::tenants::Ticket;
 
@@ -76,7 +77,12 @@ fn call_names(front: &Shared, request: &Request) -> Result<(String, String), Api
     }
     let is_built_in = || {
         namespace == SYSTEM
-            && front.node.actions.registry().get(SYSTEM, &name).is_some_and(|entry| entry.kind == Kind::System)
+            && front
+                .node
+                .actions
+                .registry()
+                .get_as::<Action>(SYSTEM, &name)
+                .is_ok_and(|entry| entry.kind == Kind::System)
     };
     if namespace != own && (Sight::of(front, request, namespace, &name)? == Sight::Outside || is_built_in()) {
         return Ok((own.clone(), EntityName::new(namespace, &name).called_by(own)));

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use embermesh_core::output::IntentKind;
 use embermesh_host::detached::Detached;
-use embermesh_types::action::Kind;
 use embermesh_types::mesh_api::{Entities, EntityRef, IntentOutcome, IntentRequest, VetoRequest};
-use embermesh_types::name;
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 
@@ -15,6 +13,7 @@ use super::body::{self, Intake};
 use super::error::ApiError;
 use super::nodes::member;
 use super::request::{Answer, Request, apart_if, empty, json};
+use crate::actions::registry::entity::{Package, Secret};
 use crate::peers::known_peers::is_alone;
 
 const MAX_BODY_BYTES: u64 = 64 << 10;
@@ -41,13 +40,14 @@ pub(super) async fn entities(front: Shared, _request: Request) -> Answer {
         let digest = front.node.actions.registry().digest();
         let is_confirmed = front.node.membership.peers().all().iter().any(|(_, peer)| peer.exchange.agrees(digest));
         let entities = front.node.actions.registry().in_creation_order().into_iter().map(|entry| EntityRef {
-            collection: entry.kind.collection(),
+            collection: entry.collection,
             namespace: entry.namespace.clone(),
-            name: name::shown(&entry.name).to_owned(),
+            name: entry.shown_name().to_owned(),
         });
         let unconfirmed = entities.len() == 0 && !is_confirmed && !is_alone(front.node.context.config());
-        let secrets = front.node.actions.registry().all_where(|entry| entry.kind == Kind::Secret).len();
-        let unshared = front.node.actions.registry().all_where(|entry| entry.is_published() && !entry.is_shared());
+        let secrets = front.node.actions.registry().all::<Secret>(|_| true).len();
+        let unshared =
+            front.node.actions.registry().all::<Package>(|package| package.is_published() && !package.is_shared);
         let unshared = unshared.iter().map(|package| format!("/{}/{}", package.namespace, package.name)).collect();
         json(StatusCode::OK, &Entities { entities: entities.collect(), unconfirmed, secrets, unshared })
     };

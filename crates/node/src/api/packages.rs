@@ -1,13 +1,13 @@
 //! `…/packages`: create, update, get, list and delete packages and bindings.
 
 use std::ops::Not;
+use std::sync::Arc;
 
 use embermesh_host::blocking::aside;
 use embermesh_host::detached::Detached;
-use embermesh_types::action::{ActionEntry, Collection, KeyValue, Kind};
+use embermesh_types::action::KeyValue;
 use embermesh_types::annotations::{FEED, is_truthy};
 use embermesh_types::json::Json;
-use embermesh_types::marks::{BORROWS, SHARED};
 use embermesh_types::name::EntityName;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -20,15 +20,17 @@ use super::entities::{self, Head};
 use super::error::ApiError;
 use super::request::{Answer, Request, json, real_namespace};
 use super::sharing::Sight;
-use crate::actions::registry::{ActionChange, RegistryError};
+use crate::actions::registry::{Change, Metadata, PackageChange, RegistryError, entity};
 
 /// The annotation that names a binding's package.
 const BINDING: &str = "binding";
 
 pub(super) async fn list(front: Shared, request: Request) -> Answer {
-    let mut packages = front.node.actions.registry().collection(Collection::Packages, request.namespace()?);
+    let mut packages = front.node.actions.registry().collection::<entity::Package>(request.namespace()?);
     packages.retain_mut(|package| {
-        Sight::of(&front, &request, &package.namespace, &package.name).map(|sight| sight.reduce(package)).is_ok()
+        Sight::of(&front, &request, &package.namespace, &package.name)
+            .map(|sight| sight.reduce_package(package))
+            .is_ok()
     });
     entities::list(&request, "packages", &packages, summary)
 }
@@ -42,15 +44,16 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
         other => other.into(),
     };
     if !request.query().flag("inherit", true)? {
-        let mut entry = front.node.actions.find_entry(Collection::Packages, namespace, name).await.map_err(missing)?;
-        sight.reduce(&mut entry);
+        let mut entry = front.node.actions.find(namespace, name).await.map_err(missing)?;
+        sight.reduce_package(&mut entry);
         return json(StatusCode::OK, &whole(&entry));
     }
     let mut package = front.node.actions.resolve_package(namespace, name).await.map_err(missing)?;
     let sight = Sight::of(&front, &request, &package.provider.namespace, &package.provider.name)?;
     aside(|| {
         let mut contents = front.node.actions.registry().contents(&package.provider.namespace, &package.provider.name);
-        contents.iter_mut().chain([&mut package.provider]).for_each(|entry| sight.reduce(entry));
+        contents.iter_mut().for_each(|action| sight.reduce(action));
+        sight.reduce_package(&mut package.provider);
         let those = |are_feeds| {
             contents
                 .iter()
@@ -70,8 +73,10 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
 
 pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
     let sent = entities::read(&mut request, "the package").await?;
-    let change = change_of(sent, &request.grant()?.namespace, entities::how(&request)?.is_import)?;
-    let entry = Detached::new(entities::put(front, request, change, None)).await?;
+    let mut change = change_of(sent, &request.grant()?.namespace, entities::how(&request)?.is_import)?;
+    change.borrows = change.borrows.or(entities::authorize(&front, &request, &mut change.metadata, &change.binding)?);
+    let entry: Arc<entity::Package> =
+        Detached::new(entities::put(front, request, Change::Package(change), None)).await?.typed()?;
     json(StatusCode::OK, &whole(&entry))
 }
 
@@ -79,7 +84,7 @@ pub(super) async fn delete(front: Shared, request: Request) -> Answer {
     let force = request.query().flag("force", false)?;
     let (namespace, name) = (request.namespace()?.to_owned(), request.entity_name()?);
     let entry = Detached::new(async move { front.node.actions.delete_package(&namespace, &name, force).await }).await?;
-    json(StatusCode::OK, &whole(&entry))
+    json(StatusCode::OK, &whole(&*entry.typed()?))
 }
 
 #[derive(Debug, Serialize)]
@@ -114,41 +119,39 @@ struct PackageBody {
     version: Option<String>,
 }
 
-fn change_of(sent: PackageBody, own_namespace: &str, is_import: bool) -> Result<ActionChange, ApiError> {
+fn change_of(sent: PackageBody, own_namespace: &str, is_import: bool) -> Result<PackageChange, ApiError> {
     // A backup may date from a version in which `publish` shared nothing.
     let shared = sent.publish.map(|publish| publish && (!is_import || sent.shared == Some(true)));
     let binding = sent.binding.map(Json::compact).filter(|binding| !matches!(binding.get(), "{}" | "false"));
     let binding =
         binding.map(|binding| body::parse::<EntityName>("the binding", binding.get().as_bytes())).transpose()?;
-    Ok(ActionChange {
-        kind: Some(Kind::Package),
+    Ok(PackageChange {
         binding: binding.map(|bound| {
             EntityName::new(real_namespace(bound.namespace.trim_start_matches('/'), own_namespace), &bound.name)
         }),
-        parameters: sent.parameters.map(entities::compact),
-        annotations: sent.annotations.map(|sent| entities::user_annotations(sent, BINDING)),
-        publish: sent.publish,
-        marks: shared
-            .into_iter()
-            .map(|shared| (SHARED, shared.then_some(true).into()))
-            .chain(sent.borrows.then(|| (BORROWS, true.into())))
-            .collect(),
-        version: sent.version.filter(|version| !version.is_empty()),
-        ..ActionChange::default()
+        metadata: Metadata {
+            parameters: sent.parameters.map(entities::compact),
+            annotations: sent.annotations.map(|sent| entities::user_annotations(sent, BINDING)),
+            publish: sent.publish,
+            version: sent.version.filter(|version| !version.is_empty()),
+            key: None,
+        },
+        is_shared: shared,
+        borrows: sent.borrows.then_some(true),
     })
 }
 
-fn whole(entry: &ActionEntry) -> Package<'_> {
+fn whole(entry: &entity::Package) -> Package<'_> {
     let binding = entry.binding.as_ref().map_or_else(|| json!({}), |bound| json!(bound));
     Package { binding, parameters: Some(entry.parameters.iter().collect()), ..summary(entry) }
 }
 
-fn summary(entry: &ActionEntry) -> Package<'_> {
+fn summary(entry: &entity::Package) -> Package<'_> {
     let derived = entry.binding.iter().map(|bound| KeyValue::new(BINDING, Json::of(bound)));
     Package {
         head: entities::head(entry),
-        shared: entry.is_shared(),
-        borrows: entry.borrows(),
+        shared: entry.is_shared,
+        borrows: entry.borrows,
         binding: entry.binding.as_ref().map_or(json!(false), |bound| json!(bound)),
         annotations: entry.annotations.iter().cloned().chain(derived).collect(),
         parameters: None,

@@ -1,7 +1,7 @@
 //! `…/rules`: create, update, get, list, delete, enable and disable.
 
 use embermesh_host::detached::Detached;
-use embermesh_types::action::{ActionEntry, Collection, KeyValue, Kind};
+use embermesh_types::action::KeyValue;
 use embermesh_types::name::{self, EntityName};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -10,9 +10,8 @@ use super::Shared;
 use super::entities::{self, Head};
 use super::error::ApiError;
 use super::request::{Answer, Request, json};
-use crate::actions::registry::ActionChange;
+use crate::actions::registry::{Metadata, RuleChange, entity};
 use crate::events::EventError;
-use crate::events::triggers::{action_of, trigger_of};
 
 const WHAT: &str = "the rule";
 
@@ -61,27 +60,27 @@ impl Path {
 }
 
 pub(super) async fn list(front: Shared, request: Request) -> Answer {
-    let rules = front.node.actions.registry().collection(Collection::Rules, request.namespace()?);
+    let rules = front.node.actions.registry().collection::<entity::Rule>(request.namespace()?);
     entities::list(&request, "rules", &rules, |rule| shown(&front, rule))
 }
 
 pub(super) async fn get(front: Shared, request: Request) -> Answer {
-    let rule = front.node.actions.find_entry(Collection::Rules, request.namespace()?, request.path("name")?).await?;
+    let rule = front.node.actions.find::<entity::Rule>(request.namespace()?, request.path("name")?).await?;
     json(StatusCode::OK, &shown(&front, &rule))
 }
 
 pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
     let sent: RuleBody = entities::read(&mut request, WHAT).await?;
     let (name, put, events) = (entities::name(&request)?, entities::how(&request)?, front.node.events.clone());
-    let before = front.node.actions.find_entry(Collection::Rules, &name.namespace, &name.name).await.ok();
-    let named = |given, of: fn(&ActionEntry) -> &EntityName| match given {
+    let before = front.node.actions.find::<entity::Rule>(&name.namespace, &name.name).await.ok();
+    let named = |given, of: fn(&entity::Rule) -> &EntityName| match given {
         Some(Reference::Text(text)) => Some(EntityName::parse(&text, &name.namespace)),
         Some(Reference::Path(given)) => {
             Some(EntityName::parse(&format!("/{}/{}", given.path, given.name), &name.namespace))
         }
         None => before.as_deref().map(of).cloned(),
     };
-    let (trigger, action) = (named(sent.trigger, trigger_of), named(sent.action, action_of));
+    let (trigger, action) = (named(sent.trigger, |rule| &rule.trigger), named(sent.action, |rule| &rule.action));
     if let Some(foreign) = trigger.as_ref().filter(|trigger| trigger.namespace != name.namespace) {
         request.grant()?.check_namespace(&foreign.namespace)?;
         return Err(
@@ -92,15 +91,14 @@ pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
         true => sent.status.as_deref() == Some(status(true)),
         false => before.is_none_or(|before| events.is_active(&before)),
     };
-    let mut change = ActionChange {
-        kind: Some(Kind::Rule),
-        components: trigger.zip(action).map(|(trigger, action)| vec![trigger, action]),
+    let mut metadata = Metadata {
         annotations: sent.annotations.map(entities::compact),
         publish: sent.publish,
         version: sent.version.filter(|version| !version.is_empty()),
-        ..ActionChange::default()
+        ..Metadata::default()
     };
-    entities::authorize(&front, &request, &mut change)?;
+    entities::authorize(&front, &request, &mut metadata, &action)?;
+    let change = RuleChange { metadata, trigger, action, active_for: None };
     let rule = Detached::new(async move { events.put_rule(&name, change, is_active, put).await }).await?;
     json(StatusCode::OK, &shown(&front, &rule))
 }
@@ -116,7 +114,7 @@ pub(super) async fn switch(front: Shared, mut request: Request) -> Answer {
 }
 
 pub(super) async fn delete(front: Shared, request: Request) -> Answer {
-    let rule = entities::delete(&front, &request, Collection::Rules).await?;
+    let rule = entities::delete::<entity::Rule>(&front, &request).await?;
     json(StatusCode::OK, &Rule { status: status(false), ..shown(&front, &rule) })
 }
 
@@ -124,12 +122,12 @@ pub(super) fn status(is_active: bool) -> &'static str {
     if is_active { "active" } else { "inactive" }
 }
 
-fn shown<'a>(front: &Shared, rule: &'a ActionEntry) -> Rule<'a> {
+fn shown<'a>(front: &Shared, rule: &'a entity::Rule) -> Rule<'a> {
     Rule {
         head: entities::head(rule),
         annotations: &rule.annotations,
-        trigger: Path::of(trigger_of(rule)),
-        action: Path::of(action_of(rule)),
+        trigger: Path::of(&rule.trigger),
+        action: Path::of(&rule.action),
         status: status(front.node.events.is_active(rule)),
     }
 }

@@ -2,19 +2,19 @@
 
 use embermesh_core::api_keys::Right;
 use embermesh_host::detached::Detached;
-use embermesh_types::action::{Collection, Kind};
 use embermesh_types::event_api::ScheduleBody;
 use http::StatusCode;
 
 use super::query::with_next_skip;
 use super::request::{Answer, Request, empty, json};
 use super::{Shared, entities, invoke};
+use crate::actions::registry::entity::Schedule;
 use crate::context::activation_id::hex;
 use crate::events::schedules::change_of;
 
 pub(super) async fn list(front: Shared, request: Request) -> Answer {
     let (page, _turn) = (request.query().page()?, front.surveys.turn(request.grant()?).await?);
-    let all = front.node.actions.registry().collection(Collection::Schedules, request.namespace()?);
+    let all = front.node.actions.registry().collection::<Schedule>(request.namespace()?);
     let next_skip = Some(page.skip.saturating_add(page.limit)).filter(|next| *next < all.len());
     let chosen = Vec::from_iter(all.into_iter().skip(page.skip).take(page.limit));
     with_next_skip(json(StatusCode::OK, &front.node.events.schedule_views(&chosen).await), next_skip)
@@ -24,11 +24,7 @@ pub(super) async fn list(front: Shared, request: Request) -> Answer {
 pub(super) async fn stopped(front: Shared, request: Request) -> Answer {
     let grant = request.grant()?;
     let _turn = front.surveys.turn(grant).await?;
-    let all = front
-        .node
-        .actions
-        .registry()
-        .all_where(|entry| entry.kind == Kind::Schedule && grant.check_namespace(&entry.namespace).is_ok());
+    let all = front.node.actions.registry().all::<Schedule>(|entry| grant.check_namespace(&entry.namespace).is_ok());
     let mut views = front.node.events.schedule_views(&all).await;
     views.retain(|view| view.problem.is_some());
     json(StatusCode::OK, &views)
@@ -49,7 +45,7 @@ pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
     let sent: ScheduleBody = entities::read(&mut request, "the schedule").await?;
     let (name, put, events) = (entities::name(&request)?, entities::how(&request)?, front.node.events.clone());
     let mut change = change_of(sent, &name.namespace);
-    entities::authorize(&front, &request, &mut change)?;
+    entities::authorize(&front, &request, &mut change.metadata, &change.target)?;
     let schedule = Detached::new(async move { events.put_schedule(&name, change, put).await }).await?;
     json(StatusCode::OK, &front.node.events.schedule_view(&schedule).await)
 }

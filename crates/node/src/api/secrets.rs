@@ -6,11 +6,12 @@ use embermesh_types::deploy_api::{SECRET_MAX_BYTES, Secrets};
 use http::StatusCode;
 use serde_json::Value;
 
+use super::Shared;
 use super::body::Intake;
 use super::error::ApiError;
 use super::request::{Answer, Request, empty, json};
-use super::{Shared, entities};
-use crate::actions::registry::secrets;
+use crate::actions::registry::Change;
+use crate::actions::registry::entity::Secret;
 
 /// JSON escapes a byte in six at most.
 const MAX_BODY_BYTES: u64 = 7 * SECRET_MAX_BYTES as u64;
@@ -28,11 +29,11 @@ pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
     let why = || {
         format!("send {{\"value\": TEXT}} with 1 to {SECRET_MAX_BYTES} bytes and no NUL; encode binary data as base64")
     };
-    let mut change = secrets::change_to(value.ok_or_else(|| ApiError::BadJson { what: "the secret", why: why() })?);
-    entities::authorize(&front, &request, &mut change)?;
+    let value = value.ok_or_else(|| ApiError::BadJson { what: "the secret", why: why() })?.to_owned();
+    let change = Change::Secret { value, key: Some(request.caller()?.key_name()) };
     let (namespace, name) = find(&front, &request).await?;
     Detached::new(async move {
-        front.node.actions.put_action(&namespace, &secrets::entry_name(&name), change, None, true).await?;
+        front.node.actions.put(&namespace, &Secret::entry_name(&name), change, None, true).await?;
         json(
             StatusCode::OK,
             &aside(|| front.node.actions.registry().secrets(&namespace)).into_iter().find(|view| view.name == name),
@@ -50,6 +51,6 @@ pub(super) async fn delete(front: Shared, request: Request) -> Answer {
 /// Returns namespace and name. Asks the peers, because the change of an outdated secret could lose to an earlier value.
 async fn find(front: &Shared, request: &Request) -> Result<(String, String), ApiError> {
     let (namespace, name) = (request.namespace()?, request.path("name")?);
-    front.node.actions.look_up_at_peers(namespace, &secrets::entry_name(name)).await;
+    front.node.actions.look_up_at_peers(namespace, &Secret::entry_name(name)).await;
     Ok((namespace.to_owned(), name.to_owned()))
 }

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use embermesh_types::action::ActionEntry;
 use embermesh_types::annotations::{REQUIRE_AUTH, SECRET_ENV};
 
 use super::Shared;
 use super::error::ApiError;
 use super::request::Request;
+use crate::actions::registry::entity::{Action, Exec, Head, Package};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sight {
@@ -25,11 +25,35 @@ impl Sight {
         }
     }
 
-    pub(super) fn reduce(self, entry: &mut Arc<ActionEntry>) {
-        if self == Self::Outside {
-            let entry = Arc::make_mut(entry);
-            (entry.code_hash, entry.image, entry.parameters, entry.components) = Default::default();
-            entry.annotations.retain(|annotation| ![REQUIRE_AUTH, SECRET_ENV].contains(&annotation.key.as_str()));
+    pub(super) fn reduce(self, action: &mut Arc<Action>) {
+        if self == Self::Whole {
+            return;
+        }
+        let Action { head, exec, .. } = Arc::make_mut(action);
+        hide_values(head);
+        match exec {
+            Exec::Container(program) => {
+                program.image = None;
+                program.code.iter_mut().for_each(|code| code.hash.clear());
+            }
+            Exec::Sequence(components) => components.clear(),
+            Exec::System => {}
         }
     }
+
+    pub(super) fn reduce_package(self, package: &mut Arc<Package>) {
+        if self == Self::Outside {
+            hide_values(&mut Arc::make_mut(package).head);
+        }
+    }
+}
+
+pub(super) fn hide_annotations(head: &mut Head, keys: &[&str]) {
+    head.annotations =
+        head.annotations.iter().filter(|annotation| !keys.contains(&&*annotation.key)).cloned().collect();
+}
+
+fn hide_values(head: &mut Head) {
+    head.parameters = Arc::default();
+    hide_annotations(head, &[REQUIRE_AUTH, SECRET_ENV]);
 }

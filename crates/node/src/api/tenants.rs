@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 
 use embermesh_host::detached::Detached;
-use embermesh_types::action::{KeyValue, Kind};
+use embermesh_types::action::KeyValue;
 use embermesh_types::json::Json;
 use embermesh_types::tenant_api::LimitsBody;
 use http::{Method, StatusCode};
 
 use super::request::{Answer, Request, json};
 use super::{Shared, mesh};
-use crate::actions::registry::{ActionChange, LIMITS_ENTRY, check_limit, check_name};
+use crate::actions::registry::entity::NamespaceLimits;
+use crate::actions::registry::{Change, LIMITS_ENTRY, check_limit, check_name};
 use crate::operate::OperatorError;
 
 pub(super) async fn list(front: Shared, _request: Request) -> Answer {
-    let entries =
-        front.node.actions.registry().all_where(|entry| entry.kind == Kind::Limits && !entry.annotations.is_empty());
+    let entries = front.node.actions.registry().all::<NamespaceLimits>(|limits| !limits.set.is_empty());
     let all = entries.iter().map(|entry| (&entry.namespace, front.node.operations.limits(&entry.namespace)));
     json(StatusCode::OK, &all.collect::<BTreeMap<_, _>>())
 }
@@ -51,14 +51,9 @@ pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
         }
         dropped.extend(present.into_keys());
     }
-    let change = ActionChange {
-        kind: Some(Kind::Limits),
-        annotations: Some(named),
-        drop_annotations: dropped,
-        ..Default::default()
-    };
+    let change = Change::Limits { set: named, dropped };
     Detached::new(async move {
-        front.node.actions.put_action(&namespace, LIMITS_ENTRY, change, None, true).await?;
+        front.node.actions.put(&namespace, LIMITS_ENTRY, change, None, true).await?;
         let set = front.node.operations.limits(&namespace);
         tracing::info!(namespace, limits = %Json::of(&set.limits), "a namespace's limits were set");
         json(StatusCode::OK, &set)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use embermesh_host::detached::Detached;
-use embermesh_types::action::{ActionEntry, Collection, KeyValue, Kind};
+use embermesh_types::action::KeyValue;
 use embermesh_types::annotations::FEED;
 use embermesh_types::json::Json;
 use http::StatusCode;
@@ -14,10 +14,9 @@ use super::body::Intake;
 use super::entities::{self, Head};
 use super::request::{Answer, Request, empty, json};
 use super::{Shared, invoke, rules};
-use crate::actions::registry::{ActionChange, check_name};
+use crate::actions::registry::{Change, Metadata, check_name, entity};
 use crate::context::activation_id::hex;
 use crate::events::EventError;
-use crate::events::triggers::action_of;
 use crate::invoke::invocation::Call;
 
 /// As in OpenWhisk. Each rule gets a copy.
@@ -46,14 +45,13 @@ struct TriggerBody {
 }
 
 pub(super) async fn list(front: Shared, request: Request) -> Answer {
-    let triggers = front.node.actions.registry().collection(Collection::Triggers, request.namespace()?);
+    let triggers = front.node.actions.registry().collection(request.namespace()?);
     entities::list(&request, "triggers", &triggers, summary)
 }
 
 /// `inherit=false` leaves the rules out.
 pub(super) async fn get(front: Shared, request: Request) -> Answer {
-    let trigger =
-        front.node.actions.find_entry(Collection::Triggers, request.namespace()?, request.path("name")?).await?;
+    let trigger = front.node.actions.find::<entity::Trigger>(request.namespace()?, request.path("name")?).await?;
     show(&front, &trigger, request.query().flag("inherit", true)?)
 }
 
@@ -70,20 +68,20 @@ pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
     {
         return Err(EventError::Invalid("Feed name is not valid: write /NAMESPACE/PACKAGE/ACTION".to_owned()).into());
     }
-    let change = ActionChange {
-        kind: Some(Kind::Trigger),
+    let mut change = Metadata {
         parameters: sent.parameters.map(entities::compact),
         annotations: sent.annotations.map(entities::compact),
         publish: sent.publish,
         version: sent.version.filter(|version| !version.is_empty()),
-        ..ActionChange::default()
+        key: None,
     };
-    let trigger = Detached::new(entities::put(front.clone(), request, change, None)).await?;
-    show(&front, &trigger, true)
+    entities::authorize(&front, &request, &mut change, [])?;
+    let trigger = Detached::new(entities::put(front.clone(), request, Change::Trigger(change), None)).await?;
+    show(&front, &*trigger.typed()?, true)
 }
 
 pub(super) async fn delete(front: Shared, request: Request) -> Answer {
-    let trigger = entities::delete(&front, &request, Collection::Triggers).await?;
+    let trigger = entities::delete::<entity::Trigger>(&front, &request).await?;
     show(&front, &trigger, true)
 }
 
@@ -98,7 +96,7 @@ pub(super) async fn fire(front: Shared, mut request: Request) -> Answer {
         trace: request.trace(),
         subject: request.grant()?.namespace.clone(),
     };
-    let trigger = front.node.actions.find_entry(Collection::Triggers, &call.namespace, &call.name).await?;
+    let trigger = front.node.actions.find::<entity::Trigger>(&call.namespace, &call.name).await?;
     let (id, headers) = (front.node.context.identity().new_activation_id(), headers(&request));
     match Detached::new(async move { front.node.events.fire(id, &trigger, call, Some(headers)).await }).await? {
         Some(_) => invoke::accepted(&hex(id), None),
@@ -115,15 +113,23 @@ fn headers(request: &Request) -> KeyValue {
     )
 }
 
-fn show(front: &Shared, trigger: &ActionEntry, with_rules: bool) -> Answer {
-    let rules = front.node.actions.registry().rules_of(&trigger.namespace, &trigger.name).into_iter().filter(|_| with_rules).map(|rule| {
-        let shown = json!({"action": rules::Path::of(action_of(&rule)), "status": rules::status(rule.is_active_for(trigger))});
-        (format!("{}/{}", rule.namespace, rule.name), shown)
-    });
+fn show(front: &Shared, trigger: &entity::Trigger, with_rules: bool) -> Answer {
+    let rules = front
+        .node
+        .actions
+        .registry()
+        .rules_of(&trigger.namespace, &trigger.name)
+        .into_iter()
+        .filter(|_| with_rules)
+        .map(|rule| {
+            let shown =
+                json!({"action": rules::Path::of(&rule.action), "status": rules::status(rule.is_active_for(trigger))});
+            (format!("{}/{}", rule.namespace, rule.name), shown)
+        });
     json(StatusCode::OK, &Trigger { parameters: Some(&trigger.parameters), rules: rules.collect(), ..summary(trigger) })
 }
 
-fn summary(trigger: &ActionEntry) -> Trigger<'_> {
+fn summary(trigger: &entity::Trigger) -> Trigger<'_> {
     Trigger {
         head: entities::head(trigger),
         annotations: &trigger.annotations,

@@ -11,11 +11,11 @@ use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::Output;
 use embermesh_core::{ContainerId, Input};
 use embermesh_engine::{EngineError, Found};
-use embermesh_types::action::ActionEntry;
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Containers;
+use crate::actions::registry::entity::Action;
 
 /// How many containers are adopted or discarded concurrently.
 const PARALLEL: usize = 8;
@@ -26,7 +26,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// The decision on a container found at startup.
 enum Settled {
-    Adopt { found: Found, container: u64, entry: Arc<ActionEntry> },
+    Adopt { found: Found, container: u64, entry: Arc<Action> },
     Discard(Found),
 }
 
@@ -58,7 +58,7 @@ impl Containers {
     /// Decides whether to adopt or discard a container.
     fn settle(&self, number: u64, found: Found) -> Settled {
         self.record_found(&found, |container| Fact::Found { container });
-        let entry = self.actions.registry().get(&found.namespace, &found.action);
+        let entry = self.actions.registry().get_as::<Action>(&found.namespace, &found.action).ok();
         let Some(entry) = entry.filter(|entry| self.actions.registry().revision_label(entry) == found.revision) else {
             return Settled::Discard(found);
         };
@@ -87,8 +87,15 @@ impl Containers {
         }
     }
 
-    async fn adopt(self: Arc<Self>, found: Found, container: u64, entry: Arc<ActionEntry>) {
-        let spec = self.register_container(container, &entry);
+    async fn adopt(self: Arc<Self>, found: Found, container: u64, entry: Arc<Action>) {
+        let Some(program) = entry.program() else {
+            return self.not_adopted(
+                container,
+                &found,
+                &EngineError::Refused("its action has no containers".to_owned()),
+            );
+        };
+        let spec = self.register_container(container, &entry, program);
         if let Some(local) = self.get(container) {
             local.log.had_runs();
             local.log.mask(self.actions.secrets_of(&entry).await.unwrap_or_default().values());

@@ -5,7 +5,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use embermesh_core::{CellKind, Input};
-use embermesh_engine::{ContainerSpec, MemoryUse};
+use embermesh_engine::{ContainerSpec, MemoryUse, Runtime};
 use embermesh_types::action::Kind;
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
@@ -27,14 +27,15 @@ pub(super) struct Cell {
 
 impl Containers {
     pub(crate) fn spawn_cell(self: &Arc<Self>, number: u64, CellKind { runtime, memory_mb }: CellKind) {
-        let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.runtime_label() == Some(runtime)) else { return };
+        let kind = Kind::ALL.into_iter().find(|kind| kind.runtime_label() == Some(runtime));
+        let Some(runtime) = kind.and_then(Runtime::of) else { return };
         let (containers, cell) = (self.clone(), self.cell(number));
         let spec = ContainerSpec {
             id: self.id_of(number),
             namespace: String::new(),
             action: String::new(),
             revision: String::new(),
-            runtime: kind.into(),
+            runtime,
             image: None,
             code_bytes: 0,
             memory_mb,

@@ -6,12 +6,13 @@ use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use embermesh_engine::archives::Unpacked;
-use embermesh_types::action::{ActionEntry, Kind};
+use embermesh_types::action::Kind;
 use embermesh_types::json::{ObjectWriter, Template};
 use embermesh_types::name;
 use serde::{Serialize, Serializer};
 
 use crate::actions::parameters;
+use crate::actions::registry::entity::{Action, Package};
 
 #[derive(Serialize)]
 struct Init<'a> {
@@ -42,8 +43,8 @@ impl Serialize for Code<'_> {
 
 /// The body of `/init`. Source text is sent as it is, anything else as base64.
 pub(crate) fn init_body(
-    action: &ActionEntry,
-    package: Option<&ActionEntry>,
+    action: &Action,
+    package: Option<&Package>,
     secrets: &BTreeMap<String, String>,
     code: Option<&[u8]>,
     unpacked: Option<Unpacked>,
@@ -51,7 +52,9 @@ pub(crate) fn init_body(
     deadline_ms: u64,
 ) -> Bytes {
     let mut body = ObjectWriter::with_capacity(code.map_or(0, <[u8]>::len) / 3 * 4 + 4096);
-    let is_source = matches!(action.kind, Kind::Python | Kind::NodeJs | Kind::Blackbox) && !action.archive;
+    let is_source = matches!(action.kind, Kind::Python | Kind::NodeJs | Kind::Blackbox)
+        && action.code().is_none_or(|code| !code.archive);
+    let main = action.program().map_or("", |program| &program.main);
     let code = code.map_or(Code::Text(""), |code| match std::str::from_utf8(code) {
         Ok(text) if is_source => Code::Text(text),
         _ => Code::Base64(code),
@@ -59,7 +62,7 @@ pub(crate) fn init_body(
     let init = Init {
         name: name::split(&action.name).1,
         // OpenWhisk's images insist on a name.
-        main: if action.main.is_empty() && action.kind == Kind::Blackbox { "main" } else { &action.main },
+        main: if main.is_empty() && action.kind == Kind::Blackbox { "main" } else { main },
         binary: matches!(code, Code::Base64(_)),
         code,
         unpacked,
@@ -70,13 +73,15 @@ pub(crate) fn init_body(
 }
 
 fn environment<'a>(
-    action: &'a ActionEntry,
-    package: Option<&'a ActionEntry>,
+    action: &'a Action,
+    package: Option<&'a Package>,
     secrets: &'a BTreeMap<String, String>,
     api_key: Option<&str>,
     deadline_ms: u64,
 ) -> BTreeMap<&'a str, String> {
-    let bound = parameters::overlay(package.into_iter().chain([action]).flat_map(|entry| &entry.parameters));
+    let bound = parameters::overlay(
+        package.into_iter().flat_map(|package| package.parameters.iter()).chain(action.parameters.iter()),
+    );
     let init = bound.into_iter().filter(|parameter| parameter.init);
     let mut env: BTreeMap<_, _> = init.map(|parameter| (parameter.key.as_str(), parameter.value.to_text())).collect();
     env.extend(secrets.iter().map(|(variable, value)| (variable.as_str(), value.clone())));
@@ -94,7 +99,7 @@ fn environment<'a>(
 
 /// The body of `/run`. The parameters go in as the bytes they are. `activation_id` is in hex digits.
 pub(crate) fn run_body(
-    action: &ActionEntry,
+    action: &Action,
     params: &[u8],
     activation_id: &str,
     transaction_id: &str,
@@ -124,16 +129,15 @@ pub(crate) fn run_body(
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use std::sync::Arc;
+
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::actions::registry::tests::parsed;
 
-    fn action(kind: &str) -> ActionEntry {
-        let entry = json!({
-            "namespace": "guest", "name": "a", "revision": {"counter": 1, "node_id": "n1"}, "version": "0.0.1",
-            "kind": kind, "limits": {"memory": 256, "timeout": 1, "concurrency": 1, "logs": 1}, "updated_ms": 1,
-        });
-        serde_json::from_value(entry).unwrap()
+    fn action(kind: &str) -> Arc<Action> {
+        parsed(&json!({"kind": kind}))
     }
 
     #[test]

@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_core::input::StartFailure;
 use embermesh_core::{ActionId, Input, Revision};
-use embermesh_engine::archives::Unpacked;
+use embermesh_engine::archives::{Packed, Unpacked};
 use embermesh_engine::{ContainerSpec, EngineError};
 use embermesh_host::blocking::Blocking;
 use embermesh_proto::v1::TrialReply;
-use embermesh_types::action::{ActionEntry, Collection, Kind};
+use embermesh_types::action::Kind;
 use embermesh_types::name;
 use tokio::time::{Instant, timeout};
 
@@ -20,8 +20,8 @@ use super::cells::Cell;
 use super::outcome::{init_error, with_memory_advice};
 use super::runtime_request::init_body;
 use super::{Containers, SHUTTING_DOWN, is_shutting_down};
+use crate::actions::registry::entity::{Action, Collected as _, Package};
 use crate::code::Unavailable;
-use crate::security::api_keys::ActionKey;
 
 /// The minimum timeout for `/init`, even if the action's timeout is shorter.
 const INIT_AT_LEAST: Duration = Duration::from_secs(10);
@@ -68,8 +68,8 @@ impl Containers {
         cell: Option<Arc<Cell>>,
     ) -> Result<(), Failure> {
         let newest = self.actions.registry().get_any(action.namespace(), action.name());
-        let is_this = |e: &ActionEntry| !e.deleted && Revision::from(&e.revision) == *revision;
-        let Some(entry) = newest.clone().filter(|entry| is_this(entry)).or_else(|| self.trials.start(action)) else {
+        let current = newest.as_ref().and_then(Action::of).filter(|entry| Revision::from(&entry.revision) == *revision);
+        let Some(entry) = current.cloned().or_else(|| self.trials.start(action)) else {
             // The action changed just after the call read it. Update the core, so that queued calls use the newest
             // revision.
             if let Some(newest) = &newest {
@@ -77,14 +77,15 @@ impl Containers {
             }
             return Err((StartFailure::Engine, format!("revision {revision} is no longer the newest")));
         };
-        if entry.code_bytes == 0 && !matches!(entry.kind, Kind::Builtin | Kind::Blackbox) {
+        let has_code = entry.code_bytes() > 0 || matches!(entry.kind, Kind::Builtin | Kind::Blackbox);
+        let Some(program) = entry.program().filter(|_| has_code) else {
             return Err((StartFailure::Init, "Missing main/no code to execute.".to_owned()));
-        }
-        let (asked, spec) = (Instant::now(), self.register_container(container, &entry));
+        };
+        let (asked, spec) = (Instant::now(), self.register_container(container, &entry, program));
         let id = spec.id.clone();
-        let is_archive = entry.archive && matches!(entry.kind, Kind::Python | Kind::NodeJs);
-        let mut code = if is_archive { None } else { self.code_of(action, &entry).await? };
-        self.bring_up(&entry, &spec, cell).await?;
+        let archive = archive_of(&entry);
+        let mut code = if archive.is_some() { None } else { self.code_of(action, &entry).await? };
+        self.bring_up(&spec, cell).await?;
         if !self.read().contains_key(&container) {
             // A forced drain dropped the container during its start. No other task would remove it.
             self.engine().remove(&id).await.ok();
@@ -92,14 +93,17 @@ impl Containers {
         }
         self.context.step(Input::ContainerCreated { container });
         let began = Instant::now();
-        let unpacked = if is_archive { self.unpack(action, &entry, &spec).await? } else { None };
-        if is_archive && unpacked.is_none() {
+        let unpacked = match &archive {
+            Some(archive) => self.unpack(action, archive, &spec).await?,
+            None => None,
+        };
+        if archive.is_some() && unpacked.is_none() {
             code = self.code_of(action, &entry).await?;
         }
         let compiled = unpacked.as_ref().and_then(|_| self.engine().code_folder(&id));
         let longest = Duration::from_millis(entry.limits.timeout).max(INIT_AT_LEAST);
         let deadline_ms = self.context.wall_ms() + u64::try_from(longest.as_millis()).unwrap_or(u64::MAX / 2);
-        let key = ActionKey::of(&entry, self.authenticator.as_ref());
+        let key = self.key_of(&entry);
         let local = self.get(container).ok_or_else(given_up)?;
         let failed = |error: String| (StartFailure::Init, local.log.masked(&error));
         let secrets = self
@@ -123,8 +127,8 @@ impl Containers {
         if reply.status != 200 {
             return Err(failed(init_error(&reply, entry.limits.memory)));
         }
-        if let Some(folder) = compiled
-            && let Err(error) = in_time(folder.keep_compiled(&entry)).await?
+        if let Some((folder, archive)) = compiled.zip(archive)
+            && let Err(error) = in_time(folder.keep_compiled(&archive)).await?
         {
             tracing::debug!(container = %id, %error, "not all compiled files are kept");
         }
@@ -132,12 +136,7 @@ impl Containers {
         Ok(())
     }
 
-    async fn bring_up(
-        &self,
-        entry: &ActionEntry,
-        spec: &ContainerSpec,
-        cell: Option<Arc<Cell>>,
-    ) -> Result<(), Failure> {
+    async fn bring_up(&self, spec: &ContainerSpec, cell: Option<Arc<Cell>>) -> Result<(), Failure> {
         // What goes wrong with a cell says nothing about the action, whose next start has its turn at once.
         match cell {
             Some(cell) if !*cell.is_up.wait().await => {
@@ -147,7 +146,7 @@ impl Containers {
             None => match self.engine().start(spec.clone()).await {
                 Ok(()) => Ok(()),
                 Err(error) => Err((
-                    self.why_not_started(entry, &error, self.context.lifecycle().blocking()).await,
+                    self.why_not_started(spec, &error, self.context.lifecycle().blocking()).await,
                     error.to_string(),
                 )),
             },
@@ -163,8 +162,8 @@ impl Containers {
         file.map_err(|error| without_code(hash, &error))
     }
 
-    async fn code_of(&self, action: &ActionId, entry: &ActionEntry) -> Result<Option<Vec<u8>>, Failure> {
-        let Some(hash) = &entry.code_hash else { return Ok(None) };
+    async fn code_of(&self, action: &ActionId, entry: &Action) -> Result<Option<Vec<u8>>, Failure> {
+        let Some(hash) = entry.code().map(|code| &code.hash) else { return Ok(None) };
         let code = self.actions.code_files().read(self.code_file(action, hash).await?).await;
         code.map(Some).map_err(|error| without_code(hash, &error))
     }
@@ -173,13 +172,13 @@ impl Containers {
     async fn unpack(
         &self,
         action: &ActionId,
-        entry: &Arc<ActionEntry>,
+        archive: &Packed,
         spec: &ContainerSpec,
     ) -> Result<Option<Unpacked>, Failure> {
         let Some(folder) = self.engine().code_folder(&spec.id) else { return Ok(None) };
         let mut missing = None;
-        let fill = folder.fill(entry, async {
-            self.code_file(action, entry.code_hash.as_ref()?).await.map_err(|failure| missing = Some(failure)).ok()
+        let fill = folder.fill(archive, async {
+            self.code_file(action, &archive.hash).await.map_err(|failure| missing = Some(failure)).ok()
         });
         let (filled, prepared) = tokio::join!(in_time(fill), self.engine().prepare(spec));
         let unpacked = prepared.map_err(std::io::Error::other).and(missing.map_or(filled, Err)?);
@@ -191,7 +190,7 @@ impl Containers {
     /// Makes the body of `/init` on a blocking thread: encoding large code would hold up other calls.
     async fn prepare_init(
         &self,
-        action: Arc<ActionEntry>,
+        action: Arc<Action>,
         secrets: BTreeMap<String, String>,
         code: Option<Vec<u8>>,
         unpacked: Option<Unpacked>,
@@ -199,7 +198,7 @@ impl Containers {
         deadline_ms: u64,
     ) -> Result<Bytes, Failure> {
         let package = match name::split(&action.name).0 {
-            Some(package) => self.actions.find_entry(Collection::Packages, &action.namespace, package).await.ok(),
+            Some(package) => self.actions.find::<Package>(&action.namespace, package).await.ok(),
             None => None,
         };
 
@@ -214,13 +213,13 @@ impl Containers {
             .map_err(|_| (StartFailure::Engine, "this node is going down".to_owned()))
     }
 
-    async fn why_not_started(&self, entry: &ActionEntry, error: &EngineError, blocking: Blocking) -> StartFailure {
+    async fn why_not_started(&self, spec: &ContainerSpec, error: &EngineError, blocking: Blocking) -> StartFailure {
         match error {
             EngineError::Busy(_) => return StartFailure::Busy,
             EngineError::Away(_) | EngineError::Indeterminate(_) => return StartFailure::Away,
             _ => {}
         }
-        let (engine, runtime, concurrency) = (self.engine.clone(), entry.kind.into(), entry.limits.concurrency);
+        let (engine, runtime, concurrency) = (self.engine.clone(), spec.runtime, spec.concurrency);
         // Probing for an interpreter may block for as long as the interpreter takes to start.
         let supported = move || engine.supports(runtime, concurrency).is_ok();
         match blocking.run(supported).await {
@@ -241,6 +240,13 @@ impl Containers {
         });
         local.log.masked_lines(&lines[last_cut.map_or(0, |at| at + 1)..])
     }
+}
+
+/// The archive that this node unpacks for its containers. An image unpacks its own.
+fn archive_of(action: &Action) -> Option<Packed> {
+    let program = action.program().filter(|_| matches!(action.kind, Kind::Python | Kind::NodeJs))?;
+    let hash = program.code.as_ref().filter(|code| code.archive)?.hash.clone();
+    Some(Packed { namespace: action.namespace.clone(), hash, kind: action.kind, main: program.main.clone() })
 }
 
 fn without_code(hash: &str, why: &Unavailable) -> Failure {

@@ -7,11 +7,11 @@ use std::time::Duration;
 use embermesh_core::{ActionId, Input};
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1::TrialReply;
-use embermesh_types::action::ActionEntry;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Containers;
+use crate::actions::registry::entity::Action;
 
 /// How many trials of one namespace may wait for their start.
 const MOST_WAITING: usize = 64;
@@ -28,19 +28,19 @@ pub(crate) type Verdict = Result<TrialReply, String>;
 pub(super) struct Trials(Mutex<HashMap<ActionId, Trial>>);
 
 struct Trial {
-    entry: Arc<ActionEntry>,
+    entry: Arc<Action>,
     has_started: bool,
     verdict: Option<oneshot::Sender<Verdict>>,
 }
 
 impl Containers {
     /// The longest that [`Self::try_revision`] takes.
-    pub(crate) fn trial_patience(&self, entry: &ActionEntry) -> Duration {
+    pub(crate) fn trial_patience(&self, entry: &Action) -> Duration {
         self.context.config().protocol.max_memory_wait + START + Duration::from_millis(entry.limits.timeout)
     }
 
-    pub(crate) async fn try_revision(self: Arc<Self>, entry: &ActionEntry) -> Verdict {
-        let entry = Arc::new(entry.without_history());
+    pub(crate) async fn try_revision(self: Arc<Self>, entry: &Action) -> Verdict {
+        let entry = Arc::new(entry.clone());
         let (spec, patience) = (self.actions.catalog().spec(&entry), self.trial_patience(&entry));
         let trial = spec.action.on_trial(&spec.revision);
         let verdict = self.trials.add(&trial, entry)?;
@@ -55,7 +55,7 @@ impl Containers {
                 }
                 self.context.step(Input::TrialEnded { trial: trial.clone() });
                 let ended = self.trials.lock().remove(&trial);
-                if let Some(hash) = ended.and_then(|trial| trial.entry.code_hash.clone()) {
+                if let Some(hash) = ended.and_then(|trial| Some(trial.entry.code()?.hash.clone())) {
                     self.actions.registry().release_code(hash);
                 }
             });
@@ -86,7 +86,7 @@ impl Trials {
     }
 
     /// Returns the revision for a container that begins to start.
-    pub(super) fn start(&self, trial: &ActionId) -> Option<Arc<ActionEntry>> {
+    pub(super) fn start(&self, trial: &ActionId) -> Option<Arc<Action>> {
         let mut trials = self.lock();
         let trial = trials.get_mut(trial)?;
         trial.has_started = true;
@@ -100,7 +100,7 @@ impl Trials {
         }
     }
 
-    fn add(&self, trial: &ActionId, entry: Arc<ActionEntry>) -> Result<oneshot::Receiver<Verdict>, String> {
+    fn add(&self, trial: &ActionId, entry: Arc<Action>) -> Result<oneshot::Receiver<Verdict>, String> {
         let mut trials = self.lock();
         let waiting =
             trials.values().filter(|other| other.entry.namespace == entry.namespace && other.verdict.is_some());

@@ -6,13 +6,14 @@ use embermesh_core::schedule::{Missed, Overlap, Timetable as _};
 use embermesh_host::blocking::aside;
 use embermesh_types::action::{Collection, KeyValue};
 use embermesh_types::event_api::{ScheduleBody, Timing};
-use embermesh_types::name::{self, EntityName};
+use embermesh_types::name::EntityName;
 use jiff::tz::TimeZone;
 use serde_json::{Map, Value, json};
 
 use super::cron_calendar::{self, Calendar, MOST_TEXT_BYTES};
-use super::schedules::{Schedule, change_of};
+use super::schedules::change_of;
 use super::{EventError, Events, Put};
+use crate::actions::registry::entity::{Schedule, Trigger};
 use crate::invoke::system::text;
 
 const ALARM: &str = "alarm";
@@ -25,11 +26,11 @@ type Config = Map<String, Value>;
 
 impl Schedule {
     pub(super) fn is_alarm(&self) -> bool {
-        self.0.annotation(ALARM).is_some()
+        self.annotation(ALARM).is_some()
     }
 
     fn alarm(&self) -> Config {
-        self.0.annotation(ALARM).and_then(|config| config.read()).unwrap_or_default()
+        self.annotation(ALARM).and_then(|config| config.read()).unwrap_or_default()
     }
 }
 
@@ -52,13 +53,10 @@ impl Events {
         let before =
             self.schedule(&name).await.map_err(|_| format!("could not find trigger {trigger} in the database"));
         if event != "DELETE" {
-            self.actions
-                .find_entry(Collection::Triggers, &trigger.namespace, &trigger.name)
-                .await
-                .map_err(|error| error.to_string())?;
+            self.actions.find::<Trigger>(&trigger.namespace, &trigger.name).await.map_err(|error| error.to_string())?;
         }
         let done = match event.as_str() {
-            "READ" => return Ok(self.read_alarm(&before?).await),
+            "READ" => return Ok(self.read_alarm(&*before?).await),
             "DELETE" => self.delete_schedule(before.and(Ok(&name))?).await,
             "UPDATE" if params.is_empty() => return Err("no updatable parameters were specified".to_owned()),
             "CREATE" | "UPDATE" => {
@@ -76,12 +74,12 @@ impl Events {
 
     /// After a tick: pauses an alarm whose trigger was deleted, and does what `deleteAfterFire` says.
     pub(super) async fn after_alarm(&self, schedule: &Schedule, has_fired: bool) -> Result<(), EventError> {
-        let (EntityName { namespace, name: trigger }, registry) = (schedule.target(), self.actions.registry());
-        if !schedule.is_alarm() || *namespace != schedule.0.namespace {
+        let (EntityName { namespace, name: trigger }, registry) = (&schedule.target, self.actions.registry());
+        if !schedule.is_alarm() || *namespace != schedule.namespace {
             return Ok(());
         }
-        let name = EntityName::new(namespace, name::shown(&schedule.0.name));
-        if registry.get_any(namespace, trigger).is_some_and(|trigger| trigger.deleted) {
+        let name = EntityName::new(namespace, schedule.shown_name());
+        if registry.get_any(namespace, trigger).is_some_and(|trigger| trigger.is_deleted()) {
             let pause = change_of(ScheduleBody { paused: Some(true), ..ScheduleBody::default() }, namespace);
             return self.put_schedule(&name, pause, OVERWRITE).await.map(drop);
         }
@@ -101,11 +99,11 @@ impl Events {
 
     async fn read_alarm(&self, schedule: &Schedule) -> Value {
         let (view, mut config, changed_ms) =
-            (self.schedule_view(schedule).await, schedule.alarm(), schedule.0.updated_ms);
+            (self.schedule_view(schedule).await, schedule.alarm(), schedule.updated_ms);
         let payload = payload(config.remove(PAYLOAD));
         let mut read = json!({"config": config, "status": {"active": view.state == "active", "dateChanged": changed_ms, "dateChangedISO": date(changed_ms)}});
         for (key, value) in
-            [("name", json!(schedule.target().name)), ("namespace", json!(view.namespace)), ("payload", json!(payload))]
+            [("name", json!(schedule.target.name)), ("namespace", json!(view.namespace)), ("payload", json!(payload))]
         {
             read["config"][key] = value;
         }

@@ -17,10 +17,10 @@ use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
 
-use super::schedules::{Schedule, cursor_ids};
-use super::triggers::action_of;
+use super::schedules::cursor_ids;
 use super::{EventError, Events};
 use crate::actions::parameters;
+use crate::actions::registry::entity::{Collected as _, Schedule};
 use crate::activations::records::{Gathered, Scope, Sought};
 use crate::context::activation_id::hex;
 use crate::invoke::invocation::{Call, InvokeError};
@@ -99,7 +99,7 @@ impl Events {
     /// Fires a schedule's target now, beside its ticks.
     pub(crate) async fn run_schedule(&self, name: &EntityName) -> Result<ActivationId, EventError> {
         let id = self.context.identity().new_activation_id();
-        self.fire_target(id, &self.schedule(name).await?, self.context.wall_ms() / 1_000 * 1_000).await.map(|_| id)
+        self.fire_target(id, &*self.schedule(name).await?, self.context.wall_ms() / 1_000 * 1_000).await.map(|_| id)
     }
 
     /// Drops the cursors of that name whose schedule was deleted or moved. Returns the ids of all, dropped or not.
@@ -112,10 +112,10 @@ impl Events {
     }
 
     /// A cursor whose revision has not arrived yet stays.
-    fn schedule_or_drop(&self, id: CursorId, birth: &Birth) -> Option<Schedule> {
+    fn schedule_or_drop(&self, id: CursorId, birth: &Birth) -> Option<Arc<Schedule>> {
         let entry = self.actions.registry().get_any(&birth.namespace, &birth.name)?;
         let is_newer = (entry.revision.counter, &entry.revision.node_id) > (birth.counter, &birth.node);
-        let schedule = (!entry.deleted).then_some(Schedule(entry)).filter(|schedule| schedule.birth() == *birth);
+        let schedule = Schedule::of(&entry).cloned().filter(|schedule| schedule.birth() == *birth);
         if schedule.is_none() && is_newer {
             self.cursors.change(|custody| custody.remove(id));
         }
@@ -160,22 +160,19 @@ impl Events {
     fn expect(&self, schedule: &Schedule, due_ms: u64) {
         let (registry, in_us) =
             (self.actions.registry(), due_ms.saturating_sub(self.context.wall_ms()).min(FORECAST_MS) * 1_000);
-        let mut calls = match self.own_trigger(&schedule.0.namespace, schedule.target()) {
+        let mut calls = match self.own_trigger(&schedule.namespace, &schedule.target) {
             Some(trigger) => {
                 let rules = registry.rules_of(&trigger.namespace, &trigger.name).into_iter();
-                rules.filter(|rule| rule.is_active_for(&trigger)).map(|rule| action_of(&rule).clone()).collect()
+                rules.filter(|rule| rule.is_active_for(&trigger)).map(|rule| rule.action.clone()).collect()
             }
-            None => vec![schedule.target().clone()],
+            None => vec![schedule.target.clone()],
         };
         for _ in 0..MOST_EXPECTED {
             let Some(EntityName { namespace, name }) = calls.pop() else { return };
             let is_open =
-                |owner: &str, name: &str| owner == schedule.0.namespace || registry.check_shared(owner, name).is_ok();
-            match registry
-                .get_called(&namespace, &name)
-                .filter(|entry| !entry.deleted && is_open(&entry.namespace, &entry.name))
-            {
-                Some(entry) if entry.kind == Kind::Sequence => calls.extend(entry.components.iter().rev().cloned()),
+                |owner: &str, name: &str| owner == schedule.namespace || registry.check_shared(owner, name).is_ok();
+            match registry.get_called(&namespace, &name).filter(|entry| is_open(&entry.namespace, &entry.name)) {
+                Some(entry) if entry.kind == Kind::Sequence => calls.extend(entry.components().iter().rev().cloned()),
                 Some(entry) if entry.kind.has_containers() => {
                     self.context.step(Input::CallExpected { spec: self.actions.catalog().spec(&entry), in_us })
                 }
@@ -186,7 +183,7 @@ impl Events {
 
     async fn run_tick(self: Arc<Self>, id: CursorId, birth: Birth, at_ms: u64) {
         let Some(schedule) = self.schedule_or_drop(id, &birth) else { return };
-        if schedule.is_paused() {
+        if schedule.is_paused {
             return self.end(id, at_ms, (Fate::Changed, String::new()));
         }
         if self.cursors.obstacle().is_some()
@@ -211,33 +208,33 @@ impl Events {
         let has_fired = end.0 != Fate::Refused;
         self.end(id, at_ms, end);
         if let Err(error) = Box::pin(self.after_alarm(&schedule, has_fired)).await {
-            tracing::warn!(%error, trigger = %schedule.target(), "an alarm that is over could not be cleaned up");
+            tracing::warn!(%error, trigger = %schedule.target, "an alarm that is over could not be cleaned up");
         }
     }
 
     async fn fire_target(&self, id: ActivationId, schedule: &Schedule, at_ms: u64) -> Result<Fired, EventError> {
-        let (entry, empty) = (&schedule.0, Bytes::from_static(b"{}"));
+        let empty = Bytes::from_static(b"{}");
         let time = schedule
             .calendar()
             .ok()
             .filter(|_| !schedule.is_alarm())
             .map(|calendar| KeyValue::new(TICK, Json::of(&calendar.shown(at_ms))));
-        let defaults = entry.parameters.iter().chain(&time);
+        let defaults = schedule.parameters.iter().chain(&time);
         let params =
             aside_if_large(parameters::bytes_of(defaults.clone()), || parameters::with_defaults(defaults, &empty));
         let call = Call {
-            namespace: entry.namespace.clone(),
-            name: schedule.target().name.clone(),
+            namespace: schedule.namespace.clone(),
+            name: schedule.target.name.clone(),
             params: params.unwrap_or(empty),
             transaction_id: hex(id),
             trace: None,
-            subject: entry.namespace.clone(),
+            subject: schedule.namespace.clone(),
         };
-        let Some(trigger) = self.own_trigger(&entry.namespace, schedule.target()) else {
-            return self.submit(id, entry, schedule.target(), call).await.map(Fired::Action);
+        let Some(trigger) = self.own_trigger(&schedule.namespace, &schedule.target) else {
+            return self.submit(id, &schedule.target, call).await.map(Fired::Action);
         };
         let idle =
-            || EventError::Invalid(format!("trigger {} has no active rule: create or enable one", schedule.target()));
+            || EventError::Invalid(format!("trigger {} has no active rule: create or enable one", schedule.target));
         self.fire(id, &trigger, call, None).await?.map(Fired::Trigger).ok_or_else(idle)
     }
 

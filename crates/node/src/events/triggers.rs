@@ -8,8 +8,7 @@ use embermesh_store::annotations::Annotations;
 use embermesh_store::journal::PATIENCE;
 use embermesh_store::replica_rows::{RecordCopy, Writes};
 use embermesh_store::{ActivationRecord, ActivationResponse, ActivationStatus};
-use embermesh_types::action::{ActionEntry, Collection, KeyValue, Kind};
-use embermesh_types::marks::ACTIVE_FOR;
+use embermesh_types::action::KeyValue;
 use embermesh_types::name::EntityName;
 use futures::future::join_all;
 use serde_json::json;
@@ -18,42 +17,34 @@ use tokio::time::timeout;
 
 use super::{EventError, Events, Put};
 use crate::actions::parameters;
-use crate::actions::registry::ActionChange;
+use crate::actions::registry::entity::{Rule, Trigger};
+use crate::actions::registry::{Change, Metadata, RuleChange};
 use crate::context::activation_id::hex;
 use crate::invoke::invocation::{Call, InvokeError};
 
-pub(crate) fn trigger_of(rule: &ActionEntry) -> &EntityName {
-    &rule.components[0]
-}
-
-pub(crate) fn action_of(rule: &ActionEntry) -> &EntityName {
-    &rule.components[1]
-}
-
 impl Events {
-    /// The components of `change` are the rule's trigger and its action.
     pub(crate) async fn put_rule(
         &self,
         rule: &EntityName,
-        mut change: ActionChange,
+        mut change: RuleChange,
         is_active: bool,
         put: Put,
-    ) -> Result<Arc<ActionEntry>, EventError> {
-        let Some([trigger, action]) = change.components.as_deref() else {
+    ) -> Result<Arc<Rule>, EventError> {
+        let (Some(trigger), Some(action)) = (&change.trigger, &change.action) else {
             return Err(EventError::Invalid("rule requires a valid trigger and a valid action".to_owned()));
         };
-        let found = self.actions.find_entry(Collection::Triggers, &trigger.namespace, &trigger.name).await.ok();
+        let found = self.actions.find::<Trigger>(&trigger.namespace, &trigger.name).await.ok();
         if found.is_none() && !put.is_import {
             return Err(EventError::Invalid(format!("trigger {trigger} does not exist")));
         }
-        if action.namespace != rule.namespace && !put.is_import {
-            self.actions.registry().check_shared(&action.namespace, &action.name)?;
+        if !put.is_import {
+            self.actions.check_borrowed(&rule.namespace, action)?;
         }
         if self.actions.find_action(&action.namespace, &action.name).await.is_none() && !put.is_import {
             return Err(EventError::Invalid(format!("action {action} does not exist")));
         }
-        change.marks.insert(ACTIVE_FOR, json!(found.filter(|_| is_active).and_then(|trigger| trigger.born())));
-        Ok(self.actions.put_action(&rule.namespace, &rule.name, change, None, put.overwrite).await?)
+        change.active_for = found.filter(|_| is_active).map(|trigger| trigger.born.clone());
+        Ok(self.actions.put(&rule.namespace, &rule.name, Change::Rule(change), None, put.overwrite).await?.typed()?)
     }
 
     /// Enables or disables a rule, which keeps its version.
@@ -61,28 +52,24 @@ impl Events {
         &self,
         EntityName { namespace, name }: &EntityName,
         is_active: bool,
-    ) -> Result<Arc<ActionEntry>, EventError> {
+    ) -> Result<Arc<Rule>, EventError> {
         self.actions.look_up_at_peers(namespace, name).await;
-        let rule = self.actions.registry().get_in(Collection::Rules, namespace, name)?;
-        let trigger = self.actions.find_entry(Collection::Triggers, namespace, &trigger_of(&rule).name).await;
-        let born = if is_active { trigger.map_err(|_| EventError::NoTrigger)?.born() } else { None };
-        if rule.mark(ACTIVE_FOR) == born {
+        let rule = self.actions.registry().get_as::<Rule>(namespace, name)?;
+        let trigger = self.actions.find::<Trigger>(namespace, &rule.trigger.name).await;
+        let active_for = if is_active { Some(trigger.map_err(|_| EventError::NoTrigger)?.born.clone()) } else { None };
+        if rule.active_for == active_for {
             return Ok(rule);
         }
-        let change = ActionChange {
-            kind: Some(Kind::Rule),
-            version: Some(rule.version.clone()),
-            marks: [(ACTIVE_FOR, json!(born))].into(),
-            ..ActionChange::default()
-        };
-        Ok(self.actions.put_action(namespace, name, change, None, true).await?)
+        let metadata = Metadata { version: Some(rule.version.clone()), ..Metadata::default() };
+        let change = Change::Rule(RuleChange { metadata, active_for, ..RuleChange::default() });
+        Ok(self.actions.put(namespace, name, change, None, true).await?.typed()?)
     }
 
-    pub(crate) fn is_active(&self, rule: &ActionEntry) -> bool {
+    pub(crate) fn is_active(&self, rule: &Rule) -> bool {
         self.actions
             .registry()
-            .get(&rule.namespace, &trigger_of(rule).name)
-            .is_some_and(|trigger| rule.is_active_for(&trigger))
+            .get_as::<Trigger>(&rule.namespace, &rule.trigger.name)
+            .is_ok_and(|trigger| rule.is_active_for(&trigger))
     }
 
     /// Fires a trigger with the parameters of `call` as the payload. Returns `None` if it has no active rule, and else the
@@ -90,7 +77,7 @@ impl Events {
     pub(crate) async fn fire(
         &self,
         id: ActivationId,
-        trigger: &ActionEntry,
+        trigger: &Trigger,
         mut call: Call,
         headers: Option<KeyValue>,
     ) -> Result<Option<Vec<EventError>>, EventError> {
@@ -121,26 +108,22 @@ impl Events {
     pub(super) async fn submit(
         &self,
         id: ActivationId,
-        from: &ActionEntry,
+
         action: &EntityName,
         call: Call,
     ) -> Result<mpsc::Receiver<Arc<ActivationRecord>>, EventError> {
-        let target = self.actions.resolve_from(from, action).await?;
+        self.actions.check_borrowed(&call.namespace, action)?;
+        let target = self.actions.resolve(&action.namespace, &action.name).await?;
         Ok(self.invoker.submit(id, target, Call { name: action.called_by(&call.namespace), ..call }).await?)
     }
 
     /// `None` for an inactive rule.
-    async fn run_rule(
-        &self,
-        trigger: &ActionEntry,
-        rule: &ActionEntry,
-        call: &Call,
-    ) -> Option<Result<ActivationId, EventError>> {
+    async fn run_rule(&self, trigger: &Trigger, rule: &Rule, call: &Call) -> Option<Result<ActivationId, EventError>> {
         let id = rule.is_active_for(trigger).then(|| self.context.identity().new_activation_id())?;
-        Some(self.submit(id, rule, action_of(rule), call.clone()).await.map(|_| id))
+        Some(self.submit(id, &rule.action, call.clone()).await.map(|_| id))
     }
 
-    fn record_of(&self, id: ActivationId, trigger: &ActionEntry, call: &Call) -> ActivationRecord {
+    fn record_of(&self, id: ActivationId, trigger: &Trigger, call: &Call) -> ActivationRecord {
         ActivationRecord {
             activation_id: hex(id),
             namespace: trigger.namespace.clone(),
@@ -164,8 +147,8 @@ fn may_pass(error: &EventError) -> bool {
     matches!(error, EventError::Invoke(error) if !matches!(error, InvokeError::ProtectedParameter { .. } | InvokeError::Deleted { .. }))
 }
 
-fn log_line(rule: &ActionEntry, run: Option<&Result<ActivationId, EventError>>) -> String {
-    let EntityName { namespace, name } = action_of(rule);
+fn log_line(rule: &Rule, run: Option<&Result<ActivationId, EventError>>) -> String {
+    let EntityName { namespace, name } = &rule.action;
     let (rule, action) = (format!("{}/{}", rule.namespace, rule.name), format!("{namespace}/{name}"));
     let (status, key, text) = match run {
         Some(Ok(id)) => (0, "activationId", hex(*id)),

@@ -7,16 +7,13 @@ use embermesh_core::NodeId;
 use embermesh_core::schedule::{Cursor, CursorId, tick_id};
 use embermesh_host::blocking::aside;
 use embermesh_proto::v1;
-use embermesh_types::action::ActionEntry;
 use embermesh_types::annotations::FEED;
 use embermesh_types::event_api::{LastTick, RuleView, ScheduleView, Timing, TriggerView};
 use embermesh_types::json::Json;
-use embermesh_types::name;
 use serde::{Deserialize, Serialize};
 
 use super::Events;
-use super::schedules::Schedule;
-use super::triggers::action_of;
+use crate::actions::registry::entity::{Rule, Schedule, Trigger};
 use crate::context::activation_id::hex;
 
 /// The most schedules in one question to the peers.
@@ -36,11 +33,10 @@ pub(crate) struct Standing {
 }
 
 impl Events {
-    pub(crate) async fn schedule_views(&self, entries: &[Arc<ActionEntry>]) -> Vec<ScheduleView> {
-        let mut views = Vec::with_capacity(entries.len());
-        for entries in entries.chunks(AT_ONCE) {
-            let schedules = Vec::from_iter(entries.iter().cloned().map(Schedule));
-            let ids = Vec::from_iter(schedules.iter().map(Schedule::cursor_id));
+    pub(crate) async fn schedule_views(&self, all: &[Arc<Schedule>]) -> Vec<ScheduleView> {
+        let mut views = Vec::with_capacity(all.len());
+        for schedules in all.chunks(AT_ONCE) {
+            let ids = Vec::from_iter(schedules.iter().map(|schedule| schedule.cursor_id()));
             let (mut standings, now_ms) = (self.standings(&ids).await.0, self.context.wall_ms());
             let of_chunk = schedules.iter().zip(ids);
             aside(|| views.extend(of_chunk.map(|(schedule, id)| view(schedule, id, standings.remove(&id), now_ms))));
@@ -53,10 +49,10 @@ impl Events {
         view(schedule, id, self.standings(&[id]).await.0.remove(&id), self.context.wall_ms())
     }
 
-    pub(crate) fn trigger_view(&self, trigger: &ActionEntry) -> TriggerView {
-        let rule = |rule: Arc<ActionEntry>| RuleView {
+    pub(crate) fn trigger_view(&self, trigger: &Trigger) -> TriggerView {
+        let rule = |rule: Arc<Rule>| RuleView {
             name: rule.name.clone(),
-            action: action_of(&rule).called_by(&rule.namespace),
+            action: rule.action.called_by(&rule.namespace),
             active: rule.is_active_for(trigger),
         };
         TriggerView {
@@ -73,11 +69,14 @@ impl Events {
             let (is_own, cursor) = self
                 .cursors
                 .look(|custody| Some((custody.own().contains_key(id), custody.range(*id..=*id).next()?.1.clone())))?;
-            let problem = match (&obstacle, self.actions.registry().get(&cursor.birth.namespace, &cursor.birth.name)) {
+            let problem = match (
+                &obstacle,
+                self.actions.registry().get_as::<Schedule>(&cursor.birth.namespace, &cursor.birth.name).ok(),
+            ) {
                 _ if !is_own => Some(format!("{node} waits for a vote on it. If that lasts, {MEND}")),
                 (Some(obstacle), _) => Some(format!("{node} has it, but {}", obstacle.message())),
                 (None, None) => Some(format!("{node} has it, but lacks its entry: see that node's log")),
-                (None, Some(entry)) => Schedule(entry).plan().err().map(|why| format!("at {node}, {why}")),
+                (None, Some(schedule)) => schedule.plan().err().map(|why| format!("at {node}, {why}")),
             };
             let backup = backup.as_ref().filter(|_| is_own).map(ToString::to_string);
             Some(Standing { id: *id, is_own, node: node.to_string(), backup, problem, cursor })
@@ -112,22 +111,22 @@ fn view(schedule: &Schedule, id: CursorId, standing: Option<Standing>, now_ms: u
     };
     let calendar = schedule.calendar().ok();
     let shown = |ms| calendar.as_ref().map(|calendar| calendar.shown(ms)).unwrap_or_default();
-    let firing = calendar.iter().filter(|_| problem.is_none() && !schedule.is_paused());
+    let firing = calendar.iter().filter(|_| problem.is_none() && !schedule.is_paused);
     let next = Vec::from_iter(firing.flat_map(|calendar| calendar.ticks_after(now_ms)).take(3).map(shown));
     let running = Vec::from_iter(cursor.open().map(|at_ms| hex(tick_id(id, at_ms))));
     let state = match problem {
         Some(_) => "stopped",
-        None if schedule.is_paused() => "paused",
+        None if schedule.is_paused => "paused",
         None if next.is_empty() && running.is_empty() && cursor.due_ms().is_none() => "finished",
         None => "active",
     };
     ScheduleView {
-        namespace: schedule.0.namespace.clone(),
-        name: name::shown(&schedule.0.name).to_owned(),
-        target: schedule.target().called_by(&schedule.0.namespace),
-        when: when(schedule.timing()),
-        since_ms: schedule.since_ms(),
-        policy: schedule.policy(),
+        namespace: schedule.namespace.clone(),
+        name: schedule.shown_name().to_owned(),
+        target: schedule.target.called_by(&schedule.namespace),
+        when: when(schedule.timing.clone()),
+        since_ms: schedule.since_ms,
+        policy: schedule.policy,
         state: state.to_owned(),
         problem,
         node,

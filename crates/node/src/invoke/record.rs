@@ -13,13 +13,14 @@ use embermesh_proto::v1;
 use embermesh_store::annotations::{Annotations, RecordedLimits, UsualAnnotations};
 use embermesh_store::journal::AcceptedCall;
 use embermesh_store::{ActivationRecord, ActivationResponse, ActivationStatus};
-use embermesh_types::action::{ActionEntry, Limits};
+use embermesh_types::action::Limits;
 use embermesh_types::name;
 use tokio::time::timeout;
 
 use super::async_invoke::Source;
 use super::sequence::{self, Components};
 use super::{Activation, Invoker};
+use crate::actions::registry::entity::Action;
 use crate::activations::failure_record;
 use crate::activations::replication::Progress;
 use crate::containers::logbook::{ContainerLog, missing_lines};
@@ -32,7 +33,7 @@ pub(crate) struct Ended {
     pub(crate) outcome: Outcome,
     pub(crate) served: Option<Served>,
     /// The revision that ran, which may be newer than the one that was called.
-    pub(crate) revision: Option<Arc<ActionEntry>>,
+    pub(crate) revision: Option<Arc<Action>>,
     pub(crate) started_ms: u64,
     pub(crate) waited: Duration,
     pub(crate) init_ms: Option<u64>,

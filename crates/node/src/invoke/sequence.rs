@@ -147,7 +147,7 @@ impl Run<'_> {
             let mut components = Box::<Components>::default();
             let mut outcome = Failure::Reference(ReferenceError::SequenceEmpty).outcome();
             let mut indeterminate = false;
-            for (position, name) in sequence.entry.components.iter().enumerate() {
+            for (position, name) in sequence.entry.components().iter().enumerate() {
                 let input = if position == 0 { sequence.call.params.clone() } else { outcome.take_body() };
                 match self.component(sequence, name, input, depth).await {
                     Ok(record) => {
@@ -197,7 +197,7 @@ impl Run<'_> {
             hex: id.to_string(),
             is_borrowed: sequence.is_borrowed
                 || target.is_borrowed()
-                || namespace != sequence.entry.namespace && sequence.entry.borrows(),
+                || namespace != sequence.entry.namespace && sequence.entry.borrows,
             call: Call {
                 namespace,
                 name,
@@ -230,7 +230,10 @@ impl Run<'_> {
         if sequence.is_borrowed {
             actions.registry().check_shared(&component.namespace, &component.name)?;
         }
-        actions.resolve_from(entry, component).await
+        if entry.borrows {
+            actions.check_borrowed(&entry.namespace, component)?;
+        }
+        actions.resolve(&component.namespace, &component.name).await
     }
 
     async fn action(&mut self, component: &Arc<Activation>) -> Result<Arc<ActivationRecord>, InvokeError> {

@@ -13,6 +13,7 @@ use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::Parts;
+use crate::actions::registry::entity::{Action, Collected as _};
 use crate::actions::registry::wire;
 use crate::activations::records::Pieces;
 use crate::leases::owner::{ReserveReplies, not_answered};
@@ -122,12 +123,12 @@ impl Mesh for Service {
     }
 
     async fn trial(&self, request: Request<v1::TrialRequest>) -> Reply<v1::TrialReply> {
-        let entry = wire::decode(&request.into_inner().entry)
-            .ok()
-            .filter(|entry| entry.kind.has_containers() && !entry.deleted);
-        let entry = self.node.actions.registry().accepted(entry.ok_or_else(|| convert::bad("entry", "an action"))?);
-        let entry = entry.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        self.node.containers.clone().try_revision(&entry).await.map(Response::new).map_err(Status::unavailable)
+        let bad = || convert::bad("entry", "an action");
+        let entity =
+            self.node.actions.registry().accepted(wire::decode(&request.into_inner().entry).map_err(|_| bad())?);
+        let entity = entity.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let action = Action::of(&entity).filter(|action| action.kind.has_containers()).ok_or_else(bad)?;
+        self.node.containers.clone().try_revision(action).await.map(Response::new).map_err(Status::unavailable)
     }
 
     async fn logs(&self, request: Request<v1::LogsRequest>) -> Reply<v1::LogsReply> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use embermesh_core::policy::{NoVeto, Policies};
 use embermesh_core::{Epoch, Input, NodeId};
-use embermesh_engine::Engine;
+use embermesh_engine::{Engine, Runtime};
 use embermesh_gossip::{Datagrams, GossipError};
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::Clock;
@@ -280,7 +280,7 @@ impl Node {
         let (members, context) = (roster::saved(parts.context.identity().data_dir()), parts.context.clone());
         context.step(Input::MembersRecalled { members: members.iter().cloned().collect() });
         lifecycle.track(async move { vital(roster::save_periodically(&context, members)).await });
-        parts.actions.report_all(|entry| entry.kind == Kind::Limits);
+        parts.actions.report_limits();
         // Count pending activations against the queue limits before any request can arrive.
         parts.invoker.load_pending(&mut pending, replicated);
         // This task keeps the parts alive until the node stops.
@@ -297,7 +297,7 @@ impl Node {
                 (parts.membership.clone(), parts.actions.catalog().clone(), parts.context.clone());
             lifecycle.until_stopped(Upkeep { membership, entries, trust, datagrams, context }.run());
         }
-        parts.actions.report_all(|entry| entry.limits.min_warm().is_some());
+        parts.actions.report_kept_warm();
         parts.invoker.recover(pending);
         lifecycle.until_stopped(parts.events.clone().keep_time());
         lifecycle.until_stopped(parts.events.clone().run_ticks());
@@ -408,11 +408,12 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
     let dedication = labels::dedication(&node.dedicated).ok();
     let found = [("arch", std::env::consts::ARCH), ("engine", engine.name()), ("node", &node.id), ("zone", &node.zone)];
     let found = found.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| format!("{key}={value}"));
-    let runtimes = Kind::ALL.into_iter().filter_map(|kind| kind.runtime_label().filter(|_| engine.offers(kind.into())));
+    let offers = |kind| Runtime::of(kind).is_some_and(|runtime| engine.offers(runtime));
+    let runtimes = Kind::ALL.into_iter().filter_map(|kind| kind.runtime_label().filter(|_| offers(kind)));
     let given = node.labels.iter().chain(dedication.as_ref().map(|dedication| &dedication.label)).cloned();
     let memory_mb = config.engine.memory_or_share().as_mb();
     let cells_mb = config.engine.cell_memory.map_or(memory_mb / 8, |size| size.as_mb());
-    let has_cells = |kind: &Kind| cells_mb > 0 && engine.keeps_cells() && engine.offers((*kind).into());
+    let has_cells = |kind: &Kind| cells_mb > 0 && engine.keeps_cells() && offers(*kind);
     embermesh_core::Config {
         ttl_us: us(protocol.ttl),
         margin_us: us(protocol.margin),

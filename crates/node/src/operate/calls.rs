@@ -10,6 +10,7 @@ use embermesh_types::mesh_api::{Cancelled, LogTail};
 
 use super::remote::{CALL_TIMEOUT, Member, run_at_peers};
 use super::{Operations, OperatorError};
+use crate::actions::registry::entity::Action;
 
 impl Operations {
     /// Asks every node, because one may have taken a call that another runs.
@@ -44,7 +45,8 @@ impl Operations {
         });
         let (waiting, awaited, runs) = answer.unwrap_or_default();
         // A sequence keeps its body too, and is never submitted.
-        let entries = awaited.iter().filter_map(|action| self.actions.registry().get(namespace, action.name()));
+        let entries =
+            awaited.iter().filter_map(|action| self.actions.registry().get_as::<Action>(namespace, action.name()).ok());
         let waiting = waiting + entries.filter(|entry| entry.kind.has_containers()).count() as u64;
         for (container, run) in &runs {
             if let Some(local) = self.containers.get(*container) {

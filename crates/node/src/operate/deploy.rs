@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use embermesh_core::NodeId;
 use embermesh_proto::v1;
-use embermesh_types::action::ActionEntry;
 use embermesh_types::deploy_api::Deployed;
 use tokio::time::timeout;
 
 use super::Operations;
 use super::remote::CALL_TIMEOUT;
 use crate::actions::ActionError;
+use crate::actions::registry::entity::{Action, Entity};
 use crate::actions::registry::{Draft, wire};
 use crate::containers::trials::Verdict;
 
@@ -33,16 +33,16 @@ impl Operations {
         })
     }
 
-    async fn try_and_publish(&self, draft: Draft, force: bool) -> Result<Arc<ActionEntry>, ActionError> {
+    async fn try_and_publish(&self, draft: Draft, force: bool) -> Result<Arc<Action>, ActionError> {
         let tried_on = match force || !draft.entry.kind.has_containers() {
             true => None,
             false => Some(self.try_somewhere(&draft.entry).await?),
         };
-        self.actions.publish(draft, tried_on).await
+        Ok(self.actions.publish(draft, tried_on).await?.typed()?)
     }
 
     /// Returns the node on which the code has loaded.
-    async fn try_somewhere(&self, entry: &ActionEntry) -> Result<NodeId, ActionError> {
+    async fn try_somewhere(&self, entry: &Action) -> Result<NodeId, ActionError> {
         // The catalog keeps what it is shown, and a draft that lives on would keep its code.
         let entry = &Arc::new(entry.clone());
         let spec = self.actions.catalog().spec(entry);
@@ -60,11 +60,11 @@ impl Operations {
         Err(ActionError::NotTried(obstacles.join("; ")))
     }
 
-    async fn try_on(&self, node: &NodeId, entry: &ActionEntry) -> Verdict {
+    async fn try_on(&self, node: &NodeId, entry: &Arc<Action>) -> Verdict {
         if node == self.context.id() {
             return self.containers.clone().try_revision(entry).await;
         }
-        let request = v1::TrialRequest { entry: wire::encode(entry) };
+        let request = v1::TrialRequest { entry: wire::encode(&Entity::Action(entry.clone())) };
         let mut client = self.membership.peers().client_for(node, request.entry.len()).ok_or("the node is gone")?;
         let reply = timeout(self.containers.trial_patience(entry) + CALL_TIMEOUT, client.trial(request)).await;
         Ok(reply.map_err(|_| "the node did not answer")?.map_err(|status| status.message().to_owned())?.into_inner())

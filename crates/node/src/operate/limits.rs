@@ -9,15 +9,16 @@ use embermesh_types::tenant_api::{LimitsBody, LimitsInUse};
 
 use super::Operations;
 use crate::actions::registry::LIMITS_ENTRY;
+use crate::actions::registry::entity::NamespaceLimits;
 
 /// The limits that hold for each node by itself.
 const OF_EACH_NODE: [Limit; 2] = [Limit::QueuedBytes, Limit::Connections];
 
 impl Operations {
     pub(crate) fn limits(&self, namespace: &str) -> LimitsBody {
-        let entry = self.actions.registry().get(namespace, LIMITS_ENTRY);
-        let set = entry.iter().flat_map(|entry| &entry.annotations);
-        LimitsBody { limits: set.map(|limit| (limit.key.clone(), Some(limit.value.clone()))).collect() }
+        let entry = self.actions.registry().get_as::<NamespaceLimits>(namespace, LIMITS_ENTRY);
+        let set = entry.iter().flat_map(|entry| &entry.set);
+        LimitsBody { limits: set.map(|(name, value)| (name.clone(), Some(value.clone()))).collect() }
     }
 
     pub(crate) async fn limits_in_use(&self, namespace: &str) -> LimitsInUse {

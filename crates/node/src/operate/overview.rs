@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use embermesh_core::NodeId;
 use embermesh_proto::v1;
-use embermesh_types::action::{Collection, Kind};
 use embermesh_types::overview::{Function, Link, Load, Namespace, Node, Overview, Scope};
 use futures::future::{OptionFuture, join_all};
 use serde_json::json;
 use tokio::time::{Instant, interval_at, timeout};
 
 use super::Operations;
+use crate::actions::registry::entity::{Action, Head, Schedule, Trigger};
 use crate::peers::Client;
 use crate::peers::INSPECT;
 use crate::telemetry::call_book::{ByAction, STEP};
@@ -56,13 +56,10 @@ impl Operations {
         let parts = of_peers.into_iter().chain(own).filter_map(|json| serde_json::from_slice(&json?).ok());
         let complete = move || {
             let is_wide = scope.node.is_empty() && scope.action.is_empty();
-            let of = |kind| {
-                operations
-                    .actions
-                    .registry()
-                    .all_where(|entry| is_wide && entry.kind == kind && scope.covers_namespace(&entry.namespace))
-            };
-            (of(Kind::Schedule), of(Kind::Trigger), operations.complete(scope, parts))
+            let is_shown = |entity: &Head| is_wide && scope.covers_namespace(&entity.namespace);
+            let schedules = operations.actions.registry().all::<Schedule>(|schedule| is_shown(schedule));
+            let triggers = operations.actions.registry().all::<Trigger>(|trigger| is_shown(trigger));
+            (schedules, triggers, operations.complete(scope, parts))
         };
         let (schedules, triggers, sum) = self.context.lifecycle().blocking().run(complete).await.ok()?;
         Some(Overview {
@@ -153,11 +150,8 @@ impl Operations {
     /// Adds what no part tells: idle functions, limits, and the nodes that gave no answer.
     fn complete(&self, scope: Scope, parts: impl Iterator<Item = Overview>) -> Overview {
         let (began, registry) = (Instant::now(), self.actions.registry());
-        let known = registry.all_where(|entry| {
-            scope.node.is_empty()
-                && entry.kind.collection() == Collection::Actions
-                && scope.covers(&entry.namespace, &entry.name)
-        });
+        let known =
+            registry.all::<Action>(|entry| scope.node.is_empty() && scope.covers(&entry.namespace, &entry.name));
         let mut sum = sum::of(
             parts,
             known.iter().map(|entry| ((entry.namespace.clone(), entry.name.clone()), Load::default())).collect(),

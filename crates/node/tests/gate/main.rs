@@ -21,11 +21,11 @@ use std::time::Duration;
 
 use embermesh_core::mutations::{Mutation, set};
 use embermesh_node::Node;
+use embermesh_node::actions::registry::entity::Action;
 use embermesh_node::invoke::invocation::{Invoked, Wait};
 use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_client::MeshClient;
 use embermesh_store::Store;
-use embermesh_types::action::ActionEntry;
 use tempfile::TempDir;
 use tokio::time::sleep;
 use tonic::transport::Endpoint;
@@ -73,7 +73,7 @@ struct Rig {
     node: Node,
     engine: EchoEngine,
     store: Arc<FailingStore>,
-    entry: Arc<ActionEntry>,
+    entry: Arc<Action>,
     _folder: TempDir,
 }
 

@@ -11,12 +11,13 @@ use embermesh_gossip::UdpDatagrams;
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::Clock;
 use embermesh_host::data_dir::DataDir;
+use embermesh_node::actions::registry::entity::Action;
 use embermesh_node::actions::registry::{ActionChange, LimitsChange};
 use embermesh_node::config::{ByteSize, EngineSection, ListenSection, NodeConfig, NodeSection, ProtocolSection};
 use embermesh_node::invoke::invocation::{Call, InvokeError, Invoked, Wait};
 use embermesh_node::peers::net::HostNet;
 use embermesh_node::{Dependencies, Node, StartError};
-use embermesh_types::action::{ActionEntry, Kind};
+use embermesh_types::action::Kind;
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -29,12 +30,12 @@ pub(crate) const OTHER: &str = "other";
 pub(crate) const QUEUE: u32 = 5;
 
 /// Actions whose containers have one slot.
-pub(crate) async fn put(node: &Node) -> Arc<ActionEntry> {
+pub(crate) async fn put(node: &Node) -> Arc<Action> {
     put_with_slots(node, OTHER, 1).await;
     put_with_slots(node, ACTION, 1).await
 }
 
-pub(crate) async fn put_with_slots(node: &Node, name: &str, slots: u32) -> Arc<ActionEntry> {
+pub(crate) async fn put_with_slots(node: &Node, name: &str, slots: u32) -> Arc<Action> {
     let change = ActionChange {
         kind: Some(Kind::Builtin),
         main: Some("echo".to_owned()),

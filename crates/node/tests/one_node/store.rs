@@ -9,9 +9,8 @@ use embermesh_core::ActivationId;
 use embermesh_store::journal::{Entry, Step};
 use embermesh_store::{
     ActivationFilter, ActivationRecord, ActivationSummary, EncodedRecord, Pruned, RedbStore, Retention, Store,
-    StoreError,
+    StoreError, StoredEntry,
 };
-use embermesh_types::action::ActionEntry;
 
 /// Which transactions of the journal fail: those that hold such a step.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -94,11 +93,11 @@ impl Store for FailingStore {
         self.inner.load_journal()
     }
 
-    fn load_actions(&self) -> Result<Vec<ActionEntry>, StoreError> {
+    fn load_actions(&self) -> Result<Vec<StoredEntry>, StoreError> {
         self.inner.load_actions()
     }
 
-    fn put_actions(&self, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
+    fn put_actions(&self, entries: &[Arc<StoredEntry>]) -> Result<(), StoreError> {
         self.used();
         self.inner.put_actions(entries)
     }

@@ -6,7 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use embermesh_core::quota::Limit;
 use embermesh_core::schedule::{Missed, Overlap};
-use embermesh_node::actions::registry::{ActionChange, LIMITS_ENTRY, LimitsChange};
+use embermesh_node::actions::registry::{ActionChange, Change, LIMITS_ENTRY, LimitsChange, Metadata};
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::annotations::{IDEMPOTENT, NEEDS_MAJORITY};
 use serde_json::json;
@@ -87,12 +87,12 @@ impl Features {
     }
 
     /// The limits and the actions, each with its namespace and name.
-    pub(super) fn entries(&self, actions: &[ActionSetting]) -> Vec<(String, String, ActionChange)> {
+    pub(super) fn entries(&self, actions: &[ActionSetting]) -> Vec<(String, String, Change)> {
         let numbers = self.limits.iter().map(|(limit, most)| KeyValue::new(limit.name(), json!(most)));
-        let limits =
-            ActionChange { kind: Some(Kind::Limits), annotations: Some(numbers.collect()), ..ActionChange::default() };
+        let limits = Change::Limits { set: numbers.collect(), dropped: Vec::new() };
         let limits = (!self.limits.is_empty()).then(|| (LIMITS_ENTRY.to_owned(), limits));
-        let actions = actions.iter().enumerate().map(|(n, action)| (action.name.clone(), self.change_of(n, action)));
+        let actions =
+            actions.iter().enumerate().map(|(n, action)| (action.name.clone(), self.change_of(n, action).into()));
         limits.into_iter().chain(actions).map(|(name, change)| (NAMESPACE.to_owned(), name, change)).collect()
     }
 
@@ -111,14 +111,15 @@ impl Features {
                 logs: None,
             },
             further_limits: instances.into_iter().collect(),
-            annotations: Some(annotations),
+            metadata: Metadata::annotated(annotations),
             ..ActionChange::default()
         }
     }
 }
 
 /// Nodes store and fetch this code, but no simulated container reads it.
-pub(super) fn code_for(change: &ActionChange) -> Option<Bytes> {
+pub(super) fn code_for(change: &Change) -> Option<Bytes> {
+    let Change::Action(change) = change else { return None };
     matches!(change.kind, Some(Kind::Python | Kind::NodeJs)).then(|| Bytes::from_static(b"echo"))
 }
 

@@ -8,10 +8,9 @@ use embermesh_chaos::fault::{Fault, word};
 use embermesh_core::container::Lifecycle;
 use embermesh_core::{Node as Core, Time};
 use embermesh_node::Node;
-use embermesh_node::actions::registry::ActionChange;
+use embermesh_node::actions::registry::Change;
 use embermesh_node::invoke::invocation::{Call, Wait};
 use embermesh_store::ActivationRecord;
-use embermesh_types::action::Kind;
 use serde_json::json;
 
 use super::adverts::Adverts;
@@ -341,16 +340,16 @@ impl Runner {
 }
 
 /// Waits for the mesh to form, and until all nodes have these entries, each with its namespace and name.
-pub(super) fn prepare(world: &mut World, entries: Vec<(String, String, ActionChange)>) -> Result<(), Missed> {
+pub(super) fn prepare(world: &mut World, entries: Vec<(String, String, Change)>) -> Result<(), Missed> {
     let all: Vec<usize> = (0..world.nodes()).collect();
     world.until("all nodes run", READY, |world| world.running() == all)?;
     world.until("all see all", READY, |world| world.agree_on_live(&all))?;
     let mut counts = BTreeMap::<_, usize>::new();
     for (n, (namespace, name, change)) in entries.into_iter().enumerate() {
-        *counts.entry(namespace.clone()).or_default() += usize::from(change.kind != Some(Kind::Limits));
+        *counts.entry(namespace.clone()).or_default() += usize::from(matches!(change, Change::Action(_)));
         let made = world.begin(n % all.len(), async move |node| {
             let code = code_for(&change);
-            node.put_action(&namespace, &name, change, code, false)
+            node.put(&namespace, &name, change, code, false)
                 .await
                 .map_err(|error| format!("`{name}` can't be made: {error}"))
         });

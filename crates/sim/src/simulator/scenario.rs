@@ -12,7 +12,7 @@ use embermesh_chaos::evidence::{self, Evidence, Run, Stage};
 use embermesh_chaos::load::{self, Call, Calls};
 use embermesh_chaos::scenario::{Action, Scenario};
 use embermesh_chaos::schedule;
-use embermesh_node::actions::registry::{ActionChange, LIMITS_ENTRY, LimitsChange};
+use embermesh_node::actions::registry::{ActionChange, Change, LIMITS_ENTRY, LimitsChange, Metadata};
 use embermesh_node::config::{ByteSize, EngineKind};
 use embermesh_node::telemetry::history;
 use embermesh_types::action::{KeyValue, Kind};
@@ -199,14 +199,10 @@ fn setting(scenario: &Scenario) -> Result<Setting, String> {
 }
 
 /// The limits come first, so that the wait for the actions gives them time to spread.
-fn entries(scenario: &Scenario) -> Vec<(String, String, ActionChange)> {
+fn entries(scenario: &Scenario) -> Vec<(String, String, Change)> {
     let work = &scenario.workload;
-    let annotations = Some(work.limits.iter().map(|(name, most)| KeyValue::new(name, json!(most))).collect());
-    let limits = (
-        work.namespace.clone(),
-        LIMITS_ENTRY.to_owned(),
-        ActionChange { kind: Some(Kind::Limits), annotations, ..ActionChange::default() },
-    );
+    let set = work.limits.iter().map(|(name, most)| KeyValue::new(name, json!(most))).collect();
+    let limits = (work.namespace.clone(), LIMITS_ENTRY.to_owned(), Change::Limits { set, dropped: Vec::new() });
     let entry = |action: Action| {
         let change = ActionChange {
             kind: Some(Kind::Builtin),
@@ -218,10 +214,10 @@ fn entries(scenario: &Scenario) -> Vec<(String, String, ActionChange)> {
                 logs: None,
             },
             further_limits: action.instances.map(|most| ("instances".to_owned(), json!(most))).into_iter().collect(),
-            annotations: Some(action.all_annotations()),
+            metadata: Metadata::annotated(action.all_annotations()),
             ..ActionChange::default()
         };
-        (action.namespace().to_owned(), action.name, change)
+        (action.namespace().to_owned(), action.name, change.into())
     };
     (!work.limits.is_empty()).then_some(limits).into_iter().chain(scenario.actions().into_iter().map(entry)).collect()
 }

@@ -10,8 +10,8 @@ use embermesh_store::journal::{Entry, Started, Step};
 use embermesh_store::replica_rows::{Among, Choose, CopyStore, RecordCopy, RowKey, Scanned};
 use embermesh_store::{
     ActivationFilter, ActivationRecord, ActivationSummary, EncodedRecord, Pruned, Retention, Store, StoreError,
+    StoredEntry,
 };
-use embermesh_types::action::ActionEntry;
 
 use crate::rng::Rng;
 
@@ -24,7 +24,7 @@ pub(super) struct SimulatedStore(Mutex<Disk>);
 struct Disk {
     random: Rng,
     full: bool,
-    actions: BTreeMap<Key, ActionEntry>,
+    actions: BTreeMap<Key, StoredEntry>,
     records: BTreeMap<Key, Arc<ActivationRecord>>,
     /// Records that a crash may lose.
     unsynced: Vec<Key>,
@@ -176,15 +176,15 @@ impl Store for SimulatedStore {
         self
     }
 
-    fn load_actions(&self) -> Result<Vec<ActionEntry>, StoreError> {
+    fn load_actions(&self) -> Result<Vec<StoredEntry>, StoreError> {
         Ok(self.disk().actions.values().cloned().collect())
     }
 
-    fn put_actions(&self, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
+    fn put_actions(&self, entries: &[Arc<StoredEntry>]) -> Result<(), StoreError> {
         let mut disk = self.disk();
         disk.writable("write actions")?;
         for entry in entries {
-            disk.actions.insert((entry.namespace.clone(), entry.name.clone()), ActionEntry::clone(entry));
+            disk.actions.insert((entry.namespace.clone(), entry.name.clone()), StoredEntry::clone(entry));
         }
         disk.unsynced.clear();
         Ok(())

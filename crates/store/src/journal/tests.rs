@@ -2,9 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use embermesh_types::action::ActionEntry;
-
 use super::*;
+use crate::StoredEntry;
 use crate::activation::tests::record;
 use crate::{ActivationFilter, ActivationSummary, EncodedRecord, Pruned, RedbStore, Retention};
 
@@ -39,10 +38,10 @@ impl Store for Flaky {
         &self.inner
     }
 
-    fn load_actions(&self) -> Result<Vec<ActionEntry>, StoreError> {
+    fn load_actions(&self) -> Result<Vec<StoredEntry>, StoreError> {
         self.inner.load_actions()
     }
-    fn put_actions(&self, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
+    fn put_actions(&self, entries: &[Arc<StoredEntry>]) -> Result<(), StoreError> {
         self.inner.put_actions(entries)
     }
     fn append_activations(&self, records: &[EncodedRecord]) -> Result<(), StoreError> {

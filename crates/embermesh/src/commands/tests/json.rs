@@ -1,8 +1,13 @@
 //! Tests the `-o json` output for actions, activations and drains, using the node's own types.
 
+use std::sync::Arc;
+
+use embermesh_node::actions::registry::entity::{Action, Entity};
 use embermesh_node::api::action_json;
-use embermesh_store::{ActivationLogs, ActivationRecord, ActivationResponse, ActivationStatus};
-use embermesh_types::action::{ActionEntry, EntryRevision, Further, KeyValue, Kind, Limits};
+use embermesh_store::{
+    ActivationLogs, ActivationRecord, ActivationResponse, ActivationStatus, StoredEntry, StoredKind,
+};
+use embermesh_types::action::{EntryRevision, Further, KeyValue, Kind, Limits};
 use embermesh_types::mesh_api::DrainOutcome;
 use serde_json::value::to_raw_value;
 
@@ -15,14 +20,14 @@ fn pair(key: &str, value: impl Into<serde_json::Value>) -> KeyValue {
     KeyValue::new(key, value.into())
 }
 
-fn action() -> ActionEntry {
-    ActionEntry {
+fn action() -> Arc<Action> {
+    let entry = StoredEntry {
         namespace: "guest".to_owned(),
         name: "hello".to_owned(),
         revision: EntryRevision { counter: 2, node_id: "n1".to_owned() },
         deleted: false,
         version: "0.0.2".to_owned(),
-        kind: Kind::Python,
+        kind: StoredKind::Action(Kind::Python),
         main: "greet".to_owned(),
         archive: false,
         components: Vec::new(),
@@ -32,11 +37,12 @@ fn action() -> ActionEntry {
         code_hash: Some("a".repeat(64)),
         code_bytes: 3,
         limits: Limits { concurrency: 4, ..Limits::default() },
-        parameters: vec![pair("greeting", "hi")],
-        annotations: vec![pair("idempotent", true)],
+        parameters: [pair("greeting", "hi")].into(),
+        annotations: [pair("idempotent", true)].into(),
         updated_ms: 1_735_689_600_000,
         further: Further::new(),
-    }
+    };
+    Entity::try_from(entry).unwrap().typed().unwrap()
 }
 
 fn record() -> ActivationRecord {

@@ -1,14 +1,15 @@
 //! Caches the core's view of each action revision, since every warm activation needs it.
 
-use crate::actions::registry::MOST_WARM;
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use embermesh_core::placement::Constraints;
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
-use embermesh_types::action::ActionEntry;
 use embermesh_types::annotations::{NEEDS_MAJORITY, PREFER_LABELS, REQUIRE_LABELS};
 use foldhash::fast::FixedState;
+
+use crate::actions::registry::MOST_WARM;
+use crate::actions::registry::entity::Action;
 
 const MOST_SPECS: usize = 10_000;
 
@@ -16,10 +17,10 @@ const MOST_SPECS: usize = 10_000;
 #[derive(Debug, Default)]
 pub(super) struct Specs(RwLock<HashMap<usize, Known, FixedState>>);
 
-type Known = (Arc<ActionEntry>, Arc<ActionSpec>);
+type Known = (Arc<Action>, Arc<ActionSpec>);
 
 impl Specs {
-    pub(super) fn get(&self, entry: &Arc<ActionEntry>) -> Arc<ActionSpec> {
+    pub(super) fn get(&self, entry: &Arc<Action>) -> Arc<ActionSpec> {
         let key = Arc::as_ptr(entry).addr();
         let known = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&key).map(|(_, spec)| spec.clone());
         known.unwrap_or_else(|| {
@@ -30,16 +31,20 @@ impl Specs {
                 memory_mb: entry.limits.memory,
                 timeout_us: entry.limits.timeout.saturating_mul(1000),
                 idempotent: entry.idempotent(),
-                image: entry.image.as_deref().unwrap_or(entry.kind.as_str()).into(),
+                image: entry
+                    .program()
+                    .and_then(|program| program.image.as_deref())
+                    .unwrap_or(entry.kind.as_str())
+                    .into(),
                 constraints: Constraints {
                     instances: entry.limits.instances(),
                     min_warm: entry.limits.min_warm().unwrap_or(0).min(MOST_WARM) as u32,
                     needs_majority: entry.has_flag(NEEDS_MAJORITY),
                     require: entry.labels(REQUIRE_LABELS),
                     prefer: entry.labels(PREFER_LABELS),
-                    arch: entry.arch().map(str::to_owned),
+                    arch: entry.code().and_then(|code| code.arch.clone()),
                     runtime: entry.kind.runtime_label(),
-                    tried_on: entry.tried_on().map(NodeId::new),
+                    tried_on: entry.tried_on.as_deref().map(NodeId::new),
                     secrets: entry.secrets().into_values().collect(),
                 },
             });
@@ -64,13 +69,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::actions::registry::tests::parsed;
 
-    fn revision(counter: u64) -> Arc<ActionEntry> {
-        let entry = json!({
-            "namespace": "guest", "name": "a", "revision": {"counter": counter, "node_id": "n1"}, "version": "0.0.1",
-            "kind": "builtin:1", "limits": {"memory": 256, "timeout": 1, "concurrency": 1, "logs": 1}, "updated_ms": 1,
-        });
-        Arc::new(serde_json::from_value(entry).unwrap())
+    fn revision(counter: u64) -> Arc<Action> {
+        parsed(&json!({"revision": {"counter": counter, "node_id": "n1"}}))
     }
 
     #[test]

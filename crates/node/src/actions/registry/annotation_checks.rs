@@ -16,16 +16,14 @@ use super::{RegistryError, check_name, secrets};
 
 const ANNOTATION_SHOWN_CHARS: usize = 100;
 
-/// An action's annotations after an update, which merges them by key.
+/// The annotations after an update, which merges them by key.
 pub(super) fn updated(
-    kind: Kind,
-    mut old: Vec<KeyValue>,
+    old: &[KeyValue],
     set: Vec<KeyValue>,
     dropped: &[String],
 ) -> Result<Vec<KeyValue>, RegistryError> {
-    set.iter().try_for_each(|annotation| check_supported(kind, annotation))?;
     let dropped = BTreeSet::from_iter(dropped);
-    old.retain(|annotation| !dropped.contains(&annotation.key));
+    let old = old.iter().filter(|annotation| !dropped.contains(&annotation.key)).cloned().collect();
     Ok(merged(old, set.into_iter().map(understood).collect::<Result<_, _>>()?))
 }
 
@@ -96,7 +94,7 @@ fn merged(old: Vec<KeyValue>, new: Vec<KeyValue>) -> Vec<KeyValue> {
 }
 
 /// Refuses an annotation that turns on a feature of OpenWhisk which Embermesh lacks.
-fn check_supported(kind: Kind, annotation: &KeyValue) -> Result<(), RegistryError> {
+pub(super) fn check_supported(kind: Kind, annotation: &KeyValue) -> Result<(), RegistryError> {
     // OpenWhisk ignores it on a sequence as well.
     if annotation.key == "conductor" && kind != Kind::Sequence && is_truthy(&annotation.value) {
         return Err(RegistryError::UnsupportedAnnotation {

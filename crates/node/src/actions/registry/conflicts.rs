@@ -4,12 +4,14 @@ use std::collections::VecDeque;
 
 use embermesh_core::Revision;
 use embermesh_core::revisions::Ancestry;
-use embermesh_types::action::{ActionEntry, EntryRevision, Kind};
-use embermesh_types::name::{self, EntityName};
+use embermesh_store::StoredEntry;
+use embermesh_types::action::{Collection, EntryRevision};
+use embermesh_types::name::EntityName;
 use jiff::Timestamp;
-use serde_json::json;
 
-use super::{Registry, secrets};
+use super::Registry;
+use super::codec::{field, set_field};
+use super::entity::Entity;
 
 /// One of the entry's `further` fields.
 const ANCESTRY: &str = "ancestry";
@@ -33,12 +35,12 @@ struct Conflict {
 
 impl Conflicts {
     /// Compares two revisions of one entity.
-    pub(super) fn check(&mut self, one: &ActionEntry, other: &ActionEntry) {
+    pub(super) fn check(&mut self, one: &Entity, other: &Entity) {
         let (loser, winner) = if one.revision < other.revision { (one, other) } else { (other, one) };
-        if loser.deleted && winner.deleted || !ancestry(winner).has_missed(&Revision::from(&loser.revision)) {
+        if loser.is_deleted() && winner.is_deleted() || !ancestry(winner).has_missed(&Revision::from(&loser.revision)) {
             return;
         }
-        let entity = EntityName::new(&loser.namespace, &loser.name);
+        let entity = loser.full_name();
         if self.0.iter().any(|known| known.entity == entity && known.loser == loser.revision) {
             return;
         }
@@ -68,29 +70,31 @@ impl Registry {
     }
 
     /// Notes in a new revision what its author has seen.
-    pub(super) fn descended(&self, mut entry: ActionEntry, before: Option<&ActionEntry>) -> ActionEntry {
+    pub(super) fn descended(&self, mut entry: StoredEntry, before: Option<&Entity>) -> StoredEntry {
         let seen = before.map_or_else(|| Ancestry::unknown_to(self.read().forgotten_counter), ancestry);
-        entry.further.insert(ANCESTRY.to_owned(), json!(seen.then(&Revision::from(&entry.revision))));
+        let ancestry = seen.then(&Revision::from(&entry.revision));
+        set_field(&mut entry, ANCESTRY, ancestry);
         entry
     }
 }
 
 /// A node before 0.4 passes the field on to its own revisions unchanged.
-fn ancestry(entry: &ActionEntry) -> Ancestry {
-    let own = entry.mark::<Ancestry>(ANCESTRY).filter(|ancestry| ancestry.includes(&Revision::from(&entry.revision)));
+fn ancestry(entry: &Entity) -> Ancestry {
+    let own = field::<Ancestry>(&entry.stored, ANCESTRY)
+        .filter(|ancestry| ancestry.includes(&Revision::from(&entry.revision)));
     own.unwrap_or_else(|| Ancestry::unknown_to(entry.revision.counter))
 }
 
-fn subject(entry: &ActionEntry) -> String {
-    let (noun, namespace) = (entry.kind.collection().noun(), &entry.namespace);
-    match entry.kind {
-        Kind::Limits => format!("{noun} of {namespace}"),
-        Kind::Secret => format!("{noun} /{namespace}/{}", secrets::name_of(entry)),
-        _ => format!("{noun} /{namespace}/{}", name::shown(&entry.name)),
+fn subject(entry: &Entity) -> String {
+    let (noun, namespace) = (entry.collection.noun(), &entry.namespace);
+    match entry.collection {
+        Collection::Limits => format!("{noun} of {namespace}"),
+
+        _ => format!("{noun} /{namespace}/{}", entry.shown_name()),
     }
 }
 
-fn change(entry: &ActionEntry) -> String {
+fn change(entry: &Entity) -> String {
     let time = Timestamp::from_millisecond(entry.updated_ms.try_into().unwrap_or(0)).unwrap_or_default();
-    format!("the {} at {} ({time})", if entry.deleted { "deletion" } else { "change" }, entry.revision.node_id)
+    format!("the {} at {} ({time})", if entry.is_deleted() { "deletion" } else { "change" }, entry.revision.node_id)
 }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use embermesh_types::action::ActionEntry;
 use embermesh_types::name::EntityName;
 
-use super::{ActionChange, Registry, RegistryError};
+use super::entity::{Action, Collected as _, Entity};
+use super::{Change, Registry, RegistryError, codec};
 
 /// The clock has passed the counters of older drafts.
 const MOST_REMEMBERED: usize = 1_000;
@@ -13,14 +13,14 @@ const MOST_REMEMBERED: usize = 1_000;
 /// Its code is kept while it lives.
 #[derive(Debug, Clone)]
 pub(crate) struct Draft {
-    pub(crate) entry: Arc<ActionEntry>,
+    pub(crate) entry: Arc<Action>,
     /// The entry or tombstone that it is based on.
-    base: Option<Arc<ActionEntry>>,
+    base: Option<Entity>,
 }
 
 impl Draft {
-    pub(crate) fn replaces(&self) -> Option<&Arc<ActionEntry>> {
-        self.base.as_ref().filter(|base| !base.deleted)
+    pub(crate) fn replaces(&self) -> Option<&Arc<Action>> {
+        self.base.as_ref().and_then(Action::of)
     }
 }
 
@@ -30,12 +30,12 @@ impl Registry {
         &self,
         namespace: &str,
         name: &str,
-        change: ActionChange,
+        change: Change,
         now_ms: u64,
     ) -> Result<Draft, RegistryError> {
         let _serial = self.serialise();
         let base = self.get_any(namespace, name);
-        let entry = self.changed((namespace, name), base.as_deref(), change, now_ms)?;
+        let entry = self.changed((namespace, name), base.as_ref(), change, now_ms)?.typed::<Action>()?;
         let mut known = self.write_known();
         known.drafted.push_front((EntityName::new(namespace, name), entry.revision.counter));
         known.drafted.truncate(MOST_REMEMBERED);
@@ -45,22 +45,15 @@ impl Registry {
     }
 
     /// Fails if the action has changed since the draft was made. Blocks.
-    pub(crate) fn publish(
-        &self,
-        draft: &Draft,
-        tried_on: Option<&str>,
-        now_ms: u64,
-    ) -> Result<Arc<ActionEntry>, RegistryError> {
+    pub(crate) fn publish(&self, draft: &Draft, tried_on: Option<&str>, now_ms: u64) -> Result<Entity, RegistryError> {
         let serial = self.serialise();
-        let mut entry = ActionEntry { updated_ms: now_ms, ..ActionEntry::clone(&draft.entry) };
-        if self.get_any(&entry.namespace, &entry.name) != draft.base {
-            return Err(RegistryError::Overtaken { name: entry.name });
+        if self.get_any(&draft.entry.namespace, &draft.entry.name) != draft.base {
+            return Err(RegistryError::Overtaken { name: draft.entry.name.clone() });
         }
-        self.check_among_others(&entry, draft.replaces().map(Arc::as_ref))?;
-        self.check_secrets_of(&entry)?;
-        entry.set_origin(draft.entry.key(), tried_on);
-        let entry = self.signed(entry)?;
-        self.write(&serial, std::slice::from_ref(&entry))?;
-        Ok(entry)
+        let entity = self.signed(codec::published(&draft.entry, tried_on, now_ms))?;
+        self.check_among_others(&entity, draft.base.as_ref().filter(|base| !base.is_deleted()))?;
+        self.check_secrets_of(&draft.entry)?;
+        self.write(&serial, std::slice::from_ref(&entity))?;
+        Ok(entity)
     }
 }

@@ -3,13 +3,13 @@
 use embermesh_core::quota::Limit;
 use embermesh_store::StoreError;
 use embermesh_types::action::{Collection, Kind};
-use embermesh_types::name;
 
+use super::codec::shown;
 use super::{BUILTINS, ReferenceError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
-    #[error("resource already exists: update `{namespace}/{}`, or choose another name", name::shown(.name))]
+    #[error("resource already exists: update `{namespace}/{}`, or choose another name", shown(.name))]
     Conflict { namespace: String, name: String },
     #[error("The requested resource does not exist. There is no {} `{namespace}/{name}`: check the name.", collection.noun())]
     NotFound { collection: Collection, namespace: String, name: String },
@@ -87,6 +87,6 @@ pub enum RegistryError {
 
 impl RegistryError {
     pub(crate) fn not_found(collection: Collection, namespace: &str, name: &str) -> Self {
-        Self::NotFound { collection, namespace: namespace.to_owned(), name: name::shown(name).to_owned() }
+        Self::NotFound { collection, namespace: namespace.to_owned(), name: shown(name).to_owned() }
     }
 }

@@ -3,11 +3,10 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Weak};
 
-use embermesh_types::action::{ActionEntry, Kind};
 use embermesh_types::name::EntityName;
 
 use super::conflicts::Conflicts;
-use super::is_live_action;
+use super::entity::{Action, Collected, Entity, Rule, Schedule};
 
 /// Code beyond this is left to the slow search for unused files.
 const MOST_RELEASED: usize = 100_000;
@@ -15,7 +14,7 @@ const MOST_RELEASED: usize = 100_000;
 #[derive(Debug, Default)]
 pub(super) struct Known {
     /// By namespace, then by name, so that a look-up can borrow both keys.
-    entries: HashMap<String, HashMap<String, Arc<ActionEntry>>>,
+    entries: HashMap<String, Namespace>,
     /// The time, namespace and name of each tombstone. All nodes order them alike, and so forget the same ones.
     tombstones: BTreeSet<(u64, String, String)>,
     /// The namespace, trigger and name of each rule.
@@ -31,7 +30,7 @@ pub(super) struct Known {
     pub(super) forgotten_counter: u64,
     /// The revision counters of the latest drafts. Containers may bear them, even if they were never published.
     pub(super) drafted: VecDeque<(EntityName, u64)>,
-    pub(super) drafts: Vec<Weak<ActionEntry>>,
+    pub(super) drafts: Vec<Weak<Action>>,
     pub(super) conflicts: Conflicts,
     /// Namespace and name of the entries from peers that are not on disk yet, and of forgotten ones that still are.
     pub(super) unstored: BTreeSet<(String, String)>,
@@ -39,37 +38,68 @@ pub(super) struct Known {
     pub(super) released: HashMap<String, bool>,
 }
 
+#[derive(Debug, Default)]
+struct Namespace {
+    entities: HashMap<String, Entity>,
+    totals: Totals,
+}
+
+/// What entities take of their namespace's limits.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Totals {
+    pub(super) entities: u64,
+    pub(super) code_bytes: u64,
+}
+
+impl Totals {
+    pub(super) fn of(entity: &Entity) -> Self {
+        match entity {
+            Entity::Action(action) => Self { entities: 1, code_bytes: action.code_bytes() },
+            Entity::Limits(_) | Entity::Deleted(_) => Self::default(),
+            _ => Self { entities: 1, code_bytes: 0 },
+        }
+    }
+}
+
 impl Known {
-    pub(super) fn get(&self, namespace: &str, name: &str) -> Option<&Arc<ActionEntry>> {
-        self.entries.get(namespace)?.get(name)
+    pub(super) fn get(&self, namespace: &str, name: &str) -> Option<&Entity> {
+        self.entries.get(namespace)?.entities.get(name)
     }
 
     /// Includes the tombstones.
-    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<ActionEntry>> {
-        self.entries.values().flat_map(HashMap::values)
+    pub(super) fn all(&self) -> impl Iterator<Item = &Entity> {
+        self.entries.values().flat_map(|namespace| namespace.entities.values())
     }
 
-    pub(super) fn live(&self, namespace: &str) -> impl Iterator<Item = &Arc<ActionEntry>> {
-        self.entries.get(namespace).into_iter().flat_map(HashMap::values).filter(|entry| !entry.deleted)
+    pub(super) fn live<T: Collected>(&self, namespace: &str) -> impl Iterator<Item = &Arc<T>> {
+        self.entries.get(namespace).into_iter().flat_map(|namespace| namespace.entities.values()).filter_map(T::of)
     }
 
-    pub(super) fn rules_of(&self, namespace: &str, trigger: &str) -> impl Iterator<Item = &Arc<ActionEntry>> {
+    pub(super) fn totals(&self, namespace: &str) -> Totals {
+        self.entries.get(namespace).map(|namespace| namespace.totals).unwrap_or_default()
+    }
+
+    pub(super) fn rules_of(&self, namespace: &str, trigger: &str) -> impl Iterator<Item = &Arc<Rule>> {
         let from = self.rules.range((namespace.to_owned(), trigger.to_owned(), String::new())..);
-        from.take_while(move |key| key.0 == namespace && key.1 == trigger).filter_map(|key| self.get(&key.0, &key.2))
+        from.take_while(move |key| key.0 == namespace && key.1 == trigger)
+            .filter_map(|key| Rule::of(self.get(&key.0, &key.2)?))
     }
 
     /// Replaces the entry of that name, and forgets the oldest tombstone beyond `tombstones_max`.
-    pub(super) fn put(&mut self, entry: Arc<ActionEntry>, tombstones_max: usize) {
-        if let Some(old) = self.remove(&entry.namespace, &entry.name) {
+    pub(super) fn put(&mut self, entry: Entity, tombstones_max: usize) {
+        if let Some(Entity::Action(old)) = self.remove(&entry.namespace, &entry.name) {
             old.code_hashes().for_each(|hash| self.release(hash.to_owned()));
         }
         self.digest ^= fingerprint(&entry);
-        self.live += usize::from(is_live_action(&entry));
-        self.schedules += usize::from(!entry.deleted && entry.kind == Kind::Schedule);
-        self.size += usize::from(!entry.deleted);
+        self.live += usize::from(Action::of(&entry).is_some());
+        self.schedules += usize::from(Schedule::of(&entry).is_some());
+        self.size += usize::from(!entry.is_deleted());
         self.tombstones.extend(tombstone_key(&entry));
         self.rules.extend(rule_key(&entry));
-        self.entries.entry(entry.namespace.clone()).or_default().insert(entry.name.clone(), entry);
+        let (namespace, added) = (self.entries.entry(entry.namespace.clone()).or_default(), Totals::of(&entry));
+        namespace.totals.entities += added.entities;
+        namespace.totals.code_bytes = namespace.totals.code_bytes.wrapping_add(added.code_bytes);
+        namespace.entities.insert(entry.name.clone(), entry);
         if self.tombstones.len() > tombstones_max
             && let Some((_, namespace, name)) = self.tombstones.pop_first()
             && let Some(oldest) = self.remove(&namespace, &name)
@@ -81,14 +111,14 @@ impl Known {
     }
 
     /// Whether the entry wins against the known one of its name. Reports the loser if the two are in conflict.
-    pub(super) fn contest(&mut self, entry: &ActionEntry) -> bool {
+    pub(super) fn contest(&mut self, entry: &Entity) -> bool {
         let Some(known) = self.get(&entry.namespace, &entry.name).cloned() else { return true };
         self.conflicts.check(&known, entry);
         known.revision < entry.revision
     }
 
     /// Whether `put` would forget this very entry.
-    pub(super) fn is_too_old(&self, entry: &ActionEntry, tombstones_max: usize) -> bool {
+    pub(super) fn is_too_old(&self, entry: &Entity, tombstones_max: usize) -> bool {
         self.tombstones.len() >= tombstones_max
             && tombstone_key(entry).is_some_and(|key| Some(&key) < self.tombstones.first())
     }
@@ -100,22 +130,25 @@ impl Known {
     }
 
     /// Marks the entry as persisted, unless a newer revision has replaced it.
-    pub(super) fn is_stored(&mut self, entry: &Arc<ActionEntry>) {
-        if self.get(&entry.namespace, &entry.name).is_some_and(|now| Arc::ptr_eq(now, entry)) {
+    pub(super) fn is_stored(&mut self, entry: &Entity) {
+        if self.get(&entry.namespace, &entry.name).is_some_and(|now| Arc::ptr_eq(&now.stored, &entry.stored)) {
             self.unstored.remove(&(entry.namespace.clone(), entry.name.clone()));
         }
     }
 
-    pub(super) fn remove(&mut self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
+    pub(super) fn remove(&mut self, namespace: &str, name: &str) -> Option<Entity> {
         let names = self.entries.get_mut(namespace)?;
-        let old = names.remove(name)?;
-        if names.is_empty() {
+        let old = names.entities.remove(name)?;
+        let removed = Totals::of(&old);
+        names.totals.entities -= removed.entities;
+        names.totals.code_bytes = names.totals.code_bytes.wrapping_sub(removed.code_bytes);
+        if names.entities.is_empty() {
             self.entries.remove(namespace);
         }
         self.digest ^= fingerprint(&old);
-        self.live -= usize::from(is_live_action(&old));
-        self.schedules -= usize::from(!old.deleted && old.kind == Kind::Schedule);
-        self.size -= usize::from(!old.deleted);
+        self.live -= usize::from(Action::of(&old).is_some());
+        self.schedules -= usize::from(Schedule::of(&old).is_some());
+        self.size -= usize::from(!old.is_deleted());
         if let Some(key) = tombstone_key(&old) {
             self.tombstones.remove(&key);
         }
@@ -126,17 +159,16 @@ impl Known {
     }
 }
 
-fn rule_key(entry: &ActionEntry) -> Option<(String, String, String)> {
-    let trigger = entry.components.first().filter(|_| entry.kind == Kind::Rule && !entry.deleted)?;
-    Some((entry.namespace.clone(), trigger.name.clone(), entry.name.clone()))
+fn rule_key(entry: &Entity) -> Option<(String, String, String)> {
+    Rule::of(entry).map(|rule| (rule.namespace.clone(), rule.trigger.name.clone(), rule.name.clone()))
 }
 
-fn tombstone_key(entry: &ActionEntry) -> Option<(u64, String, String)> {
-    entry.deleted.then(|| (entry.updated_ms, entry.namespace.clone(), entry.name.clone()))
+fn tombstone_key(entry: &Entity) -> Option<(u64, String, String)> {
+    entry.is_deleted().then(|| (entry.updated_ms, entry.namespace.clone(), entry.name.clone()))
 }
 
 /// Hashes (namespace, name, revision). The digest is the XOR of all fingerprints.
-fn fingerprint(entry: &ActionEntry) -> u64 {
+fn fingerprint(entry: &Entity) -> u64 {
     let mut hasher = blake3::Hasher::new();
     for part in [&entry.namespace, &entry.name, &entry.revision.node_id] {
         hasher.update(&(part.len() as u64).to_le_bytes()).update(part.as_bytes());

@@ -1,4 +1,4 @@
-//! All actions, sequences and packages that this node knows, whether created here or at a peer.
+//! All actions and other entities that this node knows, whether created here or at a peer.
 //!
 //! Every node knows every action. A change becomes durable at one node and then spreads by gossip and anti-entropy. The
 //! higher revision wins on every node, so the order of arrival doesn't matter. Deleted actions stay as tombstones, up
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 
 use embermesh_core::{Epoch, revisions};
 use embermesh_host::blocking::aside_if_large;
-use embermesh_store::{Store, StoreError};
+use embermesh_store::{Store, StoreError, StoredEntry};
 use embermesh_types::name;
 
 use crate::config::LimitsSection;
@@ -18,27 +18,32 @@ use crate::security::trust::Keyring;
 mod annotation_checks;
 mod authorship;
 mod change;
+mod codec;
 mod conflicts;
 mod drafts;
+pub mod entity;
+mod entity_checks;
 mod error;
 mod inventory;
 mod known;
 mod name_checks;
 mod namespace_limits;
 mod references;
-pub(crate) mod secrets;
+mod secrets;
 mod system;
-pub(crate) mod wire;
 
-use embermesh_types::action::{ActionEntry, Collection, EntryRevision, Kind};
-use embermesh_types::name::EntityName;
+use embermesh_types::action::{Collection, EntryRevision};
+use entity::{Action, Collected, Entity, Head, Package, Rule};
 use known::Known;
 
-pub use change::{ActionChange, BUILTINS, CodeRef, LimitsChange, MAX_METADATA_BYTES, MOST_WARM};
+pub use change::{
+    ActionChange, Change, LimitsChange, MAX_METADATA_BYTES, Metadata, PackageChange, RuleChange, ScheduleChange,
+};
+pub use codec::{LIMITS_ENTRY, wire};
 pub(crate) use drafts::Draft;
+pub use entity_checks::{BUILTINS, MOST_WARM};
 pub use error::RegistryError;
 pub use name_checks::check_name;
-pub use namespace_limits::LIMITS_ENTRY;
 pub(crate) use namespace_limits::check_limit;
 pub use references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
 
@@ -92,9 +97,9 @@ impl From<&LimitsSection> for RegistryLimits {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Deleted {
     /// The entry before the deletion.
-    pub last: Arc<ActionEntry>,
+    pub last: Entity,
     /// The entry's tombstone, followed by those of its actions if it is a package.
-    pub tombstones: Vec<Arc<ActionEntry>>,
+    pub tombstones: Vec<Entity>,
 }
 
 /// (namespace, name, revision) of an action, tombstones included.
@@ -110,7 +115,10 @@ impl Registry {
     ) -> Result<Self, StoreError> {
         let mut known = Known::default();
         for entry in store.load_actions()? {
-            known.put(Arc::new(entry), limits.tombstones_max);
+            match Entity::try_from(entry) {
+                Ok(entity) => known.put(entity, limits.tombstones_max),
+                Err(error) => tracing::warn!(%error, "a stored entry is incomplete, and is left out"),
+            }
         }
         Ok(Self {
             store,
@@ -131,57 +139,50 @@ impl Registry {
     }
 
     /// The entry of any collection, unless it is deleted.
-    pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
-        let stored = self.read().get(namespace, name).filter(|entry| !entry.deleted).cloned();
+    pub fn get(&self, namespace: &str, name: &str) -> Option<Entity> {
+        let stored = self.read().get(namespace, name).filter(|entry| !entry.is_deleted()).cloned();
         stored.or_else(|| self.built_in(namespace).find(|entry| entry.name == name))
     }
 
-    /// The action or its tombstone.
-    pub fn get_any(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
+    /// The entity or its tombstone.
+    pub fn get_any(&self, namespace: &str, name: &str) -> Option<Entity> {
         self.read().get(namespace, name).cloned()
     }
 
-    /// The live entry, which has to be of that collection.
-    pub fn get_in(
-        &self,
-        collection: Collection,
-        namespace: &str,
-        name: &str,
-    ) -> Result<Arc<ActionEntry>, RegistryError> {
-        let entry = self.get(namespace, name).ok_or_else(|| RegistryError::not_found(collection, namespace, name))?;
-        check_collection(&entry, collection)?;
-        Ok(entry)
+    /// The live entity, which has to be of that type.
+    pub fn get_as<T: Collected>(&self, namespace: &str, name: &str) -> Result<Arc<T>, RegistryError> {
+        self.get(namespace, name).ok_or_else(|| RegistryError::not_found(T::COLLECTION, namespace, name))?.typed()
     }
 
-    /// A namespace's live entries of one collection, most recently changed first.
-    pub fn collection(&self, collection: Collection, namespace: &str) -> Vec<Arc<ActionEntry>> {
-        self.select(namespace, |entry| entry.kind.collection() == collection)
+    /// A namespace's entities of one type, most recently changed first.
+    pub fn collection<T: Collected>(&self, namespace: &str) -> Vec<Arc<T>> {
+        self.select(namespace, &|_| true)
     }
 
     /// The actions in a package, most recently changed first.
-    pub fn contents(&self, namespace: &str, package: &str) -> Vec<Arc<ActionEntry>> {
-        self.select(namespace, |entry| name::split(&entry.name).0 == Some(package))
+    pub fn contents(&self, namespace: &str, package: &str) -> Vec<Arc<Action>> {
+        self.select(namespace, &|action| name::split(&action.name).0 == Some(package))
     }
 
     /// The rules that name a trigger, active or not.
-    pub(crate) fn rules_of(&self, namespace: &str, trigger: &str) -> Vec<Arc<ActionEntry>> {
+    pub(crate) fn rules_of(&self, namespace: &str, trigger: &str) -> Vec<Arc<Rule>> {
         self.read().rules_of(namespace, trigger).cloned().collect()
     }
 
-    /// The chosen live entries of all namespaces, by name.
-    pub fn all_where(&self, wanted: impl Fn(&ActionEntry) -> bool) -> Vec<Arc<ActionEntry>> {
-        let mut all: Vec<_> = self.read().all().filter(|entry| !entry.deleted && wanted(entry)).cloned().collect();
+    /// The chosen entities of one type in all namespaces, by name.
+    pub fn all<T: Collected>(&self, wanted: impl Fn(&T) -> bool) -> Vec<Arc<T>> {
+        let mut all = Vec::from_iter(self.read().all().filter_map(T::of).filter(|entity| wanted(entity)).cloned());
         all.sort_unstable_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
         all
     }
 
     /// One page of a namespace's actions.
-    pub fn list(&self, namespace: &str, skip: usize, limit: usize) -> Vec<Arc<ActionEntry>> {
-        self.collection(Collection::Actions, namespace).into_iter().skip(skip).take(limit).collect()
+    pub fn list(&self, namespace: &str, skip: usize, limit: usize) -> Vec<Arc<Action>> {
+        self.collection(namespace).into_iter().skip(skip).take(limit).collect()
     }
 
     pub fn count(&self, namespace: &str) -> usize {
-        self.read().live(namespace).filter(|entry| is_live_action(entry)).count()
+        self.read().live::<Action>(namespace).count()
     }
 
     /// Actions in all namespaces, deleted ones not counted.
@@ -193,35 +194,35 @@ impl Registry {
         self.read().schedules
     }
 
-    /// Makes a new action. Blocks.
+    /// Makes a new entity. Blocks.
     pub fn create(
         &self,
         namespace: &str,
         name: &str,
-        change: ActionChange,
+        change: impl Into<Change>,
         now_ms: u64,
-    ) -> Result<Arc<ActionEntry>, RegistryError> {
-        let serial = self.serialise();
+    ) -> Result<Entity, RegistryError> {
+        let (serial, change) = (self.serialise(), change.into());
         let before = self.get_any(namespace, name);
-        if let Some(live) = before.as_deref().filter(|before| !before.deleted) {
+        if let Some(live) = before.as_ref().filter(|before| !before.is_deleted()) {
             check_collection(live, change.collection())?;
             return Err(RegistryError::Conflict { namespace: namespace.to_owned(), name: name.to_owned() });
         }
         self.write_change(&serial, (namespace, name), before, change, now_ms)
     }
 
-    /// Changes an action; with `upsert`, makes it if there is none. Blocks.
+    /// Changes an entity; with `upsert`, makes it if there is none. Blocks.
     pub fn update(
         &self,
         namespace: &str,
         name: &str,
-        change: ActionChange,
+        change: impl Into<Change>,
         upsert: bool,
         now_ms: u64,
-    ) -> Result<Arc<ActionEntry>, RegistryError> {
-        let serial = self.serialise();
+    ) -> Result<Entity, RegistryError> {
+        let (serial, change) = (self.serialise(), change.into());
         let before = self.get_any(namespace, name);
-        if !upsert && before.as_ref().is_none_or(|before| before.deleted) {
+        if !upsert && before.as_ref().is_none_or(|before| before.is_deleted()) {
             return Err(RegistryError::not_found(change.collection(), namespace, name));
         }
         self.write_change(&serial, (namespace, name), before, change, now_ms)
@@ -240,7 +241,8 @@ impl Registry {
         if self.get(namespace, name).is_none() {
             self.check_package_of(namespace, name)?;
         }
-        let last = self.get_in(collection, namespace, name)?;
+        let last = self.get(namespace, name).ok_or_else(|| RegistryError::not_found(collection, namespace, name))?;
+        check_collection(&last, collection)?;
         let tombstones = vec![self.tombstone(&last, now_ms)?];
         self.write(&serial, &tombstones)?;
         Ok(Deleted { last, tombstones })
@@ -255,8 +257,8 @@ impl Registry {
         now_ms: u64,
     ) -> Result<Deleted, RegistryError> {
         let serial = self.serialise();
-        let last = self.get_in(Collection::Packages, namespace, name)?;
-        let contents = self.contents(namespace, name);
+        let last = Entity::Package(self.get_as::<Package>(namespace, name)?);
+        let contents = Vec::from_iter(self.contents(namespace, name).into_iter().map(Entity::Action));
         if !contents.is_empty() && !force {
             return Err(ReferenceError::PackageNotEmpty(contents.len()).into());
         }
@@ -268,7 +270,7 @@ impl Registry {
 
     /// Merges a peer's entries. Returns the newer ones, which are visible at once, and an error for each refused entry.
     /// Does no disk I/O: [`Registry::store_merged`] persists the entries.
-    pub fn merge(&self, entries: Vec<ActionEntry>) -> Merged {
+    pub fn merge(&self, entries: Vec<StoredEntry>) -> Merged {
         let mut merged = Merged::default();
 
         // Validate before taking the lock, which every invocation needs briefly.
@@ -289,13 +291,14 @@ impl Registry {
             if before.is_none() && known.is_too_old(&entry, self.limits.tombstones_max) {
                 continue;
             }
-            let is_new = !entry.deleted && entry.kind != Kind::Limits && before.is_none_or(|before| before.deleted);
+            let is_new = !entry.is_deleted()
+                && entry.collection != Collection::Limits
+                && before.is_none_or(|before| before.is_deleted());
             if is_new && known.size >= self.limits.actions_max {
                 merged.refused.push(RegistryError::Full { entries: known.size });
                 continue;
             }
-            let entry = Arc::new(entry);
-            known.put(Arc::clone(&entry), self.limits.tombstones_max);
+            known.put(entry.clone(), self.limits.tombstones_max);
             known.unstored.insert((entry.namespace.clone(), entry.name.clone()));
             merged.newer.push(entry);
         }
@@ -303,9 +306,9 @@ impl Registry {
     }
 
     /// Checks a peer's entry.
-    pub(crate) fn accepted(&self, entry: ActionEntry) -> Result<ActionEntry, RegistryError> {
-        change::check_shape(&entry)?;
-        self.verified(entry)
+    pub(crate) fn accepted(&self, entry: StoredEntry) -> Result<Entity, RegistryError> {
+        codec::check_shape(&entry)?;
+        self.verified(entry)?.try_into()
     }
 
     /// Whether any entries from peers are not on disk yet.
@@ -321,7 +324,7 @@ impl Registry {
         let known = self.read();
         for name in &known.unstored {
             match known.get(&name.0, &name.1) {
-                Some(entry) => taken.push(Arc::clone(entry)),
+                Some(entry) => taken.push(entry.clone()),
                 None => forgotten.push(name.clone()),
             }
         }
@@ -354,18 +357,17 @@ impl Registry {
 
     /// The entries that a peer with this summary lacks. Updates come before entries that are new to the peer, so that
     /// entries it can't accept never block an update.
-    pub fn newer_than(&self, theirs: &[SummaryItem]) -> Vec<Arc<ActionEntry>> {
+    pub fn newer_than(&self, theirs: &[SummaryItem]) -> Vec<Entity> {
         let mut highest: HashMap<(&str, &str), &EntryRevision> = HashMap::with_capacity(theirs.len());
         for (namespace, name, revision) in theirs {
             let known = highest.entry((namespace, name)).or_insert(revision);
             *known = revision.max(known);
         }
-        let lacks = |entry: &&Arc<ActionEntry>| {
+        let lacks = |entry: &&Entity| {
             highest.get(&(entry.namespace.as_str(), entry.name.as_str())).is_none_or(|theirs| **theirs < entry.revision)
         };
         let mut newer: Vec<_> = self.read().all().filter(lacks).cloned().collect();
-        let may_be_unknown =
-            |entry: &ActionEntry| !matches!(entry.kind.collection(), Collection::Actions | Collection::Packages);
+        let may_be_unknown = |entry: &Entity| !matches!(entry.collection, Collection::Actions | Collection::Packages);
         newer.sort_by_key(|entry| {
             (!highest.contains_key(&(entry.namespace.as_str(), entry.name.as_str())), may_be_unknown(entry))
         });
@@ -376,7 +378,13 @@ impl Registry {
     pub fn code_in_use(&self) -> HashSet<String> {
         let known = self.read();
         let drafts: Vec<_> = known.drafts.iter().filter_map(Weak::upgrade).collect();
-        known.all().chain(&drafts).flat_map(|entry| entry.code_hashes()).map(str::to_owned).collect()
+        known
+            .all()
+            .filter_map(Action::of)
+            .chain(&drafts)
+            .flat_map(|entry| entry.code_hashes())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Notes code that is stored for a change, which may yet be refused.
@@ -397,7 +405,8 @@ impl Registry {
     pub(crate) fn take_unused_code(&self) -> Vec<String> {
         let mut known = self.write_known();
         // The code of a draft is looked at again, since the draft may fail.
-        let drafted: HashSet<_> = known.drafts.iter().filter_map(|draft| draft.upgrade()?.code_hash.clone()).collect();
+        let drafted: HashSet<_> =
+            known.drafts.iter().filter_map(|draft| Some(draft.upgrade()?.code()?.hash.clone())).collect();
         let mut due: Vec<_> = known
             .released
             .extract_if(|hash, seen| std::mem::replace(seen, true) && !drafted.contains(hash))
@@ -415,11 +424,11 @@ impl Registry {
         &self,
         serial: &Serial<'_>,
         names: (&str, &str),
-        before: Option<Arc<ActionEntry>>,
-        change: ActionChange,
+        before: Option<Entity>,
+        change: Change,
         now_ms: u64,
-    ) -> Result<Arc<ActionEntry>, RegistryError> {
-        let entry = self.changed(names, before.as_deref(), change, now_ms)?;
+    ) -> Result<Entity, RegistryError> {
+        let entry = self.changed(names, before.as_ref(), change, now_ms)?;
         self.write(serial, std::slice::from_ref(&entry))?;
         Ok(entry)
     }
@@ -428,63 +437,55 @@ impl Registry {
     fn changed(
         &self,
         (namespace, name): (&str, &str),
-        before: Option<&ActionEntry>,
-        mut change: ActionChange,
+        before: Option<&Entity>,
+        mut change: Change,
         now_ms: u64,
-    ) -> Result<Arc<ActionEntry>, RegistryError> {
+    ) -> Result<Entity, RegistryError> {
         let revision = self.revision_after((namespace, name), before, now_ms)?;
-        let live = before.filter(|before| !before.deleted);
-        match live {
-            Some(live) => check_collection(live, change.collection())?,
-            None => namespace_limits::fit_defaults(&mut change, &self.limits_of(namespace)),
+        let live = before.filter(|before| !before.is_deleted());
+        match (live, &mut change) {
+            (Some(live), change) => check_collection(live, change.collection())?,
+            (None, Change::Action(action)) => namespace_limits::fit_defaults(action, &self.limits_of(namespace)),
+            (None, _) => {}
         }
-        let is_import = change.skips_code_check;
-        let entry = self.signed(self.descended(change.apply((namespace, name), live, revision, now_ms)?, before))?;
-        change::check_entry(&entry, &self.limits)?;
-        self.check_among_others(&entry, live)?;
+        let is_import = matches!(&change, Change::Action(action) if action.is_import);
+        let entry = codec::changed(change, (namespace, name), live.map(|live| &**live), revision, now_ms)?;
+        codec::check_shape(&entry)?;
+        let entity = self.signed(self.descended(entry, before))?;
+        entity_checks::check(&entity, &self.limits)?;
+        self.check_among_others(&entity, live)?;
         // A backup has no secrets, so they are set after its import.
-        if !is_import {
-            self.check_secrets_of(&entry)?;
+        if let Some(action) = Action::of(&entity).filter(|_| !is_import) {
+            self.check_secrets_of(action)?;
         }
-        Ok(entry)
+        Ok(entity)
     }
 
-    fn check_among_others(&self, entry: &ActionEntry, live: Option<&ActionEntry>) -> Result<(), RegistryError> {
+    fn check_among_others(&self, entry: &Entity, live: Option<&Entity>) -> Result<(), RegistryError> {
         self.check_references(entry, live)?;
         self.check_within(&self.limits_of(&entry.namespace), entry, live)?;
         let entries = self.read().size;
         // An operator can still limit the namespace that has filled the registry.
-        if live.is_none() && entry.kind != Kind::Limits && entries >= self.limits.actions_max {
+        if live.is_none() && entry.collection != Collection::Limits && entries >= self.limits.actions_max {
             return Err(RegistryError::Full { entries });
         }
         Ok(())
     }
 
-    fn tombstone(&self, last: &ActionEntry, now_ms: u64) -> Result<Arc<ActionEntry>, RegistryError> {
+    fn tombstone(&self, last: &Entity, now_ms: u64) -> Result<Entity, RegistryError> {
         system::check_changeable(last)?;
-        let tombstone = ActionEntry {
-            revision: self.revision_after((&last.namespace, &last.name), Some(last), now_ms)?,
-            deleted: true,
-            main: String::new(),
-            code_hash: None,
-            image: None,
-            code_bytes: 0,
-            archive: false,
-            components: Vec::new(),
-            binding: None,
-            parameters: Vec::new(),
-            annotations: Vec::new(),
-            updated_ms: now_ms,
-            ..last.without_history()
-        };
+        let revision = self.revision_after((&last.namespace, &last.name), Some(last), now_ms)?;
+        let tombstone = codec::tombstone(last, revision, now_ms);
         self.signed(self.descended(tombstone, Some(last)))
     }
 
-    fn select(&self, namespace: &str, wanted: impl Fn(&ActionEntry) -> bool) -> Vec<Arc<ActionEntry>> {
+    fn select<T: Collected>(&self, namespace: &str, wanted: &dyn Fn(&Head) -> bool) -> Vec<Arc<T>> {
         let size = self.read().size;
         aside_if_large(size * BYTES_PER_ENTRY, || {
-            let mut entries: Vec<_> = self.read().live(namespace).filter(|entry| wanted(entry)).cloned().collect();
-            entries.extend(self.built_in(namespace).filter(|entry| wanted(entry)));
+            let mut entries: Vec<_> = self.read().live::<T>(namespace).filter(|entry| wanted(entry)).cloned().collect();
+            entries.extend(
+                self.built_in(namespace).filter(|entry| wanted(entry)).filter_map(|entry| T::of(&entry).cloned()),
+            );
             entries.sort_unstable_by(|a, b| b.updated_ms.cmp(&a.updated_ms).then_with(|| a.name.cmp(&b.name)));
             entries
         })
@@ -493,7 +494,7 @@ impl Registry {
     fn revision_after(
         &self,
         (namespace, name): (&str, &str),
-        before: Option<&ActionEntry>,
+        before: Option<&Entity>,
         now_ms: u64,
     ) -> Result<EntryRevision, RegistryError> {
         let known = self.read();
@@ -506,13 +507,13 @@ impl Registry {
     }
 
     /// Makes a local change durable, then visible.
-    fn write(&self, _serial: &Serial<'_>, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
+    fn write(&self, _serial: &Serial<'_>, entries: &[Entity]) -> Result<(), StoreError> {
         self.store.put_actions(&self.sealed(entries))?;
         let mut known = self.write_known();
         for entry in entries {
             // A newer revision may have arrived from a peer meanwhile.
             if known.contest(entry) {
-                known.put(Arc::clone(entry), self.limits.tombstones_max);
+                known.put(entry.clone(), self.limits.tombstones_max);
                 known.is_stored(entry);
             }
         }
@@ -535,23 +536,19 @@ impl Registry {
 /// What `merge` did.
 #[derive(Debug, Default)]
 pub struct Merged {
-    pub newer: Vec<Arc<ActionEntry>>,
+    pub newer: Vec<Entity>,
     pub refused: Vec<RegistryError>,
 }
 
 /// Proof that the `change` lock is held.
 struct Serial<'a>(#[expect(dead_code, reason = "held, not read")] MutexGuard<'a, ()>);
 
-fn is_live_action(entry: &ActionEntry) -> bool {
-    !entry.deleted && entry.kind.collection() == Collection::Actions
-}
-
-fn check_collection(entry: &ActionEntry, collection: Collection) -> Result<(), ReferenceError> {
-    match entry.kind.collection() == collection {
+fn check_collection(entry: &Entity, collection: Collection) -> Result<(), ReferenceError> {
+    match entry.collection == collection {
         true => Ok(()),
-        false => Err(ReferenceError::OtherCollection(EntityName::new(&entry.namespace, &entry.name))),
+        false => Err(ReferenceError::OtherCollection(entry.full_name())),
     }
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

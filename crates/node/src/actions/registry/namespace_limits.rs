@@ -1,44 +1,36 @@
-//! The limits of a namespace are the annotations of one entry, so they are stored, signed and spread like actions. This file
-//! reads and checks that entry, and checks actions against it.
+//! Checks the limits of a namespace, and checks its entities against them.
 
 use embermesh_core::quota::{Limit, Limits};
-use embermesh_types::action::{self, ActionEntry, KeyValue, Kind};
+use embermesh_types::action::{self, Collection, KeyValue};
 use embermesh_types::labels;
 use embermesh_types::tenant_api::{CUSTOM, REQUIRE};
 use embermesh_types::text::shortened;
 
-use super::{ActionChange, Registry, RegistryError, is_live_action};
+use super::entity::{Action, Collected as _, Entity, NamespaceLimits};
+use super::known::Totals;
+use super::{ActionChange, LIMITS_ENTRY, Registry, RegistryError};
 use crate::config::nearest;
 
-/// No action or package can have this name.
-pub const LIMITS_ENTRY: &str = ".limits";
 const MOST_WEIGHT: u64 = 1_000;
 
 impl Registry {
     pub fn limits_of(&self, namespace: &str) -> Limits {
-        let Some(entry) = self.get(namespace, LIMITS_ENTRY) else { return Limits::default() };
-        Limits {
-            numbers: entry
-                .annotations
-                .iter()
-                .filter_map(|limit| Some((limit.key.clone(), limit.value.read()?)))
-                .collect(),
-            require: entry.labels(REQUIRE),
-        }
+        self.get_as::<NamespaceLimits>(namespace, LIMITS_ENTRY).map(|set| set.limits.clone()).unwrap_or_default()
     }
 
     /// What a namespace's entries take of its limits.
     pub fn use_of(&self, namespace: &str) -> [(Limit, u64); 5] {
         let known = self.read();
         let largest = |of: fn(&action::Limits) -> u64| {
-            known.live(namespace).filter(|entry| entry.kind.has_containers()).map(|entry| of(&entry.limits)).max()
+            known
+                .live::<Action>(namespace)
+                .filter(|entry| entry.kind.has_containers())
+                .map(|entry| of(&entry.limits))
+                .max()
         };
         [
-            (Limit::Actions, known.live(namespace).filter(|entry| entry.kind != Kind::Limits).count() as u64),
-            (
-                Limit::Code,
-                known.live(namespace).filter(|entry| is_live_action(entry)).map(|entry| entry.code_bytes).sum(),
-            ),
+            (Limit::Actions, known.totals(namespace).entities),
+            (Limit::Code, known.totals(namespace).code_bytes),
             (Limit::ActionMemory, largest(|limits| limits.memory).unwrap_or(0)),
             (Limit::ActionTimeout, largest(|limits| limits.timeout).unwrap_or(0)),
             (Limit::ActionConcurrency, largest(|limits| limits.concurrency.into()).unwrap_or(0)),
@@ -49,26 +41,30 @@ impl Registry {
     pub(super) fn check_within(
         &self,
         limits: &Limits,
-        entry: &ActionEntry,
-        before: Option<&ActionEntry>,
+        entry: &Entity,
+        before: Option<&Entity>,
     ) -> Result<(), RegistryError> {
-        if limits.is_empty() || entry.kind == Kind::Limits {
+        if limits.is_empty() || entry.collection == Collection::Limits {
             return Ok(());
         }
-        let [(_, entries), (_, code_bytes), ..] = self.use_of(&entry.namespace);
-        let other_bytes = code_bytes.saturating_sub(before.map_or(0, |before| before.code_bytes));
-        let other_entries = entries.saturating_sub(before.is_some().into());
-        let kept_warm = |changed: &ActionEntry, size: fn(&action::Limits) -> u64| {
+        let Totals { entities, code_bytes } = self.read().totals(&entry.namespace);
+        let other_bytes = code_bytes.saturating_sub(before.map_or(0, |before| Totals::of(before).code_bytes));
+        let other_entries = entities.saturating_sub(before.is_some().into());
+        let kept_warm = |changed: &Entity, size: fn(&action::Limits) -> u64| {
             let (known, of) =
                 (self.read(), |limits: &action::Limits| Some(limits.min_warm()?.saturating_mul(size(limits))));
-            let others = known.live(&changed.namespace).filter(|other| other.name != changed.name);
-            Some(others.filter_map(|other| of(&other.limits)).fold(of(&changed.limits)?, u64::saturating_add))
+            let others = known.live::<Action>(&changed.namespace).filter(|other| other.name != changed.name);
+            Some(
+                others
+                    .filter_map(|other| of(&other.limits))
+                    .fold(of(&Action::of(changed)?.limits)?, u64::saturating_add),
+            )
         };
-        let takes = |entry: &ActionEntry| {
-            let own = Some(&entry.limits).filter(|_| entry.kind.has_containers());
+        let takes = |entry: &Entity| {
+            let own = Action::of(entry).filter(|action| action.kind.has_containers()).map(|action| &action.limits);
             [
                 (Limit::Actions, Some(other_entries + 1)),
-                (Limit::Code, Some(other_bytes + entry.code_bytes)),
+                (Limit::Code, Some(other_bytes + Totals::of(entry).code_bytes)),
                 (Limit::ActionMemory, own.map(|own| own.memory)),
                 (Limit::Memory, own.map(|own| own.memory)),
                 (Limit::ActionTimeout, own.map(|own| own.timeout)),

@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
-use embermesh_types::action::{ActionEntry, Kind};
+use embermesh_types::action::Kind;
 use embermesh_types::name::{self, DEFAULT_PACKAGE, EntityName};
 
-use super::{Collection, Registry, RegistryError, system};
+use super::entity::{Action, Collected as _, Entity, Package, Rule};
+use super::{Registry, RegistryError, codec, system};
 
 /// The most actions that a sequence runs, those of nested sequences included. Also the deepest nesting.
 pub const MAX_SEQUENCE_ACTIONS: usize = 50;
@@ -79,64 +80,60 @@ impl ReferenceError {
 }
 
 impl Registry {
-    /// The action, or its tombstone, that a caller means by this name, which may lead through a binding.
-    pub fn get_called(&self, namespace: &str, name: &str) -> Option<Arc<ActionEntry>> {
-        let (namespace, name) = name::called(namespace, name);
-        let get = |namespace: &str, name: &str| self.get(namespace, name).or_else(|| self.get_any(namespace, name));
-        let (package, action) = name::split(name);
-        let entry = match package.and_then(|package| self.get_any(namespace, package)?.binding.clone()) {
-            Some(bound) => get(&bound.namespace, &format!("{}/{action}", bound.name)),
-            None => get(namespace, name),
-        };
-        entry.filter(|entry| entry.kind.collection() == Collection::Actions)
+    /// The action that a caller means by this name, which may lead through a binding.
+    pub fn get_called(&self, namespace: &str, name: &str) -> Option<Arc<Action>> {
+        Action::of(&self.called(namespace, name)?).cloned()
     }
 
-    /// The action, or its tombstone, of a call that was accepted earlier. A borrowed one has its owner in its name. No
-    /// binding that was made meanwhile leads to a borrowed action, whose checks the call has not passed.
-    pub(crate) fn get_accepted(&self, caller: &str, called: &str) -> Option<Arc<ActionEntry>> {
-        let (namespace, name) = name::called(caller, called);
-        let entry = self.get_called(namespace, name)?;
-        let is_meant = entry.namespace == namespace
-            || namespace == caller && !self.get_any(caller, name::split(name).0?)?.borrows();
-        is_meant.then_some(entry)
+    /// The action of a call that was accepted earlier, even if it has been deleted since.
+    pub(crate) fn get_accepted(&self, caller: &str, called: &str) -> Option<Arc<Action>> {
+        codec::last_known_action(&self.called_earlier(caller, called)?)
     }
 
     /// The same if it may still run: it is not deleted, and a borrowed one is still shared.
-    pub(crate) fn get_runnable(&self, caller: &str, called: &str) -> Option<Arc<ActionEntry>> {
-        let (entry, (owner, _)) = (self.get_accepted(caller, called)?, name::called(caller, called));
-        (!entry.deleted && (owner == caller || self.check_shared(owner, &entry.name).is_ok())).then_some(entry)
+    pub(crate) fn get_runnable(&self, caller: &str, called: &str) -> Option<Arc<Action>> {
+        let (entity, (owner, _)) = (self.called_earlier(caller, called)?, name::called(caller, called));
+        Action::of(&entity).filter(|action| owner == caller || self.check_shared(owner, &action.name).is_ok()).cloned()
+    }
+
+    /// It may be a tombstone.
+    fn called(&self, namespace: &str, name: &str) -> Option<Entity> {
+        let (namespace, name) = name::called(namespace, name);
+        let get = |namespace: &str, name: &str| self.get(namespace, name).or_else(|| self.get_any(namespace, name));
+        let (package, action) = name::split(name);
+        match package.and_then(|package| self.get_as::<Package>(namespace, package).ok()?.binding.clone()) {
+            Some(bound) => get(&bound.namespace, &format!("{}/{action}", bound.name)),
+            None => get(namespace, name),
+        }
+    }
+
+    /// A borrowed action has its owner in its name. No binding that was made meanwhile leads to a borrowed action, whose
+    /// checks the call has not passed.
+    fn called_earlier(&self, caller: &str, called: &str) -> Option<Entity> {
+        let (namespace, name) = name::called(caller, called);
+        let entity = self.called(namespace, name)?;
+        let is_meant = entity.namespace == namespace
+            || namespace == caller && !self.get_as::<Package>(caller, name::split(name).0?).ok()?.borrows;
+        is_meant.then_some(entity)
     }
 
     /// Fails unless the name is that of a shared package, or lies in one. It tells nothing else about the namespace.
     pub(crate) fn check_shared(&self, namespace: &str, name: &str) -> Result<(), RegistryError> {
-        let package = self.get(namespace, name::split(name).0.unwrap_or(name)).filter(|package| package.is_shared());
-        package.map(drop).ok_or_else(|| ReferenceError::NotShared(EntityName::new(namespace, name)).into())
+        match self.get_as::<Package>(namespace, name::split(name).0.unwrap_or(name)) {
+            Ok(package) if package.is_shared => Ok(()),
+            _ => Err(ReferenceError::NotShared(EntityName::new(namespace, name)).into()),
+        }
     }
 
-    /// Checks what `entry` refers to. `before` is the live entry that it replaces.
-    pub(super) fn check_references(
-        &self,
-        entry: &ActionEntry,
-        before: Option<&ActionEntry>,
-    ) -> Result<(), RegistryError> {
-        self.check_package_of(&entry.namespace, &entry.name)?;
-        match entry.kind {
-            Kind::Package => self.check_package(entry, before)?,
-            Kind::Sequence if entry.components.is_empty() => return Err(ReferenceError::SequenceEmpty.into()),
-            // Settings of a sequence can be changed although one of its components is gone.
-            Kind::Sequence if before.is_none_or(|before| before.components != entry.components) => {
-                self.check_components(entry, &entry.components, 1, &mut 0)?;
+    /// Checks what `entity` refers to. `before` is the live one that it replaces.
+    pub(super) fn check_references(&self, entity: &Entity, before: Option<&Entity>) -> Result<(), RegistryError> {
+        self.check_package_of(&entity.namespace, &entity.name)?;
+        match entity {
+            Entity::Package(package) => self.check_package(package, before.and_then(Package::of))?,
+            Entity::Action(action) if action.kind == Kind::Sequence => {
+                self.check_sequence(action, before.and_then(Action::of))?
             }
-            Kind::Rule
-                if self
-                    .rules_of(&entry.namespace, &entry.components[0].name)
-                    .iter()
-                    .filter(|rule| rule.name != entry.name)
-                    .count()
-                    >= MAX_TRIGGER_RULES =>
-            {
-                return Err(ReferenceError::TooManyRules(entry.components[0].clone()).into());
-            }
+            Entity::Rule(rule) => self.check_rule(rule)?,
             _ => {}
         }
         Ok(())
@@ -145,7 +142,7 @@ impl Registry {
     /// An action is changed in a package that exists, and not through a binding.
     pub(super) fn check_package_of(&self, namespace: &str, name: &str) -> Result<(), RegistryError> {
         let (Some(package), _) = name::split(name) else { return Ok(()) };
-        let package = self.get_in(Collection::Packages, namespace, package)?;
+        let package = self.get_as::<Package>(namespace, package)?;
         system::check_changeable(&package)?;
         match &package.binding {
             Some(bound) => Err(ReferenceError::ChangeThroughBinding(bound.clone()).into()),
@@ -153,7 +150,7 @@ impl Registry {
         }
     }
 
-    fn check_package(&self, package: &ActionEntry, before: Option<&ActionEntry>) -> Result<(), ReferenceError> {
+    fn check_package(&self, package: &Package, before: Option<&Arc<Package>>) -> Result<(), ReferenceError> {
         if package.name == DEFAULT_PACKAGE {
             return Err(ReferenceError::ReservedPackageName);
         }
@@ -161,36 +158,48 @@ impl Registry {
         if before.is_some_and(|before| before.binding.is_none()) {
             return Err(ReferenceError::PackageToBinding);
         }
-        match self.get(&bound.namespace, &bound.name).as_deref() {
+        match self.get(&bound.namespace, &bound.name) {
             None => Err(ReferenceError::BindsNothing(bound.clone())),
-            Some(ActionEntry { binding: Some(further), .. }) => Err(ReferenceError::BindsBinding(further.clone())),
-            Some(ActionEntry { kind: Kind::Package, .. }) => Ok(()),
+            Some(Entity::Package(found)) => found.binding.clone().map(ReferenceError::BindsBinding).map_or(Ok(()), Err),
             Some(_) => Err(ReferenceError::BindsAction(bound.clone())),
+        }
+    }
+
+    fn check_rule(&self, rule: &Rule) -> Result<(), ReferenceError> {
+        let others =
+            self.read().rules_of(&rule.namespace, &rule.trigger.name).filter(|other| other.name != rule.name).count();
+        if others < MAX_TRIGGER_RULES { Ok(()) } else { Err(ReferenceError::TooManyRules(rule.trigger.clone())) }
+    }
+
+    fn check_sequence(&self, sequence: &Action, before: Option<&Arc<Action>>) -> Result<(), ReferenceError> {
+        match sequence.components() {
+            [] => Err(ReferenceError::SequenceEmpty),
+            // Settings of a sequence can be changed although one of its components is gone.
+            same if before.is_some_and(|before| before.components() == same) => Ok(()),
+            components => self.check_components(sequence, components, 1, &mut 0),
         }
     }
 
     /// Walks through nested sequences, and counts the `actions` that a run of `sequence` would invoke.
     fn check_components(
         &self,
-        sequence: &ActionEntry,
+        sequence: &Action,
         components: &[EntityName],
         depth: usize,
         actions: &mut usize,
     ) -> Result<(), ReferenceError> {
         for component in components {
-            let found = self.get_called(&component.namespace, &component.name).filter(|entry| !entry.deleted);
-            let real = found
-                .as_ref()
-                .map_or_else(|| component.clone(), |entry| EntityName::new(&entry.namespace, &entry.name));
+            let found = self.get_called(&component.namespace, &component.name);
+            let real = found.as_ref().map_or_else(|| component.clone(), |entry| entry.full_name());
             if real.is(&sequence.namespace, &sequence.name) {
                 return Err(ReferenceError::SequenceCyclic(real));
             }
             let found = found.ok_or(ReferenceError::ComponentMissing(real))?;
-            *actions += usize::from(found.components.is_empty());
+            *actions += usize::from(found.components().is_empty());
             if depth.max(*actions) > MAX_SEQUENCE_ACTIONS {
                 return Err(ReferenceError::SequenceTooLong);
             }
-            self.check_components(sequence, &found.components, depth + 1, actions)?;
+            self.check_components(sequence, found.components(), depth + 1, actions)?;
         }
         Ok(())
     }

@@ -1,14 +1,14 @@
 //! The built-in packages of `/whisk.system`. They are neither stored nor spread, and a stored package of their name hides them.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
-use embermesh_types::action::{ActionEntry, EntryRevision, KeyValue, Kind};
+use embermesh_types::action::{EntryRevision, KeyValue, Kind};
 use embermesh_types::annotations::FEED;
 use embermesh_types::json::Json;
-use embermesh_types::marks::SHARED;
 use embermesh_types::name::{self, EntityName, SYSTEM};
 
-use super::{ActionChange, ReferenceError, Registry};
+use super::entity::{Entity, Head};
+use super::{ActionChange, Change, Metadata, PackageChange, ReferenceError, Registry, codec};
 
 const DESCRIPTIONS: [(&str, &str); 14] = [
     ("alarms", "Feeds that fire triggers by the clock"),
@@ -27,37 +27,36 @@ const DESCRIPTIONS: [(&str, &str); 14] = [
     ("utils/split", "Splits `payload` at `separator` into `lines`"),
 ];
 
-static ENTRIES: LazyLock<Vec<Arc<ActionEntry>>> =
-    LazyLock::new(|| DESCRIPTIONS.into_iter().filter_map(entry).collect());
+static ENTRIES: LazyLock<Vec<Entity>> = LazyLock::new(|| DESCRIPTIONS.into_iter().filter_map(entry).collect());
 
 impl Registry {
-    pub(super) fn built_in(&self, namespace: &str) -> impl Iterator<Item = Arc<ActionEntry>> {
+    pub(super) fn built_in(&self, namespace: &str) -> impl Iterator<Item = Entity> {
         let all: &[_] = if namespace == SYSTEM { &ENTRIES } else { &[] };
         all.iter()
             .filter(|entry| {
                 self.get_any(SYSTEM, name::split(&entry.name).0.unwrap_or(&entry.name))
-                    .is_none_or(|stored| stored.deleted)
+                    .is_none_or(|stored| stored.is_deleted())
             })
             .cloned()
     }
 }
 
-pub(super) fn check_changeable(entry: &ActionEntry) -> Result<(), ReferenceError> {
+pub(super) fn check_changeable(entry: &Head) -> Result<(), ReferenceError> {
     match entry.namespace == SYSTEM && entry.revision.counter == 0 {
         true => Err(ReferenceError::BuiltIn(EntityName::new(SYSTEM, &entry.name))),
         false => Ok(()),
     }
 }
 
-fn entry((name, description): (&str, &str)) -> Option<Arc<ActionEntry>> {
+fn entry((name, description): (&str, &str)) -> Option<Entity> {
     let package = name::split(name).0;
     let feed = (package == Some("alarms")).then(|| KeyValue::new(FEED, Json::of(&true)));
-    let change = ActionChange {
-        kind: Some(package.map_or(Kind::Package, |_| Kind::System)),
-        publish: Some(package.is_none()),
-        marks: [(SHARED, true.into())].into(),
-        annotations: Some(feed.into_iter().chain([KeyValue::new("description", Json::of(description))]).collect()),
-        ..ActionChange::default()
+    let annotations = feed.into_iter().chain([KeyValue::new("description", Json::of(description))]).collect();
+    let metadata = Metadata { publish: Some(package.is_none()), ..Metadata::annotated(annotations) };
+    let change = match package {
+        Some(_) => ActionChange { metadata, kind: Some(Kind::System), ..ActionChange::default() }.into(),
+        None => Change::Package(PackageChange { metadata, is_shared: Some(true), ..PackageChange::default() }),
     };
-    change.apply((SYSTEM, name), None, EntryRevision { counter: 0, node_id: SYSTEM.to_owned() }, 0).ok().map(Arc::new)
+    let revision = EntryRevision { counter: 0, node_id: SYSTEM.to_owned() };
+    codec::changed(change, (SYSTEM, name), None, revision, 0).ok()?.try_into().ok()
 }

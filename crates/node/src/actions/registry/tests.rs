@@ -3,14 +3,33 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use embermesh_store::RedbStore;
 use embermesh_store::journal::{Entry, Step};
+use embermesh_store::{RedbStore, StoredKind};
 use embermesh_types::action::{self, KeyValue, Kind};
 use serde_json::{Value, json};
 
+use super::entity::{CodeRef, Secret};
 use super::*;
 
 mod conflicts;
+
+/// The built-in action `guest/a`, but for these fields of its stored entry.
+pub(crate) fn parsed<T: Collected>(fields: &Value) -> Arc<T> {
+    let mut entry = json!({
+        "namespace": "guest", "name": "a", "revision": {"counter": 1, "node_id": "n1"}, "version": "0.0.1",
+        "kind": "builtin:1", "limits": action::Limits::default(), "updated_ms": 1,
+    });
+    entry.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    Entity::try_from(wire::decode(entry.to_string().as_bytes()).unwrap()).unwrap().typed().unwrap()
+}
+
+fn stored(entity: &Entity) -> StoredEntry {
+    StoredEntry::clone(&entity.stored)
+}
+
+fn as_action(entity: &Entity) -> Arc<Action> {
+    entity.typed().unwrap()
+}
 
 fn limits() -> RegistryLimits {
     RegistryLimits::from(&LimitsSection::default())
@@ -25,7 +44,7 @@ fn echo() -> ActionChange {
 }
 
 fn python() -> ActionChange {
-    let code = CodeRef { hash: embermesh_store::code::hash(b"def main(): pass"), bytes: 16, archive: false };
+    let code = CodeRef { hash: embermesh_store::code::hash(b"def main(): pass"), bytes: 16, ..CodeRef::default() };
     ActionChange { kind: Some(Kind::Python), code: Some(code), ..ActionChange::default() }
 }
 
@@ -34,15 +53,15 @@ fn pair(key: &str, value: Value) -> KeyValue {
 }
 
 /// Merges another registry's entry and returns the entries that were accepted.
-fn take(registry: &Registry, entry: &Arc<ActionEntry>) -> Vec<Arc<ActionEntry>> {
-    registry.merge(vec![(**entry).clone()]).newer
+fn take(registry: &Registry, entry: &Entity) -> Vec<Entity> {
+    registry.merge(vec![stored(entry)]).newer
 }
 
-fn create(change: ActionChange) -> Result<Arc<ActionEntry>, RegistryError> {
+fn create(change: ActionChange) -> Result<Entity, RegistryError> {
     registry_of("n1").create("guest", "a", change, 1)
 }
 
-fn with_limits(set: impl FnOnce(&mut LimitsChange)) -> Result<Arc<ActionEntry>, RegistryError> {
+fn with_limits(set: impl FnOnce(&mut LimitsChange)) -> Result<Entity, RegistryError> {
     let mut change = python();
     set(&mut change.limits);
     create(change)
@@ -52,10 +71,10 @@ fn with_limits(set: impl FnOnce(&mut LimitsChange)) -> Result<Arc<ActionEntry>, 
 fn a_new_action_has_the_first_version_and_the_defaults() {
     let registry = registry_of("n1");
     let entry = registry.create("guest", "hello", echo(), 77).unwrap();
-    assert_eq!((entry.version.as_str(), entry.updated_ms, entry.deleted), ("0.0.1", 77, false));
+    assert_eq!((entry.version.as_str(), entry.updated_ms, entry.is_deleted()), ("0.0.1", 77, false));
     assert_eq!(entry.revision, EntryRevision { counter: 77_000, node_id: "n1".to_owned() });
-    assert_eq!(entry.limits, action::Limits::default());
-    assert!(Arc::ptr_eq(&registry.get("guest", "hello").unwrap(), &entry));
+    assert_eq!(entry.stored.limits, action::Limits::default());
+    assert!(Arc::ptr_eq(&registry.get("guest", "hello").unwrap().stored, &entry.stored));
     assert!(registry.get("guest", "hell").is_none() && registry.get("other", "hello").is_none());
 }
 
@@ -93,43 +112,48 @@ fn an_update_merges_and_raises_the_patch_version() {
     let mut first = python();
     first.main = Some("go".to_owned());
     first.limits.memory = Some(128);
-    first.parameters = Some(vec![pair("p", json!(1)), pair("q", json!(2))]);
-    first.annotations = Some(vec![pair("kept", json!(1)), pair("changed", json!(1))]);
+    first.metadata.parameters = Some(vec![pair("p", json!(1)), pair("q", json!(2))]);
+    first.metadata.annotations = Some(vec![pair("kept", json!(1)), pair("changed", json!(1))]);
     let before = registry.create("guest", "a", first, 1).unwrap();
     let change = ActionChange {
         limits: LimitsChange { timeout: Some(5_000), ..LimitsChange::default() },
-        parameters: Some(vec![pair("q", json!(3))]),
-        annotations: Some(vec![pair("changed", json!(2)), pair("new", json!(3))]),
+        metadata: Metadata {
+            parameters: Some(vec![pair("q", json!(3))]),
+            ..Metadata::annotated(vec![pair("changed", json!(2)), pair("new", json!(3))])
+        },
         ..ActionChange::default()
     };
     let after = registry.update("guest", "a", change, false, 2).unwrap();
     assert_eq!((after.version.as_str(), after.revision.counter), ("0.0.2", 2_000));
-    assert_eq!((after.kind, &after.main, &after.code_hash), (Kind::Python, &before.main, &before.code_hash));
-    assert_eq!((after.limits.memory, after.limits.timeout), (128, 5_000));
-    assert_eq!(after.parameters, [pair("q", json!(3))]);
-    assert_eq!(after.annotations, [pair("kept", json!(1)), pair("changed", json!(2)), pair("new", json!(3))]);
+    assert_eq!(
+        (after.stored.kind, &after.stored.main, &after.stored.code_hash),
+        (StoredKind::Action(Kind::Python), &before.stored.main, &before.stored.code_hash)
+    );
+    assert_eq!((after.stored.limits.memory, after.stored.limits.timeout), (128, 5_000));
+    assert_eq!(*after.parameters, [pair("q", json!(3))]);
+    assert_eq!(*after.annotations, [pair("kept", json!(1)), pair("changed", json!(2)), pair("new", json!(3))]);
 }
 
 #[test]
 fn a_change_of_kind_drops_the_old_kinds_main_and_built_ins_have_no_code() {
     let registry = registry_of("n1");
     registry.create("guest", "a", echo(), 1).unwrap();
-    assert_eq!(registry.update("guest", "a", python(), false, 2).unwrap().main, "");
+    assert_eq!(registry.update("guest", "a", python(), false, 2).unwrap().stored.main, "");
     let back = ActionChange { kind: Some(Kind::Builtin), ..ActionChange::default() };
     let entry = registry.update("guest", "a", back, false, 3).unwrap();
-    assert_eq!((&entry.code_hash, entry.code_bytes), (&None, 0));
+    assert_eq!((&entry.stored.code_hash, entry.stored.code_bytes), (&None, 0));
 }
 
 #[test]
 fn a_deleted_action_is_gone_but_its_tombstone_stays() {
     let registry = registry_of("n1");
     let mut change = python();
-    change.parameters = Some(vec![pair("secret", json!("s"))]);
+    change.metadata.parameters = Some(vec![pair("secret", json!("s"))]);
     let entry = registry.create("guest", "a", change, 1).unwrap();
     let deleted = registry.delete(Collection::Actions, "guest", "a", 2).unwrap();
     assert_eq!(deleted.last, entry);
-    assert!(deleted.tombstones[0].deleted && deleted.tombstones[0].revision > entry.revision);
-    assert!(deleted.tombstones[0].parameters.is_empty() && deleted.tombstones[0].code_hash.is_none());
+    assert!(deleted.tombstones[0].is_deleted() && deleted.tombstones[0].revision > entry.revision);
+    assert!(deleted.tombstones[0].parameters.is_empty() && deleted.tombstones[0].stored.code_hash.is_none());
     assert!(registry.get("guest", "a").is_none());
     assert_eq!(registry.get_any("guest", "a").unwrap(), deleted.tombstones[0]);
     assert_eq!((registry.count("guest"), registry.total()), (0, 0));
@@ -245,12 +269,12 @@ fn exchanging_what_the_other_lacks_makes_two_nodes_equal() {
     let to_b = a.newer_than(&b.summary());
     let to_a = b.newer_than(&a.summary());
     assert_eq!((to_b.len(), to_a.len()), (2, 2));
-    let owned = |entries: Vec<Arc<ActionEntry>>| entries.iter().map(|entry| (**entry).clone()).collect();
+    let owned = |entries: Vec<Entity>| entries.iter().map(stored).collect();
     assert_eq!(a.merge(owned(to_a)).newer.len(), 2);
     assert_eq!(b.merge(owned(to_b)).newer.len(), 2);
     assert_eq!(a.digest(), b.digest());
     assert!(a.newer_than(&b.summary()).is_empty());
-    assert!(b.get_any("guest", "2").unwrap().deleted);
+    assert!(b.get_any("guest", "2").unwrap().is_deleted());
 }
 
 #[test]
@@ -258,9 +282,9 @@ fn a_batch_takes_the_newest_of_each_and_leaves_out_what_does_not_fit() {
     let (a, b) = (registry_of("n1"), registry_of("n2"));
     let first = a.create("guest", "x", echo(), 1).unwrap();
     let second = a.update("guest", "x", echo(), false, 2).unwrap();
-    let mut bad = (*first).clone();
+    let mut bad = stored(&first);
     bad.name = "../x".to_owned();
-    let batch = [&*second, &bad, &*first].map(Clone::clone).to_vec();
+    let batch = vec![stored(&second), bad, stored(&first)];
     let merged = b.merge(batch.clone());
     assert_eq!(merged.newer, std::slice::from_ref(&second));
     assert!(matches!(merged.refused.as_slice(), [RegistryError::BadName { .. }]));
@@ -276,7 +300,7 @@ fn a_full_registry_says_so_and_still_takes_changes() {
     registry.create("guest", "b", echo(), 1).unwrap();
     let error = registry.create("guest", "c", echo(), 1).unwrap_err();
     assert!(matches!(error, RegistryError::Full { entries: 2 }), "{error}");
-    let mut foreign = (*registry.get("guest", "a").unwrap()).clone();
+    let mut foreign = stored(&registry.get("guest", "a").unwrap());
     foreign.name = "c".to_owned();
     assert!(matches!(registry.merge(vec![foreign]).refused.as_slice(), [RegistryError::Full { .. }]));
     registry.update("guest", "a", echo(), false, 2).unwrap();
@@ -308,9 +332,9 @@ fn all_nodes_forget_the_same_old_tombstones_and_the_name_can_be_used_again() {
 fn an_unknown_limit_is_refused_unless_a_newer_version_has_stored_it() {
     let registry = registry_of("n1");
     let limited = |gpus| ActionChange { further_limits: [("gpus".to_owned(), gpus)].into(), ..echo() };
-    let mut newer = (*create(limited(Value::Null)).unwrap()).clone();
+    let mut newer = stored(&create(limited(Value::Null)).unwrap());
     newer.limits.further.insert("gpus".to_owned(), json!(2));
-    take(&registry, &Arc::new(newer));
+    registry.merge(vec![newer]);
     registry.update("guest", "a", limited(json!(2)), false, 2).unwrap();
     let refused = registry.update("guest", "a", limited(json!(3)), false, 3).unwrap_err();
     assert!(refused.to_string().contains("`gpus`"), "{refused}");
@@ -387,7 +411,7 @@ fn code_is_needed_by_all_kinds_but_builtin_and_images_and_bounded() {
     }
     assert!(matches!(create(ActionChange::default()).unwrap_err(), RegistryError::KindMissing));
     let with_code = |hash: &str, bytes| {
-        create(ActionChange { code: Some(CodeRef { hash: hash.to_owned(), bytes, archive: false }), ..python() })
+        create(ActionChange { code: Some(CodeRef { hash: hash.to_owned(), bytes, ..CodeRef::default() }), ..python() })
     };
     let limit = 48 * 1024 * 1024;
     let hash = embermesh_store::code::hash(b"");
@@ -408,8 +432,9 @@ fn built_in_actions_are_those_that_ship() {
 #[test]
 fn parameters_and_annotations_are_bounded_together() {
     let half = vec![pair("k", json!("x".repeat(600_000)))];
-    create(ActionChange { parameters: Some(half.clone()), ..echo() }).unwrap();
-    let both = ActionChange { parameters: Some(half.clone()), annotations: Some(half), ..echo() };
+    let metadata = Metadata { parameters: Some(half.clone()), ..Metadata::default() };
+    create(ActionChange { metadata: metadata.clone(), ..echo() }).unwrap();
+    let both = ActionChange { metadata: Metadata { annotations: Some(half), ..metadata }, ..echo() };
     let error = create(both).unwrap_err();
     assert!(matches!(error, RegistryError::MetadataTooLarge { .. }), "{error}");
     let main = ActionChange { main: Some("m".repeat(1_025)), ..python() };
@@ -420,13 +445,13 @@ fn parameters_and_annotations_are_bounded_together() {
 fn the_annotation_max_concurrent_sets_the_concurrency_unless_the_limit_is_given() {
     let with = |value: Value, concurrency| {
         let mut change = python();
-        change.annotations = Some(vec![pair("max-concurrent", value)]);
+        change.metadata.annotations = Some(vec![pair("max-concurrent", value)]);
         change.limits.concurrency = concurrency;
         create(change)
     };
-    assert_eq!(with(json!(50), None).unwrap().limits.concurrency, 50);
-    assert_eq!(with(json!("50"), None).unwrap().limits.concurrency, 50);
-    assert_eq!(with(json!(50), Some(7)).unwrap().limits.concurrency, 7);
+    assert_eq!(with(json!(50), None).unwrap().stored.limits.concurrency, 50);
+    assert_eq!(with(json!("50"), None).unwrap().stored.limits.concurrency, 50);
+    assert_eq!(with(json!(50), Some(7)).unwrap().stored.limits.concurrency, 7);
     assert!(matches!(with(json!(501), None).unwrap_err(), RegistryError::OutOfRange { .. }));
     for bad in [json!("many"), json!(-1), json!(1.5), json!(null), json!(true), json!(5_000_000_000u64)] {
         let error = with(bad.clone(), None).unwrap_err();
@@ -436,10 +461,12 @@ fn the_annotation_max_concurrent_sets_the_concurrency_unless_the_limit_is_given(
 
 #[test]
 fn the_annotation_idempotent_is_a_yes_or_a_no_however_it_is_written() {
-    let with = |value: Value| create(ActionChange { annotations: Some(vec![pair("idempotent", value)]), ..python() });
+    let with = |value: Value| {
+        create(ActionChange { metadata: Metadata::annotated(vec![pair("idempotent", value)]), ..python() })
+    };
     for (value, said) in [(json!(true), true), (json!("Yes"), true), (json!(1), true), (json!("false"), false)] {
         let entry = with(value).unwrap();
-        assert_eq!((entry.annotations[0].value.read(), entry.idempotent()), (Some(said), said));
+        assert_eq!((entry.annotations[0].value.read(), as_action(&entry).idempotent()), (Some(said), said));
     }
     for bad in [json!("maybe"), json!(null), json!({})] {
         let error = with(bad).unwrap_err().to_string();
@@ -451,31 +478,31 @@ fn the_annotation_idempotent_is_a_yes_or_a_no_however_it_is_written() {
 fn a_concurrency_set_by_annotation_stays_until_it_is_changed() {
     let registry = registry_of("n1");
     let mut change = python();
-    change.annotations = Some(vec![pair("max-concurrent", json!(50))]);
+    change.metadata.annotations = Some(vec![pair("max-concurrent", json!(50))]);
     registry.create("guest", "a", change, 1).unwrap();
-    let other = ActionChange { annotations: Some(vec![pair("note", json!(1))]), ..ActionChange::default() };
-    assert_eq!(registry.update("guest", "a", other, false, 2).unwrap().limits.concurrency, 50);
+    let other = ActionChange { metadata: Metadata::annotated(vec![pair("note", json!(1))]), ..ActionChange::default() };
+    assert_eq!(registry.update("guest", "a", other, false, 2).unwrap().stored.limits.concurrency, 50);
     let mut explicit = ActionChange::default();
     explicit.limits.concurrency = Some(3);
-    assert_eq!(registry.update("guest", "a", explicit, false, 3).unwrap().limits.concurrency, 3);
+    assert_eq!(registry.update("guest", "a", explicit, false, 3).unwrap().stored.limits.concurrency, 3);
 }
 
 #[test]
 fn new_code_has_the_usual_function_and_annotations_can_be_dropped() {
     let registry = registry_of("n1");
-    let annotations = Some(vec![pair("a", 1.into()), pair("b", 2.into())]);
-    let first = ActionChange { main: Some("run".to_owned()), annotations, ..python() };
+    let metadata = Metadata::annotated(vec![pair("a", 1.into()), pair("b", 2.into())]);
+    let first = ActionChange { main: Some("run".to_owned()), metadata, ..python() };
     registry.create("guest", "x", first, 1).unwrap();
     let dropped = ActionChange { drop_annotations: vec!["a".to_owned()], ..ActionChange::default() };
     let entry = registry.update("guest", "x", dropped, false, 2).unwrap();
-    assert_eq!((entry.main.as_str(), entry.annotations.as_slice()), ("run", &[pair("b", 2.into())][..]));
-    assert_eq!(registry.update("guest", "x", python(), false, 3).unwrap().main, "");
+    assert_eq!((entry.stored.main.as_str(), &*entry.annotations), ("run", &[pair("b", 2.into())][..]));
+    assert_eq!(registry.update("guest", "x", python(), false, 3).unwrap().stored.main, "");
 }
 
 #[test]
 fn entries_of_peers_may_exceed_our_limits_but_not_our_bounds() {
     let registry = registry_of("n1");
-    let mut entry = (*create(echo()).unwrap()).clone();
+    let mut entry = stored(&create(echo()).unwrap());
     entry.limits.memory = 4_096;
     assert_eq!(registry.merge(vec![entry.clone()]).newer.len(), 1);
     entry.name = "b".to_owned();
@@ -486,7 +513,7 @@ fn entries_of_peers_may_exceed_our_limits_but_not_our_bounds() {
 #[test]
 fn a_revision_beyond_all_numbers_is_an_error() {
     let registry = registry_of("n1");
-    let mut entry = (*create(echo()).unwrap()).clone();
+    let mut entry = stored(&create(echo()).unwrap());
     entry.revision.counter = u64::MAX;
     registry.merge(vec![entry]);
     let error = registry.update("guest", "a", echo(), false, 2).unwrap_err();
@@ -496,7 +523,7 @@ fn a_revision_beyond_all_numbers_is_an_error() {
 #[test]
 fn versions_rise_in_their_last_part() {
     let registry = registry_of("n1");
-    let mut entry = (*create(echo()).unwrap()).clone();
+    let mut entry = stored(&create(echo()).unwrap());
     entry.version = "2.7.9".to_owned();
     registry.merge(vec![entry.clone()]);
     assert_eq!(registry.update("guest", "a", echo(), false, 2).unwrap().version, "2.7.10");
@@ -526,7 +553,7 @@ fn concurrent_changes_of_one_action_all_count() {
 fn code_in_use_is_known() {
     let registry = registry_of("n1");
     let entry = registry.create("guest", "a", python(), 1).unwrap();
-    assert_eq!(registry.code_in_use(), HashSet::from([entry.code_hash.clone().unwrap()]));
+    assert_eq!(registry.code_in_use(), HashSet::from([entry.stored.code_hash.clone().unwrap()]));
     registry.delete(Collection::Actions, "guest", "a", 2).unwrap();
     assert_eq!(registry.code_in_use(), HashSet::new());
 }
@@ -543,10 +570,10 @@ impl Store for Refusing {
         &self.inner
     }
 
-    fn load_actions(&self) -> Result<Vec<ActionEntry>, StoreError> {
+    fn load_actions(&self) -> Result<Vec<StoredEntry>, StoreError> {
         self.inner.load_actions()
     }
-    fn put_actions(&self, entries: &[Arc<ActionEntry>]) -> Result<(), StoreError> {
+    fn put_actions(&self, entries: &[Arc<StoredEntry>]) -> Result<(), StoreError> {
         if self.full.load(Ordering::Relaxed) {
             return Err(StoreError::Failed { what: "write actions", reason: "no space left".to_owned() });
         }
@@ -591,7 +618,7 @@ impl Store for Refusing {
 }
 
 fn code_number(number: u8) -> ActionChange {
-    let code = CodeRef { hash: embermesh_store::code::hash(&[number]), bytes: 1, archive: false };
+    let code = CodeRef { hash: embermesh_store::code::hash(&[number]), bytes: 1, ..CodeRef::default() };
     ActionChange { code: Some(code), ..python() }
 }
 
@@ -601,17 +628,19 @@ fn ten_earlier_revisions_and_their_code_stay_until_the_action_is_deleted() {
     for number in 0..13 {
         registry.update("guest", "a", code_number(number), true, number.into()).unwrap();
     }
-    assert!(registry.get("guest", "a").unwrap().revisions().map(|entry| entry.updated_ms).eq((2..13).rev()));
+    assert!(
+        as_action(&registry.get("guest", "a").unwrap()).revisions().map(|entry| entry.updated_ms).eq((2..13).rev())
+    );
     assert_eq!([(); 2].map(|()| registry.take_unused_code().len()), [0, 2]);
     registry.delete(Collection::Actions, "guest", "a", 13).unwrap();
     assert_eq!([(); 2].map(|()| registry.take_unused_code().len()), [0, 11]);
-    assert_eq!(registry.create("guest", "a", echo(), 14).unwrap().revisions().count(), 1);
+    assert_eq!(as_action(&registry.create("guest", "a", echo(), 14).unwrap()).revisions().count(), 1);
 }
 
 #[test]
 fn a_draft_keeps_its_code_while_it_lives_and_its_revision_for_good() {
     let registry = registry_of("n1");
-    let draft = registry.draft("guest", "a", python(), 1).unwrap();
+    let draft = registry.draft("guest", "a", python().into(), 1).unwrap();
     registry.release_code(python().code.unwrap().hash);
     assert!(registry.create("guest", "a", echo(), 2).unwrap().revision > draft.entry.revision);
     assert!(matches!(registry.publish(&draft, None, 3), Err(RegistryError::Overtaken { .. })));
@@ -623,11 +652,15 @@ fn a_draft_keeps_its_code_while_it_lives_and_its_revision_for_good() {
 #[test]
 fn a_changed_secret_changes_the_label_by_which_containers_are_adopted() {
     let registry = registry_of("n1");
-    let set = |value| registry.update("guest", &secrets::entry_name("db"), secrets::change_to(value), true, 1).unwrap();
+    let set = |value: &str| {
+        registry
+            .update("guest", &Secret::entry_name("db"), Change::Secret { value: value.to_owned(), key: None }, true, 1)
+            .unwrap()
+    };
     set("old");
-    let annotations = Some(vec![pair("secret-env", json!({"A": "db"}))]);
-    let action = registry.create("guest", "a", ActionChange { annotations, ..echo() }, 1).unwrap();
+    let metadata = Metadata::annotated(vec![pair("secret-env", json!({"A": "db"}))]);
+    let action = as_action(&registry.create("guest", "a", ActionChange { metadata, ..echo() }, 1).unwrap());
     let label = registry.revision_label(&action);
-    assert_eq!(set("new").revisions().count(), 1, "no earlier value is kept");
+    assert!(!String::from_utf8(wire::encode(&set("new"))).unwrap().contains("old"), "no earlier value is kept");
     assert_ne!(registry.revision_label(&action), label);
 }

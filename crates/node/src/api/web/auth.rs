@@ -2,10 +2,10 @@
 
 use embermesh_core::api_keys::Right;
 use embermesh_http::Headers;
-use embermesh_types::action::ActionEntry;
 use embermesh_types::annotations::REQUIRE_AUTH;
 
 use super::WebError;
+use crate::actions::registry::entity::Action;
 use crate::api::access::{KEY_BYTES, challenge, sent_key};
 use crate::api::request::{ApiState, Request};
 use crate::security::guest::API_KEY;
@@ -33,7 +33,7 @@ pub(super) fn has_api_key(headers: &Headers) -> bool {
 
 /// Enforces the annotation. `true` requires a valid API key. A string or number is the secret that the caller must
 /// send. `null`, an array or an object rejects every caller.
-pub(super) fn check(action: &ActionEntry, headers: &Headers, user: Option<&str>) -> Result<(), WebError> {
+pub(super) fn check(action: &Action, headers: &Headers, user: Option<&str>) -> Result<(), WebError> {
     let Some(required) = action.annotation(REQUIRE_AUTH) else { return Ok(()) };
     let admitted = match required.get() {
         "false" => true,

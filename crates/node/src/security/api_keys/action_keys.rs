@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use embermesh_core::api_keys::{Grant, Right};
-use embermesh_types::action::ActionEntry;
+use embermesh_types::action::EntryRevision;
 
 use super::{Authenticator, PlainKey};
 use crate::security::guest;
@@ -31,14 +31,17 @@ pub(crate) struct ActionKey<'a> {
 }
 
 impl<'a> ActionKey<'a> {
-    /// The key of an action that asks for one. In an open mesh that is the guest's.
-    pub(crate) fn of(action: &ActionEntry, authenticator: Option<&'a Arc<Authenticator>>) -> Option<Self> {
-        action.gets_api_key().then(|| match authenticator {
-            Some(secured) => {
-                secured.action_keys.issue(&action.namespace, &format!("{}\n{}", action.name, action.revision))
-            }
+    /// The key of an action's revision. In an open mesh that is the guest's.
+    pub(crate) fn of(
+        namespace: &str,
+        name: &str,
+        revision: &EntryRevision,
+        authenticator: Option<&'a Arc<Authenticator>>,
+    ) -> Self {
+        match authenticator {
+            Some(secured) => secured.action_keys.issue(namespace, &format!("{name}\n{revision}")),
             None => Self { text: guest::API_KEY.to_owned(), entry: None },
-        })
+        }
     }
 }
 

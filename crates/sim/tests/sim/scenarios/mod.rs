@@ -9,7 +9,7 @@ mod trust_rules;
 use std::time::Duration;
 
 use bytes::Bytes;
-use embermesh_node::actions::registry::{ActionChange, LimitsChange};
+use embermesh_node::actions::registry::{ActionChange, LimitsChange, Metadata};
 use embermesh_node::config::{JournalSection, ProtocolSection};
 use embermesh_node::invoke::invocation::{Call, InvokeError, Invoked, Wait};
 use embermesh_sim::simulator::{
@@ -262,7 +262,9 @@ fn a_node_whose_disk_is_full_learns_of_changes_and_keeps_them_once_it_can_write(
             node.put_action("guest", "changed", change, None, true).await.map(drop)
         });
         mesh.end("the action is changed", PROMPT, update).unwrap().unwrap();
-        let knows = |mesh: &World, node: usize| mesh.node(node).unwrap().actions("guest", 0, 1)[0].main == "sleep";
+        let knows = |mesh: &World, node: usize| {
+            mesh.node(node).unwrap().actions("guest", 0, 1)[0].program().unwrap().main == "sleep"
+        };
         mesh.until("the others know it", PROMPT, |mesh| knows(mesh, N2) && knows(mesh, N3)).unwrap();
         mesh.fill_disk(N2, false);
         mesh.pass(STORED_AGAIN).unwrap();
@@ -333,7 +335,7 @@ fn create(mesh: &mut World, at: usize, name: &'static str, concurrency: u32, ide
         kind: Some(Kind::Builtin),
         main: Some("echo".to_owned()),
         limits: LimitsChange { concurrency: Some(concurrency), ..LimitsChange::default() },
-        annotations: Some(vec![KeyValue::new("idempotent", json!(idempotent))]),
+        metadata: Metadata::annotated(vec![KeyValue::new("idempotent", json!(idempotent))]),
         ..ActionChange::default()
     };
     let made =

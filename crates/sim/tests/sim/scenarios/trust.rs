@@ -1,8 +1,11 @@
 //! Secured meshes, with real TLS and sealed gossip.
 
+use embermesh_node::actions::registry::entity::Entity;
+use embermesh_node::actions::registry::wire;
 use embermesh_node::security::trust::TrustError;
 use embermesh_node::security::trust::views::{NewToken, TrustView};
 use embermesh_proto::v1;
+use embermesh_store::StoredEntry;
 use prost::Message as _;
 
 use super::trust_rules::{self as rules, Verdict, connect, connect_at, eject, join, on, refusals, secured, token};
@@ -50,14 +53,15 @@ fn a_registry_entry_can_be_relayed_but_not_forged() -> Verdict {
         create(mesh, N3, "signed", 1, false);
         let stored = |mesh: &World| mesh.node(N1).unwrap().actions("guest", 0, 1).remove(0);
         let (genuine, connection) = (stored(mesh), connect(mesh, N2, N1)?);
-        let mut changed = (*genuine).clone();
+        let signed: StoredEntry = serde_json::from_slice(&wire::encode(&Entity::Action(genuine.clone()))).unwrap();
+        let mut changed = signed.clone();
         changed.revision.counter += 1;
         let mut unsigned = changed.clone();
         unsigned.further.clear();
         let mut of_nobody = unsigned.clone();
         of_nobody.revision.node_id = "nobody".into();
         let entries =
-            [&*genuine, &changed, &unsigned, &of_nobody].map(|entry| serde_json::to_vec(entry).unwrap()).to_vec();
+            [&signed, &changed, &unsigned, &of_nobody].map(|entry| serde_json::to_vec(entry).unwrap()).to_vec();
         let message = v1::SyncActionsRequest { known: Vec::new(), entries }.encode_to_vec();
         rules::call(mesh, N2, &connection, "SyncActions", message).unwrap();
         assert_eq!((stored(mesh), refusals(mesh, N1, "wrong_sender")), (genuine, 3));

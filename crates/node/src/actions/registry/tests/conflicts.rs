@@ -4,7 +4,7 @@ use super::*;
 
 const CENTURY_MS: u64 = 3_155_760_000_000;
 
-fn set(registry: &Registry, name: &str, now_ms: u64) -> Arc<ActionEntry> {
+fn set(registry: &Registry, name: &str, now_ms: u64) -> Entity {
     registry.update("guest", name, echo(), true, now_ms).unwrap()
 }
 
@@ -33,7 +33,7 @@ fn a_node_that_has_only_missed_changes_reports_nothing_even_if_older_versions_ma
     for old_node in ["old1", "old2"] {
         let before = line.last().unwrap();
         let revision = EntryRevision { counter: before.revision.counter + 1, node_id: old_node.to_owned() };
-        line.push(Arc::new(ActionEntry { revision, ..ActionEntry::clone(before) }));
+        line.push(StoredEntry { revision, ..stored(before) }.try_into().unwrap());
     }
     for (registry, now_ms) in [(&b, 2), (&a, 3), (&b, 4)] {
         take(registry, line.last().unwrap());
@@ -41,7 +41,7 @@ fn a_node_that_has_only_missed_changes_reports_nothing_even_if_older_versions_ma
     }
     for (one, other) in line.iter().flat_map(|one| line.iter().map(move |other| (one, other))) {
         let late = registry_of("n3");
-        late.merge(vec![ActionEntry::clone(one), ActionEntry::clone(other)]);
+        late.merge(vec![stored(one), stored(other)]);
         assert_eq!(late.lost_changes(5), [""; 0]);
     }
 }
@@ -50,7 +50,7 @@ fn a_node_that_has_only_missed_changes_reports_nothing_even_if_older_versions_ma
 fn a_clock_far_ahead_blocks_no_later_change_and_reaches_no_other_entity() {
     let [wrong, right] = ["n2", "n1"].map(registry_of);
     take(&right, &set(&wrong, "x", CENTURY_MS));
-    let draft = right.draft("guest", "x", echo(), 1).unwrap();
+    let draft = right.draft("guest", "x", echo().into(), 1).unwrap();
     assert_eq!(take(&wrong, &right.publish(&draft, None, 2).unwrap()).len(), 1);
     assert_eq!([&wrong, &right].map(|registry| set(registry, "y", 3).revision.counter), [3_000; 2]);
 }

@@ -4,9 +4,12 @@
 //! with an archive or with init parameters has a kind that older nodes know: they would fail to start it, or pass it on
 //! without `init`. Such an entry travels in an envelope with a kind of its own.
 
-use embermesh_types::action::{ActionEntry, Kind};
+use embermesh_store::{StoredEntry, StoredKind};
+use embermesh_types::action::Kind;
 use embermesh_types::json::Json;
 use serde::{Deserialize, Serialize};
+
+use crate::actions::registry::entity::Entity;
 
 const ENVELOPE_KIND: &str = "entry:2";
 /// For an action with secrets, which version 0.2 would start without them, and for a reference that it would follow into a
@@ -28,24 +31,28 @@ pub(crate) enum DecodeError {
     Malformed(#[from] serde_json::Error),
 }
 
-pub(crate) fn encode(entry: &ActionEntry) -> Vec<u8> {
+pub fn encode(entity: &Entity) -> Vec<u8> {
+    let entry = &*entity.stored;
+    let is_guarded = match entity {
+        Entity::Action(action) => !action.secrets().is_empty() || action.borrows && action.kind == Kind::Sequence,
+        Entity::Package(package) => package.borrows,
+        _ => false,
+    };
     // An image unpacks its archive itself, under nodes of any version.
-    let is_unpacked_by_proxy = entry.archive && entry.kind != Kind::Blackbox;
+    let is_unpacked_by_proxy = entry.archive && entry.kind != StoredKind::Action(Kind::Blackbox);
     let json = match is_unpacked_by_proxy || entry.parameters.iter().any(|parameter| parameter.init) {
-        _ if !entry.secrets().is_empty() || entry.borrows() && matches!(entry.kind, Kind::Package | Kind::Sequence) => {
-            serde_json::to_vec(&Envelope { kind: Json::of(GUARDED_KIND), entry })
-        }
+        _ if is_guarded => serde_json::to_vec(&Envelope { kind: Json::of(GUARDED_KIND), entry }),
         true => serde_json::to_vec(&Envelope { kind: Json::of(ENVELOPE_KIND), entry }),
         false => serde_json::to_vec(entry),
     };
     json.unwrap_or_default()
 }
 
-pub(crate) fn decode(json: &[u8]) -> Result<ActionEntry, DecodeError> {
+pub(crate) fn decode(json: &[u8]) -> Result<StoredEntry, DecodeError> {
     let Envelope::<Option<Json>> { kind, entry } = serde_json::from_slice(json)?;
     match (kind.as_str(), entry) {
         (Some(ENVELOPE_KIND | GUARDED_KIND), Some(entry)) => Ok(serde_json::from_str(entry.get())?),
-        (Some(_), _) if kind.read::<Kind>().is_none() => Err(DecodeError::Newer),
+        (Some(_), _) if kind.read::<StoredKind>().is_none() => Err(DecodeError::Newer),
         _ => Ok(serde_json::from_slice(json)?),
     }
 }
@@ -71,8 +78,8 @@ mod tests {
                 "kind": "python:3", "limits": {"memory": 256, "timeout": 1, "concurrency": 1, "logs": 1},
                 "updated_ms": 1, field: value,
             });
-            let entry: ActionEntry = serde_json::from_str(&entry.to_string()).unwrap();
-            let sent = encode(&entry);
+            let entry: StoredEntry = serde_json::from_str(&entry.to_string()).unwrap();
+            let sent = encode(&entry.clone().try_into().unwrap());
             assert_eq!(serde_json::from_slice::<Value>(&sent).unwrap()["kind"], kind);
             assert_eq!(decode(&sent).unwrap(), entry);
         }

@@ -1,0 +1,114 @@
+//! An action: what a call runs.
+
+use std::collections::BTreeMap;
+
+use embermesh_core::retry::Retries;
+use embermesh_engine::Runtime;
+use embermesh_types::action::{Kind, Limits};
+use embermesh_types::annotations::{
+    IDEMPOTENT, ON_FAILURE, PROVIDE_API_KEY, RETRIES, RETRY_BACKOFF, SECRET_ENV, is_truthy,
+};
+use embermesh_types::json::Json;
+use embermesh_types::labels;
+use embermesh_types::name::EntityName;
+
+use super::Head;
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Action {
+    pub head: Head,
+    /// What users call its `exec`.
+    pub kind: Kind,
+    pub exec: Exec,
+    pub limits: Limits,
+    /// Its components in other namespaces run only as long as their packages are shared.
+    pub borrows: bool,
+    /// The node that started this revision before it was published.
+    pub tried_on: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Exec {
+    Container(Program),
+    /// Other actions, one after the other.
+    Sequence(Vec<EntityName>),
+    /// The node itself answers it.
+    System,
+}
+
+/// What a container runs.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Program {
+    pub runtime: Runtime,
+    /// The function or built-in action to call; the runtime's default when empty.
+    pub main: String,
+    pub image: Option<String>,
+    /// Built-in actions have none, and images need none.
+    pub code: Option<CodeRef>,
+}
+
+/// A reference to a file of code.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CodeRef {
+    /// blake3, hex.
+    pub hash: String,
+    pub bytes: u64,
+    /// Whether it is a zip, gzip or tar file.
+    pub archive: bool,
+    /// The label of the processor that an executable is built for.
+    pub arch: Option<String>,
+}
+
+impl Action {
+    pub fn program(&self) -> Option<&Program> {
+        if let Exec::Container(program) = &self.exec { Some(program) } else { None }
+    }
+
+    pub fn code(&self) -> Option<&CodeRef> {
+        self.program()?.code.as_ref()
+    }
+
+    pub fn code_bytes(&self) -> u64 {
+        self.code().map_or(0, |code| code.bytes)
+    }
+
+    /// Empty unless it is a sequence.
+    pub fn components(&self) -> &[EntityName] {
+        if let Exec::Sequence(components) = &self.exec { components } else { &[] }
+    }
+
+    /// Whether the annotation is the boolean `true`.
+    pub fn has_flag(&self, key: &str) -> bool {
+        self.annotation(key).is_some_and(|value| value.get() == "true")
+    }
+
+    /// Whether the user allows retrying a run whose outcome is unknown.
+    pub fn idempotent(&self) -> bool {
+        self.has_flag(IDEMPOTENT)
+    }
+
+    pub fn retries(&self) -> Retries {
+        Retries {
+            most: self.annotation(RETRIES).and_then(Json::read).unwrap_or(0),
+            backoff_ms: self.annotation(RETRY_BACKOFF).and_then(Json::read).unwrap_or(1_000),
+            is_idempotent: self.idempotent(),
+        }
+    }
+
+    pub fn on_failure(&self) -> Option<&str> {
+        self.annotation(ON_FAILURE)?.as_str().filter(|name| !name.is_empty())
+    }
+
+    pub fn labels(&self, key: &str) -> Vec<String> {
+        self.annotation(key).and_then(|value| labels::wanted(value).ok()).unwrap_or_default()
+    }
+
+    /// The names of its secrets, by variable.
+    pub fn secrets(&self) -> BTreeMap<String, String> {
+        self.annotation(SECRET_ENV).filter(|_| self.kind.has_containers()).and_then(Json::read).unwrap_or_default()
+    }
+
+    pub fn gets_api_key(&self) -> bool {
+        self.annotation(PROVIDE_API_KEY).is_some_and(is_truthy)
+    }
+}

@@ -1,0 +1,69 @@
+//! Tells users how an action's revisions differ.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use embermesh_types::action::KeyValue;
+use embermesh_types::deploy_api::RevisionView;
+use serde_json::json;
+
+use super::Action;
+
+impl Action {
+    pub fn view(&self, before: Option<&Self>) -> RevisionView {
+        RevisionView {
+            version: self.version.clone(),
+            revision: self.revision.to_string(),
+            updated_ms: self.updated_ms,
+            key: self.key.clone(),
+            tried_on: self.tried_on.clone(),
+            changes: before.map(|before| self.changes_since(before)).unwrap_or_default(),
+        }
+    }
+
+    /// What differs, in words. The values of parameters and annotations may be secret, and are left out.
+    pub fn changes_since(&self, before: &Self) -> Vec<String> {
+        let [old, new] = [before, self].map(|action| action.code().map(|code| &code.hash));
+        let mut changes = Vec::from_iter((old != new).then(|| "code".to_owned()));
+        let [old, new] = [before, self].map(Self::settings);
+        for name in differing(&old, &new) {
+            let [old, new] = [&old, &new].map(|settings| settings.get(name).map_or("none", String::as_str));
+            changes.push(format!("{name} {old} → {new}"));
+        }
+        for (noun, old, new) in [
+            ("parameter", &before.parameters, &self.parameters),
+            ("annotation", &before.annotations, &self.annotations),
+        ] {
+            let (old, new) = (by_key(old), by_key(new));
+            changes.extend(differing(&old, &new).map(|key| match (old.get(key), new.get(key)) {
+                (None, _) => format!("{noun} {key} added"),
+                (_, None) => format!("{noun} {key} removed"),
+                _ => format!("{noun} {key}"),
+            }));
+        }
+        changes
+    }
+
+    fn settings(&self) -> BTreeMap<String, String> {
+        let own = [
+            ("kind", self.kind.to_string()),
+            ("main", self.program().map(|program| program.main.clone()).unwrap_or_default()),
+            ("image", self.program().and_then(|program| program.image.clone()).unwrap_or_default()),
+            ("publish", self.publish.to_string()),
+            ("sequence", Vec::from_iter(self.components().iter().map(ToString::to_string)).join(",")),
+        ];
+        let limits = json!(self.limits);
+        let limits = limits.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value.to_string()));
+        limits.chain(own).filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+}
+
+fn by_key(pairs: &[KeyValue]) -> BTreeMap<&str, &KeyValue> {
+    pairs.iter().map(|pair| (pair.key.as_str(), pair)).collect()
+}
+
+fn differing<'a, K: Ord, V: PartialEq>(
+    old: &'a BTreeMap<K, V>,
+    new: &'a BTreeMap<K, V>,
+) -> impl Iterator<Item = &'a K> {
+    BTreeSet::from_iter(old.keys().chain(new.keys())).into_iter().filter(|key| old.get(key) != new.get(key))
+}

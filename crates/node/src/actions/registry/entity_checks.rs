@@ -1,0 +1,74 @@
+//! Checks an entity that a user submits against this node's limits.
+
+use embermesh_types::action::{KeyValue, Kind, Limits};
+
+use super::entity::{Action, Entity, Program};
+use super::{RegistryError, RegistryLimits};
+
+const TIMEOUT_MIN_MS: u64 = 100;
+const LOGS_MAX_MB: u64 = 10;
+pub const MOST_WARM: u64 = 1_000;
+/// The built-in actions that `main` of kind `builtin:1` can name.
+pub const BUILTINS: [&str; 7] = ["echo", "sleep", "cpu", "note", "fail", "fail-init", "hang-init"];
+
+pub(super) fn check(entity: &Entity, limits: &RegistryLimits) -> Result<(), RegistryError> {
+    check_init_parameters(entity)?;
+    let Entity::Action(action) = entity else { return Ok(()) };
+    action.program().map_or(Ok(()), |program| check_program(action, program, limits))
+}
+
+fn check_program(action: &Action, program: &Program, limits: &RegistryLimits) -> Result<(), RegistryError> {
+    let range = |limit, value, min, max, unit| {
+        if (min..=max).contains(&value) {
+            Ok(())
+        } else {
+            Err(RegistryError::OutOfRange { limit, value, min, max, unit })
+        }
+    };
+    let asked = &action.limits;
+    range("memory", asked.memory, limits.memory_min_mb, limits.memory_max_mb, "MB")?;
+    range("timeout", asked.timeout, TIMEOUT_MIN_MS, limits.timeout_max_ms, "ms")?;
+    range("concurrency", asked.concurrency.into(), 1, limits.concurrency_max.into(), "activations")?;
+    range("logs", asked.logs, 0, LOGS_MAX_MB, "MB")?;
+    range(Limits::MIN_WARM, asked.min_warm().unwrap_or(0), 0, MOST_WARM, "containers")?;
+    if let Some((least, most)) = asked.min_warm().zip(asked.instances()).filter(|(least, most)| least > most) {
+        let why = format!("{least} is more than `instances`, {most}; change one of them");
+        return Err(RegistryError::BadLimit { name: Limits::MIN_WARM.to_owned(), why });
+    }
+    if action.kind == Kind::ActionLoop && asked.concurrency > 1 {
+        return Err(RegistryError::NotConcurrent { kind: action.kind, concurrency: asked.concurrency });
+    }
+    if action.kind == Kind::Builtin {
+        if !program.main.is_empty() && !BUILTINS.contains(&program.main.as_str()) {
+            return Err(RegistryError::UnknownBuiltin { main: program.main.clone() });
+        }
+    } else if action.kind != Kind::Blackbox && program.code.is_none() {
+        return Err(RegistryError::CodeMissing { kind: action.kind });
+    }
+    if program.image.is_some() != (action.kind == Kind::Blackbox) {
+        return Err(RegistryError::ImageAndKind { kind: action.kind });
+    }
+    if action.code_bytes() > limits.code_max_bytes {
+        return Err(RegistryError::CodeTooLarge { bytes: action.code_bytes(), limit: limits.code_max_bytes });
+    }
+    Ok(())
+}
+
+/// Init parameters have to fit into the environment of a container.
+fn check_init_parameters(entity: &Entity) -> Result<(), RegistryError> {
+    for KeyValue { key, value, .. } in entity.parameters.iter().filter(|parameter| parameter.init) {
+        let reason = if matches!(entity, Entity::Package(package) if package.binding.is_some()) {
+            "a binding shares the containers of its package; set it on the package or the action"
+        } else if matches!(entity, Entity::Trigger(_) | Entity::Schedule(_)) {
+            "only actions have containers; set it on the action"
+        } else if key.is_empty() || key.contains(['=', '\0']) {
+            "the name of an environment variable is not empty and has no `=` or NUL; rename it"
+        } else if value.to_text().contains('\0') {
+            "an environment variable can't hold NUL; encode the value"
+        } else {
+            continue;
+        };
+        return Err(RegistryError::BadInitParameter { key: key.chars().take(80).collect(), reason });
+    }
+    Ok(())
+}
