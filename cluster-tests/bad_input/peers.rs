@@ -68,7 +68,7 @@ fn calls_of_another_cluster_are_counted_and_refused_and_teach_nobody_an_action()
         let known = peer.lookup_action(found.clone()).await.unwrap().into_inner().entry;
         let mut entry: Value = serde_json::from_slice(&known).unwrap();
         entry["name"] = json!("theirs");
-        let sync = v1::SyncActionsRequest { known: Vec::new(), entries: vec![entry.to_string().into_bytes()] };
+        let sync = v1::SyncActionsRequest { entries: vec![entry.to_string().into_bytes()], ..Default::default() };
         let refusals = [
             peer.sync_actions(of("another", sync.clone())).await.err(),
             peer.lookup_action(of("another", found.clone())).await.err(),
@@ -102,7 +102,7 @@ fn what_nobody_can_read_is_counted_and_what_a_newer_peer_says_is_not() {
         let mut newer: Value = serde_json::from_slice(&known.await.unwrap().into_inner().entry).unwrap();
         (newer["name"], newer["kind"]) = (json!("newer"), json!("cobol:1"));
         let entries = vec![newer.to_string().into_bytes(), b"rubbish".to_vec(), br#"{"namespace": 7}"#.to_vec()];
-        peer.sync_actions(v1::SyncActionsRequest { known: Vec::new(), entries }).await.unwrap();
+        peer.sync_actions(v1::SyncActionsRequest { entries, ..Default::default() }).await.unwrap();
     });
     assert_eq!(bench.malformed(), 2, "the two that are no actions of any version");
     bench.expect_nothing_changed();
@@ -250,14 +250,19 @@ fn numbers_at_their_limits_and_unknown_values_harm_nobody() {
         peer.reserve(greedy).await.ok();
         let entries = vec![b"rubbish".to_vec(), b"{}".to_vec(), br#"{"namespace": 7}"#.to_vec(), vec![0xff; 10_000]];
         let known = vec![v1::Known { revision_counter: MOST, ..v1::Known::default() }];
-        peer.sync_actions(v1::SyncActionsRequest { known, entries }).await.ok();
+        peer.sync_actions(v1::SyncActionsRequest { known, entries, ..Default::default() }).await.ok();
+        for numbers in [vec![u32::MAX], vec![1; 100_000]] {
+            let of_groups = peer.action_digests(v1::ActionDigestsRequest { groups: numbers.clone() }).await;
+            let of_buckets = peer.sync_actions(v1::SyncActionsRequest { buckets: numbers, ..Default::default() }).await;
+            assert_eq!([of_groups.unwrap_err().code(), of_buckets.unwrap_err().code()], [Code::InvalidArgument; 2]);
+        }
         for hash in ["../../node.toml", "/etc/passwd", "", &"f".repeat(100_000)] {
             let found = code(&mut peer, hash).await.unwrap_or_default();
             assert!(found.is_empty(), "{hash}: {} bytes", found.len());
         }
         // Over what is taken in at all.
         let entries = vec![vec![b' '; 80 << 20]];
-        let refused = peer.sync_actions(v1::SyncActionsRequest { known: Vec::new(), entries }).await.unwrap_err();
+        let refused = peer.sync_actions(v1::SyncActionsRequest { entries, ..Default::default() }).await.unwrap_err();
         assert!(matches!(refused.code(), Code::OutOfRange | Code::ResourceExhausted | Code::Unknown), "{refused}");
     });
     bench.mesh.await_all_live();

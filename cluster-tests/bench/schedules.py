@@ -7,17 +7,15 @@ It takes ten minutes. The data folders are made in the current folder, so that t
 """
 
 import json
-import os
 import statistics
 import sys
 import tempfile
 import time
-from contextlib import ExitStack
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from agent import agent, builtin, call, free_port, warm_function
+from agent import agents_cpu_s, builtin, call, three_agents, warm_function
 
 TICKS = 200
 IDLE_S = 30
@@ -45,15 +43,10 @@ def noting(notes: Path, **timing: str) -> dict[str, object]:
 
 
 def idle_shares() -> str:
-    agents = Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()
-
-    def used_s(pid: str) -> float:
-        return sum(map(int, Path(f"/proc/{pid}/stat").read_text().split()[13:15])) / os.sysconf("SC_CLK_TCK")
-
     time.sleep(10)
-    before = {pid: used_s(pid) for pid in agents}
+    before = agents_cpu_s()
     time.sleep(IDLE_S)
-    return ", ".join(f"{(used_s(pid) - used) / IDLE_S:.2%}" for pid, used in before.items())
+    return ", ".join(f"{(now - then) / IDLE_S:.2%}" for now, then in zip(agents_cpu_s(), before, strict=True))
 
 
 def measure(api: HTTPConnection, folder: Path) -> None:
@@ -72,7 +65,6 @@ def measure(api: HTTPConnection, folder: Path) -> None:
     delays = delays_ms(folder / "one", TICKS)
     print(f"one of them: p50 {statistics.median(delays):.1f} ms, p99 {delays[len(delays) * 99 // 100 - 1]:.1f} ms")
 
-    # A schedule takes longer to create the more there are.
     due = time.time() + 10 + creation_s / 3
     for number in range(1_000):
         put(api, f"herd{number}", noting(folder / "herd", cron=time.strftime("%S %M %H * * *", time.gmtime(due))))
@@ -83,9 +75,5 @@ def measure(api: HTTPConnection, folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory(dir=Path.cwd()) as place, ExitStack() as stack:
-        meshes = [f"127.0.0.1:{free_port()}" for _ in range(3)]
-        options = [["--mesh", mesh, "--join", meshes[0]] for mesh in meshes]
-        nodes = [agent(sys.argv[1:2], Path(place, str(at)), 1024, own) for at, own in enumerate(options)]
-        apis = [stack.enter_context(node) for node in nodes]
-        measure(apis[0], Path(place))
+    with tempfile.TemporaryDirectory(dir=Path.cwd()) as place, three_agents(sys.argv[1], Path(place)) as first:
+        measure(first, Path(place))

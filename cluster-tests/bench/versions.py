@@ -79,6 +79,22 @@ def check_shipping(owner: HTTPConnection, peer: HTTPConnection) -> None:
     expect("an action with secrets warns of an older node", bool(warnings), peer not in knowing)
 
 
+def check_entities(author: HTTPConnection, reader: HTTPConnection) -> None:
+    whisk, own = "/api/v1/namespaces/_/", "/mesh/v1/namespaces/_/"
+    entities: dict[str, object] = {
+        whisk + "packages/tools": {"publish": True, "parameters": [{"key": "a", "value": 1}]},
+        whisk + "packages/bound": {"binding": {"namespace": "_", "name": "tools"}},
+        whisk + "actions/both": {"exec": {"kind": "sequence", "components": ["/_/noop", "/_/twice"]}},
+        whisk + "triggers/news": {},
+        whisk + "rules/on-news": {"trigger": "/_/news", "action": "/_/noop"},
+        own + "schedules/nightly": {"target": "news", "timing": {"cron": "0 3 * * *"}, "catch_up": 3, "paused": True},
+    }
+    for path, body in entities.items():
+        call(author, "PUT", path, body)
+        written, read = (call(api, "GET", path + "?inherit=false", {}) for api in (author, reader))
+        expect(f"both read {path.split('/_/')[1]} alike", json.loads(read), json.loads(written))
+
+
 def check(owners_program: str, holders_program: str, folder: Path) -> None:
     mesh = free_port()
     with (
@@ -115,6 +131,7 @@ def check(owners_program: str, holders_program: str, folder: Path) -> None:
         expect("an update reaches the holder", ask(peer, "GET", ACTION)[1]["exec"]["main"], "sleep")
         call(peer, "POST", BLOCKING, {"ms": 0})
         check_views(owner, peer)
+        check_entities(owner, peer)
         check_shipping(owner, peer)
         check_limits(owner, peer)
         dropped = [ask(api, "GET", "/mesh/v1/status")[1]["gossip_dropped"] for api in (owner, peer)]

@@ -80,7 +80,7 @@ async fn who_only_tells_of_a_change_is_sent_nothing() {
     let mut peer = MeshClient::connect(format!("http://{}", mesh[1].mesh_addr())).await.unwrap();
     let all = peer.sync_actions(v1::SyncActionsRequest::default()).await.unwrap().into_inner().entries;
     assert_eq!(all.len(), 1, "a newcomer is sent all");
-    let told = v1::SyncActionsRequest { known: Vec::new(), entries: all };
+    let told = v1::SyncActionsRequest { entries: all, ..Default::default() };
     assert_eq!(peer.sync_actions(told).await.unwrap().into_inner(), v1::SyncActionsReply::default());
 }
 

@@ -401,9 +401,9 @@ impl Actions {
     /// Sends as many entries as one message takes; the next exchange brings the rest.
     pub(crate) async fn push_to_peers(&self, entries: &[Entity]) {
         self.publish_digest();
-        let entries = exchange::fill_message(entries.iter().cloned());
+        let entries = exchange::fill_message(entries);
         let push = |(peer, mut client): (NodeId, Client)| {
-            let message = v1::SyncActionsRequest { known: Vec::new(), entries: entries.clone() };
+            let message = v1::SyncActionsRequest { entries: entries.clone(), ..Default::default() };
             async move {
                 if !matches!(timeout(PUSH, client.sync_actions(message)).await, Ok(Ok(_))) {
                     tracing::debug!(peer = %peer, "could not push a changed action; the peer will learn of it by gossip");

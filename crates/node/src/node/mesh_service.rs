@@ -103,8 +103,11 @@ impl Mesh for Service {
     }
 
     async fn sync_actions(&self, request: Request<v1::SyncActionsRequest>) -> Reply<v1::SyncActionsReply> {
-        let (entries, wanted) = self.node.actions.on_sync_actions(request.into_inner()).await;
-        Ok(Response::new(v1::SyncActionsReply { entries, wanted }))
+        self.node.actions.on_sync_actions(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn action_digests(&self, request: Request<v1::ActionDigestsRequest>) -> Reply<v1::ActionDigestsReply> {
+        self.node.actions.on_action_digests(request.get_ref()).map(Response::new)
     }
 
     async fn fetch_code(&self, request: Request<v1::FetchCodeRequest>) -> Reply<Self::FetchCodeStream> {

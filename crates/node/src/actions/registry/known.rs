@@ -7,6 +7,7 @@ use embermesh_types::name::EntityName;
 
 use super::conflicts::Conflicts;
 use super::entity::{Action, Collected, Entity, Rule, Schedule};
+use super::hash_tree::HashTree;
 
 /// Code beyond this is left to the slow search for unused files.
 const MOST_RELEASED: usize = 100_000;
@@ -25,7 +26,7 @@ pub(super) struct Known {
     pub(super) live: usize,
     /// The same for schedules.
     pub(super) schedules: usize,
-    pub(super) digest: u64,
+    pub(super) tree: HashTree,
     /// The highest revision counter of a forgotten tombstone, which a peer may still have.
     pub(super) forgotten_counter: u64,
     /// The revision counters of the latest drafts. Containers may bear them, even if they were never published.
@@ -90,7 +91,7 @@ impl Known {
         if let Some(Entity::Action(old)) = self.remove(&entry.namespace, &entry.name) {
             old.code_hashes().for_each(|hash| self.release(hash.to_owned()));
         }
-        self.digest ^= fingerprint(&entry);
+        self.tree.insert(&entry);
         self.live += usize::from(Action::of(&entry).is_some());
         self.schedules += usize::from(Schedule::of(&entry).is_some());
         self.size += usize::from(!entry.is_deleted());
@@ -145,7 +146,7 @@ impl Known {
         if names.entities.is_empty() {
             self.entries.remove(namespace);
         }
-        self.digest ^= fingerprint(&old);
+        self.tree.remove(&old);
         self.live -= usize::from(Action::of(&old).is_some());
         self.schedules -= usize::from(Schedule::of(&old).is_some());
         self.size -= usize::from(!old.is_deleted());
@@ -165,16 +166,4 @@ fn rule_key(entry: &Entity) -> Option<(String, String, String)> {
 
 fn tombstone_key(entry: &Entity) -> Option<(u64, String, String)> {
     entry.is_deleted().then(|| (entry.updated_ms, entry.namespace.clone(), entry.name.clone()))
-}
-
-/// Hashes (namespace, name, revision). The digest is the XOR of all fingerprints.
-fn fingerprint(entry: &Entity) -> u64 {
-    let mut hasher = blake3::Hasher::new();
-    for part in [&entry.namespace, &entry.name, &entry.revision.node_id] {
-        hasher.update(&(part.len() as u64).to_le_bytes()).update(part.as_bytes());
-    }
-    hasher.update(&entry.revision.counter.to_le_bytes());
-    let mut first = [0; 8];
-    hasher.finalize_xof().fill(&mut first);
-    u64::from_le_bytes(first)
 }

@@ -24,6 +24,7 @@ mod drafts;
 pub mod entity;
 mod entity_checks;
 mod error;
+pub(crate) mod hash_tree;
 mod inventory;
 mod known;
 mod name_checks;
@@ -347,26 +348,33 @@ impl Registry {
 
     /// A hash that is equal on nodes with the same revisions of the same actions, in any order of arrival.
     pub fn digest(&self) -> u64 {
-        self.read().digest
+        self.read().tree.root()
     }
 
-    /// The name and revision of every entry, tombstones included, in no order.
-    pub fn summary(&self) -> Vec<SummaryItem> {
-        self.read().all().map(|entry| (entry.namespace.clone(), entry.name.clone(), entry.revision.clone())).collect()
+    /// The digests of the buckets in these groups or, without groups, those of all groups.
+    pub fn digests(&self, groups: &[u32]) -> Vec<u64> {
+        self.read().tree.digests(groups)
     }
 
-    /// The entries that a peer with this summary lacks. Updates come before entries that are new to the peer, so that
-    /// entries it can't accept never block an update.
-    pub fn newer_than(&self, theirs: &[SummaryItem]) -> Vec<Entity> {
+    /// The name and revision of every entry in these buckets, tombstones included. No buckets stand for all.
+    pub fn summary(&self, buckets: &[u32]) -> Vec<SummaryItem> {
+        let entries = self.read().tree.entities(buckets);
+        entries.iter().map(|entry| (entry.namespace.clone(), entry.name.clone(), entry.revision.clone())).collect()
+    }
+
+    /// The entries that a peer with this summary of those buckets lacks. Updates come before entries that are new to the
+    /// peer, so that entries it can't accept never block an update.
+    pub fn newer_than(&self, buckets: &[u32], theirs: &[SummaryItem]) -> Vec<Entity> {
         let mut highest: HashMap<(&str, &str), &EntryRevision> = HashMap::with_capacity(theirs.len());
         for (namespace, name, revision) in theirs {
             let known = highest.entry((namespace, name)).or_insert(revision);
             *known = revision.max(known);
         }
-        let lacks = |entry: &&Entity| {
+        let lacks = |entry: &Entity| {
             highest.get(&(entry.namespace.as_str(), entry.name.as_str())).is_none_or(|theirs| **theirs < entry.revision)
         };
-        let mut newer: Vec<_> = self.read().all().filter(lacks).cloned().collect();
+        let mut newer = self.read().tree.entities(buckets);
+        newer.retain(lacks);
         let may_be_unknown = |entry: &Entity| !matches!(entry.collection, Collection::Actions | Collection::Packages);
         newer.sort_by_key(|entry| {
             (!highest.contains_key(&(entry.namespace.as_str(), entry.name.as_str())), may_be_unknown(entry))

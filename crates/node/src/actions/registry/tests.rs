@@ -266,15 +266,34 @@ fn exchanging_what_the_other_lacks_makes_two_nodes_equal() {
     b.create("guest", "3", echo(), 1).unwrap();
     b.create("guest", "4", echo(), 1).unwrap();
     a.delete(Collection::Actions, "guest", "2", 5).unwrap();
-    let to_b = a.newer_than(&b.summary());
-    let to_a = b.newer_than(&a.summary());
+    let to_b = a.newer_than(&[], &b.summary(&[]));
+    let to_a = b.newer_than(&[], &a.summary(&[]));
     assert_eq!((to_b.len(), to_a.len()), (2, 2));
     let owned = |entries: Vec<Entity>| entries.iter().map(stored).collect();
     assert_eq!(a.merge(owned(to_a)).newer.len(), 2);
     assert_eq!(b.merge(owned(to_b)).newer.len(), 2);
     assert_eq!(a.digest(), b.digest());
-    assert!(a.newer_than(&b.summary()).is_empty());
+    assert!(a.newer_than(&[], &b.summary(&[])).is_empty());
     assert!(b.get_any("guest", "2").unwrap().is_deleted());
+}
+
+#[test]
+fn one_change_among_thousands_shows_in_one_group_and_one_small_bucket() {
+    let [a, b] = ["n1", "n2"].map(registry_of);
+    let first = stored(&create(echo()).unwrap());
+    let all = Vec::from_iter((0..5_000).map(|number| StoredEntry { name: number.to_string(), ..first.clone() }));
+    a.merge(all.clone());
+    b.merge(all.into_iter().rev().collect());
+    let differing = |groups: &[u32]| {
+        let digests = a.digests(groups).into_iter().zip(b.digests(groups));
+        Vec::from_iter(hash_tree::parts_of(groups).zip(digests).filter(|(_, (a, b))| a != b).map(|(part, _)| part))
+    };
+    let tombstones = a.delete(Collection::Actions, "guest", "7", 2).unwrap().tombstones;
+    let buckets = differing(&differing(&[]));
+    assert!(buckets.len() == 1 && b.summary(&buckets).len() < 10, "{buckets:?}");
+    assert_eq!(a.newer_than(&buckets, &b.summary(&buckets)), tombstones);
+    take(&b, &tombstones[0]);
+    assert_eq!((differing(&[]).len(), b.summary(&[]).len()), (0, 5_000));
 }
 
 #[test]

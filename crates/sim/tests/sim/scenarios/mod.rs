@@ -240,6 +240,31 @@ fn code_that_one_peer_is_slow_to_send_or_has_damaged_comes_from_another() {
 }
 
 #[test]
+fn after_a_partition_both_sides_get_the_others_entities_from_more_buckets_than_one_message_has() {
+    with_mesh(9, |mut mesh| {
+        mesh.isolate(N1, true);
+        mesh.until("the sides have parted", GOSSIP, |mesh| {
+            [(N1, N2), (N1, N3), (N2, N1)]
+                .iter()
+                .all(|(at, peer)| mesh.state_seen_by(*at, *peer).as_deref() == Some("dead"))
+        })
+        .unwrap();
+        for at in [N1, N2] {
+            let made = mesh.begin(at, async move |node| {
+                for number in 0..150 {
+                    let change = ActionChange { kind: Some(Kind::Builtin), ..ActionChange::default() };
+                    node.put_action("guest", &format!("a{at}-{number}"), change, None, false).await.unwrap();
+                }
+            });
+            mesh.end("the actions are made", PATIENCE, made).unwrap();
+        }
+        mesh.isolate(N1, false);
+        let has_all = |mesh: &World, at: &usize| mesh.node(*at).unwrap().action_count("guest") == 300;
+        mesh.until("all know all", GOSSIP, |mesh| NODES.iter().all(|at| has_all(mesh, at))).unwrap();
+    });
+}
+
+#[test]
 fn a_node_without_gossip_is_not_ready_until_it_gossips_again() {
     with_mesh(4, |mut mesh| {
         let reasons = |mesh: &World| mesh.node(N1).unwrap().not_ready();

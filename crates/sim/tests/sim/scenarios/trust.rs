@@ -62,7 +62,7 @@ fn a_registry_entry_can_be_relayed_but_not_forged() -> Verdict {
         of_nobody.revision.node_id = "nobody".into();
         let entries =
             [&signed, &changed, &unsigned, &of_nobody].map(|entry| serde_json::to_vec(entry).unwrap()).to_vec();
-        let message = v1::SyncActionsRequest { known: Vec::new(), entries }.encode_to_vec();
+        let message = v1::SyncActionsRequest { entries, ..Default::default() }.encode_to_vec();
         rules::call(mesh, N2, &connection, "SyncActions", message).unwrap();
         assert_eq!((stored(mesh), refusals(mesh, N1, "wrong_sender")), (genuine, 3));
         Ok(())
