@@ -2,6 +2,7 @@
 //! `exchange` repairs missed updates.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,6 +43,8 @@ const LOOK_UP: Duration = Duration::from_secs(1);
 const FIRST_PEER: Duration = Duration::from_secs(3);
 /// How long to wait for a peer's entries to reach the disk. They are usable before that, and failed writes are retried.
 const STORE: Duration = Duration::from_secs(1);
+/// How long a user's request waits for code. The download goes on for the next one.
+const CODE: Duration = Duration::from_secs(60);
 
 /// Tells why no container could start new code of that kind and `main`. It may block its thread.
 pub type CodeCheck = fn(Kind, &str, &[u8]) -> Result<(), String>;
@@ -394,8 +397,11 @@ impl Actions {
 
     /// An action's code, from here or a peer.
     pub(crate) async fn code(&self, entry: &Action) -> Option<Bytes> {
-        let file = self.code_files.ensure(&entry.code()?.hash).await.ok()?;
-        self.code_files.read(file).await.ok().map(Bytes::from)
+        self.code_files.read(self.code_file(entry).await?).await.ok().map(Bytes::from)
+    }
+
+    pub(crate) async fn code_file(&self, entry: &Action) -> Option<File> {
+        timeout(CODE, self.code_files.ensure(&entry.code()?.hash)).await.ok()?.ok()
     }
 
     /// Sends as many entries as one message takes; the next exchange brings the rest.

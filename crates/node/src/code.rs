@@ -12,9 +12,9 @@ use std::io::Read as _;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
+use embermesh_core::NodeId;
 use embermesh_store::code::Place;
 use embermesh_store::{CodeError, CodeStore};
-use tokio::sync::Semaphore;
 
 use self::download::Downloads;
 use crate::context::Context;
@@ -22,8 +22,6 @@ use crate::peers::membership::Membership;
 
 /// After this long without an answer, another peer is asked as well.
 const SILENT: Duration = Duration::from_secs(2);
-/// Copies take turns, which leaves bandwidth for the code that starts wait for.
-const COPIES_AT_ONCE: usize = 2;
 
 /// What the registry knows about the use of code.
 pub(crate) trait CodeUses: Send + Sync {
@@ -40,7 +38,6 @@ pub(crate) struct CodeFiles {
     store: CodeStore,
     uses: Arc<dyn CodeUses>,
     downloads: Downloads,
-    copying: Semaphore,
     /// Shared by changes from storing their code until their entry is known, and held alone to remove code.
     adding: RwLock<()>,
     /// The store's total uptime when this node started.
@@ -61,6 +58,10 @@ pub(crate) struct Adding<'a> {
 pub(crate) enum Unavailable {
     #[error("is neither here nor at any live peer")]
     Nowhere,
+    #[error("is not here, and node {0} does not answer whether it has it")]
+    Unanswered(NodeId),
+    #[error("is not here, and too many downloads wait")]
+    Busy,
     #[error("stopped arriving after {bytes} bytes: check the links to the peers")]
     Stalled { bytes: u64 },
     #[error("arrived damaged, or larger than `limits.code_max`: create the action again")]
@@ -85,7 +86,7 @@ impl CodeFiles {
             store,
             uses,
             downloads: Downloads::default(),
-            copying: Semaphore::new(COPIES_AT_ONCE),
+
             adding: RwLock::default(),
             ran_ms,
             membership,
@@ -110,7 +111,8 @@ impl CodeFiles {
         if let Some(file) = self.open(hash).await {
             return Ok(file);
         }
-        let received = match self.download(hash, Place::Disk, None).await {
+        let place = if self.downloads.has(hash, Place::Memory) { Place::Memory } else { Place::Disk };
+        let received = match self.download(hash, place, None).await {
             // A full disk must not keep an action from running.
             Err(Unavailable::Disk(error)) => {
                 tracing::warn!(hash, error, "could not store code from a peer");

@@ -90,6 +90,8 @@ pub(crate) struct Peer {
     client: Client,
     /// Has a connection of its own, on which large messages hold up no others.
     large_client: Client,
+    /// Has a third connection, whose window fills while downloads wait for the disk.
+    code_client: Client,
     run_client: Arc<RunClient>,
 }
 
@@ -154,7 +156,7 @@ impl Peers {
             }
         }
         let net = self.dialer.to(Some(id));
-        let [client, large_client] = [(); 2].map(|()| connect(net.clone(), mesh, self.cluster.clone()));
+        let [client, large_client, code_client] = [(); 3].map(|()| connect(net.clone(), mesh, self.cluster.clone()));
         let peer = Peer {
             epoch,
             mesh,
@@ -169,6 +171,7 @@ impl Peers {
             run_client: RunClient::new(client.clone(), net, mesh, self.cluster.clone()),
             client,
             large_client,
+            code_client,
         };
         table.insert(id.clone(), peer);
         true
@@ -191,6 +194,10 @@ impl Peers {
     /// The client for a request or a reply of about that size.
     pub(crate) fn client_for(&self, id: &NodeId, bytes: usize) -> Option<Client> {
         self.lock().get(id).map(|p| if bytes < LARGE_BYTES { &p.client } else { &p.large_client }.clone())
+    }
+
+    pub(crate) fn code_client(&self, id: &NodeId) -> Option<Client> {
+        self.lock().get(id).map(|p| p.code_client.clone())
     }
 
     pub(crate) fn max_message_bytes(&self, id: &NodeId) -> usize {

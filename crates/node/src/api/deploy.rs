@@ -41,9 +41,7 @@ pub(super) async fn rollback(front: Shared, mut request: Request) -> Answer {
     let Rollback { to, force } = mesh::body(&mut request).await?;
     let newest = newest(&front, &request).await?;
     let earlier = revision(&newest, &to)?;
-    if let Some(code) = earlier.code()
-        && front.node.actions.code_files().ensure(&code.hash).await.is_err()
-    {
+    if earlier.code().is_some() && front.node.actions.code_file(&earlier).await.is_none() {
         return Err(ApiError::CodeUnavailable { namespace: earlier.namespace.clone(), name: earlier.name.clone() });
     }
     let mut change = ActionChange { kind: Some(earlier.kind), restores: Some(earlier), ..Default::default() };

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use embermesh_core::NodeId;
 use embermesh_core::copies::{COPIES, in_order, keeps};
-use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_store::code::Place;
 use futures::StreamExt as _;
@@ -46,13 +45,7 @@ enum Stored {
 impl CodeFiles {
     /// Returns once the code is on this node's disk. `keeper` is known to have it.
     pub(crate) async fn keep(self: &Arc<Self>, hash: &str, keeper: Option<NodeId>) -> Result<(), Unavailable> {
-        let (files, hash) = (self.clone(), hash.to_owned());
-        // The turn lasts as long as the download, even if a peer cancels its request.
-        Detached::new(async move {
-            let _turn = files.copying.acquire().await;
-            files.download(&hash, Place::Disk, keeper).await.map(drop)
-        })
-        .await
+        self.download(hash, Place::Disk, keeper).await.map(drop)
     }
 
     /// Replicates new code. The local copy counts as one of the copies. A failing peer delays the caller only for a

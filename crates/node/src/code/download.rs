@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use embermesh_core::NodeId;
 use embermesh_core::copies::in_order;
-use embermesh_host::blocking::LARGE_BYTES;
 use embermesh_proto::v1;
 use embermesh_store::code::{Place, Received};
 use futures::FutureExt as _;
@@ -18,13 +17,14 @@ use self::transfer::{Senders, Transfer};
 use super::source::{self, Chunks};
 use super::{CodeFiles, Unavailable};
 
-/// Further downloads wait. There is at most one for each hash that the registry names.
 const MOST_AT_ONCE: usize = 16;
+const MOST_WAITING: usize = 1_000;
 /// How often code that does not match its hash is fetched from the beginning.
 const MOST_TRIES: usize = 4;
 
 type Outcome = Result<Arc<Received>, Unavailable>;
-type UnderWay = BTreeMap<(String, Place), Shared<oneshot::Receiver<Outcome>>>;
+type Pending = Shared<oneshot::Receiver<Outcome>>;
+type UnderWay = BTreeMap<(String, Place), Pending>;
 
 pub(super) struct Downloads {
     under_way: Mutex<UnderWay>,
@@ -38,25 +38,34 @@ struct Download {
     place: Place,
     /// A peer that is known to have the code, whether or not gossip calls it live.
     keeper: Option<NodeId>,
-    /// The peers that had a part in damaged code, the latest last.
-    suspects: Vec<NodeId>,
+    /// The peers whose copy does not match the hash.
+    damaged_at: Vec<NodeId>,
 }
 
 impl CodeFiles {
     /// Joins the download of that hash, or begins it.
     pub(super) async fn download(self: &Arc<Self>, hash: &str, place: Place, keeper: Option<NodeId>) -> Outcome {
-        let mut begins = None;
-        let begin = || {
-            let (done, outcome) = oneshot::channel();
-            begins = Some(done);
-            outcome.shared()
-        };
-        let outcome = self.downloads.lock().entry((hash.to_owned(), place)).or_insert_with(begin).clone();
-        if let Some(done) = begins {
-            let download = Download { files: self.clone(), hash: hash.to_owned(), place, keeper, suspects: Vec::new() };
-            self.context.lifecycle().for_one_call(async move { drop(done.send(download.run().await.map(Arc::new))) });
+        self.join_or_begin(hash, place, keeper)?.await.unwrap_or(Err(Unavailable::GoingDown))
+    }
+
+    fn join_or_begin(
+        self: &Arc<Self>,
+        hash: &str,
+        place: Place,
+        keeper: Option<NodeId>,
+    ) -> Result<Pending, Unavailable> {
+        let (mut under_way, key) = (self.downloads.lock(), (hash.to_owned(), place));
+        if let Some(pending) = under_way.get(&key) {
+            return Ok(pending.clone());
+        } else if under_way.len() >= MOST_WAITING {
+            return Err(Unavailable::Busy);
         }
-        outcome.await.unwrap_or(Err(Unavailable::GoingDown))
+        let (done, pending) = oneshot::channel();
+        let pending = under_way.entry(key).or_insert(pending.shared()).clone();
+        drop(under_way);
+        let download = Download { files: self.clone(), hash: hash.to_owned(), place, keeper, damaged_at: Vec::new() };
+        self.context.lifecycle().for_one_call(async move { drop(done.send(download.run().await.map(Arc::new))) });
+        Ok(pending)
     }
 }
 
@@ -76,15 +85,14 @@ impl Download {
             let mut transfer = Transfer::new(&self);
             match self.receive(&mut transfer).await {
                 Err(Unavailable::Damaged) => {}
+                Err(Unavailable::Nowhere) if !self.damaged_at.is_empty() => break,
                 outcome => return outcome,
             }
             let senders = transfer.into_senders();
             tracing::warn!(hash = self.hash, peers = ?senders, "code from peers does not match its hash");
-            // A peer that was asked again, and alone, has shown that no other has the code.
-            if matches!(&senders[..], [only] if self.suspects.ends_with(std::slice::from_ref(only))) {
-                break;
+            if senders.len() == 1 {
+                self.damaged_at.extend(senders);
             }
-            self.suspects.extend(senders);
         }
         Err(Unavailable::Damaged)
     }
@@ -113,14 +121,11 @@ impl Senders for Download {
     fn in_order(&self) -> Vec<NodeId> {
         let live = BTreeMap::from_iter(self.files.membership.peers().live());
         let others = in_order(&self.hash, live.keys()).into_iter().filter(|peer| Some(*peer) != self.keeper.as_ref());
-        let mut peers = Vec::from_iter(self.keeper.iter().chain(others).cloned());
-        peers.sort_by_key(|peer| self.suspects.iter().rposition(|suspect| suspect == peer));
-        peers
+        self.keeper.iter().chain(others).filter(|peer| !self.damaged_at.contains(peer)).cloned().collect()
     }
 
     fn ask(&self, peer: &NodeId, offset: u64) -> Option<Chunks> {
-        // On this connection the code delays no lease.
-        let client = self.files.membership.peers().client_for(peer, LARGE_BYTES)?;
+        let client = self.files.membership.peers().code_client(peer)?;
         Some(source::ask(client, v1::FetchCodeRequest { hash: self.hash.clone(), offset }))
     }
 }
@@ -132,6 +137,10 @@ impl Drop for Download {
 }
 
 impl Downloads {
+    pub(super) fn has(&self, hash: &str, place: Place) -> bool {
+        self.lock().contains_key(&(hash.to_owned(), place))
+    }
+
     fn lock(&self) -> MutexGuard<'_, UnderWay> {
         self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -14,8 +14,8 @@ use super::CodeFiles;
 use crate::peers::Client;
 
 const CHUNK_BYTES: u64 = 128 << 10;
-/// A peer that sends no chunk for this long has failed. That allows for links down to 70 kbit/s.
-const CHUNK_WAIT: Duration = Duration::from_secs(15);
+/// A peer that sends no chunk for this long has failed. So each download needs 35 kbit/s.
+const CHUNK_WAIT: Duration = Duration::from_secs(30);
 
 pub(super) type Chunks = BoxStream<'static, Result<v1::CodeChunk, Status>>;
 
@@ -54,19 +54,15 @@ impl Source {
         Self { chunks, sent: None }
     }
 
-    /// The bytes that follow `offset`. There are none at the end of the code.
-    pub(super) async fn next(&mut self, offset: u64) -> Result<Bytes, Status> {
-        loop {
-            let chunk = timeout(CHUNK_WAIT, self.chunks.next()).await;
-            let chunk = chunk.map_err(|_| Status::deadline_exceeded("the peer has gone silent"))?.transpose()?;
-            let Some(chunk) = chunk.filter(|chunk| !chunk.data.is_empty()) else { return Ok(Bytes::new()) };
-            // A node before 0.4 always sends from the beginning, and numbers no chunk.
-            let (begins, bytes) = (self.sent.unwrap_or(chunk.offset), chunk.data.len() as u64);
-            let known = offset.checked_sub(begins).ok_or_else(|| Status::data_loss("the peer has left bytes out"))?;
-            self.sent = Some(begins + bytes);
-            if known < bytes {
-                return Ok(chunk.data.slice(known as usize..));
-            }
-        }
+    /// The part of the next chunk that follows `offset`, which may be empty. `None` at the end of the code.
+    pub(super) async fn next(&mut self, offset: u64) -> Result<Option<Bytes>, Status> {
+        let chunk = timeout(CHUNK_WAIT, self.chunks.next()).await;
+        let chunk = chunk.map_err(|_| Status::deadline_exceeded("the peer has gone silent"))?.transpose()?;
+        let Some(chunk) = chunk.filter(|chunk| !chunk.data.is_empty()) else { return Ok(None) };
+        // A node before 0.4 always sends from the beginning, and numbers no chunk.
+        let (begins, bytes) = (self.sent.unwrap_or(chunk.offset), chunk.data.len() as u64);
+        let known = offset.checked_sub(begins).ok_or_else(|| Status::data_loss("the peer has left bytes out"))?;
+        self.sent = Some(begins + bytes);
+        Ok(Some(chunk.data.slice(known.min(bytes) as usize..)))
     }
 }

@@ -74,7 +74,7 @@ impl RedbStore {
     }
 
     fn rebuild(&self, path: &Path, reason: &str) {
-        // A damaged file may not open again, so it stays open unless its copy has room.
+        // A damaged file may not open again, so it is not closed for a copy that has no room.
         let rebuilt =
             salvage::check_room(path).and_then(|()| self.opened.while_closed(|path| salvage::rebuild(path, reason)));
         let failure = rebuilt.and_then(|()| contained(|| self.recall_rebuild())).err();

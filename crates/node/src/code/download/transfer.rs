@@ -1,5 +1,6 @@
 //! Reads code from whichever peer sends it. When that one fails or falls silent, another goes on at the same byte.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use embermesh_core::NodeId;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::Code;
 
 use crate::code::source::{Chunks, Source};
 use crate::code::{SILENT, Unavailable};
@@ -27,18 +29,18 @@ pub(super) struct Transfer<'a> {
     offset: u64,
     /// Where the latest bytes came from.
     source: Option<(NodeId, Source)>,
-    senders: Vec<NodeId>,
+    senders: BTreeSet<NodeId>,
     /// How long a source may be silent before another is asked too.
     patience: Duration,
 }
 
 impl<'a> Transfer<'a> {
     pub(super) fn new(peers: &'a dyn Senders) -> Self {
-        Self { peers, offset: 0, source: None, senders: Vec::new(), patience: SILENT }
+        Self { peers, offset: 0, source: None, senders: BTreeSet::new(), patience: SILENT }
     }
 
     /// The peers that have sent a part.
-    pub(super) fn into_senders(self) -> Vec<NodeId> {
+    pub(super) fn into_senders(self) -> BTreeSet<NodeId> {
         self.senders
     }
 
@@ -46,33 +48,37 @@ impl<'a> Transfer<'a> {
     pub(super) async fn next(&mut self) -> Result<Bytes, Unavailable> {
         let began = Instant::now();
         loop {
-            if let Some((peer, source, bytes)) = self.ask_all().await {
-                if !self.senders.contains(&peer) {
-                    self.senders.push(peer.clone());
+            match self.ask_all().await {
+                Ok(None) => return Ok(Bytes::new()),
+                Ok(Some(known)) if known.is_empty() => {}
+                Ok(Some(bytes)) => {
+                    self.offset += bytes.len() as u64;
+                    return Ok(bytes);
                 }
-                self.source = Some((peer, source));
-                self.offset += bytes.len() as u64;
-                return Ok(bytes);
-            }
-            match self.offset {
-                0 => return Err(Unavailable::Nowhere),
-                bytes if began.elapsed() >= STALLED => return Err(Unavailable::Stalled { bytes }),
-                _ => sleep(ASK_AGAIN).await,
+                Err(why) if self.offset == 0 => return Err(why),
+                Err(_) if began.elapsed() >= STALLED => return Err(Unavailable::Stalled { bytes: self.offset }),
+                Err(_) => sleep(ASK_AGAIN).await,
             }
         }
     }
 
-    /// Asks the latest source, and then each other peer once. The first that has bytes wins.
-    async fn ask_all(&mut self) -> Option<(NodeId, Source, Bytes)> {
+    /// Asks the latest source, and then each other peer once. The first that sends a chunk wins.
+    async fn ask_all(&mut self) -> Result<Option<Bytes>, Unavailable> {
         let (offset, latest) = (self.offset, self.source.as_ref().map(|(peer, _)| peer.clone()));
         let read = |(peer, mut source): (NodeId, Source)| async move { (source.next(offset).await, peer, source) };
         let mut asked = FuturesUnordered::from_iter(self.source.take().map(read));
-        let mut others = None;
+        let (mut others, mut why) = (None, Unavailable::Nowhere);
         loop {
             match timeout(self.patience, asked.next()).await {
-                Ok(Some((Ok(bytes), peer, source))) => return Some((peer, source, bytes)),
+                Ok(Some((Ok(bytes), peer, source))) => {
+                    self.senders.insert(peer.clone());
+                    self.source = Some((peer, source));
+                    return Ok(bytes);
+                }
+                Ok(Some((Err(status), ..))) if status.code() == Code::NotFound => {}
                 Ok(Some((Err(status), peer, _))) => {
                     tracing::debug!(%peer, offset, reason = status.message(), "a peer sends no code");
+                    why = Unavailable::Unanswered(peer);
                 }
                 Ok(None) => {}
                 // This node's own link may be the slow one, on which further sources only compete.
@@ -87,7 +93,7 @@ impl<'a> Transfer<'a> {
                 asked.extend(another.map(read));
             }
             if asked.is_empty() {
-                return None;
+                return Err(why);
             }
         }
     }

@@ -34,6 +34,7 @@ impl Senders for Peers {
             "breaks" if from < 24 => rest.take(4).chain(error).boxed(),
             "breaks" => rest.boxed(),
             "dies" if from == 0 => rest.take(2).chain(error).boxed(),
+            "lacks" => stream::iter([Err(Status::not_found(""))]).boxed(),
             _ => error.boxed(),
         })
     }
@@ -78,5 +79,6 @@ async fn a_slow_transfer_takes_its_time_and_soon_stops_asking_others() {
 #[tokio::test(start_paused = true)]
 async fn code_that_nobody_has_is_missed_at_once_and_a_transfer_that_has_begun_after_a_minute() {
     assert_eq!(fetch(&["lacks"]).await, (Err(Unavailable::Nowhere), 0));
+    assert_eq!(fetch(&["away", "lacks"]).await, (Err(Unavailable::Unanswered(NodeId::new("away"))), 0));
     assert_eq!(fetch(&["dies"]).await, (Err(Unavailable::Stalled { bytes: 6 }), 60));
 }
