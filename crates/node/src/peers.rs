@@ -70,6 +70,9 @@ pub(crate) struct About {
     pub(crate) max_message_bytes: usize,
     #[serde(default)]
     pub(crate) has_schedules: bool,
+    /// It answers `ActionDigests`.
+    #[serde(default)]
+    pub(crate) has_hash_tree: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -198,6 +201,10 @@ impl Peers {
 
     pub(crate) fn code_client(&self, id: &NodeId) -> Option<Client> {
         self.lock().get(id).map(|p| p.code_client.clone())
+    }
+
+    pub(crate) fn has_hash_tree(&self, id: &NodeId) -> bool {
+        self.lock().get(id).is_some_and(|p| p.about.has_hash_tree)
     }
 
     pub(crate) fn max_message_bytes(&self, id: &NodeId) -> usize {

@@ -12,7 +12,7 @@ use embermesh_core::{Epoch, NodeId};
 use embermesh_proto::v1;
 use embermesh_types::action::EntryRevision;
 use tokio::time::{Instant, timeout};
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use super::registry::hash_tree::{FAN_OUT, parts_of};
 use super::registry::{Registry, SummaryItem, wire};
@@ -77,11 +77,10 @@ impl Actions {
 
     async fn exchange(self: &Arc<Self>, peer: &NodeId) -> Result<(), Status> {
         let client = &mut self.membership.peers().client(peer).ok_or_else(|| Status::not_found("the peer is gone"))?;
-        let groups = match self.differing(client, &[]).await {
-            // A node before 0.4 compares the whole list.
-            Err(status) if status.code() == Code::Unimplemented => return self.sync(client, &[]).await,
-            groups => groups?,
-        };
+        if !self.membership.peers().has_hash_tree(peer) {
+            return self.sync(client, &[]).await;
+        }
+        let groups = self.differing(client, &[]).await?;
         if !groups.is_empty() {
             for buckets in self.differing(client, &groups).await?.chunks(BUCKETS_PER_MESSAGE) {
                 self.sync(client, buckets).await?;

@@ -376,6 +376,7 @@ impl Parts {
             zone: self.context.config().node.zone.clone(),
             max_message_bytes: crate::peers::MAX_LARGE_MESSAGE_BYTES,
             has_schedules: true,
+            has_hash_tree: true,
         });
         self.membership.publish_profile();
         self.publish_status();
