@@ -105,7 +105,7 @@ pub(super) enum ApiError {
     #[error("The requested resource '{namespace}/{name}' does not exist.")]
     NoPackage { namespace: String, name: String },
     #[error(
-        "the code of `{namespace}/{name}` is at no node that can be reached: try again later, or create the action again"
+        "the code of `{namespace}/{name}` is at no node that can be reached, or still on its way: try again later, or create the action again"
     )]
     CodeUnavailable { namespace: String, name: String },
     #[error("not ready: {}", .0.join("; "))]
