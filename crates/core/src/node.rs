@@ -31,6 +31,7 @@
 //! | `view` | what the node shows of itself |
 
 mod acquire;
+mod action;
 mod actions;
 mod adopt;
 mod adverts;
@@ -83,8 +84,7 @@ use crate::quota::Quotas;
 use crate::time::Time;
 use crate::usage::Usage;
 
-use actions::Action;
-use adverts::Published;
+use action::{Action, Actions};
 use causes::Eviction;
 use cells::Cells;
 use claims::Claim;
@@ -107,9 +107,7 @@ pub struct Node {
     id: NodeId,
     epoch: Epoch,
     now: Time,
-    actions: BTreeMap<ActionId, Action>,
-    /// Index of `actions` by the gossip hash of their newest revision, to avoid scanning thousands of actions.
-    hashes: BTreeMap<ActionHash, BTreeSet<ActionId>>,
+    actions: Actions,
     activations: BTreeMap<ActivationId, Box<Activation>>,
     queued_bytes: u64,
     /// Journaled bodies. They count against `queue_bytes` like queued bodies.
@@ -251,8 +249,7 @@ impl Node {
             id,
             epoch,
             now: Time::default(),
-            actions: BTreeMap::new(),
-            hashes: BTreeMap::new(),
+            actions: Actions::default(),
             activations: BTreeMap::new(),
             queued_bytes: 0,
             kept: BTreeMap::new(),
@@ -387,14 +384,8 @@ impl Node {
         if !free.eq(self.free_advert_slots.iter().copied()) {
             return Err("the index of free advert slots is out of date".to_owned());
         }
-        let hashed = self.hashes.values().map(BTreeSet::len).sum::<usize>();
-        if hashed != self.actions.len() {
-            return Err(format!("of {} actions {hashed} are found by their hash", self.actions.len()));
-        }
-        for (id, action) in &self.actions {
-            if !self.hashes.get(&action.hash).is_some_and(|names| names.contains(id)) {
-                return Err(format!("{id} is not found by its hash"));
-            }
+        self.actions.check()?;
+        for (id, action) in self.actions.iter() {
             let has_room = |key: &&LeaseKey| self.held.get(key).is_some_and(|lease| lease.running < lease.slots);
             if !action.held.iter().filter(has_room).eq(&action.held_with_room) {
                 return Err(format!("the index of {id}'s leases with room is out of date"));

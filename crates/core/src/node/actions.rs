@@ -1,116 +1,13 @@
-//! Per-action state: the newest revision, own containers, and waiting activations and peers.
+//! Actions that become known here, get a newer revision, are deleted, or fall out of use.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::forecast::Forecast;
-use super::min_warm::Warmth;
-use super::reserve::{Ask, Lead};
-use super::trials::Trial;
-use super::{Activation, HomeStep, LeaseKey, Node, Published, Timer};
-use crate::aside::Aside;
-use crate::cause::ColdCause;
+use super::{Action, Activation, HomeStep, Node, Timer};
 use crate::container::Container;
-use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, NodeId, RequestId, Revision};
+use crate::ids::{ActionId, ActionSpec, ActivationId, Revision};
 use crate::output::{Denial, Refusal};
-use crate::time::Time;
-
-/// A node's state for one action, kept while the action is in use there.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Action {
-    pub(super) spec: Arc<ActionSpec>,
-    pub(super) hash: ActionHash,
-    /// A newer revision deleted the action.
-    pub(super) deleted: bool,
-    /// Set if it stands for a revision that is not published yet.
-    pub(super) trial: Option<Trial>,
-    /// Own activations that wait, in order of arrival.
-    pub(super) queue: BTreeMap<u64, ActivationId>,
-    pub(super) containers: BTreeSet<u64>,
-    pub(super) held: BTreeSet<LeaseKey>,
-    /// The held leases that have a slot without a run. A busy holder has hundreds that have none.
-    pub(super) held_with_room: BTreeSet<LeaseKey>,
-    /// Reserves under way.
-    pub(super) reserving: BTreeSet<u64>,
-    /// Requests whose runs are believed to be in progress at peers.
-    pub(super) out: BTreeSet<u64>,
-    /// Reserves of peers that wait here, in order of arrival.
-    pub(super) waiting: BTreeMap<u64, RequestId>,
-    /// Since when no slot here has been idle, counted from the first peer that had to wait.
-    pub(super) saturated_since: Option<Time>,
-    /// Peers that were lately denied a place in the line, so that they start containers of their own.
-    pub(super) sent_away: Vec<Time>,
-    /// Its claims that wait for a permit or for memory.
-    pub(super) claims: u32,
-    /// The peer that was last asked to start a container, and why.
-    pub(super) start_asked: Aside<Option<(NodeId, Arc<ColdCause>)>>,
-    /// Starts of its containers that failed in a row.
-    pub(super) starts_failed: u32,
-    /// Consecutive starts for which the engine or the source of the code did not respond.
-    pub(super) starts_away: u32,
-    /// This host lacks what it needs; after that moment a start is tried again.
-    pub(super) unfit_until: Option<Time>,
-    /// Its starts failed again and again, and rest while a warm container serves.
-    pub(super) starts_rest_until: Option<Time>,
-    pub(super) warmth: Warmth,
-    pub(super) forecast: Forecast,
-    /// At a limit, the line and the own queue take turns.
-    pub(super) is_lines_turn: bool,
-    pub(super) home: HomeStep,
-    pub(super) lead: Option<Lead>,
-    /// Until when a peer is not asked again for what it denied.
-    pub(super) backoff: BTreeMap<(NodeId, Ask), Time>,
-    /// Peers that requested the action, with the time of their last request. They are notified of intents.
-    pub(super) askers: BTreeMap<NodeId, Time>,
-    pub(super) published: Option<Published>,
-    /// Timers that are armed, so that there is one of each.
-    pub(super) decide_armed: bool,
-    pub(super) forget_armed: bool,
-}
-
-impl Action {
-    pub(super) fn new(spec: Arc<ActionSpec>, hash: ActionHash) -> Self {
-        Self {
-            spec,
-            hash,
-            deleted: false,
-            trial: None,
-            queue: BTreeMap::new(),
-            containers: BTreeSet::new(),
-            held: BTreeSet::new(),
-            held_with_room: BTreeSet::new(),
-            reserving: BTreeSet::new(),
-            out: BTreeSet::new(),
-            waiting: BTreeMap::new(),
-            saturated_since: None,
-            sent_away: Vec::new(),
-            claims: 0,
-            start_asked: Aside::default(),
-            starts_failed: 0,
-            starts_away: 0,
-            unfit_until: None,
-            starts_rest_until: None,
-            warmth: Warmth::default(),
-            forecast: Forecast::default(),
-            is_lines_turn: false,
-            home: HomeStep::Unasked,
-            lead: None,
-            backoff: BTreeMap::new(),
-            askers: BTreeMap::new(),
-            published: None,
-            decide_armed: false,
-            forget_armed: false,
-        }
-    }
-}
 
 impl Node {
-    /// The action whose newest revision goes by that hash.
-    pub(super) fn action_of(&self, hash: ActionHash) -> Option<&Action> {
-        self.actions.get(self.hashes.get(&hash)?.first()?)
-    }
-
     /// Own containers of the action's newest revision, oldest first, with their numbers.
     pub(super) fn current<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
         let own = action.containers.iter().filter_map(|number| Some((*number, self.containers.get(number)?)));
@@ -129,7 +26,7 @@ impl Node {
 
     /// Retires the containers that may have an earlier value of the secret.
     pub(super) fn handle_secret(&mut self, namespace: &str, secret: &String) {
-        for name in self.actions_of(namespace) {
+        for name in self.actions.in_namespace(namespace) {
             if self.actions[&name].spec.constraints.secrets.contains(secret) {
                 self.revoke_all(&name, |_| true);
                 self.touch(&name);
@@ -139,11 +36,9 @@ impl Node {
 
     /// The state for an action, made or brought to the newer revision.
     pub(super) fn learn_spec(&mut self, spec: Arc<ActionSpec>) {
-        match self.actions.get_mut(&spec.action) {
+        match self.actions.get(&spec.action) {
             None => {
-                let hash = spec.action_hash();
-                self.hashes.entry(hash).or_default().insert(spec.action.clone());
-                self.actions.insert(spec.action.clone(), Action::new(spec.clone(), hash));
+                self.actions.add(spec.clone());
                 self.promote_trial(&spec.action);
                 if spec.constraints.min_warm > 0 {
                     self.place_again(&spec.action);
@@ -151,17 +46,7 @@ impl Node {
             }
             Some(action) if action.spec.revision < spec.revision => {
                 let name = spec.action.clone();
-                let old = std::mem::replace(&mut action.hash, spec.action_hash());
-                let new = action.hash;
-                action.spec = spec;
-                action.deleted = false;
-                (action.starts_failed, action.unfit_until, action.starts_rest_until) = (0, None, None);
-                (action.home, action.lead) = (HomeStep::Unasked, None);
-                action.backoff.clear();
-                action.warmth = Warmth::default();
-                let published = action.published.take();
-                self.forget_hash(old, &name);
-                self.hashes.entry(new).or_default().insert(name.clone());
+                let Some((old, published)) = self.actions.revise(spec) else { return };
                 // Claims were costed with the old revision's memory.
                 self.drop_claims_of(&name);
                 // The denials applied to the old revision.
@@ -241,19 +126,8 @@ impl Node {
                 }
             }
             _ => {
-                if let Some(state) = self.actions.remove(action) {
-                    self.forget_hash(state.hash, action);
-                    self.drop_claims_of(action);
-                }
-            }
-        }
-    }
-
-    pub(super) fn forget_hash(&mut self, hash: ActionHash, name: &ActionId) {
-        if let Entry::Occupied(mut names) = self.hashes.entry(hash) {
-            names.get_mut().remove(name);
-            if names.get().is_empty() {
-                names.remove();
+                self.actions.remove(action);
+                self.drop_claims_of(action);
             }
         }
     }

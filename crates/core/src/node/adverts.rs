@@ -61,7 +61,7 @@ impl Node {
     }
 
     pub(super) fn advert_due(&mut self, hash: ActionHash) {
-        if let Some(name) = self.action_of(hash).map(|a| a.spec.action.clone()) {
+        if let Some(name) = self.actions.with_hash(hash).map(|a| a.spec.action.clone()) {
             self.touch(&name);
         }
     }
@@ -129,7 +129,7 @@ impl Node {
         let used = |action: &&Action| {
             self.current(action).map(|(_, c)| if c.unused() { c.idle_since } else { self.now }).max()
         };
-        if let Some(next) = self.list.iter().filter_map(|hash| self.action_of(*hash)).max_by_key(used) {
+        if let Some(next) = self.list.iter().filter_map(|hash| self.actions.with_hash(*hash)).max_by_key(used) {
             self.touch(&next.spec.action.clone());
         }
     }

@@ -89,7 +89,7 @@ impl Node {
     }
 
     pub(super) fn queue_claim(&mut self, claim: Claim) {
-        self.actions.entry(claim.action.clone()).and_modify(|action| action.claims += 1);
+        self.actions.change(&claim.action, |action| action.claims += 1);
         self.record(|_| Fact::StartQueued { action: claim.action.clone(), memory_mb: claim.memory_mb });
         self.claims.push(Claim { asked_at: self.now, ..claim });
     }

@@ -70,7 +70,9 @@ impl Node {
     }
 
     pub(super) fn on_advice(&mut self, hash: ActionHash, advice: Advice) {
-        if let Some(action) = self.action_of(hash).filter(|action| matches!(action.home, HomeStep::Asked { .. })) {
+        if let Some(action) =
+            self.actions.with_hash(hash).filter(|action| matches!(action.home, HomeStep::Asked { .. }))
+        {
             self.follow(&action.spec.action.clone(), advice);
         }
     }

@@ -348,7 +348,7 @@ impl Node {
     }
 
     fn veto_view(&self, notice: &IntentNotice) -> VetoView {
-        let action = self.action_of(notice.hash);
+        let action = self.actions.with_hash(notice.hash);
         let name = action.map(|a| &a.spec.action);
         // An owner takes idle slots back before it opens an urgent round. Its recall may still be on the way.
         let leased = action.filter(|_| !notice.urgent).map_or(0, |a| {

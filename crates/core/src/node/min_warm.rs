@@ -37,7 +37,7 @@ impl Node {
         let share = if action.trial.is_some() { 1 } else { share };
         if share != action.warmth.share {
             let containers = action.containers.clone();
-            self.actions.entry(name.clone()).and_modify(|action| action.warmth.share = share);
+            self.actions.change(name, |action| action.warmth.share = share);
             containers.into_iter().for_each(|number| self.arm_idle(number));
         }
     }
@@ -76,7 +76,7 @@ impl Node {
     }
 
     pub(super) fn keep_warm_due(&mut self, name: &ActionId) {
-        self.actions.entry(name.clone()).and_modify(|action| action.warmth.is_armed = false);
+        self.actions.change(name, |action| action.warmth.is_armed = false);
         self.touch(name);
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Action, Node};
+use super::Node;
 use crate::config::MOST_PEERS;
 use crate::container::{Container, Lifecycle};
 use crate::gossiped::{LIST_PAGES, PAGE_ACTIONS};
@@ -114,7 +114,7 @@ impl Node {
             self.record(|_| Fact::Suspects { peer: name.clone(), epoch });
             self.members_changed();
         }
-        self.backlogs(|_| true).iter().for_each(|action| self.touch(action));
+        self.actions.with_queue(|_| true).iter().for_each(|action| self.touch(action));
     }
 
     pub(super) fn on_peer_left(&mut self, name: &NodeId, epoch: Option<Epoch>, for_good: bool) {
@@ -136,7 +136,7 @@ impl Node {
             return;
         }
         let fits_now = |needed_mb| before.fit(needed_mb) <= Fit::Busy && room.fit(needed_mb) > before.fit(needed_mb);
-        for action in self.backlogs(|action| fits_now(action.spec.memory_mb)) {
+        for action in self.actions.with_queue(|action| fits_now(action.spec.memory_mb)) {
             self.end_backoff(&action, name);
             self.touch(&action);
         }
@@ -165,7 +165,7 @@ impl Node {
 
     /// Returns the action, if it is in use here.
     fn peer_copies_changed(&mut self, hash: ActionHash) -> Option<ActionId> {
-        let action = self.action_of(hash)?.spec.action.clone();
+        let action = self.actions.with_hash(hash)?.spec.action.clone();
         self.copies_changed(&action);
         Some(action)
     }
@@ -190,7 +190,7 @@ impl Node {
         if advert.has_copy() && !had_copy {
             self.forget_eviction(hash);
         }
-        let Some(action) = self.action_of(hash).map(|action| action.spec.action.clone()) else { return };
+        let Some(action) = self.actions.with_hash(hash).map(|action| action.spec.action.clone()) else { return };
         let Some(state) = self.actions.get_mut(&action) else { return };
         state.lead.take_if(|lead| lead.owner == name && advert.has_copy());
         let has_backlog = !state.queue.is_empty();
@@ -217,10 +217,6 @@ impl Node {
         let mut others = self.gossiped_owners(hash).filter(|(peer, advert)| advert.has_copy() && self.is_serving(peer));
         oldest.is_none_or(|oldest| *oldest == number)
             && others.all(|(peer, _)| (hash.weight(peer), peer) < own && !on(Mutation::AllAreSpare))
-    }
-
-    fn backlogs(&self, which: impl Fn(&Action) -> bool) -> Vec<ActionId> {
-        self.actions.iter().filter(|(_, a)| !a.queue.is_empty() && which(a)).map(|(name, _)| name.clone()).collect()
     }
 
     fn forget_containers_of(&mut self, name: &NodeId) {
@@ -251,7 +247,7 @@ impl Node {
 
     /// A bug on purpose.
     fn revive(&mut self, hash: ActionHash) {
-        let own = self.action_of(hash).into_iter().flat_map(|a| a.containers.iter().copied());
+        let own = self.actions.with_hash(hash).into_iter().flat_map(|a| a.containers.iter().copied());
         let leaving = own.filter(|n| self.containers.get(n).is_some_and(|c| c.state() == Lifecycle::Removing));
         for number in leaving.collect::<Vec<_>>() {
             self.moved(number, Lifecycle::Warm);

@@ -17,7 +17,7 @@ use crate::time::Micros;
 impl Node {
     pub(super) fn handle_limits(&mut self, namespace: &str, limits: Arc<Limits>) {
         self.quotas.set_limits(namespace, limits);
-        for name in self.actions_of(namespace) {
+        for name in self.actions.in_namespace(namespace) {
             self.quotas.want(&name, None);
             self.recount(&name);
             self.place_again(&name);
@@ -261,7 +261,7 @@ impl Node {
     fn shed(&mut self, namespace: &str, resource: &Resource, cap: u64) {
         let names = match resource {
             Resource::Instances(name) => vec![ActionId::new(namespace, name)],
-            _ => self.actions_of(namespace),
+            _ => self.actions.in_namespace(namespace),
         };
         names.iter().for_each(|name| self.drop_claims_of(name));
         let kind = if *resource == Resource::Memory { IntentKind::Pause } else { IntentKind::Remove };
@@ -279,7 +279,7 @@ impl Node {
     }
 
     fn lapse(&mut self, namespace: &str) {
-        for name in self.actions_of(namespace) {
+        for name in self.actions.in_namespace(namespace) {
             let Some(action) = self.actions.get(&name).filter(|action| self.is_limited(&action.spec)) else { continue };
             let paused_too = self.counts_containers(&action.spec);
             self.revoke_all(&name, |container| paused_too || container.state() != Lifecycle::Paused);
@@ -300,9 +300,5 @@ impl Node {
         self.containers.entry(number).and_modify(|container| container.is_revoked = true);
         self.retire(number);
         self.index(number);
-    }
-
-    pub(super) fn actions_of(&self, namespace: &str) -> Vec<ActionId> {
-        self.actions.keys().filter(|name| name.namespace() == namespace).cloned().collect()
     }
 }

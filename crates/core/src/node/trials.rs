@@ -55,7 +55,7 @@ impl Node {
         let mut spec = ActionSpec { action: trial.clone(), ..spec.clone() };
         (spec.constraints.min_warm, spec.constraints.instances, spec.constraints.tried_on) = (1, None, None);
         self.learn_spec(Arc::new(spec));
-        self.actions.entry(trial.clone()).and_modify(|action| action.trial = Some(Trial::Open));
+        self.actions.change(&trial, |action| action.trial = Some(Trial::Open));
         self.share_out_warmth(&trial);
     }
 
@@ -78,8 +78,8 @@ impl Node {
         // The container has no permit as one of the action's `instances`.
         let state = self.actions.get(&trial).filter(|_| spec.constraints.instances.is_none());
         if let Some((number, _)) = state.and_then(|state| self.staying(state).next()) {
-            self.actions.entry(trial.clone()).and_modify(|state| _ = state.containers.remove(&number));
-            self.actions.entry(name.clone()).and_modify(|state| _ = state.containers.insert(number));
+            self.actions.change(&trial, |state| _ = state.containers.remove(&number));
+            self.actions.change(name, |state| _ = state.containers.insert(number));
             self.containers
                 .entry(number)
                 .and_modify(|container| (container.action, container.fresh) = (name.clone(), None));

@@ -8,7 +8,7 @@ use super::Node;
 use crate::container::Container;
 use crate::ids::{ActionId, ActivationId, ContainerId, Fence, NodeId, RunId};
 use crate::output::IntentNotice;
-use crate::time::{Micros, Time};
+use crate::time::Micros;
 
 #[derive(Debug, Clone)]
 pub struct ContainerView<'a> {
@@ -114,7 +114,7 @@ impl Node {
         });
         let heard = self.heard.values().filter(|h| h.until > self.now).map(|h| IntentView {
             notice: h.notice.clone(),
-            action: self.action_of(h.notice.hash).map(|a| a.spec.action.clone()),
+            action: self.actions.with_hash(h.notice.hash).map(|a| a.spec.action.clone()),
             closes_in_us: h.until.since(self.now),
             vetoes: Vec::new(),
         });
@@ -205,9 +205,7 @@ impl Node {
     /// it is under way and that it will never ask again. So does the peer itself forget how often it asked.
     pub fn forget_asker(&mut self, peer: &NodeId) {
         self.answers.forget(peer);
-        for at in self.actions.values_mut().filter_map(|action| action.askers.get_mut(peer)) {
-            *at = Time::FAR;
-        }
+        self.actions.forget_asker(peer);
         if *peer == self.id {
             self.counters.request = 0;
             self.peers.values_mut().for_each(|peer| peer.sent = 0);

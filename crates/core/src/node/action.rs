@@ -1,0 +1,208 @@
+//! What a node keeps for each action that is in use there, and the table that finds it by name or by gossip hash.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+use std::sync::Arc;
+
+use super::adverts::Published;
+use super::forecast::Forecast;
+use super::min_warm::Warmth;
+use super::reserve::{Ask, Lead};
+use super::trials::Trial;
+use super::{HomeStep, LeaseKey};
+use crate::aside::Aside;
+use crate::cause::ColdCause;
+use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, NodeId, RequestId};
+use crate::time::Time;
+
+/// A node's state for one action, kept while the action is in use there.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Action {
+    pub(super) spec: Arc<ActionSpec>,
+    pub(super) hash: ActionHash,
+    /// A newer revision deleted the action.
+    pub(super) deleted: bool,
+    /// Set if it stands for a revision that is not published yet.
+    pub(super) trial: Option<Trial>,
+    /// Own activations that wait, in order of arrival.
+    pub(super) queue: BTreeMap<u64, ActivationId>,
+    pub(super) containers: BTreeSet<u64>,
+    pub(super) held: BTreeSet<LeaseKey>,
+    /// The held leases that have a slot without a run. A busy holder has hundreds that have none.
+    pub(super) held_with_room: BTreeSet<LeaseKey>,
+    /// Reserves under way.
+    pub(super) reserving: BTreeSet<u64>,
+    /// Requests whose runs are believed to be in progress at peers.
+    pub(super) out: BTreeSet<u64>,
+    /// Reserves of peers that wait here, in order of arrival.
+    pub(super) waiting: BTreeMap<u64, RequestId>,
+    /// Since when no slot here has been idle, counted from the first peer that had to wait.
+    pub(super) saturated_since: Option<Time>,
+    /// Peers that were lately denied a place in the line, so that they start containers of their own.
+    pub(super) sent_away: Vec<Time>,
+    /// Its claims that wait for a permit or for memory.
+    pub(super) claims: u32,
+    /// The peer that was last asked to start a container, and why.
+    pub(super) start_asked: Aside<Option<(NodeId, Arc<ColdCause>)>>,
+    /// Starts of its containers that failed in a row.
+    pub(super) starts_failed: u32,
+    /// Consecutive starts for which the engine or the source of the code did not respond.
+    pub(super) starts_away: u32,
+    /// This host lacks what it needs; after that moment a start is tried again.
+    pub(super) unfit_until: Option<Time>,
+    /// Its starts failed again and again, and rest while a warm container serves.
+    pub(super) starts_rest_until: Option<Time>,
+    pub(super) warmth: Warmth,
+    pub(super) forecast: Forecast,
+    /// At a limit, the line and the own queue take turns.
+    pub(super) is_lines_turn: bool,
+    pub(super) home: HomeStep,
+    pub(super) lead: Option<Lead>,
+    /// Until when a peer is not asked again for what it denied.
+    pub(super) backoff: BTreeMap<(NodeId, Ask), Time>,
+    /// Peers that requested the action, with the time of their last request. They are notified of intents.
+    pub(super) askers: BTreeMap<NodeId, Time>,
+    pub(super) published: Option<Published>,
+    /// Timers that are armed, so that there is one of each.
+    pub(super) decide_armed: bool,
+    pub(super) forget_armed: bool,
+}
+
+impl Action {
+    fn new(spec: Arc<ActionSpec>, hash: ActionHash) -> Self {
+        Self {
+            spec,
+            hash,
+            deleted: false,
+            trial: None,
+            queue: BTreeMap::new(),
+            containers: BTreeSet::new(),
+            held: BTreeSet::new(),
+            held_with_room: BTreeSet::new(),
+            reserving: BTreeSet::new(),
+            out: BTreeSet::new(),
+            waiting: BTreeMap::new(),
+            saturated_since: None,
+            sent_away: Vec::new(),
+            claims: 0,
+            start_asked: Aside::default(),
+            starts_failed: 0,
+            starts_away: 0,
+            unfit_until: None,
+            starts_rest_until: None,
+            warmth: Warmth::default(),
+            forecast: Forecast::default(),
+            is_lines_turn: false,
+            home: HomeStep::Unasked,
+            lead: None,
+            backoff: BTreeMap::new(),
+            askers: BTreeMap::new(),
+            published: None,
+            decide_armed: false,
+            forget_armed: false,
+        }
+    }
+}
+
+/// Reads like a map by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct Actions {
+    by_name: BTreeMap<ActionId, Action>,
+    /// By the gossip hash of the newest revision, to avoid scanning thousands of actions.
+    by_hash: BTreeMap<ActionHash, BTreeSet<ActionId>>,
+}
+
+impl Actions {
+    /// The action whose newest revision goes by that hash.
+    pub(super) fn with_hash(&self, hash: ActionHash) -> Option<&Action> {
+        self.by_name.get(self.by_hash.get(&hash)?.first()?)
+    }
+
+    pub(super) fn in_namespace(&self, namespace: &str) -> Vec<ActionId> {
+        self.by_name.keys().filter(|name| name.namespace() == namespace).cloned().collect()
+    }
+
+    /// Those of the chosen actions for which own activations wait.
+    pub(super) fn with_queue(&self, which: impl Fn(&Action) -> bool) -> Vec<ActionId> {
+        self.by_name.iter().filter(|(_, a)| !a.queue.is_empty() && which(a)).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Not for `spec` and `hash`, which [`Self::revise`] changes.
+    pub(super) fn get_mut(&mut self, name: &ActionId) -> Option<&mut Action> {
+        self.by_name.get_mut(name)
+    }
+
+    pub(super) fn change(&mut self, name: &ActionId, change: impl FnOnce(&mut Action)) {
+        if let Some(action) = self.get_mut(name) {
+            change(action);
+        }
+    }
+
+    pub(super) fn add(&mut self, spec: Arc<ActionSpec>) {
+        let hash = spec.action_hash();
+        self.by_hash.entry(hash).or_default().insert(spec.action.clone());
+        self.by_name.insert(spec.action.clone(), Action::new(spec, hash));
+    }
+
+    /// Brings an action to a newer revision, and forgets what was learnt of the old one. Returns the old one's hash and
+    /// advert.
+    pub(super) fn revise(&mut self, spec: Arc<ActionSpec>) -> Option<(ActionHash, Option<Published>)> {
+        let (name, new) = (spec.action.clone(), spec.action_hash());
+        let action = self.by_name.get_mut(&name)?;
+        let old = std::mem::replace(&mut action.hash, new);
+        action.spec = spec;
+        action.deleted = false;
+        (action.starts_failed, action.unfit_until, action.starts_rest_until) = (0, None, None);
+        (action.home, action.lead) = (HomeStep::Unasked, None);
+        action.backoff.clear();
+        action.warmth = Warmth::default();
+        let published = action.published.take();
+        self.forget_hash(old, &name);
+        self.by_hash.entry(new).or_default().insert(name);
+        Some((old, published))
+    }
+
+    pub(super) fn remove(&mut self, name: &ActionId) {
+        if let Some(action) = self.by_name.remove(name) {
+            self.forget_hash(action.hash, name);
+        }
+    }
+
+    /// Forgets when the peer asked, not that it did.
+    pub(super) fn forget_asker(&mut self, peer: &NodeId) {
+        for at in self.by_name.values_mut().filter_map(|action| action.askers.get_mut(peer)) {
+            *at = Time::FAR;
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        let hashed = self.by_hash.values().map(BTreeSet::len).sum::<usize>();
+        if hashed != self.by_name.len() {
+            return Err(format!("of {} actions {hashed} are found by their hash", self.by_name.len()));
+        }
+        for (name, action) in &self.by_name {
+            if !self.by_hash.get(&action.hash).is_some_and(|names| names.contains(name)) {
+                return Err(format!("{name} is not found by its hash"));
+            }
+        }
+        Ok(())
+    }
+
+    fn forget_hash(&mut self, hash: ActionHash, name: &ActionId) {
+        if let Entry::Occupied(mut names) = self.by_hash.entry(hash) {
+            names.get_mut().remove(name);
+            if names.get().is_empty() {
+                names.remove();
+            }
+        }
+    }
+}
+
+impl Deref for Actions {
+    type Target = BTreeMap<ActionId, Action>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.by_name
+    }
+}
