@@ -23,11 +23,14 @@ use crate::cause::ColdCause;
 use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, Revision, RunId};
 use crate::mutations::{Mutation, on};
 use crate::output::{IntentKind, RunRefusal, Served};
-use crate::time::{Micros, Time};
+use crate::time::{Micros, SECOND, Time};
 use crate::usage::Used;
 
 pub use intent::{Cause, Closing, OpenIntent, Rounds};
 pub use lifecycle::{IllegalMove, Lifecycle};
+
+/// An engine call that takes longer is stuck.
+pub(crate) const STUCK_CALL_US: Micros = 10 * SECOND;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Container {
@@ -232,6 +235,11 @@ impl Container {
     /// Whether it will never take another run.
     pub fn is_ending(&self) -> bool {
         self.is_revoked || matches!(self.state, Lifecycle::Retiring | Lifecycle::Failed | Lifecycle::Removing)
+    }
+
+    /// Whether its removal has lasted `STUCK_CALL_US` or more.
+    pub(crate) fn is_stuck(&self, now: Time) -> bool {
+        self.state == Lifecycle::Removing && now.since(self.since) >= STUCK_CALL_US
     }
 
     /// Brings its use up to date. Has to precede each change of its runs or its charge.

@@ -42,6 +42,7 @@ pub mod message;
 pub mod mutations;
 pub mod node;
 pub mod output;
+mod parts;
 pub mod placement;
 pub mod policy;
 pub mod quota;

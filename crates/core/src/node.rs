@@ -69,15 +69,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use crate::aside::Aside;
 use crate::config::Config;
-use crate::container::Container;
 use crate::estimates::Estimates;
 use crate::history::{Fact, Premises, Record};
-use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, RunId};
+use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId};
 use crate::input::Input;
 use crate::mutations::{Mutation, is_any_on, on};
 use crate::output::{Advert, Event, Output};
+use crate::parts::pool::Pool;
 use crate::placement::Profile;
 use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, VetoPolicy};
 use crate::quota::Quotas;
@@ -115,11 +114,7 @@ pub struct Node {
     kept_bytes: u64,
     /// Per action, the number of journaled activations that the driver has yet to submit.
     awaited: BTreeMap<ActionId, usize>,
-    containers: BTreeMap<u64, Container>,
-    /// Index of the containers that are not paused, or have an open intent.
-    active: BTreeSet<u64>,
-    /// Index of the paused containers by their value.
-    by_value: Aside<BTreeSet<(u64, u64)>>,
+    pool: Pool,
     held: BTreeMap<LeaseKey, HeldLease>,
     requests: BTreeMap<u64, OutRequest>,
     answers: RequestDedup,
@@ -144,10 +139,6 @@ pub struct Node {
     quotas: Quotas,
     /// When the quotas' timer fires.
     quotas_at: Option<Time>,
-    /// The sum of the containers' charges.
-    memory_used_mb: u64,
-    /// Runs of containers that failed, until each is reported as ended.
-    voided: BTreeMap<RunId, ActivationId>,
     /// When claims and room are looked at again.
     claims_at: Option<Time>,
     drain: Option<Drain>,
@@ -164,10 +155,7 @@ type LeaseKey = (NodeId, Fence);
 /// Numbers that grow and are never used twice in one epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 struct Counters {
-    container: u64,
-    fence: u64,
     request: u64,
-    run: u64,
     arrival: u64,
 }
 
@@ -209,13 +197,10 @@ struct Env {
     knows_dedicated: bool,
     usage: Usage,
     estimates: Estimates,
-    eviction_clock: u64,
     shortage: Option<Shortage>,
     /// The action that was the last to need memory.
     room_for: Option<ActionId>,
     evictions: BTreeMap<ActionHash, Eviction>,
-    /// Namespace of the container that was paused or removed last: the next one has its turn.
-    last_commit: String,
     random: u64,
     out: Vec<Output>,
     dirty: Vec<ActionId>,
@@ -255,9 +240,7 @@ impl Node {
             kept: BTreeMap::new(),
             kept_bytes: 0,
             awaited: BTreeMap::new(),
-            containers: BTreeMap::new(),
-            active: BTreeSet::new(),
-            by_value: Aside::default(),
+            pool: Pool::default(),
             held: BTreeMap::new(),
             requests: BTreeMap::new(),
             answers: RequestDedup::default(),
@@ -273,8 +256,6 @@ impl Node {
             cells: Cells::default(),
             claims: Vec::new(),
             outside_share: Vec::new(),
-            memory_used_mb: 0,
-            voided: BTreeMap::new(),
             claims_at: None,
             drain: None,
             timers: BTreeSet::new(),
@@ -287,11 +268,9 @@ impl Node {
                 knows_dedicated: false,
                 usage: Usage::default(),
                 estimates: Estimates::default(),
-                eviction_clock: 0,
                 shortage: None,
                 room_for: None,
                 evictions: BTreeMap::new(),
-                last_commit: String::new(),
                 random: seed | 1,
                 out: Vec::new(),
                 dirty: Vec::new(),
@@ -368,13 +347,11 @@ impl Node {
 
     /// What must hold between steps; the message names the invariant.
     pub fn check(&self) -> Result<(), String> {
-        for (number, container) in &self.containers {
-            container.check().map_err(|e| format!("container {number}: {e}"))?;
-            if container.leases().keys().any(|f| f.epoch != self.epoch || f.counter > self.counters.fence) {
-                return Err(format!("L2_fence_monotonic: container {number} has a lease that was not granted here"));
-            }
+        self.pool.check(self.epoch, self.actions.values().map(|action| &action.containers))?;
+        let charged_mb = self.pool.charged_mb() + self.cells.charged_mb();
+        if charged_mb > self.cfg().memory_mb {
+            return Err(format!("M1_memory_within_limit: {charged_mb} MB of {} MB", self.cfg().memory_mb));
         }
-        self.check_memory()?;
         let advertised = self.actions.values().filter(|a| a.published.is_some()).count();
         let used = self.published().count();
         if advertised != used {
@@ -548,7 +525,7 @@ impl Node {
     }
 
     fn touch_container(&mut self, number: u64) {
-        if let Some(action) = self.containers.get(&number).map(|c| c.action.clone()) {
+        if let Some(action) = self.pool.get(number).map(|c| c.action.clone()) {
             self.touch(&action);
         }
     }

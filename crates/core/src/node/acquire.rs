@@ -172,7 +172,7 @@ impl Node {
         supply.slots += self.leased_slots(action);
         let expected = |r: &&OutReserve| self.is_serving(&r.send.to) && !r.is_overdue(self.now);
         supply.reserving = self.reserves(action).filter(expected).map(OutReserve::slots_for_queue).sum();
-        let own = action.containers.iter().filter_map(|number| self.containers.get(number)?.busy_since());
+        let own = action.containers.iter().filter_map(|number| self.pool.get(*number)?.busy_since());
         // Requests are numbered as they are sent, so the first is the oldest.
         let leased = action.out.iter().find_map(|number| Some(self.requests.get(number)?.sent_at()));
         let mean_us = self.env.estimates.service(&action.spec.action).unwrap_or(0);
@@ -211,7 +211,7 @@ impl Node {
 
     /// A start here, behind those ahead of it. One that displaces containers costs at least the window for that.
     fn start_cost(&self, action: &Action) -> Micros {
-        let rounds = 1 + (self.starting() + self.claims.len()) / self.cfg().parallel_starts;
+        let rounds = 1 + (self.pool.starting() + self.claims.len()) / self.cfg().parallel_starts;
         let eviction_us = if self.own_fit(action) == Fit::Ready { 0 } else { self.cfg().urgent_window_us };
         self.start_us(action).saturating_mul(rounds as u64) + self.memory_wait_us(action).max(eviction_us)
     }

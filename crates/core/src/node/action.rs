@@ -14,6 +14,8 @@ use super::{HomeStep, LeaseKey};
 use crate::aside::Aside;
 use crate::cause::ColdCause;
 use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, NodeId, RequestId};
+use crate::parts::PerAction;
+use crate::parts::pool::Containers;
 use crate::time::Time;
 
 /// A node's state for one action, kept while the action is in use there.
@@ -27,7 +29,7 @@ pub(super) struct Action {
     pub(super) trial: Option<Trial>,
     /// Own activations that wait, in order of arrival.
     pub(super) queue: BTreeMap<u64, ActivationId>,
-    pub(super) containers: BTreeSet<u64>,
+    pub(super) containers: Containers,
     pub(super) held: BTreeSet<LeaseKey>,
     /// The held leases that have a slot without a run. A busy holder has hundreds that have none.
     pub(super) held_with_room: BTreeSet<LeaseKey>,
@@ -77,7 +79,7 @@ impl Action {
             deleted: false,
             trial: None,
             queue: BTreeMap::new(),
-            containers: BTreeSet::new(),
+            containers: Containers::default(),
             held: BTreeSet::new(),
             held_with_room: BTreeSet::new(),
             reserving: BTreeSet::new(),
@@ -204,5 +206,11 @@ impl Deref for Actions {
 
     fn deref(&self) -> &Self::Target {
         &self.by_name
+    }
+}
+
+impl PerAction<Containers> for Actions {
+    fn of(&mut self, name: &ActionId) -> Option<&mut Containers> {
+        Some(&mut self.get_mut(name)?.containers)
     }
 }

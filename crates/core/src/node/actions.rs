@@ -10,8 +10,7 @@ use crate::output::{Denial, Refusal};
 impl Node {
     /// Own containers of the action's newest revision, oldest first, with their numbers.
     pub(super) fn current<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
-        let own = action.containers.iter().filter_map(|number| Some((*number, self.containers.get(number)?)));
-        own.filter(|(_, container)| container.revision == action.spec.revision)
+        self.pool.of(&action.containers).filter(|(_, container)| container.revision == action.spec.revision)
     }
 
     pub(super) fn handle_changed(&mut self, spec: Arc<ActionSpec>) {
@@ -54,7 +53,7 @@ impl Node {
                 let Some(action) = self.actions.get(&name) else { return };
                 let outdated: Vec<u64> = action.containers.iter().copied().collect();
                 for number in outdated {
-                    if self.containers.get(&number).is_some_and(|c| c.revision < self.actions[&name].spec.revision) {
+                    if self.pool.get(number).is_some_and(|c| c.revision < self.actions[&name].spec.revision) {
                         self.retire(number);
                     }
                 }

@@ -21,8 +21,7 @@ impl Node {
         }
         let name = spec.action.clone();
         self.learn_spec(spec.clone());
-        self.counters.container += 1;
-        let number = self.counters.container;
+        let number = self.pool.next_number();
         let mut container =
             Container::found(name.clone(), spec.revision.clone(), spec.concurrency, spec.memory_mb, self.now);
         container.charge_mb = charge_mb;
@@ -33,13 +32,13 @@ impl Node {
     }
 
     pub(super) fn handle_adopted(&mut self, number: u64, paused: bool) {
-        let Some(container) = self.containers.get(&number).filter(|c| c.state() == Lifecycle::Adopting) else { return };
+        let Some(container) = self.pool.get(number).filter(|c| c.state() == Lifecycle::Adopting) else { return };
         if !paused && container.charge_mb < container.memory_mb {
             // It was found paused, and may grow beyond its charge now.
             return self.fail_container(number);
         }
         self.moved(number, if paused { Lifecycle::Paused } else { Lifecycle::Warm });
-        let Some(name) = self.containers.get(&number).map(|c| c.action.clone()) else { return };
+        let Some(name) = self.pool.get(number).map(|c| c.action.clone()) else { return };
         self.note(Event::ContainerAdopted { container: number, action: name.clone() });
         if self.drains(&name) || self.is_outdated(number) {
             return self.retire_or_keep(number);

@@ -89,7 +89,7 @@ impl Node {
     /// The memory that neither a container nor a cell holds, except the cell that a start of this kind would take.
     pub(super) fn vacant_mb(&self, kind: Option<CellKind>) -> u64 {
         let own_mb = self.cells.of(kind).next().map_or(0, |number| self.cells.by_number[&number].charge_mb);
-        (self.cfg().memory_mb + own_mb).saturating_sub(self.memory_used_mb + self.cells.charged_mb())
+        (self.cfg().memory_mb + own_mb).saturating_sub(self.pool.charged_mb() + self.cells.charged_mb())
     }
 
     /// Keeps at least one cell for this action's kind from now on, or `more` than so far.
@@ -210,8 +210,7 @@ impl Node {
             }
             return Some(soon);
         }
-        self.counters.container += 1;
-        let (cell, state) = (self.counters.container, State::Starting { since: self.now });
+        let (cell, state) = (self.pool.next_number(), State::Starting { since: self.now });
         self.cells.by_number.insert(cell, Cell { kind, charge_mb, state });
         self.emit(Output::StartCell { cell, kind });
         None
@@ -223,7 +222,7 @@ impl Node {
         let starts = |state| matches!(state, Lifecycle::Starting | Lifecycle::Initializing);
         !self.claims.is_empty()
             || self.cells.usable().any(|(_, cell)| matches!(cell.state, State::Starting { .. }))
-            || self.active().any(|(_, container)| starts(container.state()) && is_recent(container.since))
+            || self.pool.active().any(|(_, container)| starts(container.state()) && is_recent(container.since))
     }
 
     fn room_for_cells_mb(&self) -> u64 {

@@ -123,7 +123,7 @@ impl Node {
     fn plan(&mut self) -> Next {
         let (survey, holdings) = (self.survey(), self.holdings());
         self.claims.sort_by_cached_key(|claim| holdings.place_of(claim));
-        let mut permits = self.cfg().parallel_starts.saturating_sub(self.starting());
+        let mut permits = self.cfg().parallel_starts.saturating_sub(self.pool.starting());
         let (mut plan, mut earlier, mut pinned_mb) = (Plan::default(), BTreeMap::new(), 0);
         // What the claims so far will get from runs that end. Later claims need not leave it free.
         let mut from_runs_mb = 0;
@@ -179,7 +179,7 @@ impl Node {
             return runs.map_or(Outlook::Unknown, |(runs_us, _)| Outlook::AfterRuns(runs_us));
         }
         let short_mb = total_mb - survey.ready_mb;
-        let more_victims = (short_mb - 1).checked_div(self.mean_paused_mb()).unwrap_or(0);
+        let more_victims = (short_mb - 1).checked_div(self.pool.mean_paused_mb()).unwrap_or(0);
         // A call that will start cold is slow enough already.
         let least_us = self.resumable(action).next().map_or(0, |_| self.cfg().urgent_window_us);
         let price_us = least_us + more_victims * start_us / 8;
@@ -310,7 +310,7 @@ impl Node {
         }
         self.serve_claims();
         let (since, holdings) = (self.now - self.cfg().max_memory_wait_us, self.holdings());
-        let has_permit = self.starting() < self.cfg().parallel_starts;
+        let has_permit = self.pool.starting() < self.cfg().parallel_starts;
         let is_late = |node: &Node, claim: &Claim| {
             let is_coming = has_permit && claim.outlook.is_coming();
             claim.asked_at <= since && !is_coming && !node.awaits_other_namespace(claim, &holdings)

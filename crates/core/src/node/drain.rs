@@ -171,8 +171,8 @@ impl Node {
 
     /// Ends all containers with what runs in them, and refuses what waits.
     fn kill(&mut self) {
-        let containers: Vec<u64> = self.containers.keys().copied().collect();
-        let runs = self.containers.values().flat_map(|container| container.runs().values());
+        let containers: Vec<u64> = self.pool.numbers().collect();
+        let runs = self.pool.containers().flat_map(|container| container.runs().values());
         let killed = runs.filter(|run| !run.overdue).count() as u32;
         if let Some(forced) = self.drain.as_mut().and_then(|drain| drain.forced.as_mut()) {
             forced.killed = killed;
@@ -221,7 +221,7 @@ impl Node {
     /// What a drain does with a container that is up, or has come up.
     pub(super) fn retire_or_keep(&mut self, number: u64) {
         if self.hands_over() && !self.is_outdated(number) {
-            match self.containers.get_mut(&number) {
+            match self.pool.get_mut(number) {
                 Some(container) if container.state() == Lifecycle::Paused => return self.overtake_intent(number),
                 Some(container) if container.state() == Lifecycle::Warm => container.stays = true,
                 _ => {}
@@ -241,13 +241,13 @@ impl Node {
             c.state() == Lifecycle::Paused || (c.state() == Lifecycle::Retiring && c.stays && c.unused())
         };
         let hands_over = self.hands_over();
-        self.containers.iter().filter(|(_, c)| hands_over && stays(c)).map(|(n, _)| *n).collect()
+        self.pool.iter().filter(|(_, c)| hands_over && stays(c)).map(|(n, _)| n).collect()
     }
 
     /// Containers that the drain waits for.
     fn not_done(&self) -> Vec<u64> {
         let stay = self.handed_over();
-        self.containers.keys().copied().filter(|n| !stay.contains(n)).chain(self.cells.numbers()).collect()
+        self.pool.numbers().filter(|n| !stay.contains(n)).chain(self.cells.numbers()).collect()
     }
 
     fn end_drain(&mut self, mut end: DrainEnd) {

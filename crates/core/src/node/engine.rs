@@ -21,7 +21,7 @@ const STARTS_REST_US: Micros = 2 * SECOND;
 impl Node {
     pub(super) fn handle_created(&mut self, number: u64) {
         self.moved(number, Lifecycle::Initializing);
-        let action = self.containers.get(&number).and_then(|container| self.actions.get(&container.action));
+        let action = self.pool.get(number).and_then(|container| self.actions.get(&container.action));
         if action.is_some_and(|action| action.trial.is_some() && action.deleted) {
             self.fail_container(number);
         }
@@ -32,7 +32,7 @@ impl Node {
             return;
         }
         let now = self.now;
-        let Some(container) = self.containers.get_mut(&number) else { return };
+        let Some(container) = self.pool.get_mut(number) else { return };
         container.fresh = Some(Served::Cold);
         let name = container.action.clone();
         // A cell has to be replaced, so the ladder keeps the price of a whole start.
@@ -53,7 +53,7 @@ impl Node {
     }
 
     pub(super) fn handle_failed(&mut self, number: u64, failure: StartFailure) {
-        let Some(container) = self.containers.get(&number) else { return };
+        let Some(container) = self.pool.get(number) else { return };
         let (name, revision) = (container.action.clone(), container.revision.clone());
         self.fail_container(number);
         let Some(action) = self.actions.get_mut(&name) else { return };
@@ -74,8 +74,7 @@ impl Node {
         let failed = if away { &mut action.starts_away } else { &mut action.starts_failed };
         let too_often = *failed + 1 >= MOST_FAILED_STARTS;
         *failed = if too_often { 0 } else { *failed + 1 };
-        let warm =
-            action.containers.iter().filter_map(|n| self.containers.get(n)).any(|c| c.state() == Lifecycle::Warm);
+        let warm = self.pool.of(&action.containers).map(|(_, c)| c).any(|c| c.state() == Lifecycle::Warm);
         if too_often && (warm || away) {
             action.starts_rest_until = Some(self.now + STARTS_REST_US);
             self.drop_claims_of(&name);
@@ -103,12 +102,12 @@ impl Node {
         let Some(charge_mb) = charge_mb else { return self.fail_container(number) };
         let paused = self.moved(number, Lifecycle::Paused);
         self.resume_commits();
-        if let Some(container) = self.containers.get_mut(&number).filter(|_| paused) {
+        if let Some(container) = self.pool.get_mut(number).filter(|_| paused) {
             let charge_mb = charge_mb.min(container.memory_mb);
             container.paused_mb = charge_mb;
             self.charge(number, charge_mb);
-            self.index(number);
-            let name = self.containers[&number].action.clone();
+            self.reassess(number);
+            let name = self.pool[number].action.clone();
             self.note(Event::ContainerPaused { container: number, action: name.clone() });
             self.arm_idle(number);
             if self.drains(&name) || self.is_outdated(number) {
@@ -122,11 +121,11 @@ impl Node {
         if !ok {
             return self.fail_container(number);
         }
-        let Some(container) = self.containers.get_mut(&number) else { return };
+        let Some(container) = self.pool.get_mut(number) else { return };
         let asked_at = container.since;
         if self.moved(number, Lifecycle::Warm) {
             let took = self.now.since(asked_at);
-            let Some(container) = self.containers.get_mut(&number) else { return };
+            let Some(container) = self.pool.get_mut(number) else { return };
             container.fresh = Some(Served::Resumed);
             let name = container.action.clone();
             // Cap the sample: an engine outage says nothing about the usual resume time.
@@ -142,18 +141,8 @@ impl Node {
     }
 
     pub(super) fn handle_remove_ended(&mut self, number: u64) {
-        let Some(mut container) = self.containers.remove(&number) else { return };
-        if container.state() != Lifecycle::Removing {
-            // The engine reports a removal that was not requested. Leave the container unchanged.
-            self.containers.insert(number, container);
-            return;
-        }
-        self.memory_used_mb -= container.charge_mb;
-        self.active.remove(&number);
+        let Some(mut container) = self.pool.remove(number, &mut self.actions) else { return };
         self.env.memory_moved = true;
-        if let Some(action) = self.actions.get_mut(&container.action) {
-            action.containers.remove(&number);
-        }
         self.env.usage.actions.entry(container.action.published()).or_default().add(*container.meter(self.now));
         self.recount(&container.action);
         self.note(Event::ContainerRemoved { container: number, action: container.action.clone() });
@@ -162,7 +151,7 @@ impl Node {
     }
 
     pub(super) fn handle_died(&mut self, number: u64) {
-        let Some(container) = self.containers.get(&number) else { return self.cell_died(number) };
+        let Some(container) = self.pool.get(number) else { return self.cell_died(number) };
         if matches!(container.state(), Lifecycle::Removing | Lifecycle::Failed) {
             return;
         }
@@ -177,7 +166,7 @@ impl Node {
 
     /// Resumes a paused container, which cancels an intent to remove it. The caller has checked that its limit fits.
     pub(super) fn resume(&mut self, number: u64) {
-        let Some(memory_mb) = self.containers.get(&number).map(|container| container.memory_mb) else { return };
+        let Some(memory_mb) = self.pool.get(number).map(|container| container.memory_mb) else { return };
         self.note_use(number);
         self.charge(number, memory_mb);
         if self.moved(number, Lifecycle::Resuming) {
@@ -187,7 +176,7 @@ impl Node {
 
     /// A run or a lease has ended: the container may be due for a pause, or for its end.
     pub(super) fn slot_freed(&mut self, number: u64) {
-        let Some(container) = self.containers.get(&number) else { return };
+        let Some(container) = self.pool.get(number) else { return };
         let (name, gives_way, is_idle) = (container.action.clone(), container.gives_way(), container.runs().is_empty());
         if gives_way {
             self.take_back_idle(number);
@@ -204,7 +193,7 @@ impl Node {
     /// Retires a warm or paused container without a round. Nothing more is granted or started on it, and it is removed
     /// when its last lease and run have ended.
     pub(super) fn retire(&mut self, number: u64) {
-        let Some(container) = self.containers.get(&number) else { return };
+        let Some(container) = self.pool.get(number) else { return };
         match container.state() {
             Lifecycle::Warm | Lifecycle::Paused => {
                 let name = container.action.clone();
@@ -222,7 +211,7 @@ impl Node {
 
     /// Like [`Node::retire`], for a container that can't take runs any more. It is not handed over to the next epoch.
     pub(super) fn retire_for_good(&mut self, number: u64) {
-        if let Some(container) = self.containers.get_mut(&number) {
+        if let Some(container) = self.pool.get_mut(number) {
             container.stays = false;
         }
         self.retire(number);
@@ -233,16 +222,9 @@ impl Node {
         if !self.moved(number, Lifecycle::Failed) {
             return;
         }
-        let id = self.container_id(number);
-        let Some(container) = self.containers.get_mut(&number) else { return };
-        let name = container.action.clone();
-        let intent = container.intent.take();
-        container.meter(self.now);
-        let (leases, runs) = container.void();
-        // Those over their time-out have been reported.
-        let open = runs.into_iter().filter(|(_, run)| !run.overdue);
-        self.voided.extend(open.map(|(id, run)| (id, run.activation)));
-        for (fence, lease) in leases {
+        let (id, name) = (self.container_id(number), self.pool[number].action.clone());
+        let intent = self.pool.end_round(number);
+        for (fence, lease) in self.pool.void(number, self.now) {
             self.note(Event::LeaseExpired { holder: lease.holder, container: number, fence });
         }
         if let Some(OpenIntent { round, kind, .. }) = intent {
@@ -256,10 +238,10 @@ impl Node {
 
     /// Removes a retiring container once no lease or run holds it, unless it is to be handed over.
     pub(super) fn end_if_retired(&mut self, number: u64) {
-        let retired = self.containers.get(&number).is_some_and(|c| c.state() == Lifecycle::Retiring && c.may_end());
+        let retired = self.pool.get(number).is_some_and(|c| c.state() == Lifecycle::Retiring && c.may_end());
         // Hand over neither a container with a timed-out run, which can't serve again, nor an outdated one.
         let stays = self.hands_over()
-            && self.containers.get(&number).is_some_and(|c| c.stays && c.unused())
+            && self.pool.get(number).is_some_and(|c| c.stays && c.unused())
             && !self.is_outdated(number);
         if retired && !stays {
             self.begin_removal(number);
@@ -276,7 +258,7 @@ impl Node {
     /// Arms the container's idle timer.
     pub(super) fn arm_idle(&mut self, number: u64) {
         let Some(at) = self.idle_due(number) else { return };
-        let Some(container) = self.containers.get_mut(&number) else { return };
+        let Some(container) = self.pool.get_mut(number) else { return };
         // A timer that fires early rearms itself, so runs on a warm container need not move the timer.
         if container.idle_timer.is_none_or(|armed| armed > at) {
             container.idle_timer = Some(at);
@@ -286,7 +268,7 @@ impl Node {
 
     pub(super) fn idle_end(&mut self, number: u64) {
         let now = self.now;
-        let Some(container) = self.containers.get_mut(&number) else { return };
+        let Some(container) = self.pool.get_mut(number) else { return };
         container.idle_timer.take_if(|at| *at <= now);
         if container.idle_timer.is_some() {
             // The other armed timer will do the check.
@@ -296,14 +278,14 @@ impl Node {
         if now < at {
             return self.arm_idle(number);
         }
-        let kind = match self.containers.get(&number).map(|c| c.state()) {
+        let kind = match self.pool.get(number).map(|c| c.state()) {
             Some(Lifecycle::Paused) => IntentKind::Remove,
             _ => IntentKind::Pause,
         };
         // The gossip ring has limited places. Further removals wait for a window to close.
-        if kind == IntentKind::Remove && self.open_removals() >= MOST_OPEN_REMOVALS {
+        if kind == IntentKind::Remove && self.pool.open_removals() >= MOST_OPEN_REMOVALS {
             let later = now + self.cfg().window_us;
-            if let Some(container) = self.containers.get_mut(&number) {
+            if let Some(container) = self.pool.get_mut(number) {
                 container.idle_timer = Some(later);
             }
             return self.arm(later, Timer::Idle(number));
@@ -311,14 +293,9 @@ impl Node {
         self.open_intent(number, kind, crate::container::Cause::Idle);
     }
 
-    fn open_removals(&self) -> usize {
-        let open = self.active().filter_map(|(_, container)| container.intent.as_ref());
-        open.filter(|i| i.kind == IntentKind::Remove && !i.urgent()).count()
-    }
-
     /// When an intent for its idleness is due; none while it is used or one is open.
     pub(super) fn idle_due(&self, number: u64) -> Option<crate::time::Time> {
-        let container = self.containers.get(&number)?;
+        let container = self.pool.get(number)?;
         if container.intent.is_some() || !container.unused() || self.hands_over() {
             return None;
         }
@@ -334,8 +311,8 @@ impl Node {
     }
 
     pub(super) fn is_outdated(&self, number: u64) -> bool {
-        self.containers
-            .get(&number)
+        self.pool
+            .get(number)
             .and_then(|c| {
                 self.actions.get(&c.action).map(|a| a.deleted || a.spec.revision != c.revision || c.is_revoked)
             })
@@ -343,7 +320,7 @@ impl Node {
     }
 
     pub(super) fn recall_all(&mut self, number: u64) {
-        let Some(container) = self.containers.get_mut(&number) else { return };
+        let Some(container) = self.pool.get_mut(number) else { return };
         let mut leases: Vec<_> = container.leases().iter().map(|(f, l)| (*f, l.holder.clone())).collect();
         leases.retain(|(fence, _)| container.recall(*fence));
         for (fence, holder) in leases {
@@ -353,20 +330,11 @@ impl Node {
 
     pub(super) fn moved(&mut self, number: u64, to: Lifecycle) -> bool {
         let (now, turn_us, was_kept_warm) = (self.now, self.cfg().turn_us, self.is_kept_warm(number));
-        let Some(container) = self.containers.get_mut(&number) else { return false };
-        let from = container.state();
-        let asked_at = if from == Lifecycle::Initializing { container.created_at } else { container.since };
-        if container.transition(to, now).is_err() {
-            return false;
-        }
-        if to == Lifecycle::Warm {
-            // A turn lasts at least as long as it took to begin.
-            container.turn_ends = now + now.since(asked_at).max(turn_us);
-        }
-        let name = container.action.clone();
+        let Some(from) = self.pool.transition(number, to, now, turn_us) else { return false };
+        let name = self.pool[number].action.clone();
         self.env.memory_moved = true;
         self.record(|_| Fact::Moved { container: number, to });
-        self.index(number);
+        self.reassess(number);
         if was_kept_warm && !self.is_kept_warm(number) {
             self.warmth_lost(&name);
         }

@@ -46,7 +46,7 @@ impl Node {
             && (self.staying(action).next().is_some() || self.gossiped_owners(action.hash).next().is_none());
         let containers = action.containers.clone();
         self.actions.change(name, |action| action.forecast.keeps_one = keeps_one);
-        containers.into_iter().for_each(|number| self.arm_idle(number));
+        containers.iter().for_each(|number| self.arm_idle(*number));
         if let Some(at) = starts_at.filter(|at| now < *at).or(next.map(|at| at + LINGER_US)) {
             self.arm(at, Timer::Forecast(name.clone()));
         }

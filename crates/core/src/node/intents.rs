@@ -3,7 +3,7 @@
 //! Silence is not consent: safety rests on the owner's own table, looked at again in the step that commits.
 
 use super::{Node, Timer};
-use crate::container::{Cause, Closing, Container, Lifecycle, OpenIntent};
+use crate::container::{Cause, Closing, Container, Lifecycle, OpenIntent, STUCK_CALL_US};
 use crate::history::Fact;
 use crate::ids::{ActionHash, ActionId, ContainerId, IntentId, NodeId};
 use crate::mutations::{Mutation, on};
@@ -13,8 +13,6 @@ use crate::time::{MS, Micros, SECOND, Time};
 
 /// Limit on remembered intents of peers. They are kept for display and to detect duplicates.
 const MOST_HEARD: usize = 256;
-/// An engine call that takes longer is stuck.
-pub(super) const STUCK_CALL_US: Micros = 10 * SECOND;
 
 /// An intent of a peer that this node heard of.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -29,31 +27,17 @@ impl Node {
         let last_copy = self.is_last_copy(number);
         let id = self.container_id(number);
         let now = self.now;
-        let to = self.recent_askers(&self.containers.get(&number)?.action);
+        let to = self.recent_askers(&self.pool.get(number)?.action);
         let (window_us, forced) = (self.window_us(kind, cause, !to.is_empty()), cause.insists());
-        let container = self.containers.get_mut(&number)?;
-        if container.intent.is_some() || (now < container.rounds.hold_until && !forced) {
-            return None;
-        }
-        let (round, kept_too_long) = container.rounds.open();
-        let last_word = kept_too_long || forced;
-        let closes_at = now + window_us;
-        container.intent = Some(OpenIntent {
-            round,
-            kind,
-            cause,
-            window_us,
-            closes_at,
-            vetoes: Default::default(),
-            last_word,
-            awaits_permit: false,
-        });
+        let OpenIntent { round, closes_at, last_word, .. } =
+            *self.pool.open_round(number, kind, cause, window_us, now)?;
+        let container = &self.pool[number];
         let name = container.action.clone();
         let revision = container.revision.clone();
         let urgent = cause.is_urgent();
         let hash = ActionHash::of(&name, &revision);
         let intent = IntentId { container: id.clone(), round };
-        self.index(number);
+        self.reassess(number);
         self.record(|_| Fact::Opened { intent: intent.clone(), kind, window_us, last_word, cause });
         let operator = matches!(cause, Cause::Operator | Cause::Force);
         self.note(Event::IntentOpened { intent: intent.clone(), kind, urgent, operator });
@@ -100,7 +84,7 @@ impl Node {
             Err(problem) => Err(problem),
             // Only the end of a container needs no round.
             Ok(()) if force && kind == IntentKind::Remove => {
-                let round = self.containers.get(&number).map_or(0, |c| c.rounds.last());
+                let round = self.pool.get(number).map_or(0, |c| c.rounds.last());
                 self.emit(Output::IntentAnswer {
                     container: number,
                     answer: Ok(IntentId { container: self.container_id(number), round }),
@@ -108,7 +92,7 @@ impl Node {
                 return self.retire(number);
             }
             Ok(()) => {
-                let held = self.containers.get(&number).map_or(0, |c| c.rounds.hold_until.since(self.now) / MS);
+                let held = self.pool.get(number).map_or(0, |c| c.rounds.hold_until.since(self.now) / MS);
                 let cause = if force { Cause::Force } else { Cause::Operator };
                 self.open_intent(number, kind, cause).ok_or(IntentProblem::Held(held))
             }
@@ -117,7 +101,7 @@ impl Node {
     }
 
     fn check_intent_request(&self, number: u64, kind: IntentKind, force: bool) -> Result<(), IntentProblem> {
-        let container = self.containers.get(&number).ok_or(IntentProblem::UnknownContainer)?;
+        let container = self.pool.get(number).ok_or(IntentProblem::UnknownContainer)?;
         let fits = match kind {
             IntentKind::Pause => container.state() == Lifecycle::Warm,
             IntentKind::Remove => matches!(container.state(), Lifecycle::Warm | Lifecycle::Paused),
@@ -134,9 +118,7 @@ impl Node {
     /// Records a grant, run or resume. Resets the container's age for eviction and cancels any open intent. Without a
     /// run, the round counts towards the limit of cancelled rounds.
     pub(super) fn note_use(&mut self, number: u64) {
-        if let Some(container) = self.containers.get_mut(&number) {
-            container.eviction_clock = self.env.eviction_clock;
-        }
+        self.pool.note_use(number);
         self.end_round(number, IntentEnd::Used, |container, now| {
             if container.runs().is_empty() {
                 container.rounds.cancelled(now);
@@ -153,7 +135,7 @@ impl Node {
     pub(super) fn on_veto(&mut self, from: NodeId, container: ContainerId, round: u32, hold_us: Micros) {
         let (now, max_hold) = (self.now, self.cfg().max_hold_us);
         let own = container.owner == self.id && container.epoch == self.epoch;
-        let open = self.containers.get_mut(&container.number).filter(|_| own).and_then(|c| c.intent.as_mut());
+        let open = self.pool.get_mut(container.number).filter(|_| own).and_then(|c| c.intent.as_mut());
         let counted = open
             .filter(|i| i.round == round || on(Mutation::OldRoundVeto))
             .is_some_and(|i| i.veto(&from, hold_us, max_hold, now));
@@ -171,7 +153,7 @@ impl Node {
         let now = self.now;
         let late_after = self.cfg().gossip_interval_us;
         let id = self.container_id(number);
-        let Some(container) = self.containers.get_mut(&number) else { return };
+        let Some(container) = self.pool.get_mut(number) else { return };
         let Some(intent) = container.intent.as_mut() else { return };
         if intent.awaits_permit {
             return self.commit(number);
@@ -210,11 +192,11 @@ impl Node {
     /// The one step that carries an intent out: no lease, no run, no countable veto, an engine permit, and then
     /// the engine call, with nothing in between.
     fn commit(&mut self, number: u64) {
-        if self.engine_calls() >= self.cfg().parallel_starts {
+        if self.pool.engine_calls(self.now) >= self.cfg().parallel_starts {
             // The commit is retried when an engine call ends, or by this timer if all calls are stuck.
             return self.arm(self.now + STUCK_CALL_US, Timer::Close(number));
         }
-        let Some(container) = self.containers.get(&number) else { return };
+        let Some(container) = self.pool.get(number) else { return };
         let Some(intent) = container.intent.as_ref().filter(|i| i.awaits_permit) else { return };
         if !container.unused() && container.gives_way() {
             // The end of its last run commits the round.
@@ -231,9 +213,8 @@ impl Node {
         if !fits {
             return self.overtake_intent(number);
         }
-        self.env.last_commit = container.action.namespace().to_owned();
-        if let Some(value) = container.value.filter(|_| intent.urgent()) {
-            self.env.eviction_clock = self.env.eviction_clock.max(value);
+        if self.pool.note_commit(number) {
+            let container = &self.pool[number];
             let (action, for_action) = (container.action.clone(), self.evicted_for(container));
             self.note(Event::Evicted { container: number, action, for_action });
         }
@@ -251,53 +232,26 @@ impl Node {
     /// Gives free engine permits to waiting commits, round robin between namespaces. Pauses go first: they are
     /// quicker, and free more.
     pub(super) fn resume_commits(&mut self) {
-        while self.engine_calls() < self.cfg().parallel_starts
-            && let Some(number) = self.next_commit()
+        while self.pool.engine_calls(self.now) < self.cfg().parallel_starts
+            && let Some(number) = self.pool.next_commit()
         {
             self.commit(number);
             self.touch_container(number);
         }
     }
 
-    fn next_commit(&self) -> Option<u64> {
-        let is_due =
-            |c: &Container| c.intent.as_ref().is_some_and(|i| i.awaits_permit) && (c.unused() || !c.gives_way());
-        let waiting = self.active().filter(|(_, container)| is_due(container));
-        let turn = |container: &Container| {
-            let namespace = container.action.namespace();
-            (
-                container.intent.as_ref().map(|i| i.kind),
-                namespace <= self.env.last_commit.as_str(),
-                namespace.to_owned(),
-            )
-        };
-        waiting.min_by_key(|(number, container)| (turn(container), *number)).map(|(number, _)| number)
-    }
-
-    /// Whether the container's removal has lasted `STUCK_CALL_US` or more.
-    pub(super) fn is_stuck(&self, container: &Container) -> bool {
-        container.state() == Lifecycle::Removing && self.now.since(container.since) >= STUCK_CALL_US
-    }
-
-    /// Pauses and removals that the engine is busy with; one that is stuck takes no permit from the others.
-    fn engine_calls(&self) -> usize {
-        let busy = self.active().filter(|(_, c)| matches!(c.state(), Lifecycle::Pausing | Lifecycle::Removing));
-        busy.filter(|(_, c)| self.now.since(c.since) < STUCK_CALL_US).count()
-    }
-
     fn end_round(&mut self, number: u64, end: IntentEnd, then: impl FnOnce(&mut Container, Time)) {
-        let now = self.now;
+        let Some(intent) = self.pool.end_round(number) else { return };
         let id = self.container_id(number);
-        let Some(container) = self.containers.get_mut(&number) else { return };
-        let Some(intent) = container.intent.take() else { return };
-        then(container, now);
+        let Some(container) = self.pool.get_mut(number) else { return };
+        then(container, self.now);
         let closed = IntentId { container: id, round: intent.round };
         let name = container.action.clone();
         if intent.urgent() && end != IntentEnd::Committed {
             let hash = ActionHash::of(&name, &container.revision);
             self.forget_eviction(hash);
         }
-        self.index(number);
+        self.reassess(number);
         self.env.memory_moved = true;
         self.record(|node| Fact::Closed {
             intent: closed.clone(),
@@ -356,7 +310,7 @@ impl Node {
             held.filter(|l| l.container == notice.container).map(|l| l.slots).sum()
         });
         let own_free =
-            action.map_or(0, |a| a.containers.iter().filter_map(|n| self.containers.get(n)).map(|c| c.idle()).sum());
+            action.map_or(0, |a| a.containers.iter().filter_map(|n| self.pool.get(*n)).map(|c| c.idle()).sum());
         let estimates = &self.env.estimates;
         // A forecast does not outweigh a need for memory when only a resume is at stake.
         let forecast = name.filter(|_| !notice.urgent || notice.kind == IntentKind::Remove);

@@ -1,7 +1,6 @@
 //! What own containers are charged, and how much of it could be had back.
 //!
 //! A container is charged its action's limit, except while it is paused: then the engine keeps it within what it holds.
-//! A node may have thousands of paused containers, so no step walks through them. `active` lists all others.
 
 use super::Node;
 use super::trials::Trial;
@@ -40,10 +39,9 @@ impl Node {
     /// What peers are told of this node's memory.
     pub fn room(&self) -> Room {
         let (survey, claimed_mb) = (self.survey(), self.claimed_mb());
-        let next_victim = self.by_value.0.first().and_then(|(_, number)| self.containers.get(number));
-        let idle_s = next_victim.map_or(0, |victim| self.now.since(victim.idle_since) / SECOND);
+        let idle_s = self.pool.paused().next().map_or(0, |(_, victim)| self.now.since(victim.idle_since) / SECOND);
         Room {
-            ready_mb: survey.ready_mb.saturating_sub(claimed_mb + self.slack_mb()),
+            ready_mb: survey.ready_mb.saturating_sub(claimed_mb + self.pool.slack_mb(self.cfg().memory_mb)),
             unused_mb: survey.unused_mb.saturating_sub(claimed_mb),
             total_mb: self.cfg().memory_mb,
             // Rounded down to a power of two, so that it seldom changes.
@@ -53,12 +51,12 @@ impl Node {
 
     /// Includes what stem cells hold.
     pub(super) fn free_mb(&self) -> u64 {
-        self.cfg().memory_mb.saturating_sub(self.memory_used_mb + self.cells.stuck_mb(self.now))
+        self.cfg().memory_mb.saturating_sub(self.pool.charged_mb() + self.cells.stuck_mb(self.now))
     }
 
     pub(super) fn survey(&self) -> Survey {
         let (mut busy_mb, mut idle_mb, mut leaving_mb) = (self.cells.stuck_mb(self.now), 0, 0);
-        for (_, container) in self.active() {
+        for (_, container) in self.pool.active() {
             match self.usage(container) {
                 Usage::Busy => busy_mb += container.charge_mb,
                 Usage::Idle => idle_mb += container.frees_mb(IntentKind::Pause),
@@ -74,7 +72,7 @@ impl Node {
         let intent = container.intent.as_ref();
         let going = intent.filter(|intent| container.unused() && (intent.urgent() || intent.awaits_permit));
         match (container.state(), going) {
-            (Lifecycle::Removing, _) if !self.is_stuck(container) => Usage::Leaving(container.charge_mb),
+            (Lifecycle::Removing, _) if !container.is_stuck(self.now) => Usage::Leaving(container.charge_mb),
             (Lifecycle::Pausing, _) if self.is_under_way(container) => {
                 Usage::Leaving(container.frees_mb(IntentKind::Pause))
             }
@@ -98,28 +96,8 @@ impl Node {
         })
     }
 
-    /// All containers except the paused ones without an open intent.
-    pub(super) fn active(&self) -> impl Iterator<Item = (u64, &Container)> {
-        self.active.iter().filter_map(|number| Some((*number, self.containers.get(number)?)))
-    }
-
-    /// The mean charge of a paused container; 0 if there is none.
-    pub(super) fn mean_paused_mb(&self) -> u64 {
-        let awake = self.active().filter(|(_, container)| container.state() != Lifecycle::Paused);
-        let paused_mb = self.memory_used_mb - awake.map(|(_, container)| container.charge_mb).sum::<u64>();
-        paused_mb.checked_div(self.by_value.0.len() as u64).unwrap_or(0)
-    }
-
-    /// The memory that is kept clear of paused containers beside the busy ones: enough for the next to be paused. A node
-    /// that holds only a few can't spare that.
-    pub(super) fn slack_mb(&self) -> u64 {
-        let (mean_mb, total_mb) = (self.mean_paused_mb(), self.cfg().memory_mb);
-        if (1..=total_mb / 16).contains(&mean_mb) { mean_mb.max(total_mb / 100) } else { 0 }
-    }
-
-    pub(super) fn add_container(&mut self, number: u64, mut container: Container) {
-        // A guess that is too high would evict in vain.
-        container.paused_mb = self.mean_paused_mb().min(container.memory_mb / 16).max(1);
+    pub(super) fn add_container(&mut self, number: u64, container: Container) {
+        let name = container.action.clone();
         self.record(|_| Fact::Made {
             container: number,
             action: container.action.published(),
@@ -128,50 +106,32 @@ impl Node {
             memory_mb: container.memory_mb,
             paused_mb: Some(container.charge_mb).filter(|charge_mb| *charge_mb < container.memory_mb),
         });
-        self.memory_used_mb += container.charge_mb;
-        if let Some(action) = self.actions.get_mut(&container.action) {
-            action.containers.insert(number);
-        }
-        self.containers.insert(number, container);
-        self.index(number);
+        self.pool.add(number, container, &mut self.actions);
+        self.recount(&name);
     }
 
     /// Changes a container's charge. The caller has checked that a rise fits.
     pub(super) fn charge(&mut self, number: u64, charge_mb: u64) {
-        let Some(container) = self.containers.get_mut(&number).filter(|c| c.charge_mb != charge_mb) else { return };
-        self.memory_used_mb = self.memory_used_mb - container.charge_mb + charge_mb;
-        container.meter(self.now);
-        container.charge_mb = charge_mb;
-        self.record(|_| Fact::Charged { container: number, charge_mb });
+        if self.pool.charge(number, charge_mb, self.now) {
+            self.record(|_| Fact::Charged { container: number, charge_mb });
+        }
     }
 
-    /// Brings `active`, `by_value` and the quotas up to date with a container's state, intent and value.
-    pub(super) fn index(&mut self, number: u64) {
-        let paused = self.containers.get(&number).is_some_and(|c| c.state() == Lifecycle::Paused);
-        let value = paused.then(|| self.keep_view(number)).flatten().map(|view| self.env.keep.value(&view));
-        let Some(container) = self.containers.get_mut(&number) else { return };
-        if let Some(before) = std::mem::replace(&mut container.value, value) {
-            self.by_value.0.remove(&(before, number));
-        }
-        self.by_value.0.extend(value.map(|value| (value, number)));
-        if paused && container.intent.is_none() {
-            self.active.remove(&number);
-        } else {
-            self.active.insert(number);
-        }
+    /// Brings a changed container's value and the quotas up to date.
+    pub(super) fn reassess(&mut self, number: u64) {
+        let Some(container) = self.pool.get(number) else { return };
         let name = container.action.clone();
+        if container.state() == Lifecycle::Paused
+            && let Some(view) = self.keep_view(number)
+        {
+            self.pool.rank(number, self.env.keep.value(&view));
+        }
         self.recount(&name);
     }
 
     pub(super) fn report_usage(&mut self) {
         let mut usage = std::mem::take(&mut self.env.usage);
-        for container in self.containers.values_mut() {
-            usage
-                .actions
-                .entry(container.action.published())
-                .or_default()
-                .add(std::mem::take(container.meter(self.now)));
-        }
+        self.pool.read_meters(&mut usage, self.now);
         self.emit(Output::Usage(Box::new(usage)));
     }
 
@@ -180,13 +140,13 @@ impl Node {
         let Some(action) = self.actions.get(name) else { return };
         let paused = self.current(action).filter(|(_, container)| container.state() == Lifecycle::Paused);
         for number in paused.map(|(number, _)| number).collect::<Vec<_>>() {
-            self.index(number);
+            self.reassess(number);
             self.arm_idle(number);
         }
     }
 
     pub(super) fn keep_view(&self, number: u64) -> Option<KeepView> {
-        let container = self.containers.get(&number)?;
+        let container = self.pool.get(number)?;
         Some(KeepView {
             runs: container.runs_started,
             start_us: self.actions.get(&container.action).map_or(0, |action| self.start_us(action)),
@@ -194,29 +154,5 @@ impl Node {
             last_copy: self.is_last_copy(number),
             clock: container.eviction_clock,
         })
-    }
-
-    pub(super) fn check_memory(&self) -> Result<(), String> {
-        let (mut charged_mb, mut active, mut paused) = (0, 0, 0);
-        for (number, container) in &self.containers {
-            charged_mb += container.charge_mb;
-            let is_paused = container.state() == Lifecycle::Paused;
-            let is_active = !is_paused || container.intent.is_some();
-            (active, paused) = (active + usize::from(is_active), paused + usize::from(is_paused));
-            if is_active != self.active.contains(number) || is_paused != container.value.is_some() {
-                return Err(format!("container {number} is indexed wrongly"));
-            }
-        }
-        if (active, paused) != (self.active.len(), self.by_value.0.len()) {
-            return Err("the indexes of containers list some that are gone".to_owned());
-        }
-        if charged_mb != self.memory_used_mb {
-            return Err(format!("memory is {charged_mb} MB, counted {} MB", self.memory_used_mb));
-        }
-        charged_mb += self.cells.charged_mb();
-        if charged_mb > self.cfg().memory_mb {
-            return Err(format!("M1_memory_within_limit: {charged_mb} MB of {} MB", self.cfg().memory_mb));
-        }
-        Ok(())
     }
 }

@@ -38,7 +38,7 @@ impl Node {
         if share != action.warmth.share {
             let containers = action.containers.clone();
             self.actions.change(name, |action| action.warmth.share = share);
-            containers.into_iter().for_each(|number| self.arm_idle(number));
+            containers.iter().for_each(|number| self.arm_idle(*number));
         }
     }
 
@@ -49,7 +49,7 @@ impl Node {
 
     /// Such a container never idles out, and is the last to be removed for memory.
     pub(super) fn is_kept_warm(&self, number: u64) -> bool {
-        let action = self.containers.get(&number).and_then(|container| self.actions.get(&container.action));
+        let action = self.pool.get(number).and_then(|container| self.actions.get(&container.action));
         action.is_some_and(|a| {
             let kept = a.warmth.share.max(self.holds_for_forecast(a).into());
             kept > 0 && self.staying(a).take(kept as usize).any(|(n, _)| n == number)

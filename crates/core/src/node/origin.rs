@@ -318,11 +318,11 @@ impl Node {
 
     fn bind_local(&mut self, id: ActivationId, number: u64) {
         self.dequeue(id);
-        let run = self.next_run();
+        let run = self.pool.next_run();
         let now = self.now;
         self.note_use(number);
         self.free_slots(number, 1);
-        let Some(container) = self.containers.get_mut(&number) else { return };
+        let Some(container) = self.pool.get_mut(number) else { return };
         // The first run after a start or a resume is the one that paid for it.
         let fresh = container.fresh.take();
         let served = fresh.unwrap_or(Served::Local);
@@ -343,7 +343,7 @@ impl Node {
             self.serve_claims();
         }
         let now = self.now;
-        let Some(container) = self.containers.get_mut(&number).filter(|c| c.runs().contains_key(&run)) else {
+        let Some(container) = self.pool.get_mut(number).filter(|c| c.runs().contains_key(&run)) else {
             return self.voided_run_finished(run, end);
         };
         let name = container.action.clone();
@@ -389,7 +389,7 @@ impl Node {
 
     /// Handles the end of a run whose container had already failed or been removed. Only the activation is affected.
     fn voided_run_finished(&mut self, run: RunId, end: RunEnd) {
-        let Some(id) = self.voided.remove(&run) else { return };
+        let Some(id) = self.pool.end_voided(run) else { return };
         match end {
             RunEnd::NeverStarted => self.requeue_never_started(id),
             RunEnd::Withdrawn => self.withdrawn(id),
@@ -516,11 +516,6 @@ impl Node {
                 action.queue.remove(&activation.seq);
             }
         }
-    }
-
-    pub(super) fn next_run(&mut self) -> RunId {
-        self.counters.run += 1;
-        RunId(self.counters.run)
     }
 
     fn enqueue(&mut self, id: ActivationId) {

@@ -85,10 +85,9 @@ impl Node {
     fn admit(&mut self, request: &RequestId, open_from: u64) -> Admission {
         let (most_answers, most_holders) = (self.cfg().answers_per_holder, self.cfg().holders);
         if self.answers.is_full_for(&request.holder, most_holders) {
-            let containers = || self.containers.values();
             let holding: BTreeSet<_> =
-                containers().flat_map(|c| c.leases().values()).map(|lease| &lease.holder).collect();
-            let runs = containers().flat_map(|c| c.runs().keys()).chain(self.voided.keys()).copied().collect();
+                self.pool.containers().flat_map(|c| c.leases().values()).map(|lease| &lease.holder).collect();
+            let runs = self.pool.runs().collect();
             let lives = |name: &NodeId, epoch| self.peers.get(name).is_some_and(|p| p.live && p.epoch <= epoch);
             let in_use = |name: &NodeId, epoch| holding.contains(name) || lives(name, epoch);
             self.answers.make_room(&request.holder, most_holders, &runs, in_use);
@@ -142,17 +141,17 @@ impl Node {
             return Err(RunRefusal::UnknownContainer);
         }
         let number = run.container.number;
-        let container = self.containers.get(&number).ok_or(RunRefusal::UnknownContainer)?;
+        let container = self.pool.get(number).ok_or(RunRefusal::UnknownContainer)?;
         if container.action != run.action {
             return Err(RunRefusal::UnknownContainer);
         }
         if container.revision != run.revision {
             return Err(RunRefusal::StaleRevision);
         }
-        let id = self.next_run();
+        let id = self.pool.next_run();
         let now = self.now;
         let holder = (&run.request.holder, run.request.epoch);
-        let container = self.containers.get_mut(&number).ok_or(RunRefusal::UnknownContainer)?;
+        let container = self.pool.get_mut(number).ok_or(RunRefusal::UnknownContainer)?;
         container.start_leased(id, run.attempt.activation, holder, run.fence, run.keep, now)?;
         container.fresh = None;
         // A container that gives way still takes the run for which a slot was granted.
@@ -163,7 +162,7 @@ impl Node {
         let lasts = self.accepts_us();
         let max_age = self.cfg().max_lease_age_us;
         let ttl_us = self.cfg().ttl_us;
-        let Some(container) = self.containers.get_mut(&number) else { return Err(RunRefusal::UnknownContainer) };
+        let Some(container) = self.pool.get_mut(number) else { return Err(RunRefusal::UnknownContainer) };
         let renewed_us = if container.renew(run.fence, now, lasts, max_age, own_waits) { ttl_us } else { 0 };
         self.record(|_| Fact::RunBegan {
             run: id,
@@ -188,7 +187,7 @@ impl Node {
         }
         let now = self.now;
         let number = container.number;
-        let Some(container) = self.containers.get_mut(&number) else { return };
+        let Some(container) = self.pool.get_mut(number) else { return };
         if container.release(fence, (&holder, holder_epoch), keep, now) {
             let slots = container.leases().get(&fence).map_or(0, |lease| lease.slots);
             let over = slots == 0;
@@ -202,7 +201,7 @@ impl Node {
 
     pub(super) fn lease_end(&mut self, number: u64, fence: Fence) {
         let now = self.now;
-        let Some(container) = self.containers.get_mut(&number) else { return };
+        let Some(container) = self.pool.get_mut(number) else { return };
         let Some(lease) = container.leases().get(&fence) else { return };
         if now < lease.expires_at {
             let at = lease.expires_at;
@@ -223,8 +222,10 @@ impl Node {
     /// idle, and one whose slots are all leased only if there is no other.
     pub(super) fn idle_container(&self, name: &ActionId, suits: impl Fn(&Container) -> bool) -> Option<u64> {
         let action = self.actions.get(name)?;
-        let own = action.containers.iter().filter_map(|n| Some((*n, self.containers.get(n)?)));
-        let idle = own.filter(|(_, c)| c.idle() > 0 && c.revision == action.spec.revision && suits(c));
+        let idle = self
+            .pool
+            .of(&action.containers)
+            .filter(|(_, c)| c.idle() > 0 && c.revision == action.spec.revision && suits(c));
         idle.min_by_key(|(number, c)| (c.free() == 0, c.free(), *number)).map(|(number, _)| number)
     }
 
@@ -236,7 +237,7 @@ impl Node {
     /// Takes idle slots back from leases until `wanted` slots are free, if possible. The holders get a recall. A run
     /// that was sent for such a slot before the recall arrived is refused.
     pub(super) fn free_slots(&mut self, number: u64, wanted: u32) {
-        while let Some(container) = self.containers.get_mut(&number)
+        while let Some(container) = self.pool.get_mut(number)
             && container.free() < wanted
             && let Some(TakenBack { fence, holder, slots }) = container.take_back()
         {
@@ -262,12 +263,11 @@ impl Node {
         self.note_use(number);
         let (now, ttl_us) = (self.now, self.cfg().ttl_us);
         let expires_at = now + self.accepts_us();
-        self.counters.fence += 1;
-        let fence = Fence { epoch: self.epoch, counter: self.counters.fence };
-        let started = run.map(|_| self.next_run());
+        let fence = self.pool.next_fence(self.epoch);
+        let started = run.map(|_| self.pool.next_run());
         let id = self.container_id(number);
         self.free_slots(number, slots);
-        let Some(container) = self.containers.get_mut(&number) else { return };
+        let Some(container) = self.pool.get_mut(number) else { return };
         let slots = slots.clamp(1, container.free());
         let (action, revision) = (container.action.clone(), container.revision.clone());
         let reused = container.fresh.take() != Some(Served::Cold);

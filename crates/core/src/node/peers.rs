@@ -208,10 +208,10 @@ impl Node {
     /// Whether a container counts as the mesh's last copy: it is the oldest here, and this node comes first in
     /// rendezvous order among those that advertise one.
     pub(super) fn is_last_copy(&self, number: u64) -> bool {
-        let Some(container) = self.containers.get(&number) else { return false };
+        let Some(container) = self.pool.get(number) else { return false };
         let Some(action) = self.actions.get(&container.action) else { return true };
         let is_copy = |c: &Container| c.revision == container.revision && c.state().is_copy();
-        let oldest = action.containers.iter().find(|n| self.containers.get(n).is_some_and(is_copy));
+        let oldest = action.containers.iter().find(|n| self.pool.get(**n).is_some_and(is_copy));
         let hash = ActionHash::of(&container.action, &container.revision);
         let own = (hash.weight(&self.id), &self.id);
         let mut others = self.gossiped_owners(hash).filter(|(peer, advert)| advert.has_copy() && self.is_serving(peer));
@@ -248,7 +248,7 @@ impl Node {
     /// A bug on purpose.
     fn revive(&mut self, hash: ActionHash) {
         let own = self.actions.with_hash(hash).into_iter().flat_map(|a| a.containers.iter().copied());
-        let leaving = own.filter(|n| self.containers.get(n).is_some_and(|c| c.state() == Lifecycle::Removing));
+        let leaving = own.filter(|n| self.pool.get(*n).is_some_and(|c| c.state() == Lifecycle::Removing));
         for number in leaving.collect::<Vec<_>>() {
             self.moved(number, Lifecycle::Warm);
         }

@@ -4,10 +4,9 @@
 use std::sync::Arc;
 
 use super::claims::Claim;
-use super::intents::STUCK_CALL_US;
 use super::memory::Usage;
 use super::{Action, Node, Timer};
-use crate::container::{Cause, Container, Lifecycle};
+use crate::container::{Cause, Container, Lifecycle, STUCK_CALL_US};
 use crate::history::Fact;
 use crate::ids::{ActionId, ActionSpec};
 use crate::output::{IntentKind, Output};
@@ -139,7 +138,7 @@ impl Node {
     pub(super) fn recount(&mut self, name: &ActionId) {
         let mut holding = Holding::default();
         if let Some(action) = self.actions.get(name).filter(|action| self.is_limited(&action.spec)) {
-            let own = || action.containers.iter().filter_map(|number| self.containers.get(number));
+            let own = || self.pool.of(&action.containers).map(|(_, c)| c);
             let claims = || self.claims.iter().chain(&self.outside_share).filter(|claim| claim.action == *name);
             if self.counts_containers(&action.spec) {
                 let claimed = Amount::in_use(claims().filter(|claim| claim.may_start).count() as u64);
@@ -156,7 +155,7 @@ impl Node {
 
     /// One hung engine must not keep a permit from all other nodes.
     pub(super) fn recount_when_stuck(&mut self, number: u64) {
-        let name = &self.containers[&number].action;
+        let name = &self.pool[number].action;
         if self.actions.get(name).is_some_and(|action| self.is_limited(&action.spec)) {
             self.arm(self.now + STUCK_CALL_US, Timer::Recount(name.clone()));
         }
@@ -166,7 +165,7 @@ impl Node {
     pub(super) fn amount_of(&self, container: &Container, freed_by: IntentKind) -> Amount {
         let is_memory = freed_by == IntentKind::Pause;
         let held = match container.state() {
-            _ if self.is_stuck(container) => 0,
+            _ if container.is_stuck(self.now) => 0,
             _ if !is_memory => 1,
             Lifecycle::Paused => 0,
             _ => container.charge_mb,
@@ -239,10 +238,9 @@ impl Node {
                 _ => (self.now >= container.turn_ends).then_some((0, number)),
             }
         };
-        let paused = self.by_value.0.iter().take_while(|_| kind == IntentKind::Remove);
-        let paused = paused.filter_map(|(_, number)| Some((*number, self.containers.get(number)?))).filter_map(offer);
-        let warm = self.active().filter(|(_, container)| container.state() == Lifecycle::Warm).filter_map(offer);
-        let oldest_turn = |number: &u64| std::cmp::Reverse(self.containers[number].turn_ends);
+        let paused = self.pool.paused().take_while(|_| kind == IntentKind::Remove).filter_map(offer);
+        let warm = self.pool.active().filter(|(_, container)| container.state() == Lifecycle::Warm).filter_map(offer);
+        let oldest_turn = |number: &u64| std::cmp::Reverse(self.pool[*number].turn_ends);
         (paused.clone().find(|(idle_us, _)| *idle_us > 0))
             .or_else(|| warm.chain(paused).max_by_key(|(idle_us, number)| (*idle_us, oldest_turn(number))))
     }
@@ -250,7 +248,7 @@ impl Node {
     pub(super) fn give_way(&mut self, victim: Option<(Micros, u64)>, kind: IntentKind, least_idle_us: Micros) {
         if let Some((_, number)) = victim.filter(|(idle_us, _)| *idle_us >= least_idle_us) {
             // Its action's claims go to the back, or they would take the memory again.
-            let own = self.outside_share.iter_mut().filter(|claim| claim.action == self.containers[&number].action);
+            let own = self.outside_share.iter_mut().filter(|claim| claim.action == self.pool[number].action);
             own.for_each(|claim| claim.asked_at = self.now);
             self.env.room_for = None;
             self.open_urgent(number, kind, Cause::Limit);
@@ -265,8 +263,8 @@ impl Node {
         };
         names.iter().for_each(|name| self.drop_claims_of(name));
         let kind = if *resource == Resource::Memory { IntentKind::Pause } else { IntentKind::Remove };
-        let own = names.iter().filter_map(|name| self.actions.get(name)).flat_map(|action| &action.containers);
-        let own = own.filter_map(|number| Some((self.containers.get(number)?, *number)));
+        let own = names.iter().filter_map(|name| self.actions.get(name)).flat_map(|action| action.containers.iter());
+        let own = own.filter_map(|number| Some((self.pool.get(*number)?, *number)));
         let mut own: Vec<_> = own.map(|(c, n)| (!c.unused(), c.idle_since, n, self.amount_of(c, kind).kept)).collect();
         own.sort_unstable();
         let mut excess = self.quotas.kept(namespace, resource).saturating_sub(cap);
@@ -289,16 +287,18 @@ impl Node {
     /// Drops the action's claims, and retires the chosen containers.
     pub(super) fn revoke_all(&mut self, name: &ActionId, which: impl Fn(&Container) -> bool) {
         self.drop_claims_of(name);
-        let own = self.actions.get(name).into_iter().flat_map(|action| &action.containers).copied();
-        for number in own.filter(|number| self.containers.get(number).is_some_and(&which)).collect::<Vec<_>>() {
+        let own = self.actions.get(name).into_iter().flat_map(|action| action.containers.iter()).copied();
+        for number in own.filter(|number| self.pool.get(*number).is_some_and(&which)).collect::<Vec<_>>() {
             self.revoke(number);
         }
     }
 
     /// Retires a container now, or as soon as the engine is done with it.
     fn revoke(&mut self, number: u64) {
-        self.containers.entry(number).and_modify(|container| container.is_revoked = true);
+        if let Some(container) = self.pool.get_mut(number) {
+            container.is_revoked = true;
+        }
         self.retire(number);
-        self.index(number);
+        self.reassess(number);
     }
 }

@@ -118,7 +118,7 @@ impl Node {
                 return;
             };
             let claimed_mb = self.claims.iter().filter(|c| is_outside(self, &c.action)).map(|c| c.memory_mb).sum();
-            let running = self.active().filter(|(_, container)| is_outside(self, &container.action));
+            let running = self.pool.active().filter(|(_, container)| is_outside(self, &container.action));
             let used = running
                 .map(|(_, c)| self.amount_of(c, IntentKind::Pause))
                 .fold(Amount::in_use(claimed_mb), Amount::plus);

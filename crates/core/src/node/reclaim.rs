@@ -39,7 +39,7 @@ impl Node {
         let causes = [Cause::Memory, Cause::Demand].into_iter().skip(is_overdue.into());
         for number in &plan.pinned {
             // A container that is about to be resumed counts as used.
-            if self.containers.get(number).and_then(|c| c.intent.as_ref()).is_some_and(|intent| !intent.last_word) {
+            if self.pool.get(*number).and_then(|c| c.intent.as_ref()).is_some_and(|intent| !intent.last_word) {
                 self.note_use(*number);
                 self.touch_container(*number);
             }
@@ -59,7 +59,7 @@ impl Node {
         if let Some(idle_since) = self.pause_idle(watermark_mb, rest_us, Cause::Memory) {
             self.arm_claims((idle_since + rest_us).max(self.now + self.short_window_us()));
         }
-        let (survey, slack_mb) = (self.survey(), self.slack_mb());
+        let (survey, slack_mb) = (self.survey(), self.pool.slack_mb(self.cfg().memory_mb));
         if survey.ready_mb < slack_mb && survey.unused_mb < self.cfg().memory_mb {
             self.remove_paused(slack_mb - (survey.ready_mb - survey.coming_mb), &[], Cause::Memory);
         }
@@ -89,7 +89,7 @@ impl Node {
     /// reached, returns since when the next candidate has been idle.
     fn pause_idle(&mut self, wanted_mb: u64, rest_us: Micros, cause: Cause) -> Option<Time> {
         let mut short_mb = wanted_mb.checked_sub(self.survey().coming_mb).filter(|short_mb| *short_mb > 0)?;
-        let idle = self.active().filter(|(_, c)| self.usage(c) == Usage::Idle && self.may_take(c, cause));
+        let idle = self.pool.active().filter(|(_, c)| self.usage(c) == Usage::Idle && self.may_take(c, cause));
         let mut idle: Vec<_> = idle.map(|(n, c)| (c.idle_since, n, c.frees_mb(IntentKind::Pause))).collect();
         idle.sort_unstable();
         for (idle_since, number, frees_mb) in idle {
@@ -107,11 +107,10 @@ impl Node {
         let needed_mb = wanted_mb.saturating_sub(self.survey().coming_mb);
         // Containers that are being paused will be candidates in a moment, so nobody's veto is overruled yet.
         let pausing = |c: &Container| matches!(self.usage(c), Usage::Leaving(frees_mb) if frees_mb < c.charge_mb);
-        if needed_mb == 0 || (cause == Cause::Demand && self.active().any(|(_, container)| pausing(container))) {
+        if needed_mb == 0 || (cause == Cause::Demand && self.pool.active().any(|(_, container)| pausing(container))) {
             return;
         }
-        let paused = self.by_value.0.iter().filter_map(|(_, number)| Some((*number, self.containers.get(number)?)));
-        let candidates = paused.filter(|(_, c)| self.usage(c) == Usage::Paused && self.may_take(c, cause));
+        let candidates = self.pool.paused().filter(|(_, c)| self.usage(c) == Usage::Paused && self.may_take(c, cause));
         // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.
         // So does one that is kept warm.
         let is_claimed = |n, c: &Container| {

@@ -1,7 +1,7 @@
 //! Whether a container of an action may be started here, and its start.
 
 use super::Node;
-use crate::container::{Container, Lifecycle};
+use crate::container::Container;
 use crate::ids::ActionId;
 use crate::output::{Event, Output};
 use crate::time::{Micros, SECOND};
@@ -16,8 +16,8 @@ impl Node {
         let Some(action) = self.actions.get(name) else { return false };
         let rests = action.starts_rest_until.is_some_and(|until| self.now < until);
         // Containers that a hung engine can't remove keep their memory, so limit the rate of new starts.
-        let lately = |c: &&Container| self.is_stuck(c) && self.now.since(c.since) < STUCK_LATELY_US;
-        let stuck = action.containers.iter().filter_map(|n| self.containers.get(n)).filter(lately);
+        let lately = |c: &&Container| c.is_stuck(self.now) && self.now.since(c.since) < STUCK_LATELY_US;
+        let stuck = self.pool.of(&action.containers).map(|(_, c)| c).filter(lately);
         let rests = rests || stuck.count() >= MOST_STUCK;
         !rests && self.belongs_here(&action.spec) && !self.drains(name) && !self.is_unfit(name)
     }
@@ -32,11 +32,6 @@ impl Node {
         self.actions.get(name).is_some_and(|action| action.unfit_until.is_some_and(|until| self.now < until))
     }
 
-    /// Containers that the engine makes now.
-    pub(super) fn starting(&self) -> usize {
-        self.active().filter(|(_, container)| container.state() == Lifecycle::Starting).count()
-    }
-
     /// The caller has checked that the action's memory is free. Returns the container's number.
     pub(super) fn begin_start(&mut self, name: &ActionId) -> Option<u64> {
         let action = self.actions.get(name)?;
@@ -48,10 +43,7 @@ impl Node {
         }
         self.forget_eviction(hash);
         let cell = self.bind_cell(&spec, is_first);
-        let (number, head_start_us) = cell.unwrap_or_else(|| {
-            self.counters.container += 1;
-            (self.counters.container, 0)
-        });
+        let (number, head_start_us) = cell.unwrap_or_else(|| (self.pool.next_number(), 0));
         let mut container =
             Container::new(name.clone(), spec.revision.clone(), spec.concurrency, spec.memory_mb, self.now);
         container.cold_cause = Some(cause);

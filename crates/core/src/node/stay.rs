@@ -11,7 +11,7 @@ use crate::time::{Micros, SECOND};
 impl Node {
     /// Empty for an unknown container.
     pub fn why_it_stays(&self, number: u64) -> String {
-        let Some(container) = self.containers.get(&number) else { return String::new() };
+        let Some(container) = self.pool.get(number) else { return String::new() };
         match container.state() {
             Lifecycle::Warm | Lifecycle::Paused if container.unused() => self.why_idle_one_stays(number, container),
             Lifecycle::Warm => format!("It is in use: {}.", users(container)),

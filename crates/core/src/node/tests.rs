@@ -457,10 +457,10 @@ fn a_node_is_a_value_that_can_be_copied_compared_and_hashed() {
 }
 
 #[test]
-#[should_panic(expected = "memory is 0 MB, counted 1 MB")]
+#[should_panic(expected = "memory is 1 MB, counted 256 MB")]
 fn each_step_of_a_debug_build_ends_with_the_nodes_own_check() {
-    let mut rig = Rig::new();
-    rig.node.memory_used_mb = 1;
+    let (mut rig, _, container) = Rig::new().with_start(spec(1));
+    rig.node.pool.get_mut(container).unwrap().charge_mb = 1;
     rig.step(Input::Tick);
 }
 
@@ -468,9 +468,8 @@ fn each_step_of_a_debug_build_ends_with_the_nodes_own_check() {
 fn the_check_names_the_invariant_that_is_broken() {
     let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
     let container = rig.warm(&spec(1));
-    rig.node.containers.get_mut(&container).unwrap().memory_mb = 300;
-    rig.node.containers.get_mut(&container).unwrap().charge_mb = 300;
-    rig.node.memory_used_mb = 300;
+    rig.node.pool.get_mut(container).unwrap().memory_mb = 300;
+    rig.node.pool.charge(container, 300, rig.now);
     assert!(rig.node.check().unwrap_err().starts_with("M1_memory_within_limit"));
 }
 

@@ -78,13 +78,9 @@ impl Node {
         // The container has no permit as one of the action's `instances`.
         let state = self.actions.get(&trial).filter(|_| spec.constraints.instances.is_none());
         if let Some((number, _)) = state.and_then(|state| self.staying(state).next()) {
-            self.actions.change(&trial, |state| _ = state.containers.remove(&number));
-            self.actions.change(name, |state| _ = state.containers.insert(number));
-            self.containers
-                .entry(number)
-                .and_modify(|container| (container.action, container.fresh) = (name.clone(), None));
+            self.pool.promote(number, name, &mut self.actions);
             self.recount(&trial);
-            self.index(number);
+            self.reassess(number);
             self.arm_idle(number);
         }
         self.end_action(&trial);

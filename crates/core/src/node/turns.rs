@@ -66,7 +66,9 @@ impl Node {
     pub(super) fn holdings(&self) -> Holdings {
         let mut holdings = Holdings::default();
         self.busy().for_each(|(_, container)| holdings.add(container));
-        for name in self.active().map(|(_, container)| &container.action).chain(self.claims.iter().map(|c| &c.action)) {
+        for name in
+            self.pool.active().map(|(_, container)| &container.action).chain(self.claims.iter().map(|c| &c.action))
+        {
             let weight = self.quotas.limits(name.namespace()).and_then(|limits| limits.get(Limit::Weight));
             holdings.weights.extend(weight.map(|weight| (name.namespace().to_owned(), weight)));
         }
@@ -74,7 +76,7 @@ impl Node {
     }
 
     fn busy(&self) -> impl Iterator<Item = (u64, &Container)> {
-        self.active().filter(|(_, container)| self.usage(container) == Usage::Busy)
+        self.pool.active().filter(|(_, container)| self.usage(container) == Usage::Busy)
     }
 
     /// A run has ended. The container gives way if it owes that to a claim for which no other memory is on its way.
@@ -83,7 +85,7 @@ impl Node {
             return;
         }
         self.drop_needless_claims();
-        let Some(container) = self.containers.get(&number) else { return };
+        let Some(container) = self.pool.get(number) else { return };
         if container.state() != Lifecycle::Warm || container.intent.is_some() {
             return;
         }
@@ -114,7 +116,7 @@ impl Node {
     /// Lets containers with several slots take calls again, if they began to give way in vain.
     pub(super) fn withdraw_turns(&mut self) {
         let is_for_claim = |c: &Container| c.intent.as_ref().is_some_and(|intent| intent.cause == Cause::Demand);
-        let giving = self.active().filter(|(_, container)| is_for_claim(container) && !container.unused());
+        let giving = self.pool.active().filter(|(_, container)| is_for_claim(container) && !container.unused());
         let in_vain = giving.filter(|(_, container)| self.owed_by(container, &self.holdings()).next().is_none());
         for number in in_vain.map(|(number, _)| number).collect::<Vec<_>>() {
             self.note_use(number);

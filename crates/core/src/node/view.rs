@@ -59,8 +59,8 @@ impl Node {
     }
 
     pub fn containers(&self) -> impl Iterator<Item = ContainerView<'_>> {
-        self.containers.iter().map(|(number, container)| ContainerView {
-            id: self.container_id(*number),
+        self.pool.iter().map(|(number, container)| ContainerView {
+            id: self.container_id(number),
             container,
             idle_us: if container.unused() { self.now.since(container.idle_since) } else { 0 },
         })
@@ -80,11 +80,11 @@ impl Node {
     }
 
     pub fn granted_leases(&self) -> impl Iterator<Item = LeaseView> {
-        self.containers.iter().flat_map(|(number, container)| {
-            container.leases().iter().map(|(fence, lease)| LeaseView {
+        self.pool.iter().flat_map(move |(number, container)| {
+            container.leases().iter().map(move |(fence, lease)| LeaseView {
                 owner: self.id.clone(),
                 holder: lease.holder.clone(),
-                container: self.container_id(*number),
+                container: self.container_id(number),
                 action: container.action.clone(),
                 fence: *fence,
                 slots: lease.slots,
@@ -95,17 +95,17 @@ impl Node {
     }
 
     pub fn intents(&self) -> Vec<IntentView> {
-        let own = self.containers.iter().filter_map(|(number, container)| {
+        let own = self.pool.iter().filter_map(|(number, container)| {
             let intent = container.intent.as_ref()?;
             Some(IntentView {
                 notice: IntentNotice {
-                    container: self.container_id(*number),
+                    container: self.container_id(number),
                     hash: crate::ids::ActionHash::of(&container.action, &container.revision),
                     round: intent.round,
                     kind: intent.kind,
                     urgent: intent.urgent(),
                     window_us: intent.window_us,
-                    last_copy: self.is_last_copy(*number),
+                    last_copy: self.is_last_copy(number),
                 },
                 action: Some(container.action.clone()),
                 closes_in_us: intent.closes_at.since(self.now),
@@ -149,7 +149,7 @@ impl Node {
 
     /// The runs of an activation in this node's containers of that namespace, whichever node has taken the call.
     pub fn runs_of(&self, namespace: &str, id: ActivationId) -> impl Iterator<Item = (u64, RunId)> {
-        let own = self.active().filter(move |(_, container)| container.action.namespace() == namespace);
+        let own = self.pool.active().filter(move |(_, container)| container.action.namespace() == namespace);
         own.flat_map(move |(number, container)| {
             container
                 .runs()
@@ -165,12 +165,12 @@ impl Node {
     }
 
     pub fn running(&self) -> usize {
-        self.containers.values().map(|c| c.runs().len()).sum()
+        self.pool.containers().map(|c| c.runs().len()).sum()
     }
 
     /// The sum of the containers' charges.
     pub fn memory_used_mb(&self) -> u64 {
-        self.memory_used_mb
+        self.pool.charged_mb()
     }
 
     pub fn draining(&self) -> bool {
@@ -218,6 +218,6 @@ impl Node {
     }
 
     pub fn owns(&self, container: &ContainerId) -> bool {
-        container.owner == self.id && container.epoch == self.epoch && self.containers.contains_key(&container.number)
+        container.owner == self.id && container.epoch == self.epoch && self.pool.get(container.number).is_some()
     }
 }

@@ -214,7 +214,7 @@ impl Node {
     /// Whether a slot is free or on its way; a full container is neither.
     pub(super) fn slot_comes(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
-        let mut containers = action.containers.iter().filter_map(|n| self.containers.get(n));
+        let mut containers = self.pool.of(&action.containers).map(|(_, c)| c);
         action.claims > 0
             || containers.any(|c| {
                 let coming = matches!(
@@ -228,7 +228,7 @@ impl Node {
     /// Whether a container of the action is there, full ones included, or on its way.
     pub(super) fn worth_waiting(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
-        let mut containers = action.containers.iter().filter_map(|n| self.containers.get(n));
+        let mut containers = self.pool.of(&action.containers).map(|(_, c)| c);
         action.claims > 0
             || matches!(action.home, super::HomeStep::Asked { .. })
             || self.expects_permit(name)

@@ -43,7 +43,7 @@ impl Pool {
                     vec![Input::NoticeAnswered { hash: notice.hash, advice: Advice::Start }]
                 }
                 Output::RunLocal { container, run, .. } => {
-                    self.running.push((self.rig.node.containers[&container].action.clone(), container, run));
+                    self.running.push((self.rig.node.pool[container].action.clone(), container, run));
                     continue;
                 }
                 _ => continue,
@@ -103,7 +103,7 @@ impl Pool {
     }
 
     pub(super) fn states_of(&self, spec: &ActionSpec) -> Vec<Lifecycle> {
-        self.rig.node.containers.values().filter(|c| c.action == spec.action).map(|c| c.state()).collect()
+        self.rig.node.pool.containers().filter(|c| c.action == spec.action).map(|c| c.state()).collect()
     }
 
     /// Gives `n2` a lease on the action's container for one run, which ends. The lease stays.

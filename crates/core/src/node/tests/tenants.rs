@@ -112,7 +112,7 @@ fn min_warm_containers_never_idle_out() {
     let mut out = pool.call(&spec);
     out.extend(pool.end(&spec));
     out.extend(pool.pass(3600 * SECOND));
-    assert_eq!((starts(&out), pool.rig.node.containers.len()), (2, 2));
+    assert_eq!((starts(&out), pool.rig.node.containers().count()), (2, 2));
 }
 
 #[test]

@@ -1,0 +1,14 @@
+//! The parts of a node's state. Each has private fields, keeps its own indexes, and knows neither the node nor another
+//! part. The rules that span parts are in `node`. docs/architecture.md lists what each part owns.
+
+pub(crate) mod pool;
+
+use crate::ids::ActionId;
+
+/// Finds what a part keeps for one action, such as its queue.
+///
+/// Such an index is stored with the action, so that a warm call does not look the action's name up in every part. Its
+/// fields are private to its part, so the node can only read it.
+pub(crate) trait PerAction<T> {
+    fn of(&mut self, name: &ActionId) -> Option<&mut T>;
+}
