@@ -76,6 +76,7 @@ use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, 
 use crate::input::Input;
 use crate::mutations::{Mutation, is_any_on, on};
 use crate::output::{Advert, Event, Output};
+use crate::parts::cells::Cells;
 use crate::parts::pool::Pool;
 use crate::placement::Profile;
 use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, VetoPolicy};
@@ -85,7 +86,6 @@ use crate::usage::Usage;
 
 use action::{Action, Actions};
 use causes::Eviction;
-use cells::Cells;
 use claims::Claim;
 use drain::Drain;
 use holder::HeldLease;
@@ -532,6 +532,12 @@ impl Node {
 
     fn arm(&mut self, at: Time, timer: Timer) {
         self.timers.insert((at, timer));
+    }
+
+    fn disarm(&mut self, at: Option<Time>, timer: Timer) {
+        if let Some(at) = at {
+            self.timers.remove(&(at, timer));
+        }
     }
 
     fn emit(&mut self, output: Output) {
