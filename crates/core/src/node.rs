@@ -77,6 +77,7 @@ use crate::input::Input;
 use crate::mutations::{Mutation, is_any_on, on};
 use crate::output::{Advert, Event, Output};
 use crate::parts::cells::Cells;
+use crate::parts::claims::Claims;
 use crate::parts::pool::Pool;
 use crate::placement::Profile;
 use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, VetoPolicy};
@@ -86,14 +87,12 @@ use crate::usage::Usage;
 
 use action::{Action, Actions};
 use causes::Eviction;
-use claims::Claim;
 use drain::Drain;
 use holder::HeldLease;
 use home::{HomeStep, NoticedStart};
 use intents::Heard;
 use origin::{Activation, Kept};
 use peers::Peer;
-use reclaim::Shortage;
 use request_dedup::RequestDedup;
 use requests::OutRequest;
 use waiting::Waiting;
@@ -133,14 +132,10 @@ pub struct Node {
     /// Starts announced to this node as their action's home.
     notices: BTreeMap<ActionHash, NoticedStart>,
     cells: Cells,
-    claims: Vec<Claim>,
-    /// Claims that wait for memory outside this node's dedicated share.
-    outside_share: Vec<Claim>,
+    claims: Claims,
     quotas: Quotas,
     /// When the quotas' timer fires.
     quotas_at: Option<Time>,
-    /// When claims and room are looked at again.
-    claims_at: Option<Time>,
     drain: Option<Drain>,
     timers: BTreeSet<(Time, Timer)>,
     counters: Counters,
@@ -197,9 +192,6 @@ struct Env {
     knows_dedicated: bool,
     usage: Usage,
     estimates: Estimates,
-    shortage: Option<Shortage>,
-    /// The action that was the last to need memory.
-    room_for: Option<ActionId>,
     evictions: BTreeMap<ActionHash, Eviction>,
     random: u64,
     out: Vec<Output>,
@@ -254,9 +246,7 @@ impl Node {
             heard: BTreeMap::new(),
             notices: BTreeMap::new(),
             cells: Cells::default(),
-            claims: Vec::new(),
-            outside_share: Vec::new(),
-            claims_at: None,
+            claims: Claims::default(),
             drain: None,
             timers: BTreeSet::new(),
             counters: Counters::default(),
@@ -268,8 +258,6 @@ impl Node {
                 knows_dedicated: false,
                 usage: Usage::default(),
                 estimates: Estimates::default(),
-                shortage: None,
-                room_for: None,
                 evictions: BTreeMap::new(),
                 random: seed | 1,
                 out: Vec::new(),
@@ -362,6 +350,7 @@ impl Node {
             return Err("the index of free advert slots is out of date".to_owned());
         }
         self.actions.check()?;
+        self.claims.check(self.actions.values().map(|action| &action.claims))?;
         for (id, action) in self.actions.iter() {
             let has_room = |key: &&LeaseKey| self.held.get(key).is_some_and(|lease| lease.running < lease.slots);
             if !action.held.iter().filter(has_room).eq(&action.held_with_room) {

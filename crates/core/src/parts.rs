@@ -2,6 +2,7 @@
 //! part. The rules that span parts are in `node`. docs/architecture.md lists what each part owns.
 
 pub(crate) mod cells;
+pub(crate) mod claims;
 pub(crate) mod pool;
 
 use crate::ids::ActionId;

@@ -1,7 +1,6 @@
 //! The ladder: where the next slot for a queue comes from. The cheapest of a lease, a resume and a start is taken, if it
 //! costs less than waiting. docs/protocol.md has the costs, and docs/testing.md what each rule is worth.
 
-use super::claims::Outlook;
 use super::home::HomeStep;
 use super::requests::OutReserve;
 use super::reserve::{MOST_PROBES, MOST_STARTERS};
@@ -9,6 +8,7 @@ use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::ids::ActionId;
 use crate::output::{Fit, Refusal};
+use crate::parts::claims::Outlook;
 use crate::time::{Micros, SECOND};
 
 /// Steps of one look at a backlog; the next look follows after `decide_interval`.
@@ -85,8 +85,9 @@ impl Node {
         let wait_with = |more| supply.wait_us(queued, supply.reserving + more);
         let (ahead, can_resume) = (supply.under_way + supply.planned, self.has_unclaimed_paused(action));
         // While one claim depends on the end of a run, a second would gain nothing.
-        let may_claim =
-            needed > ahead && self.claims_of(action).all(|c| c.outlook.is_coming()) && !self.is_held_back(name);
+        let may_claim = needed > ahead
+            && self.claims.of(&action.spec.action, &action.claims).all(|c| c.outlook.is_coming())
+            && !self.is_held_back(name);
         let resume = (may_claim && can_resume).then(|| self.resume_cost(action));
         let resume = resume.filter(|cost| *cost < wait_with(supply.coming));
         let may_start = || self.may_start(name) && !self.has_all_instances(action) && !self.prefers_peer(action);
@@ -165,8 +166,9 @@ impl Node {
         let is_soon = |outlook: Outlook| {
             outlook.is_coming() || outlook.wait_us().is_some_and(|wait_us| wait_us <= self.start_us(action))
         };
-        let soon = self.claims_of(action).filter(|claim| is_soon(claim.outlook)).count() as u32;
-        supply.planned = (action.claims + u32::from(asks_home)) * action.spec.concurrency;
+        let soon =
+            self.claims.of(&action.spec.action, &action.claims).filter(|claim| is_soon(claim.outlook)).count() as u32;
+        supply.planned = (action.claims.count() + u32::from(asks_home)) * action.spec.concurrency;
         let starts_soon = asks_home && is_soon(self.outlook_for(action));
         supply.coming = supply.under_way + (soon + u32::from(starts_soon)) * action.spec.concurrency;
         supply.slots += self.leased_slots(action);
@@ -197,7 +199,7 @@ impl Node {
     }
 
     pub(super) fn has_unclaimed_paused(&self, action: &Action) -> bool {
-        self.resumable(action).nth(action.claims as usize).is_some()
+        self.resumable(action).nth(action.claims.count() as usize).is_some()
     }
 
     /// How long a new claim of the action would wait for memory.
@@ -211,7 +213,7 @@ impl Node {
 
     /// A start here, behind those ahead of it. One that displaces containers costs at least the window for that.
     fn start_cost(&self, action: &Action) -> Micros {
-        let rounds = 1 + (self.pool.starting() + self.claims.len()) / self.cfg().parallel_starts;
+        let rounds = 1 + (self.pool.starting() + self.claims.queued().len()) / self.cfg().parallel_starts;
         let eviction_us = if self.own_fit(action) == Fit::Ready { 0 } else { self.cfg().urgent_window_us };
         self.start_us(action).saturating_mul(rounds as u64) + self.memory_wait_us(action).max(eviction_us)
     }

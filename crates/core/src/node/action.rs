@@ -15,6 +15,7 @@ use crate::aside::Aside;
 use crate::cause::ColdCause;
 use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, NodeId, RequestId};
 use crate::parts::PerAction;
+use crate::parts::claims::Claimed;
 use crate::parts::pool::Containers;
 use crate::time::Time;
 
@@ -44,7 +45,7 @@ pub(super) struct Action {
     /// Peers that were lately denied a place in the line, so that they start containers of their own.
     pub(super) sent_away: Vec<Time>,
     /// Its claims that wait for a permit or for memory.
-    pub(super) claims: u32,
+    pub(super) claims: Claimed,
     /// The peer that was last asked to start a container, and why.
     pub(super) start_asked: Aside<Option<(NodeId, Arc<ColdCause>)>>,
     /// Starts of its containers that failed in a row.
@@ -87,7 +88,7 @@ impl Action {
             waiting: BTreeMap::new(),
             saturated_since: None,
             sent_away: Vec::new(),
-            claims: 0,
+            claims: Claimed::default(),
             start_asked: Aside::default(),
             starts_failed: 0,
             starts_away: 0,
@@ -212,5 +213,11 @@ impl Deref for Actions {
 impl PerAction<Containers> for Actions {
     fn of(&mut self, name: &ActionId) -> Option<&mut Containers> {
         Some(&mut self.get_mut(name)?.containers)
+    }
+}
+
+impl PerAction<Claimed> for Actions {
+    fn of(&mut self, name: &ActionId) -> Option<&mut Claimed> {
+        Some(&mut self.get_mut(name)?.claims)
     }
 }

@@ -107,7 +107,7 @@ impl Node {
             && state.held.is_empty()
             && state.reserving.is_empty()
             && state.waiting.is_empty()
-            && state.claims == 0 && (state.spec.constraints.min_warm == 0 || state.deleted)
+            && state.claims.count() == 0 && (state.spec.constraints.min_warm == 0 || state.deleted)
             && state.published.is_none()
             && state.forecast.next().is_none()
             && state.home == HomeStep::Unasked

@@ -50,7 +50,7 @@ impl Node {
                 self.env.evictions.pop_first();
             }
             let owner = notice.container.owner.clone();
-            let for_action = self.env.room_for.clone().filter(|_| owner == self.id);
+            let for_action = self.claims.room_for().filter(|_| owner == self.id).cloned();
             self.env.evictions.insert(notice.hash, Eviction { owner, at: self.now, for_action });
         }
     }

@@ -98,7 +98,7 @@ impl Node {
     fn starts_containers(&self) -> bool {
         let is_recent = |since| self.now.since(since) < self.cfg().max_memory_wait_us / 5;
         let starts = |state| matches!(state, Lifecycle::Starting | Lifecycle::Initializing);
-        !self.claims.is_empty()
+        !self.claims.queued().is_empty()
             || self.pool.active().any(|(_, container)| starts(container.state()) && is_recent(container.since))
     }
 

@@ -13,47 +13,8 @@ use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::ActionId;
-use crate::quota::Limit;
-use crate::time::{Micros, Time};
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Claim {
-    pub(super) action: ActionId,
-    /// The action's limit.
-    pub(super) memory_mb: u64,
-    pub(super) asked_at: Time,
-    /// Orders namespaces that hold the same memory: the one served longest ago has the lowest.
-    pub(super) turn: u64,
-    pub(super) outlook: Outlook,
-    /// Otherwise its permit is only for a resume.
-    pub(super) may_start: bool,
-    /// The limits within which its permit was lent.
-    pub(super) limits: Vec<(Limit, u64)>,
-}
-
-/// When a claim can expect its memory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Outlook {
-    /// It is free, or the pauses and removals that free it take about this long.
-    Coming(Micros),
-    /// When runs have ended, in about this long.
-    AfterRuns(Micros),
-    /// Not soon: long runs hold it, or backlogs that owe the claim no turn.
-    Unknown,
-}
-
-impl Outlook {
-    pub(super) fn is_coming(self) -> bool {
-        matches!(self, Self::Coming(_))
-    }
-
-    pub(super) fn wait_us(self) -> Option<Micros> {
-        match self {
-            Self::Coming(wait_us) | Self::AfterRuns(wait_us) => Some(wait_us),
-            Self::Unknown => None,
-        }
-    }
-}
+use crate::parts::claims::{Claim, Outlook};
+use crate::time::Time;
 
 enum Next {
     /// The claim at this place can be met now, with this paused container or a new one.
@@ -72,7 +33,7 @@ impl Node {
         match is_limited.then(|| self.need_of(action)).flatten() {
             Some(need) if !self.may_want(action, need) => return false,
             Some(need) => self.quotas.want(name, Some(need)),
-            None => self.add_claim(Claim { may_start: !is_limited, ..self.claim_of(action) }),
+            None => self.add_claim(Claim { may_start: !is_limited, ..self.claims.draft(&action.spec, self.now) }),
         }
         true
     }
@@ -80,7 +41,7 @@ impl Node {
     pub(super) fn add_claim(&mut self, claim: Claim) {
         let name = claim.action.clone();
         if self.open_mb(&name).is_some() {
-            self.outside_share.push(claim);
+            self.claims.hold_outside_share(claim);
         } else {
             self.queue_claim(claim);
         }
@@ -89,9 +50,8 @@ impl Node {
     }
 
     pub(super) fn queue_claim(&mut self, claim: Claim) {
-        self.actions.change(&claim.action, |action| action.claims += 1);
         self.record(|_| Fact::StartQueued { action: claim.action.clone(), memory_mb: claim.memory_mb });
-        self.claims.push(Claim { asked_at: self.now, ..claim });
+        self.claims.queue(claim, self.now, &mut self.actions);
     }
 
     /// Meets the claims that memory and permits allow, and makes room for the others and for those to come.
@@ -99,22 +59,18 @@ impl Node {
         self.env.memory_moved = false;
         self.drop_needless_claims();
         self.serve_outside_share();
-        while !self.claims.is_empty() {
+        while !self.claims.queued().is_empty() {
             match self.plan() {
                 Next::Meet { at, paused } => self.meet(at, paused),
                 Next::Wait(plan) => {
                     self.make_room(&plan);
-                    // Look again soon, because runs age and vetoes lapse.
-                    let oldest = self.claims.iter().map(|claim| claim.asked_at + self.cfg().max_memory_wait_us);
-                    let next =
-                        oldest.filter(|at| *at > self.now).fold(self.now + self.cfg().decide_interval_us, Time::min);
-                    self.arm_claims(next);
+                    self.arm_claims(self.claims.next_look(self.now, self.cfg()));
                     break;
                 }
             }
         }
         self.withdraw_turns();
-        if self.claims.is_empty() {
+        if self.claims.queued().is_empty() {
             self.make_room_ahead();
         }
     }
@@ -122,13 +78,13 @@ impl Node {
     /// Gives each claim its outlook. Stops at the first that can be met now.
     fn plan(&mut self) -> Next {
         let (survey, holdings) = (self.survey(), self.holdings());
-        self.claims.sort_by_cached_key(|claim| holdings.place_of(claim));
+        self.claims.sort(|claim| holdings.place_of(claim));
         let mut permits = self.cfg().parallel_starts.saturating_sub(self.pool.starting());
         let (mut plan, mut earlier, mut pinned_mb) = (Plan::default(), BTreeMap::new(), 0);
         // What the claims so far will get from runs that end. Later claims need not leave it free.
         let mut from_runs_mb = 0;
-        for at in 0..self.claims.len() {
-            let claim = &self.claims[at];
+        for at in 0..self.claims.queued().len() {
+            let claim = &self.claims.queued()[at];
             let nth = *earlier.entry(claim.action.clone()).and_modify(|nth| *nth += 1).or_insert(0);
             let paused = self.actions.get(&claim.action).and_then(|action| self.resumable(action).nth(nth));
             let (paused, held_mb) = paused.map_or((None, 0), |(number, container)| (Some(number), container.charge_mb));
@@ -158,7 +114,7 @@ impl Node {
                     from_runs_mb = freed_mb.min(total_mb);
                 }
             }
-            self.claims[at].outlook = outlook;
+            self.claims.expect(at, outlook);
         }
         Next::Wait(plan)
     }
@@ -199,45 +155,19 @@ impl Node {
 
     /// The outlook of a claim that the action would make now.
     pub(super) fn outlook_for(&self, action: &Action) -> Outlook {
-        let paused = self.resumable(action).nth(action.claims as usize);
+        let paused = self.resumable(action).nth(action.claims.count() as usize);
         let held_mb = paused.map_or(0, |(_, container)| container.charge_mb);
-        let total_mb = self.claimed_mb() + action.spec.memory_mb - held_mb;
+        let total_mb = self.claims.coming_mb() + action.spec.memory_mb - held_mb;
         if total_mb <= self.free_mb() {
             return Outlook::Coming(0);
         }
-        self.outlook(&self.claim_of(action), total_mb, held_mb, &self.survey(), &self.holdings())
-    }
-
-    /// The claim that the action would make now.
-    pub(super) fn claim_of(&self, action: &Action) -> Claim {
-        let sibling = self.claims.iter().find(|claim| claim.action.namespace() == action.spec.action.namespace());
-        let turn = sibling.map_or_else(|| self.next_turn(), |sibling| sibling.turn);
-        let (action, memory_mb) = (action.spec.action.clone(), action.spec.memory_mb);
-        Claim {
-            action,
-            memory_mb,
-            asked_at: self.now,
-            turn,
-            outlook: Outlook::Unknown,
-            may_start: true,
-            limits: Vec::new(),
-        }
-    }
-
-    /// The memory that is spoken for by claims which will soon be met.
-    pub(super) fn claimed_mb(&self) -> u64 {
-        let coming = self.claims.iter().filter(|claim| claim.outlook.is_coming());
-        coming.map(|claim| claim.memory_mb).sum()
-    }
-
-    pub(super) fn claims_of<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = &'n Claim> {
-        self.claims.iter().filter(|claim| claim.action == action.spec.action).take(action.claims as usize)
+        self.outlook(&self.claims.draft(&action.spec, self.now), total_mb, held_mb, &self.survey(), &self.holdings())
     }
 
     /// The action's paused containers. A peer can't have one whose removal has the last word.
     pub(super) fn resumable<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
         // A claim without a backlog is for one more container to keep warm.
-        let is_ahead = action.claims > 0 && self.lacks_warmth(action) && self.backlog(&action.spec.action) == 0;
+        let is_ahead = action.claims.count() > 0 && self.lacks_warmth(action) && self.backlog(&action.spec.action) == 0;
         let stays = move |c: &Container| {
             !is_ahead && (!action.queue.is_empty() || !c.intent.as_ref().is_some_and(|i| i.last_word))
         };
@@ -245,16 +175,15 @@ impl Node {
     }
 
     fn meet(&mut self, at: usize, paused: Option<u64>) {
-        let claim = self.claims.remove(at);
-        self.claim_left(&claim.action);
-        self.had_turn(claim.action.namespace());
+        let claim = self.take_claim(at);
+        self.claims.had_turn(claim.action.namespace());
         // Without either, its paused container has gone. The action asks for another permit.
         let Some(number) = paused.or_else(|| claim.may_start.then(|| self.begin_start(&claim.action))?) else { return };
         if paused.is_some() {
             self.resume(number);
         }
         self.record_permit(&claim, number, paused.is_some());
-        self.env.room_for = Some(claim.action);
+        self.claims.note_met(claim);
         self.drop_needless_claims();
     }
 
@@ -281,31 +210,29 @@ impl Node {
     }
 
     fn drop_claims(&mut self, which: impl Fn(&Node, &Claim) -> bool) {
-        while let Some(at) = self.outside_share.iter().position(|claim| which(self, claim)) {
-            let claim = self.outside_share.remove(at);
+        while let Some(at) = self.claims.outside_share().iter().position(|claim| which(self, claim)) {
+            let claim = self.claims.take_outside_share(at);
             self.recount(&claim.action);
         }
-        for at in (0..self.claims.len()).rev() {
-            if which(self, &self.claims[at]) {
-                let claim = self.claims.remove(at);
-                self.claim_left(&claim.action);
+        for at in (0..self.claims.queued().len()).rev() {
+            if which(self, &self.claims.queued()[at]) {
+                self.take_claim(at);
                 self.env.memory_moved = true;
             }
         }
     }
 
-    fn claim_left(&mut self, name: &ActionId) {
-        self.record(|_| Fact::StartLeft { action: name.clone() });
-        if let Some(action) = self.actions.get_mut(name) {
-            action.claims -= 1;
-            self.touch(name);
-        }
-        self.recount(name);
+    fn take_claim(&mut self, at: usize) -> Claim {
+        let claim = self.claims.take(at, &mut self.actions);
+        self.record(|_| Fact::StartLeft { action: claim.action.clone() });
+        self.touch(&claim.action);
+        self.recount(&claim.action);
+        claim
     }
 
     /// Gives up the claims that have waited too long, and refuses their activations unless a slot is in sight.
     pub(super) fn claims_due(&mut self) {
-        if self.claims_at.take_if(|at| *at <= self.now).is_none() {
+        if !self.claims.take_due(self.now) {
             return;
         }
         self.serve_claims();
@@ -315,13 +242,7 @@ impl Node {
             let is_coming = has_permit && claim.outlook.is_coming();
             claim.asked_at <= since && !is_coming && !node.awaits_other_namespace(claim, &holdings)
         };
-        let late: Vec<_> = self
-            .claims
-            .iter()
-            .chain(&self.outside_share)
-            .filter(|claim| is_late(self, claim))
-            .map(|c| c.action.clone())
-            .collect();
+        let late: Vec<_> = self.claims.all().filter(|claim| is_late(self, claim)).map(|c| c.action.clone()).collect();
         self.drop_claims(is_late);
         for name in late {
             let Some(action) = self.actions.get(&name) else { continue };
@@ -336,8 +257,7 @@ impl Node {
     }
 
     pub(super) fn arm_claims(&mut self, at: Time) {
-        if self.claims_at.is_none_or(|armed| armed > at) {
-            self.claims_at = Some(at);
+        if self.claims.arm(at) {
             self.arm(at, Timer::Claims);
         }
     }

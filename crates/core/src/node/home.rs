@@ -37,7 +37,7 @@ impl Node {
     /// Starts a container, or first asks the home if no copy is known.
     pub(super) fn start_or_ask_home(&mut self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
-        let here = !action.containers.is_empty() || !action.held.is_empty() || action.claims > 0;
+        let here = !action.containers.is_empty() || !action.held.is_empty() || action.claims.count() > 0;
         let known = here || self.owners(action).any(|(_, advert)| advert.has_copy());
         if known || self.live_peers() == 0 || matches!(action.home, HomeStep::Cleared { .. }) {
             return self.claim(name);

@@ -66,7 +66,7 @@ impl Node {
     fn window_us(&self, kind: IntentKind, cause: Cause, has_askers: bool) -> Micros {
         match (cause, kind) {
             (Cause::Demand | Cause::Limit, _) => 0,
-            (Cause::Memory, _) if !has_askers && (!self.claims.is_empty() || self.live_peers() == 0) => 0,
+            (Cause::Memory, _) if !has_askers && (!self.claims.queued().is_empty() || self.live_peers() == 0) => 0,
             (Cause::Memory, IntentKind::Pause) => self.short_window_us(),
             (Cause::Memory, IntentKind::Remove) => self.cfg().urgent_window_us,
             (Cause::Idle | Cause::Operator | Cause::Force, _) => self.cfg().window_us,

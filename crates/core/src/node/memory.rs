@@ -38,7 +38,7 @@ pub(super) struct Survey {
 impl Node {
     /// What peers are told of this node's memory.
     pub fn room(&self) -> Room {
-        let (survey, claimed_mb) = (self.survey(), self.claimed_mb());
+        let (survey, claimed_mb) = (self.survey(), self.claims.coming_mb());
         let idle_s = self.pool.paused().next().map_or(0, |(_, victim)| self.now.since(victim.idle_since) / SECOND);
         Room {
             ready_mb: survey.ready_mb.saturating_sub(claimed_mb + self.pool.slack_mb(self.cfg().memory_mb)),

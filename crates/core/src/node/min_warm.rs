@@ -67,7 +67,11 @@ impl Node {
     pub(super) fn keep_warm(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name).filter(|action| self.lacks_warmth(action)) else { return };
         let rests_until = action.warmth.rest.map(|(until, _)| until).filter(|until| self.now < *until);
-        if rests_until.is_none() && action.claims == 0 && self.may_start(name) && !self.has_all_instances(action) {
+        if rests_until.is_none()
+            && action.claims.count() == 0
+            && self.may_start(name)
+            && !self.has_all_instances(action)
+        {
             self.claim(name);
         }
         if self.actions.get_mut(name).is_some_and(|action| !std::mem::replace(&mut action.warmth.is_armed, true)) {

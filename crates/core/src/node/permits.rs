@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use super::claims::Claim;
 use super::memory::Usage;
 use super::{Action, Node, Timer};
 use crate::container::{Cause, Container, Lifecycle, STUCK_CALL_US};
 use crate::history::Fact;
 use crate::ids::{ActionId, ActionSpec};
 use crate::output::{IntentKind, Output};
+use crate::parts::claims::Claim;
 use crate::quota::{Amount, Body, Decision, Holding, Limit, Limits, Need, Offers, Resource};
 use crate::time::Micros;
 
@@ -95,13 +95,14 @@ impl Node {
     /// Whether calls wait for an action of which no container is known to serve.
     pub(super) fn starves(&self, action: &Action) -> bool {
         let serves = |c: &Container| c.takes_work() || (self.is_under_way(c) && c.state() != Lifecycle::Pausing);
-        let here = action.claims > 0 || self.current(action).any(|(_, container)| serves(container));
+        let here = action.claims.count() > 0 || self.current(action).any(|(_, container)| serves(container));
         self.backlog(&action.spec.action) > 0 && !here && !self.runs_at_peers(action)
     }
 
     /// Whether a claim of the action waits for a permit, or for memory outside a dedicated share.
     pub(super) fn is_held_back(&self, name: &ActionId) -> bool {
-        self.quotas.wanted_since(name).is_some() || self.outside_share.iter().any(|claim| claim.action == *name)
+        self.quotas.wanted_since(name).is_some()
+            || self.claims.outside_share().iter().any(|claim| claim.action == *name)
     }
 
     /// Whether a permit was asked for so lately that it can be expected.
@@ -139,7 +140,7 @@ impl Node {
         let mut holding = Holding::default();
         if let Some(action) = self.actions.get(name).filter(|action| self.is_limited(&action.spec)) {
             let own = || self.pool.of(&action.containers).map(|(_, c)| c);
-            let claims = || self.claims.iter().chain(&self.outside_share).filter(|claim| claim.action == *name);
+            let claims = || self.claims.all().filter(|claim| claim.action == *name);
             if self.counts_containers(&action.spec) {
                 let claimed = Amount::in_use(claims().filter(|claim| claim.may_start).count() as u64);
                 holding.containers = own().map(|c| self.amount_of(c, IntentKind::Remove)).fold(claimed, Amount::plus);
@@ -205,7 +206,7 @@ impl Node {
         self.touch(name);
         if let Some(action) = self.actions.get(name).filter(|action| self.may_claim(action)) {
             let limits = limits.into_iter().map(|(resource, most)| (resource.limit(), most)).collect();
-            self.add_claim(Claim { may_start: need.starts, limits, ..self.claim_of(action) });
+            self.add_claim(Claim { may_start: need.starts, limits, ..self.claims.draft(&action.spec, self.now) });
         }
     }
 
@@ -247,10 +248,7 @@ impl Node {
 
     pub(super) fn give_way(&mut self, victim: Option<(Micros, u64)>, kind: IntentKind, least_idle_us: Micros) {
         if let Some((_, number)) = victim.filter(|(idle_us, _)| *idle_us >= least_idle_us) {
-            // Its action's claims go to the back, or they would take the memory again.
-            let own = self.outside_share.iter_mut().filter(|claim| claim.action == self.pool[number].action);
-            own.for_each(|claim| claim.asked_at = self.now);
-            self.env.room_for = None;
+            self.claims.gave_way_to_limit(&self.pool[number].action, self.now);
             self.open_urgent(number, kind, Cause::Limit);
         }
     }

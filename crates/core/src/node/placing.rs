@@ -113,11 +113,12 @@ impl Node {
         let is_outside = |node: &Node, name: &ActionId| node.open_mb(name).is_some();
         loop {
             let starves = |name| self.actions.get(name).is_some_and(|action| self.starves(action));
-            let line = self.outside_share.iter().enumerate();
+            let line = self.claims.outside_share().iter().enumerate();
             let Some((at, claim)) = line.min_by_key(|(_, claim)| (!starves(&claim.action), claim.asked_at)) else {
                 return;
             };
-            let claimed_mb = self.claims.iter().filter(|c| is_outside(self, &c.action)).map(|c| c.memory_mb).sum();
+            let claimed_mb =
+                self.claims.queued().iter().filter(|c| is_outside(self, &c.action)).map(|c| c.memory_mb).sum();
             let running = self.pool.active().filter(|(_, container)| is_outside(self, &container.action));
             let used = running
                 .map(|(_, c)| self.amount_of(c, IntentKind::Pause))
@@ -125,7 +126,7 @@ impl Node {
             let short_mb =
                 (used.held + claim.memory_mb).saturating_sub(self.open_mb(&claim.action).unwrap_or(u64::MAX));
             if short_mb == 0 {
-                let claim = self.outside_share.remove(at);
+                let claim = self.claims.take_outside_share(at);
                 self.queue_claim(claim);
                 continue;
             }

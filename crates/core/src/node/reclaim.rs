@@ -9,13 +9,6 @@ use crate::container::{Cause, Container};
 use crate::output::{Event, IntentKind};
 use crate::time::{Micros, Time};
 
-/// The last time that a claim found too little free memory.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Shortage {
-    at: Time,
-    memory_mb: u64,
-}
-
 /// The room that the waiting claims need, all together.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
@@ -31,11 +24,9 @@ pub(super) struct Plan {
 
 impl Node {
     pub(super) fn make_room(&mut self, plan: &Plan) {
-        let Some(claim) = plan.first.and_then(|at| self.claims.get(at)) else { return };
-        self.env.shortage = Some(Shortage { at: self.now, memory_mb: claim.memory_mb });
-        self.env.room_for = Some(claim.action.clone());
+        let Some(waited_us) = plan.first.and_then(|at| self.claims.note_shortage(at, self.now)) else { return };
         // Holds may lapse faster than the containers are tried.
-        let is_overdue = self.now.since(claim.asked_at) >= self.cfg().max_memory_wait_us / 5;
+        let is_overdue = waited_us >= self.cfg().max_memory_wait_us / 5;
         let causes = [Cause::Memory, Cause::Demand].into_iter().skip(is_overdue.into());
         for number in &plan.pinned {
             // A container that is about to be resumed counts as used.
@@ -67,7 +58,7 @@ impl Node {
 
     /// A container's last run or awaited slot is gone.
     pub(super) fn became_idle(&mut self) {
-        if !self.claims.is_empty() || !self.outside_share.is_empty() {
+        if self.claims.all().next().is_some() {
             self.env.memory_moved = true;
         } else if let Some((_, rest_us)) = self.watermark() {
             self.arm_claims(self.now + rest_us);
@@ -75,14 +66,10 @@ impl Node {
     }
 
     /// While less than the watermark is free: the watermark, and how long a container must be idle to be paused for it.
-    ///
-    /// That time is a hundredth of the time since the last shortage. Containers that all fit are therefore soon left
-    /// alone, and under pressure about one claim in a hundred has to wait.
     fn watermark(&self) -> Option<(u64, Micros)> {
-        let shortage = self.env.shortage.filter(|_| self.drain.is_none())?;
-        let watermark_mb = shortage.memory_mb.max(self.cfg().memory_mb / 16);
-        let rest_us = (self.now.since(shortage.at) / 100).max(self.short_window_us());
-        (self.free_mb() < watermark_mb).then_some((watermark_mb, rest_us))
+        let (watermark_mb, rest_us) = self.claims.watermark(self.cfg().memory_mb, self.now)?;
+        (self.drain.is_none() && self.free_mb() < watermark_mb)
+            .then_some((watermark_mb, rest_us.max(self.short_window_us())))
     }
 
     /// Pauses containers that have been idle for `rest_us`, until `wanted_mb` are free or being freed. If that is not
@@ -114,7 +101,7 @@ impl Node {
         // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.
         // So does one that is kept warm.
         let is_claimed = |n, c: &Container| {
-            self.actions.get(&c.action).is_some_and(|action| action.claims > 0) || self.is_kept_warm(n)
+            self.actions.get(&c.action).is_some_and(|action| action.claims.count() > 0) || self.is_kept_warm(n)
         };
         let unclaimed = candidates.clone().filter(|(number, container)| !is_claimed(*number, container));
         let behind = candidates.filter(|(n, c)| cause == Cause::Demand && is_claimed(*n, c) && !pinned.contains(n));

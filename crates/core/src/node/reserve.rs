@@ -147,8 +147,8 @@ impl Node {
         if self.has_all_instances(action) || self.quotas.wanted_since(&action.spec.action).is_some() {
             return None;
         }
-        let waits =
-            self.claims_of(action).any(|claim| !claim.outlook.is_coming()) || self.is_held_back(&action.spec.action);
+        let waits = self.claims.of(&action.spec.action, &action.claims).any(|claim| !claim.outlook.is_coming())
+            || self.is_held_back(&action.spec.action);
         let own = if waits { Fit::Busy } else { self.own_fit(action) };
         // A busy peer can only offer a turn, which is for actions that run nowhere.
         let least = if self.runs_at_peers(action) { own.max(Fit::Busy) } else { own };

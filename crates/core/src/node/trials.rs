@@ -29,7 +29,7 @@ impl Node {
         let Some(action) = self.actions.get(&trial.published()) else { return false };
         let queued =
             action.queue.values().next().and_then(|id| self.activations.get(id)).map(|first| first.waits_since);
-        let since = self.claims_of(action).map(|claim| claim.asked_at).chain(queued).min();
+        let since = self.claims.of(&action.spec.action, &action.claims).map(|claim| claim.asked_at).chain(queued).min();
         let serves = self.current(action).any(|(_, container)| container.takes_work() || self.is_under_way(container));
         since.is_some_and(|since| {
             self.now.since(since.max(tried.created_at + tried.head_start_us.0)) >= self.cfg().max_memory_wait_us / 2

@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use super::Node;
-use super::claims::Claim;
 use super::memory::Usage;
 use crate::container::{Cause, Container, Lifecycle};
 use crate::ids::ActionId;
 use crate::mutations::{Mutation, on};
 use crate::output::IntentKind;
+use crate::parts::claims::Claim;
 use crate::quota::Limit;
 use crate::time::{Micros, Time};
 
@@ -66,8 +66,11 @@ impl Node {
     pub(super) fn holdings(&self) -> Holdings {
         let mut holdings = Holdings::default();
         self.busy().for_each(|(_, container)| holdings.add(container));
-        for name in
-            self.pool.active().map(|(_, container)| &container.action).chain(self.claims.iter().map(|c| &c.action))
+        for name in self
+            .pool
+            .active()
+            .map(|(_, container)| &container.action)
+            .chain(self.claims.queued().iter().map(|c| &c.action))
         {
             let weight = self.quotas.limits(name.namespace()).and_then(|limits| limits.get(Limit::Weight));
             holdings.weights.extend(weight.map(|weight| (name.namespace().to_owned(), weight)));
@@ -81,7 +84,7 @@ impl Node {
 
     /// A run has ended. The container gives way if it owes that to a claim for which no other memory is on its way.
     pub(super) fn offer_turn(&mut self, number: u64) {
-        if self.claims.is_empty() || on(Mutation::StageStarves) {
+        if self.claims.queued().is_empty() || on(Mutation::StageStarves) {
             return;
         }
         self.drop_needless_claims();
@@ -105,10 +108,7 @@ impl Node {
         let giving = self.busy().filter(|(_, c)| c.gives_way() && self.busy_for_us(c) <= soon_us);
         let giving_mb = giving.map(|(_, c)| c.charge_mb).sum();
         if owed.map(|claim| claim.memory_mb).sum::<u64>() > giving_mb {
-            let (name, now) = (container.action.clone(), self.now);
-            // Its own claims go to the back, or they would take the memory again.
-            self.had_turn(name.namespace());
-            self.claims.iter_mut().filter(|claim| claim.action == name).for_each(|claim| claim.asked_at = now);
+            self.claims.gave_way(&container.action, self.now);
             self.open_urgent(number, IntentKind::Pause, Cause::Demand);
         }
     }
@@ -126,7 +126,7 @@ impl Node {
 
     /// The claims that depend on the end of a run, and for which the container has to give way.
     fn owed_by<'n>(&'n self, container: &'n Container, holdings: &'n Holdings) -> impl Iterator<Item = &'n Claim> {
-        let unmet = self.claims.iter().filter(|claim| !claim.outlook.is_coming());
+        let unmet = self.claims.queued().iter().filter(|claim| !claim.outlook.is_coming());
         unmet.filter(|claim| holdings.owes(container, claim, self.now) && self.is_worth_waiting_for(container, claim))
     }
 
@@ -188,15 +188,5 @@ impl Node {
     /// Whether another namespace's backlog owes the claim a turn. Such a claim outwaits the backlog's runs.
     pub(super) fn awaits_other_namespace(&self, claim: &Claim, holdings: &Holdings) -> bool {
         self.busy().any(|(_, c)| self.is_foreign_backlog(c, claim) && holdings.owes(c, claim, Time::FAR))
-    }
-
-    /// A turn after those of all claims that wait.
-    pub(super) fn next_turn(&self) -> u64 {
-        self.claims.iter().map(|claim| claim.turn + 1).max().unwrap_or(0)
-    }
-
-    pub(super) fn had_turn(&mut self, namespace: &str) {
-        let turn = self.next_turn();
-        self.claims.iter_mut().filter(|claim| claim.action.namespace() == namespace).for_each(|c| c.turn = turn);
     }
 }

@@ -1,13 +1,13 @@
 //! The owner's line: Reserves of peers that wait here for a slot. A peer that is denied a place starts a container of its
 //! own, so this is where a second container is decided.
 
-use super::claims::Outlook;
 use super::request_dedup::Answer;
 use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionId, RequestId};
 use crate::message::Reserve;
 use crate::output::Denial;
+use crate::parts::claims::Outlook;
 use crate::time::Micros;
 
 /// A Reserve held until a slot comes free or its wait is over.
@@ -92,10 +92,15 @@ impl Node {
         if is_at_limit || self.has_all_instances(action) {
             return false;
         }
-        match self.claims_of(action).next().map_or_else(|| self.outlook_for(action), |claim| claim.outlook) {
+        match self
+            .claims
+            .of(&action.spec.action, &action.claims)
+            .next()
+            .map_or_else(|| self.outlook_for(action), |claim| claim.outlook)
+        {
             Outlook::Coming(_) => true,
             Outlook::AfterRuns(wait_us) if wait_us <= self.cfg().longest_wait_us() => true,
-            _ => self.awaits_other_namespace(&self.claim_of(action), &self.holdings()),
+            _ => self.awaits_other_namespace(&self.claims.draft(&action.spec, self.now), &self.holdings()),
         }
     }
 
@@ -104,7 +109,10 @@ impl Node {
         let Some(action) = self.actions.get(name).filter(|a| !a.waiting.is_empty()) else { return };
         let is_leaving = |c: &Container| c.intent.as_ref().is_some_and(|intent| intent.last_word);
         let serves = |c: &Container| !is_leaving(c) && (c.idle() > 0 || self.is_under_way(c));
-        if action.claims == 0 && self.has_unclaimed_paused(action) && !self.current(action).any(|(_, c)| serves(c)) {
+        if action.claims.count() == 0
+            && self.has_unclaimed_paused(action)
+            && !self.current(action).any(|(_, c)| serves(c))
+        {
             self.claim(name);
         }
     }
@@ -120,7 +128,10 @@ impl Node {
             true => Denial::StillComing,
             false
                 if reserve.start
-                    && self.actions.get(&name).is_some_and(|action| action.claims > 0 || self.is_held_back(&name)) =>
+                    && self
+                        .actions
+                        .get(&name)
+                        .is_some_and(|action| action.claims.count() > 0 || self.is_held_back(&name)) =>
             {
                 Denial::NoRoom
             }
@@ -138,7 +149,7 @@ impl Node {
         let Some(action) = self.actions.get(name) else { return false };
         let is_new = |c: &Container| c.takes_work() && self.now < c.turn_ends;
         let coming = self.slots_where(action, |c| self.is_under_way(c) || is_new(c));
-        let slots = coming + action.claims * action.spec.concurrency;
+        let slots = coming + action.claims.count() * action.spec.concurrency;
         let waiting = (action.queue.len() + action.waiting.len()) as u64;
         let service_us = self.env.estimates.service(name).unwrap_or(0);
         slots > 0
@@ -174,7 +185,7 @@ impl Node {
         let Some(action) = self.actions.get(name) else { return false };
         let waiting = (action.queue.len() + action.waiting.len()) as u32 + more;
         let supply = self.supply(action);
-        let paused = self.resumable(action).skip(action.claims as usize).map(|(_, c)| c.slots).sum::<u32>();
+        let paused = self.resumable(action).skip(action.claims.count() as usize).map(|(_, c)| c.slots).sum::<u32>();
         let resumes_soon = paused > 0 && self.memory_wait_us(action) <= self.start_us(action);
         let coming = supply.coming + if resumes_soon { paused } else { 0 };
         let beside = if supply.slots + coming > 0 { self.slots_sent_away(action, supply.service_us) } else { 0 };
@@ -215,7 +226,7 @@ impl Node {
     pub(super) fn slot_comes(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let mut containers = self.pool.of(&action.containers).map(|(_, c)| c);
-        action.claims > 0
+        action.claims.count() > 0
             || containers.any(|c| {
                 let coming = matches!(
                     c.state(),
@@ -229,7 +240,7 @@ impl Node {
     pub(super) fn worth_waiting(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let mut containers = self.pool.of(&action.containers).map(|(_, c)| c);
-        action.claims > 0
+        action.claims.count() > 0
             || matches!(action.home, super::HomeStep::Asked { .. })
             || self.expects_permit(name)
             || containers.any(|c| {

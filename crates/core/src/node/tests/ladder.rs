@@ -349,7 +349,7 @@ fn a_start_that_waits_for_memory_keeps_nobody_from_asking_a_peer() {
     rig.advert("n2", &spec, Advert { free_bucket: 1, ..FREE });
     let reserve = reserved(&rig.invoke(2, &spec)).unwrap();
     assert_eq!(reserved(&denied_twice(&mut rig, &reserve)), None);
-    assert_eq!(rig.node.claims.len(), 1, "its own start waits");
+    assert_eq!(rig.node.claims.queued().len(), 1, "its own start waits");
     assert!(reserved(&rig.advert("n2", &spec, PAUSED)).is_some());
 }
 

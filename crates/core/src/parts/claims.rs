@@ -1,0 +1,221 @@
+//! The claims that wait for memory or for the engine, their order, and the last shortage of memory.
+
+use crate::aside::Aside;
+use crate::config::Config;
+use crate::ids::{ActionId, ActionSpec};
+use crate::parts::PerAction;
+use crate::quota::Limit;
+use crate::time::{Micros, Time};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Claims {
+    queued: Vec<Claim>,
+    /// Claims that wait for memory outside this node's dedicated share, before they are queued.
+    outside_share: Vec<Claim>,
+    /// When claims and room are looked at again.
+    due_at: Option<Time>,
+    shortage: Aside<Option<Shortage>>,
+    /// The action that was the last to need memory. It only explains evictions.
+    room_for: Aside<Option<ActionId>>,
+}
+
+/// How many claims of one action are queued.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Claimed(u32);
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Claim {
+    pub(crate) action: ActionId,
+    /// The action's limit.
+    pub(crate) memory_mb: u64,
+    pub(crate) asked_at: Time,
+    /// Orders namespaces that hold the same memory: the one served longest ago has the lowest.
+    pub(crate) turn: u64,
+    pub(crate) outlook: Outlook,
+    /// Otherwise its permit is only for a resume.
+    pub(crate) may_start: bool,
+    /// The limits within which its permit was lent.
+    pub(crate) limits: Vec<(Limit, u64)>,
+}
+
+/// When a claim can expect its memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Outlook {
+    /// It is free, or the pauses and removals that free it take about this long.
+    Coming(Micros),
+    /// When runs have ended, in about this long.
+    AfterRuns(Micros),
+    /// Not soon: long runs hold it, or backlogs that owe the claim no turn.
+    Unknown,
+}
+
+impl Outlook {
+    pub(crate) fn is_coming(self) -> bool {
+        matches!(self, Self::Coming(_))
+    }
+
+    pub(crate) fn wait_us(self) -> Option<Micros> {
+        match self {
+            Self::Coming(wait_us) | Self::AfterRuns(wait_us) => Some(wait_us),
+            Self::Unknown => None,
+        }
+    }
+}
+
+/// The last time that a claim found too little free memory.
+#[derive(Debug, Clone, Copy)]
+struct Shortage {
+    at: Time,
+    memory_mb: u64,
+}
+
+impl Claimed {
+    pub(crate) fn count(&self) -> u32 {
+        self.0
+    }
+}
+
+impl Claims {
+    pub(crate) fn queued(&self) -> &[Claim] {
+        &self.queued
+    }
+
+    pub(crate) fn outside_share(&self) -> &[Claim] {
+        &self.outside_share
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Claim> {
+        self.queued.iter().chain(&self.outside_share)
+    }
+
+    /// An action's queued claims.
+    pub(crate) fn of<'c>(&'c self, name: &'c ActionId, claimed: &Claimed) -> impl Iterator<Item = &'c Claim> {
+        self.queued.iter().filter(move |claim| claim.action == *name).take(claimed.0 as usize)
+    }
+
+    /// The memory that is spoken for by claims which will soon be met.
+    pub(crate) fn coming_mb(&self) -> u64 {
+        self.queued.iter().filter(|claim| claim.outlook.is_coming()).map(|claim| claim.memory_mb).sum()
+    }
+
+    pub(crate) fn room_for(&self) -> Option<&ActionId> {
+        self.room_for.0.as_ref()
+    }
+
+    /// The claim that the action would make now.
+    pub(crate) fn draft(&self, spec: &ActionSpec, now: Time) -> Claim {
+        let sibling = self.queued.iter().find(|claim| claim.action.namespace() == spec.action.namespace());
+        Claim {
+            action: spec.action.clone(),
+            memory_mb: spec.memory_mb,
+            asked_at: now,
+            turn: sibling.map_or_else(|| self.next_turn(), |sibling| sibling.turn),
+            outlook: Outlook::Unknown,
+            may_start: true,
+            limits: Vec::new(),
+        }
+    }
+
+    /// After a shortage: the memory to keep free, and how long a container must be idle to be paused for it.
+    ///
+    /// That time is a hundredth of the time since the last shortage. Containers that all fit are therefore soon left
+    /// alone, and under pressure about one claim in a hundred has to wait.
+    pub(crate) fn watermark(&self, total_mb: u64, now: Time) -> Option<(u64, Micros)> {
+        self.shortage.0.map(|shortage| (shortage.memory_mb.max(total_mb / 16), now.since(shortage.at) / 100))
+    }
+
+    /// When to look at the queued claims again: soon, because runs age and vetoes lapse.
+    pub(crate) fn next_look(&self, now: Time, cfg: &Config) -> Time {
+        let ends = self.queued.iter().map(|claim| claim.asked_at + cfg.max_memory_wait_us);
+        ends.filter(|at| *at > now).fold(now + cfg.decide_interval_us, Time::min)
+    }
+
+    pub(crate) fn queue(&mut self, claim: Claim, now: Time, actions: &mut impl PerAction<Claimed>) {
+        if let Some(claimed) = actions.of(&claim.action) {
+            claimed.0 += 1;
+        }
+        self.queued.push(Claim { asked_at: now, ..claim });
+    }
+
+    /// Takes the claim at that place out of the queue.
+    pub(crate) fn take(&mut self, at: usize, actions: &mut impl PerAction<Claimed>) -> Claim {
+        let claim = self.queued.remove(at);
+        if let Some(claimed) = actions.of(&claim.action) {
+            claimed.0 -= 1;
+        }
+        claim
+    }
+
+    pub(crate) fn hold_outside_share(&mut self, claim: Claim) {
+        self.outside_share.push(claim);
+    }
+
+    pub(crate) fn take_outside_share(&mut self, at: usize) -> Claim {
+        self.outside_share.remove(at)
+    }
+
+    pub(crate) fn sort<K: Ord>(&mut self, place_of: impl Fn(&Claim) -> K) {
+        self.queued.sort_by_cached_key(place_of);
+    }
+
+    pub(crate) fn expect(&mut self, at: usize, outlook: Outlook) {
+        self.queued[at].outlook = outlook;
+    }
+
+    /// Room has to be made for the claim at that place. Returns how long it has waited.
+    pub(crate) fn note_shortage(&mut self, at: usize, now: Time) -> Option<Micros> {
+        let claim = self.queued.get(at)?;
+        self.shortage.0 = Some(Shortage { at: now, memory_mb: claim.memory_mb });
+        self.room_for.0 = Some(claim.action.clone());
+        Some(now.since(claim.asked_at))
+    }
+
+    /// The room that is made ahead from now on replaces what this claim took.
+    pub(crate) fn note_met(&mut self, claim: Claim) {
+        self.room_for.0 = Some(claim.action);
+    }
+
+    pub(crate) fn had_turn(&mut self, namespace: &str) {
+        let turn = self.next_turn();
+        self.queued.iter_mut().filter(|claim| claim.action.namespace() == namespace).for_each(|c| c.turn = turn);
+    }
+
+    /// The action gives a container up for a claim. Its own go to the back, or they would take the memory again.
+    pub(crate) fn gave_way(&mut self, name: &ActionId, now: Time) {
+        self.had_turn(name.namespace());
+        self.queued.iter_mut().filter(|claim| claim.action == *name).for_each(|claim| claim.asked_at = now);
+    }
+
+    /// Like [`Self::gave_way`], for a limit or a dedicated share.
+    pub(crate) fn gave_way_to_limit(&mut self, name: &ActionId, now: Time) {
+        self.outside_share.iter_mut().filter(|claim| claim.action == *name).for_each(|claim| claim.asked_at = now);
+        self.room_for.0 = None;
+    }
+
+    /// Brings the next look forward to `at`. Returns false if one is due by then anyway.
+    pub(crate) fn arm(&mut self, at: Time) -> bool {
+        let is_sooner = self.due_at.is_none_or(|armed| armed > at);
+        if is_sooner {
+            self.due_at = Some(at);
+        }
+        is_sooner
+    }
+
+    /// True once for each look that is due.
+    pub(crate) fn take_due(&mut self, now: Time) -> bool {
+        self.due_at.take_if(|at| *at <= now).is_some()
+    }
+
+    pub(crate) fn check<'a>(&self, actions: impl Iterator<Item = &'a Claimed>) -> Result<(), String> {
+        let counted: usize = actions.map(|claimed| claimed.0 as usize).sum();
+        if counted != self.queued.len() {
+            return Err(format!("{} claims are queued, counted {counted}", self.queued.len()));
+        }
+        Ok(())
+    }
+
+    /// A turn after those of all claims that wait.
+    fn next_turn(&self) -> u64 {
+        self.queued.iter().map(|claim| claim.turn + 1).max().unwrap_or(0)
+    }
+}
