@@ -78,6 +78,7 @@ use crate::mutations::{Mutation, is_any_on, on};
 use crate::output::{Advert, Event, Output};
 use crate::parts::cells::Cells;
 use crate::parts::claims::Claims;
+use crate::parts::own_adverts::OwnAdverts;
 use crate::parts::pool::Pool;
 use crate::placement::Profile;
 use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, VetoPolicy};
@@ -122,12 +123,7 @@ pub struct Node {
     adverts: BTreeMap<ActionHash, BTreeMap<NodeId, Advert>>,
     /// Index of the peers' lists.
     listed: BTreeMap<ActionHash, Vec<NodeId>>,
-    /// What this node gossips, by slot. A slot with an advert of zeros is free.
-    advert_slots: Vec<(ActionHash, Advert)>,
-    /// Index of the free slots in `advert_slots`.
-    free_advert_slots: BTreeSet<usize>,
-    /// This node's list: the actions that have containers here and found no free advert slot.
-    list: BTreeSet<ActionHash>,
+    own_adverts: OwnAdverts,
     heard: BTreeMap<ContainerId, Heard>,
     /// Starts announced to this node as their action's home.
     notices: BTreeMap<ActionHash, NoticedStart>,
@@ -240,9 +236,7 @@ impl Node {
             peers: BTreeMap::new(),
             adverts: BTreeMap::new(),
             listed: BTreeMap::new(),
-            advert_slots: Vec::new(),
-            free_advert_slots: BTreeSet::new(),
-            list: BTreeSet::new(),
+            own_adverts: OwnAdverts::default(),
             heard: BTreeMap::new(),
             notices: BTreeMap::new(),
             cells: Cells::default(),
@@ -340,15 +334,7 @@ impl Node {
         if charged_mb > self.cfg().memory_mb {
             return Err(format!("M1_memory_within_limit: {charged_mb} MB of {} MB", self.cfg().memory_mb));
         }
-        let advertised = self.actions.values().filter(|a| a.published.is_some()).count();
-        let used = self.published().count();
-        if advertised != used {
-            return Err(format!("{advertised} actions are advertised in {used} slots"));
-        }
-        let free = (0..self.advert_slots.len()).filter(|slot| self.advert_slots[*slot].1.is_empty());
-        if !free.eq(self.free_advert_slots.iter().copied()) {
-            return Err("the index of free advert slots is out of date".to_owned());
-        }
+        self.own_adverts.check(self.actions.values().filter_map(|action| action.published))?;
         self.actions.check()?;
         self.claims.check(self.actions.values().map(|action| &action.claims))?;
         for (id, action) in self.actions.iter() {

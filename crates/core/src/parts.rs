@@ -3,6 +3,7 @@
 
 pub(crate) mod cells;
 pub(crate) mod claims;
+pub(crate) mod own_adverts;
 pub(crate) mod pool;
 
 use crate::ids::ActionId;

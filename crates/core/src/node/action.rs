@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::adverts::Published;
 use super::forecast::Forecast;
 use super::min_warm::Warmth;
 use super::reserve::{Ask, Lead};
@@ -16,6 +15,7 @@ use crate::cause::ColdCause;
 use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, NodeId, RequestId};
 use crate::parts::PerAction;
 use crate::parts::claims::Claimed;
+use crate::parts::own_adverts::Published;
 use crate::parts::pool::Containers;
 use crate::time::Time;
 
