@@ -76,6 +76,7 @@ use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, 
 use crate::input::Input;
 use crate::mutations::{Mutation, is_any_on, on};
 use crate::output::{Advert, Event, Output};
+use crate::parts::backlog::Backlog;
 use crate::parts::cells::Cells;
 use crate::parts::claims::Claims;
 use crate::parts::own_adverts::OwnAdverts;
@@ -92,7 +93,6 @@ use drain::Drain;
 use holder::HeldLease;
 use home::{HomeStep, NoticedStart};
 use intents::Heard;
-use origin::{Activation, Kept};
 use peers::Peer;
 use request_dedup::RequestDedup;
 use requests::OutRequest;
@@ -107,13 +107,7 @@ pub struct Node {
     epoch: Epoch,
     now: Time,
     actions: Actions,
-    activations: BTreeMap<ActivationId, Box<Activation>>,
-    queued_bytes: u64,
-    /// Journaled bodies. They count against `queue_bytes` like queued bodies.
-    kept: BTreeMap<ActivationId, Kept>,
-    kept_bytes: u64,
-    /// Per action, the number of journaled activations that the driver has yet to submit.
-    awaited: BTreeMap<ActionId, usize>,
+    backlog: Backlog,
     pool: Pool,
     held: BTreeMap<LeaseKey, HeldLease>,
     requests: BTreeMap<u64, OutRequest>,
@@ -223,11 +217,7 @@ impl Node {
             epoch,
             now: Time::default(),
             actions: Actions::default(),
-            activations: BTreeMap::new(),
-            queued_bytes: 0,
-            kept: BTreeMap::new(),
-            kept_bytes: 0,
-            awaited: BTreeMap::new(),
+            backlog: Backlog::default(),
             pool: Pool::default(),
             held: BTreeMap::new(),
             requests: BTreeMap::new(),
@@ -347,14 +337,8 @@ impl Node {
             if !action.held.is_empty() && serving.map(|lease| lease.slots).sum::<u32>() != self.leased_slots(action) {
                 return Err(format!("the slots of {id}'s leases are miscounted"));
             }
-            for (seq, activation) in &action.queue {
-                let known = self.activations.get(activation).is_some_and(|a| a.queued_at(*seq, id));
-                if !known {
-                    return Err(format!("{activation} waits for {id} and is not known to"));
-                }
-            }
         }
-        Ok(())
+        self.backlog.check(self.actions.iter().map(|(name, action)| (name, &action.queue)))
     }
 
     fn take(&mut self, input: Input) {
@@ -559,6 +543,11 @@ impl Node {
 
     fn cfg(&self) -> &Config {
         &self.env.cfg
+    }
+
+    fn next_arrival(&mut self) -> u64 {
+        self.counters.arrival += 1;
+        self.counters.arrival
     }
 
     fn container_id(&self, number: u64) -> ContainerId {

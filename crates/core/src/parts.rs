@@ -1,6 +1,7 @@
 //! The parts of a node's state. Each has private fields, keeps its own indexes, and knows neither the node nor another
 //! part. The rules that span parts are in `node`. docs/architecture.md lists what each part owns.
 
+pub(crate) mod backlog;
 pub(crate) mod cells;
 pub(crate) mod claims;
 pub(crate) mod own_adverts;

@@ -117,11 +117,11 @@ impl Node {
             return;
         }
         for id in action.queue.values().copied().collect::<Vec<_>>() {
-            let Some(activation) = self.activations.get(&id) else { continue };
-            let failed = &activation.failed_starters;
+            let Some(activation) = self.backlog.get(id) else { continue };
+            let failed = &activation.search.failed_starters;
             let may_ask = failed.len() < MOST_STARTERS && self.serving_peers().any(|(peer, _)| !failed.contains(peer));
             // A peer without room is waited for like memory here. A promise also waits for peers to appear.
-            let patience_us = match (self.kept.contains_key(&id), may_ask) {
+            let patience_us = match (self.backlog.is_kept(id), may_ask) {
                 (true, true) => self.cfg().max_promise_wait_us,
                 (true, false) => self.cfg().max_queue_wait_us,
                 (false, true) => self.cfg().max_memory_wait_us,
@@ -146,7 +146,7 @@ impl Node {
         let Some(action) = self.actions.get_mut(name) else { return };
         action.decide_armed = false;
         // The head of the queue may ask again. Its last denial gave a start here the chance to win.
-        let head = action.queue.values().next().and_then(|id| self.activations.get_mut(id));
+        let head = action.queue.values().next().and_then(|id| self.backlog.search_mut(*id));
         if let Some(head) = head.filter(|head| head.denials >= MOST_PROBES) {
             head.denials = 0;
         }

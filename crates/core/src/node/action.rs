@@ -12,8 +12,9 @@ use super::trials::Trial;
 use super::{HomeStep, LeaseKey};
 use crate::aside::Aside;
 use crate::cause::ColdCause;
-use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, NodeId, RequestId};
+use crate::ids::{ActionHash, ActionId, ActionSpec, NodeId, RequestId};
 use crate::parts::PerAction;
+use crate::parts::backlog::Queue;
 use crate::parts::claims::Claimed;
 use crate::parts::own_adverts::Published;
 use crate::parts::pool::Containers;
@@ -29,7 +30,7 @@ pub(super) struct Action {
     /// Set if it stands for a revision that is not published yet.
     pub(super) trial: Option<Trial>,
     /// Own activations that wait, in order of arrival.
-    pub(super) queue: BTreeMap<u64, ActivationId>,
+    pub(super) queue: Queue,
     pub(super) containers: Containers,
     pub(super) held: BTreeSet<LeaseKey>,
     /// The held leases that have a slot without a run. A busy holder has hundreds that have none.
@@ -79,7 +80,7 @@ impl Action {
             hash,
             deleted: false,
             trial: None,
-            queue: BTreeMap::new(),
+            queue: Queue::default(),
             containers: Containers::default(),
             held: BTreeSet::new(),
             held_with_room: BTreeSet::new(),
@@ -219,5 +220,11 @@ impl PerAction<Containers> for Actions {
 impl PerAction<Claimed> for Actions {
     fn of(&mut self, name: &ActionId) -> Option<&mut Claimed> {
         Some(&mut self.get_mut(name)?.claims)
+    }
+}
+
+impl PerAction<Queue> for Actions {
+    fn of(&mut self, name: &ActionId) -> Option<&mut Queue> {
+        Some(&mut self.get_mut(name)?.queue)
     }
 }

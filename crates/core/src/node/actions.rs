@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{Action, Activation, HomeStep, Node, Timer};
+use super::{Action, HomeStep, Node, Timer};
 use crate::container::Container;
 use crate::ids::{ActionId, ActionSpec, ActivationId, Revision};
 use crate::output::{Denial, Refusal};
+use crate::parts::backlog::Search;
 
 impl Node {
     /// Own containers of the action's newest revision, oldest first, with their numbers.
@@ -48,9 +49,9 @@ impl Node {
                 let Some((old, published)) = self.actions.revise(spec) else { return };
                 // Claims were costed with the old revision's memory.
                 self.drop_claims_of(&name);
-                // The denials applied to the old revision.
-                self.for_each_queued(&name, Activation::forget_denials);
                 let Some(action) = self.actions.get(&name) else { return };
+                // The denials applied to the old revision.
+                self.backlog.change_searches(&action.queue, Search::forget_denials);
                 let outdated: Vec<u64> = action.containers.iter().copied().collect();
                 for number in outdated {
                     if self.pool.get(number).is_some_and(|c| c.revision < self.actions[&name].spec.revision) {
@@ -112,7 +113,7 @@ impl Node {
             && state.forecast.next().is_none()
             && state.home == HomeStep::Unasked
             // A dispatched activation may still return to the queue.
-            && !self.activations.values().any(|a| a.action == *action);
+            && !self.backlog.has_any_of(action);
         if !unused {
             return;
         }

@@ -23,14 +23,14 @@ pub(super) struct Eviction {
 
 impl Node {
     pub(super) fn cold_cause(&self, action: &Action) -> Arc<ColdCause> {
-        let head = action.queue.values().next().and_then(|id| self.activations.get(id));
+        let head = self.backlog.first_in(&action.queue);
         let serves_here = self.current(action).any(|(_, c)| c.state().is_copy() || self.is_under_way(c));
         let evicted = self.env.evictions.get(&action.hash).map(|eviction| ColdCause::Evicted {
             at: eviction.owner.clone(),
             ago_us: self.now.since(eviction.at),
             for_action: eviction.for_action.clone(),
         });
-        Arc::new(match head.and_then(|head| head.setback.0.clone()) {
+        Arc::new(match head.and_then(|head| head.search.setback.0.clone()) {
             _ if serves_here || !action.held.is_empty() => ColdCause::AllBusy,
             Some(ColdCause::StaleAdvert) => evicted.unwrap_or(ColdCause::StaleAdvert),
             Some(setback) => setback,

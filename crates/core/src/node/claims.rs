@@ -167,7 +167,8 @@ impl Node {
     /// The action's paused containers. A peer can't have one whose removal has the last word.
     pub(super) fn resumable<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
         // A claim without a backlog is for one more container to keep warm.
-        let is_ahead = action.claims.count() > 0 && self.lacks_warmth(action) && self.backlog(&action.spec.action) == 0;
+        let is_ahead =
+            action.claims.count() > 0 && self.lacks_warmth(action) && self.calls_waiting(&action.spec.action) == 0;
         let stays = move |c: &Container| {
             !is_ahead && (!action.queue.is_empty() || !c.intent.as_ref().is_some_and(|i| i.last_word))
         };

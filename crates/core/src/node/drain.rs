@@ -130,18 +130,18 @@ impl Node {
     pub(super) fn drains(&self, name: &ActionId) -> bool {
         let Some(drain) = &self.drain else { return false };
         let waits = || self.actions.get(name).is_some_and(|action| !action.queue.is_empty());
-        !(drain.finishes() && (waits() || self.awaited.contains_key(name)))
+        !(drain.finishes() && (waits() || self.backlog.awaits(name)))
     }
 
     /// Whether a draining node still runs this activation: the journal keeps it.
     pub(super) fn finishes(&self, id: ActivationId) -> bool {
-        self.kept.contains_key(&id) && self.drain.as_ref().is_some_and(Drain::finishes)
+        self.backlog.is_kept(id) && self.drain.as_ref().is_some_and(Drain::finishes)
     }
 
     /// Why a draining node does not run this activation.
     pub(super) fn drain_refusal(&self, id: ActivationId) -> Refusal {
         let by_force = self.drain.as_ref().is_some_and(|drain| drain.forced.is_some());
-        if by_force && self.kept.contains_key(&id) { Refusal::GivenUp } else { Refusal::Draining }
+        if by_force && self.backlog.is_kept(id) { Refusal::GivenUp } else { Refusal::Draining }
     }
 
     pub(super) fn count_given_up(&mut self) {
@@ -193,19 +193,19 @@ impl Node {
             return;
         }
         if drain.forced.is_some() {
-            if self.kept.len() == self.kept_at_peers() {
+            if self.backlog.kept() == self.kept_at_peers() {
                 self.end_drain(self.left());
             }
             return;
         }
-        let kept = self.kept.is_empty() || !drain.finishes();
-        if kept && self.requests.is_empty() && self.activations.is_empty() {
+        let kept = self.backlog.kept() == 0 || !drain.finishes();
+        if kept && self.requests.is_empty() && self.backlog.is_idle() {
             self.end_drain(DrainEnd::default());
         }
     }
 
     fn left(&self) -> DrainEnd {
-        let (at_peers, owed) = (self.at_peers(), self.kept.len() as u32);
+        let (at_peers, owed) = (self.at_peers(), self.backlog.kept() as u32);
         DrainEnd { containers: self.not_done(), at_peers, owed, ..DrainEnd::default() }
     }
 
@@ -215,7 +215,7 @@ impl Node {
 
     fn kept_at_peers(&self) -> usize {
         let bodies = self.requests.values().filter_map(OutRequest::activation);
-        bodies.filter(|id| self.kept.contains_key(id)).count()
+        bodies.filter(|id| self.backlog.is_kept(*id)).count()
     }
 
     /// What a drain does with a container that is up, or has come up.

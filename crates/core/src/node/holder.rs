@@ -110,7 +110,7 @@ impl Node {
 
     pub(super) fn bind_leased(&mut self, id: ActivationId, key: LeaseKey) {
         self.dequeue(id);
-        let Some(activation) = self.activations.get(&id) else { return };
+        let Some(activation) = self.backlog.get(id) else { return };
         let attempt = activation.attempt;
         let name = activation.action.clone();
         let Some(action) = self.actions.get(&name) else { return };
@@ -420,12 +420,9 @@ impl Node {
 
     /// Handles an unknown outcome: reports it as indeterminate, or retries an idempotent action.
     fn indeterminate(&mut self, id: ActivationId) {
-        let Some(activation) = self.activations.get_mut(&id) else { return };
+        let Some(activation) = self.backlog.get(id) else { return };
         let idempotent = self.actions.get(&activation.action).is_some_and(|a| a.spec.idempotent);
-        activation.maybe_ran = true;
-        if idempotent && activation.attempt < 2 {
-            activation.attempt += 1;
-            activation.waits_since = self.now;
+        if self.backlog.note_unknown(id, idempotent, self.now) {
             self.requeue(id);
         } else {
             self.refuse_for_lack(id);

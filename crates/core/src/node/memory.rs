@@ -80,7 +80,7 @@ impl Node {
             // An operator's round runs its course.
             _ if intent.is_some_and(|intent| intent.cause != Cause::Idle) => Usage::Busy,
             (Lifecycle::Paused, _) => Usage::Paused,
-            (Lifecycle::Warm, _) if container.busy_since().is_none() && self.backlog(&container.action) == 0 => {
+            (Lifecycle::Warm, _) if container.busy_since().is_none() && self.calls_waiting(&container.action) == 0 => {
                 Usage::Idle
             }
             _ => Usage::Busy,
@@ -88,7 +88,7 @@ impl Node {
     }
 
     /// Own activations and peers that wait for the action, or the user who waits for its trial.
-    pub(super) fn backlog(&self, name: &ActionId) -> usize {
+    pub(super) fn calls_waiting(&self, name: &ActionId) -> usize {
         self.actions.get(name).map_or(0, |action| {
             action.queue.len()
                 + action.waiting.len()

@@ -132,7 +132,7 @@ impl Node {
         if std::mem::replace(&mut peer.draining, draining) != draining {
             self.members_changed();
         }
-        if draining || self.activations.is_empty() {
+        if draining || self.backlog.is_idle() {
             return;
         }
         let fits_now = |needed_mb| before.fit(needed_mb) <= Fit::Busy && room.fit(needed_mb) > before.fit(needed_mb);

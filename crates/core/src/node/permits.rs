@@ -77,7 +77,7 @@ impl Node {
 
     /// The permit that the action's next claim needs, if any.
     pub(super) fn need_of(&self, action: &Action) -> Option<Need> {
-        let starts = self.backlog(&action.spec.action) == 0 || !self.has_unclaimed_paused(action);
+        let starts = self.calls_waiting(&action.spec.action) == 0 || !self.has_unclaimed_paused(action);
         let (memory_mb, instances) = (action.spec.memory_mb, action.spec.constraints.instances);
         (self.counts_memory(&action.spec) || (starts && self.counts_containers(&action.spec))).then(|| Need {
             memory_mb,
@@ -96,7 +96,7 @@ impl Node {
     pub(super) fn starves(&self, action: &Action) -> bool {
         let serves = |c: &Container| c.takes_work() || (self.is_under_way(c) && c.state() != Lifecycle::Pausing);
         let here = action.claims.count() > 0 || self.current(action).any(|(_, container)| serves(container));
-        self.backlog(&action.spec.action) > 0 && !here && !self.runs_at_peers(action)
+        self.calls_waiting(&action.spec.action) > 0 && !here && !self.runs_at_peers(action)
     }
 
     /// Whether a claim of the action waits for a permit, or for memory outside a dedicated share.
@@ -233,7 +233,7 @@ impl Node {
                 return None;
             }
             let is_wanted =
-                self.backlog(&container.action) > 0 || (kind == IntentKind::Remove && self.is_kept_warm(number));
+                self.calls_waiting(&container.action) > 0 || (kind == IntentKind::Remove && self.is_kept_warm(number));
             match self.usage(container) {
                 Usage::Idle | Usage::Paused if !is_wanted => Some((self.now.since(container.idle_since) + 1, number)),
                 _ => (self.now >= container.turn_ends).then_some((0, number)),

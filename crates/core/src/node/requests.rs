@@ -152,7 +152,7 @@ impl Node {
 
     /// Whether the time to the answer is a round trip. A journaled body leaves only after a write to the disk.
     pub(super) fn left_at_once(&self, reserve: &OutReserve) -> bool {
-        !reserve.run.is_some_and(|id| self.kept.contains_key(&id))
+        !reserve.run.is_some_and(|id| self.backlog.is_kept(id))
     }
 
     /// The action's Reserves that have no answer yet.
@@ -166,15 +166,8 @@ impl Node {
     /// Closes a request whose outcome is known or no longer awaited.
     pub(super) fn close_request(&mut self, number: u64) {
         let Some(request) = self.take_request(number) else { return };
-        let (to, activation) = (request.to().clone(), request.activation());
-        match activation.and_then(|id| self.kept.get_mut(&id)) {
-            // Until its record is on disk a crash would forget that outcome: the owner keeps it meanwhile.
-            Some(kept) => {
-                if let Some((to, number)) = kept.handed.replace((to, number)) {
-                    self.owner_may_forget(&to, number);
-                }
-            }
-            None => self.owner_may_forget(&to, number),
+        if let Some((to, number)) = self.backlog.note_handed(request.activation(), (request.to().clone(), number)) {
+            self.owner_may_forget(&to, number);
         }
     }
 

@@ -4,12 +4,13 @@
 use super::acquire::{Supply, overdue_after};
 use super::peers::Peer;
 use super::requests::{OutRequest, OutReserve};
-use super::{Action, Activation, Node};
+use super::{Action, Node};
 use crate::cause::ColdCause;
 use crate::history::Fact;
 use crate::ids::{ActionId, ActivationId, Epoch, NodeId};
 use crate::message::Reserve;
 use crate::output::{Advert, Attempt, Denial, Fit, Output, SendReserve};
+use crate::parts::backlog::Activation;
 use crate::time::{Micros, SECOND};
 
 /// Denials after which an activation stops probing.
@@ -92,8 +93,8 @@ impl Node {
 
     /// The first activation in the queue that may still ask a peer.
     fn asker(&self, action: &Action) -> Option<(ActivationId, &Activation)> {
-        let mut queue = action.queue.values().filter_map(|id| Some((*id, &**self.activations.get(id)?)));
-        queue.find(|(_, activation)| activation.denials < MOST_DENIALS)
+        let mut queue = action.queue.values().filter_map(|id| Some((*id, self.backlog.get(*id)?)));
+        queue.find(|(_, activation)| activation.search.denials < MOST_DENIALS)
     }
 
     fn candidate(
@@ -106,7 +107,7 @@ impl Node {
         let (start_us, longest_us) = (self.start_us(action), self.cfg().longest_wait_us());
         let probes = || self.unanswered(action, peer).filter(|reserve| reserve.send.wait_us == 0);
         let most_probes =
-            if advert.warm > 0 && asker.denials < MOST_PROBES { advert.free_at_least().max(1) } else { 0 };
+            if advert.warm > 0 && asker.search.denials < MOST_PROBES { advert.free_at_least().max(1) } else { 0 };
         let may_probe = probes().count() < most_probes as usize && self.may_ask(action, peer, Ask::Probe);
         let (ask, delay_us, wait_us, carries) = if may_probe {
             (Ask::Probe, 0, 0, true)
@@ -130,13 +131,20 @@ impl Node {
         let advised = advert.warm == 0 && action.lead.as_ref().is_some_and(|lead| lead.owner == *peer);
         let cost = if advised { 0 } else { rtt_us + delay_us };
         let run = (carries && asker.has_small_body).then_some(Attempt { activation: id, attempt: asker.attempt });
-        Some(Candidate { peer: peer.clone(), ask, cost, lost_us: asker.lost_us, wait_us: wait_us.min(longest_us), run })
+        Some(Candidate {
+            peer: peer.clone(),
+            ask,
+            cost,
+            lost_us: asker.search.lost_us,
+            wait_us: wait_us.min(longest_us),
+            run,
+        })
     }
 
     /// The peer into which a new container fits best, if it fits better there than here. Among equals all nodes choose
     /// the same, so that calls which come together share one start.
     fn peer_with_room(&self, action: &Action, pays: &dyn Fn(&Candidate) -> bool) -> Option<Candidate> {
-        let failed = &self.activations.get(action.queue.values().next_back()?)?.failed_starters;
+        let failed = &self.backlog.last_in(&action.queue)?.search.failed_starters;
         let candidate = |peer: &NodeId, rtt_us| {
             let (cost, wait_us) = (rtt_us + self.start_us(action), self.cfg().longest_wait_us());
             Some(Candidate { peer: peer.clone(), ask: Ask::Start, cost, lost_us: 0, wait_us, run: None }).filter(pays)
@@ -180,7 +188,7 @@ impl Node {
         if action.spec.constraints.prefer.is_empty() && !self.env.knows_dedicated {
             return false;
         }
-        let Some(last) = action.queue.values().next_back().and_then(|id| self.activations.get(id)) else {
+        let Some(last) = self.backlog.last_in(&action.queue).map(|last| &last.search) else {
             return false;
         };
         let own = self.profile().preference(self.wishes(&action.spec));
@@ -251,9 +259,8 @@ impl Node {
         }
         let patience_us = overdue_after(self.start_us(action));
         let asker = reserve.run.or_else(|| self.asker(action).map(|(id, _)| id));
-        let mut waited_us = 0;
-        if let Some(asker) = asker.and_then(|id| self.activations.get_mut(&id)) {
-            waited_us = now.since(asker.waits_since);
+        let waited_us = asker.and_then(|id| self.backlog.get(id)).map_or(0, |asker| now.since(asker.waits_since));
+        if let Some(asker) = asker.and_then(|id| self.backlog.search_mut(id)) {
             // A start that this node asked for gets the whole patience, however long the activation waited before.
             let asked_at = asker.peer_starts_since.take().or(send.start.then_some(reserve.sent_at));
             if denial == Some(Denial::StillComing) && asked_at.map_or(waited_us, |at| now.since(at)) < patience_us {
@@ -280,7 +287,7 @@ impl Node {
             _ => (&[Ask::Probe, Ask::Wait, Ask::Start], news_us),
         };
         if send.start && !matches!(denial, None | Some(Denial::NoRoom | Denial::StillComing)) {
-            self.for_each_queued(&send.action, |activation| activation.failed_starters.extend([send.to.clone()]));
+            self.backlog.change_searches(&action.queue, |search| search.failed_starters.extend([send.to.clone()]));
         }
         let Some(action) = self.actions.get_mut(&send.action) else { return };
         action.start_asked.0.take_if(|(peer, _)| *peer == send.to);
@@ -293,8 +300,8 @@ impl Node {
     pub(super) fn end_backoff(&mut self, name: &ActionId, peer: &NodeId) {
         if let Some(action) = self.actions.get_mut(name) {
             action.backoff.retain(|(other, _), _| other != peer);
+            self.backlog.change_searches(&action.queue, |search| search.failed_starters.retain(|other| other != peer));
         }
-        self.for_each_queued(name, |activation| activation.failed_starters.retain(|other| other != peer));
     }
 
     /// An answer about an older revision, or from an older epoch, says nothing about the peer as it is now.

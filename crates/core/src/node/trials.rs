@@ -27,8 +27,7 @@ impl Node {
             return false;
         };
         let Some(action) = self.actions.get(&trial.published()) else { return false };
-        let queued =
-            action.queue.values().next().and_then(|id| self.activations.get(id)).map(|first| first.waits_since);
+        let queued = self.backlog.first_in(&action.queue).map(|first| first.waits_since);
         let since = self.claims.of(&action.spec.action, &action.claims).map(|claim| claim.asked_at).chain(queued).min();
         let serves = self.current(action).any(|(_, container)| container.takes_work() || self.is_under_way(container));
         since.is_some_and(|since| {

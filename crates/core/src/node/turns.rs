@@ -151,7 +151,7 @@ impl Node {
             _ if self.is_under_way(container) => container.slots as usize,
             _ => return false,
         };
-        let ends = self.backlog(&container.action) <= first_calls || holdings.owes(container, claim, Time::FAR);
+        let ends = self.calls_waiting(&container.action) <= first_calls || holdings.owes(container, claim, Time::FAR);
         ends && container.action != claim.action && self.is_worth_waiting_for(container, claim)
     }
 
@@ -182,7 +182,7 @@ impl Node {
     fn is_foreign_backlog(&self, container: &Container, claim: &Claim) -> bool {
         container.action.namespace() != claim.action.namespace()
             && container.state() == Lifecycle::Warm
-            && self.backlog(&container.action) > 0
+            && self.calls_waiting(&container.action) > 0
     }
 
     /// Whether another namespace's backlog owes the claim a turn. Such a claim outwaits the backlog's runs.

@@ -128,11 +128,8 @@ impl Node {
         most: usize,
         wanted: impl Fn(&ActionId) -> bool,
     ) -> Vec<UnfinishedView> {
-        let under_way = self.activations.range(ids.clone()).rev().take(MOST_LOOKED_AT);
-        let under_way = under_way.map(|(id, activation)| (*id, &activation.action, !activation.is_queued()));
-        let promised = self.kept.range(ids).rev().take(MOST_LOOKED_AT);
-        let promised = promised.filter_map(|(id, kept)| Some((*id, kept.awaited()?, false)));
-        let mut chosen: Vec<_> = under_way.chain(promised).filter(|(_, action, _)| wanted(action)).collect();
+        let mut chosen: Vec<_> =
+            self.backlog.unfinished(ids, MOST_LOOKED_AT).filter(|(_, action, _)| wanted(action)).collect();
         chosen.sort_unstable_by_key(|(id, ..)| Reverse(*id));
         chosen.truncate(most);
         let bodies = self.requests.values().filter_map(|request| Some((request.activation()?, request)));
@@ -183,17 +180,17 @@ impl Node {
 
     /// Whether the activation waits or runs.
     pub fn knows_activation(&self, id: ActivationId) -> bool {
-        self.activations.contains_key(&id)
+        self.backlog.get(id).is_some()
     }
 
     /// Whether it waits or runs, or the journal still owes its record.
     pub fn owes_record(&self, id: ActivationId) -> bool {
-        self.knows_activation(id) || self.kept.contains_key(&id)
+        self.knows_activation(id) || self.backlog.is_kept(id)
     }
 
     /// Whether it has an activation or a request of its own to see to.
     pub fn has_own_requests(&self) -> bool {
-        !self.activations.is_empty() || !self.kept.is_empty() || !self.requests.is_empty()
+        !self.backlog.is_idle() || self.backlog.kept() > 0 || !self.requests.is_empty()
     }
 
     /// Whether a request of that peer waits here for a slot.

@@ -56,7 +56,7 @@ fn bytes_are_given_back_when_an_activation_leaves_the_queue() {
     let mut rig = Rig::with(Config { queue_bytes: 1_000, ..Config::default() });
     rig.invoke_sized(1, &spec(1), 900);
     rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
-    assert_eq!(rig.node.queued_bytes, 0);
+    assert_eq!(rig.node.backlog.bytes().0, 0);
     assert!(refused(&rig.invoke_sized(2, &spec(1), 900)).is_empty());
 }
 
@@ -514,18 +514,18 @@ fn a_body_that_the_journal_has_already_is_counted_once_and_never_refused_for_its
     rig.step(Input::BodyKept { activation: ActivationId(1), action: action.clone(), bytes: 900 });
     rig.step(Input::BodyKept { activation: ActivationId(2), action, bytes: 900 });
     assert!(refused(&rig.invoke_journaled(1, &spec, 900, 0)).is_empty());
-    assert_eq!((rig.node.queued_bytes, rig.node.kept_bytes), (0, 1_800));
+    assert_eq!(rig.node.backlog.bytes(), (0, 1_800));
 }
 
 #[test]
 fn a_body_that_the_journal_takes_over_is_counted_once() {
     let (mut rig, spec) = (Rig::new(), spec(1));
     rig.invoke_sized(1, &spec, 100);
-    assert_eq!((rig.node.queued_bytes, rig.node.kept_bytes), (100, 0));
+    assert_eq!(rig.node.backlog.bytes(), (100, 0));
     rig.step(Input::BodyKept { activation: ActivationId(1), action: spec.action.clone(), bytes: 100 });
-    assert_eq!((rig.node.queued_bytes, rig.node.kept_bytes), (0, 100));
+    assert_eq!(rig.node.backlog.bytes(), (0, 100));
     rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
-    assert_eq!((rig.node.queued_bytes, rig.node.kept_bytes), (0, 100));
+    assert_eq!(rig.node.backlog.bytes(), (0, 100));
 }
 
 #[test]
@@ -534,7 +534,7 @@ fn one_that_was_refused_at_once_is_not_counted_as_kept() {
     let spec = spec(1);
     rig.invoke(1, &spec);
     assert!(matches!(refused(&rig.invoke_journaled(2, &spec, 100, 0))[..], [(2, Refusal::QueueFull { .. })]));
-    assert_eq!(rig.node.kept_bytes, 0);
+    assert_eq!(rig.node.backlog.bytes().1, 0);
 }
 
 #[test]

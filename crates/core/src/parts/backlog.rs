@@ -1,0 +1,405 @@
+//! A node's own activations until they end, the queues in which they wait, and the bytes of their bodies.
+//!
+//! A body is counted once: as kept while the journal holds it, and otherwise as queued while its activation waits.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Deref, RangeInclusive};
+
+use crate::aside::Aside;
+use crate::cause::{ColdCause, QueueLimit};
+use crate::config::Config;
+use crate::ids::{ActionId, ActivationId, NodeId};
+use crate::input::Calls;
+use crate::output::Refusal;
+use crate::parts::PerAction;
+use crate::time::{Micros, Time};
+
+/// Times a body may fail to reach its container before the activation is given up.
+const MOST_NEVER_STARTED: u32 = 3;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Backlog {
+    activations: BTreeMap<ActivationId, Box<Activation>>,
+    queued_bytes: u64,
+    /// Journaled bodies. They count against `queue_bytes` like queued bodies.
+    kept: BTreeMap<ActivationId, Kept>,
+    kept_bytes: u64,
+    /// Per action, the number of journaled activations that the driver has yet to submit.
+    awaited: BTreeMap<ActionId, usize>,
+}
+
+/// One action's waiting activations, in order of arrival.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Queue(BTreeMap<u64, ActivationId>);
+
+/// Only the backlog changes an activation. It lends out nothing but the `search`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Activation {
+    pub(crate) action: ActionId,
+    /// Bytes counted against `queue_bytes`. Zero for a journaled body, which is counted in `kept`.
+    body_bytes: u64,
+    /// The body is small enough to send with a Reserve that may be denied.
+    pub(crate) has_small_body: bool,
+    /// Its place in the queue, which it gets back when an owner refuses it.
+    seq: u64,
+    /// Since when it waits: its arrival, or when it was to be run again.
+    pub(crate) waits_since: Time,
+    pub(crate) search: Search,
+    pub(crate) attempt: u32,
+    never_started: u32,
+    /// An earlier attempt may have run, so the outcome is never reported as 'has not run'.
+    pub(crate) maybe_ran: bool,
+    /// While queued: when the activation is refused or, if journaled, asks peers again.
+    gives_up_at: Option<Time>,
+    /// The caller has left, or a user has cancelled the call.
+    pub(crate) cancelled: Option<Refusal>,
+}
+
+/// What an activation has learnt by asking peers for a slot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Search {
+    /// Reserves for it that brought no slot, and the time that they took.
+    pub(crate) denials: u32,
+    pub(crate) lost_us: Micros,
+    /// What the last of these Reserves showed.
+    pub(crate) setback: Aside<Option<ColdCause>>,
+    /// Peers that had room and did not start a container while it waited.
+    pub(crate) failed_starters: BTreeSet<NodeId>,
+    /// When a peer was asked for the start that this activation still awaits.
+    pub(crate) peer_starts_since: Option<Time>,
+}
+
+/// Bookkeeping for a journaled body.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+struct Kept {
+    bytes: u64,
+    /// The last request that carried the body, once that request is answered.
+    handed: Option<(NodeId, u64)>,
+    /// Set while the activation is journaled but not in progress. The driver will submit it later.
+    awaited: Option<ActionId>,
+    /// A user has cancelled it, so it is refused when it is submitted again.
+    is_aborted: bool,
+}
+
+impl Backlog {
+    pub(crate) fn get(&self, id: ActivationId) -> Option<&Activation> {
+        self.activations.get(&id).map(|activation| &**activation)
+    }
+
+    pub(crate) fn first_in(&self, queue: &Queue) -> Option<&Activation> {
+        self.get(*queue.values().next()?)
+    }
+
+    pub(crate) fn last_in(&self, queue: &Queue) -> Option<&Activation> {
+        self.get(*queue.values().next_back()?)
+    }
+
+    /// Whether no activation waits or runs.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.activations.is_empty()
+    }
+
+    /// Whether an activation of the action waits or runs.
+    pub(crate) fn has_any_of(&self, name: &ActionId) -> bool {
+        self.activations.values().any(|activation| activation.action == *name)
+    }
+
+    pub(crate) fn is_kept(&self, id: ActivationId) -> bool {
+        self.kept.contains_key(&id)
+    }
+
+    pub(crate) fn kept(&self) -> usize {
+        self.kept.len()
+    }
+
+    pub(crate) fn is_aborted(&self, id: ActivationId) -> bool {
+        self.kept.get(&id).is_some_and(|kept| kept.is_aborted)
+    }
+
+    /// Whether the driver has yet to submit a journaled activation of the action.
+    pub(crate) fn awaits(&self, name: &ActionId) -> bool {
+        self.awaited.contains_key(name)
+    }
+
+    /// The bytes that are queued, and those that are kept.
+    pub(crate) fn bytes(&self) -> (u64, u64) {
+        (self.queued_bytes, self.kept_bytes)
+    }
+
+    /// Of those ids, the highest `most` that are under way and those awaited, each with whether it has left its queue.
+    pub(crate) fn unfinished(
+        &self,
+        ids: RangeInclusive<ActivationId>,
+        most: usize,
+    ) -> impl Iterator<Item = (ActivationId, &ActionId, bool)> {
+        let under_way = self.activations.range(ids.clone()).rev().take(most);
+        let under_way = under_way.map(|(id, activation)| (*id, &activation.action, !activation.is_queued()));
+        let promised = self.kept.range(ids).rev().take(most);
+        under_way.chain(promised.filter_map(|(id, kept)| Some((*id, kept.awaited.as_ref()?, false))))
+    }
+
+    /// How long an activation may wait for a slot. A journaled one has its own limit, because no caller is blocked.
+    pub(crate) fn patience_us(&self, id: ActivationId, cfg: &Config) -> Micros {
+        if self.is_kept(id) { cfg.max_promise_wait_us } else { cfg.max_queue_wait_us }
+    }
+
+    /// The limit that another call of the action would pass.
+    pub(crate) fn passed_limit(
+        &self,
+        queue: &Queue,
+        more_bytes: u64,
+        journaled: bool,
+        cfg: &Config,
+    ) -> Option<QueueLimit> {
+        if queue.len() >= cfg.queue_per_action {
+            return Some(QueueLimit::Calls);
+        }
+        // The last eighth is for actions that have little queued, so that no backlog shuts the others out.
+        let passes = |used: u64, limit: u64| {
+            let total = used.saturating_add(more_bytes);
+            total > limit || (total > limit - limit / 8 && self.has_queued_more_than(queue, limit / 64))
+        };
+        // Journaled activations may wait long, so they get only half of `queue_bytes`.
+        let too_many = passes(self.queued_bytes.saturating_add(self.kept_bytes), cfg.queue_bytes)
+            || (journaled && passes(self.kept_bytes, cfg.queue_bytes / 2));
+        (more_bytes > 0 && too_many).then_some(QueueLimit::Bytes)
+    }
+
+    fn has_queued_more_than(&self, queue: &Queue, bytes: u64) -> bool {
+        let mut queued_bytes = 0;
+        queue.values().any(|id| {
+            queued_bytes += self.activations.get(id).map_or(0, |activation| activation.body_bytes);
+            queued_bytes += self.kept.get(id).map_or(0, |kept| kept.bytes);
+            queued_bytes > bytes
+        })
+    }
+
+    /// Adds an activation that is not queued yet. Returns the action of which none is awaited any more, if there is one.
+    pub(crate) fn add(
+        &mut self,
+        id: ActivationId,
+        mut activation: Box<Activation>,
+        journaled: bool,
+    ) -> Option<ActionId> {
+        if journaled {
+            self.count_kept(id, activation.body_bytes);
+        }
+        if self.is_kept(id) {
+            activation.body_bytes = 0;
+        }
+        self.activations.insert(id, activation);
+        self.set_awaited(id, None)
+    }
+
+    /// Ends an activation that is not queued. A kept body stays.
+    pub(crate) fn remove(&mut self, id: ActivationId) -> Option<Box<Activation>> {
+        self.activations.remove(&id)
+    }
+
+    /// Like [`Self::remove`], but the driver will submit a journaled activation again. Returns the action.
+    pub(crate) fn withdraw(&mut self, id: ActivationId) -> Option<ActionId> {
+        let name = self.remove(id)?.action;
+        self.set_awaited(id, Some(name.clone()));
+        Some(name)
+    }
+
+    /// Puts an activation in its place in the queue, and returns its action and its deadline.
+    pub(crate) fn enqueue(
+        &mut self,
+        id: ActivationId,
+        now: Time,
+        cfg: &Config,
+        actions: &mut impl PerAction<Queue>,
+    ) -> Option<(ActionId, Time)> {
+        let activation = self.activations.get_mut(&id)?;
+        actions.of(&activation.action)?.0.insert(activation.seq, id);
+        self.queued_bytes += activation.body_bytes;
+        let name = activation.action.clone();
+        self.renew_deadline(id, now, cfg).map(|(_, at)| (name, at))
+    }
+
+    /// Sets when a queued activation is looked at again. Returns the deadline before, and the new one.
+    pub(crate) fn renew_deadline(&mut self, id: ActivationId, now: Time, cfg: &Config) -> Option<(Option<Time>, Time)> {
+        let patience_us = self.patience_us(id, cfg);
+        let activation = self.activations.get_mut(&id)?;
+        let at = (now + cfg.max_queue_wait_us).min(activation.waits_since + patience_us);
+        Some((activation.gives_up_at.replace(at), at))
+    }
+
+    /// Returns the activation's deadline, if it was queued.
+    pub(crate) fn dequeue(&mut self, id: ActivationId, actions: &mut impl PerAction<Queue>) -> Option<Time> {
+        let activation = self.activations.get_mut(&id)?;
+        let gives_up_at = activation.gives_up_at.take()?;
+        self.queued_bytes -= activation.body_bytes;
+        if let Some(queue) = actions.of(&activation.action) {
+            queue.0.remove(&activation.seq);
+        }
+        Some(gives_up_at)
+    }
+
+    /// The journal holds the body from now on. Returns the same as [`Self::add`].
+    pub(crate) fn keep_body(&mut self, id: ActivationId, name: ActionId, bytes: u64) -> Option<ActionId> {
+        self.count_kept(id, bytes);
+        let Some(activation) = self.activations.get_mut(&id) else { return self.set_awaited(id, Some(name)) };
+        let counted = std::mem::take(&mut activation.body_bytes);
+        if activation.is_queued() {
+            self.queued_bytes -= counted;
+        }
+        self.set_awaited(id, None)
+    }
+
+    /// Returns the same as [`Self::add`], and the request whose answer an owner has kept for this body.
+    pub(crate) fn drop_body(&mut self, id: ActivationId) -> (Option<ActionId>, Option<(NodeId, u64)>) {
+        let complete = self.set_awaited(id, None);
+        let kept = self.kept.remove(&id).unwrap_or_default();
+        self.kept_bytes -= kept.bytes;
+        (complete, kept.handed)
+    }
+
+    /// A request that carried the body is closed. Returns the request whose answer its owner may forget now.
+    pub(crate) fn note_handed(&mut self, id: Option<ActivationId>, request: (NodeId, u64)) -> Option<(NodeId, u64)> {
+        match id.and_then(|id| self.kept.get_mut(&id)) {
+            // Until its record is on disk a crash would forget that outcome: the owner keeps it meanwhile.
+            Some(kept) => kept.handed.replace(request),
+            None => Some(request),
+        }
+    }
+
+    /// The caller has left.
+    pub(crate) fn cancel(&mut self, id: ActivationId) -> Option<&Activation> {
+        let activation = self.activations.get_mut(&id)?;
+        activation.cancelled = Some(Refusal::Cancelled);
+        Some(activation)
+    }
+
+    /// Marks the chosen calls as aborted. Returns those that are queued, and the action of each that is awaited.
+    pub(crate) fn abort(&mut self, namespace: &str, calls: &Calls) -> (Vec<ActivationId>, Vec<ActionId>) {
+        let is_chosen = |id: ActivationId, action: &ActionId| {
+            action.namespace() == namespace
+                && match calls {
+                    Calls::One(one) => id == *one,
+                    Calls::Backlog(name) => action.name() == name,
+                }
+        };
+        let (mut waiting, mut awaited) = (Vec::new(), Vec::new());
+        for (id, kept) in &mut self.kept {
+            let action = kept.awaited.as_ref().or(self.activations.get(id).map(|activation| &activation.action));
+            if action.is_some_and(|action| is_chosen(*id, action)) {
+                kept.is_aborted = true;
+                awaited.extend(kept.awaited.clone());
+            }
+        }
+        for (id, activation) in self.activations.iter_mut().filter(|(id, a)| is_chosen(**id, &a.action)) {
+            activation.cancelled = Some(Refusal::Aborted);
+            waiting.extend(activation.is_queued().then_some(*id));
+        }
+        (waiting, awaited)
+    }
+
+    /// The body did not reach its container. Returns whether the activation may try again.
+    pub(crate) fn note_never_started(&mut self, id: ActivationId) -> bool {
+        let Some(activation) = self.activations.get_mut(&id) else { return false };
+        activation.never_started += 1;
+        // The owner of that container may start another.
+        activation.search.forget_denials();
+        activation.never_started < MOST_NEVER_STARTED
+    }
+
+    /// The outcome of an attempt is unknown. Returns whether another attempt begins.
+    pub(crate) fn note_unknown(&mut self, id: ActivationId, idempotent: bool, now: Time) -> bool {
+        let Some(activation) = self.activations.get_mut(&id) else { return false };
+        activation.maybe_ran = true;
+        let retries = idempotent && activation.attempt < 2;
+        if retries {
+            activation.attempt += 1;
+            activation.waits_since = now;
+        }
+        retries
+    }
+
+    pub(crate) fn search_mut(&mut self, id: ActivationId) -> Option<&mut Search> {
+        Some(&mut self.activations.get_mut(&id)?.search)
+    }
+
+    pub(crate) fn change_searches(&mut self, queue: &Queue, change: impl Fn(&mut Search)) {
+        for id in queue.values() {
+            if let Some(search) = self.search_mut(*id) {
+                change(search);
+            }
+        }
+    }
+
+    pub(crate) fn check<'a>(&self, actions: impl Iterator<Item = (&'a ActionId, &'a Queue)>) -> Result<(), String> {
+        let mut queued_bytes = 0;
+        for (name, queue) in actions {
+            for (seq, id) in queue.iter() {
+                let known = self.get(*id).filter(|a| a.is_queued() && a.seq == *seq && a.action == *name);
+                queued_bytes += known.ok_or_else(|| format!("{id} waits for {name} and is not known to"))?.body_bytes;
+            }
+        }
+        let bytes = (queued_bytes, self.kept.values().map(|kept| kept.bytes).fold(0, u64::saturating_add));
+        if bytes != self.bytes() {
+            return Err(format!("{bytes:?} bytes are queued and kept, counted {:?}", self.bytes()));
+        }
+        if self.kept.values().filter(|kept| kept.awaited.is_some()).count() != self.awaited.values().sum::<usize>() {
+            return Err("the awaited activations are miscounted".to_owned());
+        }
+        Ok(())
+    }
+
+    fn count_kept(&mut self, id: ActivationId, bytes: u64) {
+        let kept = self.kept.entry(id).or_default();
+        let before = std::mem::replace(&mut kept.bytes, bytes);
+        self.kept_bytes = (self.kept_bytes - before).saturating_add(bytes);
+    }
+
+    /// Marks a journaled activation as awaiting submission (`Some`) or not (`None`).
+    fn set_awaited(&mut self, id: ActivationId, action: Option<ActionId>) -> Option<ActionId> {
+        let before = std::mem::replace(&mut self.kept.get_mut(&id)?.awaited, action.clone());
+        if let Some(action) = action {
+            *self.awaited.entry(action).or_default() += 1;
+        }
+        let Entry::Occupied(mut count) = self.awaited.entry(before?) else { return None };
+        *count.get_mut() -= 1;
+        (*count.get() == 0).then(|| count.remove_entry().0)
+    }
+}
+
+impl Activation {
+    pub(crate) fn new(action: ActionId, seq: u64, body_bytes: u64, attempt: u32, now: Time, cfg: &Config) -> Self {
+        Self {
+            action,
+            body_bytes,
+            has_small_body: body_bytes <= cfg.small_body_bytes,
+            seq,
+            waits_since: now,
+            search: Search::default(),
+            attempt,
+            never_started: 0,
+            maybe_ran: attempt > 0,
+            gives_up_at: None,
+            cancelled: None,
+        }
+    }
+
+    pub(crate) fn is_queued(&self) -> bool {
+        self.gives_up_at.is_some()
+    }
+}
+
+impl Search {
+    /// Lets the activation ask peers as if it had just arrived.
+    pub(crate) fn forget_denials(&mut self) {
+        (self.denials, self.lost_us, self.peer_starts_since) = (0, 0, None);
+        self.failed_starters.clear();
+    }
+}
+
+impl Deref for Queue {
+    type Target = BTreeMap<u64, ActivationId>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
