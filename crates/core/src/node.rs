@@ -79,6 +79,7 @@ use crate::output::{Advert, Event, Output};
 use crate::parts::backlog::Backlog;
 use crate::parts::cells::Cells;
 use crate::parts::claims::Claims;
+use crate::parts::held_leases::HeldLeases;
 use crate::parts::own_adverts::OwnAdverts;
 use crate::parts::pool::Pool;
 use crate::placement::Profile;
@@ -90,7 +91,6 @@ use crate::usage::Usage;
 use action::{Action, Actions};
 use causes::Eviction;
 use drain::Drain;
-use holder::HeldLease;
 use home::{HomeStep, NoticedStart};
 use intents::Heard;
 use peers::Peer;
@@ -109,7 +109,7 @@ pub struct Node {
     actions: Actions,
     backlog: Backlog,
     pool: Pool,
-    held: BTreeMap<LeaseKey, HeldLease>,
+    held: HeldLeases,
     requests: BTreeMap<u64, OutRequest>,
     answers: RequestDedup,
     waiting: BTreeMap<RequestId, Waiting>,
@@ -134,8 +134,6 @@ pub struct Node {
 
 /// Limit on actions served in one step: several times what a step can touch.
 const MOST_ROUNDS: usize = 10_000;
-
-type LeaseKey = (NodeId, Fence);
 
 /// Numbers that grow and are never used twice in one epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -219,7 +217,7 @@ impl Node {
             actions: Actions::default(),
             backlog: Backlog::default(),
             pool: Pool::default(),
-            held: BTreeMap::new(),
+            held: HeldLeases::default(),
             requests: BTreeMap::new(),
             answers: RequestDedup::default(),
             waiting: BTreeMap::new(),
@@ -327,17 +325,8 @@ impl Node {
         self.own_adverts.check(self.actions.values().filter_map(|action| action.published))?;
         self.actions.check()?;
         self.claims.check(self.actions.values().map(|action| &action.claims))?;
-        for (id, action) in self.actions.iter() {
-            let has_room = |key: &&LeaseKey| self.held.get(key).is_some_and(|lease| lease.running < lease.slots);
-            if !action.held.iter().filter(has_room).eq(&action.held_with_room) {
-                return Err(format!("the index of {id}'s leases with room is out of date"));
-            }
-            let serving =
-                action.held.iter().filter(|key| self.serves(key, action)).filter_map(|key| self.held.get(key));
-            if !action.held.is_empty() && serving.map(|lease| lease.slots).sum::<u32>() != self.leased_slots(action) {
-                return Err(format!("the slots of {id}'s leases are miscounted"));
-            }
-        }
+        let held = self.actions.values().map(|action| (&*action.spec, &action.held));
+        self.held.check(held, self.now, |owner| self.is_live(owner))?;
         self.backlog.check(self.actions.iter().map(|(name, action)| (name, &action.queue)))
     }
 

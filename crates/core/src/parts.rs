@@ -4,6 +4,7 @@
 pub(crate) mod backlog;
 pub(crate) mod cells;
 pub(crate) mod claims;
+pub(crate) mod held_leases;
 pub(crate) mod own_adverts;
 pub(crate) mod pool;
 

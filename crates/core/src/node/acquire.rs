@@ -171,7 +171,7 @@ impl Node {
         supply.planned = (action.claims.count() + u32::from(asks_home)) * action.spec.concurrency;
         let starts_soon = asks_home && is_soon(self.outlook_for(action));
         supply.coming = supply.under_way + (soon + u32::from(starts_soon)) * action.spec.concurrency;
-        supply.slots += self.leased_slots(action);
+        supply.slots += self.held.slots(&action.held, &action.spec.revision, self.now, |owner| self.is_live(owner));
         let expected = |r: &&OutReserve| self.is_serving(&r.send.to) && !r.is_overdue(self.now);
         supply.reserving = self.reserves(action).filter(expected).map(OutReserve::slots_for_queue).sum();
         let own = action.containers.iter().filter_map(|number| self.pool.get(*number)?.busy_since());

@@ -5,17 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
+use super::HomeStep;
 use super::forecast::Forecast;
 use super::min_warm::Warmth;
 use super::reserve::{Ask, Lead};
 use super::trials::Trial;
-use super::{HomeStep, LeaseKey};
 use crate::aside::Aside;
 use crate::cause::ColdCause;
 use crate::ids::{ActionHash, ActionId, ActionSpec, NodeId, RequestId};
 use crate::parts::PerAction;
 use crate::parts::backlog::Queue;
 use crate::parts::claims::Claimed;
+use crate::parts::held_leases::Held;
 use crate::parts::own_adverts::Published;
 use crate::parts::pool::Containers;
 use crate::time::Time;
@@ -32,9 +33,7 @@ pub(super) struct Action {
     /// Own activations that wait, in order of arrival.
     pub(super) queue: Queue,
     pub(super) containers: Containers,
-    pub(super) held: BTreeSet<LeaseKey>,
-    /// The held leases that have a slot without a run. A busy holder has hundreds that have none.
-    pub(super) held_with_room: BTreeSet<LeaseKey>,
+    pub(super) held: Held,
     /// Reserves under way.
     pub(super) reserving: BTreeSet<u64>,
     /// Requests whose runs are believed to be in progress at peers.
@@ -82,8 +81,7 @@ impl Action {
             trial: None,
             queue: Queue::default(),
             containers: Containers::default(),
-            held: BTreeSet::new(),
-            held_with_room: BTreeSet::new(),
+            held: Held::default(),
             reserving: BTreeSet::new(),
             out: BTreeSet::new(),
             waiting: BTreeMap::new(),
@@ -226,5 +224,11 @@ impl PerAction<Claimed> for Actions {
 impl PerAction<Queue> for Actions {
     fn of(&mut self, name: &ActionId) -> Option<&mut Queue> {
         Some(&mut self.get_mut(name)?.queue)
+    }
+}
+
+impl PerAction<Held> for Actions {
+    fn of(&mut self, name: &ActionId) -> Option<&mut Held> {
+        Some(&mut self.get_mut(name)?.held)
     }
 }

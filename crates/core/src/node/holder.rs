@@ -3,73 +3,27 @@
 //! A holder counts from its *first* send of a request, whichever answer arrives, and stops using the lease at
 //! ttl − margin. It never touches a container: every run goes through the owner.
 
-use std::collections::btree_map::Range;
-use std::iter::successors;
-use std::ops::Bound::{Excluded, Unbounded};
-use std::sync::Arc;
-
 use super::requests::{MOST_TRIES, OutRequest, OutReserve, OutRun, RETRY_AT_LEAST, left};
-use super::{LeaseKey, Node, Timer};
-use crate::aside::Aside;
-use crate::cause::ColdCause;
+use super::{Node, Timer};
 use crate::history::Fact;
-use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision};
+use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, RequestId};
 use crate::input::RemoteEnd;
 use crate::message::{Granted, Recall, Release, Run};
 use crate::mutations::{Mutation, on};
-use crate::output::{Attempt, Denial, Event, Output, RunRefusal, SendReserve, SendRun, Served};
+use crate::output::{Attempt, Denial, Event, Output, RunRefusal, SendReserve, SendRun};
+use crate::parts::held_leases::{HeldLease, LeaseKey};
 use crate::time::Time;
 use crate::usage::Used;
 
 /// Recalls kept for a grant that may still be on its way.
 const MOST_EARLY_RECALLS: usize = 16;
-const LAST_FENCE: Fence = Fence { epoch: Epoch(u64::MAX), counter: u64::MAX };
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct HeldLease {
-    pub(super) container: ContainerId,
-    pub(super) action: ActionId,
-    pub(super) revision: Revision,
-    pub(super) slots: u32,
-    pub(super) running: u32,
-    /// Most runs at once since the last send.
-    peak: u32,
-    /// Nothing is sent on it from this moment on.
-    pub(super) expires_at: Time,
-    pub(super) recalled: bool,
-    /// The owner no longer knows the lease, so no response to a run renews it.
-    lost: bool,
-    /// No run was sent on it yet but the one it was made for.
-    fresh: bool,
-    /// Until its first run: why the owner was asked to start the container.
-    cold: Aside<Option<Arc<ColdCause>>>,
-}
-
-impl HeldLease {
-    fn is_valid(&self, now: Time, action: &super::Action) -> bool {
-        !self.recalled && now < self.expires_at && self.revision == action.spec.revision
-    }
-}
 
 impl Node {
     /// A held lease that has a free slot now.
     pub(super) fn usable_lease(&self, name: &ActionId) -> Option<LeaseKey> {
         let action = self.actions.get(name)?;
-        // The first usable lease at each owner is enough, because the choice is between owners.
-        let first_from = |start| action.held_with_room.range((start, Unbounded)).find(|key| self.serves(key, action));
-        let usable = successors(first_from(Unbounded), |key| first_from(Excluded((key.0.clone(), LAST_FENCE))));
+        let usable = self.held.usable(&action.held, &action.spec.revision, self.now, |owner| self.is_live(owner));
         usable.min_by_key(|key| self.env.estimates.rtt(&key.0)).cloned()
-    }
-
-    /// Updates `held_with_room` after a change of the lease's slots or runs.
-    fn index_room(&mut self, key: &LeaseKey) {
-        let Some(lease) = self.held.get(key) else { return };
-        let Some(action) = self.actions.get_mut(&lease.action) else { return };
-        if lease.running < lease.slots {
-            action.held_with_room.insert(key.clone());
-        } else {
-            action.held_with_room.remove(key);
-        }
     }
 
     /// Tells the history of a change of the lease's slots or end.
@@ -77,31 +31,10 @@ impl Node {
         if self.env.step.is_some()
             && let Some(lease) = self.held.get(key)
         {
-            let (container, slots) = (lease.container.clone(), if lease.lost { 0 } else { lease.slots });
+            let (container, slots) = (lease.container.clone(), lease.believed_slots());
             let belief = Fact::Believes { container, fence: key.1, slots, until: lease.expires_at };
             self.record(|_| belief);
         }
-    }
-
-    /// Whether runs may still be sent on a lease: of the newest revision, not recalled, not expired, and its owner
-    /// not silent. Gossip's verdict ends no lease; it only makes another slot the better choice.
-    pub(super) fn serves(&self, key: &LeaseKey, action: &super::Action) -> bool {
-        self.held.get(key).is_some_and(|lease| lease.is_valid(self.now, action)) && self.is_live(&key.0)
-    }
-
-    /// The slots of the leases that serve. A busy holder counts hundreds of leases for each call that has to wait. Most
-    /// are neighbours at one owner, so they need no search.
-    pub(super) fn leased_slots(&self, action: &super::Action) -> u32 {
-        let (mut slots, mut neighbours, mut is_live) = (0, Range::default(), false);
-        for key in &action.held {
-            let mut found = neighbours.next().filter(|(next, _)| *next == key);
-            if found.is_none() {
-                neighbours = self.held.range(key..=&(key.0.clone(), LAST_FENCE));
-                (found, is_live) = (neighbours.next(), self.is_live(&key.0));
-            }
-            slots += found.filter(|(_, lease)| is_live && lease.is_valid(self.now, action)).map_or(0, |(_, l)| l.slots);
-        }
-        slots
     }
 
     pub(super) fn is_live(&self, peer: &NodeId) -> bool {
@@ -117,14 +50,7 @@ impl Node {
         let (timeout_us, waiting) = (action.spec.timeout_us, action.queue.len() as u32);
         let request = self.next_request(&key.0);
         let open_from = self.open_from(&key.0);
-        let Some(lease) = self.held.get_mut(&key) else { return };
-        lease.running += 1;
-        let needed = lease.running.saturating_add(waiting);
-        // Keep the peak use since the last send or the slots needed now, whichever is more.
-        lease.slots = lease.peak.max(needed).min(lease.slots);
-        lease.peak = lease.running;
-        let served = if std::mem::take(&mut lease.fresh) { Served::NewLease } else { Served::HeldLease };
-        let cold = lease.cold.0.take();
+        let Some((lease, served, cold)) = self.held.begin_run(&key, waiting, &mut self.actions) else { return };
         let message = Run {
             request,
             owner_epoch: key.1.epoch,
@@ -136,7 +62,6 @@ impl Node {
             keep: lease.slots,
             attempt: Attempt { activation: id, attempt },
         };
-        self.index_room(&key);
         let send = SendRun { to: key.0.clone(), message, timeout_us, served, cold };
         self.record(|_| Fact::Asked { to: send.to.clone(), owner_epoch: send.owner_epoch });
         self.emit(Output::SendRun(send.clone()));
@@ -165,7 +90,7 @@ impl Node {
         let key = (reserve.send.to.clone(), fence);
         reserve.granted = true;
         reserve.lease = Some(key.clone());
-        let (name, revision) = (reserve.send.action.clone(), reserve.send.revision.clone());
+        let name = reserve.send.action.clone();
         let reserve = reserve.clone();
         let (slots, with_run, sent_at) = (slots.min(reserve.send.slots), reserve.run.is_some(), reserve.sent_at);
         let recalled = reserve.early_recalls.contains(&fence);
@@ -187,30 +112,15 @@ impl Node {
             return self.touch(&name);
         }
         let Some(action) = self.actions.get_mut(&name) else { return };
-        action.held.insert(key.clone());
         let cold = action.start_asked.0.take_if(|(peer, _)| *peer == key.0).map(|(_, cause)| cause).filter(|_| !reused);
-        if let Some(cause) = cold.clone() {
+        let lease = HeldLease::new(&reserve.send, container.clone(), slots, expires_at, cold.clone());
+        self.held.add(key.clone(), lease, &mut action.held);
+        if let Some(cause) = cold {
             self.note(Event::ColdStart { action: name.clone(), at: key.0.clone(), cause });
         }
-        let running = u32::from(with_run);
-        self.note(Event::LeaseHeld { owner: key.0.clone(), container: container.clone(), fence, slots });
+        self.note(Event::LeaseHeld { owner: key.0.clone(), container, fence, slots });
         self.arm(expires_at, Timer::HeldEnd(key.0.clone(), fence));
-        let lease = HeldLease {
-            container,
-            action: name.clone(),
-            revision,
-            slots,
-            running,
-            peak: running,
-            expires_at,
-            recalled: false,
-            lost: false,
-            fresh: !with_run,
-            cold: Aside(cold),
-        };
-        self.held.insert(key.clone(), lease);
         self.record_belief(&key);
-        self.index_room(&key);
         self.serve_queue(&name);
         if recalled {
             self.release_held(&key.0, fence);
@@ -333,9 +243,7 @@ impl Node {
                 let (id, key, action) = (run.send.attempt.activation, run.lease.clone(), run.send.action.clone());
                 if end == RemoteEnd::Withdrawn {
                     self.drop_request(request.number);
-                    if let Some(lease) = self.held.get_mut(&key) {
-                        lease.fresh = served == Served::NewLease;
-                    }
+                    self.held.note_unsent(&key, served);
                 } else {
                     self.close_request(request.number);
                 }
@@ -359,26 +267,17 @@ impl Node {
         let margin = self.cfg().margin_us;
         let ttl = self.cfg().ttl_us;
         let now = self.now;
-        if let Some(lease) = self.held.get_mut(key) {
-            lease.peak = lease.peak.max(lease.running);
-            lease.running -= 1;
-            if let RemoteEnd::Answered { renewed_us } = end
-                && renewed_us > 0
-                && !lease.recalled
-                && !lease.lost
-            {
-                // Renewal counts from the send: the owner counts from the acceptance, which came later.
-                let over = lease.expires_at <= now;
-                lease.expires_at = lease.expires_at.max((sent_at + renewed_us.min(ttl)) - margin);
-                if over {
-                    // The expiry timer fired while the run was in flight.
-                    let at = lease.expires_at;
-                    self.arm(at, Timer::HeldEnd(key.0.clone(), key.1));
-                }
-                self.record_belief(key);
+        self.held.end_run(key, &mut self.actions);
+        // Renewal counts from the send: the owner counts from the acceptance, which came later.
+        if let RemoteEnd::Answered { renewed_us: renewed_us @ 1.. } = end
+            && let Some((before, at)) = self.held.renew(key, (sent_at + renewed_us.min(ttl)) - margin)
+        {
+            if before <= now {
+                // The expiry timer fired while the run was in flight.
+                self.arm(at, Timer::HeldEnd(key.0.clone(), key.1));
             }
+            self.record_belief(key);
         }
-        self.index_room(key);
         match end {
             RemoteEnd::Answered { .. } => {
                 self.env.estimates.served(name, now.since(sent_at));
@@ -434,7 +333,7 @@ impl Node {
             return;
         }
         let key = (owner, fence);
-        if self.held.contains_key(&key) {
+        if self.held.get(&key).is_some() {
             return self.release_held(&key.0, fence);
         }
         // It may be faster than the grant that it is for.
@@ -454,9 +353,7 @@ impl Node {
     /// Sends no more runs on a held lease, and gives its slots back as their runs end.
     pub(super) fn release_held(&mut self, owner: &NodeId, fence: Fence) {
         let key = (owner.clone(), fence);
-        if let Some(lease) = self.held.get_mut(&key) {
-            lease.recalled = true;
-            let name = lease.action.clone();
+        if let Some(name) = self.held.recall(&key) {
             self.give_back(&key);
             self.touch(&name);
         }
@@ -464,14 +361,11 @@ impl Node {
 
     /// Gives the slots back that no run uses; with none in use the lease is over.
     pub(super) fn give_back(&mut self, key: &LeaseKey) {
-        let Some(lease) = self.held.get_mut(key) else { return };
-        if lease.slots > lease.running {
-            lease.slots = lease.running;
+        if let Some(lease) = self.held.shrink(key, &mut self.actions) {
             let (container, keep) = (lease.container.clone(), lease.running);
             let release = Release { holder: self.id.clone(), holder_epoch: self.epoch, container, fence: key.1, keep };
             self.record_belief(key);
             self.emit(Output::SendRelease { to: key.0.clone(), release });
-            self.index_room(key);
         }
         if self.held.get(key).is_some_and(|l| l.running == 0) {
             self.drop_held(key);
@@ -495,32 +389,24 @@ impl Node {
 
     /// The owner does not know the lease any more: nothing more is sent on it.
     fn lose_lease(&mut self, key: &LeaseKey) {
-        let now = self.now;
-        let Some(lease) = self.held.get_mut(key) else { return };
-        (lease.expires_at, lease.lost) = (now, true);
-        self.record_belief(key);
-        self.note(Event::LeaseLost { owner: key.0.clone(), fence: key.1 });
+        if self.held.lose(key, self.now) {
+            self.record_belief(key);
+            self.note(Event::LeaseLost { owner: key.0.clone(), fence: key.1 });
+        }
     }
 
     fn drop_held(&mut self, key: &LeaseKey) {
-        if let Some(lease) = self.held.remove(key)
-            && let Some(action) = self.actions.get_mut(&lease.action)
-        {
-            action.held.remove(key);
-            action.held_with_room.remove(key);
-            if lease.slots > 0 && !lease.lost {
-                let (container, until) = (lease.container, lease.expires_at);
-                self.record(|_| Fact::Believes { container, fence: key.1, slots: 0, until });
-            }
-            let name = lease.action;
-            self.touch(&name);
+        let Some(lease) = self.held.remove(key, &mut self.actions) else { return };
+        if lease.believed_slots() > 0 {
+            let (container, until) = (lease.container, lease.expires_at);
+            self.record(|_| Fact::Believes { container, fence: key.1, slots: 0, until });
         }
+        self.touch(&lease.action);
     }
 
     /// A peer came back under a newer epoch: what it granted before is void.
     pub(super) fn void_held_of(&mut self, peer: &NodeId, before: Epoch) {
-        let void: Vec<LeaseKey> = self.held.keys().filter(|k| k.0 == *peer && k.1.epoch < before).cloned().collect();
-        for key in void {
+        for key in self.held.granted_before(peer, before) {
             self.lose_lease(&key);
             if self.held.get(&key).is_some_and(|l| l.running == 0) {
                 self.drop_held(&key);

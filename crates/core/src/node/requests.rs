@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{Action, LeaseKey, Node};
+use super::{Action, Node};
 use crate::ids::{ActionId, ActivationId, Fence, NodeId, RequestId};
 use crate::output::{SendReserve, SendRun};
+use crate::parts::held_leases::LeaseKey;
 use crate::time::{Micros, SECOND, Time};
 
 /// Sends of one request whose outcome is unknown, the first included.
