@@ -82,6 +82,7 @@ use crate::parts::claims::Claims;
 use crate::parts::held_leases::HeldLeases;
 use crate::parts::own_adverts::OwnAdverts;
 use crate::parts::pool::Pool;
+use crate::parts::requests::Requests;
 use crate::placement::Profile;
 use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, VetoPolicy};
 use crate::quota::Quotas;
@@ -95,7 +96,6 @@ use home::{HomeStep, NoticedStart};
 use intents::Heard;
 use peers::Peer;
 use request_dedup::RequestDedup;
-use requests::OutRequest;
 use waiting::Waiting;
 
 pub use view::{ContainerView, IntentView, LeaseView, UnfinishedView};
@@ -110,7 +110,7 @@ pub struct Node {
     backlog: Backlog,
     pool: Pool,
     held: HeldLeases,
-    requests: BTreeMap<u64, OutRequest>,
+    requests: Requests,
     answers: RequestDedup,
     waiting: BTreeMap<RequestId, Waiting>,
     peers: BTreeMap<NodeId, Peer>,
@@ -128,19 +128,13 @@ pub struct Node {
     quotas_at: Option<Time>,
     drain: Option<Drain>,
     timers: BTreeSet<(Time, Timer)>,
-    counters: Counters,
+    /// How many activations and waiting Reserves have arrived. It orders queues and lines.
+    arrivals: u64,
     env: Env,
 }
 
 /// Limit on actions served in one step: several times what a step can touch.
 const MOST_ROUNDS: usize = 10_000;
-
-/// Numbers that grow and are never used twice in one epoch.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-struct Counters {
-    request: u64,
-    arrival: u64,
-}
 
 /// The node's timers. An early or spurious timer is harmless, because each handler checks the state.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -218,7 +212,7 @@ impl Node {
             backlog: Backlog::default(),
             pool: Pool::default(),
             held: HeldLeases::default(),
-            requests: BTreeMap::new(),
+            requests: Requests::default(),
             answers: RequestDedup::default(),
             waiting: BTreeMap::new(),
             peers: BTreeMap::new(),
@@ -231,7 +225,7 @@ impl Node {
             claims: Claims::default(),
             drain: None,
             timers: BTreeSet::new(),
-            counters: Counters::default(),
+            arrivals: 0,
             env: Env {
                 cfg,
                 veto: Arc::new(DemandVeto),
@@ -327,6 +321,7 @@ impl Node {
         self.claims.check(self.actions.values().map(|action| &action.claims))?;
         let held = self.actions.values().map(|action| (&*action.spec, &action.held));
         self.held.check(held, self.now, |owner| self.is_live(owner))?;
+        self.requests.check(self.actions.values().map(|action| &action.asked))?;
         self.backlog.check(self.actions.iter().map(|(name, action)| (name, &action.queue)))
     }
 
@@ -535,8 +530,8 @@ impl Node {
     }
 
     fn next_arrival(&mut self) -> u64 {
-        self.counters.arrival += 1;
-        self.counters.arrival
+        self.arrivals += 1;
+        self.arrivals
     }
 
     fn container_id(&self, number: u64) -> ContainerId {

@@ -7,6 +7,7 @@ pub(crate) mod claims;
 pub(crate) mod held_leases;
 pub(crate) mod own_adverts;
 pub(crate) mod pool;
+pub(crate) mod requests;
 
 use crate::ids::ActionId;
 

@@ -2,13 +2,13 @@
 //! costs less than waiting. docs/protocol.md has the costs, and docs/testing.md what each rule is worth.
 
 use super::home::HomeStep;
-use super::requests::OutReserve;
 use super::reserve::{MOST_PROBES, MOST_STARTERS};
 use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::ids::ActionId;
 use crate::output::{Fit, Refusal};
 use crate::parts::claims::Outlook;
+use crate::parts::requests::OutReserve;
 use crate::time::{Micros, SECOND};
 
 /// Steps of one look at a backlog; the next look follows after `decide_interval`.
@@ -112,7 +112,7 @@ impl Node {
         if let Some(refusal) = self.hopeless(action) {
             return self.refuse_queue(name, refusal, false);
         }
-        let at_peers = || !action.reserving.is_empty() || !action.held.is_empty() || self.owners(action).count() > 0;
+        let at_peers = || action.asked.is_reserving() || !action.held.is_empty() || self.owners(action).count() > 0;
         if !self.is_unfit(name) || at_peers() || self.worth_waiting(name) {
             return;
         }
@@ -173,10 +173,10 @@ impl Node {
         supply.coming = supply.under_way + (soon + u32::from(starts_soon)) * action.spec.concurrency;
         supply.slots += self.held.slots(&action.held, &action.spec.revision, self.now, |owner| self.is_live(owner));
         let expected = |r: &&OutReserve| self.is_serving(&r.send.to) && !r.is_overdue(self.now);
-        supply.reserving = self.reserves(action).filter(expected).map(OutReserve::slots_for_queue).sum();
+        supply.reserving =
+            self.requests.reserves(&action.asked).filter(expected).map(OutReserve::slots_for_queue).sum();
         let own = action.containers.iter().filter_map(|number| self.pool.get(*number)?.busy_since());
-        // Requests are numbered as they are sent, so the first is the oldest.
-        let leased = action.out.iter().find_map(|number| Some(self.requests.get(number)?.sent_at()));
+        let leased = self.requests.running_since(&action.asked);
         let mean_us = self.env.estimates.service(&action.spec.action).unwrap_or(0);
         supply.service_us = own.chain(leased).map(|since| self.now.since(since)).fold(mean_us, Micros::max);
         supply

@@ -19,6 +19,7 @@ use crate::parts::claims::Claimed;
 use crate::parts::held_leases::Held;
 use crate::parts::own_adverts::Published;
 use crate::parts::pool::Containers;
+use crate::parts::requests::Asked;
 use crate::time::Time;
 
 /// A node's state for one action, kept while the action is in use there.
@@ -34,10 +35,7 @@ pub(super) struct Action {
     pub(super) queue: Queue,
     pub(super) containers: Containers,
     pub(super) held: Held,
-    /// Reserves under way.
-    pub(super) reserving: BTreeSet<u64>,
-    /// Requests whose runs are believed to be in progress at peers.
-    pub(super) out: BTreeSet<u64>,
+    pub(super) asked: Asked,
     /// Reserves of peers that wait here, in order of arrival.
     pub(super) waiting: BTreeMap<u64, RequestId>,
     /// Since when no slot here has been idle, counted from the first peer that had to wait.
@@ -82,8 +80,7 @@ impl Action {
             queue: Queue::default(),
             containers: Containers::default(),
             held: Held::default(),
-            reserving: BTreeSet::new(),
-            out: BTreeSet::new(),
+            asked: Asked::default(),
             waiting: BTreeMap::new(),
             saturated_since: None,
             sent_away: Vec::new(),
@@ -230,5 +227,11 @@ impl PerAction<Queue> for Actions {
 impl PerAction<Held> for Actions {
     fn of(&mut self, name: &ActionId) -> Option<&mut Held> {
         Some(&mut self.get_mut(name)?.held)
+    }
+}
+
+impl PerAction<Asked> for Actions {
+    fn of(&mut self, name: &ActionId) -> Option<&mut Asked> {
+        Some(&mut self.get_mut(name)?.asked)
     }
 }

@@ -106,7 +106,7 @@ impl Node {
         let unused = state.queue.is_empty()
             && state.containers.is_empty()
             && state.held.is_empty()
-            && state.reserving.is_empty()
+            && !state.asked.is_reserving()
             && state.waiting.is_empty()
             && state.claims.count() == 0 && (state.spec.constraints.min_warm == 0 || state.deleted)
             && state.published.is_none()

@@ -3,7 +3,6 @@
 //! what was promised and has not begun is left to that one, as are containers that are idle or paused if it can adopt
 //! them.
 
-use super::requests::OutRequest;
 use super::{Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
@@ -210,12 +209,11 @@ impl Node {
     }
 
     fn at_peers(&self) -> u32 {
-        self.requests.values().filter(|request| request.activation().is_some()).count() as u32
+        self.requests.bodies().count() as u32
     }
 
     fn kept_at_peers(&self) -> usize {
-        let bodies = self.requests.values().filter_map(OutRequest::activation);
-        bodies.filter(|id| self.backlog.is_kept(*id)).count()
+        self.requests.bodies().filter(|(id, _)| self.backlog.is_kept(*id)).count()
     }
 
     /// What a drain does with a container that is up, or has come up.

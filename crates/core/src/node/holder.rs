@@ -3,20 +3,16 @@
 //! A holder counts from its *first* send of a request, whichever answer arrives, and stops using the lease at
 //! ttl − margin. It never touches a container: every run goes through the owner.
 
-use super::requests::{MOST_TRIES, OutRequest, OutReserve, OutRun, RETRY_AT_LEAST, left};
 use super::{Node, Timer};
 use crate::history::Fact;
 use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, RequestId};
 use crate::input::RemoteEnd;
 use crate::message::{Granted, Recall, Release, Run};
-use crate::mutations::{Mutation, on};
-use crate::output::{Attempt, Denial, Event, Output, RunRefusal, SendReserve, SendRun};
+use crate::output::{Attempt, Denial, Event, Output, RunRefusal, SendRun};
 use crate::parts::held_leases::{HeldLease, LeaseKey};
+use crate::parts::requests::{OutRequest, OutReserve, OutRun};
 use crate::time::Time;
 use crate::usage::Used;
-
-/// Recalls kept for a grant that may still be on its way.
-const MOST_EARLY_RECALLS: usize = 16;
 
 impl Node {
     /// A held lease that has a free slot now.
@@ -48,8 +44,7 @@ impl Node {
         let name = activation.action.clone();
         let Some(action) = self.actions.get(&name) else { return };
         let (timeout_us, waiting) = (action.spec.timeout_us, action.queue.len() as u32);
-        let request = self.next_request(&key.0);
-        let open_from = self.open_from(&key.0);
+        let (request, open_from) = self.next_request(&key.0);
         let Some((lease, served, cold)) = self.held.begin_run(&key, waiting, &mut self.actions) else { return };
         let message = Run {
             request,
@@ -65,12 +60,7 @@ impl Node {
         let send = SendRun { to: key.0.clone(), message, timeout_us, served, cold };
         self.record(|_| Fact::Asked { to: send.to.clone(), owner_epoch: send.owner_epoch });
         self.emit(Output::SendRun(send.clone()));
-        let run = Box::new(OutRun { lease: key, sent_at: self.now, tries: 1, unsure: false, send });
-        let number = run.send.request.number;
-        if let Some(action) = self.actions.get_mut(&run.send.action) {
-            action.out.insert(number);
-        }
-        self.requests.insert(number, OutRequest::Run(run));
+        self.requests.add_run(send, key, self.now, &mut self.actions);
     }
 
     pub(super) fn on_granted(&mut self, request: &RequestId, granted: Granted) {
@@ -78,18 +68,16 @@ impl Node {
         if request.epoch != self.epoch {
             return;
         }
-        let Some(OutRequest::Reserve(reserve)) = self.requests.get_mut(&request.number) else { return };
+        let Some(OutRequest::Reserve(reserve)) = self.requests.get(request.number) else { return };
         if reserve.granted {
             return;
         }
         if fence.epoch != reserve.send.owner_epoch || container.owner != reserve.send.to {
             // The grant does not match the request, so the outcome at the owner is unknown.
-            reserve.tries = MOST_TRIES;
+            self.requests.forbid_retry(request.number);
             return self.on_reserve_failed(request, false);
         }
         let key = (reserve.send.to.clone(), fence);
-        reserve.granted = true;
-        reserve.lease = Some(key.clone());
         let name = reserve.send.action.clone();
         let reserve = reserve.clone();
         let (slots, with_run, sent_at) = (slots.min(reserve.send.slots), reserve.run.is_some(), reserve.sent_at);
@@ -98,14 +86,10 @@ impl Node {
         let current = self.peers.get(&key.0).is_some_and(|p| p.epoch == fence.epoch);
         self.learn_from_grant(&reserve.send, slots);
         self.measure_round_trip(&reserve);
-        if !with_run {
+        if with_run {
+            self.requests.note_grant(request.number, key.clone(), &mut self.actions);
+        } else {
             self.close_request(request.number);
-        }
-        if let Some(action) = self.actions.get_mut(&name) {
-            action.reserving.remove(&request.number);
-            if with_run {
-                action.out.insert(request.number);
-            }
         }
         if slots == 0 || !current || (self.now >= expires_at && !with_run) {
             self.back_off(&reserve, None);
@@ -141,7 +125,7 @@ impl Node {
         if request.epoch != self.epoch {
             return;
         }
-        let Some(OutRequest::Reserve(reserve)) = self.requests.get(&request.number) else { return };
+        let Some(OutRequest::Reserve(reserve)) = self.requests.get(request.number) else { return };
         if reserve.granted {
             // Another epoch denied a retry, so the outcome of the granted run is unknown.
             return self.on_run_answered(request, RemoteEnd::Unknown);
@@ -150,7 +134,6 @@ impl Node {
         self.close_request(request.number);
         let name = reserve.send.action.clone();
         self.measure_round_trip(&reserve);
-        self.forget_reserving(&name, request.number);
         // Handle the attached activation first, so that no later path loses it.
         if let Some(id) = reserve.run {
             // Another epoch, or an owner that has closed the number, can't know whether an earlier copy ran.
@@ -168,26 +151,19 @@ impl Node {
         if request.epoch != self.epoch {
             return;
         }
-        let Some(OutRequest::Reserve(reserve)) = self.requests.get_mut(&request.number) else { return };
+        let Some(OutRequest::Reserve(reserve)) = self.requests.get(request.number) else { return };
         if reserve.granted {
             // The grant came and the run's answer did not.
             return self.on_run_answered(request, RemoteEnd::Unknown);
         }
         let unsure = reserve.unsure || !never_sent;
-        reserve.unsure = unsure;
-        if unsure && reserve.run.is_some() && reserve.tries < MOST_TRIES {
-            reserve.tries += 1;
-            if on(Mutation::CountsFromLastSend) {
-                reserve.sent_at = self.now;
-            }
-            let message = SendReserve { timeout_us: left(self.now, reserve), ..reserve.send.clone() };
-            return self.emit(Output::SendReserve(message));
-        }
         let reserve = reserve.clone();
+        if unsure && let Some(again) = self.requests.retry(request.number, self.now) {
+            return self.emit(again);
+        }
         self.close_request(request.number);
         let name = reserve.send.action.clone();
         self.back_off(&reserve, None);
-        self.forget_reserving(&name, request.number);
         match reserve.run {
             Some(id) if unsure => self.indeterminate(id),
             Some(id) => self.came_back(id),
@@ -201,11 +177,10 @@ impl Node {
         if request.epoch != self.epoch {
             return;
         }
-        let Some(OutRequest::Reserve(reserve)) = self.requests.get(&request.number) else { return };
+        let Some(OutRequest::Reserve(reserve)) = self.requests.get(request.number) else { return };
         let reserve = reserve.clone();
         let name = reserve.send.action.clone();
         self.drop_request(request.number);
-        self.forget_reserving(&name, request.number);
         if let Some(id) = reserve.run {
             self.withdrawn(id);
         }
@@ -216,29 +191,19 @@ impl Node {
         if request.epoch != self.epoch {
             return;
         }
-        match self.requests.get_mut(&request.number) {
+        if end == RemoteEnd::Unknown
+            && let Some(again) = self.requests.retry(request.number, self.now)
+        {
+            return self.emit(again);
+        }
+        match self.requests.get(request.number) {
             Some(OutRequest::Reserve(reserve)) if reserve.granted => {
                 let (Some(key), Some(id)) = (reserve.lease.clone(), reserve.run) else { return };
                 let (sent_at, action, unsure) = (reserve.sent_at, reserve.send.action.clone(), reserve.unsure);
-                if end == RemoteEnd::Unknown && reserve.tries < MOST_TRIES {
-                    reserve.tries += 1;
-                    reserve.unsure = true;
-                    let message = SendReserve { timeout_us: left(self.now, reserve), ..reserve.send.clone() };
-                    return self.emit(Output::SendReserve(message));
-                }
                 self.close_request(request.number);
                 self.run_ended(id, &key, &action, sent_at, end, unsure);
             }
             Some(OutRequest::Run(run)) => {
-                let retry = end == RemoteEnd::Unknown && run.tries < MOST_TRIES;
-                if retry {
-                    run.tries += 1;
-                    run.unsure = true;
-                    let spent = self.now.since(run.sent_at);
-                    let timeout_us = run.send.timeout_us.saturating_sub(spent).max(RETRY_AT_LEAST);
-                    let message = SendRun { timeout_us, ..run.send.clone() };
-                    return self.emit(Output::SendRun(message));
-                }
                 let OutRun { sent_at, unsure, send: SendRun { served, .. }, .. } = **run;
                 let (id, key, action) = (run.send.attempt.activation, run.lease.clone(), run.send.action.clone());
                 if end == RemoteEnd::Withdrawn {
@@ -337,17 +302,7 @@ impl Node {
             return self.release_held(&key.0, fence);
         }
         // It may be faster than the grant that it is for.
-        for request in self.requests.values_mut() {
-            if let OutRequest::Reserve(reserve) = request
-                && !reserve.granted
-                && reserve.send.to == key.0
-            {
-                reserve.early_recalls.insert(fence);
-                if reserve.early_recalls.len() > MOST_EARLY_RECALLS {
-                    reserve.early_recalls.pop_first();
-                }
-            }
-        }
+        self.requests.note_early_recall(&key.0, fence);
     }
 
     /// Sends no more runs on a held lease, and gives its slots back as their runs end.

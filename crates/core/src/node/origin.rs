@@ -101,7 +101,7 @@ impl Node {
             self.touch(&complete);
         }
         if let Some((to, number)) = handed {
-            self.owner_may_forget(&to, number);
+            self.requests.owner_may_forget(&to, number);
         }
     }
 

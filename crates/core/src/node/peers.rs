@@ -28,10 +28,6 @@ pub(super) struct Peer {
     slots: BTreeMap<usize, ActionHash>,
     /// The pages of its list that are not empty.
     pages: BTreeMap<usize, Arc<[ActionHash]>>,
-    /// How many requests were sent to it.
-    pub(super) sent: u64,
-    /// The numbers of the requests that may still be retried, each with the value that `sent` had then.
-    pub(super) open: BTreeMap<u64, u64>,
 }
 
 impl Node {
@@ -92,10 +88,11 @@ impl Node {
             None if name == self.id => return,
             None => {
                 if self.peers.len() >= MOST_PEERS {
-                    let idle = self.peers.iter().find(|(_, peer)| !peer.live && peer.open.is_empty());
+                    let idle = self.peers.iter().find(|(name, peer)| !peer.live && !self.requests.is_open_at(name));
                     let Some(idle) = idle.map(|(name, _)| name.clone()) else { return };
                     self.forget_containers_of(&idle);
                     self.peers.remove(&idle);
+                    self.requests.forget_peer(&idle);
                     self.env.estimates.forget_peer(&idle);
                 }
                 self.peers.insert(name.clone(), Peer { epoch, live: true, ..Peer::default() });

@@ -3,7 +3,6 @@
 
 use super::acquire::{Supply, overdue_after};
 use super::peers::Peer;
-use super::requests::{OutRequest, OutReserve};
 use super::{Action, Node};
 use crate::cause::ColdCause;
 use crate::history::Fact;
@@ -11,6 +10,7 @@ use crate::ids::{ActionId, ActivationId, Epoch, NodeId};
 use crate::message::Reserve;
 use crate::output::{Advert, Attempt, Denial, Fit, Output, SendReserve};
 use crate::parts::backlog::Activation;
+use crate::parts::requests::OutReserve;
 use crate::time::{Micros, SECOND};
 
 /// Denials after which an activation stops probing.
@@ -211,19 +211,18 @@ impl Node {
     }
 
     fn unanswered<'n>(&'n self, action: &'n Action, peer: &'n NodeId) -> impl Iterator<Item = &'n OutReserve> {
-        self.reserves(action).filter(move |reserve| reserve.send.to == *peer)
+        self.requests.reserves(&action.asked).filter(move |reserve| reserve.send.to == *peer)
     }
 
     pub(super) fn send_reserve(&mut self, name: &ActionId, candidate: Candidate, needed: u32) -> bool {
         let Candidate { peer: to, ask, wait_us, run, .. } = candidate;
         let Some(owner_epoch) = self.peers.get(&to).map(|peer| peer.epoch) else { return false };
-        let (request, open_from) = (self.next_request(&to), self.open_from(&to));
+        let (request, open_from) = self.next_request(&to);
         let cause = self.actions.get(name).filter(|_| ask == Ask::Start).map(|action| self.cold_cause(action));
         let Some(state) = self.actions.get_mut(name) else { return false };
         if let Some(cause) = cause.filter(|_| state.start_asked.0.as_ref().is_none_or(|(peer, _)| *peer != to)) {
             state.start_asked.0 = Some((to.clone(), cause));
         }
-        state.reserving.insert(request.number);
         // A lease is on one container.
         let slots = needed.min(state.spec.concurrency).min(MOST_SLOTS);
         let timeout_us = wait_us + if run.is_some() { state.spec.timeout_us } else { SECOND };
@@ -235,7 +234,7 @@ impl Node {
         self.record(|_| Fact::Asked { to: to.clone(), owner_epoch });
         let send = SendReserve { to, message, timeout_us };
         self.emit(Output::SendReserve(send.clone()));
-        self.requests.insert(send.request.number, OutRequest::reserve(send, self.now));
+        self.requests.add_reserve(send, self.now, &mut self.actions);
         true
     }
 

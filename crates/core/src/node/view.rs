@@ -132,7 +132,7 @@ impl Node {
             self.backlog.unfinished(ids, MOST_LOOKED_AT).filter(|(_, action, _)| wanted(action)).collect();
         chosen.sort_unstable_by_key(|(id, ..)| Reverse(*id));
         chosen.truncate(most);
-        let bodies = self.requests.values().filter_map(|request| Some((request.activation()?, request)));
+        let bodies = self.requests.bodies();
         let at_peers: BTreeMap<ActivationId, _> = if chosen.is_empty() { BTreeMap::new() } else { bodies.collect() };
         let view = |(id, action, is_bound): (ActivationId, &ActionId, bool)| {
             let runs_at = match at_peers.get(&id) {
@@ -204,8 +204,7 @@ impl Node {
         self.answers.forget(peer);
         self.actions.forget_asker(peer);
         if *peer == self.id {
-            self.counters.request = 0;
-            self.peers.values_mut().for_each(|peer| peer.sent = 0);
+            self.requests.forget_numbers();
         }
     }
 

@@ -26,8 +26,8 @@ impl Node {
         if action.waiting.len() >= most {
             return self.deny(&reserve, Denial::NoCapacity);
         }
-        self.counters.arrival += 1;
-        let seq = self.counters.arrival;
+        self.arrivals += 1;
+        let seq = self.arrivals;
         action.waiting.insert(seq, reserve.request.clone());
         self.answers.keep(&reserve.request, Answer::Waiting);
         let until = self.now + reserve.wait_us.min(self.cfg().max_wait_us);
