@@ -75,12 +75,13 @@ use crate::history::{Fact, Premises, Record};
 use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId};
 use crate::input::Input;
 use crate::mutations::{Mutation, is_any_on, on};
-use crate::output::{Advert, Event, Output};
+use crate::output::{Event, Output};
 use crate::parts::backlog::Backlog;
 use crate::parts::cells::Cells;
 use crate::parts::claims::Claims;
 use crate::parts::held_leases::HeldLeases;
 use crate::parts::own_adverts::OwnAdverts;
+use crate::parts::peer_view::PeerView;
 use crate::parts::pool::Pool;
 use crate::parts::requests::Requests;
 use crate::placement::Profile;
@@ -94,7 +95,6 @@ use causes::Eviction;
 use drain::Drain;
 use home::{HomeStep, NoticedStart};
 use intents::Heard;
-use peers::Peer;
 use request_dedup::RequestDedup;
 use waiting::Waiting;
 
@@ -113,10 +113,7 @@ pub struct Node {
     requests: Requests,
     answers: RequestDedup,
     waiting: BTreeMap<RequestId, Waiting>,
-    peers: BTreeMap<NodeId, Peer>,
-    adverts: BTreeMap<ActionHash, BTreeMap<NodeId, Advert>>,
-    /// Index of the peers' lists.
-    listed: BTreeMap<ActionHash, Vec<NodeId>>,
+    peers: PeerView,
     own_adverts: OwnAdverts,
     heard: BTreeMap<ContainerId, Heard>,
     /// Starts announced to this node as their action's home.
@@ -170,8 +167,6 @@ struct Env {
     veto: Arc<dyn VetoPolicy>,
     keep: Arc<dyn KeepAlive>,
     profile: Arc<Profile>,
-    /// Some peer has or had a dedicated share.
-    knows_dedicated: bool,
     usage: Usage,
     estimates: Estimates,
     evictions: BTreeMap<ActionHash, Eviction>,
@@ -215,9 +210,7 @@ impl Node {
             requests: Requests::default(),
             answers: RequestDedup::default(),
             waiting: BTreeMap::new(),
-            peers: BTreeMap::new(),
-            adverts: BTreeMap::new(),
-            listed: BTreeMap::new(),
+            peers: PeerView::default(),
             own_adverts: OwnAdverts::default(),
             heard: BTreeMap::new(),
             notices: BTreeMap::new(),
@@ -231,7 +224,6 @@ impl Node {
                 veto: Arc::new(DemandVeto),
                 keep: Arc::new(GreedyDual),
                 profile: Arc::new(profile),
-                knows_dedicated: false,
                 usage: Usage::default(),
                 estimates: Estimates::default(),
                 evictions: BTreeMap::new(),
@@ -320,7 +312,7 @@ impl Node {
         self.actions.check()?;
         self.claims.check(self.actions.values().map(|action| &action.claims))?;
         let held = self.actions.values().map(|action| (&*action.spec, &action.held));
-        self.held.check(held, self.now, |owner| self.is_live(owner))?;
+        self.held.check(held, self.now, |owner| self.peers.is_live(owner))?;
         self.requests.check(self.actions.values().map(|action| &action.asked))?;
         self.backlog.check(self.actions.iter().map(|(name, action)| (name, &action.queue)))
     }

@@ -6,6 +6,7 @@ pub(crate) mod cells;
 pub(crate) mod claims;
 pub(crate) mod held_leases;
 pub(crate) mod own_adverts;
+pub(crate) mod peer_view;
 pub(crate) mod pool;
 pub(crate) mod requests;
 

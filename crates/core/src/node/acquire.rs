@@ -119,7 +119,7 @@ impl Node {
         for id in action.queue.values().copied().collect::<Vec<_>>() {
             let Some(activation) = self.backlog.get(id) else { continue };
             let failed = &activation.search.failed_starters;
-            let may_ask = failed.len() < MOST_STARTERS && self.serving_peers().any(|(peer, _)| !failed.contains(peer));
+            let may_ask = failed.len() < MOST_STARTERS && self.peers.serving().any(|(peer, _)| !failed.contains(peer));
             // A peer without room is waited for like memory here. A promise also waits for peers to appear.
             let patience_us = match (self.backlog.is_kept(id), may_ask) {
                 (true, true) => self.cfg().max_promise_wait_us,
@@ -171,8 +171,9 @@ impl Node {
         supply.planned = (action.claims.count() + u32::from(asks_home)) * action.spec.concurrency;
         let starts_soon = asks_home && is_soon(self.outlook_for(action));
         supply.coming = supply.under_way + (soon + u32::from(starts_soon)) * action.spec.concurrency;
-        supply.slots += self.held.slots(&action.held, &action.spec.revision, self.now, |owner| self.is_live(owner));
-        let expected = |r: &&OutReserve| self.is_serving(&r.send.to) && !r.is_overdue(self.now);
+        supply.slots +=
+            self.held.slots(&action.held, &action.spec.revision, self.now, |owner| self.peers.is_live(owner));
+        let expected = |r: &&OutReserve| self.peers.is_serving(&r.send.to) && !r.is_overdue(self.now);
         supply.reserving =
             self.requests.reserves(&action.asked).filter(expected).map(OutReserve::slots_for_queue).sum();
         let own = action.containers.iter().filter_map(|number| self.pool.get(*number)?.busy_since());

@@ -83,7 +83,7 @@ impl Node {
             Lack::Permit
         } else if is_warm || !action.held.is_empty() || self.owners(action).any(|(_, advert)| advert.warm > 0) {
             Lack::Slot
-        } else if self.is_too_large(name) && self.serving_peers().all(|(_, peer)| peer.room.total_mb < needed_mb) {
+        } else if self.is_too_large(name) && self.peers.serving().all(|(_, peer)| peer.room.total_mb < needed_mb) {
             Lack::LargeNode
         } else if self.current(action).any(|(_, c)| self.is_under_way(c))
             || (self.may_start(name) && self.outlook_for(action).is_coming())

@@ -43,7 +43,7 @@ impl Node {
         let next = action.forecast.next();
         let starts_at = next.map(|at| at - (2 * self.start_us(action) + SECOND));
         let keeps_one = starts_at.is_some_and(|at| at <= now)
-            && (self.staying(action).next().is_some() || self.gossiped_owners(action.hash).next().is_none());
+            && (self.staying(action).next().is_some() || self.peers.owners(action.hash).next().is_none());
         let containers = action.containers.clone();
         self.actions.change(name, |action| action.forecast.keeps_one = keeps_one);
         containers.iter().for_each(|number| self.arm_idle(*number));

@@ -18,7 +18,7 @@ impl Node {
     /// A held lease that has a free slot now.
     pub(super) fn usable_lease(&self, name: &ActionId) -> Option<LeaseKey> {
         let action = self.actions.get(name)?;
-        let usable = self.held.usable(&action.held, &action.spec.revision, self.now, |owner| self.is_live(owner));
+        let usable = self.held.usable(&action.held, &action.spec.revision, self.now, |owner| self.peers.is_live(owner));
         usable.min_by_key(|key| self.env.estimates.rtt(&key.0)).cloned()
     }
 
@@ -31,10 +31,6 @@ impl Node {
             let belief = Fact::Believes { container, fence: key.1, slots, until: lease.expires_at };
             self.record(|_| belief);
         }
-    }
-
-    pub(super) fn is_live(&self, peer: &NodeId) -> bool {
-        self.peers.get(peer).is_some_and(|peer| peer.live)
     }
 
     pub(super) fn bind_leased(&mut self, id: ActivationId, key: LeaseKey) {

@@ -48,7 +48,7 @@ impl Node {
         let (start_us, service_us) = (self.start_us(action), self.env.estimates.service(name).unwrap_or(0));
         let (from, from_epoch) = (self.id.clone(), self.epoch);
         let notice = Notice { from, from_epoch, hash, queued, slots, start_us, service_us };
-        let nodes = self.serving_peers().map(|(peer, _)| peer).chain([&self.id]);
+        let nodes = self.peers.serving().map(|(peer, _)| peer).chain([&self.id]);
         let home = nodes.max_by_key(|node| (hash.weight(node), *node)).unwrap_or(&self.id).clone();
         if home == self.id {
             let advice = self.advise(notice);

@@ -58,7 +58,7 @@ impl Node {
     /// The live peers that are told of the action's intents directly.
     fn recent_askers(&self, name: &ActionId) -> Vec<NodeId> {
         let askers = self.actions.get(name).into_iter().flat_map(|action| &action.askers);
-        let recent = askers.filter(|(peer, at)| self.now.since(**at) < 60 * SECOND && self.is_live(peer));
+        let recent = askers.filter(|(peer, at)| self.now.since(**at) < 60 * SECOND && self.peers.is_live(peer));
         recent.map(|(peer, _)| peer.clone()).collect()
     }
 

@@ -27,7 +27,7 @@ impl Node {
         let (wanted, wishes) = (action.spec.constraints.min_warm, self.wishes(&action.spec));
         let mut nodes = Vec::new();
         if wanted > 0 && !self.quotas.is_joining() {
-            let serving = self.profiles().filter(|(node, _)| **node == self.id || self.is_serving(node));
+            let serving = self.profiles().filter(|(node, _)| **node == self.id || self.peers.is_serving(node));
             let profiles = serving.filter_map(|(node, profile)| Some((node, profile?)));
             nodes.extend(profiles.filter(|(_, profile)| profile.fits(wishes) && profile.has_runtime(&action.spec)));
             nodes.sort_by_key(|(node, profile)| Reverse((profile.preference(wishes), action.hash.weight(node))));

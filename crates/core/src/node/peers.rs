@@ -1,101 +1,57 @@
-//! Membership and adverts: what gossip says, taken as hints. State of an older epoch never replaces that of a
-//! newer one.
+//! What follows from news of peers for own leases, containers and queues. Gossip is taken as a hint.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Node;
-use crate::config::MOST_PEERS;
 use crate::container::{Container, Lifecycle};
-use crate::gossiped::{LIST_PAGES, PAGE_ACTIONS};
 use crate::history::Fact;
 use crate::ids::{ActionHash, ActionId, Epoch, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::output::{Advert, Event, Fit, Room};
-use crate::placement::Profile;
-
-/// What is assumed of a listed action. The owner resumes its container only if no warm one is idle.
-const LISTED: Advert = Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 };
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(super) struct Peer {
-    pub(super) epoch: Epoch,
-    pub(super) live: bool,
-    pub(super) draining: bool,
-    pub(super) room: Room,
-    pub(super) profile: Option<Arc<Profile>>,
-    /// The action in each of its advert slots.
-    slots: BTreeMap<usize, ActionHash>,
-    /// The pages of its list that are not empty.
-    pages: BTreeMap<usize, Arc<[ActionHash]>>,
-}
+use crate::parts::peer_view::{Replaced, Up};
 
 impl Node {
     /// The adverts that this node has of a peer; none unless it takes that epoch for live.
     pub fn view_of(&self, name: &NodeId, epoch: Epoch) -> Option<impl Iterator<Item = (ActionHash, Advert)>> {
         self.peers.get(name).filter(|peer| peer.live && peer.epoch == epoch)?;
-        Some(self.adverts.iter().filter_map(move |(hash, adverts)| Some((*hash, *adverts.get(name)?))))
+        Some(self.peers.adverts_of(name))
     }
 
     /// A page of a peer's list as this node has it.
     pub fn page_of(&self, name: &NodeId, page: usize) -> &[ActionHash] {
-        self.peers.get(name).and_then(|peer| peer.pages.get(&page)).map_or(&[], |hashes| hashes)
-    }
-
-    /// The peers whose adverts or lists name the action.
-    pub(super) fn gossiped_owners(&self, hash: ActionHash) -> impl Iterator<Item = (&NodeId, Advert)> {
-        let adverts = self.adverts.get(&hash);
-        let listers = self.listed.get(&hash).into_iter().flatten();
-        let only_listed = listers.filter(move |peer| adverts.is_none_or(|adverts| !adverts.contains_key(peer)));
-        adverts
-            .into_iter()
-            .flatten()
-            .map(|(peer, advert)| (peer, *advert))
-            .chain(only_listed.map(|peer| (peer, LISTED)))
+        self.peers.page(name, page)
     }
 
     /// How many adverts this node has of all peers.
     pub fn gossiped_adverts(&self) -> usize {
-        self.adverts.values().map(BTreeMap::len).sum()
-    }
-
-    pub(super) fn is_serving(&self, name: &NodeId) -> bool {
-        self.peers.get(name).is_some_and(|peer| peer.live && !peer.draining)
-    }
-
-    pub(super) fn serving_peers(&self) -> impl Iterator<Item = (&NodeId, &Peer)> {
-        self.peers.iter().filter(|(_, peer)| peer.live && !peer.draining)
+        self.peers.advert_count()
     }
 
     pub(super) fn on_peer_up(&mut self, name: NodeId, epoch: Epoch) {
-        match self.peers.get_mut(&name) {
-            Some(peer) if peer.epoch > epoch && !on(Mutation::OldEpochBelieved) => return,
-            Some(peer) if peer.epoch == epoch && peer.live => return,
-            Some(peer) if peer.epoch == epoch => {
-                peer.live = true;
-                if let Some(profile) = peer.profile.clone() {
+        if name == self.id {
+            return;
+        }
+        if self.peers.is_full_for(&name) {
+            let idle = self.peers.iter().find(|(name, peer)| !peer.live && !self.requests.is_open_at(name));
+            let Some(idle) = idle.map(|(name, _)| name.clone()) else { return };
+            self.forget_containers_of(&idle);
+            self.peers.remove(&idle);
+            self.requests.forget_peer(&idle);
+            self.env.estimates.forget_peer(&idle);
+        }
+        match self.peers.on_up(&name, epoch) {
+            None => return,
+            Some(Up::New) => {}
+            Some(Up::Back) => {
+                if let Some(profile) = self.peers.get(&name).and_then(|peer| peer.profile.clone()) {
                     self.on_profile(&name, epoch, profile);
                 }
             }
-            Some(peer) => {
-                (peer.epoch, peer.live, peer.draining, peer.room) = (epoch, true, false, Room::default());
-                peer.profile = None;
+            Some(Up::Restarted) => {
                 self.quotas.on_silent(&name);
                 self.env.estimates.forget_peer(&name);
                 self.void_held_of(&name, epoch);
                 self.forget_containers_of(&name);
-            }
-            None if name == self.id => return,
-            None => {
-                if self.peers.len() >= MOST_PEERS {
-                    let idle = self.peers.iter().find(|(name, peer)| !peer.live && !self.requests.is_open_at(name));
-                    let Some(idle) = idle.map(|(name, _)| name.clone()) else { return };
-                    self.forget_containers_of(&idle);
-                    self.peers.remove(&idle);
-                    self.requests.forget_peer(&idle);
-                    self.env.estimates.forget_peer(&idle);
-                }
-                self.peers.insert(name.clone(), Peer { epoch, live: true, ..Peer::default() });
             }
         }
         self.note(Event::PeerUp { peer: name, epoch });
@@ -103,8 +59,9 @@ impl Node {
 
     /// Gossip's verdict ends no lease: a lease expires, or its next run fails.
     pub(super) fn on_peer_down(&mut self, name: &NodeId, epoch: Epoch) {
-        let Some(peer) = self.peers.get_mut(name).filter(|peer| peer.epoch == epoch && peer.live) else { return };
-        peer.live = false;
+        if !self.peers.on_down(name, epoch) {
+            return;
+        }
         self.forget_containers_of(name);
         self.note(Event::PeerDown { peer: name.clone(), epoch });
         if self.quotas.on_silent(name) {
@@ -124,9 +81,8 @@ impl Node {
     }
 
     pub(super) fn on_peer_facts(&mut self, name: &NodeId, epoch: Epoch, draining: bool, room: Room) {
-        let Some(peer) = self.peers.get_mut(name).filter(|peer| peer.epoch == epoch) else { return };
-        let before = std::mem::replace(&mut peer.room, room);
-        if std::mem::replace(&mut peer.draining, draining) != draining {
+        let Some((was_draining, before)) = self.peers.on_facts(name, epoch, draining, room) else { return };
+        if was_draining != draining {
             self.members_changed();
         }
         if draining || self.backlog.is_idle() {
@@ -140,20 +96,13 @@ impl Node {
     }
 
     pub(super) fn on_list(&mut self, name: &NodeId, epoch: Epoch, page: usize, hashes: Arc<[ActionHash]>) {
-        let Some(peer) = self.peers.get_mut(name).filter(|peer| peer.epoch == epoch) else { return };
-        if page >= LIST_PAGES || hashes.len() > PAGE_ACTIONS || hashes.iter().any(|hash| hash.page() != page) {
-            return;
+        let Some((gone, new)) = self.peers.on_page(name, epoch, page, hashes) else { return };
+        for hash in gone {
+            self.peer_copies_changed(hash);
         }
-        let before = if hashes.is_empty() { peer.pages.remove(&page) } else { peer.pages.insert(page, hashes.clone()) };
-        let before = before.unwrap_or_default();
-        before.iter().filter(|hash| !hashes.contains(hash)).for_each(|hash| self.forget_listed(name, *hash));
-        for hash in hashes.iter().filter(|hash| !before.contains(hash)) {
-            let listers = self.listed.entry(*hash).or_default();
-            if !listers.contains(name) {
-                listers.push(name.clone());
-            }
-            self.forget_eviction(*hash);
-            if let Some(action) = self.peer_copies_changed(*hash) {
+        for hash in new {
+            self.forget_eviction(hash);
+            if let Some(action) = self.peer_copies_changed(hash) {
                 self.end_backoff(&action, name);
                 self.touch(&action);
             }
@@ -171,19 +120,15 @@ impl Node {
         if on(Mutation::RevivedByGossip) {
             self.revive(hash);
         }
-        let current = self.peers.get_mut(&name).filter(|peer| peer.epoch == epoch || on(Mutation::OldEpochBelieved));
-        let Some(peer) = current.filter(|_| slot < self.env.cfg.adverts_per_peer) else { return };
-        let replaced = if advert.is_empty() { peer.slots.remove(&slot) } else { peer.slots.insert(slot, hash) };
-        // Gossip skips values, and an action may have moved: it is gone only when no slot has it.
-        if let Some(gone) = replaced.filter(|old| !peer.slots.values().any(|hash| hash == old)) {
-            self.forget_advert(&name, gone);
+        let replaced = self.peers.on_advert(&name, epoch, slot, hash, advert, &self.env.cfg);
+        let Some(Replaced { gone, had_copy }) = replaced else { return };
+        if let Some(gone) = gone {
+            self.peer_copies_changed(gone);
         }
         if advert.is_empty() {
             return;
         }
         self.record(|_| Fact::AdvertTaken { peer: name.clone(), epoch });
-        let before = self.adverts.entry(hash).or_default().insert(name.clone(), advert);
-        let had_copy = before.is_some_and(|before| before.has_copy());
         if advert.has_copy() && !had_copy {
             self.forget_eviction(hash);
         }
@@ -211,35 +156,20 @@ impl Node {
         let oldest = action.containers.iter().find(|n| self.pool.get(**n).is_some_and(is_copy));
         let hash = ActionHash::of(&container.action, &container.revision);
         let own = (hash.weight(&self.id), &self.id);
-        let mut others = self.gossiped_owners(hash).filter(|(peer, advert)| advert.has_copy() && self.is_serving(peer));
+        let mut others =
+            self.peers.owners(hash).filter(|(peer, advert)| advert.has_copy() && self.peers.is_serving(peer));
         oldest.is_none_or(|oldest| *oldest == number)
             && others.all(|(peer, _)| (hash.weight(peer), peer) < own && !on(Mutation::AllAreSpare))
     }
 
     fn forget_containers_of(&mut self, name: &NodeId) {
         self.notices.retain(|_, start| start.notice.from != *name);
-        let slots = self.peers.get_mut(name).map(|peer| std::mem::take(&mut peer.slots)).unwrap_or_default();
-        slots.into_values().for_each(|hash| self.forget_advert(name, hash));
-        let pages = self.peers.get_mut(name).map(|peer| std::mem::take(&mut peer.pages)).unwrap_or_default();
-        pages.values().flat_map(|page| page.iter()).for_each(|hash| self.forget_listed(name, *hash));
-    }
-
-    fn forget_listed(&mut self, name: &NodeId, hash: ActionHash) {
-        let Some(listers) = self.listed.get_mut(&hash) else { return };
-        listers.retain(|lister| lister != name);
-        if listers.is_empty() {
-            self.listed.remove(&hash);
+        for hash in self.peers.forget_adverts(name) {
+            self.peer_copies_changed(hash);
         }
-        self.peer_copies_changed(hash);
-    }
-
-    fn forget_advert(&mut self, name: &NodeId, hash: ActionHash) {
-        let Some(adverts) = self.adverts.get_mut(&hash) else { return };
-        adverts.remove(name);
-        if adverts.is_empty() {
-            self.adverts.remove(&hash);
+        for hash in self.peers.forget_list(name) {
+            self.peer_copies_changed(hash);
         }
-        self.peer_copies_changed(hash);
     }
 
     /// A bug on purpose.

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::peers::Peer;
 use super::{Action, Node};
 use crate::cause::Lack;
 use crate::container::Container;
 use crate::ids::{ActionId, ActionSpec, Epoch, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::output::{Denial, IntentKind, Refusal};
+use crate::parts::peer_view::Peer;
 use crate::placement::{Profile, Wishes};
 use crate::quota::{Amount, least_idle_us};
 use crate::time::SECOND;
@@ -20,8 +20,7 @@ impl Node {
 
     /// The profiles of this node and of the live peers. A peer of an older version has none.
     pub fn profiles(&self) -> impl Iterator<Item = (&NodeId, Option<&Profile>)> {
-        let live = self.peers.iter().filter(|(_, peer)| peer.live);
-        live.map(|(name, peer)| (name, peer.profile.as_deref())).chain([(&self.id, Some(self.profile()))])
+        self.peers.live().map(|(name, peer)| (name, peer.profile.as_deref())).chain([(&self.id, Some(self.profile()))])
     }
 
     pub fn wishes<'a>(&'a self, spec: &'a ActionSpec) -> Wishes<'a> {
@@ -29,10 +28,7 @@ impl Node {
     }
 
     pub(super) fn on_profile(&mut self, name: &NodeId, epoch: Epoch, profile: Arc<Profile>) {
-        let Some(peer) = self.peers.get_mut(name).filter(|peer| peer.epoch == epoch) else { return };
-        self.env.knows_dedicated |= profile.dedication.is_some();
-        peer.profile = Some(profile);
-        if peer.live {
+        if self.peers.on_profile(name, epoch, profile) {
             self.quotas.on_live(name, epoch);
             self.members_changed();
         }
@@ -93,7 +89,7 @@ impl Node {
     }
 
     fn lack_of_nodes(&self, action: &Action) -> Option<Lack> {
-        if self.peers.values().any(|peer| peer.live && self.may_host(peer, action)) {
+        if self.peers.live().any(|(_, peer)| self.may_host(peer, action)) {
             return None;
         }
         if self.wishes(&action.spec).required().next().is_some() || !self.is_too_large(&action.spec.action) {
@@ -101,11 +97,13 @@ impl Node {
         }
         // A node without the memory is a front door, whose calls wait for the nodes behind it to come back.
         let may_come = self.peers.is_empty()
-            || self.peers.values().any(|peer| self.may_host(peer, action))
-            || self.quotas.members().peers().any(|member| !self.peers.contains_key(member));
+            || self.peers.iter().any(|(_, peer)| self.may_host(peer, action))
+            || self.quotas.members().peers().any(|member| self.peers.get(member).is_none());
         let is_too_small =
             |peer: &Peer| peer.profile.as_ref().is_some_and(|profile| profile.memory_mb < action.spec.memory_mb);
-        (!may_come).then(|| if self.peers.values().all(is_too_small) { Lack::LargeNode } else { Lack::Placement })
+        (!may_come).then(|| {
+            if self.peers.iter().all(|(_, peer)| is_too_small(peer)) { Lack::LargeNode } else { Lack::Placement }
+        })
     }
 
     /// Lets the claims go on that fit into the memory outside this node's dedicated share, and makes room there for the next.

@@ -2,7 +2,6 @@
 //! containers and whom to try first. The owner's answer settles the rest.
 
 use super::acquire::{Supply, overdue_after};
-use super::peers::Peer;
 use super::{Action, Node};
 use crate::cause::ColdCause;
 use crate::history::Fact;
@@ -10,6 +9,7 @@ use crate::ids::{ActionId, ActivationId, Epoch, NodeId};
 use crate::message::Reserve;
 use crate::output::{Advert, Attempt, Denial, Fit, Output, SendReserve};
 use crate::parts::backlog::Activation;
+use crate::parts::peer_view::Peer;
 use crate::parts::requests::OutReserve;
 use crate::time::{Micros, SECOND};
 
@@ -80,7 +80,7 @@ impl Node {
     pub(super) fn owners<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, Advert)> {
         let lead = action.lead.as_ref().filter(|l| self.peers.get(&l.owner).is_some_and(|p| p.epoch == l.epoch));
         let others =
-            self.gossiped_owners(action.hash).filter(move |(peer, _)| lead.is_none_or(|lead| lead.owner != **peer));
+            self.peers.owners(action.hash).filter(move |(peer, _)| lead.is_none_or(|lead| lead.owner != **peer));
         let all = others.chain(lead.map(|lead| (&lead.owner, lead.advert)));
         all.filter(|(name, _)| {
             self.peers.get(name).is_some_and(|peer| peer.live && !peer.draining && self.may_host(peer, action))
@@ -165,7 +165,7 @@ impl Node {
             if least > Fit::Busy { self.profile().preference(self.wishes(&action.spec)) } else { 0 },
             least,
         );
-        let ranks = self.serving_peers().map(|(name, peer)| (self.rank(peer, action), name, peer));
+        let ranks = self.peers.serving().map(|(name, peer)| (self.rank(peer, action), name, peer));
         let better =
             ranks.filter(|(rank, name, peer)| *rank > least && !failed.contains(*name) && self.may_host(peer, action));
         let askable = better.filter(|(_, name, _)| self.may_ask(action, name, Ask::Start));
@@ -185,7 +185,7 @@ impl Node {
 
     /// Whether the next container is left to a peer that suits the action better, and has not turned it down.
     pub(super) fn prefers_peer(&self, action: &Action) -> bool {
-        if action.spec.constraints.prefer.is_empty() && !self.env.knows_dedicated {
+        if action.spec.constraints.prefer.is_empty() && !self.peers.knows_dedicated() {
             return false;
         }
         let Some(last) = self.backlog.last_in(&action.queue).map(|last| &last.search) else {
@@ -199,7 +199,7 @@ impl Node {
         };
         let is_better = |peer| self.rank(peer, action).1 > own && self.may_host(peer, action);
         last.failed_starters.len() < MOST_STARTERS
-            && self.serving_peers().any(|(name, peer)| is_better(peer) && is_willing(name))
+            && self.peers.serving().any(|(name, peer)| is_better(peer) && is_willing(name))
     }
 
     /// A peer is left alone during its backoff, while an answer is overdue, and while the queue has a place in its line.
@@ -242,7 +242,7 @@ impl Node {
     pub(super) fn learn_from_grant(&mut self, send: &SendReserve, slots: u32) {
         let current = self.is_current(send);
         let Some(action) = self.actions.get_mut(&send.action).filter(|_| current) else { return };
-        if self.adverts.get(&action.hash).and_then(|adverts| adverts.get(&send.to)).is_none_or(|a| a.warm == 0) {
+        if self.peers.advert(&send.to, action.hash).is_none_or(|a| a.warm == 0) {
             let free_bucket = Advert::bucket(action.spec.concurrency.saturating_sub(slots));
             let advert = Advert { warm: 1, free_bucket, ..Advert::default() };
             action.lead = Some(Lead { owner: send.to.clone(), epoch: send.owner_epoch, advert });

@@ -39,7 +39,7 @@ impl Node {
     /// The nodes that may try a revision, the best first.
     pub fn trial_nodes(&self, spec: &ActionSpec) -> Vec<NodeId> {
         let wishes = self.wishes(spec);
-        let peers = self.serving_peers().filter_map(|(name, peer)| Some((name, peer.profile.as_deref()?, peer.room)));
+        let peers = self.peers.serving().filter_map(|(name, peer)| Some((name, peer.profile.as_deref()?, peer.room)));
         let own = self.drain.is_none().then(|| (&self.id, self.profile(), self.room()));
         let mut nodes: Vec<_> = peers.chain(own).filter(|(_, profile, _)| profile.fits(wishes)).collect();
         nodes.sort_by_key(|(name, profile, room)| {
@@ -89,7 +89,7 @@ impl Node {
     pub(super) fn follow_trial(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         let Some(node) = action.spec.constraints.tried_on.clone() else { return };
-        let is_news = self.gossiped_owners(action.hash).next().is_none();
+        let is_news = self.peers.owners(action.hash).next().is_none();
         match self.peers.get(&node).filter(|_| is_news && action.spec.constraints.instances.is_none()) {
             Some(peer) => self.take_advice(name, Advice::ReserveAt { epoch: peer.epoch, peer: node }),
             None => self.touch(name),

@@ -175,7 +175,7 @@ impl Node {
     }
 
     pub fn live_peers(&self) -> usize {
-        self.peers.values().filter(|p| p.live).count()
+        self.peers.live().count()
     }
 
     /// Whether the activation waits or runs.

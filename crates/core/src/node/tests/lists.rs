@@ -33,7 +33,7 @@ fn a_peer_finds_each_of_2000_actions_of_one_node() {
     }
     let mut peer = Rig::new();
     hear(&mut peer, &owner.node);
-    assert!(all.iter().all(|spec| peer.node.gossiped_owners(spec.action_hash()).count() == 1));
+    assert!(all.iter().all(|spec| peer.node.peers.owners(spec.action_hash()).count() == 1));
     assert!(is_found(&peer, &all[1999]) && !is_found(&peer, &spec(1)));
 }
 
@@ -48,5 +48,5 @@ fn a_list_follows_removals_updates_and_the_loss_of_its_node() {
     hear(&mut peer, &owner.rig.node);
     assert_eq!([37, 38, 39].map(|n| is_found(&peer, &all[n])), [true, false, false]);
     peer.step(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
-    assert!(peer.node.listed.is_empty());
+    assert!(!peer.node.peers.has_lists());
 }
