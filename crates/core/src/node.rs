@@ -1,8 +1,8 @@
 //! One node's protocol state, and the steps it takes.
 //!
-//! Each file below is one part of the protocol and the same `Node`:
+//! The state is in `parts`. Each file below has the rules of one subject, which span those parts:
 //!
-//! | file | part |
+//! | file | subject |
 //! | --- | --- |
 //! | `origin` | own activations: queue, binding to a slot, refusal |
 //! | `acquire` | the ladder: where the next slot comes from, by one cost rule |
@@ -10,7 +10,6 @@
 //! | `waiting` | the line of peers that wait here for a slot |
 //! | `holder` | leases held at peers, answers to our requests |
 //! | `owner` | Reserve, Run and Release of peers on own containers |
-//! | `request_dedup` | what was answered to which request, so that a late copy changes nothing |
 //! | `engine` | own containers coming up, pausing, ending |
 //! | `intents` | both sides of intents and vetoes |
 //! | `claims` | starts and resumes that wait for memory or a permit |
@@ -52,7 +51,6 @@ mod peers;
 mod permits;
 mod placing;
 mod reclaim;
-mod request_dedup;
 mod requests;
 mod reserve;
 mod starts;
@@ -65,7 +63,7 @@ mod waiting;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -79,11 +77,16 @@ use crate::output::{Event, Output};
 use crate::parts::backlog::Backlog;
 use crate::parts::cells::Cells;
 use crate::parts::claims::Claims;
+use crate::parts::evictions::Evictions;
+use crate::parts::heard_intents::HeardIntents;
 use crate::parts::held_leases::HeldLeases;
+use crate::parts::lines::Lines;
 use crate::parts::own_adverts::OwnAdverts;
 use crate::parts::peer_view::PeerView;
 use crate::parts::pool::Pool;
+use crate::parts::request_dedup::RequestDedup;
 use crate::parts::requests::Requests;
+use crate::parts::start_notices::StartNotices;
 use crate::placement::Profile;
 use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, VetoPolicy};
 use crate::quota::Quotas;
@@ -91,12 +94,8 @@ use crate::time::Time;
 use crate::usage::Usage;
 
 use action::{Action, Actions};
-use causes::Eviction;
 use drain::Drain;
-use home::{HomeStep, NoticedStart};
-use intents::Heard;
-use request_dedup::RequestDedup;
-use waiting::Waiting;
+use home::HomeStep;
 
 pub use view::{ContainerView, IntentView, LeaseView, UnfinishedView};
 
@@ -112,12 +111,11 @@ pub struct Node {
     held: HeldLeases,
     requests: Requests,
     answers: RequestDedup,
-    waiting: BTreeMap<RequestId, Waiting>,
+    lines: Lines,
     peers: PeerView,
     own_adverts: OwnAdverts,
-    heard: BTreeMap<ContainerId, Heard>,
-    /// Starts announced to this node as their action's home.
-    notices: BTreeMap<ActionHash, NoticedStart>,
+    heard: HeardIntents,
+    notices: StartNotices,
     cells: Cells,
     claims: Claims,
     quotas: Quotas,
@@ -169,7 +167,7 @@ struct Env {
     profile: Arc<Profile>,
     usage: Usage,
     estimates: Estimates,
-    evictions: BTreeMap<ActionHash, Eviction>,
+    evictions: Evictions,
     random: u64,
     out: Vec<Output>,
     dirty: Vec<ActionId>,
@@ -209,11 +207,11 @@ impl Node {
             held: HeldLeases::default(),
             requests: Requests::default(),
             answers: RequestDedup::default(),
-            waiting: BTreeMap::new(),
+            lines: Lines::default(),
             peers: PeerView::default(),
             own_adverts: OwnAdverts::default(),
-            heard: BTreeMap::new(),
-            notices: BTreeMap::new(),
+            heard: HeardIntents::default(),
+            notices: StartNotices::default(),
             cells: Cells::default(),
             claims: Claims::default(),
             drain: None,
@@ -226,7 +224,7 @@ impl Node {
                 profile: Arc::new(profile),
                 usage: Usage::default(),
                 estimates: Estimates::default(),
-                evictions: BTreeMap::new(),
+                evictions: Evictions::default(),
                 random: seed | 1,
                 out: Vec::new(),
                 dirty: Vec::new(),
@@ -314,6 +312,7 @@ impl Node {
         let held = self.actions.values().map(|action| (&*action.spec, &action.held));
         self.held.check(held, self.now, |owner| self.peers.is_live(owner))?;
         self.requests.check(self.actions.values().map(|action| &action.asked))?;
+        self.lines.check(self.actions.values().map(|action| &action.waiting))?;
         self.backlog.check(self.actions.iter().map(|(name, action)| (name, &action.queue)))
     }
 

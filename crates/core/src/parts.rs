@@ -1,14 +1,19 @@
-//! The parts of a node's state. Each has private fields, keeps its own indexes, and knows neither the node nor another
+//! The parts of a node's state. Each has private fields, keeps its own indexes, and calls neither the node nor another
 //! part. The rules that span parts are in `node`. docs/architecture.md lists what each part owns.
 
 pub(crate) mod backlog;
 pub(crate) mod cells;
 pub(crate) mod claims;
+pub(crate) mod evictions;
+pub(crate) mod heard_intents;
 pub(crate) mod held_leases;
+pub(crate) mod lines;
 pub(crate) mod own_adverts;
 pub(crate) mod peer_view;
 pub(crate) mod pool;
+pub(crate) mod request_dedup;
 pub(crate) mod requests;
+pub(crate) mod start_notices;
 
 use crate::ids::ActionId;
 

@@ -12,11 +12,12 @@ use super::reserve::{Ask, Lead};
 use super::trials::Trial;
 use crate::aside::Aside;
 use crate::cause::ColdCause;
-use crate::ids::{ActionHash, ActionId, ActionSpec, NodeId, RequestId};
+use crate::ids::{ActionHash, ActionId, ActionSpec, NodeId};
 use crate::parts::PerAction;
 use crate::parts::backlog::Queue;
 use crate::parts::claims::Claimed;
 use crate::parts::held_leases::Held;
+use crate::parts::lines::Line;
 use crate::parts::own_adverts::Published;
 use crate::parts::pool::Containers;
 use crate::parts::requests::Asked;
@@ -37,7 +38,7 @@ pub(super) struct Action {
     pub(super) held: Held,
     pub(super) asked: Asked,
     /// Reserves of peers that wait here, in order of arrival.
-    pub(super) waiting: BTreeMap<u64, RequestId>,
+    pub(super) waiting: Line,
     /// Since when no slot here has been idle, counted from the first peer that had to wait.
     pub(super) saturated_since: Option<Time>,
     /// Peers that were lately denied a place in the line, so that they start containers of their own.
@@ -81,7 +82,7 @@ impl Action {
             containers: Containers::default(),
             held: Held::default(),
             asked: Asked::default(),
-            waiting: BTreeMap::new(),
+            waiting: Line::default(),
             saturated_since: None,
             sent_away: Vec::new(),
             claims: Claimed::default(),
@@ -233,5 +234,11 @@ impl PerAction<Held> for Actions {
 impl PerAction<Asked> for Actions {
     fn of(&mut self, name: &ActionId) -> Option<&mut Asked> {
         Some(&mut self.get_mut(name)?.asked)
+    }
+}
+
+impl PerAction<Line> for Actions {
+    fn of(&mut self, name: &ActionId) -> Option<&mut Line> {
+        Some(&mut self.get_mut(name)?.waiting)
     }
 }

@@ -4,32 +4,17 @@ use std::sync::Arc;
 
 use super::{Action, Node};
 use crate::cause::{ColdCause, Lack};
-use crate::container::{Container, Lifecycle};
-use crate::ids::{ActionHash, ActionId, NodeId};
-use crate::output::{IntentKind, IntentNotice, Refusal};
+use crate::container::Lifecycle;
+use crate::ids::ActionId;
+use crate::output::{IntentNotice, Refusal};
 use crate::quota::Limit;
-use crate::time::{SECOND, Time};
-
-/// Actions whose last eviction is remembered.
-const MOST_EVICTIONS: usize = 8192;
-
-/// An urgent intent to remove a container, own or heard of.
-#[derive(Debug, Clone)]
-pub(super) struct Eviction {
-    owner: NodeId,
-    at: Time,
-    for_action: Option<ActionId>,
-}
+use crate::time::SECOND;
 
 impl Node {
     pub(super) fn cold_cause(&self, action: &Action) -> Arc<ColdCause> {
         let head = self.backlog.first_in(&action.queue);
         let serves_here = self.current(action).any(|(_, c)| c.state().is_copy() || self.is_under_way(c));
-        let evicted = self.env.evictions.get(&action.hash).map(|eviction| ColdCause::Evicted {
-            at: eviction.owner.clone(),
-            ago_us: self.now.since(eviction.at),
-            for_action: eviction.for_action.clone(),
-        });
+        let evicted = self.env.evictions.cause(action.hash, self.now);
         Arc::new(match head.and_then(|head| head.search.setback.0.clone()) {
             _ if serves_here || !action.held.is_empty() => ColdCause::AllBusy,
             Some(ColdCause::StaleAdvert) => evicted.unwrap_or(ColdCause::StaleAdvert),
@@ -41,26 +26,8 @@ impl Node {
 
     /// Remembers whether the last removal of one of the action's containers was for memory.
     pub(super) fn note_removal(&mut self, notice: &IntentNotice) {
-        if notice.kind != IntentKind::Remove {
-            return;
-        }
-        self.forget_eviction(notice.hash);
-        if notice.urgent {
-            if self.env.evictions.len() >= MOST_EVICTIONS {
-                self.env.evictions.pop_first();
-            }
-            let owner = notice.container.owner.clone();
-            let for_action = self.claims.room_for().filter(|_| owner == self.id).cloned();
-            self.env.evictions.insert(notice.hash, Eviction { owner, at: self.now, for_action });
-        }
-    }
-
-    pub(super) fn evicted_for(&self, container: &Container) -> Option<ActionId> {
-        self.env.evictions.get(&ActionHash::of(&container.action, &container.revision))?.for_action.clone()
-    }
-
-    pub(super) fn forget_eviction(&mut self, hash: ActionHash) {
-        self.env.evictions.remove(&hash);
+        let for_action = self.claims.room_for().filter(|_| notice.container.owner == self.id);
+        self.env.evictions.note(notice, for_action, self.now);
     }
 
     /// The refusal of an activation that has waited in vain.

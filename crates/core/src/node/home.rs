@@ -10,9 +10,6 @@ use crate::message::Notice;
 use crate::output::{Advert, Event, Output};
 use crate::time::{MS, SECOND, Time};
 
-/// Actions that a home keeps a notice of.
-const MOST_ACTIONS: usize = 1024;
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum HomeStep {
     Unasked,
@@ -24,13 +21,6 @@ pub(super) enum HomeStep {
     Cleared {
         until: Time,
     },
-}
-
-/// The start that a home sends other nodes to, until it is overdue.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct NoticedStart {
-    pub(super) notice: Notice,
-    until: Time,
 }
 
 impl Node {
@@ -51,7 +41,7 @@ impl Node {
         let nodes = self.peers.serving().map(|(peer, _)| peer).chain([&self.id]);
         let home = nodes.max_by_key(|node| (hash.weight(node), *node)).unwrap_or(&self.id).clone();
         if home == self.id {
-            let advice = self.advise(notice);
+            let advice = self.notices.advise(notice, overdue_after(start_us), self.now);
             self.follow(name, advice);
         } else {
             // A busy home answers late, and a short wait costs less than a needless start.
@@ -64,8 +54,8 @@ impl Node {
     }
 
     pub(super) fn on_notice(&mut self, notice: Notice) {
-        let (to, hash) = (notice.from.clone(), notice.hash);
-        let advice = self.advise(notice);
+        let (to, hash, start_us) = (notice.from.clone(), notice.hash, notice.start_us);
+        let advice = self.notices.advise(notice, overdue_after(start_us), self.now);
         self.emit(Output::AnswerNotice { to, hash, advice });
     }
 
@@ -83,19 +73,6 @@ impl Node {
             Some(HomeStep::Cleared { until }) if until <= self.now => self.set_home(name, HomeStep::Unasked),
             _ => {}
         }
-    }
-
-    /// The first node to ask starts, and the others are sent to it. That node decides how many may wait there.
-    fn advise(&mut self, notice: Notice) -> Advice {
-        self.notices.retain(|_, start| start.until > self.now);
-        if let Some(first) = self.notices.get(&notice.hash).filter(|first| first.notice.from != notice.from) {
-            return Advice::ReserveAt { peer: first.notice.from.clone(), epoch: first.notice.from_epoch };
-        }
-        if self.notices.len() < MOST_ACTIONS {
-            let until = self.now + overdue_after(notice.start_us);
-            self.notices.insert(notice.hash, NoticedStart { notice, until });
-        }
-        Advice::Start
     }
 
     fn follow(&mut self, name: &ActionId, advice: Advice) {

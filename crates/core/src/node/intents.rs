@@ -11,16 +11,6 @@ use crate::output::{Event, IntentEnd, IntentKind, IntentNotice, IntentProblem, O
 use crate::policy::VetoView;
 use crate::time::{MS, Micros, SECOND, Time};
 
-/// Limit on remembered intents of peers. They are kept for display and to detect duplicates.
-const MOST_HEARD: usize = 256;
-
-/// An intent of a peer that this node heard of.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Heard {
-    pub(super) notice: IntentNotice,
-    pub(super) until: Time,
-}
-
 impl Node {
     /// Opens a round, unless one is open or an earlier veto still holds that counts for this one.
     pub(super) fn open_intent(&mut self, number: u64, kind: IntentKind, cause: Cause) -> Option<IntentId> {
@@ -215,7 +205,7 @@ impl Node {
         }
         if self.pool.note_commit(number) {
             let container = &self.pool[number];
-            let (action, for_action) = (container.action.clone(), self.evicted_for(container));
+            let (action, for_action) = (container.action.clone(), self.env.evictions.made_room_for(container));
             self.note(Event::Evicted { container: number, action, for_action });
         }
         self.end_round(number, IntentEnd::Committed, |_, _| {});
@@ -249,7 +239,7 @@ impl Node {
         let name = container.action.clone();
         if intent.urgent() && end != IntentEnd::Committed {
             let hash = ActionHash::of(&name, &container.revision);
-            self.forget_eviction(hash);
+            self.env.evictions.forget(hash);
         }
         self.reassess(number);
         self.env.memory_moved = true;
@@ -266,15 +256,8 @@ impl Node {
     pub(super) fn on_intent(&mut self, notice: IntentNotice) {
         let owner = notice.container.owner.clone();
         let current = self.peers.get(&owner).is_some_and(|p| p.live && p.epoch == notice.container.epoch);
-        let again = self.heard.get(&notice.container).is_some_and(|h| h.notice.round >= notice.round);
-        if !current || again || owner == self.id {
+        if !current || owner == self.id || !self.heard.hear(&notice, self.now, &self.env.cfg) {
             return;
-        }
-        let now = self.now;
-        self.heard.retain(|_, h| h.until > now);
-        if self.heard.len() < MOST_HEARD {
-            let until = now + notice.window_us.min(self.cfg().window_us);
-            self.heard.insert(notice.container.clone(), Heard { notice: notice.clone(), until });
         }
         self.note_removal(&notice);
         self.record(|_| Fact::IntentHeard {

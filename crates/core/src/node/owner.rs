@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::request_dedup::{Admission, Answer};
 use super::{Node, Timer};
 use crate::container::{Container, Lease, TakenBack};
 use crate::history::{Fact, OnLease};
@@ -12,6 +11,7 @@ use crate::ids::{ActionId, ActionSpec, Fence, NodeId, RequestId, Revision, RunId
 use crate::message::{Granted, Recall, Release, Reserve, Run};
 use crate::mutations::{Mutation, on};
 use crate::output::{Attempt, Denial, Event, Output, ReserveAnswer, RunAnswer, RunRefusal, Served};
+use crate::parts::request_dedup::{Admission, Answer};
 use crate::time::Micros;
 
 /// Askers remembered for one action.

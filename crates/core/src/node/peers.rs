@@ -101,7 +101,7 @@ impl Node {
             self.peer_copies_changed(hash);
         }
         for hash in new {
-            self.forget_eviction(hash);
+            self.env.evictions.forget(hash);
             if let Some(action) = self.peer_copies_changed(hash) {
                 self.end_backoff(&action, name);
                 self.touch(&action);
@@ -130,7 +130,7 @@ impl Node {
         }
         self.record(|_| Fact::AdvertTaken { peer: name.clone(), epoch });
         if advert.has_copy() && !had_copy {
-            self.forget_eviction(hash);
+            self.env.evictions.forget(hash);
         }
         let Some(action) = self.actions.with_hash(hash).map(|action| action.spec.action.clone()) else { return };
         let Some(state) = self.actions.get_mut(&action) else { return };
@@ -163,7 +163,7 @@ impl Node {
     }
 
     fn forget_containers_of(&mut self, name: &NodeId) {
-        self.notices.retain(|_, start| start.notice.from != *name);
+        self.notices.forget_peer(name);
         for hash in self.peers.forget_adverts(name) {
             self.peer_copies_changed(hash);
         }

@@ -41,7 +41,7 @@ impl Node {
         if !action.queue.is_empty() {
             self.note(Event::ColdStart { action: name.clone(), at: self.id.clone(), cause: cause.clone() });
         }
-        self.forget_eviction(hash);
+        self.env.evictions.forget(hash);
         let cell = self.bind_cell(&spec, is_first);
         let (number, head_start_us) = cell.unwrap_or_else(|| (self.pool.next_number(), 0));
         let mut container =

@@ -112,7 +112,7 @@ impl Node {
                 vetoes: intent.vetoes.iter().map(|(n, h)| (n.clone(), *h)).collect(),
             })
         });
-        let heard = self.heard.values().filter(|h| h.until > self.now).map(|h| IntentView {
+        let heard = self.heard.open(self.now).map(|h| IntentView {
             notice: h.notice.clone(),
             action: self.actions.with_hash(h.notice.hash).map(|a| a.spec.action.clone()),
             closes_in_us: h.until.since(self.now),
@@ -195,7 +195,7 @@ impl Node {
 
     /// Whether a request of that peer waits here for a slot.
     pub fn keeps_waiting(&self, peer: &NodeId) -> bool {
-        self.waiting.keys().any(|request| request.holder == *peer)
+        self.lines.has_any_of(peer)
     }
 
     /// Forgets what that peer was answered and when it asked, not that it did: for a model that knows that nothing of

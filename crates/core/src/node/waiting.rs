@@ -1,38 +1,28 @@
 //! The owner's line: Reserves of peers that wait here for a slot. A peer that is denied a place starts a container of its
 //! own, so this is where a second container is decided.
 
-use super::request_dedup::Answer;
 use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionId, RequestId};
 use crate::message::Reserve;
 use crate::output::Denial;
 use crate::parts::claims::Outlook;
+use crate::parts::request_dedup::Answer;
 use crate::time::Micros;
-
-/// A Reserve held until a slot comes free or its wait is over.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Waiting {
-    pub(super) reserve: Reserve,
-    /// Its place in the line.
-    seq: u64,
-}
 
 impl Node {
     pub(super) fn wait_for_slot(&mut self, reserve: Reserve) {
         let name = reserve.action.clone();
         let most = self.cfg().waiting_per_action;
-        let Some(action) = self.actions.get_mut(&name) else { return };
+        let Some(action) = self.actions.get(&name) else { return };
         if action.waiting.len() >= most {
             return self.deny(&reserve, Denial::NoCapacity);
         }
-        self.arrivals += 1;
-        let seq = self.arrivals;
-        action.waiting.insert(seq, reserve.request.clone());
+        let place = self.next_arrival();
         self.answers.keep(&reserve.request, Answer::Waiting);
         let until = self.now + reserve.wait_us.min(self.cfg().max_wait_us);
         self.arm(until, Timer::WaitEnd(reserve.request.clone()));
-        self.waiting.insert(reserve.request.clone(), Waiting { reserve, seq });
+        self.lines.join(reserve, place, &mut self.actions);
     }
 
     /// Grants free slots to peers that wait, in order of arrival, once no own activation does.
@@ -59,16 +49,16 @@ impl Node {
     fn serve_first_in_line(&mut self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let Some(request) = action.waiting.values().next().cloned() else { return false };
-        let Some(waiting) = self.waiting.get(&request) else { return false };
-        if waiting.reserve.revision != action.spec.revision {
+        let Some(reserve) = self.lines.get(&request) else { return false };
+        if reserve.revision != action.spec.revision {
             self.deny_waiting(&request, Denial::StaleRevision);
         } else if !self.answers.is_open(&request) {
             // The holder has closed the request or restarted, so it no longer expects a response.
             self.deny_waiting(&request, Denial::StaleRequest);
         } else if let Some(number) = self.grantable(name)
-            && let Some(waiting) = self.forget_waiting(&request)
+            && let Some(reserve) = self.lines.leave(&request, &mut self.actions)
         {
-            self.grant(number, &waiting.reserve);
+            self.grant(number, &reserve);
         } else {
             return false;
         }
@@ -78,7 +68,7 @@ impl Node {
     /// Claims a container for peers that requested a start and find no slot here.
     pub(super) fn start_for_waiting(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
-        let asked = action.waiting.values().filter_map(|r| self.waiting.get(r)).any(|w| w.reserve.start);
+        let asked = action.waiting.values().filter_map(|r| self.lines.get(r)).any(|reserve| reserve.start);
         if asked && self.may_start(name) && !self.slot_comes(name) && self.is_short_of_slots(action) {
             self.claim(name);
         }
@@ -118,7 +108,7 @@ impl Node {
     }
 
     pub(super) fn wait_end(&mut self, request: &RequestId) {
-        let Some(Waiting { reserve, .. }) = self.waiting.get(request) else { return };
+        let Some(reserve) = self.lines.get(request) else { return };
         let name = reserve.action.clone();
         // A peer that asks again keeps the permit wanted.
         let awaits_permit = self.quotas.wanted_since(&name).is_some()
@@ -197,7 +187,7 @@ impl Node {
         let mut saturated = self.saturation_due(name);
         while let Some(last) = self.actions.get(name).and_then(|a| a.waiting.values().next_back().cloned()) {
             // A peer that asks for a start can't make one itself.
-            let stays = self.waiting.get(&last).is_none_or(|waiting| waiting.reserve.start);
+            let stays = self.lines.get(&last).is_none_or(|reserve| reserve.start);
             if stays || (!saturated && self.serves_soon(name, 0)) {
                 return self.arm_decide(name);
             }
@@ -267,15 +257,7 @@ impl Node {
     }
 
     pub(super) fn deny_waiting(&mut self, request: &RequestId, denial: Denial) {
-        let Some(waiting) = self.forget_waiting(request) else { return };
-        self.deny(&waiting.reserve, denial);
-    }
-
-    pub(super) fn forget_waiting(&mut self, request: &RequestId) -> Option<Waiting> {
-        let waiting = self.waiting.remove(request)?;
-        if let Some(action) = self.actions.get_mut(&waiting.reserve.action) {
-            action.waiting.remove(&waiting.seq);
-        }
-        Some(waiting)
+        let Some(reserve) = self.lines.leave(request, &mut self.actions) else { return };
+        self.deny(&reserve, denial);
     }
 }

@@ -1,5 +1,7 @@
 //! Membership and adverts: hints, and never of an older epoch over a newer.
 
+use std::collections::BTreeMap;
+
 use super::*;
 use crate::config::MOST_PEERS;
 

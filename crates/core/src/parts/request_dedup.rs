@@ -20,7 +20,7 @@ const KNOWN_FOR_KEPT: usize = 4;
 const MOST_FORMER: usize = 4;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(super) struct RequestDedup {
+pub(crate) struct RequestDedup {
     holders: BTreeMap<NodeId, Holder>,
     /// The newest epoch of all holders that were forgotten.
     forgotten: Epoch,
@@ -46,7 +46,7 @@ struct Former {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) enum Answer {
+pub(crate) enum Answer {
     /// A Reserve that waits for a slot.
     Waiting,
     Reserve(ReserveAnswer),
@@ -58,7 +58,7 @@ pub(super) enum Answer {
 
 /// What to do with a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Admission {
+pub(crate) enum Admission {
     /// The first copy.
     New,
     Again(Answer),
@@ -71,7 +71,7 @@ pub(super) enum Admission {
 
 impl RequestDedup {
     /// `most`: answers kept for one holder, and holders whose answers are kept.
-    pub(super) fn admit(&mut self, request: &RequestId, open_from: u64, most: (usize, usize)) -> Admission {
+    pub(crate) fn admit(&mut self, request: &RequestId, open_from: u64, most: (usize, usize)) -> Admission {
         let (most_answers, most_holders) = most;
         let one_too_many = self.is_full_for(&request.holder, most_holders);
         let holder = match self.holders.entry(request.holder.clone()) {
@@ -123,7 +123,7 @@ impl RequestDedup {
     }
 
     /// Whether `holder` has no stored answers and would exceed the limit.
-    pub(super) fn is_full_for(&self, holder: &NodeId, most: usize) -> bool {
+    pub(crate) fn is_full_for(&self, holder: &NodeId, most: usize) -> bool {
         self.holders.len() >= most
             && !self.holders.get(holder).is_some_and(Holder::is_kept)
             && self.holders.values().filter(|holder| holder.is_kept()).count() >= most
@@ -131,7 +131,7 @@ impl RequestDedup {
 
     /// Makes room for a requesting holder. Closes the oldest holder that is not in use and has nothing in progress
     /// here, and forgets other closed holders beyond the limit.
-    pub(super) fn make_room(
+    pub(crate) fn make_room(
         &mut self,
         asks: &NodeId,
         most: usize,
@@ -155,7 +155,7 @@ impl RequestDedup {
     }
 
     /// Keeps the answer to a request that was admitted.
-    pub(super) fn keep(&mut self, request: &RequestId, answer: Answer) {
+    pub(crate) fn keep(&mut self, request: &RequestId, answer: Answer) {
         if let Some(holder) = self.holders.get_mut(&request.holder)
             && holder.epoch == request.epoch
             && request.number >= holder.open_from
@@ -164,12 +164,12 @@ impl RequestDedup {
         }
     }
 
-    pub(super) fn forget(&mut self, holder: &NodeId) {
+    pub(crate) fn forget(&mut self, holder: &NodeId) {
         self.holders.remove(holder);
     }
 
     /// Whether the request is still valid: the holder has neither restarted nor closed its number.
-    pub(super) fn is_open(&self, request: &RequestId) -> bool {
+    pub(crate) fn is_open(&self, request: &RequestId) -> bool {
         self.holders.get(&request.holder).is_some_and(|h| h.epoch == request.epoch && request.number >= h.open_from)
     }
 }
