@@ -77,6 +77,7 @@ use crate::output::{Event, Output};
 use crate::parts::backlog::Backlog;
 use crate::parts::cells::Cells;
 use crate::parts::claims::Claims;
+use crate::parts::dirty::Dirty;
 use crate::parts::evictions::Evictions;
 use crate::parts::heard_intents::HeardIntents;
 use crate::parts::held_leases::HeldLeases;
@@ -128,7 +129,7 @@ pub struct Node {
     env: Env,
 }
 
-/// Limit on actions served in one step: several times what a step can touch.
+/// Limit on actions served in one step, beside a few rounds for each known action, since a step may touch them all.
 const MOST_ROUNDS: usize = 10_000;
 
 /// The node's timers. An early or spurious timer is harmless, because each handler checks the state.
@@ -170,7 +171,7 @@ struct Env {
     evictions: Evictions,
     random: u64,
     out: Vec<Output>,
-    dirty: Vec<ActionId>,
+    dirty: Dirty,
     /// The use of memory has changed since claims were last served.
     memory_moved: bool,
     /// The step number, if this node records its history.
@@ -227,7 +228,7 @@ impl Node {
                 evictions: Evictions::default(),
                 random: seed | 1,
                 out: Vec::new(),
-                dirty: Vec::new(),
+                dirty: Dirty::default(),
                 memory_moved: false,
                 step: None,
             },
@@ -422,10 +423,10 @@ impl Node {
     fn settle(&mut self) {
         // Serving an action may mark it dirty again, e.g. when a start is abandoned. The loop terminates because each
         // repeat ends something that can't recur in this step. If the limit is hit anyway, the rest is deferred.
-        let mut rounds = 0;
+        let (mut rounds, most_rounds) = (0, MOST_ROUNDS + 4 * self.actions.len());
         while let Some(action) = self.next_dirty() {
             rounds += 1;
-            if rounds > MOST_ROUNDS {
+            if rounds > most_rounds {
                 debug_assert!(false, "{action} is served again and again");
                 self.arm_decide(&action);
                 continue;
@@ -453,9 +454,7 @@ impl Node {
 
     /// Marks an action to be served before the step ends.
     fn touch(&mut self, action: &ActionId) {
-        if !self.env.dirty.contains(action) {
-            self.env.dirty.push(action.clone());
-        }
+        self.env.dirty.mark(action);
     }
 
     fn touch_container(&mut self, number: u64) {
