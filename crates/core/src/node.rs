@@ -88,6 +88,7 @@ use crate::parts::pool::Pool;
 use crate::parts::request_dedup::RequestDedup;
 use crate::parts::requests::Requests;
 use crate::parts::start_notices::StartNotices;
+use crate::parts::warming::Warming;
 use crate::placement::Profile;
 use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, VetoPolicy};
 use crate::quota::Quotas;
@@ -119,6 +120,7 @@ pub struct Node {
     notices: StartNotices,
     cells: Cells,
     claims: Claims,
+    warming: Warming,
     quotas: Quotas,
     /// When the quotas' timer fires.
     quotas_at: Option<Time>,
@@ -215,6 +217,7 @@ impl Node {
             notices: StartNotices::default(),
             cells: Cells::default(),
             claims: Claims::default(),
+            warming: Warming::default(),
             drain: None,
             timers: BTreeSet::new(),
             arrivals: 0,
@@ -431,7 +434,11 @@ impl Node {
                 self.arm_decide(&action);
                 continue;
             }
-            self.serve(&action);
+            if self.warming.is_empty() {
+                self.serve(&action);
+            } else {
+                self.serve_while_warming(&action);
+            }
             self.drain_action(&action);
             self.refresh_advert(&action);
             self.forget_if_unused(&action);

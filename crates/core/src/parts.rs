@@ -15,6 +15,7 @@ pub(crate) mod pool;
 pub(crate) mod request_dedup;
 pub(crate) mod requests;
 pub(crate) mod start_notices;
+pub(crate) mod warming;
 
 use crate::ids::ActionId;
 

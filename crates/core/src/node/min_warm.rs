@@ -6,6 +6,7 @@ use super::trials::Trial;
 use super::{Action, Node, Timer};
 use crate::container::Container;
 use crate::ids::ActionId;
+use crate::parts::warming::Place;
 use crate::time::{Micros, SECOND, Time};
 
 /// The pause before a lost container is replaced doubles up to this, so that failing code or a full node costs little.
@@ -67,16 +68,46 @@ impl Node {
     pub(super) fn keep_warm(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name).filter(|action| self.lacks_warmth(action)) else { return };
         let rests_until = action.warmth.rest.map(|(until, _)| until).filter(|until| self.now < *until);
-        if rests_until.is_none()
-            && action.claims.count() == 0
-            && self.may_start(name)
-            && !self.has_all_instances(action)
+        if rests_until.is_none() && !self.is_claiming(action) && self.may_start(name) && !self.has_all_instances(action)
         {
+            // A user waits for a trial, and the driver bounds their number.
+            if action.trial.is_none() && !self.warming.take_place(name, self.now) {
+                return;
+            }
             self.claim(name);
         }
         if self.actions.get_mut(name).is_some_and(|action| !std::mem::replace(&mut action.warmth.is_armed, true)) {
             self.arm(rests_until.unwrap_or(self.now + SECOND), Timer::KeepWarm(name.clone()));
         }
+    }
+
+    /// Serves an action, and passes its place among those that warm up on if it is done with it.
+    pub(super) fn serve_while_warming(&mut self, name: &ActionId) {
+        if let Some(Place::Used { since }) = self.warming.place_of(name) {
+            // A claim may wait for its permit for ever.
+            let is_overdue =
+                self.now.since(since) >= self.cfg().max_memory_wait_us && self.warming.has_line(name.namespace());
+            if is_overdue && self.calls_waiting(name) == 0 {
+                self.drop_claims_of(name);
+            }
+            if is_overdue || !self.actions.get(name).is_some_and(|a| self.is_claiming(a) && self.lacks_warmth(a)) {
+                self.pass_place_on(name);
+            }
+        }
+        self.serve(name);
+        if self.warming.place_of(name) == Some(Place::Offered) {
+            self.pass_place_on(name);
+        }
+    }
+
+    fn pass_place_on(&mut self, name: &ActionId) {
+        if let Some(next) = self.warming.pass_on(name) {
+            self.touch(&next);
+        }
+    }
+
+    fn is_claiming(&self, action: &Action) -> bool {
+        action.claims.count() > 0 || self.is_held_back(&action.spec.action)
     }
 
     pub(super) fn keep_warm_due(&mut self, name: &ActionId) {

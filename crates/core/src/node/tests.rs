@@ -19,6 +19,7 @@ mod home;
 mod intents;
 mod ladder;
 mod lists;
+mod min_warm;
 mod origin;
 mod owner;
 mod peers;
