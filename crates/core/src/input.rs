@@ -37,6 +37,19 @@ pub enum Input {
     BodyDropped {
         activation: ActivationId,
     },
+    /// A sequence or a system action asks to begin. Answered by `SequenceAnswer`. If it may, its body is kept as by
+    /// `BodyKept`.
+    SequenceRequested {
+        activation: ActivationId,
+        action: ActionId,
+        body_bytes: u64,
+        /// It was accepted earlier, so a drain lets it run.
+        promised: bool,
+    },
+    /// Frees the place of an admitted sequence. Its body stays until `BodyDropped`.
+    SequenceEnded {
+        number: u64,
+    },
     /// The caller disconnected. A queued activation is dropped, a running one continues.
     InvokeCancelled {
         activation: ActivationId,

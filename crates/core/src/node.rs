@@ -87,6 +87,7 @@ use crate::parts::peer_view::PeerView;
 use crate::parts::pool::Pool;
 use crate::parts::request_dedup::RequestDedup;
 use crate::parts::requests::Requests;
+use crate::parts::sequences::Sequences;
 use crate::parts::start_notices::StartNotices;
 use crate::parts::warming::Warming;
 use crate::placement::Profile;
@@ -121,6 +122,7 @@ pub struct Node {
     cells: Cells,
     claims: Claims,
     warming: Warming,
+    sequences: Sequences,
     quotas: Quotas,
     /// When the quotas' timer fires.
     quotas_at: Option<Time>,
@@ -218,6 +220,7 @@ impl Node {
             cells: Cells::default(),
             claims: Claims::default(),
             warming: Warming::default(),
+            sequences: Sequences::default(),
             drain: None,
             timers: BTreeSet::new(),
             arrivals: 0,
@@ -333,6 +336,10 @@ impl Node {
             }
             Input::BodyKept { activation, action, bytes } => self.handle_body_kept(activation, action, bytes),
             Input::BodyDropped { activation } => self.drop_body(activation),
+            Input::SequenceRequested { activation, action, body_bytes, promised } => {
+                self.handle_sequence(activation, action, body_bytes, promised);
+            }
+            Input::SequenceEnded { number } => self.sequences.end(number),
             Input::AbortRequested { namespace, calls } => self.handle_abort(&namespace, &calls),
             Input::InvokeCancelled { activation } => self.handle_cancel(activation),
             Input::IntentRequested { container, kind, force } => self.handle_intent_request(container, kind, force),

@@ -150,6 +150,8 @@ pub enum Output {
         container: u64,
         answer: Result<IntentId, IntentProblem>,
     },
+    /// Answers `SequenceRequested`, with the number for `SequenceEnded`.
+    SequenceAnswer(Result<u64, Refusal>),
     /// Answers `AbortRequested`.
     Aborted {
         /// So many calls were refused.

@@ -14,6 +14,7 @@ pub(crate) mod peer_view;
 pub(crate) mod pool;
 pub(crate) mod request_dedup;
 pub(crate) mod requests;
+pub(crate) mod sequences;
 pub(crate) mod start_notices;
 pub(crate) mod warming;
 

@@ -6,6 +6,7 @@
 
 mod core_mutex;
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -15,7 +16,7 @@ use embermesh_core::output::{Output, Refusal, ReserveAnswer, SendReserve, SendRu
 use embermesh_core::quota::{Namespace, Throttle};
 use embermesh_core::{ActivationId, Input, NodeId, RequestId, RunId, Time};
 use embermesh_host::clock::Clock;
-use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep_until;
 
 pub(crate) use core_mutex::{CoreMutex, Locked};
@@ -62,8 +63,8 @@ pub(crate) enum Assignment {
     },
     Leased(Arc<SendRun>),
     Reserve(Arc<SendReserve>),
-    /// Run the components of a sequence. The core never assigns this.
-    Sequence(OwnedSemaphorePermit),
+    /// Run the components of a sequence. Dropping the value frees its place in the core.
+    Sequence(Box<dyn Any + Send + Sync>),
     /// With the peers that failed to start a container for it.
     Refused(Refusal, Vec<NodeId>),
     Indeterminate,

@@ -49,7 +49,6 @@ use crate::driver::{Assignment, Driver, StepOutput};
 use crate::invoke::async_invoke::{After, Dispatch, Durability, Source};
 use crate::invoke::invocation::{Call, InvokeError, Invoked, Wait};
 use crate::invoke::record::Ended;
-use crate::invoke::sequence::Sequences;
 use crate::invoke::system::SystemActions;
 use crate::leases::Leases;
 use crate::peers::membership::Membership;
@@ -61,7 +60,6 @@ const GIVEN_UP: &str = "The node that had accepted this activation was drained b
 
 /// Runs the calls that this node accepts.
 pub(crate) struct Invoker {
-    sequences: Sequences,
     system: Weak<dyn SystemActions>,
     actions: Arc<Actions>,
     containers: Arc<Containers>,
@@ -183,18 +181,7 @@ impl Invoker {
         membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
-        Self {
-            sequences: Sequences::new(context.config()),
-            system,
-            actions,
-            containers,
-            leases,
-            records,
-            journal,
-            replication,
-            membership,
-            context,
-        }
+        Self { system, actions, containers, leases, records, journal, replication, membership, context }
     }
 
     /// Runs an action. Dropping the future of a blocking call counts as a disconnect: a queued activation is cancelled,
@@ -359,7 +346,7 @@ impl Invoker {
                 Assignment::Reserve(send) => {
                     Box::pin(self.reserve_and_run(activation, &send)).await.noting(&send.to, &mut asked)
                 }
-                Assignment::Sequence(permit) => return Box::pin(self.run_sequence(activation, permit)).await,
+                Assignment::Sequence(place) => return Box::pin(self.run_sequence(activation, place)).await,
                 Assignment::Refused(refusal, mut peers) => {
                     peers.retain(|peer| !asked.contains(peer));
                     peers.extend(asked);

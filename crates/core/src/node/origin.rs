@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{Node, Timer};
+use crate::cause::QueueLimit;
 use crate::history::{End, Fact};
 use crate::ids::{ActionId, ActionSpec, ActivationId, NodeId, RunId};
 use crate::input::{Calls, RunEnd};
@@ -64,6 +65,20 @@ impl Node {
             self.serve_queue(&name);
         }
         self.touch(&name);
+    }
+
+    /// The driver runs an admitted sequence. Its kept body makes a drain wait for it.
+    pub(super) fn handle_sequence(&mut self, id: ActivationId, action: ActionId, body_bytes: u64, promised: bool) {
+        let answer = if self.drain.is_some() && !promised {
+            Err(Refusal::Draining)
+        } else {
+            let full = Refusal::QueueFull { retry_after_us: SECOND, limit: QueueLimit::Calls };
+            self.sequences.admit(body_bytes, &self.env.cfg).ok_or(full)
+        };
+        if answer.is_ok() {
+            self.handle_body_kept(id, action, body_bytes);
+        }
+        self.emit(Output::SequenceAnswer(answer));
     }
 
     /// Refuses an activation without queueing it.

@@ -27,6 +27,7 @@ mod pool;
 mod recall;
 mod reclaim;
 mod revisions;
+mod sequences;
 mod shares;
 mod starts;
 mod tenants;

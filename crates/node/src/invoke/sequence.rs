@@ -1,15 +1,14 @@
 //! Runs a sequence at the node that accepted the call.
 //!
 //! Each component is an ordinary activation of this node, so the core finds it a slot wherever the action is warm. The
-//! core tracks the sequence itself only as a retained body, which makes a drain wait for it. The journal has one entry
-//! for the whole sequence.
+//! core tracks the sequence itself only as a place and a retained body, which makes a drain wait for it. The journal has
+//! one entry for the whole sequence.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use embermesh_core::cause::QueueLimit;
-use embermesh_core::output::Refusal;
+use embermesh_core::output::{Output, Refusal};
 use embermesh_core::{ActionId, Input};
 use embermesh_host::blocking::aside_if_large;
 use embermesh_store::{ActivationRecord, ActivationStatus};
@@ -17,7 +16,6 @@ use embermesh_types::action::{Kind, Limits};
 use embermesh_types::json::Json;
 use embermesh_types::name::EntityName;
 use futures::future::BoxFuture;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
 use super::async_invoke::Durability;
@@ -26,27 +24,19 @@ use super::record::Ended;
 use super::{Activation, Invoker};
 use crate::actions::registry::{MAX_SEQUENCE_ACTIONS, ReferenceError, RegistryError};
 use crate::actions::target::Target;
-use crate::config::NodeConfig;
 use crate::containers::outcome::Outcome;
+use crate::context::Context;
 use crate::driver::Assignment;
 
-/// The retry delay suggested to a caller when too many sequences are in progress.
-const RETRY_AFTER_US: u64 = 1_000_000;
 /// How long and how often a sequence that has begun tries to get a component into a full queue.
 const FULL_QUEUE_PATIENCE: Duration = Duration::from_secs(60);
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(200);
 
-/// Bounds the sequences under way at a node: as many as one action's queue holds, with a quarter of the bytes that all
-/// queues share. Their components take as much again.
-#[derive(Debug)]
-pub(crate) struct Sequences {
-    places: Arc<Semaphore>,
-    most_places: u32,
-    bytes_per_place: u64,
+/// An admitted sequence's place in the core, until this is dropped.
+struct Place {
+    context: Arc<Context>,
+    number: u64,
 }
-
-/// A sequence's share of [`Sequences`].
-pub(crate) type Permit = OwnedSemaphorePermit;
 
 /// What the record of a sequence says about the components that ran.
 #[derive(Debug, Default)]
@@ -71,42 +61,37 @@ enum Failure {
     Refused(InvokeError),
 }
 
-impl Sequences {
-    pub(crate) fn new(config: &NodeConfig) -> Self {
-        let most_places = config.protocol.queue_per_action.max(1);
-        let bytes_per_place = (config.protocol.queue_bytes.bytes() / 4 / u64::from(most_places)).max(1);
-        Self { places: Arc::new(Semaphore::new(most_places as usize)), most_places, bytes_per_place }
-    }
-
-    fn admit(&self, body_bytes: usize) -> Option<Permit> {
-        let places = u32::try_from((body_bytes as u64).div_ceil(self.bytes_per_place)).unwrap_or(u32::MAX);
-        self.places.clone().try_acquire_many_owned(places.clamp(1, self.most_places)).ok()
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.context.step(Input::SequenceEnded { number: self.number });
     }
 }
 
 impl Invoker {
-    /// Admits or refuses a sequence or a system action, as the core does for other activations.
+    /// Asks the core to admit a sequence or a system action.
     pub(crate) fn admit_sequence(&self, sequence: &Activation) -> Assignment {
-        if !sequence.durability.is_promised() && self.context.driver().look(|core| core.draining()) {
-            return Assignment::Refused(Refusal::Draining, Vec::new());
-        }
-        let Some(permit) = self.sequences.admit(sequence.call.params.len()) else {
-            let full = Refusal::QueueFull { retry_after_us: RETRY_AFTER_US, limit: QueueLimit::Calls };
-            return Assignment::Refused(full, Vec::new());
+        let input = Input::SequenceRequested {
+            activation: sequence.id,
+            action: ActionId::new(&sequence.entry.namespace, &sequence.entry.name),
+            body_bytes: sequence.call.params.len() as u64,
+            promised: sequence.durability.is_promised(),
         };
-        self.keep_body(sequence);
-        Assignment::Sequence(permit)
+        let answer = |output: &Output| if let Output::SequenceAnswer(answer) = output { Some(*answer) } else { None };
+        match self.context.driver().step_and_pick(input, answer).unwrap_or(Err(Refusal::Draining)) {
+            Ok(number) => Assignment::Sequence(Box::new(Place { context: self.context.clone(), number })),
+            Err(refusal) => Assignment::Refused(refusal, Vec::new()),
+        }
     }
 
     /// Runs an admitted sequence. An error means that none of its components ran.
     pub(crate) fn run_sequence<'a>(
         self: &'a Arc<Self>,
         sequence: &'a Arc<Activation>,
-        permit: Permit,
+        place: impl Send + 'a,
     ) -> BoxFuture<'a, Result<Ended, InvokeError>> {
         Box::pin(async move {
             let ended = Run { invoker: self, actions: 0 }.sequence(sequence, 1).await;
-            drop(permit);
+            drop(place);
             if ended.is_err() {
                 self.clear_dispatch(sequence);
             }

@@ -43,6 +43,7 @@ impl Executor for Parts {
             Output::AnswerRun { .. }
             | Output::AnswerNotice { .. }
             | Output::IntentAnswer { .. }
+            | Output::SequenceAnswer(_)
             | Output::CameBack { .. }
             | Output::Usage(_)
             | Output::Aborted { .. }
