@@ -89,6 +89,7 @@ use crate::parts::request_dedup::RequestDedup;
 use crate::parts::requests::Requests;
 use crate::parts::sequences::Sequences;
 use crate::parts::start_notices::StartNotices;
+use crate::parts::trial_deadlines::TrialDeadlines;
 use crate::parts::warming::Warming;
 use crate::placement::Profile;
 use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, VetoPolicy};
@@ -123,6 +124,7 @@ pub struct Node {
     claims: Claims,
     warming: Warming,
     sequences: Sequences,
+    trials: TrialDeadlines,
     quotas: Quotas,
     /// When the quotas' timer fires.
     quotas_at: Option<Time>,
@@ -160,6 +162,7 @@ enum Timer {
     /// Gossip has had the time to show the mesh.
     Joined,
     Cells,
+    Trial(ActionId),
 }
 
 /// What is not protocol state: numbers fixed at start, policies, measured figures, randomness, the outbox.
@@ -221,6 +224,7 @@ impl Node {
             claims: Claims::default(),
             warming: Warming::default(),
             sequences: Sequences::default(),
+            trials: TrialDeadlines::default(),
             drain: None,
             timers: BTreeSet::new(),
             arrivals: 0,
@@ -424,6 +428,7 @@ impl Node {
                 Timer::KeepWarm(action) => self.keep_warm_due(&action),
                 Timer::Recount(action) => self.recount(&action),
                 Timer::Joined => self.members_changed(),
+                Timer::Trial(trial) => self.trial_due(&trial),
                 Timer::Cells => self.cells_due(),
             }
         }

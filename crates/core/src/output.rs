@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::cause::{ColdCause, Lack, QueueLimit};
 use crate::history::Record;
@@ -150,6 +151,11 @@ pub enum Output {
         container: u64,
         answer: Result<IntentId, IntentProblem>,
     },
+    /// The core has ended a trial before its container came up.
+    TrialLapsed {
+        trial: ActionId,
+        lapse: TrialLapse,
+    },
     /// Answers `SequenceRequested`, with the number for `SequenceEnded`.
     SequenceAnswer(Result<u64, Refusal>),
     /// Answers `AbortRequested`.
@@ -169,6 +175,17 @@ pub enum Output {
     History(Box<Record>),
     /// The drain ended. It succeeded if no work remains.
     Drained(DrainEnd),
+}
+
+/// Why a node could not find out whether a revision's code loads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum TrialLapse {
+    #[error("the old revision's calls needed the room before the code had loaded")]
+    RoomNeeded,
+    #[error("memory or the namespace's limits left no room for {:?}", Duration::from_micros(*within_us))]
+    NoRoom { within_us: Micros },
+    #[error("the container did not start within {:?}", Duration::from_micros(*within_us))]
+    NoStart { within_us: Micros },
 }
 
 /// The work that remains after a drain, and the work that the drain aborted.

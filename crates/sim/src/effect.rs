@@ -126,7 +126,7 @@ impl Effect {
             Output::AdoptContainer { .. } | Output::DiscardFound { .. } => return None,
             // Reports to clients, the journal and observers.
             Output::Refuse { .. } | Output::Indeterminate { .. } | Output::CameBack { .. } => return None,
-            Output::SequenceAnswer(_) => return None,
+            Output::SequenceAnswer(_) | Output::TrialLapsed { .. } => return None,
             Output::Admission { .. } | Output::Usage(_) | Output::Aborted { .. } => return None,
             Output::IntentAnswer { .. } | Output::Event(_) | Output::History(_) | Output::Drained(_) => return None,
         })

@@ -41,6 +41,7 @@ impl Node {
         let Some(action) = self.actions.get_mut(&name) else { return };
         (action.starts_failed, action.starts_away) = (0, 0);
         action.trial = action.trial.and(Some(Trial::Passed));
+        self.trials.end(&name);
 
         let image = action.spec.image.clone();
         self.env.estimates.started(&image, price_us);

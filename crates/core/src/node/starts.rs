@@ -49,6 +49,7 @@ impl Node {
         container.cold_cause = Some(cause);
         (container.created_at, container.head_start_us.0) = (self.now - head_start_us, head_start_us);
         self.add_container(number, container);
+        self.trials.note_start(name);
         self.note(Event::ContainerStarting { container: number, action: name.clone() });
         let (action, revision) = (name.clone(), spec.revision.clone());
         self.emit(Output::StartContainer { container: number, action, revision, from_cell: cell.is_some() });

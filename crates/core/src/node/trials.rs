@@ -6,11 +6,17 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use super::Node;
+use super::{Node, Timer};
 use crate::container::Lifecycle;
 use crate::ids::{ActionId, ActionSpec, NodeId};
 use crate::input::Advice;
-use crate::output::Fit;
+use crate::output::{Fit, Output, TrialLapse};
+use crate::time::{MS, Micros, SECOND};
+
+/// The time for a start, beside the action's timeout for loading its code.
+const START_US: Micros = 60 * SECOND;
+/// Whether a trial holds calls up depends on queues, claims and adverts, so it is looked at again and again.
+const LOOK_EVERY_US: Micros = 100 * MS;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Trial {
@@ -36,6 +42,11 @@ impl Node {
             && !self.runs_at_peers(action)
     }
 
+    /// How long the container of a trial may take to come up, for an action with that timeout.
+    pub fn trial_patience_us(&self, timeout_us: Micros) -> Micros {
+        (self.cfg().max_memory_wait_us + START_US).saturating_add(timeout_us)
+    }
+
     /// The nodes that may try a revision, the best first.
     pub fn trial_nodes(&self, spec: &ActionSpec) -> Vec<NodeId> {
         let wishes = self.wishes(spec);
@@ -53,13 +64,30 @@ impl Node {
         let trial = spec.action.on_trial(&spec.revision);
         let mut spec = ActionSpec { action: trial.clone(), ..spec.clone() };
         (spec.constraints.min_warm, spec.constraints.instances, spec.constraints.tried_on) = (1, None, None);
+        self.trials.begin(trial.clone(), self.trial_patience_us(spec.timeout_us), self.now);
+        self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone()));
         self.learn_spec(Arc::new(spec));
         self.actions.change(&trial, |action| action.trial = Some(Trial::Open));
         self.share_out_warmth(&trial);
     }
 
+    pub(super) fn trial_due(&mut self, trial: &ActionId) {
+        if !self.trials.has(trial) {
+            return;
+        }
+        let held_up = self.is_held_up(trial).then_some(TrialLapse::RoomNeeded);
+        match held_up.or_else(|| self.trials.missed(trial, self.now, self.cfg())) {
+            Some(lapse) => {
+                self.emit(Output::TrialLapsed { trial: trial.clone(), lapse });
+                self.handle_trial_end(trial);
+            }
+            None => self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone())),
+        }
+    }
+
     /// Code that still loads is not waited for.
     pub(super) fn handle_trial_end(&mut self, trial: &ActionId) {
+        self.trials.end(trial);
         self.end_action(trial);
         let loads = |action| self.current(action).find(|(_, container)| container.state() == Lifecycle::Initializing);
         if let Some((number, _)) = self.actions.get(trial).and_then(loads) {

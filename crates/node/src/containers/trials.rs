@@ -4,22 +4,20 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use embermesh_core::output::TrialLapse;
 use embermesh_core::{ActionId, Input};
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1::TrialReply;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::sleep;
 
 use super::Containers;
 use crate::actions::registry::entity::Action;
 
 /// How many trials of one namespace may wait for their start.
 const MOST_WAITING: usize = 64;
-/// The time for a start, beside the action's timeout for loading its code.
-const START: Duration = Duration::from_secs(60);
 /// How long a container waits for its revision to be published. The code's copies are made meanwhile.
 const HOLD: Duration = Duration::from_secs(40);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// An error says why this node could not find out whether the code loads.
 pub(crate) type Verdict = Result<TrialReply, String>;
@@ -29,25 +27,24 @@ pub(super) struct Trials(Mutex<HashMap<ActionId, Trial>>);
 
 struct Trial {
     entry: Arc<Action>,
-    has_started: bool,
     verdict: Option<oneshot::Sender<Verdict>>,
 }
 
 impl Containers {
     /// The longest that [`Self::try_revision`] takes.
     pub(crate) fn trial_patience(&self, entry: &Action) -> Duration {
-        self.context.config().protocol.max_memory_wait + START + Duration::from_millis(entry.limits.timeout)
+        let timeout_us = entry.limits.timeout.saturating_mul(1_000);
+        Duration::from_micros(self.context.driver().look(|core| core.trial_patience_us(timeout_us)))
     }
 
     pub(crate) async fn try_revision(self: Arc<Self>, entry: &Action) -> Verdict {
         let entry = Arc::new(entry.clone());
-        let (spec, patience) = (self.actions.catalog().spec(&entry), self.trial_patience(&entry));
+        let spec = self.actions.catalog().spec(&entry);
         let trial = spec.action.on_trial(&spec.revision);
         let verdict = self.trials.add(&trial, entry)?;
         Detached::new(async move {
             self.context.step(Input::TrialBegan { spec });
-            let verdict = timeout(patience, self.verdict(&trial, verdict)).await;
-            let verdict = verdict.unwrap_or_else(|_| Err(format!("the container did not start within {patience:?}")));
+            let verdict = verdict.await.unwrap_or_else(|_| Err("the node is going down".to_owned()));
             let has_passed = verdict.as_ref().is_ok_and(|reply| reply.error.is_empty());
             self.context.clone().lifecycle().for_one_call(async move {
                 if has_passed {
@@ -64,19 +61,8 @@ impl Containers {
         .await
     }
 
-    async fn verdict(&self, trial: &ActionId, mut verdict: oneshot::Receiver<Verdict>) -> Verdict {
-        let (began, wait) = (Instant::now(), self.context.config().protocol.max_memory_wait);
-        loop {
-            if let Ok(verdict) = timeout(LOOK_EVERY, &mut verdict).await {
-                return verdict.unwrap_or_else(|_| Err("the node is going down".to_owned()));
-            }
-            let has_started = self.trials.lock().get(trial).is_some_and(|trial| trial.has_started);
-            if self.context.driver().look_now(|core| core.is_held_up(trial)) {
-                return Err("the old revision's calls needed the room before the code had loaded".to_owned());
-            } else if !has_started && began.elapsed() >= wait {
-                return Err(format!("memory or the namespace's limits left no room for {wait:?}"));
-            }
-        }
+    pub(crate) fn trial_lapsed(&self, trial: &ActionId, lapse: TrialLapse) {
+        self.trials.answer(trial, Err(lapse.to_string()));
     }
 }
 
@@ -87,10 +73,7 @@ impl Trials {
 
     /// Returns the revision for a container that begins to start.
     pub(super) fn start(&self, trial: &ActionId) -> Option<Arc<Action>> {
-        let mut trials = self.lock();
-        let trial = trials.get_mut(trial)?;
-        trial.has_started = true;
-        Some(trial.entry.clone())
+        self.lock().get(trial).map(|trial| trial.entry.clone())
     }
 
     /// Only the first verdict counts.
@@ -108,7 +91,7 @@ impl Trials {
             return Err("the node is busy with other trials of the namespace".to_owned());
         }
         let (sender, receiver) = oneshot::channel();
-        trials.insert(trial.clone(), Trial { entry, has_started: false, verdict: Some(sender) });
+        trials.insert(trial.clone(), Trial { entry, verdict: Some(sender) });
         Ok(receiver)
     }
 

@@ -20,6 +20,7 @@ impl Executor for Parts {
             Output::StartContainer { container, action, revision, from_cell } => {
                 containers.spawn_start(container, action, revision, from_cell)
             }
+            Output::TrialLapsed { trial, lapse } => containers.trial_lapsed(&trial, lapse),
             Output::StartCell { cell, kind } => containers.spawn_cell(cell, kind),
             Output::RemoveCell { cell } => containers.spawn_remove_cell(cell),
             Output::PauseContainer { container } => containers.spawn_pause(container),

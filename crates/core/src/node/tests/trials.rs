@@ -1,7 +1,7 @@
 //! Revisions that are started before they are published, and changed secrets.
 
 use super::*;
-use crate::output::Served;
+use crate::output::{Served, TrialLapse};
 
 fn tried_on(node: &NodeId, old: &ActionSpec) -> Arc<ActionSpec> {
     let mut new = newer(old);
@@ -85,4 +85,45 @@ fn a_trial_that_ends_during_its_start_loads_no_code() {
     let container = started(&rig.step(Input::TrialBegan { spec: spec(1) })).unwrap();
     rig.step(ended(&spec(1)));
     assert!(rig.step(Input::ContainerCreated { container }).contains(&Output::RemoveContainer { container }));
+}
+
+fn lapses(out: &[Output]) -> Vec<TrialLapse> {
+    pick!(out, Output::TrialLapsed { lapse, .. } => *lapse).collect()
+}
+
+#[test]
+fn a_trial_that_finds_no_room_lapses_once() {
+    let (mut rig, old, ..) = Rig::with(Config { memory_mb: 256, ..Config::default() }).with_run(spec(1));
+    rig.step(Input::TrialBegan { spec: newer(&old) });
+    assert_eq!(lapses(&rig.pass(10 * SECOND - 1)), []);
+    assert_eq!(lapses(&rig.pass(1)), [TrialLapse::NoRoom { within_us: 10 * SECOND }]);
+    assert_eq!((lapses(&rig.pass(200 * SECOND)), rig.node.actions.len()), (vec![], 1));
+}
+
+#[test]
+fn a_trial_whose_code_never_loads_lapses_and_loses_its_container() {
+    let mut rig = Rig::new();
+    let container = started(&rig.step(Input::TrialBegan { spec: spec(1) })).unwrap();
+    rig.created(container);
+    assert_eq!(lapses(&rig.pass(130 * SECOND - 1)), []);
+    let out = rig.pass(1);
+    assert_eq!(lapses(&out)[0].to_string(), "the container did not start within 130s");
+    assert!(out.contains(&Output::RemoveContainer { container }));
+}
+
+#[test]
+fn a_trial_gives_its_memory_back_to_a_call_of_the_old_revision() {
+    let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
+    let container = started(&rig.step(Input::TrialBegan { spec: newer(&spec(1)) })).unwrap();
+    rig.created(container);
+    rig.invoke(1, &spec(1));
+    assert_eq!(lapses(&rig.pass(5 * SECOND)), [TrialLapse::RoomNeeded]);
+    assert_eq!(starts(&rig.step(Input::RemoveEnded { container })), 1);
+}
+
+#[test]
+fn a_trial_that_has_passed_does_not_lapse() {
+    let mut rig = Rig::new();
+    trial(&mut rig, &spec(1));
+    assert_eq!(lapses(&rig.pass(200 * SECOND)), []);
 }
