@@ -152,6 +152,12 @@ pub enum Input {
         epoch: Epoch,
         profile: Arc<Profile>,
     },
+    /// A peer of an older version runs no larger bodies for this node.
+    PeerBodyLimit {
+        peer: NodeId,
+        epoch: Epoch,
+        most_bytes: u64,
+    },
     /// A peer has left in that epoch, or an operator has said that a dead one is gone.
     PeerLeft {
         peer: NodeId,

@@ -369,6 +369,7 @@ impl Node {
                 self.arm(self.now + self.cfg().news_within_us(), Timer::Joined);
             }
             Input::PeerProfile { peer, epoch, profile } => self.on_profile(&peer, epoch, profile),
+            Input::PeerBodyLimit { peer, epoch, most_bytes } => self.peers.on_body_limit(&peer, epoch, most_bytes),
             Input::PeerLeft { peer, epoch, for_good } => self.on_peer_left(&peer, epoch, for_good),
             Input::PeerUp { peer, epoch } => self.on_peer_up(peer, epoch),
             Input::PeerDown { peer, epoch } => self.on_peer_down(&peer, epoch),

@@ -322,15 +322,6 @@ impl Invoker {
                 // The channel closes if the node shuts down while the activation is still queued.
                 StepOutput::Later(mailbox) => mailbox.await.map_err(|_| InvokeError::Draining)?,
             };
-            // A Reserve carries only small parameters.
-            if let Assignment::Leased(send) = &assignment
-                && let Some(why) = self.membership.peers().too_old_for(&activation.call.params, |peer| *peer == send.to)
-                && activation.durability.attempt() == 0
-            {
-                self.withdraw(assignment);
-                let text = format!("The action did not run: {why}.");
-                return Ok(Ended::without_run(activation, Outcome::failed(ActivationStatus::InternalError, &text)));
-            }
             if let Some(dispatch) = Dispatch::by(&assignment)
                 && let Err(error) = self.note_start(activation, dispatch).await
             {

@@ -5,7 +5,7 @@ use super::home::HomeStep;
 use super::reserve::{MOST_PROBES, MOST_STARTERS};
 use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
-use crate::ids::ActionId;
+use crate::ids::{ActionId, NodeId};
 use crate::output::{Fit, Refusal};
 use crate::parts::claims::Outlook;
 use crate::parts::requests::OutReserve;
@@ -112,6 +112,11 @@ impl Node {
         if let Some(refusal) = self.hopeless(action) {
             return self.refuse_queue(name, refusal, false);
         }
+        if let Some(lack) = self.lack_of_newer_peer(action)
+            && let Some(first) = action.queue.values().next()
+        {
+            return self.refuse(*first, Refusal::NoCapacity { retry_after_us: SECOND, lack });
+        }
         let at_peers = || action.asked.is_reserving() || !action.held.is_empty() || self.owners(action).count() > 0;
         if !self.is_unfit(name) || at_peers() || self.worth_waiting(name) {
             return;
@@ -171,8 +176,8 @@ impl Node {
         supply.planned = (action.claims.count() + u32::from(asks_home)) * action.spec.concurrency;
         let starts_soon = asks_home && is_soon(self.outlook_for(action));
         supply.coming = supply.under_way + (soon + u32::from(starts_soon)) * action.spec.concurrency;
-        supply.slots +=
-            self.held.slots(&action.held, &action.spec.revision, self.now, |owner| self.peers.is_live(owner));
+        let takes_next = |owner: &NodeId| self.peers.takes(owner, self.backlog.next_bytes(&action.queue));
+        supply.slots += self.held.slots(&action.held, &action.spec.revision, self.now, takes_next);
         let expected = |r: &&OutReserve| self.peers.is_serving(&r.send.to) && !r.is_overdue(self.now);
         supply.reserving =
             self.requests.reserves(&action.asked).filter(expected).map(OutReserve::slots_for_queue).sum();

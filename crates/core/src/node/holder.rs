@@ -15,10 +15,12 @@ use crate::time::Time;
 use crate::usage::Used;
 
 impl Node {
-    /// A held lease that has a free slot now.
-    pub(super) fn usable_lease(&self, name: &ActionId) -> Option<LeaseKey> {
+    /// A held lease that has a free slot now, for a body of that size.
+    pub(super) fn usable_lease(&self, name: &ActionId, body_bytes: u64) -> Option<LeaseKey> {
         let action = self.actions.get(name)?;
-        let usable = self.held.usable(&action.held, &action.spec.revision, self.now, |owner| self.peers.is_live(owner));
+        let usable = self
+            .held
+            .usable(&action.held, &action.spec.revision, self.now, |owner| self.peers.takes(owner, body_bytes));
         usable.min_by_key(|key| self.env.estimates.rtt(&key.0)).cloned()
     }
 

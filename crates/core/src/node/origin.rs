@@ -58,7 +58,7 @@ impl Node {
         // A warm call needs neither a place in the queue nor a timer.
         if let Some(number) = self.idle_container(&name, |_| queued == 0) {
             self.bind_local(id, number);
-        } else if let Some(lease) = self.usable_lease(&name).filter(|_| queued == 0) {
+        } else if let Some(lease) = self.usable_lease(&name, body_bytes).filter(|_| queued == 0) {
             self.bind_leased(id, lease);
         } else {
             self.enqueue(id);
@@ -162,7 +162,8 @@ impl Node {
         while let Some(id) = self.actions.get(name).and_then(|a| a.queue.values().next().copied()) {
             if let Some(number) = self.idle_container(name, |_| true) {
                 self.bind_local(id, number);
-            } else if let Some(lease) = self.usable_lease(name) {
+            } else if let Some(lease) = self.backlog.get(id).and_then(|first| self.usable_lease(name, first.body_bytes))
+            {
                 self.bind_leased(id, lease);
             } else {
                 break;

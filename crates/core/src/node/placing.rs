@@ -72,6 +72,23 @@ impl Node {
         }
     }
 
+    /// Whether the peer may run the first activation in the action's queue.
+    pub(super) fn may_run_next(&self, peer: &Peer, action: &Action) -> bool {
+        self.may_host(peer, action)
+            && peer.most_body_bytes.is_none_or(|most| self.backlog.next_bytes(&action.queue) <= most)
+    }
+
+    /// Set if the first activation in the queue can't run here, and is too large for all peers that may host its action.
+    pub(super) fn lack_of_newer_peer(&self, action: &Action) -> Option<Lack> {
+        let first = self.backlog.first_in(&action.queue).filter(|first| !first.has_small_body)?;
+        if (self.belongs_here(&action.spec) && !self.is_unfit(&first.action)) || self.worth_waiting(&first.action) {
+            return None;
+        }
+        let hosts = self.peers.serving().filter(|(_, peer)| self.may_host(peer, action));
+        let most_bytes = hosts.map(|(_, peer)| peer.most_body_bytes.unwrap_or(u64::MAX)).max()?;
+        (most_bytes < first.body_bytes).then_some(Lack::NewerPeer { most_bytes })
+    }
+
     pub(super) fn is_in_own_zone(&self, name: &NodeId) -> bool {
         let theirs = || self.peers.get(name)?.profile.as_ref()?.zone();
         self.profile().zone().is_some_and(|own| Some(own) == theirs())

@@ -83,7 +83,7 @@ impl Node {
             self.peers.owners(action.hash).filter(move |(peer, _)| lead.is_none_or(|lead| lead.owner != **peer));
         let all = others.chain(lead.map(|lead| (&lead.owner, lead.advert)));
         all.filter(|(name, _)| {
-            self.peers.get(name).is_some_and(|peer| peer.live && !peer.draining && self.may_host(peer, action))
+            self.peers.get(name).is_some_and(|peer| peer.live && !peer.draining && self.may_run_next(peer, action))
         })
     }
 
@@ -166,8 +166,8 @@ impl Node {
             least,
         );
         let ranks = self.peers.serving().map(|(name, peer)| (self.rank(peer, action), name, peer));
-        let better =
-            ranks.filter(|(rank, name, peer)| *rank > least && !failed.contains(*name) && self.may_host(peer, action));
+        let better = ranks
+            .filter(|(rank, name, peer)| *rank > least && !failed.contains(*name) && self.may_run_next(peer, action));
         let askable = better.filter(|(_, name, _)| self.may_ask(action, name, Ask::Start));
         let (_, peer, _) = askable.max_by_key(|((has_room, preference, fit), name, peer)| {
             let has_runtime = peer.profile.as_ref().is_none_or(|profile| profile.has_runtime(&action.spec));
@@ -197,7 +197,7 @@ impl Node {
                 && action.backoff.get(&(name.clone(), Ask::Start)).is_none_or(|until| *until <= self.now)
                 && !self.unanswered(action, name).any(|reserve| reserve.is_overdue(self.now))
         };
-        let is_better = |peer| self.rank(peer, action).1 > own && self.may_host(peer, action);
+        let is_better = |peer| self.rank(peer, action).1 > own && self.may_run_next(peer, action);
         last.failed_starters.len() < MOST_STARTERS
             && self.peers.serving().any(|(name, peer)| is_better(peer) && is_willing(name))
     }

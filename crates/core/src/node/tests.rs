@@ -20,6 +20,7 @@ mod intents;
 mod ladder;
 mod lists;
 mod min_warm;
+mod older_peers;
 mod origin;
 mod owner;
 mod peers;

@@ -38,7 +38,8 @@ pub(crate) struct Queue(BTreeMap<u64, ActivationId>);
 pub(crate) struct Activation {
     pub(crate) action: ActionId,
     /// Bytes counted against `queue_bytes`. Zero for a journaled body, which is counted in `kept`.
-    body_bytes: u64,
+    counted_bytes: u64,
+    pub(crate) body_bytes: u64,
     /// The body is small enough to send with a Reserve that may be denied.
     pub(crate) has_small_body: bool,
     /// Its place in the queue, which it gets back when an owner refuses it.
@@ -89,6 +90,11 @@ impl Backlog {
 
     pub(crate) fn first_in(&self, queue: &Queue) -> Option<&Activation> {
         self.get(*queue.values().next()?)
+    }
+
+    /// The size of the body that gets the next slot; 0 if none waits.
+    pub(crate) fn next_bytes(&self, queue: &Queue) -> u64 {
+        self.first_in(queue).map_or(0, |first| first.body_bytes)
     }
 
     pub(crate) fn last_in(&self, queue: &Queue) -> Option<&Activation> {
@@ -169,7 +175,7 @@ impl Backlog {
     fn has_queued_more_than(&self, queue: &Queue, bytes: u64) -> bool {
         let mut queued_bytes = 0;
         queue.values().any(|id| {
-            queued_bytes += self.activations.get(id).map_or(0, |activation| activation.body_bytes);
+            queued_bytes += self.activations.get(id).map_or(0, |activation| activation.counted_bytes);
             queued_bytes += self.kept.get(id).map_or(0, |kept| kept.bytes);
             queued_bytes > bytes
         })
@@ -183,10 +189,10 @@ impl Backlog {
         journaled: bool,
     ) -> Option<ActionId> {
         if journaled {
-            self.count_kept(id, activation.body_bytes);
+            self.count_kept(id, activation.counted_bytes);
         }
         if self.is_kept(id) {
-            activation.body_bytes = 0;
+            activation.counted_bytes = 0;
         }
         self.activations.insert(id, activation);
         self.set_awaited(id, None)
@@ -214,7 +220,7 @@ impl Backlog {
     ) -> Option<(ActionId, Time)> {
         let activation = self.activations.get_mut(&id)?;
         actions.of(&activation.action)?.0.insert(activation.seq, id);
-        self.queued_bytes += activation.body_bytes;
+        self.queued_bytes += activation.counted_bytes;
         let name = activation.action.clone();
         self.renew_deadline(id, now, cfg).map(|(_, at)| (name, at))
     }
@@ -231,7 +237,7 @@ impl Backlog {
     pub(crate) fn dequeue(&mut self, id: ActivationId, actions: &mut impl PerAction<Queue>) -> Option<Time> {
         let activation = self.activations.get_mut(&id)?;
         let gives_up_at = activation.gives_up_at.take()?;
-        self.queued_bytes -= activation.body_bytes;
+        self.queued_bytes -= activation.counted_bytes;
         if let Some(queue) = actions.of(&activation.action) {
             queue.0.remove(&activation.seq);
         }
@@ -242,7 +248,7 @@ impl Backlog {
     pub(crate) fn keep_body(&mut self, id: ActivationId, name: ActionId, bytes: u64) -> Option<ActionId> {
         self.count_kept(id, bytes);
         let Some(activation) = self.activations.get_mut(&id) else { return self.set_awaited(id, Some(name)) };
-        let counted = std::mem::take(&mut activation.body_bytes);
+        let counted = std::mem::take(&mut activation.counted_bytes);
         if activation.is_queued() {
             self.queued_bytes -= counted;
         }
@@ -335,7 +341,8 @@ impl Backlog {
         for (name, queue) in actions {
             for (seq, id) in queue.iter() {
                 let known = self.get(*id).filter(|a| a.is_queued() && a.seq == *seq && a.action == *name);
-                queued_bytes += known.ok_or_else(|| format!("{id} waits for {name} and is not known to"))?.body_bytes;
+                queued_bytes +=
+                    known.ok_or_else(|| format!("{id} waits for {name} and is not known to"))?.counted_bytes;
             }
         }
         let bytes = (queued_bytes, self.kept.values().map(|kept| kept.bytes).fold(0, u64::saturating_add));
@@ -370,6 +377,7 @@ impl Activation {
     pub(crate) fn new(action: ActionId, seq: u64, body_bytes: u64, attempt: u32, now: Time, cfg: &Config) -> Self {
         Self {
             action,
+            counted_bytes: body_bytes,
             body_bytes,
             has_small_body: body_bytes <= cfg.small_body_bytes,
             seq,

@@ -36,6 +36,8 @@ pub(crate) struct Peer {
     pub(crate) draining: bool,
     pub(crate) room: Room,
     pub(crate) profile: Option<Arc<Profile>>,
+    /// The largest body that it runs for this node, if its version has such a limit.
+    pub(crate) most_body_bytes: Option<u64>,
     /// The action in each of its advert slots.
     slots: BTreeMap<usize, ActionHash>,
     /// The pages of its list that are not empty.
@@ -108,6 +110,11 @@ impl PeerView {
         self.peers.get(peer).is_some_and(|peer| peer.live)
     }
 
+    /// Whether a body of that size is worth sending to the peer.
+    pub(crate) fn takes(&self, name: &NodeId, body_bytes: u64) -> bool {
+        self.get(name).is_some_and(|peer| peer.live && peer.most_body_bytes.is_none_or(|most| body_bytes <= most))
+    }
+
     pub(crate) fn advert(&self, name: &NodeId, hash: ActionHash) -> Option<Advert> {
         self.adverts.get(&hash)?.get(name).copied()
     }
@@ -139,7 +146,7 @@ impl PeerView {
             Some(peer) if peer.epoch == epoch => (!std::mem::replace(&mut peer.live, true)).then_some(Up::Back),
             Some(peer) => {
                 (peer.epoch, peer.live, peer.draining, peer.room) = (epoch, true, false, Room::default());
-                peer.profile = None;
+                (peer.profile, peer.most_body_bytes) = (None, None);
                 Some(Up::Restarted)
             }
             None => {
@@ -166,6 +173,12 @@ impl PeerView {
         self.knows_dedicated.0 |= profile.dedication.is_some();
         peer.profile = Some(profile);
         peer.live
+    }
+
+    pub(crate) fn on_body_limit(&mut self, name: &NodeId, epoch: Epoch, most_bytes: u64) {
+        if let Some(peer) = self.in_epoch(name, epoch) {
+            peer.most_body_bytes = Some(most_bytes);
+        }
     }
 
     /// Replaces a page of a peer's list, if it is valid. Returns the actions that have left it, and those that are new.

@@ -199,6 +199,10 @@ impl Membership {
             self.context.step(Input::IntentReceived { notice });
         } else if key == "n" {
             let about: About = serde_json::from_str(value).ok()?;
+            if about.max_message_bytes == 0 {
+                let most_bytes = super::OLDER_PARAMETERS_BYTES as u64;
+                self.context.step(Input::PeerBodyLimit { peer: peer.clone(), epoch, most_bytes });
+            }
             self.peers().change(&peer, epoch, |p| p.about = about);
         } else if key == "p" {
             self.context.step(Input::PeerProfile { peer, epoch, profile: serde_json::from_str(value).ok()? });
