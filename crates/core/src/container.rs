@@ -71,7 +71,7 @@ pub struct Container {
     pub idle_timer: Option<Time>,
     /// The container retires only to be handed over to the node's next epoch.
     pub stays: bool,
-    /// The node's eviction clock at the last use. The model checker ignores it, like all keep-alive state.
+    /// The node's eviction clock at the last use.
     pub eviction_clock: u64,
     /// While it is paused: its value by the keep-alive policy.
     pub value: Option<u64>,
@@ -151,6 +151,7 @@ impl Hash for Container {
         (runs_started, runs_ended, intent, rounds, fresh, idle_timer, stays, self.charge_mb, self.is_revoked)
             .hash(hasher);
         (*runs_ended == 0).then_some(created_at).hash(hasher);
+        (self.eviction_clock, self.value, self.paused_mb, self.turn_ends).hash(hasher);
         let warm = *state == Lifecycle::Warm;
         ((!warm).then_some(since), (warm && self.unused()).then_some(idle_since)).hash(hasher);
     }

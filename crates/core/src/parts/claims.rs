@@ -14,7 +14,7 @@ pub(crate) struct Claims {
     outside_share: Vec<Claim>,
     /// When claims and room are looked at again.
     due_at: Option<Time>,
-    shortage: Aside<Option<Shortage>>,
+    shortage: Option<Shortage>,
     /// The action that was the last to need memory. It only explains evictions.
     room_for: Aside<Option<ActionId>>,
 }
@@ -63,7 +63,7 @@ impl Outlook {
 }
 
 /// The last time that a claim found too little free memory.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Shortage {
     at: Time,
     memory_mb: u64,
@@ -121,7 +121,7 @@ impl Claims {
     /// That time is a hundredth of the time since the last shortage. Containers that all fit are therefore soon left
     /// alone, and under pressure about one claim in a hundred has to wait.
     pub(crate) fn watermark(&self, total_mb: u64, now: Time) -> Option<(u64, Micros)> {
-        self.shortage.0.map(|shortage| (shortage.memory_mb.max(total_mb / 16), now.since(shortage.at) / 100))
+        self.shortage.map(|shortage| (shortage.memory_mb.max(total_mb / 16), now.since(shortage.at) / 100))
     }
 
     /// When to look at the queued claims again: soon, because runs age and vetoes lapse.
@@ -165,7 +165,7 @@ impl Claims {
     /// Room has to be made for the claim at that place. Returns how long it has waited.
     pub(crate) fn note_shortage(&mut self, at: usize, now: Time) -> Option<Micros> {
         let claim = self.queued.get(at)?;
-        self.shortage.0 = Some(Shortage { at: now, memory_mb: claim.memory_mb });
+        self.shortage = Some(Shortage { at: now, memory_mb: claim.memory_mb });
         self.room_for.0 = Some(claim.action.clone());
         Some(now.since(claim.asked_at))
     }

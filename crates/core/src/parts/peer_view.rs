@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::aside::Aside;
 use crate::config::{Config, MOST_PEERS};
 use crate::gossiped::{LIST_PAGES, PAGE_ACTIONS};
 use crate::ids::{ActionHash, Epoch, NodeId};
@@ -25,7 +24,7 @@ pub(crate) struct PeerView {
     /// Index of the peers' lists.
     listed: BTreeMap<ActionHash, Vec<NodeId>>,
     /// Some peer has or had a dedicated share.
-    knows_dedicated: Aside<bool>,
+    knows_dedicated: bool,
 }
 
 /// Only [`PeerView`] changes a peer.
@@ -83,7 +82,7 @@ impl PeerView {
     }
 
     pub(crate) fn knows_dedicated(&self) -> bool {
-        self.knows_dedicated.0
+        self.knows_dedicated
     }
 
     /// The peers whose adverts or lists name the action.
@@ -170,7 +169,7 @@ impl PeerView {
     /// Returns whether it is the profile of a live peer.
     pub(crate) fn on_profile(&mut self, name: &NodeId, epoch: Epoch, profile: Arc<Profile>) -> bool {
         let Some(peer) = self.peers.get_mut(name).filter(|peer| peer.epoch == epoch) else { return false };
-        self.knows_dedicated.0 |= profile.dedication.is_some();
+        self.knows_dedicated |= profile.dedication.is_some();
         peer.profile = Some(profile);
         peer.live
     }

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, Index};
 
-use crate::aside::Aside;
 use crate::container::{Cause, Container, Lease, Lifecycle, OpenIntent, STUCK_CALL_US};
 use crate::ids::{ActionId, ActivationId, Epoch, Fence, RunId};
 use crate::output::IntentKind;
@@ -19,15 +18,15 @@ pub(crate) struct Pool {
     /// Index of the containers that are not paused, or have an open intent.
     active: BTreeSet<u64>,
     /// Index of the paused containers by their value.
-    by_value: Aside<BTreeSet<(u64, u64)>>,
+    by_value: BTreeSet<(u64, u64)>,
     /// The sum of the containers' charges.
     charged_mb: u64,
     /// Runs of containers that failed, until each is reported as ended.
     voided: BTreeMap<RunId, ActivationId>,
     /// The highest value of an evicted container.
-    eviction_clock: Aside<u64>,
+    eviction_clock: u64,
     /// Namespace of the container that was paused or removed last: the next one has its turn.
-    last_commit: Aside<String>,
+    last_commit: String,
     counters: Counters,
 }
 
@@ -78,7 +77,7 @@ impl Pool {
 
     /// The paused containers, the least valuable first.
     pub(crate) fn paused(&self) -> impl Iterator<Item = (u64, &Container)> + Clone {
-        self.by_value.0.iter().filter_map(|(_, number)| Some((*number, self.get(*number)?)))
+        self.by_value.iter().filter_map(|(_, number)| Some((*number, self.get(*number)?)))
     }
 
     /// The runs whose end has not been reported, those of failed containers included.
@@ -94,7 +93,7 @@ impl Pool {
     pub(crate) fn mean_paused_mb(&self) -> u64 {
         let awake = self.active().filter(|(_, container)| container.state() != Lifecycle::Paused);
         let paused_mb = self.charged_mb - awake.map(|(_, container)| container.charge_mb).sum::<u64>();
-        paused_mb.checked_div(self.by_value.0.len() as u64).unwrap_or(0)
+        paused_mb.checked_div(self.by_value.len() as u64).unwrap_or(0)
     }
 
     /// The memory that is kept clear of paused containers beside the busy ones: enough for the next to be paused. A node
@@ -128,7 +127,7 @@ impl Pool {
         let waiting = self.active().filter(|(_, container)| is_due(container));
         let turn = |container: &Container| {
             let namespace = container.action.namespace();
-            (container.intent.as_ref().map(|i| i.kind), namespace <= self.last_commit.0.as_str(), namespace.to_owned())
+            (container.intent.as_ref().map(|i| i.kind), namespace <= self.last_commit.as_str(), namespace.to_owned())
         };
         waiting.min_by_key(|(number, container)| (turn(container), *number)).map(|(number, _)| number)
     }
@@ -196,7 +195,7 @@ impl Pool {
             container.turn_ends = now + now.since(asked_at).max(turn_us);
         }
         if let Some(value) = container.value.take() {
-            self.by_value.0.remove(&(value, number));
+            self.by_value.remove(&(value, number));
         }
         self.update_active(number);
         Some(from)
@@ -206,9 +205,9 @@ impl Pool {
     pub(crate) fn rank(&mut self, number: u64, value: u64) {
         let Some(container) = self.get_mut(number).filter(|c| c.state() == Lifecycle::Paused) else { return };
         if let Some(before) = container.value.replace(value) {
-            self.by_value.0.remove(&(before, number));
+            self.by_value.remove(&(before, number));
         }
-        self.by_value.0.insert((value, number));
+        self.by_value.insert((value, number));
     }
 
     /// Returns whether the charge has changed. The caller has checked that a rise fits.
@@ -258,16 +257,16 @@ impl Pool {
     /// The container's intent is carried out, so its namespace has had its turn. Returns whether that evicts it.
     pub(crate) fn note_commit(&mut self, number: u64) -> bool {
         let Some(container) = self.containers.get(&number) else { return false };
-        self.last_commit.0 = container.action.namespace().to_owned();
+        self.last_commit = container.action.namespace().to_owned();
         let evicted = container.value.filter(|_| container.intent.as_ref().is_some_and(OpenIntent::urgent));
-        self.eviction_clock.0 = self.eviction_clock.0.max(evicted.unwrap_or(0));
+        self.eviction_clock = self.eviction_clock.max(evicted.unwrap_or(0));
         evicted.is_some()
     }
 
     /// Resets the container's age for eviction.
     pub(crate) fn note_use(&mut self, number: u64) {
         if let Some(container) = self.containers.get_mut(&number) {
-            container.eviction_clock = self.eviction_clock.0;
+            container.eviction_clock = self.eviction_clock;
         }
     }
 
@@ -308,7 +307,7 @@ impl Pool {
                 return Err(format!("container {number} is indexed wrongly"));
             }
         }
-        if (active, paused) != (self.active.len(), self.by_value.0.len()) {
+        if (active, paused) != (self.active.len(), self.by_value.len()) {
             return Err("the indexes of containers list some that are gone".to_owned());
         }
         if actions.map(|own| own.len()).sum::<usize>() != self.containers.len() {
