@@ -118,10 +118,12 @@ impl Node {
     /// One of the containers that are kept warm begins to end.
     pub(super) fn warmth_lost(&mut self, name: &ActionId) {
         let (now, first_us) = (self.now, self.cfg().decide_interval_us);
-        let Some(Action { warmth, .. }) = self.actions.get_mut(name) else { return };
+        let Some(Action { warmth, trial, .. }) = self.actions.get_mut(name) else { return };
+        // A trial has a deadline, and may need many starts while its code arrives.
+        let longest_us = if trial.is_some() { SECOND } else { LONGEST_REST_US };
         let recent = warmth.rest.filter(|(until, _)| now.since(*until) < LONGEST_REST_US);
         if recent.is_none_or(|(until, _)| until <= now) {
-            let rest_us = recent.map_or(first_us, |(_, rest_us)| (2 * rest_us).min(LONGEST_REST_US));
+            let rest_us = recent.map_or(first_us, |(_, rest_us)| (2 * rest_us).min(longest_us));
             warmth.rest = Some((now + rest_us, rest_us));
         }
     }

@@ -28,7 +28,7 @@ pub(super) enum Trial {
 impl Node {
     /// Whether a trial should give its place back: calls of its action have waited for it for half of their patience, and no
     /// container is in sight for them.
-    pub fn is_held_up(&self, trial: &ActionId) -> bool {
+    fn is_held_up(&self, trial: &ActionId) -> bool {
         let Some((_, tried)) = self.actions.get(trial).and_then(|action| self.staying(action).next()) else {
             return false;
         };

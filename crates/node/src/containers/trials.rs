@@ -44,7 +44,10 @@ impl Containers {
         let verdict = self.trials.add(&trial, entry)?;
         Detached::new(async move {
             self.context.step(Input::TrialBegan { spec });
-            let verdict = verdict.await.unwrap_or_else(|_| Err("the node is going down".to_owned()));
+            let verdict = tokio::select! {
+                Ok(verdict) = verdict => verdict,
+                () = self.context.lifecycle().stopped() => Err("the node is going down".to_owned()),
+            };
             let has_passed = verdict.as_ref().is_ok_and(|reply| reply.error.is_empty());
             self.context.clone().lifecycle().for_one_call(async move {
                 if has_passed {

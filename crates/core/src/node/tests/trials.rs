@@ -127,3 +127,15 @@ fn a_trial_that_has_passed_does_not_lapse() {
     trial(&mut rig, &spec(1));
     assert_eq!(lapses(&rig.pass(200 * SECOND)), []);
 }
+
+#[test]
+fn a_trial_whose_code_is_on_its_way_starts_again_within_seconds_each_time() {
+    let mut rig = Rig::new();
+    let mut out = rig.step(Input::TrialBegan { spec: spec(1) });
+    for _ in 0..20 {
+        let container = started(&out).unwrap();
+        out = rig.step(Input::ContainerFailed { container, failure: crate::input::StartFailure::Busy });
+        out.extend(rig.step(Input::RemoveEnded { container }));
+        out.extend(rig.pass(2 * SECOND));
+    }
+}
