@@ -84,7 +84,13 @@ impl Node {
         if (self.belongs_here(&action.spec) && !self.is_unfit(&first.action)) || self.worth_waiting(&first.action) {
             return None;
         }
-        let hosts = self.peers.serving().filter(|(_, peer)| self.may_host(peer, action));
+        // A call that was promised waits for a newer peer that is away, or that gossip has yet to show.
+        let is_promised = self.backlog.is_kept(*action.queue.values().next()?);
+        if is_promised && self.quotas.is_joining() {
+            return None;
+        }
+        let peers = self.peers.iter().filter(|(name, _)| is_promised || self.peers.is_serving(name));
+        let hosts = peers.filter(|(_, peer)| self.may_host(peer, action));
         let most_bytes = hosts.map(|(_, peer)| peer.most_body_bytes.unwrap_or(u64::MAX)).max()?;
         (most_bytes < first.body_bytes).then_some(Lack::NewerPeer { most_bytes })
     }

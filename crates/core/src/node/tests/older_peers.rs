@@ -48,3 +48,12 @@ fn a_peers_limit_ends_with_its_epoch() {
     rig.step(Input::PeerFacts { peer, epoch, draining: false, room: Room::free(4096) });
     assert!(reserved(&rig.invoke_sized(2, &spec, MOST_BYTES + 1)).is_some());
 }
+
+#[test]
+fn a_promised_call_waits_for_a_newer_peer_that_is_away() {
+    let (mut rig, spec) = beside_older(Rig::without_memory());
+    rig.peer("n3");
+    rig.step(Input::PeerDown { peer: NodeId::new("n3"), epoch: Epoch(1) });
+    assert_eq!(refused(&rig.invoke_journaled(2, &spec, MOST_BYTES + 1, 0)), []);
+    assert_eq!(refused(&rig.pass(20 * SECOND)), []);
+}
