@@ -27,6 +27,7 @@ pub const ALL: &[(&str, &str)] = scenarios!(
     "takeover",
     "new-backup",
     "schedule",
+    "catch-up",
     "long-runs",
     "orphans"
 );

@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use embermesh_core::schedule::Missed;
 use embermesh_node::config::{EngineKind, NodeConfig, nearest};
 use embermesh_types::action::KeyValue;
 use embermesh_types::{annotations, quantity, text};
@@ -64,6 +65,9 @@ pub struct Workload {
     pub trace: Option<PathBuf>,
     /// The period of a schedule of the first action, which the first node makes.
     pub schedule: Option<Span>,
+    /// Which of the ticks that the schedule has missed still fire.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missed: Option<Missed>,
     /// The namespace of actions that name none.
     pub namespace: String,
     /// That namespace's limits, by their names in JSON.
@@ -213,6 +217,7 @@ impl Default for Workload {
             blocking: 0.7,
             trace: None,
             schedule: None,
+            missed: None,
             namespace: "guest".to_owned(),
             limits: BTreeMap::new(),
             actions: vec![

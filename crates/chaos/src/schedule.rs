@@ -29,6 +29,7 @@ impl Scenario {
                 every: self.workload.schedule.map(|period| period.to_string()),
                 ..Timing::default()
             }),
+            missed: self.workload.missed,
             parameters: action.map(parameters).and_then(pairs),
             ..ScheduleBody::default()
         }
