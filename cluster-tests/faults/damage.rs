@@ -6,6 +6,7 @@ use std::process::Command;
 use embermesh_host::rng::Rng;
 use serde_json::json;
 
+use crate::support::agent::free_address;
 use crate::support::api::{blocking, text};
 use crate::support::disk::Disk;
 use crate::support::{Agent, Place, Settings, Start as _, expect_words, until};
@@ -39,9 +40,13 @@ fn a_node_without_room_for_a_copy_of_its_damaged_store_says_so_and_serves_calls(
     fs::write(disk.path().join("spare"), vec![1; 512 << 10]).unwrap();
     disk.fill();
     fs::remove_file(disk.path().join("spare")).unwrap();
-    agent.restart();
-    agent.get("/api/v1/namespaces/_/activations?docs=true");
-    until("it is not ready", || agent.status()["not_ready"].to_string().contains("a copy needs up to"));
+    // The first pruning meets the damage, so the agent may never be ready.
+    until("it says why it is not ready", || {
+        if !agent.runs() {
+            agent = Settings { mesh: free_address(), api: free_address(), ..agent.settings.clone() }.spawn();
+        }
+        agent.try_call("GET", "/readyz", b"").is_ok_and(|answer| answer.to_string().contains("a copy needs up to"))
+    });
     agent.run("echo", &json!({}));
     agent.stop();
     disk.make_room();

@@ -26,13 +26,15 @@ fn code_crosses_a_slow_link_once_although_it_breaks_and_the_first_start_gives_up
 fn fetch_slowly(network: &Network) {
     let place = Place::new();
     // With rare gossip, nearly all bytes on the link are code.
-    let settings = |n| network.settings(&place, n).set("EMBERMESH_GOSSIP_INTERVAL", "500ms");
+    let settings = |n| {
+        network.settings(&place, n).set("EMBERMESH_GOSSIP_INTERVAL", "500ms").set("EMBERMESH_PROTOCOL_WINDOW", "2s")
+    };
     let first = settings(1).start();
     first.put(&format!("{}?code=false&check=false", action_path("large")), &for_second_node(CODE_BYTES)).expect(200);
     network.at(1, "tc qdisc add dev eth0 root tbf rate 2mbit burst 16kb latency 200ms");
     let began = Instant::now();
     let mesh = Mesh { agents: vec![first, settings(2).start()], place };
-    mesh.await_action("large");
+    until("it knows the action", || mesh[2].status()["actions"] == 1);
     let call = text(&mesh[2].post(&action_path("large"), &json!({})).expect(202), "activationId");
 
     until("half of the code has come", || bytes_of_code(&mesh[2]) > CODE_BYTES / 2);
@@ -45,7 +47,8 @@ fn fetch_slowly(network: &Network) {
     let links = fs::read_to_string(format!("/proc/{}/net/dev", network.holder(1))).unwrap();
     let sent: u64 = links.split("eth0:").nth(1).unwrap().split_whitespace().nth(8).unwrap().parse().unwrap();
     assert!(sent < CODE_BYTES * 14 / 10, "{sent} bytes in {:?}", began.elapsed());
-    assert!(!mesh[2].log().contains("neither here nor"), "{}", mesh[2].log());
+    let log = mesh[2].log();
+    assert!(log.contains("still on its way") && !log.contains("neither here nor"), "{log}");
 }
 
 #[test]
