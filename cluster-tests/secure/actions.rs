@@ -39,7 +39,7 @@ def main(args):
         "history": lambda: open(home + "/modules/history"),
         "other node": lambda: open(home + "/modules/second/store.redb"),
         "other folder": lambda: os.listdir(others[0]),
-        "other socket": lambda: connect(others[0] + "socket"),
+        "other socket": lambda: [it for it in others if works(lambda: connect(it + "socket"))][0],
         "service": lambda: connect(home + "/service.sock"),
         "agent's process": lambda: [it for it in glob.glob("/proc/[0-9]*/cmdline") if "--new-session" in open(it).read()][0],
         "changing modules": lambda: open(installed.__file__, "a"),
