@@ -155,7 +155,7 @@ impl Containers {
 
     async fn code_file(&self, action: &ActionId, hash: &str) -> Result<File, Failure> {
         let Ok(file) = timeout(FETCH_CODE, self.actions.code_files().ensure(hash)).await else {
-            // Calls turn to peers after some such starts. A trial keeps trying here until its deadline.
+            // Blocking calls fail after some such starts. A trial keeps trying here until its deadline.
             let failure = if self.trials.has(action) { StartFailure::Busy } else { StartFailure::Away };
             return Err((failure, format!("the code {hash} is still on its way to this node")));
         };
