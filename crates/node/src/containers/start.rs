@@ -164,7 +164,8 @@ impl Containers {
 
     async fn code_of(&self, action: &ActionId, entry: &Action) -> Result<Option<Vec<u8>>, Failure> {
         let Some(hash) = entry.code().map(|code| &code.hash) else { return Ok(None) };
-        let code = self.actions.code_files().read(self.code_file(action, hash).await?).await;
+        let code = timeout(FETCH_CODE, self.actions.code_files().read(self.code_file(action, hash).await?)).await;
+        let code = code.unwrap_or_else(|_| Err(Unavailable::Disk(format!("reading it took more than {FETCH_CODE:?}"))));
         code.map(Some).map_err(|error| without_code(hash, &error))
     }
 
