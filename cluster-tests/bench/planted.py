@@ -47,12 +47,29 @@ class Programs:
     shipped: str | None
 
 
+def quiet_peers(folder: str) -> list[str]:
+    """Changes `rate`: five nodes get one call each and keep their spare permits, and then n1 passes the limit.
+
+    P4 allows a throttle from 90 % of the limit. Random calls seldom leave more than the other 10 % spare.
+    """
+    calls = [f"spread,n{node}" for node in range(2, 7)] + ["hot,n1"] * 50
+    with open(f"{folder}/trace.csv", "w") as trace:
+        trace.write("at_ms,action,node\n" + "".join(f"{125 * nth},{call}\n" for nth, call in enumerate(calls)))
+    return [
+        f"--set=workload.trace={trace.name}",
+        "--set=workload.limits.invocations_per_minute=39",
+        "--set=mesh.settings.protocol.permit_ttl=1m",
+    ]
+
+
 def broken(programs: Programs, scenario: str, seed: int, bug: str | None) -> list[str] | None:
     """The invariants that one run breaks, without missed expectations. None if the run gives no verdicts."""
     with tempfile.TemporaryDirectory() as folder:
         chaos, file = [programs.shipped or programs.with_bugs, "--output", "json", "chaos"], f"{folder}/scenario.toml"
         subprocess.run([*chaos, "example", scenario, file], check=True)
         run = [*chaos, "run", "--scenario", file, "--seed", str(seed), "--report", f"{folder}/report"]
+        if scenario == "rate":
+            run += quiet_peers(folder)
         planted = {"PLANTED_BUG": bug} if bug else {}
         if programs.shipped and bug:
             run += ["--agent-program", programs.with_bugs]
