@@ -17,6 +17,7 @@
 //! | [`baseline`] | the same load on a mesh, on one perfect pool, and on nodes that share nothing |
 //! | [`agents`] | the same three with real agents |
 //! | [`pressure`] | a mesh beside its perfect pool when memory is short |
+//! | [`yardstick`], `script` | the waiting for slow starts, beside what users would run instead; its loads |
 //! | `keep_alive` | the cold starts of keep-alive policies, from a replay of a load's calls |
 
 pub mod agents;
@@ -24,10 +25,17 @@ pub mod baseline;
 pub mod gossip;
 mod keep_alive;
 pub mod pressure;
+mod script;
 mod stats;
 mod wire_size;
 mod workload;
 mod world;
+pub mod yardstick;
+
+use std::num::NonZero;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 
 pub use stats::{GossipStats, Report};
 
@@ -46,6 +54,7 @@ pub struct Setting {
     pub load: Load,
     pub sharing: Sharing,
     pub has_cells: bool,
+    pub vetoes: bool,
     /// The warm-up before the measurement, which then lasts `seconds`.
     pub warm_up_s: u64,
     pub seconds: u64,
@@ -71,6 +80,10 @@ pub enum Load {
     /// The first calls of one action, `calls` at each node, one a millisecond. A container has `slots` slots and takes
     /// `start_us` on average to start.
     Herd { calls: usize, slots: u32, start_us: u64 },
+    /// An hour of Azure's trace, with slow starts, schedules, a rush and a rolling restart.
+    Hour,
+    /// Eight calls a second of one action, which run for a second each.
+    Rush { start_us: u64 },
 }
 
 /// How nodes share containers.
@@ -82,6 +95,8 @@ pub enum Sharing {
     PerfectPool,
     /// Each node by itself.
     Nothing,
+    /// Each node by itself, behind a consistent hash of the action.
+    Hash,
 }
 
 impl Setting {
@@ -100,6 +115,7 @@ impl Setting {
             load,
             sharing,
             has_cells: false,
+            vetoes: true,
             warm_up_s: 20,
             seconds: 30,
             seed,
@@ -110,4 +126,20 @@ impl Setting {
 /// Runs the simulation to its end.
 pub fn run(setting: &Setting) -> Report {
     world::World::new(setting).run()
+}
+
+/// Runs the settings with a thread for each core. The reports keep their order.
+fn run_all(settings: &[Setting]) -> Vec<Report> {
+    let (reports, next) = (vec![OnceLock::new(); settings.len()], AtomicUsize::new(0));
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, NonZero::get) {
+            scope.spawn(|| {
+                let turns = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+                for nth in turns.take_while(|nth| *nth < settings.len()) {
+                    reports[nth].get_or_init(|| run(&settings[nth]));
+                }
+            });
+        }
+    });
+    reports.into_iter().filter_map(OnceLock::into_inner).collect()
 }

@@ -92,6 +92,8 @@ impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Load::Azure { .. } => write!(f, "Azure's shape"),
+            Load::Hour => write!(f, "an hour of Azure's trace"),
+            Load::Rush { .. } => write!(f, "a rush"),
             Load::Zipf { .. } => write!(f, "Zipf"),
             Load::Flood { .. } => write!(f, "beside a flood"),
             Load::Turns { pause_us } => write!(f, "in turn, {} s apart", pause_us as f64 / 1e6),

@@ -150,6 +150,12 @@ impl Gossip {
         Vec::new()
     }
 
+    /// What a member's node has been told of another. A restarted node is told it again.
+    pub fn known(&self, member: usize, subject: usize) -> Vec<Input> {
+        let versions = self.values(subject, 0, self.delivered[member * self.names.len() + subject]);
+        versions.into_iter().filter_map(|version| self.logs[subject][version as usize - 1].input.clone()).collect()
+    }
+
     /// Picks three other members, or all if there are fewer.
     fn pick_peers(&mut self, member: usize) -> Vec<usize> {
         let members = self.names.len();

@@ -5,17 +5,13 @@
 //! number of functions.
 
 use std::collections::BTreeSet;
-use std::num::NonZero;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 
 use embermesh_core::time::{MS, SECOND};
 
 use super::keep_alive::{Policy, Trace};
 use super::workload::{FLOOD_RUNS_US, Workload};
 use super::world::START_US;
-use super::{Load, Report, Setting, Sharing, run};
+use super::{Load, Report, Setting, Sharing, run_all};
 
 const POOL_HEAD: &str = "| load | nodes | working set / memory | calls | cold starts: mesh, pool | / pool \
     | p99 (ms): mesh, pool | / pool | refused: mesh, pool | of them beside idle containers |\n\
@@ -194,22 +190,6 @@ fn refused(report: &Report) -> u64 {
 
 fn ratio(of: f64, to: f64) -> String {
     if to > 0.0 { format!("{:.2}", of / to) } else { String::new() }
-}
-
-/// Runs the settings with a thread for each core. The reports keep their order.
-fn run_all(settings: &[Setting]) -> Vec<Report> {
-    let (reports, next) = (vec![OnceLock::new(); settings.len()], AtomicUsize::new(0));
-    thread::scope(|scope| {
-        for _ in 0..thread::available_parallelism().map_or(1, NonZero::get) {
-            scope.spawn(|| {
-                let turns = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-                for nth in turns.take_while(|nth| *nth < settings.len()) {
-                    reports[nth].get_or_init(|| run(&settings[nth]));
-                }
-            });
-        }
-    });
-    reports.into_iter().filter_map(OnceLock::into_inner).collect()
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 
+use super::script::Part;
+
 /// Gossip statistics during the measurement.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GossipStats {
@@ -80,6 +82,11 @@ pub struct Report {
     pub messages: u64,
     /// From arrival to the start of the run.
     pub waited_us: Vec<u64>,
+    /// The same for a script's calls that came after their action's first start.
+    pub later_waits: Vec<(Part, u64)>,
+    /// Containers that were started, and had no run.
+    pub never_ran: u64,
+    pub vetoes: u64,
 }
 
 impl Report {

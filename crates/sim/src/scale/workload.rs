@@ -7,6 +7,7 @@ use std::sync::Arc;
 use embermesh_core::placement::Constraints;
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 
+use super::script::{Script, Step};
 use super::{Load, Setting};
 use crate::azure::{Shape, harmonic};
 use crate::rng::Rng;
@@ -25,6 +26,8 @@ pub(super) struct Action {
     pub(super) spec: Arc<ActionSpec>,
     /// What a paused container holds: 12 MB on average, as for a small Python function.
     pub(super) paused_mb: u64,
+    /// Set if a script gives the action its own start time.
+    pub(super) start_us: Option<u64>,
     per_s: f64,
     shape: Shape,
 }
@@ -32,6 +35,8 @@ pub(super) struct Action {
 /// Calls to come, in order.
 pub(super) struct Workload {
     pub(super) actions: Vec<Action>,
+    /// The steps of a scripted load, which has no other calls.
+    pub(super) script: Vec<(u64, Step)>,
     load: Load,
     arrivals: BinaryHeap<Reverse<(u64, usize)>>,
     random: Rng,
@@ -63,7 +68,13 @@ impl Action {
 
 impl Workload {
     pub(super) fn new(setting: &Setting) -> Self {
+        let script = match setting.load {
+            Load::Hour => Script::hour(setting.nodes, setting.seed),
+            Load::Rush { start_us } => Script::rush(start_us, setting.seed),
+            _ => Script::default(),
+        };
         let (count, calls_per_s) = match setting.load {
+            Load::Hour | Load::Rush { .. } => (script.functions.len(), 0.0),
             Load::Azure { actions, calls_per_s } | Load::Zipf { actions, calls_per_s } => (actions, calls_per_s as f64),
             Load::Flood { actions, calls_per_s } => (FLOODED + actions, calls_per_s as f64),
             Load::Turns { .. } | Load::Contention | Load::Herd { .. } => (1, 0.0),
@@ -72,8 +83,12 @@ impl Workload {
         let slots = if let Load::Herd { slots, .. } = setting.load { slots } else { 1 };
         let mut random = Rng::for_scale(setting.seed, 3);
         let (mut sizes, zipf_sum) = (Rng::new(setting.seed, "paused"), harmonic(count));
-        let action = |rank| {
+        let action = |rank: usize| {
             let shape = Shape::draw(rank, count, &mut random);
+            if let Some(function) = script.functions.get(rank) {
+                let (spec, start_us) = (spec("guest", rank, 1, function.limit_mb()), Some(function.start_us));
+                return Action { spec, paused_mb: function.held_mb, start_us, per_s: 0.0, shape };
+            }
             let colour = ["red", "green", "blue"][rank % 3];
             let (namespace, share, memory_mb) = match setting.load {
                 Load::Zipf { .. } => (colour, 1.0 / (rank + 1) as f64 / zipf_sum, MEMORY_MB),
@@ -82,7 +97,13 @@ impl Workload {
                 _ => (colour, if count == 1 { 1.0 } else { shape.share }, shape.memory_mb.clamp(64.0, 512.0) as u64),
             };
             let paused_mb = (sizes.log_normal(11.0, 0.3).ceil() as u64).min(memory_mb);
-            Action { spec: spec(namespace, rank, slots, memory_mb), paused_mb, per_s: calls_per_s * share, shape }
+            Action {
+                spec: spec(namespace, rank, slots, memory_mb),
+                paused_mb,
+                start_us: None,
+                per_s: calls_per_s * share,
+                shape,
+            }
         };
         let actions: Vec<Action> = (0..count).map(action).collect();
         let mut arrivals = BinaryHeap::new();
@@ -92,6 +113,7 @@ impl Workload {
                 Load::Azure { .. } => (action.gap_us(&mut random) as f64 * random.unit()) as u64,
                 Load::Zipf { .. } | Load::Flood { .. } => (random.exponential() / action.per_s * 1e6) as u64,
                 Load::Turns { .. } | Load::Steady { .. } | Load::Contention | Load::Herd { .. } => 0,
+                Load::Hour | Load::Rush { .. } => continue,
             };
             arrivals.push(Reverse((FIRST_CALL_US + first, nth)));
         }
@@ -100,6 +122,7 @@ impl Workload {
         }
         Self {
             actions,
+            script: script.steps,
             load: setting.load,
             nodes: setting.nodes,
             calls: 0,
@@ -152,6 +175,7 @@ impl Workload {
                 let gap_us = action.gap_us(&mut self.random);
                 (any, Some(gap_us), (action.shape.run_s(&mut self.random) * 1e6) as u64 + 1)
             }
+            Load::Hour | Load::Rush { .. } => return None,
             Load::Turns { .. } => (in_turn, None, RUNS_US),
             Load::Contention => (self.calls % 2, None, RUNS_US),
             Load::Steady { .. } | Load::Zipf { .. } | Load::Flood { .. } => {

@@ -1,18 +1,22 @@
 //! Nodes, time, the network and the engine. Executes the cores' outputs as the driver does, over a lossless network and
 //! an engine that never fails.
 
-use std::collections::BTreeMap;
+mod scripted;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use embermesh_core::container::Lifecycle;
 use embermesh_core::input::{RemoteEnd, RunEnd};
 use embermesh_core::output::{Attempt, Event as CoreEvent, Output, Served};
+use embermesh_core::policy::{GreedyDual, NoVeto};
 use embermesh_core::time::{MS, SECOND};
 use embermesh_core::{
     ActionSpec, ActivationId, Config, Epoch, Input, Micros, Node, NodeId, RequestId, RunId, Time, gossiped,
 };
 
 use super::gossip::{Gossip, Key};
+use super::script::{Part, Step};
 use super::stats::{GossipStats, Report};
 use super::workload::{Call, Workload};
 use super::{Load, Setting, Sharing};
@@ -39,6 +43,10 @@ pub(super) struct World<'a> {
     /// Requests in flight, by requester.
     requests: BTreeMap<(usize, u64), Pending>,
     activations: u128,
+    /// The actions of which a run has begun.
+    have_run: BTreeSet<usize>,
+    /// Of the round robin.
+    turn: usize,
     random: Rng,
     /// How long starts take: the n-th takes as long in a mesh as in its perfect pool.
     starts: Rng,
@@ -55,9 +63,11 @@ struct Host {
     wakes_at: u64,
     intents: u64,
     facts: String,
-    memory_mb: u64,
-    /// What each container holds when it is paused, by its number.
-    paused_mb: BTreeMap<u64, u64>,
+    config: Arc<Config>,
+    /// What each container holds when it is paused, and its own start time, by its number.
+    containers: BTreeMap<u64, (u64, Option<Micros>)>,
+    /// The containers that were started, and have had no run.
+    unused: BTreeSet<u64>,
     /// When each stem cell is ready.
     cells: BTreeMap<u64, u64>,
 }
@@ -67,6 +77,9 @@ struct Body {
     runs_us: u64,
     arrived: u64,
     counted: bool,
+    is_tick: bool,
+    /// Set for a script's call after its action's first start.
+    part: Option<Part>,
 }
 
 struct Pending {
@@ -77,6 +90,17 @@ struct Pending {
 }
 
 enum Event {
+    Script(Step),
+    Submit(ActivationId),
+    Boot {
+        host: usize,
+    },
+    /// The end of an engine call, unless the node has restarted since.
+    Engine {
+        host: usize,
+        epoch: Epoch,
+        input: Input,
+    },
     Input {
         to: usize,
         input: Input,
@@ -90,6 +114,7 @@ enum Event {
     /// A run ends, and its caller is notified.
     RunEnds {
         host: usize,
+        epoch: Epoch,
         container: u64,
         run: RunId,
         activation: ActivationId,
@@ -108,7 +133,7 @@ impl<'a> World<'a> {
         let (hosts, members, each) = match setting.sharing {
             Sharing::Mesh => (setting.nodes, setting.nodes, 1),
             Sharing::PerfectPool => (1, 0, setting.nodes),
-            Sharing::Nothing => (setting.nodes, 0, 1),
+            Sharing::Nothing | Sharing::Hash => (setting.nodes, 0, 1),
         };
         let workload = Workload::new(setting);
         let memory_mb = setting.memory_mb.unwrap_or_else(|| workload.memory_mb(setting.containers)) * each as u64;
@@ -123,15 +148,7 @@ impl<'a> World<'a> {
             adverts_per_peer,
             ..Config::default()
         });
-        let hosts = (0..hosts).map(|n| Host {
-            node: Node::new(name(n), EPOCH, config.clone(), setting.seed ^ ((n as u64 + 1) << 20)),
-            wakes_at: u64::MAX,
-            intents: 0,
-            facts: String::new(),
-            memory_mb,
-            paused_mb: BTreeMap::new(),
-            cells: BTreeMap::new(),
-        });
+        let hosts = (0..hosts).map(|n| Host::new(n, EPOCH, config.clone(), setting));
         let mut world = Self {
             setting,
             now: 0,
@@ -142,6 +159,8 @@ impl<'a> World<'a> {
             bodies: BTreeMap::new(),
             requests: BTreeMap::new(),
             activations: 0,
+            have_run: BTreeSet::new(),
+            turn: 0,
             random: Rng::for_scale(setting.seed, 4),
             starts: Rng::for_scale(setting.seed, 6),
             memory_mb: 0,
@@ -151,6 +170,9 @@ impl<'a> World<'a> {
         };
         world.gossip.packs = setting.packs_gossip;
         world.form(members);
+        for (at, step) in world.workload.script.clone() {
+            world.after(at, Event::Script(step));
+        }
         if setting.containers > 0 {
             world.adopt();
         }
@@ -161,12 +183,16 @@ impl<'a> World<'a> {
     fn form(&mut self, members: usize) {
         for host in 0..members {
             for peer in (0..members).filter(|p| *p != host) {
-                self.step(host, Input::PeerUp { peer: name(peer), epoch: EPOCH });
+                self.introduce(host, peer);
             }
             self.publish(host, Key::REGISTRY, "0123456789abcdef".to_owned(), None);
             let first = self.random.below(FACTS_EVERY);
             self.after(first, Event::Facts { host });
         }
+    }
+
+    fn introduce(&mut self, host: usize, peer: usize) {
+        self.step(host, Input::PeerUp { peer: name(peer), epoch: self.hosts[peer].node.epoch() });
     }
 
     /// Spreads the containers of the beginning over the nodes, warm, as if they had outlived a restart.
@@ -190,7 +216,7 @@ impl<'a> World<'a> {
         self.run_until(until);
         self.count(false);
         // Let pending activations finish. Only their results are still counted.
-        self.settle(until + 120 * SECOND);
+        self.settle(until + 240 * SECOND);
         self.report.spread = GossipStats { us: until - from, ..self.gossip.spread };
         self.report.containers = self.hosts.iter().map(|host| host.node.containers().count()).sum();
         self.report
@@ -252,6 +278,10 @@ impl<'a> World<'a> {
         let Some((_, event)) = self.events.pop() else { return };
         match event {
             Event::Input { to, input } => self.deliver(to, input),
+            Event::Script(step) => self.play(step),
+            Event::Submit(activation) => self.submit(activation),
+            Event::Boot { host } => self.boot(host),
+            Event::Engine { host, epoch, input } => self.step_in(host, epoch, input),
             Event::Wake { host } => {
                 if self.hosts[host].wakes_at <= self.now {
                     self.hosts[host].wakes_at = u64::MAX;
@@ -262,8 +292,8 @@ impl<'a> World<'a> {
                 self.publish_facts(host);
                 self.after(FACTS_EVERY, Event::Facts { host });
             }
-            Event::RunEnds { host, container, run, activation, caller } => {
-                self.step(host, Input::RunFinished { container, run, end: RunEnd::Answered });
+            Event::RunEnds { host, epoch, container, run, activation, caller } => {
+                self.step_in(host, epoch, Input::RunFinished { container, run, end: RunEnd::Answered });
                 match caller {
                     None => self.report.answered += self.finish(activation),
                     Some(Caller { request, renewed_us }) => {
@@ -282,7 +312,8 @@ impl<'a> World<'a> {
         self.activations += 1;
         let activation = ActivationId(self.activations);
         let counted = self.counting && measured;
-        self.bodies.insert(activation, Body { action, runs_us, arrived: self.now, counted });
+        self.bodies
+            .insert(activation, Body { action, runs_us, arrived: self.now, counted, is_tick: false, part: None });
         self.report.arrived += u64::from(counted);
         if counted && self.setting.sharing == Sharing::Mesh {
             let idle = |c: &embermesh_core::node::ContainerView<'_>| match c.container.state() {
@@ -323,6 +354,12 @@ impl<'a> World<'a> {
             _ => {}
         }
         self.step(to, input);
+    }
+
+    fn step_in(&mut self, host: usize, epoch: Epoch, input: Input) {
+        if self.hosts[host].node.epoch() == epoch {
+            self.step(host, input);
+        }
     }
 
     fn step(&mut self, host: usize, input: Input) {
@@ -371,6 +408,11 @@ impl<'a> World<'a> {
                 self.report.messages += counted;
             }
             Output::SendIntent { to, .. } => self.report.messages += counted * to.len() as u64,
+            Output::Refuse { activation, refusal, .. } if !self.workload.script.is_empty() => {
+                self.refused(*activation, *refusal)
+            }
+            Output::Drained(_) => self.stopped(host),
+            Output::Event(CoreEvent::VetoCounted { .. }) => self.report.vetoes += counted,
             Output::Refuse { activation, .. } => {
                 if let Some(body) = self.bodies.get(activation).filter(|body| body.counted) {
                     let spec = &self.workload.actions[body.action].spec;
@@ -383,11 +425,17 @@ impl<'a> World<'a> {
             Output::Event(CoreEvent::Evicting { .. }) => self.report.evicted += counted,
             Output::Event(
                 CoreEvent::ContainerStarting { container, action } | CoreEvent::ContainerAdopted { container, action },
-            ) => self.hosts[host].paused_mb.extend(self.workload.action(action).map(|a| (*container, a.paused_mb))),
+            ) => self.hosts[host]
+                .containers
+                .extend(self.workload.action(action).map(|a| (*container, (a.paused_mb, a.start_us)))),
             Output::RemoveContainer { container } => {
-                self.hosts[host].paused_mb.remove(container);
+                self.hosts[host].containers.remove(container);
             }
-            Output::StartContainer { .. } => self.report.started += counted,
+            Output::StartContainer { container, .. } if self.counting => {
+                self.report.started += 1;
+                self.report.never_ran += 1;
+                self.hosts[host].unused.insert(*container);
+            }
             Output::AdoptContainer { container, .. } => {
                 self.step(host, Input::ContainerAdopted { container: *container, paused: false });
             }
@@ -396,6 +444,7 @@ impl<'a> World<'a> {
     }
 
     fn apply_effect(&mut self, host: usize, effect: Effect) {
+        let epoch = self.hosts[host].node.epoch();
         match effect {
             Effect::Send(to, input) => self.send(index(&to), input),
             Effect::Call(call) => self.send(index(&call.to), call.received(|action| self.workload.spec(action))),
@@ -422,45 +471,55 @@ impl<'a> World<'a> {
                 }
             }
             Effect::Advert { slot, hash, advert } => {
-                let input = Input::AdvertReceived { peer: name(host), epoch: EPOCH, slot, hash, advert };
+                let input = Input::AdvertReceived { peer: name(host), epoch, slot, hash, advert };
                 self.publish(host, Key::advert(slot), format!("{hash},{advert}"), Some(input));
             }
             Effect::List { page } => {
                 let hashes: Arc<[_]> = self.hosts[host].node.list_page(page).collect();
                 let text = gossiped::page_text(hashes.iter().copied());
-                let input = Input::ListReceived { peer: name(host), epoch: EPOCH, page, hashes };
+                let input = Input::ListReceived { peer: name(host), epoch, page, hashes };
                 self.publish(host, Key::list(page), text, Some(input));
             }
             Effect::Engine { container, call: call @ (EngineCall::Start | EngineCall::StartCell) } => {
-                let mean_us = if let Load::Herd { start_us, .. } = self.setting.load { start_us } else { START_US };
-                let create = mean_us / 3 + self.starts.below(mean_us / 2);
-                let init = mean_us / 6 + self.starts.below(mean_us / 2);
+                let (create, init) = self.start_times(host, container);
                 // A cell has done all of a start but the loading of the code.
                 let load = init / 20;
                 if call == EngineCall::StartCell {
                     self.hosts[host].cells.insert(container, self.now + create + init - load);
-                    return self
-                        .after(create + init - load, Event::Input { to: host, input: call.result(container, true) });
+                    return self.after(
+                        create + init - load,
+                        Event::Engine { host, epoch, input: call.result(container, true) },
+                    );
                 }
                 let cell = self.hosts[host].cells.remove(&container);
                 let (create, init) = cell.map_or((create, init), |ready| (ready.saturating_sub(self.now), load));
-                self.after(create, Event::Input { to: host, input: Input::ContainerCreated { container } });
-                self.after(create + init, Event::Input { to: host, input: Input::ContainerReady { container } });
+                self.after(create, Event::Engine { host, epoch, input: Input::ContainerCreated { container } });
+                self.after(create + init, Event::Engine { host, epoch, input: Input::ContainerReady { container } });
             }
             Effect::Engine { container, call } => {
                 let mean_us =
                     if matches!(call, EngineCall::Remove | EngineCall::RemoveCell) { 40 * MS } else { 10 * MS };
                 let delay = mean_us / 2 + self.random.below(mean_us);
                 let input = match call {
-                    EngineCall::Pause => {
-                        Input::PauseEnded { container, charge_mb: self.hosts[host].paused_mb.get(&container).copied() }
-                    }
+                    EngineCall::Pause => Input::PauseEnded {
+                        container,
+                        charge_mb: self.hosts[host].containers.get(&container).map(|(mb, _)| *mb),
+                    },
                     _ => call.result(container, true),
                 };
-                self.after(delay, Event::Input { to: host, input });
+                self.after(delay, Event::Engine { host, epoch, input });
             }
             Effect::RunLocal { container, run, activation } => self.begin(host, container, run, activation, None),
         }
+    }
+
+    /// How long the engine takes to create the container, and then its code to load.
+    fn start_times(&mut self, host: usize, container: u64) -> (Micros, Micros) {
+        if let Some((_, Some(start_us))) = self.hosts[host].containers.get(&container) {
+            return (5 * MS, self.starts.within(start_us * 9 / 10, start_us * 11 / 10) - 5 * MS);
+        }
+        let mean_us = if let Load::Herd { start_us, .. } = self.setting.load { start_us } else { START_US };
+        (mean_us / 3 + self.starts.below(mean_us / 2), mean_us / 6 + self.starts.below(mean_us / 2))
     }
 
     fn begin(&mut self, host: usize, container: u64, run: RunId, activation: ActivationId, caller: Option<Caller>) {
@@ -468,8 +527,14 @@ impl<'a> World<'a> {
         if body.counted {
             self.report.waited_us.push(self.now - body.arrived);
         }
+        self.report.later_waits.extend(body.part.map(|part| (part, self.now - body.arrived)));
+        self.report.never_ran -= u64::from(self.hosts[host].unused.remove(&container));
+        self.have_run.insert(body.action);
         let runs_us = body.runs_us;
-        self.after(runs_us, Event::RunEnds { host, container, run, activation, caller });
+        self.after(
+            runs_us,
+            Event::RunEnds { host, epoch: self.hosts[host].node.epoch(), container, run, activation, caller },
+        );
     }
 
     fn served(&mut self, how: &'static str) {
@@ -486,11 +551,11 @@ impl<'a> World<'a> {
 
     fn publish_facts(&mut self, host: usize) {
         let here = &mut self.hosts[host];
-        let room = here.node.room();
-        let text = gossiped::facts_text(false, room);
+        let (room, draining) = (here.node.room(), here.node.draining());
+        let text = gossiped::facts_text(draining, room);
         if here.facts != text {
             here.facts.clone_from(&text);
-            let input = Input::PeerFacts { peer: name(host), epoch: EPOCH, draining: false, room };
+            let input = Input::PeerFacts { peer: name(host), epoch: here.node.epoch(), draining, room };
             self.publish(host, Key::FACTS, text, Some(input));
         }
     }
@@ -513,6 +578,13 @@ impl<'a> World<'a> {
 }
 
 impl Host {
+    fn new(index: usize, epoch: Epoch, config: Arc<Config>, setting: &Setting) -> Self {
+        let node = Node::new(name(index), epoch, config.clone(), setting.seed ^ ((index as u64 + 1) << 20));
+        let node = if setting.vetoes { node } else { node.with_policies(Arc::new(NoVeto), Arc::new(GreedyDual)) };
+        let (facts, containers, unused, cells) = Default::default();
+        Self { node, wakes_at: u64::MAX, intents: 0, facts, config, containers, unused, cells }
+    }
+
     /// Whether the action has a free slot here, or would fit if all idle containers gave way.
     fn could_run(&self, spec: &ActionSpec) -> bool {
         let mut busy_mb = 0;
@@ -526,7 +598,7 @@ impl Host {
                 busy_mb += container.memory_mb;
             }
         }
-        busy_mb + spec.memory_mb <= self.memory_mb
+        busy_mb + spec.memory_mb <= self.config.memory_mb
     }
 }
 
